@@ -12,14 +12,16 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
+use shimai_model::mutants::Mutant;
+use shimai_model::units::ExtentIndex;
+
 use super::index::SlotIndex;
 use super::sequential::SequentialWriters;
 use super::{ActivityLog, SLOTS_MIN, UPDATES_MAX};
-use crate::model::mutants::Mutant;
-use crate::model::units::ExtentIndex;
 
 /// The interval of [`ActivityLog::tick`].
-pub(crate) const TICK: Duration = Duration::from_secs(5);
+#[doc(hidden)]
+pub const TICK: Duration = Duration::from_secs(5);
 /// A minute. Logging an extent again then costs at most one record per minute.
 const UNUSED_TICKS: u32 = 12;
 /// 15 s, which is longer than the commit interval of ext4.
@@ -46,17 +48,20 @@ impl Automatic {
 
 impl ActivityLog {
     /// An empty automatic log that may grow to `slots_max` slots, for a freshly initialised ring.
-    pub(crate) fn automatic(slots_max: u16) -> Self {
+    #[doc(hidden)]
+    pub fn automatic(slots_max: u16) -> Self {
         Self { automatic: Some(Automatic::default()), slots_max: slots_max.max(SLOTS_MIN), ..Self::new(SLOTS_MIN, 0) }
     }
 
-    pub(crate) fn is_automatic(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_automatic(&self) -> bool {
         self.automatic.is_some()
     }
 
     /// Notes a write that ends in `last`, and expects the next extents of a sequential writer.
     #[inline]
-    pub(crate) fn predict_after(&mut self, last: ExtentIndex, volume_extents: u32) {
+    #[doc(hidden)]
+    pub fn predict_after(&mut self, last: ExtentIndex, volume_extents: u32) {
         if let Some(ahead) = self.automatic.as_mut().and_then(|automatic| automatic.writers.on_write(last))
             && !Mutant::NoLoggingAhead.active()
         {
@@ -65,19 +70,22 @@ impl ActivityLog {
     }
 
     /// Has an automatic log list these extents soon, as far as it has room.
-    pub(crate) fn expect_writes(&mut self, extents: Range<u32>) {
+    #[doc(hidden)]
+    pub fn expect_writes(&mut self, extents: Range<u32>) {
         let Some(automatic) = &mut self.automatic else { return };
         let extents = extents.take(EXPECTED_MAX - automatic.expected.len()).map(ExtentIndex);
         automatic.expected.extend(extents.filter(|extent| !self.slot_of.contains(*extent)));
     }
 
     /// True if [`Self::tick`] must be called: the log is automatic and has a hot extent.
-    pub(crate) fn needs_ticks(&self) -> bool {
+    #[doc(hidden)]
+    pub fn needs_ticks(&self) -> bool {
         self.is_automatic() && self.slot_of.len() > 0
     }
 
     /// Ages the idle extents. Call [`Self::next_record`] afterwards.
-    pub(crate) fn tick(&mut self) {
+    #[doc(hidden)]
+    pub fn tick(&mut self) {
         let now = self.idle.tick();
         let is_quiet = self.pinned_count() == 0 && self.idle.latest_since().is_some_and(|it| now - it > QUIET_TICKS);
         if let Some(automatic) = self.automatic.as_mut().filter(|_| !Mutant::IdleExtentsStayLogged.active()) {
@@ -86,7 +94,8 @@ impl ActivityLog {
     }
 
     /// The slots that the planned record empties, besides its updates. Their extents are among the evicted ones.
-    pub(crate) fn retiring_slots(&self) -> &[u16] {
+    #[doc(hidden)]
+    pub fn retiring_slots(&self) -> &[u16] {
         &self.retiring
     }
 

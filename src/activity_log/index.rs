@@ -4,7 +4,7 @@
 //! The worst stride over 15 TiB puts about two thousand into one. Memory use depends on the slot count, not on the
 //! volume size.
 
-use crate::model::units::ExtentIndex;
+use shimai_model::units::ExtentIndex;
 
 #[derive(Clone, Debug)]
 pub(super) struct SlotIndex {

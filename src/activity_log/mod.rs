@@ -31,12 +31,14 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use shimai_model::units::ExtentIndex;
+
 use self::automatic::Automatic;
-pub(crate) use self::automatic::TICK;
+#[doc(hidden)]
+pub use self::automatic::TICK;
 use self::idle::IdleSlots;
 use self::index::SlotIndex;
 pub use self::plan::{CONTEXT_MAX, Plan, UPDATES_MAX};
-use crate::model::units::ExtentIndex;
 
 /// The fewest slots a log may have, DRBD's lower limit. More than one record's worth of changes, so that any one request
 /// fits when nothing else is in flight.
@@ -243,7 +245,8 @@ impl ActivityLog {
     }
 
     /// Whether at least half of the slots cannot be evicted now.
-    pub(crate) fn is_half_pinned(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_half_pinned(&self) -> bool {
         2 * self.pinned_count() >= usize::from(self.slots_max)
     }
 

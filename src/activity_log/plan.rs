@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use shimai_model::units::ExtentIndex;
+
 use super::{ActivityLog, Automatic, Mode, StarvedRequest, extents};
-use crate::model::units::ExtentIndex;
 
 /// The maximum number of slot changes in one record.
 pub const UPDATES_MAX: usize = 64;

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::model::units::ExtentIndex;
+use shimai_model::units::ExtentIndex;
 
 /// The number of writers that are recognized at once.
 const WRITERS_MAX: usize = 8;

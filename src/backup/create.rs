@@ -5,6 +5,17 @@ use std::collections::BTreeSet;
 use std::io::{self, Read};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use shimai_client::admin::run_manager_command;
+use shimai_client::nbd::{Connection, ExportAddress};
+use shimai_control::backup_record::{BackupSummary, Step};
+use shimai_control::causes::Causes;
+use shimai_control::checkpoint::CheckpointStatus;
+use shimai_control::identity::{self, DataIdentity};
+use shimai_control::status::ResourceStatus;
+use shimai_control::{Request, Response, Verb};
+use shimai_model::ids::CheckpointId;
+use shimai_model::state::{DiskState, Role};
+use shimai_nbd::client::ClientError;
 
 use super::directory::BackupDirectory;
 use super::encryption::check_recipients;
@@ -17,17 +28,6 @@ use super::retention::Retention;
 use super::store::{PLAIN, directory_name, file_path};
 use super::watchdog::OpenCheckpoint;
 use super::{Daemon, Job, Location, Output, flush, mount_check};
-use crate::client::admin::run_manager_command;
-use crate::client::nbd::{Connection, ExportAddress};
-use crate::control::backup_record::{BackupSummary, Step};
-use crate::control::causes::Causes;
-use crate::control::checkpoint::CheckpointStatus;
-use crate::control::identity::{self, DataIdentity};
-use crate::control::status::ResourceStatus;
-use crate::control::{Request, Response, Verb};
-use crate::model::ids::CheckpointId;
-use crate::model::state::{DiskState, Role};
-use crate::nbd::client::ClientError;
 
 /// The file that names the checkpoint of the last attempt, which a killed backup has not deleted.
 const LAST_BEGUN: &str = "last-begun";

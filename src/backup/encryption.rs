@@ -16,7 +16,7 @@ use super::store::Input;
 const RECIPIENTS_MAX: usize = 16;
 
 /// The public keys that a value of `--encrypt-to` stands for: itself, or the lines of that file.
-pub(crate) fn read_recipients(argument: &str) -> Result<Vec<String>> {
+pub fn read_recipients(argument: &str) -> Result<Vec<String>> {
     let is_key = argument.trim().starts_with("age1") || is_secret(argument);
     let text = match is_key && !Path::new(argument).exists() {
         true => argument.to_owned(),
@@ -30,7 +30,7 @@ pub(crate) fn read_recipients(argument: &str) -> Result<Vec<String>> {
 }
 
 /// Fails unless a backup can be encrypted to these keys. An empty list means no encryption.
-pub(crate) fn check_recipients(keys: &[String]) -> Result<()> {
+pub fn check_recipients(keys: &[String]) -> Result<()> {
     if keys.is_empty() { Ok(()) } else { encrypt(keys, &mut io::sink()).map(drop) }
 }
 

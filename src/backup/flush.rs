@@ -1,12 +1,12 @@
 //! Creates the checkpoint of a backup so that it has all files of the cluster's mount.
 
 use anyhow::{Context, Result};
+use shimai_client::admin::{manager_request, send_request};
+use shimai_control::Response;
+use shimai_control::backup::{BackupRequest, COMMAND, FlushedCheckpoint};
+use shimai_control::checkpoint::CheckpointStatus;
 
 use super::{Daemon, Job, Output, activity};
-use crate::client::admin::{manager_request, send_request};
-use crate::control::Response;
-use crate::control::backup::{BackupRequest, COMMAND, FlushedCheckpoint};
-use crate::control::checkpoint::CheckpointStatus;
 
 /// Returns `None` if the daemon does not know the request, as before 0.3.0.
 pub(super) fn create_checkpoint(

@@ -3,10 +3,10 @@
 use bytes::{Buf, BufMut};
 use crc32c::{crc32c, crc32c_append};
 use serde::{Deserialize, Serialize};
+use shimai_control::identity::Description;
 
 use super::origin::Origin;
 use super::qcow2::ImageLabel;
-use crate::control::identity::Description;
 
 const DESCRIPTION_MAGIC: &[u8] = b"shmd";
 

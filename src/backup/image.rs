@@ -6,6 +6,7 @@
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use anyhow::{Result, ensure};
+use shimai_control::identity::Description;
 
 use super::encryption::encrypt;
 use super::header::{Checksummed, Encryption, Header};
@@ -13,7 +14,6 @@ use super::origin::Origin;
 use super::pipeline::Pipeline;
 use super::qcow2::{CLUSTER_BYTES, ImageLabel, Writer};
 use super::store::{ENCRYPTED, HEADER, NewBackup, PLAIN, file_name};
-use crate::control::identity::Description;
 
 /// An image that is about to be written.
 pub(super) struct NewImage<'a> {

@@ -9,15 +9,15 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
+use shimai_control::identity::DataIdentity;
+use shimai_io::clock;
+use shimai_io::date::date;
+use shimai_model::ids::CheckpointId;
 
 use super::directory::BackupDirectory;
 use super::header::Header;
 use super::origin::Origin;
 use super::qcow2::ImageLabel;
-use crate::control::identity::DataIdentity;
-use crate::io::clock;
-use crate::io::date::date;
-use crate::model::ids::CheckpointId;
 
 const CLOCK_SKEW_SECONDS: u64 = 600;
 

@@ -5,34 +5,34 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use serde::Serialize;
+use shimai_control::identity::Description;
+use shimai_model::ids::CheckpointId;
 
 use super::Location;
 use super::directory::BackupDirectory;
 use super::store::{backup_number, volume_number};
-use crate::control::identity::Description;
-use crate::model::ids::CheckpointId;
 
 /// One backup, as `shimai backups --json` prints it.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) struct Entry {
-    pub(crate) location: String,
+pub struct Entry {
+    pub location: String,
     /// When the data was captured, in Unix seconds.
-    pub(crate) at: Option<u64>,
-    pub(crate) is_full: bool,
-    pub(crate) is_encrypted: bool,
+    pub at: Option<u64>,
+    pub is_full: bool,
+    pub is_encrypted: bool,
     /// The size of its volumes, and that of its own files.
-    pub(crate) size: u64,
-    pub(crate) stored: u64,
-    pub(crate) cluster: Option<String>,
+    pub size: u64,
+    pub stored: u64,
+    pub cluster: Option<String>,
     pub(crate) volume_id: Option<String>,
-    pub(crate) description: Option<Description>,
+    pub description: Option<Description>,
     /// Why it cannot be restored.
-    pub(crate) problem: Option<String>,
+    pub problem: Option<String>,
 }
 
 /// Lists one backup, those of one resource, or those of all resources at a location.
-pub(crate) fn list(location: &Path) -> Result<Vec<Entry>> {
+pub fn list(location: &Path) -> Result<Vec<Entry>> {
     let top = BackupDirectory::open(Location::parse(location)?.absolute())?;
     let names = BTreeSet::from_iter(top.store.list("").with_context(|| top.location.clone())?);
     if names.iter().any(|name| volume_number(name).is_some())

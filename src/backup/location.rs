@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// A directory or an `s3://` URL. It never contains credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Location {
+pub enum Location {
     Directory(PathBuf),
     /// The prefix is empty, or ends with a slash.
     S3 {
@@ -16,7 +16,7 @@ pub(crate) enum Location {
 
 /// Why a text is no location. The messages do not quote it, because it may contain a password.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum LocationError {
+pub enum LocationError {
     #[error("backups do not support the URL scheme {0}; give a directory or s3://BUCKET/PREFIX")]
     UnknownScheme(String),
     #[error("invalid S3 location: expected s3://BUCKET/PREFIX, without credentials, a host or a query")]
@@ -24,7 +24,7 @@ pub(crate) enum LocationError {
 }
 
 impl Location {
-    pub(crate) fn parse(path: &Path) -> Result<Self, LocationError> {
+    pub fn parse(path: &Path) -> Result<Self, LocationError> {
         let text = path.to_string_lossy();
         let is_url = |(scheme, rest): &(&str, &str)| {
             let is_scheme = scheme.chars().all(|it| it.is_ascii_alphanumeric() || "+-.".contains(it));
@@ -68,7 +68,7 @@ impl Location {
     }
 
     /// The same location without a dependency on the working directory.
-    pub(crate) fn absolute(self) -> Self {
+    pub fn absolute(self) -> Self {
         match self {
             Self::Directory(path) => Self::Directory(std::path::absolute(&path).unwrap_or(path)),
             url @ Self::S3 { .. } => url,

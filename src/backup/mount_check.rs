@@ -6,10 +6,10 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
+use shimai_client::admin::run_manager_command;
+use shimai_control::backup::{BackupRequest, COMMAND};
 
 use super::{Daemon, Location};
-use crate::client::admin::run_manager_command;
-use crate::control::backup::{BackupRequest, COMMAND};
 
 /// The file with which an operator says that a directory is no longer a mount point.
 const OVERRIDE_FILE: &str = ".shimai-not-a-mount";

@@ -3,8 +3,7 @@
 use bytes::{Buf, BufMut};
 use crc32c::crc32c;
 use serde::{Deserialize, Serialize};
-
-use crate::control::identity::DataIdentity;
+use shimai_control::identity::DataIdentity;
 
 /// The longest stored cluster name. The extension must end before the name of the backing file.
 const CLUSTER_NAME_BYTES_MAX: usize = 255;

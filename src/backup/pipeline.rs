@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
 use bytes::{Bytes, BytesMut};
+use shimai_client::nbd::Connection;
+use shimai_nbd::client::{Client, ClientEvent, extents};
 
 use super::qcow2::CLUSTER_BYTES;
 use super::{Output, activity};
-use crate::client::nbd::Connection;
-use crate::nbd::client::{Client, ClientEvent, extents};
 
 /// The size of one read. `READS_IN_FLIGHT_MAX` of them are in flight, so that the daemon reads while this process writes.
 const READ_BYTES: u64 = 16 * CLUSTER_BYTES;

@@ -15,14 +15,13 @@ use std::ops::Range;
 use bytes::{Buf, BufMut};
 use crc32c::{crc32c, crc32c_append};
 use serde::{Deserialize, Serialize};
-
-use super::header::{Header, decode_description, encode_description};
-use super::origin::Origin;
-use crate::control::identity::Description;
+use shimai_control::identity::Description;
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
 pub use self::ImageLabel as Label;
+use super::header::{Header, decode_description, encode_description};
+use super::origin::Origin;
 
 /// The size of a qcow2 cluster, the image's allocation unit.
 pub const CLUSTER_BYTES: u64 = 1 << CLUSTER_BITS;

@@ -8,6 +8,12 @@ use std::ops::Range;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
+use shimai_client::nbd::{Connection, ExportAddress};
+use shimai_control::backup_record::BackupSummary;
+use shimai_control::identity::Description;
+use shimai_io::date::date;
+use shimai_model::ids::CheckpointId;
+use shimai_nbd::terms::EXCLUSIVE;
 
 use super::directory::{BackupDirectory, Image};
 use super::encryption::Identities;
@@ -15,12 +21,6 @@ use super::inventory::check_latest_is_unambiguous;
 use super::pipeline::Pipeline;
 use super::qcow2::{CLUSTER_BYTES, TABLE_CLUSTERS};
 use super::{Location, Output};
-use crate::client::nbd::{Connection, ExportAddress};
-use crate::control::backup_record::BackupSummary;
-use crate::control::identity::Description;
-use crate::io::date::date;
-use crate::model::ids::CheckpointId;
-use crate::nbd::terms::EXCLUSIVE;
 
 /// Adjacent clusters are sent in writes of this size.
 const WRITE_BYTES: usize = 512 << 10;
@@ -28,25 +28,25 @@ const WRITES_IN_FLIGHT_MAX: u64 = 8;
 const ZEROES_BYTES_MAX: u64 = 128 << 20;
 
 /// A backup with all the images of its chains open.
-pub(crate) struct OpenBackup {
+pub struct OpenBackup {
     directory: BackupDirectory,
-    pub(crate) summary: BackupSummary,
+    pub summary: BackupSummary,
     /// Releases before 0.3.0 wrote none.
-    pub(crate) description: Description,
-    pub(crate) volumes: Vec<BackedUpVolume>,
+    pub description: Description,
+    pub volumes: Vec<BackedUpVolume>,
 }
 
 /// One volume of a backup.
-pub(crate) struct BackedUpVolume {
-    pub(crate) number: u16,
-    pub(crate) bytes: u64,
+pub struct BackedUpVolume {
+    pub number: u16,
+    pub bytes: u64,
     /// The newest comes first.
     images: Vec<Image>,
 }
 
 impl OpenBackup {
     /// Opens the latest backup in `location/resource` or in `location`, or else the backup that `location` is.
-    pub(crate) fn find(location: &Path, resource: &str, identity: Option<&Path>) -> Result<Self> {
+    pub fn find(location: &Path, resource: &str, identity: Option<&Path>) -> Result<Self> {
         let identities = Identities::read(identity)?;
         let location = match Location::parse(location)? {
             Location::Directory(path) => {
@@ -57,7 +57,7 @@ impl OpenBackup {
         let (mut directory, number, is_latest) = locate(&location, resource)?;
         directory.identities = identities;
         // If the limit stays too low, opening a file reports the error.
-        let _ = crate::io::descriptor_limit::raise();
+        let _ = shimai_io::descriptor_limit::raise();
         let (chains, mut volumes) = (directory.chains(number)?, Vec::new());
         for chain in &chains {
             let images =
@@ -77,7 +77,7 @@ impl OpenBackup {
     }
 
     /// Fails if this was chosen as the latest backup among those of two volumes.
-    pub(crate) fn check_is_unambiguous(&self) -> Result<()> {
+    pub fn check_is_unambiguous(&self) -> Result<()> {
         if !self.summary.is_latest {
             return Ok(());
         }
@@ -86,7 +86,7 @@ impl OpenBackup {
     }
 
     /// Reads all images, and fails if one is damaged.
-    pub(crate) fn verify(&mut self) -> Result<()> {
+    pub fn verify(&mut self) -> Result<()> {
         let mut images = self.volumes.iter_mut().flat_map(|volume| &mut volume.images);
         images.try_for_each(|(place, reader)| {
             reader.verify().with_context(|| format!("nothing was restored: {}", *place))
@@ -120,7 +120,7 @@ fn locate(location: &Location, resource: &str) -> Result<(BackupDirectory, u32, 
 }
 
 /// The export that a restore overwrites.
-pub(crate) struct Target<'a> {
+pub struct Target<'a> {
     pipeline: Pipeline<'a>,
     /// Adjacent data that has not been sent yet, and its offset.
     pending: Vec<u8>,
@@ -128,12 +128,12 @@ pub(crate) struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    pub(crate) fn open(address: &ExportAddress, report: &'a dyn Fn(Output)) -> Result<Self> {
+    pub fn open(address: &ExportAddress, report: &'a dyn Fn(Output)) -> Result<Self> {
         Ok(Self { pipeline: Pipeline::new(Connection::open(address)?, report), pending: Vec::new(), pending_at: 0 })
     }
 
     /// Opens the export at `uri` as its only client. `restore` is the id of the cluster's record, if there is one.
-    pub(crate) fn open_exclusively(uri: &str, restore: Option<u64>, report: &'a dyn Fn(Output)) -> Result<Self> {
+    pub fn open_exclusively(uri: &str, restore: Option<u64>, report: &'a dyn Fn(Output)) -> Result<Self> {
         let mut address: ExportAddress = uri.parse()?;
         address.export.extend(restore.map(|id| format!("/id={id:016x}")));
         address.export += EXCLUSIVE;
@@ -141,7 +141,7 @@ impl<'a> Target<'a> {
     }
 
     /// Writes a volume of a backup, and makes it durable.
-    pub(crate) fn write_backup(&mut self, volume: &mut BackedUpVolume) -> Result<()> {
+    pub fn write_backup(&mut self, volume: &mut BackedUpVolume) -> Result<()> {
         let size = volume.bytes;
         // The volume may have been larger when an older image of the chain was taken.
         for table in 0..volume.images.iter().map(|(_, it)| it.label.tables()).max().unwrap_or(0) {
@@ -172,7 +172,7 @@ impl<'a> Target<'a> {
     }
 
     /// Writes the contents of the export at `uri`, and makes them durable.
-    pub(crate) fn write_export(&mut self, uri: &str) -> Result<()> {
+    pub fn write_export(&mut self, uri: &str) -> Result<()> {
         let mut source = Pipeline::new(Connection::open_with_context(&uri.parse()?, "base:allocation")?, &drop);
         let (size, mut done) = (source.connection.bytes, 0);
         ensure!(size <= self.pipeline.connection.bytes, "the volume is smaller than its snapshot");
@@ -221,7 +221,7 @@ impl<'a> Target<'a> {
     }
 
     /// Disconnects, and waits until the server has closed the connection, so that the next client is admitted.
-    pub(crate) fn close(mut self) {
+    pub fn close(mut self) {
         self.pipeline.submit(|client, _, out| client.disconnect(out));
         // A disconnect has no reply.
         let _ = self.pipeline.drain(0);

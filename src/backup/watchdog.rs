@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use shimai_control::{Request, Verb};
 
 use super::{Daemon, Job, Location, Output, activity, create};
-use crate::control::{Request, Verb};
 
 /// The default of `--stall-timeout`. It lets an NFS server restart.
 const STALL_SECONDS_DEFAULT: u64 = 300;
@@ -26,12 +26,7 @@ impl OpenCheckpoint {
 
 /// Takes a backup from the node of `daemon`, if `check` accepts its location. The process must exit after an error, because
 /// the backup's thread may still exist.
-pub(crate) fn take(
-    daemon: &Daemon,
-    job: &Job,
-    check: fn(&Location) -> Result<()>,
-    report: &dyn Fn(Output),
-) -> Result<()> {
+pub fn take(daemon: &Daemon, job: &Job, check: fn(&Location) -> Result<()>, report: &dyn Fn(Output)) -> Result<()> {
     let (location, open) = (Location::parse(&job.directory)?, OpenCheckpoint::default());
     let (sender, outputs) = mpsc::channel();
     let worker = std::thread::Builder::new().name("backup".into()).spawn({

@@ -1,9 +1,10 @@
 //! Setting, clearing and merging. Every change of a word goes through [`Bitmap::or_word`] or [`Bitmap::and_not_word`],
 //! except whole chunks that turn from all clear to all set or back.
 
+use shimai_model::units::BlockIndex;
+
 use super::tally::{CHUNK_WORDS, chunk_words};
 use super::{Bitmap, WORD_BITS, page, tail_mask};
-use crate::model::units::BlockIndex;
 
 impl Bitmap {
     /// Sets the bits `first..end` of one slot (cut at the last block); returns how many were clear.

@@ -23,10 +23,11 @@ mod tests;
 
 use std::ops::Range;
 
+use shimai_model::units::BlockIndex;
+
 use self::dirty::DirtyPages;
 pub use self::page::PAGE_BYTES;
 use self::tally::BitCounts;
-use crate::model::units::BlockIndex;
 
 const WORD_BITS: u64 = u64::BITS as u64;
 

@@ -1,8 +1,9 @@
 //! Looking for bits: next set, next clear, how many in a range. Uniform chunks are stepped over by their tally.
 
+use shimai_model::units::BlockIndex;
+
 use super::tally::{CHUNK_WORDS, count_ones};
 use super::{Bitmap, WORD_BITS, tail_mask};
-use crate::model::units::BlockIndex;
 
 /// The limit for counting further ranges, so that a large bitmap is not scanned to its end for a display figure.
 const RANGES_COUNTED_MAX: u64 = 10_000;

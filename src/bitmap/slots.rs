@@ -5,12 +5,14 @@
 //!
 //! Invariant: while slots are shared, the union of the slots in a clean page has every bit that is set in memory.
 
+use shimai_model::mutants::Mutant;
+
 use super::{Bitmap, PAGE_BYTES, page};
-use crate::model::mutants::Mutant;
 
 impl Bitmap {
     /// A bitmap with one slot, which has the bits of all slots of this one.
-    pub(crate) fn union(&self) -> Self {
+    #[doc(hidden)]
+    pub fn union(&self) -> Self {
         let mut union = Self::new(self.blocks, 1);
         for slot in 0..self.slots() {
             union.merge(0, self, slot);
@@ -19,7 +21,8 @@ impl Bitmap {
     }
 
     /// Gives every slot the union of all.
-    pub(crate) fn merge_slots(&mut self) {
+    #[doc(hidden)]
+    pub fn merge_slots(&mut self) {
         let union = self.union();
         for slot in 0..self.slots() {
             self.merge(slot, &union, 0);
@@ -27,18 +30,21 @@ impl Bitmap {
     }
 
     /// The number of slots on disk.
-    pub(crate) fn stored_slots(&self) -> usize {
+    #[doc(hidden)]
+    pub fn stored_slots(&self) -> usize {
         self.stored_slots
     }
 
     /// True if the slots in memory share those on disk.
-    pub(crate) fn is_shared(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_shared(&self) -> bool {
         self.is_shared
     }
 
     /// Replaces the slots in memory: slot `i` gets the bits of the former slot `sources[i]`, or of all slots for `None`.
     /// Unless the new slots are shared, there must be one for each slot on disk, and all pages become dirty.
-    pub(crate) fn regroup(&mut self, sources: &[Option<usize>], is_shared: bool) {
+    #[doc(hidden)]
+    pub fn regroup(&mut self, sources: &[Option<usize>], is_shared: bool) {
         assert!(!sources.is_empty() && (is_shared || sources.len() == self.stored_slots), "the slots fit the disk");
         let union = self.union();
         let copy = |source: &Option<usize>| {
@@ -61,8 +67,9 @@ impl Bitmap {
 
 #[cfg(test)]
 mod tests {
+    use shimai_model::units::BlockIndex;
+
     use super::*;
-    use crate::model::units::BlockIndex;
 
     const BLOCKS: u64 = 100_000;
 

@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai_model::units::BLOCK_BYTES;
 
 use super::{Entry, Geometry};
-use crate::model::units::BLOCK_BYTES;
 
 /// The checksum options of one volume. By default it has no checksums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,19 +101,19 @@ pub enum Notice {
 
 /// A disk operation, with the meaning of the replica's `DiskOperation`.
 #[derive(Clone, Debug)]
-pub(crate) enum Io {
+pub enum Io {
     Read { offset: u64, bytes: u64 },
     Write { offset: u64, payload: Bytes, preflush: bool, fua: bool },
     Zero { offset: u64, bytes: u64, unmap: bool, fua: bool },
 }
 
 impl Io {
-    pub(crate) fn read(bytes: Range<u64>) -> Self {
+    pub fn read(bytes: Range<u64>) -> Self {
         Self::Read { offset: bytes.start, bytes: bytes.end - bytes.start }
     }
 
     /// The same operation on a part of its bytes. `None` if the part is empty.
-    pub(crate) fn part(&self, part: Range<u64>) -> Option<Self> {
+    pub fn part(&self, part: Range<u64>) -> Option<Self> {
         let (length, mut io) = (part.end.checked_sub(part.start).filter(|length| *length > 0)?, self.clone());
         match &mut io {
             Self::Read { offset, bytes } | Self::Zero { offset, bytes, .. } => (*offset, *bytes) = (part.start, length),
@@ -125,7 +125,7 @@ impl Io {
         Some(io)
     }
 
-    pub(crate) fn bytes(&self) -> Range<u64> {
+    pub fn bytes(&self) -> Range<u64> {
         match self {
             Self::Read { offset, bytes } | Self::Zero { offset, bytes, .. } => *offset..offset + bytes,
             Self::Write { offset, payload, .. } => *offset..offset + payload.len() as u64,
@@ -135,7 +135,7 @@ impl Io {
 
 /// Identifies an [`Io`] of the layer until it completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum IoId {
+pub enum IoId {
     Data(usize),
     /// The write of [`Amendment::Heal`], which does not change what the volume contains.
     Healing(usize),
@@ -145,11 +145,11 @@ pub(crate) enum IoId {
 
 /// An operation has failed. The layer's owner has the details.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct IoFailed;
+pub struct IoFailed;
 
 /// What the layer can be asked to do.
 #[derive(Clone, Debug)]
-pub(crate) enum Request {
+pub enum Request {
     /// Reads or changes data. No two changes in flight may overlap.
     Data(Io),
     Amend(Amendment),
@@ -161,7 +161,7 @@ pub(crate) enum Request {
 
 /// The result of a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     Done,
     Read(Bytes, Vec<Finding>),
     /// The entry of each block, or a single one that all blocks have.
@@ -170,7 +170,7 @@ pub(crate) enum Outcome {
 }
 
 /// The blocks that a byte range touches.
-pub(crate) fn blocks_of(bytes: &Range<u64>) -> Range<u64> {
+pub fn blocks_of(bytes: &Range<u64>) -> Range<u64> {
     bytes.start / BLOCK_BYTES..bytes.end.div_ceil(BLOCK_BYTES)
 }
 

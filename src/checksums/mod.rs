@@ -16,6 +16,8 @@
 //!
 //! This module knows no peers or roles. `replica` stores the anchor and heals damaged blocks.
 
+#![allow(missing_docs, reason = "only the other packages of shimai use these items")]
+
 mod format;
 mod interface;
 mod layer;
@@ -27,9 +29,9 @@ mod tests;
 pub use format::anchor::{Anchor, OWN_DISK_OFFSET};
 pub use format::entry::{Entry, Verdict, ZERO_CRC, block_crc};
 pub use format::geometry::{Geometry, usable_bytes_for, usable_bytes_to_grow};
-pub(crate) use format::map::starts_with_map;
+pub use format::map::starts_with_map;
 pub use interface::{Amendment, ChecksumOptions, Finding, Notice};
-pub(crate) use interface::{Io, IoFailed, IoId, Outcome, Request, blocks_of};
-pub(crate) use layer::Layer;
+pub use interface::{Io, IoFailed, IoId, Outcome, Request, blocks_of};
+pub use layer::Layer;
 pub use offline::{TableReader, TableWriter};
-pub(crate) use table::MoveStage;
+pub use table::MoveStage;

@@ -33,7 +33,7 @@ impl TableReader {
     }
 
     /// True if the map alone shows that all of `blocks` are sure zeroes.
-    pub(crate) fn are_zeroes(&self, blocks: &Range<u64>) -> bool {
+    pub fn are_zeroes(&self, blocks: &Range<u64>) -> bool {
         let length = self.anchor.geometry.region_blocks();
         (blocks.start / length..blocks.end.div_ceil(length)).all(|region| {
             let wanted = length.min(blocks.end - region * length);
@@ -107,7 +107,7 @@ impl TableWriter {
     }
 
     /// Sets all entries of a region to sure zeroes, which needs no write.
-    pub(crate) fn set_zeroes(&mut self, region: u64) {
+    pub fn set_zeroes(&mut self, region: u64) {
         let blocks = self.anchor.blocks_of_region(region);
         self.records[region as usize] = Record::Blank { zero_blocks: (blocks.end - blocks.start) as u16 };
     }

@@ -5,9 +5,8 @@
 use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
-
-use crate::cluster::catalog::parse_interval;
-use crate::control::{Request, Verb};
+use shimai_cluster::catalog::parse_interval;
+use shimai_control::{Request, Verb};
 
 const ENCRYPT_TO: &str = "added-encrypt-to";
 const IDENTITY: &str = "added-identity";
@@ -161,7 +160,7 @@ impl Args for AddedOptions {
 mod tests {
     use clap::Parser;
 
-    use crate::cli::arguments::Arguments;
+    use crate::arguments::Arguments;
 
     #[test]
     fn force_reaches_the_request_of_resize_and_attach() {

@@ -5,6 +5,15 @@ use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_control::status::{RenderOptions, ResourceStatus, json_with, proc_drbd, shell, text};
+use shimai_control::{Request, Response, Verb};
+use shimai_io::terminal::columns;
+use shimai_model::text::printable;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::run_admin_command as administer;
 use super::arguments::{Arguments, Command, Events, Status};
 use super::client::{ClientError, daemon_info, send_request};
 use super::configuration::path_for_daemon;
@@ -12,15 +21,6 @@ use super::differences;
 use super::language::translated;
 use super::poll::poll_responses;
 use super::progress::{Progress, ProgressLine};
-use crate::control::refusal::ConfigurationRefusal;
-use crate::control::status::{RenderOptions, ResourceStatus, json_with, proc_drbd, shell, text};
-use crate::control::{Request, Response, Verb};
-use crate::io::terminal::columns;
-use crate::model::text::printable;
-
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::run_admin_command as administer;
 
 /// The daemon's error code for a resource that is not up.
 const NOT_UP: i32 = ConfigurationRefusal::ResourceUnknown.number();
@@ -38,7 +38,7 @@ pub fn run_admin_command(arguments: &Arguments, mut request: Request) -> anyhow:
     let is_read_only = request.verb.only_looks();
     let is_prose = is_prose(&request);
     let waits = request.verb.waits() && !request.options.now || differences::is_long_running(&request);
-    let has_own_timeout = request.options.words.iter().any(|word| crate::cluster::commands::is_wait_option(word));
+    let has_own_timeout = request.options.words.iter().any(|word| shimai_cluster::commands::is_wait_option(word));
     let deadline = arguments.common.deadline(waits || has_own_timeout);
     let trial = std::time::Duration::from_secs(request.options.trial_seconds.unwrap_or(0).into());
     let deadline = deadline.map(|limit| limit.saturating_add(trial));
@@ -213,8 +213,9 @@ pub(super) fn width(terminal: impl AsFd) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use shimai_control::StateRefusal;
+
     use super::*;
-    use crate::control::StateRefusal;
 
     /// Prints `responses`, and returns the exit code, standard output and standard error.
     fn print_to_strings(responses: Vec<Response>) -> (Option<u8>, String, String) {

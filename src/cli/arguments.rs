@@ -5,10 +5,15 @@
 
 mod request;
 
-use clap::{Args, Parser, Subcommand};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::{Args, Parser, Subcommand};
+use shimai_control::Verb;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{OptionalTarget as MaybeOn, TargetArguments as On};
 use super::added_options::{self, AddedOptions};
 use super::backup::BackupCommand;
 use super::configuration::StandardInput;
@@ -23,11 +28,6 @@ use super::option_changes;
 use super::option_changes::OptionChanges;
 use super::simulate::{SIMULATE_HELP, Simulate};
 pub use super::target::Target;
-use crate::control::Verb;
-
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{OptionalTarget as MaybeOn, TargetArguments as On};
 
 /// Administers replicated volumes and the cluster that serves them.
 #[derive(Clone, Debug, Parser)]
@@ -415,10 +415,10 @@ pub struct Verify {
     /// RESOURCE, RESOURCE/VOLUME or all
     pub target: Target,
     /// Start at this sector, or at a size with K, M or G; by default, where the last verify stopped
-    #[arg(long, short = 's', value_name = "SECTOR", value_parser = crate::config::sectors)]
+    #[arg(long, short = 's', value_name = "SECTOR", value_parser = shimai_config::sectors)]
     pub start: Option<u64>,
     /// Stop before this sector; if given alone, it changes the end of a running verify
-    #[arg(long, short = 'S', value_name = "SECTOR", value_parser = crate::config::sectors)]
+    #[arg(long, short = 'S', value_name = "SECTOR", value_parser = shimai_config::sectors)]
     pub stop: Option<u64>,
 }
 
@@ -429,7 +429,7 @@ pub struct Resize {
     pub target: Target,
     /// New size in sectors, or with K, M or G; it can be smaller than the current size; by default, the largest that fits
     /// both disks
-    #[arg(long, value_name = "SECTORS", value_parser = crate::config::sectors)]
+    #[arg(long, value_name = "SECTORS", value_parser = shimai_config::sectors)]
     pub size: Option<u64>,
     /// Grow while the peer is disconnected; the peer must have enough space when it reconnects
     #[arg(long)]

@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use shimai_io::descriptor_limit;
+use shimai_io::random::random_u64;
+use shimai_nbd::client::ClientEvent;
 
 use super::arguments::{Bench, Common, Target};
 use super::histogram::Histogram;
 use super::nbd::{Connection, ExportAddress, ServerAddress};
-use crate::io::descriptor_limit;
-use crate::io::random::random_u64;
-use crate::nbd::client::ClientEvent;
 
 /// How long to wait for replies before checking the clock.
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);

@@ -5,17 +5,17 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use shimai_cluster::commands;
+use shimai_cluster::commands::{AdminOperation, ParsedCommand};
+use shimai_cluster::configuration::Configuration;
+use shimai_control::{LINE_BYTES_MAX, encode};
+use shimai_io::files;
 
 use super::administer::run_admin_command;
 use super::arguments::{Arguments, Common};
 use super::client::{manager_request, run_manager_command};
 use super::json;
 use super::storage::{fetch_view, saved};
-use crate::cluster::commands;
-use crate::cluster::commands::{AdminOperation, ParsedCommand};
-use crate::cluster::configuration::Configuration;
-use crate::control::{LINE_BYTES_MAX, encode};
-use crate::io::files;
 
 /// Runs the command and returns its exit code if it saves or loads a file. Otherwise returns `None`.
 pub(super) fn perform(arguments: &Arguments, command_line: &[String]) -> anyhow::Result<Option<u8>> {

@@ -5,13 +5,13 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use anyhow::Context;
-
-use super::arguments::{Common, Target};
-use crate::config::{
+use shimai_config::{
     Config, ConfigError, Files, MemoryFiles, ResolveError, Resource, SupportedLimits, Unreadable, default_file,
 };
-use crate::io::{files, interfaces};
-use crate::wire::auth::Hash;
+use shimai_io::{files, interfaces};
+use shimai_wire::auth::Hash;
+
+use super::arguments::{Common, Target};
 
 /// Exit code: an unknown resource.
 pub(super) const EXIT_USAGE: u8 = 1;
@@ -246,7 +246,7 @@ fn resource_section(text: &str, name: &str) -> String {
 /// Returns the peer limit and the hash algorithms that this version supports.
 pub(super) fn supported_limits() -> SupportedLimits {
     SupportedLimits {
-        peers_max: crate::config::MULTI_COPY_PEERS_MAX,
+        peers_max: shimai_config::MULTI_COPY_PEERS_MAX,
         macs: Hash::ALL.into_iter().filter(|hash| hash.is_cryptographic()).map(Hash::name).collect(),
         digests: Hash::ALL.into_iter().map(Hash::name).collect(),
     }

@@ -10,17 +10,18 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
+use shimai_control::split_brain::{SplitBrainReport, SplitBrainVolume, size};
+use shimai_control::status::{PeerStatus, ResourceStatus, VolumeStatus};
+use shimai_control::{Request, Response, Verb};
+use shimai_io::clock::time_of_day;
+use shimai_io::date::date;
+use shimai_model::generation_id::GenerationId;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
 use super::administer::print_failure;
 use super::arguments::{Common, Target};
 use super::client::{daemon_info, send_request};
 use super::language::translated;
-use crate::control::split_brain::{SplitBrainReport, SplitBrainVolume, size};
-use crate::control::status::{PeerStatus, ResourceStatus, VolumeStatus};
-use crate::control::{Request, Response, Verb};
-use crate::io::clock::time_of_day;
-use crate::io::date::date;
-use crate::model::generation_id::GenerationId;
-use crate::model::state::{ConnectionState, DiskState, Role};
 
 /// Exit code: the user did not confirm.
 const EXIT_REFUSED: u8 = 1;
@@ -61,7 +62,7 @@ fn force_losses(common: &Common, target: &Target) -> anyhow::Result<Result<Vec<S
     let of_resource = |status: &ResourceStatus| {
         if let Some(copies) = copies.get(&status.name) {
             let is_inconsistent = status.volumes.iter().any(|volume| volume.disk == DiskState::Inconsistent);
-            let warning = crate::watch::copies::force_warning(&status.name, &status.node_name, is_inconsistent, copies);
+            let warning = shimai_watch::copies::force_warning(&status.name, &status.node_name, is_inconsistent, copies);
             return Vec::from_iter(warning);
         }
         let report = reports.iter().find(|report| report.name == status.name && status.peers.len() < 2);
@@ -261,11 +262,11 @@ mod tests {
     use std::os::unix::net::UnixListener;
 
     use clap::Parser;
+    use shimai_control::encode;
+    use shimai_control::split_brain::Divergence;
 
     use super::*;
-    use crate::cli::arguments::Arguments;
-    use crate::control::encode;
-    use crate::control::split_brain::Divergence;
+    use crate::arguments::Arguments;
 
     #[test]
     fn invalidate_remote_warns_only_about_known_peer_writes() {

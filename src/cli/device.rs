@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use shimai_cluster::agent::AgentResult;
+use shimai_cluster::status::code;
+use shimai_manager::Device;
+use shimai_manager::agents::FrontEnd;
 
 use super::arguments::{Common, Target, TargetArguments};
 use super::configuration::{node, read, resources, volume_configs};
-use crate::cluster::agent::AgentResult;
-use crate::cluster::status::code;
-use crate::manager::Device;
-use crate::manager::agents::FrontEnd;
 
 /// Block devices of volumes.
 #[derive(Clone, Debug, Subcommand)]

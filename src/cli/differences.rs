@@ -1,9 +1,9 @@
 //! The commands `differences` and `repair`.
 
 use clap::Subcommand;
+use shimai_control::{Options, Request, Verb};
 
 use super::arguments::Target;
-use crate::control::{Options, Request, Verb};
 
 /// Commands about the blocks that a verify found to differ.
 #[derive(Clone, Debug, Subcommand)]

@@ -57,7 +57,7 @@ fn print_help_or_error(program: clap::Command, command_line: &[OsString], error:
         _ => remark!("{}", typed.explain(&error)),
     }
     if error.use_stderr() && command_line.iter().any(|word| word == json::OPTION) {
-        json::print_error(crate::api::ErrorKind::Invalid, usage::message(&error), EXIT_USAGE);
+        json::print_error(shimai_api::ErrorKind::Invalid, usage::message(&error), EXIT_USAGE);
     }
     usage_exit(&error)
 }

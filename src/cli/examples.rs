@@ -1,7 +1,8 @@
 //! The examples in the help and the man pages of `shimai`. A test parses each of them.
 
+use shimai_cluster::report::timeline::Language;
+
 use super::language::translate;
-use crate::cluster::report::timeline::Language;
 
 /// Each example's command line and purpose. The line's first argument selects the command whose help shows it.
 const EXAMPLES: &[(&str, &str)] = &[
@@ -119,10 +120,10 @@ pub(super) fn for_command(language: Language, command: &str) -> impl Iterator<It
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use shimai_cluster::commands;
 
     use super::*;
-    use crate::cli::arguments::{Arguments, Command};
-    use crate::cluster::commands;
+    use crate::arguments::{Arguments, Command};
 
     #[test]
     fn every_example_is_a_valid_command_line() {

@@ -5,11 +5,11 @@
 use std::io::Write;
 
 use clap::{Command, CommandFactory};
+use shimai_cluster::commands::{self, CommandSpec};
 
 use super::arguments::Arguments;
 use super::help_layout::{HEADER, WIDTH_MAX, heading, topic, with_help};
 use super::language::{output_language, translated};
-use crate::cluster::commands::{self, CommandSpec};
 
 /// Exit code: there is no such command.
 const EXIT_USAGE: u8 = 1;

@@ -4,10 +4,10 @@
 
 use clap::Command;
 use clap::builder::Styles;
+use shimai_cluster::report::timeline::Language;
 
 use super::examples;
 use super::language::{translate, translate_help};
-use crate::cluster::report::timeline::Language;
 
 /// The commands of the default help, which fits one screen.
 const EVERYDAY: &[&str] = &[
@@ -196,7 +196,7 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
-    use crate::cli::arguments::Arguments;
+    use crate::arguments::Arguments;
 
     fn help(language: Language, program: Command) -> String {
         topic(language, program, ALL).unwrap().render_help().to_string()

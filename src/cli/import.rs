@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use shimai_cluster::commands::foreign::{Imported, Importer};
+use shimai_config::{Config, MemoryFiles, lint_foreign};
+use shimai_io::files;
+use shimai_manager::agents::AgentHost;
 
 use super::arguments::Common;
 use super::configuration::{load, node, supported_limits};
-use crate::cluster::commands::foreign::{Imported, Importer};
-use crate::config::{Config, MemoryFiles, lint_foreign};
-use crate::io::files;
-use crate::manager::agents::AgentHost;
 
 /// Exit code: part of the input cannot be converted.
 const EXIT_CONFIGURATION: u8 = 10;

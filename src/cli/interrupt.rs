@@ -1,10 +1,10 @@
 //! Tells a user who presses Ctrl-C that the daemon continues the operation.
 
 use nix::sys::signal::{SigSet, Signal, raise};
+use shimai_cluster::commands::is_wait_option;
+use shimai_control::{Request, Verb};
 
 use super::language::translated;
-use crate::cluster::commands::is_wait_option;
-use crate::control::{Request, Verb};
 
 /// From now on, SIGINT prints a notice that suggests the command `next`, and then ends the process as usual.
 pub(super) fn explain(next: &'static str) {

@@ -2,8 +2,7 @@
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-
-use crate::io::backend::{self, Preference};
+use shimai_io::backend::{self, Preference};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct IoOptions {

@@ -4,14 +4,14 @@
 
 use serde::Serialize;
 use serde_json::{Value, json};
+use shimai_api::{ApiError, ErrorKind};
+use shimai_control::Response;
+use shimai_model::text::printable;
 
 use super::administer::print_failure;
 use super::arguments::{Arguments, Command};
 use super::client::{ClientError, ResponseStream};
 use super::monitoring::MonitoringCommand;
-use crate::api::{ApiError, ErrorKind};
-use crate::control::Response;
-use crate::model::text::printable;
 
 /// The option, as an argument of a cluster command.
 pub(super) const OPTION: &str = "--json";

@@ -2,15 +2,15 @@
 
 use anyhow::Context;
 use serde_json::{Value, json};
+use shimai_api::{ApiError, ErrorKind};
+use shimai_config::{Lint, lint_foreign};
+use shimai_io::files;
 
 use super::arguments::{Common, Target};
 use super::client::{ClientError, run_manager_command};
 use super::configuration::{
     EXIT_CONFIGURATION, EXIT_USAGE, load, node, read, refuse_volume_target, supported_limits, volume_configs,
 };
-use crate::api::{ApiError, ErrorKind};
-use crate::config::{Lint, lint_foreign};
-use crate::io::files;
 
 /// Prints each finding at once or, for `--json`, collects them.
 struct Findings {

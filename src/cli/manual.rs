@@ -9,12 +9,12 @@ use clap::{Command, CommandFactory};
 use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
+use shimai_cluster::commands;
+use shimai_cluster::report::timeline::Language;
 
 use super::arguments::Arguments;
 use super::language::translate_help;
 use super::{examples, help_layout};
-use crate::cluster::commands;
-use crate::cluster::report::timeline::Language;
 
 /// The addition to the generated bash completion that completes the names of volumes, snapshots and pools.
 const BASH_NAMES: &str = include_str!("complete_names.bash");

@@ -24,11 +24,11 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::socket::{setsockopt, sockopt};
 use sd_notify::NotifyState;
+use shimai_io::nbd_device::{NbdConnection, NbdDevice, become_io_flusher};
+use shimai_io::tcp::{self, StreamOptions};
+use shimai_nbd::terms::Suffix;
 
 use super::nbd::{Connection, ExportAddress, ServerAddress};
-use crate::io::nbd_device::{NbdConnection, NbdDevice, become_io_flusher};
-use crate::io::tcp::{self, StreamOptions};
-use crate::nbd::terms::Suffix;
 
 /// The boot ID and the device number identify this client, even across restarts of `map`.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";

@@ -6,15 +6,15 @@ use std::io::{Read, Write};
 use std::path::Path;
 
 use anyhow::Context;
+use shimai_config::{MetaDisk, Resource, Volume};
+use shimai_engine::offline::{self, CommandOutput, MetadataLocation, NewMetadata, OfflineError};
+use shimai_io::mapped::MappedFile;
+use shimai_metadata::layout::{Format, Placement, Striping};
+use shimai_metadata::probe::Extent;
 
 use super::arguments::{CheckResize, Common, CreateMd, DumpMd, Forced, RestoreMd, SetGi, Target};
 use super::configuration::{is_standard_input, resources};
 use super::language::translated;
-use crate::config::{MetaDisk, Resource, Volume};
-use crate::engine::offline::{self, CommandOutput, MetadataLocation, NewMetadata, OfflineError};
-use crate::io::mapped::MappedFile;
-use crate::metadata::layout::{Format, Placement, Striping};
-use crate::metadata::probe::Extent;
 
 /// Exit code: wrong usage.
 const EXIT_USAGE: u8 = 1;

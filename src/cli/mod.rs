@@ -12,7 +12,7 @@
 
 /// Prints a translated line to standard output, ignoring write errors.
 macro_rules! tell {
-    ($($words:tt)*) => { emit!("{}", $crate::cli::language::translated(&format!($($words)*))) };
+    ($($words:tt)*) => { emit!("{}", $crate::language::translated(&format!($($words)*))) };
 }
 
 /// Prints an untranslated line to standard output, ignoring write errors.
@@ -27,7 +27,7 @@ macro_rules! emit {
 macro_rules! remark {
     ($($words:tt)*) => {{
         use std::io::Write as _;
-        let _ = writeln!(std::io::stderr(), "{}", $crate::cli::language::translated(&format!($($words)*)));
+        let _ = writeln!(std::io::stderr(), "{}", $crate::language::translated(&format!($($words)*)));
     }};
 }
 
@@ -76,10 +76,10 @@ mod tools;
 mod usage;
 mod wait;
 
-pub use crate::client::admin as client;
-use crate::client::nbd;
 pub use dispatch::{parse_arguments, run};
 pub use manual::write_manuals;
+pub use shimai_client::admin as client;
+use shimai_client::nbd;
 pub use tools::{Tool, run_as_tool};
 
 // The names that release 0.1.0 used.

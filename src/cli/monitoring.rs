@@ -8,6 +8,13 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use clap::Subcommand;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use shimai_control::{Request, Response, Verb};
+use shimai_io::{clock, files, terminal};
+use shimai_model::text::printable;
+use shimai_watch::check::{Check, CheckScope, NAMES, evaluate, lag_bytes};
+use shimai_watch::screen::Screen;
+use shimai_watch::view::NodeView;
+use shimai_watch::{Report, runbook, snmp};
 
 use super::arguments::Common;
 use super::client::collect_responses;
@@ -15,13 +22,6 @@ use super::differences::DifferenceCommand;
 use super::language::translated;
 use super::progress::truncate_to_width;
 use super::storage::StorageArguments;
-use crate::control::{Request, Response, Verb};
-use crate::io::{clock, files, terminal};
-use crate::model::text::printable;
-use crate::watch::check::{Check, CheckScope, NAMES, evaluate, lag_bytes};
-use crate::watch::screen::Screen;
-use crate::watch::view::NodeView;
-use crate::watch::{Report, runbook, snmp};
 
 /// The timeout for a report. It is slightly longer than the daemon waits for a resource.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -60,7 +60,7 @@ pub enum MonitoringCommand {
     GuardDevices {
         /// How long a block device waits for the next daemon
         #[arg(long, value_name = "SECONDS", env = "SHIMAI_DEVICE_TIMEOUT")]
-        #[arg(default_value_t = crate::manager::agents::DEVICE_TIMEOUT_SECONDS)]
+        #[arg(default_value_t = shimai_manager::agents::DEVICE_TIMEOUT_SECONDS)]
         #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
         device_timeout: u64,
     },
@@ -205,7 +205,7 @@ fn top_json(common: &Common) -> u8 {
             (!full.report.warnings.is_empty()).into()
         }
         Err(error) => {
-            super::json::print_error(crate::api::ErrorKind::Unavailable, error, 2);
+            super::json::print_error(shimai_api::ErrorKind::Unavailable, error, 2);
             2
         }
     }

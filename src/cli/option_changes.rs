@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::marker::PhantomData;
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
+use shimai_config::check_override;
+use shimai_config::options::{Kind, OptionSpec, Section, Settable};
 
 use super::arguments::Target;
-use crate::config::check_override;
-use crate::config::options::{Kind, OptionSpec, Section, Settable};
 
 /// The option overrides given to command `K`.
 #[derive(Clone, Debug)]
@@ -101,9 +101,10 @@ impl<K: OptionCommand> FromArgMatches for OptionChanges<K> {
 
 #[cfg(test)]
 mod tests {
-    use crate::cli::arguments::Arguments;
-    use crate::control::{Request, Verb};
     use clap::Parser;
+    use shimai_control::{Request, Verb};
+
+    use crate::arguments::Arguments;
 
     fn request(line: &str) -> Result<Request, String> {
         let arguments = Arguments::try_parse_from(line.split(' ')).map_err(|error| error.to_string())?;

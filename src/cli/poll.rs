@@ -5,8 +5,9 @@ use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
+use shimai_control::{Request, Response};
+
 use super::client::{ClientError, ResponseStream, send_request};
-use crate::control::{Request, Response};
 
 /// The line that ends the initial state dump.
 const END_OF_DUMP: &str = "exists -";

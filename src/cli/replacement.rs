@@ -3,15 +3,15 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use shimai_cluster::controller::REPLACEMENT_TIMEOUT;
+use shimai_control::Response;
+use shimai_control::replacement::{CHECK, COMMAND, HANDOVER_FILE, PROBE, READY, START, WAIT};
+use shimai_io::clock;
+use shimai_manager::agents::{KernelDevice, check_devices_outlive_daemon, guard_devices, local_devices};
 
 use super::administer::print_failure;
 use super::arguments::Common;
 use super::client::{ClientError, run_manager_command};
-use crate::cluster::controller::REPLACEMENT_TIMEOUT;
-use crate::control::Response;
-use crate::control::replacement::{CHECK, COMMAND, HANDOVER_FILE, PROBE, READY, START, WAIT};
-use crate::io::clock;
-use crate::manager::agents::{KernelDevice, check_devices_outlive_daemon, guard_devices, local_devices};
 
 /// How long `wait-resume` waits for a daemon that has crashed to be started again.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);

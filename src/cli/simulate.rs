@@ -6,11 +6,10 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
-
-use crate::cluster::cib::Cib;
-use crate::cluster::schedule;
-use crate::cluster::status::Timestamp;
-use crate::io::{clock, files};
+use shimai_cluster::cib::Cib;
+use shimai_cluster::schedule;
+use shimai_cluster::status::Timestamp;
+use shimai_io::{clock, files};
 
 /// Exit code: the file uses an unsupported feature.
 const EXIT_CONFIGURATION: u8 = 10;
@@ -72,7 +71,7 @@ pub(super) fn simulate(options: &Simulate, is_json: bool) -> anyhow::Result<u8> 
         Err(error) => {
             remark!("{path}: {error}");
             if is_json {
-                super::json::print_error(crate::api::ErrorKind::Invalid, error, EXIT_CONFIGURATION);
+                super::json::print_error(shimai_api::ErrorKind::Invalid, error, EXIT_CONFIGURATION);
             }
             return Ok(EXIT_CONFIGURATION);
         }
@@ -81,7 +80,7 @@ pub(super) fn simulate(options: &Simulate, is_json: bool) -> anyhow::Result<u8> 
     let now = cib.taken.unwrap_or(now);
     let plan = schedule(&cib.configuration, &cib.status, now);
     if is_json {
-        super::json::print(&crate::cluster::report::json::plan(&plan));
+        super::json::print(&shimai_cluster::report::json::plan(&plan));
         return Ok(0);
     }
     write!(std::io::stdout(), "{}", super::language::translated(&plan.to_string()))?;

@@ -6,16 +6,16 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use clap::builder::styling::{AnsiColor, Style};
+use shimai_api::view::{
+    CauseView, ConsequenceView, CopyState, HealthStatus, NodeSummary, ServiceSummary, SummaryView, VolumeSummary,
+};
+use shimai_api::{ApiError, ErrorKind, Reply, Request, build};
+use shimai_cluster::catalog::format_size;
+use shimai_cluster::report::health::{Cause, Consequence};
 
 use super::arguments::{Arguments, Command};
 use super::language::translated;
 use super::storage::{call, table};
-use crate::api::view::{
-    CauseView, ConsequenceView, CopyState, HealthStatus, NodeSummary, ServiceSummary, SummaryView, VolumeSummary,
-};
-use crate::api::{ApiError, ErrorKind, Reply, Request, build};
-use crate::cluster::catalog::format_size;
-use crate::cluster::report::health::{Cause, Consequence};
 
 /// Returns the text, or `None` if the command line or the daemon calls for the detailed status.
 pub(super) fn fetch(arguments: &Arguments, timeout: Option<Duration>) -> Result<Option<String>, ApiError> {

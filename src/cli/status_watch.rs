@@ -6,12 +6,13 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
+use shimai_control::{Request, Response};
+use shimai_io::{clock, date::date};
+
 use super::administer::{StatusFormat, width};
 use super::arguments::Arguments;
 use super::client::collect_responses;
 use super::language::translated;
-use crate::control::{Request, Response};
-use crate::io::{clock, date::date};
 
 /// The interval for polling the daemon.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

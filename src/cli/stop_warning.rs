@@ -5,10 +5,11 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
+use shimai_control::{PREVIEW_COMMAND, Request, Verb};
+
 use super::arguments::Common;
 use super::client::run_manager_command;
 use super::confirmation::require_confirmation;
-use crate::control::{PREVIEW_COMMAND, Request, Verb};
 
 /// The command is sent without a warning if the daemon needs longer for its prediction.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(3);

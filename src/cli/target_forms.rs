@@ -2,9 +2,10 @@
 //! `RESOURCE:PEER` is a resource's connection to one peer; it means the resource if the peer name matches.
 //! The daemon acts on all peers of a resource, so its commands refuse this form if there are several.
 
+use shimai_config::{Config, ResolveError};
+
 use super::arguments::{Common, Target};
 use super::configuration;
-use crate::config::{Config, ResolveError};
 
 /// Exit code: there is no such volume.
 const EXIT_USAGE: u8 = 1;
@@ -101,8 +102,9 @@ fn find_by_minor(config: &Config, node: &str, minor: u32, target: &Target) -> Op
 
 #[cfg(test)]
 mod tests {
+    use shimai_config::MemoryFiles;
+
     use super::*;
-    use crate::config::MemoryFiles;
 
     fn config(name: &str) -> Config {
         let text = format!(

@@ -7,19 +7,19 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::Context;
+use shimai_cluster::commands;
+use shimai_cluster::commands::{AdminOperation, ParsedCommand, Since, TimelineOptions};
+use shimai_cluster::configuration::Configuration;
+use shimai_cluster::report::timeline::{TimelineEvent, format_events, format_with_causes};
+use shimai_cluster::status::Timestamp;
+use shimai_control::Response;
+use shimai_io::{clock, date::date};
+use shimai_model::text::single_line;
 
 use super::arguments::Common;
 use super::client::run_manager_command;
 use super::json;
 use super::language::{output_language, translate_template};
-use crate::cluster::commands;
-use crate::cluster::commands::{AdminOperation, ParsedCommand, Since, TimelineOptions};
-use crate::cluster::configuration::Configuration;
-use crate::cluster::report::timeline::{TimelineEvent, format_events, format_with_causes};
-use crate::cluster::status::Timestamp;
-use crate::control::Response;
-use crate::io::{clock, date::date};
-use crate::model::text::single_line;
 
 /// Exit code: invalid arguments.
 const EXIT_USAGE: u8 = 1;

@@ -4,16 +4,17 @@
 
 use std::time::{Duration, Instant};
 
+use shimai_cluster::report::overview::{Overview, VolumeLine};
+use shimai_io::clock;
+use shimai_model::state::Role;
+use shimai_watch::{Report, Warning};
+
 use super::administer::width;
 use super::arguments::Common;
 use super::client::run_manager_command;
 use super::language::translated;
 use super::monitoring;
 use super::progress::{Progress, ProgressLine};
-use crate::cluster::report::overview::{Overview, VolumeLine};
-use crate::io::clock;
-use crate::model::state::Role;
-use crate::watch::{Report, Warning};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How many polls in a row must agree. This member may not yet have applied a change that another one has committed.

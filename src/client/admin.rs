@@ -7,9 +7,9 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::control::status::DaemonInfo;
-use crate::control::{DecodeError, LINE_BYTES_MAX, Request, Response, Verb, decode_response, encode};
-use crate::io::clock;
+use shimai_control::status::DaemonInfo;
+use shimai_control::{DecodeError, LINE_BYTES_MAX, Request, Response, Verb, decode_response, encode};
+use shimai_io::clock;
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
@@ -102,7 +102,8 @@ pub fn send_request(
 }
 
 /// Sends `request` and collects all responses. A refusal or failure becomes an error with the daemon's message.
-pub(crate) fn collect_responses(socket: &Path, request: Request, timeout: Duration) -> anyhow::Result<Vec<Response>> {
+#[doc(hidden)]
+pub fn collect_responses(socket: &Path, request: Request, timeout: Duration) -> anyhow::Result<Vec<Response>> {
     let mut replies = send_request(socket, request, Some(timeout))?;
     let mut lines = Vec::new();
     while let Some(line) = replies.next_response()? {
@@ -115,7 +116,8 @@ pub(crate) fn collect_responses(socket: &Path, request: Request, timeout: Durati
 }
 
 /// Facts about the daemon's process. Empty if the daemon does not know the request or does not reply.
-pub(crate) fn daemon_info(socket: &Path) -> DaemonInfo {
+#[doc(hidden)]
+pub fn daemon_info(socket: &Path) -> DaemonInfo {
     let mut request = Request::new(Verb::Version, None);
     request.options.json = true;
     match collect_responses(socket, request, LOCK_WITHOUT_SOCKET_TIMEOUT).as_deref() {
@@ -125,14 +127,16 @@ pub(crate) fn daemon_info(socket: &Path) -> DaemonInfo {
 }
 
 /// Builds a request that passes the command `arguments` to the cluster manager.
-pub(crate) fn manager_request<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Request {
+#[doc(hidden)]
+pub fn manager_request<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Request {
     let mut request = Request::new(Verb::Cluster, None);
     request.options.words = arguments.into_iter().map(str::to_owned).collect();
     request
 }
 
 /// Sends a command to the cluster manager. Returns its text output, or the refusal or failure response.
-pub(crate) fn run_manager_command<'a>(
+#[doc(hidden)]
+pub fn run_manager_command<'a>(
     socket: &Path,
     arguments: impl IntoIterator<Item = &'a str>,
     timeout: Option<Duration>,
@@ -150,7 +154,8 @@ pub(crate) fn run_manager_command<'a>(
 
 /// Connects to the admin socket. Retries briefly, because a starting or stopping daemon holds its lock without a
 /// socket.
-pub(crate) fn connect(socket: &Path) -> Result<UnixStream, ClientError> {
+#[doc(hidden)]
+pub fn connect(socket: &Path) -> Result<UnixStream, ClientError> {
     let deadline = Instant::now() + LOCK_WITHOUT_SOCKET_TIMEOUT;
     loop {
         let source = match UnixStream::connect(socket) {
@@ -256,10 +261,12 @@ fn describe_request(request: &Request) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::control::decode_request;
     use std::os::unix::net::UnixListener;
     use std::thread::JoinHandle;
+
+    use shimai_control::decode_request;
+
+    use super::*;
 
     /// Starts a mock daemon that reads one request and sends `lines`. The connection stays open until the thread's
     /// result is dropped.

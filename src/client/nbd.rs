@@ -1,6 +1,6 @@
 //! An NBD client connection, which drives the protocol state machine over a non-blocking socket.
 
-pub(crate) mod tls;
+pub mod tls;
 
 use std::io::ErrorKind;
 use std::net::{TcpStream, ToSocketAddrs};
@@ -14,14 +14,13 @@ use bytes::{Buf, Bytes, BytesMut};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{MsgFlags, recv, send};
-
-use crate::io::buffer::{AlignedBuffer, BufferPool};
-use crate::io::nbd_device::NbdConnection;
-use crate::io::unix;
-use crate::nbd::client::{Client, ClientEvent, Replies};
-use crate::nbd::negotiation::NameError;
-use crate::nbd::uri;
-use crate::nbd::wire::STRING_BYTES_MAX;
+use shimai_io::buffer::{AlignedBuffer, BufferPool};
+use shimai_io::nbd_device::NbdConnection;
+use shimai_io::unix;
+use shimai_nbd::client::{Client, ClientEvent, Replies};
+use shimai_nbd::negotiation::NameError;
+use shimai_nbd::uri;
+use shimai_nbd::wire::STRING_BYTES_MAX;
 
 /// The size of the general receive buffer.
 const RECEIVE_BYTES: usize = 256 << 10;
@@ -40,14 +39,14 @@ const PORT: u16 = 10809;
 
 /// The address of an NBD export: its server and its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ExportAddress {
-    pub(crate) server: ServerAddress,
-    pub(crate) export: String,
+pub struct ExportAddress {
+    pub server: ServerAddress,
+    pub export: String,
 }
 
 /// The socket address of an NBD server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ServerAddress {
+pub enum ServerAddress {
     Unix(PathBuf),
     /// Host and port.
     Tcp(String, u16),
@@ -99,7 +98,7 @@ fn unescaped(part: &str) -> anyhow::Result<String> {
 }
 
 /// A client connection to an open NBD export.
-pub(crate) struct Connection {
+pub struct Connection {
     socket: OwnedFd,
     client: Client,
     out: BytesMut,
@@ -111,28 +110,28 @@ pub(crate) struct Connection {
     large_payload: Option<(AlignedBuffer, usize)>,
     events: Vec<ClientEvent>,
     /// Size of the export.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     flags: u16,
 }
 
 impl Connection {
     /// Opens an export.
-    pub(crate) fn open(address: &ExportAddress) -> anyhow::Result<Self> {
+    pub fn open(address: &ExportAddress) -> anyhow::Result<Self> {
         Self::open_with_timeout(address, OPEN_TIMEOUT)
     }
 
     /// Opens an export, with the given `timeout`.
-    pub(crate) fn open_with_timeout(address: &ExportAddress, timeout: Duration) -> anyhow::Result<Self> {
+    pub fn open_with_timeout(address: &ExportAddress, timeout: Duration) -> anyhow::Result<Self> {
         Self::negotiate(address, Replies::Structured(None), timeout, &|_| Ok(()))
     }
 
     /// Opens an export, and negotiates the metadata `context` for block status queries.
-    pub(crate) fn open_with_context(address: &ExportAddress, context: &str) -> anyhow::Result<Self> {
+    pub fn open_with_context(address: &ExportAddress, context: &str) -> anyhow::Result<Self> {
         Self::negotiate(address, Replies::Structured(Some(context)), OPEN_TIMEOUT, &|_| Ok(()))
     }
 
     /// Opens an export for the kernel's driver.
-    pub(crate) fn open_for_kernel(address: &ExportAddress, configure: Configure<'_>) -> anyhow::Result<NbdConnection> {
+    pub fn open_for_kernel(address: &ExportAddress, configure: Configure<'_>) -> anyhow::Result<NbdConnection> {
         let Self { socket, bytes, flags, .. } = Self::negotiate(address, Replies::Simple, OPEN_TIMEOUT, configure)?;
         Ok(NbdConnection { socket, bytes, flags })
     }
@@ -188,12 +187,12 @@ impl Connection {
     }
 
     /// Returns the protocol state machine and the send buffer, for encoding requests.
-    pub(crate) fn requests(&mut self) -> (&mut Client, &mut BytesMut) {
+    pub fn requests(&mut self) -> (&mut Client, &mut BytesMut) {
         (&mut self.client, &mut self.out)
     }
 
     /// Sends queued requests and returns the events received. Returns none if the socket stays idle for `timeout`.
-    pub(crate) fn exchange(&mut self, timeout: Duration) -> anyhow::Result<Vec<ClientEvent>> {
+    pub fn exchange(&mut self, timeout: Duration) -> anyhow::Result<Vec<ClientEvent>> {
         let mut has_waited = false;
         loop {
             // A server that has closed the connection may have sent error replies first, and those say why.
@@ -270,7 +269,7 @@ impl Connection {
     }
 
     /// Sends the disconnect command and closes the connection.
-    pub(crate) fn close(mut self) {
+    pub fn close(mut self) {
         self.client.disconnect(&mut self.out);
         let _ = self.send();
     }
@@ -278,7 +277,7 @@ impl Connection {
 
 /// Connects over TCP, retrying with short timeouts. The kernel retransmits a lost SYN only after a second, and a moving
 /// virtual IP may be reachable sooner.
-pub(crate) fn connect_tcp(host: &str, port: u16, timeout: Duration) -> anyhow::Result<TcpStream> {
+pub fn connect_tcp(host: &str, port: u16, timeout: Duration) -> anyhow::Result<TcpStream> {
     let mut addresses = (host, port).to_socket_addrs().with_context(|| format!("{host} has no address"))?;
     let address = addresses.next().with_context(|| format!("{host} has no address"))?;
     let (started, mut wait) = (Instant::now(), FIRST_CONNECT_TIMEOUT);

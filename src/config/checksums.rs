@@ -2,33 +2,35 @@
 
 use std::time::Duration;
 
+use shimai_model::interval::parse_interval;
+
 use super::check::volumes_of;
 use super::merged_options::MergedOptions;
 use super::options::{self, Section, Unit};
 use super::syntax::{Options, ResourceConfig, Sections, VolumeConfig};
 use super::{Config, Resource, number};
-use crate::model::interval::parse_interval;
 
 /// The option whose value is an interval such as `30d`. The released `Kind` has no variant for that.
 pub(super) const SCRUB_INTERVAL: &str = "scrub-interval";
 
 /// How one copy of a volume keeps and checks its block checksums.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ChecksumConfig {
-    pub(crate) is_enabled: bool,
+#[doc(hidden)]
+pub struct ChecksumConfig {
+    pub is_enabled: bool,
     /// The file or device that holds the table. With `None`, the table lies behind the data.
-    pub(crate) disk: Option<String>,
+    pub disk: Option<String>,
     /// The most memory for cached checksums. With `None`, the machine's memory decides.
-    pub(crate) cache_bytes: Option<u64>,
+    pub cache_bytes: Option<u64>,
     /// The time between two scrubs. `None` means that no scrub is scheduled.
-    pub(crate) scrub_interval: Option<Duration>,
+    pub scrub_interval: Option<Duration>,
     /// The most bytes per second that a scrub reads. With `None`, the scrub paces itself.
-    pub(crate) scrub_rate: Option<u64>,
+    pub scrub_rate: Option<u64>,
 }
 
 impl ChecksumConfig {
     /// Builds the options from the valid values that `written` returns by name, and from the defaults.
-    pub(crate) fn parse<'a>(written: impl Fn(&str) -> Option<&'a str>) -> Self {
+    pub fn parse<'a>(written: impl Fn(&str) -> Option<&'a str>) -> Self {
         let text = |name| written(name).or_else(|| options::find(Section::Disk, name)?.default).unwrap_or_default();
         let bytes =
             |name, unit: Unit| number::parse(text(name), unit).ok()?.checked_mul(unit.scale()).filter(|it| *it != 0);
@@ -44,7 +46,8 @@ impl ChecksumConfig {
 
 impl Config {
     /// Returns the checksum options of each volume of a resource that was resolved from this configuration.
-    pub(crate) fn checksums(&self, resolved: &Resource) -> Vec<ChecksumConfig> {
+    #[doc(hidden)]
+    pub fn checksums(&self, resolved: &Resource) -> Vec<ChecksumConfig> {
         let Some(resource) = self.lookup(&resolved.name) else { return Vec::new() };
         let host = resource.hosts.iter().find(|host| host.name() == resolved.me.name);
         let written = host.map(|host| volumes_of(resource, host)).unwrap_or_default();
@@ -75,8 +78,8 @@ pub(super) fn scrub_interval(text: &str) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::options::Settable;
-    use crate::config::{MemoryFiles, OptionOverride};
+    use crate::options::Settable;
+    use crate::{MemoryFiles, OptionOverride};
 
     fn load(common: &str, on_a: &str) -> Option<Config> {
         let text = format!(

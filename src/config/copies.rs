@@ -9,25 +9,30 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(crate) use self::error::CopySetError;
+use shimai_model::copies::{CopyHost, CopySet, HOSTS_MAX};
+
+#[doc(hidden)]
+pub use self::error::CopySetError;
 use super::resolve;
 use super::syntax::{Document, HostKind};
 use super::value::{Address, Fencing, Quorum, ReplicationProtocol, Resource};
-use crate::model::copies::{CopyHost, CopySet, HOSTS_MAX};
 
 /// The most peers that a host of a multi-copy resource can have.
-pub(crate) const MULTI_COPY_PEERS_MAX: usize = HOSTS_MAX - 1;
+#[doc(hidden)]
+pub const MULTI_COPY_PEERS_MAX: usize = HOSTS_MAX - 1;
 
 /// The replication rules of a resource. Code that has a variant for each matches on this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Rules {
+#[doc(hidden)]
+pub enum Rules {
     Pair,
     MultiCopy,
 }
 
 impl Resource {
     /// Whether the resource follows the multi-copy rules: it has several peers, one peer and a `quorum`, or a single copy.
-    pub(crate) fn is_multi_copy(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_multi_copy(&self) -> bool {
         match self.peers.len() {
             0 => self.allows_single_copy(),
             1 => self.options.quorum != Quorum::Off,
@@ -42,12 +47,14 @@ impl Resource {
             && self.options.quorum_minimum_redundancy == Quorum::Count(1)
     }
 
-    pub(crate) fn rules(&self) -> Rules {
+    #[doc(hidden)]
+    pub fn rules(&self) -> Rules {
         if self.is_multi_copy() { Rules::MultiCopy } else { Rules::Pair }
     }
 
     /// Refuses the settings of this host that the multi-copy rules do not support.
-    pub(crate) fn check_multi_copy(&self) -> Result<(), CopySetError> {
+    #[doc(hidden)]
+    pub fn check_multi_copy(&self) -> Result<(), CopySetError> {
         let (name, host) = (&self.name, &self.me.name);
         if self.peers.len() > MULTI_COPY_PEERS_MAX {
             let count = self.peers.len() + 1;

@@ -4,6 +4,8 @@
 //! connection with both addresses. shimai never reads it back. It differs from `drbdadm` in two ways: the template
 //! element is closed, so that the XML is well-formed, and shimai's own options are included.
 
+use shimai_model::text::xml as escaped;
+
 use super::check::volumes_of;
 use super::options::{Section, Settable};
 use super::resolve::is_own;
@@ -12,7 +14,6 @@ use super::syntax::{
     PathConfig, Proxy, ResourceConfig, Sections, VolumeConfig,
 };
 use super::value::Address;
-use crate::model::text::xml as escaped;
 
 /// The options that `drbdadm` parses but omits from the XML.
 const OMITTED_OPTIONS: [&str; 2] = ["become-primary-on", "stacked-timeouts"];

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::wildcard;
+use shimai_model::wildcard;
 
 /// The parser's file access. Paths are strings because a configuration names its files in text.
 pub trait Files {

@@ -39,11 +39,14 @@ mod value;
 
 use core::net::IpAddr;
 
-pub(crate) use checksums::ChecksumConfig;
-pub(crate) use copies::{CopySetError, MULTI_COPY_PEERS_MAX, Rules};
+#[doc(hidden)]
+pub use checksums::ChecksumConfig;
+#[doc(hidden)]
+pub use copies::{CopySetError, MULTI_COPY_PEERS_MAX, Rules};
 pub use error::{ConfigError, ConfigErrorKind, Place, ResolveError};
 pub use files::{Files, MemoryFiles, Unreadable, default_file};
-pub(crate) use lint::copies::is_ignored_by_copies;
+#[doc(hidden)]
+pub use lint::copies::is_ignored_by_copies;
 pub use lint::foreign::lint_foreign;
 pub use lint::{Lint, SupportedLimits};
 pub use number::sectors;
@@ -85,7 +88,8 @@ impl Config {
     }
 
     /// Adds the resources of `other`, in place of those with the same names.
-    pub(crate) fn add_resources(&mut self, other: Self) {
+    #[doc(hidden)]
+    pub fn add_resources(&mut self, other: Self) {
         self.document.resources.retain(|resource| other.lookup(&resource.name).is_none());
         self.document.resources.extend(other.document.resources);
     }
@@ -121,7 +125,8 @@ impl Config {
     }
 
     /// Returns the copy set of a multi-copy resource, or a message that says why it cannot run.
-    pub(crate) fn copy_set(&self, name: &str) -> Result<crate::model::copies::CopySet, CopySetError> {
+    #[doc(hidden)]
+    pub fn copy_set(&self, name: &str) -> Result<shimai_model::copies::CopySet, CopySetError> {
         copies::copy_set(&self.document, name)
     }
 

@@ -4,7 +4,8 @@ use super::value::{Peer, Resource};
 
 impl Resource {
     /// A warning with its fix for each peer that is reached with neither a shared secret nor TLS.
-    pub(crate) fn link_warnings(&self) -> Vec<String> {
+    #[doc(hidden)]
+    pub fn link_warnings(&self) -> Vec<String> {
         // A secret without an algorithm is ignored, as in DRBD.
         let is_open =
             |peer: &&Peer| !peer.net.tls && (peer.net.cram_hmac_alg.is_none() || peer.net.shared_secret.is_none());
@@ -22,7 +23,7 @@ impl Resource {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{Config, MemoryFiles};
+    use crate::{Config, MemoryFiles};
 
     #[test]
     fn link_is_reported_unless_it_has_tls_or_a_secret_with_an_algorithm() {

@@ -105,7 +105,8 @@ impl Settable {
 }
 
 /// Whether an option can go from one cluster to another: it is no program or path, and no part of the authentication.
-pub(crate) fn is_portable(name: &str) -> bool {
+#[doc(hidden)]
+pub fn is_portable(name: &str) -> bool {
     let spec = [Section::Net, Section::Disk, Section::Options].into_iter().find_map(|section| find(section, name));
     spec.is_some_and(|spec| !matches!(spec.kind, Kind::Text(_)) || name.ends_with("-alg") || name == "scrub-interval")
         && !["tls", "cram-hmac-alg"].contains(&name)
@@ -543,7 +544,7 @@ table! {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::number;
+    use crate::number;
 
     #[test]
     fn option_names_are_unique_within_a_section() {

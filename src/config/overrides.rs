@@ -35,7 +35,7 @@ impl OptionOverride {
     fn line(&self) -> Result<OptionLine, ConfigErrorKind> {
         let Some(spec) = self.of.find(&self.name) else {
             let (name, section) = (self.name.clone(), self.of.command().to_owned());
-            let nearest = crate::model::names::nearest(&self.name, self.of.specs().map(|spec| spec.name));
+            let nearest = shimai_model::names::nearest(&self.name, self.of.specs().map(|spec| spec.name));
             return Err(ConfigErrorKind::UnknownName { name, section, nearest });
         };
         number::check(spec, &self.value)?;
@@ -111,7 +111,7 @@ fn for_each_disk_scope(resource: &mut ResourceConfig, only: Option<u16>, mut add
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::MemoryFiles;
+    use crate::MemoryFiles;
 
     fn new_override(of: Settable, volume: Option<u16>, name: &str, value: &str) -> OptionOverride {
         OptionOverride { of, volume, name: name.into(), value: value.into() }

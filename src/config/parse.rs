@@ -198,7 +198,7 @@ pub(super) fn unknown<'a>(
     section: &str,
     known: impl Iterator<Item = &'a str>,
 ) -> ConfigError {
-    let nearest = crate::model::names::nearest(name, known);
+    let nearest = shimai_model::names::nearest(name, known);
     ConfigError::new(
         place,
         ConfigErrorKind::UnknownName { name: name.to_owned(), section: section.to_owned(), nearest },

@@ -2,12 +2,13 @@
 
 use std::ops::RangeInclusive;
 
+use shimai_model::ids::NodeId;
+
 use super::error::{ConfigError, ConfigErrorKind, Place};
 use super::lexer::{STRING_LIMIT, TokenKind};
 use super::options::Section;
 use super::parse::{Cursor, expected, unknown};
 use super::syntax::{DeviceConfig, HostConfig, HostKind, Located, MetaConfig, Options, VolumeConfig};
-use crate::model::ids::NodeId;
 
 /// Highest volume number: the wire protocol has 16 bits for it.
 pub(super) const VOLUME_MAX: u16 = u16::MAX;

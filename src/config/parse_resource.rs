@@ -135,7 +135,7 @@ fn complete_short_names(resource: &mut ResourceConfig) {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{Config, MemoryFiles};
+    use crate::{Config, MemoryFiles};
 
     #[test]
     fn connection_names_a_host_without_its_domain_unless_that_is_ambiguous() {

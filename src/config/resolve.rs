@@ -7,6 +7,8 @@ use core::net::IpAddr;
 use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
 
+use shimai_model::ids::{NodeId, VolumeNumber};
+
 use super::check::volumes_of;
 use super::error::{Place, ResolveError};
 use super::merged_options;
@@ -17,7 +19,6 @@ use super::syntax::{
     VolumeConfig,
 };
 use super::value::{Address, Host, MetaDisk, Peer, PeerVolume, Resource, Volume};
-use crate::model::ids::{NodeId, VolumeNumber};
 
 /// Resolves resource `name` for `node`. If no host has that name, uses the floating host with one of `addresses`.
 pub(super) fn resource(

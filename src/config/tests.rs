@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
+use shimai_model::ids::{NodeId, VolumeNumber};
 
 use super::*;
-use crate::model::ids::{NodeId, VolumeNumber};
 
 const TWO: &str = r#"
 on alice { device /dev/drbd0; disk /dev/sdb1; meta-disk internal; address 10.0.0.1:7789; }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use crate::model::ids::{NodeId, VolumeNumber};
+use shimai_model::ids::{NodeId, VolumeNumber};
 
 /// Defines an enum for a keyword option, with conversions to and from the keywords.
 macro_rules! choices {
@@ -259,7 +259,8 @@ pub struct Address {
 impl Address {
     /// The IP address, unless `host` is malformed or names an interface. As in `drbdsetup`, a part of an IPv4 address that begins
     /// with 0 is octal.
-    pub(crate) fn ip(&self) -> Option<IpAddr> {
+    #[doc(hidden)]
+    pub fn ip(&self) -> Option<IpAddr> {
         let octet = |part: &str| {
             let is_number = (1..=3).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit());
             u8::from_str_radix(part, if part.starts_with('0') { 8 } else { 10 }).ok().filter(|_| is_number)

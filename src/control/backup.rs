@@ -5,12 +5,14 @@ use serde::{Deserialize, Serialize};
 use super::checkpoint::CheckpointStatus;
 
 /// The first argument of a cluster request whose second argument is a [`BackupRequest`] in JSON.
-pub(crate) const COMMAND: &str = "prepare-backup";
+#[doc(hidden)]
+pub const COMMAND: &str = "prepare-backup";
 
 /// What a backup needs from the daemon.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum BackupRequest {
+#[doc(hidden)]
+pub enum BackupRequest {
     /// Creates a checkpoint while the cluster's mount is frozen. With `waits`, a running backup ends first. The daemon sends
     /// progress at once and every second, and then a [`FlushedCheckpoint`].
     Checkpoint { resource: String, since: Option<String>, waits: bool },
@@ -20,9 +22,10 @@ pub(crate) enum BackupRequest {
 
 /// A new checkpoint.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct FlushedCheckpoint {
+#[doc(hidden)]
+pub struct FlushedCheckpoint {
     /// `None` if it was deleted at once.
-    pub(crate) created: Option<CheckpointStatus>,
+    pub created: Option<CheckpointStatus>,
     /// Why the checkpoint may lack data that was written to the mount.
-    pub(crate) flush_error: Option<String>,
+    pub flush_error: Option<String>,
 }

@@ -3,24 +3,27 @@
 use serde::{Deserialize, Serialize};
 
 /// The first argument of a cluster request whose other arguments are a resource, and a [`Step`] in JSON.
-pub(crate) const COMMAND: &str = "backup-step";
+#[doc(hidden)]
+pub const COMMAND: &str = "backup-step";
 
 /// What the daemon needs to know about one backup.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct BackupSummary {
-    pub(crate) location: String,
-    pub(crate) checkpoint: u64,
+#[doc(hidden)]
+pub struct BackupSummary {
+    pub location: String,
+    pub checkpoint: u64,
     /// The id of the volume that it was taken from, and the file system that the cluster mounted there.
-    pub(crate) volume_id: Option<u64>,
-    pub(crate) fs: Option<String>,
+    pub volume_id: Option<u64>,
+    pub fs: Option<String>,
     /// Whether the operator has asked for the latest backup, and not for this one by its number.
-    pub(crate) is_latest: bool,
+    pub is_latest: bool,
 }
 
 /// A request, whose reply is a [`StepReply`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Step {
+#[doc(hidden)]
+pub enum Step {
     /// Records a new backup.
     Taken(BackupSummary),
     /// Checks that the cluster knows no newer backup, and whether a restore could keep the data that it replaces.
@@ -36,15 +39,16 @@ pub(crate) enum Step {
 /// The reply to a [`Step`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct StepReply {
+#[doc(hidden)]
+pub struct StepReply {
     /// The id of the restore, if the catalog records it.
-    pub(crate) id: Option<u64>,
+    pub id: Option<u64>,
     /// The snapshot of the replaced data.
-    pub(crate) snapshot: Option<String>,
+    pub snapshot: Option<String>,
     /// Why a volume can have no such snapshot.
-    pub(crate) obstacle: Option<String>,
+    pub obstacle: Option<String>,
     /// Whether the volume is from `volume create --from-backup`, and has never been complete.
-    pub(crate) awaits_backup: bool,
+    pub awaits_backup: bool,
     /// The daemon's node.
-    pub(crate) node: String,
+    pub node: String,
 }

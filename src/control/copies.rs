@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-
-use crate::model::copies::CopyFault;
+use shimai_model::copies::CopyFault;
 
 /// What one node knows about the copies of a resource. Only the Primary knows the state of the other copies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +32,20 @@ pub struct CopyStatus {
     pub copies: Vec<CopyDetail>,
     /// The running or last verify of each volume that has had one since this node became Primary.
     pub verify: Vec<VerifyStatus>,
+}
+
+impl CopyStatus {
+    /// The hosts that have a disk.
+    #[doc(hidden)]
+    pub fn disks(&self) -> impl Iterator<Item = &CopyDetail> {
+        self.copies.iter().filter(|copy| !copy.is_diskless)
+    }
+
+    /// The size of the in-sync set.
+    #[doc(hidden)]
+    pub fn in_sync_count(&self) -> usize {
+        self.disks().filter(|copy| copy.is_in_sync_set).count()
+    }
 }
 
 /// One host of a multi-copy resource.
@@ -96,7 +109,8 @@ pub struct VerifyStatus {
 
 impl VerifyStatus {
     /// The amount of data that differs. A block counts once for each copy that is outvoted there.
-    pub(crate) fn differing_kib(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn differing_kib(&self) -> u64 {
         self.outvoted_kib.values().sum::<u64>() + self.undecided_kib
     }
 }

@@ -1,9 +1,10 @@
 //! Encodes admin socket messages as JSON lines, and decodes lines from untrusted input.
 
-use super::message::{Options, Request, Response};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+
+use super::message::{Options, Request, Response};
 
 /// The longest line that the CLI or the daemon accepts. A status takes about one kilobyte per volume.
 pub const LINE_BYTES_MAX: usize = 1 << 20;
@@ -156,9 +157,10 @@ fn options(value: Value) -> Result<Options, DecodeError> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::control::message::Verb;
     use proptest::prelude::*;
+
+    use super::*;
+    use crate::message::Verb;
 
     fn error(line: &str) -> String {
         decode_request(line.as_bytes()).expect_err("the line is bad").to_string()
@@ -187,7 +189,7 @@ mod tests {
                 rate_bytes_per_s: Some(1 << 30),
                 seconds_left: None,
             },
-            Response::refused(crate::control::StateRefusal::NoUpToDateDisk, Some("connect data".into())),
+            Response::refused(crate::StateRefusal::NoUpToDateDisk, Some("connect data".into())),
             Response::Failed { code: None, exit: 20, sentence: "two\nlines".into(), next: None },
             Response::Status(Vec::new()),
             Response::Text("Primary/Secondary".into()),

@@ -1,11 +1,13 @@
 //! The requests that the CLI sends to the daemon, and the daemon's responses.
 
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
 use super::names::{self, Named};
 use super::refusal::{ConfigurationRefusal, StateRefusal};
 use super::status::ResourceStatus;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::collections::BTreeMap;
-use std::fmt;
 
 /// Defines the `Verb` enum and its names from one row per verb: the variant, then the name on the command line.
 macro_rules! verbs {

@@ -11,18 +11,23 @@
 //!
 //! The socket is in `cli::client` and `daemon`. `replica` decides whether a request is allowed.
 
-pub(crate) mod backup;
-pub(crate) mod backup_record;
-pub(crate) mod causes;
+#[doc(hidden)]
+pub mod backup;
+#[doc(hidden)]
+pub mod backup_record;
+#[doc(hidden)]
+pub mod causes;
 pub mod checkpoint;
 pub mod checksums;
 pub mod copies;
-pub(crate) mod identity;
+#[doc(hidden)]
+pub mod identity;
 mod line;
 pub mod message;
 mod names;
 pub mod refusal;
-pub(crate) mod replacement;
+#[doc(hidden)]
+pub mod replacement;
 pub mod split_brain;
 pub mod status;
 pub mod vitals;
@@ -32,4 +37,5 @@ pub use message::{Options, Request, Response, Verb};
 pub use refusal::{ConfigurationRefusal, StateRefusal};
 
 /// The first word of a `cluster` request that asks which volumes the command in the other words would stop.
-pub(crate) const PREVIEW_COMMAND: &str = "preview";
+#[doc(hidden)]
+pub const PREVIEW_COMMAND: &str = "preview";

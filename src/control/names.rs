@@ -2,9 +2,9 @@
 //!
 //! Use it as `#[serde(with = "names")]`. This keeps serde out of the `model` crate.
 
-use crate::model::state::{ConnectionState, DiskState, Role};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serializer};
+use shimai_model::state::{ConnectionState, DiskState, Role};
 
 /// An enum whose values each have a unique name.
 pub(super) trait Named: Copy + 'static {

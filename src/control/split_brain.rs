@@ -1,10 +1,10 @@
 //! The split-brain report, as text and JSON: what each node changed while disconnected, and the undo snapshot of
 //! discarded data.
 
-use serde::{Deserialize, Serialize};
 use std::fmt::Write as _;
 
-use crate::model::state::ConnectionState;
+use serde::{Deserialize, Serialize};
+use shimai_model::state::ConnectionState;
 
 /// The split-brain report for one resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,7 +104,8 @@ impl SplitBrainReport {
     }
 
     /// Renders only the undo snapshots. Each line begins with a line break.
-    pub(crate) fn undo_text(&self, date: fn(u64) -> String) -> String {
+    #[doc(hidden)]
+    pub fn undo_text(&self, date: fn(u64) -> String) -> String {
         let mut out = String::new();
         for volume in self.volumes.iter().filter(|volume| volume.kept.is_some()) {
             let mut line = |text: String| out.extend(["\n", &text]);

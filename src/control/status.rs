@@ -9,22 +9,26 @@ mod daemon_info;
 pub mod events;
 mod json;
 mod proc_drbd;
-#[cfg(test)]
-pub(crate) mod samples;
+// The unit tests of other packages use these too.
+#[doc(hidden)]
+pub mod samples;
 mod shell;
 mod text;
 
-pub(crate) use daemon_info::{BlockDevice, DaemonInfo};
+use core::net::SocketAddr;
+
+#[doc(hidden)]
+pub use daemon_info::{BlockDevice, DaemonInfo};
 pub use json::json;
-pub(crate) use json::json_with;
+#[doc(hidden)]
+pub use json::json_with;
 pub use proc_drbd::proc_drbd;
+use serde::{Deserialize, Serialize};
 pub use shell::shell;
+use shimai_model::state::{ConnectionState, DiskState, Role};
 pub use text::{RenderOptions, text};
 
 use super::names;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use core::net::SocketAddr;
-use serde::{Deserialize, Serialize};
 
 /// The status of a resource, including its volumes and peers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -283,7 +287,8 @@ pub struct SyncStatus {
 
 impl ResourceStatus {
     /// The peer to show in a format that has room for one: the Primary, or else the peer in the worst state.
-    pub(crate) fn main_peer(&self) -> Option<&PeerStatus> {
+    #[doc(hidden)]
+    pub fn main_peer(&self) -> Option<&PeerStatus> {
         self.peers.iter().min_by_key(|peer| {
             let is_resyncing = peer.volumes.iter().any(|volume| volume.replication > ConnectionState::Connected);
             let disk = peer.volumes.iter().map(|volume| volume.peer_disk).min();
@@ -292,7 +297,8 @@ impl ResourceStatus {
     }
 
     /// How much of a volume differs from the peer's copy although both are connected and UpToDate: what a verify has found.
-    pub(crate) fn differing_kib(&self, link: &PeerVolumeStatus) -> u64 {
+    #[doc(hidden)]
+    pub fn differing_kib(&self, link: &PeerVolumeStatus) -> u64 {
         use ConnectionState as C;
         if self.peers.len() > 1 {
             // A verify of several copies marks nothing. These are marks that the Primary has yet to clear.
@@ -374,14 +380,14 @@ const fn yes_no(value: bool) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::{Response, decode_response, encode};
+    use crate::{Response, decode_response, encode};
 
     #[test]
     fn status_round_trips_and_is_far_below_the_line_limit() {
         for status in [samples::pair(), samples::second_volume(), samples::syncing()] {
             let response = Response::Status(vec![status]);
             let line = encode(&response);
-            assert!(line.len() < crate::control::LINE_BYTES_MAX / 100, "{} bytes", line.len());
+            assert!(line.len() < crate::LINE_BYTES_MAX / 100, "{} bytes", line.len());
             assert_eq!(decode_response(&line), Ok(response));
         }
     }

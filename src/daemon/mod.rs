@@ -19,7 +19,7 @@
 
 mod devices;
 mod host;
-pub mod indices;
+
 mod member;
 mod monitoring;
 mod node;
@@ -32,14 +32,14 @@ mod storage;
 mod tests;
 mod transport;
 
-pub use crate::manager::agents::{
+pub use host::arguments::{Arguments, Invocation, TlsMode};
+pub use shimai_manager::agents::{
     DEVICE_TIMEOUT, GROW_DEVICES, IN_CGROUP, run_as_file_system_helper, run_device_timeout, run_grow_devices,
     run_in_cgroup,
 };
-pub use host::arguments::{Arguments, Invocation, TlsMode};
-pub use start::{run, run_invocation};
-pub use storage::backups::run_as_backup_worker;
-
+pub use shimai_orders as indices;
 // The names that release 0.1.0 used.
 #[doc(hidden)]
-pub use self::indices as places;
+pub use shimai_orders as places;
+pub use start::{run, run_invocation};
+pub use storage::backups::run_as_backup_worker;

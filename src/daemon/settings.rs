@@ -14,6 +14,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use shimai_config::{OnNoData, Quorum, Resource};
+use shimai_control::status::events::HandlerCall;
+use shimai_engine::specification::LOCK_TIMEOUT;
+use shimai_engine::{LinkTls, ManagerEvent, NbdLimits, NbdListen, NbdTls, ResourceSpec, ResyncOrder, UndoSpec};
+use shimai_io::descriptor::Descriptor;
+use shimai_replica::handler::Handler;
+use shimai_replica::settings::{Fencing, PEERS_MAX, Settings};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{broadcast, watch};
 
@@ -25,14 +32,6 @@ use self::peer::{extended_peer_settings, require_public_digests};
 pub(super) use self::volume::resync_after;
 use self::volume::volume_settings;
 pub use self::volume::{backing_paths, placement};
-use crate::config::{OnNoData, Quorum, Resource};
-use crate::control::status::events::HandlerCall;
-use crate::engine::specification::LOCK_TIMEOUT;
-use crate::engine::{LinkTls, ManagerEvent, NbdLimits, NbdListen, NbdTls, ResourceSpec, ResyncOrder, UndoSpec};
-use crate::io::descriptor::Descriptor;
-use crate::replica::handler::Handler;
-use crate::replica::settings::{Fencing, PEERS_MAX, Settings};
-
 // The names that release 0.1.0 used.
 #[doc(hidden)]
 pub use self::{ManagerLink as Charge, ResourceContext as Surroundings};

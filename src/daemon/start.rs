@@ -15,28 +15,28 @@ use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::{AccessFlags, Pid, access, getppid};
 use sd_notify::NotifyState;
+use shimai_control::replacement::HANDOVER_FILE;
+use shimai_engine::shared_port::SharedPort;
+use shimai_io::task::{boxed, spawn};
+use shimai_io::{backend, descriptor_limit, listeners, unix};
+use shimai_model::text::printable;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::devices::{self, Devices};
 use super::member;
-use crate::control::replacement::HANDOVER_FILE;
-use crate::daemon::host::arguments::{Arguments, Invocation};
-use crate::daemon::host::certificates::Certificates;
-use crate::daemon::host::journald::{JournaldFormat, JournaldWriter};
-use crate::daemon::host::log_fields::EscapedFields;
-use crate::daemon::host::log_filter;
-use crate::daemon::host::node::ShutdownPhase;
-use crate::daemon::monitoring::telemetry;
-use crate::daemon::node::Node;
-use crate::daemon::resources::nbd_ports;
-use crate::daemon::resources::operate;
-use crate::daemon::transport::http::HttpServer;
-use crate::daemon::transport::server;
-use crate::daemon::{host, resources};
-use crate::engine::shared_port::SharedPort;
-use crate::io::task::{boxed, spawn};
-use crate::io::{backend, descriptor_limit, listeners, unix};
-use crate::model::text::printable;
+use crate::host::arguments::{Arguments, Invocation};
+use crate::host::certificates::Certificates;
+use crate::host::journald::{JournaldFormat, JournaldWriter};
+use crate::host::log_fields::EscapedFields;
+use crate::host::log_filter;
+use crate::host::node::ShutdownPhase;
+use crate::monitoring::telemetry;
+use crate::node::Node;
+use crate::resources::nbd_ports;
+use crate::resources::operate;
+use crate::transport::http::HttpServer;
+use crate::transport::server;
+use crate::{host, resources};
 
 /// The delay before exit that lets the reply to `shutdown` reach the client.
 const FINAL_REPLY_DELAY: Duration = Duration::from_millis(100);
@@ -141,7 +141,7 @@ fn exit_with_parent(parent: i32) -> anyhow::Result<()> {
 fn exit_with_process(process: i32) -> anyhow::Result<()> {
     let watch = move || {
         while kill(Pid::from_raw(process), None) != Err(nix::errno::Errno::ESRCH) {
-            crate::io::clock::pause(Duration::from_millis(500));
+            shimai_io::clock::pause(Duration::from_millis(500));
         }
         let _ = kill(Pid::this(), Signal::SIGTERM);
     };
@@ -154,9 +154,9 @@ fn exit_with_process(process: i32) -> anyhow::Result<()> {
 
 fn serve(invocation: Invocation) -> anyhow::Result<()> {
     if invocation.no_programs {
-        crate::io::configured_programs::forbid();
+        shimai_io::configured_programs::forbid();
     }
-    invocation.checksum_memory.into_iter().for_each(|mib| crate::engine::set_checksum_cache_bytes(mib << 20));
+    invocation.checksum_memory.into_iter().for_each(|mib| shimai_engine::set_checksum_cache_bytes(mib << 20));
     let Invocation { arguments, nbd_shared_listen, io_backend, device_front_end, device_timeout, pod_mode, .. } =
         invocation;
     io_backend.into_iter().for_each(backend::prefer);
@@ -188,7 +188,7 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .thread_name("control")
-        .thread_stack_size(crate::cluster::limits::STACK_BYTES)
+        .thread_stack_size(shimai_cluster::limits::STACK_BYTES)
         .enable_all()
         .build()
         .context("cannot start the control threads")?;
@@ -218,13 +218,13 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut sighup = signal(SignalKind::hangup())?;
     let mut shutdown_phase = node.shutdown_phase.subscribe();
-    let takeover = crate::daemon::devices::resume::prepare(&node).await;
+    let takeover = crate::devices::resume::prepare(&node).await;
     let http_server = HttpServer::open(&node).await?;
     nbd_ports::reserve(&node).await;
     spawn(telemetry::export(Arc::clone(&node)));
-    crate::daemon::resources::open_ports::warnings(&node).iter().for_each(|warning| tracing::warn!("{warning}"));
-    spawn(crate::daemon::resources::storage_reports::publish(Arc::clone(&node)));
-    spawn(crate::daemon::service::storage_commands::continue_evacuations(Arc::clone(&node)));
+    crate::resources::open_ports::warnings(&node).iter().for_each(|warning| tracing::warn!("{warning}"));
+    spawn(crate::resources::storage_reports::publish(Arc::clone(&node)));
+    spawn(crate::service::storage_commands::continue_evacuations(Arc::clone(&node)));
     spawn(feed_systemd_watchdog());
     let _device_socket = devices::listen(Arc::clone(&node))?;
     let manager_slot = node.manager.write().await;
@@ -235,7 +235,7 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
     let _ = sd_notify::notify(&[NotifyState::Ready]);
     // A planned replacement keeps the resources that were up, and no others.
     let is_up_wanted = is_up_wanted && !takeover.is_planned;
-    spawn(crate::daemon::devices::resume::run(Arc::clone(&node), takeover));
+    spawn(crate::devices::resume::run(Arc::clone(&node), takeover));
     if is_up_wanted {
         // Use a separate task, so that a hung disk cannot block a shutdown request.
         spawn(up_all(Arc::clone(&node)));

@@ -6,25 +6,25 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Parser;
+use shimai_control::split_brain::SplitBrainReport;
+use shimai_control::status::ResourceStatus;
+use shimai_control::{Request, Response, Verb, encode};
+use shimai_engine::offline::{MetadataLocation, NewMetadata, create_md};
+use shimai_io::block_file::{BlockFile, Mode};
+use shimai_io::task::spawn;
+use shimai_io::watched::Watched;
+use shimai_metadata::layout::{Format, Placement};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 
-use crate::control::split_brain::SplitBrainReport;
-use crate::control::status::ResourceStatus;
-use crate::control::{Request, Response, Verb, encode};
-use crate::daemon::host::arguments::Arguments;
-use crate::daemon::host::node::ShutdownPhase;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
-use crate::daemon::resources::operate;
-use crate::daemon::transport::{server, verbs};
-use crate::daemon::{host, resources};
-use crate::engine::offline::{MetadataLocation, NewMetadata, create_md};
-use crate::io::block_file::{BlockFile, Mode};
-use crate::io::task::spawn;
-use crate::io::watched::Watched;
-use crate::metadata::layout::{Format, Placement};
+use crate::host::arguments::Arguments;
+use crate::host::node::ShutdownPhase;
+use crate::host::reply_sink::ReplySink;
+use crate::node::Node;
+use crate::resources::operate;
+use crate::transport::{server, verbs};
+use crate::{host, resources};
 
 const DISK_BYTES: u64 = 16 << 20;
 

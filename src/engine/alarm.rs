@@ -11,9 +11,10 @@
 
 use std::time::Duration;
 
+use shimai_io::ring::{Operation, Ring};
+use shimai_model::time::Instant;
+
 use super::tag::Tag;
-use crate::io::ring::{Operation, Ring};
-use crate::model::time::Instant;
 
 /// The maximum number of concurrent timers. Each was the earliest when it started, so there is about one per kind of
 /// deadline: tick, timeout, ping, age. Beyond this limit, the wait itself gets a timeout.
@@ -70,9 +71,10 @@ impl DeadlineTimers {
 
 #[cfg(test)]
 mod tests {
+    use shimai_io::clock;
+    use shimai_io::ring::OPERATIONS_MAX;
+
     use super::*;
-    use crate::io::clock;
-    use crate::io::ring::OPERATIONS_MAX;
 
     const SECOND: Duration = Duration::from_secs(1);
 

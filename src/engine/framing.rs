@@ -3,10 +3,10 @@
 //! This is only an optimization. The bytes reach the state machines in order and unchanged in any case, and an
 //! unrecognized frame only costs a copy. So only the magic, type and length are read, and nothing else is validated.
 
-use crate::model::units::SECTOR_BYTES;
-use crate::nbd::terms::Headers;
-use crate::nbd::validate::has_payload;
-use crate::nbd::wire::{DecodeError, RequestHeader};
+use shimai_model::units::SECTOR_BYTES;
+use shimai_nbd::terms::Headers;
+use shimai_nbd::validate::has_payload;
+use shimai_nbd::wire::{DecodeError, RequestHeader};
 
 /// The longest payload that gets an aligned buffer: the most that an NBD client may send in one request.
 const PAYLOAD_BYTES_MAX: usize = 64 << 20;

@@ -9,31 +9,24 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::disk::backing::OpenStores;
-use super::disk::copy_before_write::ImageResult;
-use super::disk::snapshot_store::BatchResults;
-use super::disk::store_watch::StoreFinding;
-use super::resource::{ResourceLoop, SnapshotMessage, SnapshotRequest, StoreNote};
-use super::shared_port::{ExportSource, SharedPortMessage};
-use super::specification::{Extensions, PeerAddresses, ResourceSpec};
-use crate::control::causes::Causes;
-use crate::control::checkpoint::CheckpointStatus;
-use crate::control::checksums::ChecksumStatus;
-use crate::control::copies::CopyStatus;
-use crate::control::split_brain::SplitBrainReport;
-use crate::control::status::ResourceStatus;
-use crate::control::vitals::Vitals;
-use crate::io::backend::Backend;
-use crate::io::clock;
-use crate::io::io_flusher::set_io_flusher;
-use crate::io::ring::RingError;
-use crate::io::tcp::SocketError;
-use crate::io::wake::Mailbox;
-use crate::model::ids::{CheckpointId, CommandId, HandlerId, Ticket};
-use crate::replica::digests::Digests;
-use crate::replica::event::{Command, DiskError, Event};
-use crate::replica::refusal::Refusal;
-use crate::replica::{DifferenceRequest, Differences};
+use shimai_control::causes::Causes;
+use shimai_control::checkpoint::CheckpointStatus;
+use shimai_control::checksums::ChecksumStatus;
+use shimai_control::copies::CopyStatus;
+use shimai_control::split_brain::SplitBrainReport;
+use shimai_control::status::ResourceStatus;
+use shimai_control::vitals::Vitals;
+use shimai_io::backend::Backend;
+use shimai_io::clock;
+use shimai_io::io_flusher::set_io_flusher;
+use shimai_io::ring::RingError;
+use shimai_io::tcp::SocketError;
+use shimai_io::wake::Mailbox;
+use shimai_model::ids::{CheckpointId, CommandId, HandlerId, Ticket};
+use shimai_replica::digests::Digests;
+use shimai_replica::event::{Command, DiskError, Event};
+use shimai_replica::refusal::Refusal;
+use shimai_replica::{DifferenceRequest, Differences};
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
@@ -41,6 +34,13 @@ pub use self::{
     CheckpointsCallback as CheckpointsAnswer, ReplyCallback as Answer, SplitBrainCallback as SplitBrainAnswer,
     StatusCallback as StatusAnswer, VitalsCallback as VitalsAnswer,
 };
+use super::disk::backing::OpenStores;
+use super::disk::copy_before_write::ImageResult;
+use super::disk::snapshot_store::BatchResults;
+use super::disk::store_watch::StoreFinding;
+use super::resource::{ResourceLoop, SnapshotMessage, SnapshotRequest, StoreNote};
+use super::shared_port::{ExportSource, SharedPortMessage};
+use super::specification::{Extensions, PeerAddresses, ResourceSpec};
 
 /// The capacity of a resource's mailbox: far more than operators generate, but small enough to reveal a hung thread.
 const MESSAGES_MAX: usize = 1024;
@@ -115,14 +115,15 @@ pub enum EngineError {
 
 /// All that monitoring shows of a resource, from one instant.
 #[derive(Debug)]
-pub(crate) struct Inspection {
-    pub(crate) status: ResourceStatus,
-    pub(crate) vitals: Vitals,
-    pub(crate) causes: Causes,
+#[doc(hidden)]
+pub struct Inspection {
+    pub status: ResourceStatus,
+    pub vitals: Vitals,
+    pub causes: Causes,
     /// One for each volume whose disk has checksums.
-    pub(crate) checksums: Vec<ChecksumStatus>,
+    pub checksums: Vec<ChecksumStatus>,
     /// `None` for a pair.
-    pub(crate) copies: Option<CopyStatus>,
+    pub copies: Option<CopyStatus>,
 }
 
 /// A message to a resource's thread.
@@ -132,9 +133,9 @@ pub(super) enum Control {
     /// The digests that go with the `Adjust` command of this id, which follows.
     Digests { id: CommandId, digests: Vec<Digests> },
     /// The options that the replica may choose by itself.
-    Automatic(crate::replica::AutomaticOptions),
+    Automatic(shimai_replica::AutomaticOptions),
     /// The scrub options, by volume.
-    Scrub(Vec<crate::replica::ScrubOptions>),
+    Scrub(Vec<shimai_replica::ScrubOptions>),
     /// The checksum options, by volume.
     Checksums(Vec<super::ChecksumSpec>),
     /// A request from an image's thread about a volume's checksums.
@@ -275,7 +276,8 @@ impl ResourceHandle {
     }
 
     /// As [`Self::spawn`], with what the specification has no fields for.
-    pub(crate) fn spawn_extended(spec: ResourceSpec, extensions: Extensions) -> Result<Self, EngineError> {
+    #[doc(hidden)]
+    pub fn spawn_extended(spec: ResourceSpec, extensions: Extensions) -> Result<Self, EngineError> {
         let mismatch = |what, found, expected| EngineError::Mismatch { what, found, expected };
         if spec.peers.len() != spec.settings.peers.len() {
             return Err(mismatch("addresses of peers", spec.peers.len(), spec.settings.peers.len()));
@@ -300,7 +302,8 @@ impl ResourceHandle {
     }
 
     /// How long the clients' writes or reads have been waiting without any completion.
-    pub(crate) fn request_stall(&self) -> std::time::Duration {
+    #[doc(hidden)]
+    pub fn request_stall(&self) -> std::time::Duration {
         self.mailbox.progress.iter().map(|mark| mark.stall(clock::now())).max().unwrap_or_default()
     }
 
@@ -327,7 +330,8 @@ impl ResourceHandle {
     }
 
     /// As [`Self::command`] for `Adjust`, with the digests that its settings cannot name.
-    pub(crate) fn adjust(
+    #[doc(hidden)]
+    pub fn adjust(
         &self,
         command: Command,
         digests: Vec<Digests>,
@@ -340,32 +344,38 @@ impl ResourceHandle {
     }
 
     /// Replaces the reason that the status gives for a volume without a disk.
-    pub(crate) fn set_disk_reason(&self, volume: usize, message: String) -> Result<(), EngineError> {
+    #[doc(hidden)]
+    pub fn set_disk_reason(&self, volume: usize, message: String) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::DiskReason { volume, message })
     }
 
     /// Sets the options that the replica may choose by itself.
-    pub(crate) fn set_automatic_options(&self, automatic: crate::replica::AutomaticOptions) -> Result<(), EngineError> {
+    #[doc(hidden)]
+    pub fn set_automatic_options(&self, automatic: shimai_replica::AutomaticOptions) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Automatic(automatic))
     }
 
     /// Sets the checksum options, by volume. An attached disk gains or loses its table in the background.
-    pub(crate) fn set_checksums(&self, specs: Vec<super::ChecksumSpec>) -> Result<(), EngineError> {
+    #[doc(hidden)]
+    pub fn set_checksums(&self, specs: Vec<super::ChecksumSpec>) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Checksums(specs))
     }
 
     /// Sets the scrub options, by volume.
-    pub(crate) fn set_scrub_options(&self, options: Vec<crate::replica::ScrubOptions>) -> Result<(), EngineError> {
+    #[doc(hidden)]
+    pub fn set_scrub_options(&self, options: Vec<shimai_replica::ScrubOptions>) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Scrub(options))
     }
 
     /// Serves or closes a ublk device.
-    pub(crate) fn send_ublk(&self, message: super::UblkMessage) -> Result<(), EngineError> {
+    #[doc(hidden)]
+    pub fn send_ublk(&self, message: super::UblkMessage) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Ublk(message))
     }
 
     /// How the shared NBD port reaches this resource.
-    pub(crate) fn export_source(&self) -> ExportSource {
+    #[doc(hidden)]
+    pub fn export_source(&self) -> ExportSource {
         ExportSource { resource: self.name.clone(), mailbox: self.mailbox.clone() }
     }
 
@@ -386,19 +396,16 @@ impl ResourceHandle {
     }
 
     /// As [`Self::attach`]; with `force` the disk's owner label is not checked.
-    pub(crate) fn attach_with(
-        &self,
-        volume: usize,
-        force: bool,
-        callback: ReplyCallback,
-    ) -> Result<CommandId, EngineError> {
+    #[doc(hidden)]
+    pub fn attach_with(&self, volume: usize, force: bool, callback: ReplyCallback) -> Result<CommandId, EngineError> {
         let id = self.next_id();
         self.mailbox.try_send(Control::Attach { id, volume, force, callback })?;
         Ok(id)
     }
 
     /// As [`Self::command`]; a `Command::Resize` may cut off the volume's contents.
-    pub(crate) fn forced_command(&self, command: Command, callback: ReplyCallback) -> Result<CommandId, EngineError> {
+    #[doc(hidden)]
+    pub fn forced_command(&self, command: Command, callback: ReplyCallback) -> Result<CommandId, EngineError> {
         let Command::Resize { volume, .. } = command else { return self.command(command, callback) };
         let id = self.next_id();
         self.mailbox.try_send(Control::ForcedResize { id, volume, command, callback })?;
@@ -406,7 +413,8 @@ impl ResourceHandle {
     }
 
     /// Asks what is notable about the attached stores.
-    pub(crate) fn store_notes(&self, callback: Box<dyn FnOnce(Vec<StoreNote>) + Send>) -> Result<(), EngineError> {
+    #[doc(hidden)]
+    pub fn store_notes(&self, callback: Box<dyn FnOnce(Vec<StoreNote>) + Send>) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::StoreNotes(callback))
     }
 
@@ -441,7 +449,8 @@ impl ResourceHandle {
     }
 
     /// As [`Self::vitals`], with the parts that the released types have no fields for.
-    pub(crate) fn inspect(&self, callback: Box<dyn FnOnce(Inspection) + Send>) -> Result<(), EngineError> {
+    #[doc(hidden)]
+    pub fn inspect(&self, callback: Box<dyn FnOnce(Inspection) + Send>) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Inspect(callback))
     }
 
@@ -454,7 +463,8 @@ impl ResourceHandle {
     }
 
     /// Gives the machine a request about a volume's differences. The id is for [`give_up`](Self::give_up).
-    pub(crate) fn request_difference(
+    #[doc(hidden)]
+    pub fn request_difference(
         &self,
         volume: usize,
         request: DifferenceRequest,
@@ -466,22 +476,26 @@ impl ResourceHandle {
     }
 
     /// Asks for the differences of each volume, with at most so many ranges.
-    pub(crate) fn differences(&self, ranges_max: usize, callback: DifferencesCallback) -> Result<(), EngineError> {
+    #[doc(hidden)]
+    pub fn differences(&self, ranges_max: usize, callback: DifferencesCallback) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Differences { ranges_max, callback })
     }
 
     /// Calls `notify` whenever the size of a volume changes.
-    pub(crate) fn watch_sizes(&self, notify: SizeWatcher) -> Result<(), EngineError> {
+    #[doc(hidden)]
+    pub fn watch_sizes(&self, notify: SizeWatcher) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::WatchSizes(notify))
     }
 
     /// Has `notify` called with the current state, and after each change of a disk, the connection or a size.
-    pub(crate) fn observe(&self, notify: super::ObserverCallback) -> Result<(), EngineError> {
+    #[doc(hidden)]
+    pub fn observe(&self, notify: super::ObserverCallback) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Observe(notify))
     }
 
     /// Has `notify` called whenever the size of the differences changes.
-    pub(crate) fn watch_differences(&self, notify: DifferenceWatcher) -> Result<(), EngineError> {
+    #[doc(hidden)]
+    pub fn watch_differences(&self, notify: DifferenceWatcher) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::WatchDifferences(notify))
     }
 
@@ -523,17 +537,20 @@ impl ResourceHandle {
     }
 
     /// Pauses or resumes writes, copies the volume, or exports snapshots.
-    pub(crate) fn request_snapshot(&self, request: SnapshotRequest) -> Result<(), EngineError> {
+    #[doc(hidden)]
+    pub fn request_snapshot(&self, request: SnapshotRequest) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Snapshot(SnapshotMessage::Request(request)))
     }
 
     /// Sends a request that concerns the next daemon.
-    pub(crate) fn request_resume(&self, request: super::ResumeRequest) -> Result<(), EngineError> {
+    #[doc(hidden)]
+    pub fn request_resume(&self, request: super::ResumeRequest) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Resume(request))
     }
 
     /// Sends a request to a multi-copy resource. The id is for [`give_up`](Self::give_up).
-    pub(crate) fn request_copies(&self, request: super::CopyRequest) -> Result<CommandId, EngineError> {
+    #[doc(hidden)]
+    pub fn request_copies(&self, request: super::CopyRequest) -> Result<CommandId, EngineError> {
         let id = self.next_id();
         self.mailbox.try_send(Control::Copies(request))?;
         Ok(id)

@@ -9,18 +9,18 @@
 
 use std::net::SocketAddr;
 
+use shimai_control::status::events::HandlerCall;
+use shimai_control::status::{PeerStatus, ResourceStatus};
+use shimai_io::process::{Command, Exit, run};
+use shimai_model::ids::HandlerId;
+use shimai_model::state::DiskState;
+use shimai_replica::event::Event;
+use shimai_replica::handler::Handler;
 use tokio::sync::broadcast::Sender;
 
 use super::handle::{Control, ResourceMailbox};
 use super::specification::{HANDLER_TIMEOUT, ResourceSpec};
 use super::{PoolImage, ResyncHook};
-use crate::control::status::events::HandlerCall;
-use crate::control::status::{PeerStatus, ResourceStatus};
-use crate::io::process::{Command, Exit, run};
-use crate::model::ids::HandlerId;
-use crate::model::state::DiskState;
-use crate::replica::event::Event;
-use crate::replica::handler::Handler;
 
 /// The `PATH` of handlers: that of the kernel's helper, preceded by the directories where `drbdadm` and `drbdsetup`
 /// link to shimai.
@@ -114,7 +114,7 @@ pub(super) fn report_unconfigured(
 
 /// Runs a handler to completion and logs its output. Returns `None` if it cannot be run.
 fn run_handler(resource: &str, name: &str, command: &Command) -> Option<Exit> {
-    if let Err(error) = crate::io::configured_programs::check() {
+    if let Err(error) = shimai_io::configured_programs::check() {
         tracing::error!(resource, "handler {name}: {error}");
         return None;
     }
@@ -241,8 +241,9 @@ fn family(address: SocketAddr) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use shimai_control::status::samples::second_volume;
+
     use super::*;
-    use crate::control::status::samples::second_volume;
 
     #[test]
     fn handler_exit_maps_to_an_exit_code_and_a_wait_status() {

@@ -26,12 +26,12 @@ mod tests;
 use std::ops::Range;
 
 use bytes::Bytes;
+use shimai_io::buffer::{ALIGNMENT, BufferPool, CHUNK_BYTES, Chunk};
+use shimai_io::descriptor::Descriptor;
+use shimai_io::ring::{Operation, Span};
 
 pub(super) use self::plaintext::Plaintext;
 use super::framing::{Frame, Framing, Payload};
-use crate::io::buffer::{ALIGNMENT, BufferPool, CHUNK_BYTES, Chunk};
-use crate::io::descriptor::Descriptor;
-use crate::io::ring::{Operation, Span};
 
 /// The size of the chunk for frame headers, enough for a few hundred.
 const HEADS_BYTES: usize = 16 << 10;

@@ -1,7 +1,8 @@
 //! The events that a resource's thread sends to the cluster manager: state changes and requests.
 
+use shimai_replica::{LostCopy, TenureFacts};
+
 use super::resource::ResourceLoop;
-use crate::replica::{LostCopy, TenureFacts};
 
 /// An event from a resource to the cluster manager. The daemon converts it into the controller's `ReplicaEvent`.
 #[derive(Clone, Debug, PartialEq, Eq)]

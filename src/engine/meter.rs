@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::control::vitals::Traffic;
-use crate::model::time::Instant;
+use shimai_control::vitals::Traffic;
+use shimai_model::time::Instant;
 
 /// When waiting requests last made progress, in nanoseconds; 0 while none waits. Other threads read it without waking
 /// the resource's thread.

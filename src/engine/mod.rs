@@ -2,7 +2,7 @@
 //! actions.
 //!
 //! Each resource has one thread and one ring (`resource`). The thread sleeps in its ring. Completions become events for
-//! the `replica` state machine, or bytes for a `crate::nbd` session. The loop performs the replica's actions, and submits all
+//! the `replica` state machine, or bytes for a `shimai_nbd` session. The loop performs the replica's actions, and submits all
 //! pending I/O in one ring enter.
 //!
 //! ```text
@@ -17,7 +17,7 @@
 //! reaped, with a time read after reaping. The data path takes no locks and never waits for the control path. The
 //! memory that a client or peer can tie up is bounded.
 //!
-//! Elsewhere: the meaning of packets, requests and states (`replica`, `crate::nbd`), system calls (`io`), configuration files
+//! Elsewhere: the meaning of packets, requests and states (`replica`, `shimai_nbd`), system calls (`io`), configuration files
 //! and the admin socket (`daemon`).
 
 mod alarm;
@@ -38,7 +38,8 @@ mod resync_budget;
 mod resync_hook;
 mod resync_order;
 mod send_delay;
-pub(crate) mod shared_port;
+#[doc(hidden)]
+pub mod shared_port;
 pub mod specification;
 mod stream;
 mod tag;
@@ -48,28 +49,42 @@ mod tls_handshakes;
 mod tls_session;
 mod ublk;
 
-pub use crate::replica::settings::PEERS_MAX;
-pub(crate) use checksum_cache::set_checksum_cache_bytes;
-pub(crate) use disk::abandoned::has_abandoned_requests;
-pub(crate) use disk::pool_file;
-pub(crate) use disk::snapshot_copy::CopyTarget;
+#[doc(hidden)]
+pub use checksum_cache::set_checksum_cache_bytes;
+#[doc(hidden)]
+pub use disk::abandoned::has_abandoned_requests;
+#[doc(hidden)]
+pub use disk::pool_file;
+#[doc(hidden)]
+pub use disk::snapshot_copy::CopyTarget;
 pub use disk::snapshot_store::SnapshotHeader;
-pub(crate) use handle::Inspection;
+#[doc(hidden)]
+pub use handle::Inspection;
 pub use handle::{EngineError, ReplyCallback, ResourceHandle};
 pub use manager_events::ManagerEvent;
 pub use nbd::access::{AllowedClient, AllowedClientError, NbdTls};
-pub(crate) use nbd::export_connections::{AccessList, ClientAccess};
-pub(crate) use nbd::registry::{ClientChange, ClientIdentity, ClientRegistry, ExportRules};
+#[doc(hidden)]
+pub use nbd::export_connections::{AccessList, ClientAccess};
+#[doc(hidden)]
+pub use nbd::registry::{ClientChange, ClientIdentity, ClientRegistry, ExportRules};
 pub use nbd::server::{errno, request_kind};
-pub(crate) use nbd::snapshot_reader::{SnapshotExport, SnapshotHealer};
-pub(crate) use resource::{ChecksumSpec, CopyRequest, MultiCopySpec, PeerSpec};
-pub(crate) use resource::{Observation, ObservedVolume, ObserverCallback, SnapshotRequest, StoreNote};
-pub(crate) use resource::{Predecessor, ReplaceRefusal, ResumeFile, ResumeRequest, ResumeSpec};
-pub(crate) use resync_hook::{PoolImage, ResyncEvent, ResyncHook};
+#[doc(hidden)]
+pub use nbd::snapshot_reader::{SnapshotExport, SnapshotHealer};
+#[doc(hidden)]
+pub use resource::{ChecksumSpec, CopyRequest, MultiCopySpec, PeerSpec};
+#[doc(hidden)]
+pub use resource::{Observation, ObservedVolume, ObserverCallback, SnapshotRequest, StoreNote};
+#[doc(hidden)]
+pub use resource::{Predecessor, ReplaceRefusal, ResumeFile, ResumeRequest, ResumeSpec};
+#[doc(hidden)]
+pub use resync_hook::{PoolImage, ResyncEvent, ResyncHook};
 pub use resync_order::ResyncOrder;
+pub use shimai_replica::settings::PEERS_MAX;
 pub use specification::{BackingPaths, LinkTls, NbdLimits, NbdListen, PeerAddresses, ResourceSpec, UndoSpec};
-pub(crate) use tls_session::fingerprint;
-pub(crate) use ublk::{UblkAttachment, UblkMessage};
+#[doc(hidden)]
+pub use tls_session::fingerprint;
+#[doc(hidden)]
+pub use ublk::{UblkAttachment, UblkMessage};
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]

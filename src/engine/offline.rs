@@ -24,24 +24,28 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
-use self::device::{ExistingMetadata, MetadataDevice};
-use crate::io::block_file::BlockFileError;
-use crate::io::bulk::{self, BulkError};
-use crate::metadata::apply::{Applied, ApplyError, Unusable, Verdict, apply_al};
-use crate::metadata::dump::{self, DumpError, GenerationLineError};
-use crate::metadata::layout::{Format, Layout, LayoutError, Placement, Striping};
-use crate::metadata::probe::Extent;
-use crate::metadata::superblock::{DeviceFlags, Superblock, SuperblockError};
-use crate::model::units::BLOCK_BYTES;
+use shimai_io::block_file::BlockFileError;
+use shimai_io::bulk::{self, BulkError};
+use shimai_metadata::apply::{Applied, ApplyError, Unusable, Verdict, apply_al};
+use shimai_metadata::dump::{self, DumpError, GenerationLineError};
+use shimai_metadata::layout::{Format, Layout, LayoutError, Placement, Striping};
+use shimai_metadata::probe::Extent;
+use shimai_metadata::superblock::{DeviceFlags, Superblock, SuperblockError};
+use shimai_model::units::BLOCK_BYTES;
 
 pub use self::check_resize::check_resize;
 pub use self::device::Obstacle;
-pub(crate) use self::image::{DiskImage, Entries};
-pub(crate) use self::import::{FoundMetadata, read_found_metadata, reset_for_import};
-pub(crate) use self::initial::{INITIAL_STRIPING, create_initial_md, read_stopped_disk};
-pub(crate) use self::new_table::{NewTable, erase_stale_anchor};
-pub(crate) use self::old_end::find_old_end;
-
+use self::device::{ExistingMetadata, MetadataDevice};
+#[doc(hidden)]
+pub use self::image::{DiskImage, Entries};
+#[doc(hidden)]
+pub use self::import::{FoundMetadata, read_found_metadata, reset_for_import};
+#[doc(hidden)]
+pub use self::initial::{INITIAL_STRIPING, create_initial_md, read_stopped_disk};
+#[doc(hidden)]
+pub use self::new_table::{NewTable, erase_stale_anchor};
+#[doc(hidden)]
+pub use self::old_end::find_old_end;
 // The names that release 0.1.0 used.
 #[doc(hidden)]
 pub use self::{CommandOutput as Said, MetadataLocation as MetadataPlace, Obstacle as Found};
@@ -493,7 +497,8 @@ fn applied_text(applied: &Applied, bytes_per_bit: u32) -> String {
 
 /// The entry of the peer table that belongs to the configured peer. If new addresses have reversed the node ids, the
 /// disk has the peer's id as its own until it is attached again; the peer is then the owner of the bitmap slot.
-pub(crate) fn peer_entry(superblock: &Superblock, peer: usize) -> usize {
+#[doc(hidden)]
+pub fn peer_entry(superblock: &Superblock, peer: usize) -> usize {
     if superblock.node_id.is_none_or(|own| own.index() != peer) {
         return peer;
     }

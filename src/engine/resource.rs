@@ -35,16 +35,35 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+#[doc(hidden)]
+pub use observer::{Observation, ObservedVolume, ObserverCallback};
+use shimai_io::backend::Backend;
+use shimai_io::buffer::BufferPool;
+use shimai_io::clock;
+use shimai_io::ring::{Completion, Ring};
+use shimai_model::ids::{CheckpointId, CommandId, RequestId};
+use shimai_model::state::{DiskState, Role};
+use shimai_model::time::Instant;
+use shimai_replica::action::{Action, Area, DiskOperation, LogLevel};
+use shimai_replica::event::{Event, Request, RequestKind};
+use shimai_replica::settings::Settings;
+use shimai_replica::{ChecksumDriver, Resource, TenureFacts};
+use shimai_wire::packet::ReplicationProtocol;
 
 pub(super) use self::checkpoints::Images;
-pub(crate) use self::checksums::ChecksumSpec;
-pub(crate) use self::copies::{CopyRequest, MultiCopySpec, PeerSpec};
-pub(crate) use self::resume::{Predecessor, ReplaceRefusal, ResumeFile, ResumeRequest, ResumeSpec};
+#[doc(hidden)]
+pub use self::checksums::ChecksumSpec;
+#[doc(hidden)]
+pub use self::copies::{CopyRequest, MultiCopySpec, PeerSpec};
+#[doc(hidden)]
+pub use self::resume::{Predecessor, ReplaceRefusal, ResumeFile, ResumeRequest, ResumeSpec};
 use self::resync_turns::ResyncTurns;
 use self::shutdown::Shutdown;
-pub(crate) use self::stores::StoreNote;
+#[doc(hidden)]
+pub use self::stores::StoreNote;
 pub(super) use self::volume_snapshots::SnapshotMessage;
-pub(crate) use self::volume_snapshots::SnapshotRequest;
+#[doc(hidden)]
+pub use self::volume_snapshots::SnapshotRequest;
 use super::alarm::DeadlineTimers;
 use super::disk::diskless_reasons::DiskReasons;
 use super::disk::generations_file::GenerationsFiles;
@@ -62,19 +81,6 @@ use super::specification::{Extensions, PeerAddresses, ResourceSpec};
 use super::stream::{QUIET_CHECK_INTERVAL, ReceiveEnd, Stream};
 use super::tag::Tag;
 use super::tls_handshakes::HandshakeThread;
-use crate::io::backend::Backend;
-use crate::io::buffer::BufferPool;
-use crate::io::clock;
-use crate::io::ring::{Completion, Ring};
-use crate::model::ids::{CheckpointId, CommandId, RequestId};
-use crate::model::state::{DiskState, Role};
-use crate::model::time::Instant;
-use crate::replica::action::{Action, Area, DiskOperation, LogLevel};
-use crate::replica::event::{Event, Request, RequestKind};
-use crate::replica::settings::Settings;
-use crate::replica::{ChecksumDriver, Resource, TenureFacts};
-use crate::wire::packet::ReplicationProtocol;
-pub(crate) use observer::{Observation, ObservedVolume, ObserverCallback};
 
 /// The size of the ring's submission queue, enough for a typical pass. Further operations wait in the ring's backlog.
 const RING_ENTRIES: u32 = 512;

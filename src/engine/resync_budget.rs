@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::model::time::Instant;
-use crate::replica::{Resource, ResyncClaim};
+use shimai_model::time::Instant;
+use shimai_replica::{Resource, ResyncClaim};
 
 /// The shortest interval at which a resource looks at the others.
 const INTERVAL: Duration = Duration::from_millis(5);

@@ -4,27 +4,31 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, mpsc};
 
+use shimai_replica::handler::Handler;
+
 use super::specification::HANDLER_TIMEOUT;
-use crate::replica::handler::Handler;
 
 /// One call of a [`ResyncHook`].
-pub(crate) struct ResyncEvent {
-    pub(crate) resource: String,
-    pub(crate) has_finished: bool,
+#[doc(hidden)]
+pub struct ResyncEvent {
+    pub resource: String,
+    pub has_finished: bool,
     /// Takes a message when the work has succeeded. A resync starts only then.
-    pub(crate) done: mpsc::Sender<PoolImage>,
+    pub done: mpsc::Sender<PoolImage>,
 }
 
 /// Whether the pool keeps an image of the disk during a resync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PoolImage {
+#[doc(hidden)]
+pub enum PoolImage {
     Kept,
     Absent,
 }
 
 /// Starts the work for an event, without waiting for it.
 #[derive(Clone)]
-pub(crate) struct ResyncHook(pub(crate) Arc<dyn Fn(ResyncEvent) + Send + Sync>);
+#[doc(hidden)]
+pub struct ResyncHook(pub Arc<dyn Fn(ResyncEvent) + Send + Sync>);
 
 impl ResyncHook {
     pub(super) const HANDLERS: [Handler; 2] = [Handler::BeforeResyncTarget, Handler::AfterResyncTarget];

@@ -8,10 +8,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use shimai_model::ids::VolumeNumber;
+use shimai_replica::settings::{ResyncAfter, VolumeSettings};
+
 use super::handle::{Control, ResourceMailbox};
 use super::resync_budget::{BudgetShare, ResyncBudget};
-use crate::model::ids::VolumeNumber;
-use crate::replica::settings::{ResyncAfter, VolumeSettings};
 
 type VolumeKey = (String, VolumeNumber);
 
@@ -121,8 +122,9 @@ fn is_blocked(entries: &BTreeMap<VolumeKey, Entry>, entry: &Entry) -> bool {
 mod tests {
     use std::sync::atomic::AtomicBool;
 
+    use shimai_io::wake::Mailbox;
+
     use super::*;
-    use crate::io::wake::Mailbox;
 
     fn new_mailbox() -> ResourceMailbox {
         let mailbox = Mailbox::new(16).expect("a mailbox can be created");

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use crate::model::time::Instant;
+use shimai_model::time::Instant;
 
 /// The longest delay. It is small beside the round trip to another site, and spans many local writes.
 const DELAY_MAX: Duration = Duration::from_millis(2);

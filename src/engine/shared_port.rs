@@ -17,6 +17,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use rustls::ServerConnection;
 use rustls::pki_types::CertificateDer;
+use shimai_io::descriptor_limit::percent_in_use;
+use shimai_io::task::spawn;
+use shimai_io::tcp::{self, StreamOptions};
+use shimai_io::watched::Watched;
+use shimai_nbd::terms::Suffix;
+use shimai_nbd::wire::{OptionHeader, OptionKind};
+use shimai_nbd::{Export, ExportLookup, Limits, Output, Session};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
@@ -28,13 +35,6 @@ use super::handle::{Control, EngineError, ResourceMailbox};
 use super::nbd::access::{NbdTls, Origin, not_exported};
 use super::nbd::client::NEGOTIATION_TIMEOUT;
 use super::nbd::server::RESERVED_PERCENT;
-use crate::io::descriptor_limit::percent_in_use;
-use crate::io::task::spawn;
-use crate::io::tcp::{self, StreamOptions};
-use crate::io::watched::Watched;
-use crate::nbd::terms::Suffix;
-use crate::nbd::wire::{OptionHeader, OptionKind};
-use crate::nbd::{Export, ExportLookup, Limits, Output, Session};
 
 /// Clients that may negotiate at once. Beyond that the oldest is closed, so silent connections keep nobody out.
 const NEGOTIATING_MAX: usize = 1024;
@@ -45,13 +45,15 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 const CLIENT_FLAGS_BYTES: usize = 4;
 
 /// A running resource, as the shared port reaches it.
-pub(crate) struct ExportSource {
+#[doc(hidden)]
+pub struct ExportSource {
     pub(super) resource: String,
     pub(super) mailbox: ResourceMailbox,
 }
 
 /// Lists the running resources that a client with this certificate may ask about.
-pub(crate) type Sources = Arc<dyn Fn(Option<&CertificateDer<'static>>) -> Vec<ExportSource> + Send + Sync>;
+#[doc(hidden)]
+pub type Sources = Arc<dyn Fn(Option<&CertificateDer<'static>>) -> Vec<ExportSource> + Send + Sync>;
 
 /// A message to a resource's thread.
 pub(super) enum SharedPortMessage {
@@ -78,16 +80,17 @@ pub(super) struct Negotiated {
 
 /// A TCP listener that several resources share.
 #[derive(Debug)]
-pub(crate) struct SharedPort {
+#[doc(hidden)]
+pub struct SharedPort {
     listener: TcpListener,
     origin: Origin,
     /// With the port that the kernel chose, if 0 was asked for.
-    pub(crate) address: SocketAddr,
+    pub address: SocketAddr,
 }
 
 impl SharedPort {
     /// Must be called on a tokio runtime.
-    pub(crate) fn open(address: SocketAddr) -> Result<Self, EngineError> {
+    pub fn open(address: SocketAddr) -> Result<Self, EngineError> {
         let socket = tcp::listener(address, &StreamOptions::default())?;
         tcp::set_nonblocking(&socket, true)?;
         let address = tcp::local_address(&socket)?;
@@ -97,12 +100,12 @@ impl SharedPort {
     }
 
     /// Like [`Self::open`], for a port on which a client opens only the volumes that are exported to its certificate.
-    pub(crate) fn open_for_exports(address: SocketAddr) -> Result<Self, EngineError> {
+    pub fn open_for_exports(address: SocketAddr) -> Result<Self, EngineError> {
         Ok(Self { origin: Origin::ExportPort, ..Self::open(address)? })
     }
 
     /// Accepts clients until the future is dropped.
-    pub(crate) async fn serve(self, tls: Option<NbdTls>, sources: Sources) {
+    pub async fn serve(self, tls: Option<NbdTls>, sources: Sources) {
         let mut negotiating: VecDeque<JoinHandle<()>> = VecDeque::new();
         loop {
             let (stream, from) = match self.listener.accept().await {

@@ -6,22 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::{ClientConfig, ServerConfig};
+use shimai_control::status::events::HandlerCall;
+use shimai_io::descriptor::Descriptor;
+use shimai_io::tcp::StreamOptions;
+use shimai_nbd::uri;
+use shimai_replica::digests::Digests;
+use shimai_replica::settings::Settings;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{broadcast, watch};
-
-use super::manager_events::ManagerEvent;
-use super::nbd::access::NbdTls;
-use super::resync_order::ResyncOrder;
-use crate::control::status::events::HandlerCall;
-use crate::io::descriptor::Descriptor;
-use crate::io::tcp::StreamOptions;
-use crate::nbd::uri;
-use crate::replica::digests::Digests;
-use crate::replica::settings::Settings;
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
 pub use self::{HANDLER_TIMEOUT as HANDLER_PATIENCE, LOCK_TIMEOUT as LOCK_PATIENCE};
+use super::manager_events::ManagerEvent;
+use super::nbd::access::NbdTls;
+use super::resync_order::ResyncOrder;
 
 /// The timeout for locking a backing device during an attach. A killed daemon holds the lock until its last write
 /// reaches the disk, which takes seconds on slow disks, not minutes.
@@ -76,25 +75,26 @@ pub struct ResourceSpec {
 
 /// What the daemon gives a resource besides its [`ResourceSpec`], which is public and cannot gain fields.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Extensions {
+#[doc(hidden)]
+pub struct Extensions {
     /// One for each peer. If empty, the algorithms of the settings are used.
-    pub(crate) digests: Vec<Digests>,
+    pub digests: Vec<Digests>,
     /// Volumes, by index, that this node last attached under the id that its peer has now.
-    pub(crate) swapped_node_ids: Vec<usize>,
+    pub swapped_node_ids: Vec<usize>,
     /// The port that serves all resources by export name, for the status.
-    pub(crate) shared_port: Option<SocketAddr>,
+    pub shared_port: Option<SocketAddr>,
     /// How far above the node's first NBD port this resource is served, if it has a port of its own.
-    pub(crate) nbd_port_offset: Option<u32>,
+    pub nbd_port_offset: Option<u32>,
     /// Where the resource stores its record for the next daemon.
-    pub(crate) resume: Option<super::ResumeSpec>,
+    pub resume: Option<super::ResumeSpec>,
     /// Set if the resource follows the multi-copy rules.
-    pub(crate) multi_copy: Option<super::MultiCopySpec>,
+    pub multi_copy: Option<super::MultiCopySpec>,
     /// Where the resource registers its NBD clients, and finds the cluster's rules for them.
-    pub(crate) clients: std::sync::Arc<super::ClientRegistry>,
+    pub clients: std::sync::Arc<super::ClientRegistry>,
     /// Whether a peer's certificate must be in the member list of those rules.
-    pub(crate) checks_members: bool,
+    pub checks_members: bool,
     /// By volume. A volume without an entry has no checksums.
-    pub(crate) checksums: Vec<super::ChecksumSpec>,
+    pub checksums: Vec<super::ChecksumSpec>,
 }
 
 /// The limits on connections and memory for a resource's NBD clients.

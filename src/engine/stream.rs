@@ -12,6 +12,12 @@ use std::net::Shutdown;
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai_io::buffer::CHUNK_BYTES;
+use shimai_io::descriptor::Descriptor;
+use shimai_io::ring::{Completion, Operation, Outcome, Pieces, Ring, RingError, receive_now};
+use shimai_io::tcp;
+use shimai_model::time::Instant;
+use shimai_replica::action::Closing;
 
 use super::inbox::{Inbox, Plaintext};
 use super::outbox::Outbox;
@@ -19,12 +25,6 @@ use super::send_delay::SendDelay;
 use super::tag::Tag;
 use super::tls_handshakes::{HandshakeResult, HandshakeThread};
 use super::tls_session::TlsSession;
-use crate::io::buffer::CHUNK_BYTES;
-use crate::io::descriptor::Descriptor;
-use crate::io::ring::{Completion, Operation, Outcome, Pieces, Ring, RingError, receive_now};
-use crate::io::tcp;
-use crate::model::time::Instant;
-use crate::replica::action::Closing;
 
 /// How long a graceful close waits for the other end to read the remaining data.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -393,10 +393,11 @@ fn pieces(mut batch: Vec<Bytes>) -> Pieces {
 
 #[cfg(test)]
 mod tests {
+    use shimai_io::buffer::BufferPool;
+    use shimai_io::unix;
+
     use super::*;
-    use crate::engine::framing::Framing;
-    use crate::io::buffer::BufferPool;
-    use crate::io::unix;
+    use crate::framing::Framing;
 
     #[test]
     fn send_is_quiet_only_if_short_unawaited_and_soon_after_another() {

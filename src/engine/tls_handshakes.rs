@@ -7,11 +7,11 @@ use std::io;
 use std::sync::mpsc;
 
 use bytes::Bytes;
+use shimai_io::ring::{Operation, Ring};
+use shimai_io::wake::Mailbox;
 
 use super::tag::Tag;
 use super::tls_session::TlsSession;
-use crate::io::ring::{Operation, Ring};
-use crate::io::wake::Mailbox;
 
 /// The result of a handshake job: the TLS session after it has processed the received bytes.
 #[derive(Debug)]

@@ -15,9 +15,9 @@ use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 use sha2::{Digest, Sha256};
+use shimai_io::buffer::{BufferPool, CHUNK_BYTES};
 
 use super::outbox::Outbox;
-use crate::io::buffer::{BufferPool, CHUNK_BYTES};
 
 /// The amount of data that is encrypted ahead of the socket. It stays in the CPU's cache until it is sent, and the other
 /// end decrypts it while the rest of a long payload is encrypted.
@@ -48,7 +48,8 @@ pub(super) fn is_valid_for(certificate: &CertificateDer<'_>, name: &ServerName<'
 }
 
 /// The SHA-256 of a certificate in hexadecimal, by which the cluster log identifies members and clients.
-pub(crate) fn fingerprint(certificate: &CertificateDer<'_>) -> String {
+#[doc(hidden)]
+pub fn fingerprint(certificate: &CertificateDer<'_>) -> String {
     Sha256::digest(&certificate[..]).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

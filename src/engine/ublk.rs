@@ -15,20 +15,21 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use shimai_io::buffer::BufferPool;
+use shimai_io::ring::Ring;
+use shimai_io::ublk::{QUEUE_DEPTH, UblkOperation, UblkQueue, UblkRequest};
+use shimai_model::ids::RequestId;
+use shimai_model::units::{Sector, SectorRange};
+use shimai_replica::event::{Request, RequestKind};
 
 use super::nbd::client::{request_id_of, split_request_id};
-use crate::io::buffer::BufferPool;
-use crate::io::ring::Ring;
-use crate::io::ublk::{QUEUE_DEPTH, UblkOperation, UblkQueue, UblkRequest};
-use crate::model::ids::RequestId;
-use crate::model::units::{Sector, SectorRange};
-use crate::replica::event::{Request, RequestKind};
 
 /// A command's tag in the ring is the client id, followed by this many bits for the tag of the queue.
 const TAG_BITS: u32 = u16::BITS;
 
 /// A message from the daemon about a ublk device.
-pub(crate) enum UblkMessage {
+#[doc(hidden)]
+pub enum UblkMessage {
     /// Serve this device.
     Serve(Box<UblkAttachment>),
     /// Fail all requests of the device with this token.
@@ -37,7 +38,8 @@ pub(crate) enum UblkMessage {
 
 /// Why a resource does not serve a device.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum UblkRefusal {
+#[doc(hidden)]
+pub enum UblkRefusal {
     #[error("{reason}")]
     Export { reason: String },
     #[error("the node has been demoted since the device was created")]
@@ -52,16 +54,17 @@ pub(crate) enum UblkRefusal {
 }
 
 /// A device to serve.
-pub(crate) struct UblkAttachment {
-    pub(crate) token: u64,
-    pub(crate) queue: UblkQueue,
+#[doc(hidden)]
+pub struct UblkAttachment {
+    pub token: u64,
+    pub queue: UblkQueue,
     /// The NBD export name of the volume, which may name a tenure.
-    pub(crate) export: String,
+    pub export: String,
     /// The period as Primary to which the device belongs.
-    pub(crate) promotion_id: Option<u64>,
+    pub promotion_id: Option<u64>,
     /// Called when the device can be started, or with the reason for a refusal.
-    pub(crate) on_ready: Box<dyn FnOnce(Result<(), UblkRefusal>) + Send>,
-    pub(crate) on_closed: ClosedCallback,
+    pub on_ready: Box<dyn FnOnce(Result<(), UblkRefusal>) + Send>,
+    pub on_closed: ClosedCallback,
 }
 
 /// Called with the reason when a device is closed. It is dropped if the resource's thread ends first.

@@ -10,12 +10,13 @@
 //! Each rule is symmetric or has a mirror rule, so `compare(a, b)` and `compare(b, a)` give opposite directions for any
 //! input.
 
+use shimai_model::generation_id::GenerationId;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::Role;
+
 use super::rotation::{has_resync_hash, is_derived, orphan_sync_id};
 use super::rules::{Repair, Rule, Strategy, Verdict};
 use super::tuple::{Context, Tuple};
-use crate::model::generation_id::GenerationId;
-use crate::model::mutants::Mutant;
-use crate::model::state::Role;
 
 /// Rules about lost packets at the two ends of a resync exist from this version on.
 const LOST_PACKETS_VERSION: u32 = 91;

@@ -6,10 +6,11 @@
 
 use std::fmt;
 
+use shimai_model::state::{DiskState, Role};
+
 use super::policy::{Policies, RoleConflict};
 use super::rules::{Rule, Strategy, Verdict};
 use super::tuple::{Context, Tuple};
-use crate::model::state::{DiskState, Role};
 
 /// One of the two nodes, as seen from here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,14 +5,16 @@
 //!
 //! Not here: who sends the record, and which disk state follows (`replica::rules::pair::stale_disk`).
 
+use shimai_model::state::Role;
+
 use super::compare::compare;
 use super::rules::Strategy;
 use super::tuple::{Context, Tuple};
-use crate::model::state::Role;
 
 /// What a node knows about its own disk while that disk is not attached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum LastDisk {
+#[doc(hidden)]
+pub enum LastDisk {
     /// Nothing is known about the disk.
     #[default]
     Unknown,
@@ -27,7 +29,7 @@ pub(crate) enum LastDisk {
 
 impl LastDisk {
     /// The generations, if they are known.
-    pub(crate) const fn tuple(self) -> Option<Tuple> {
+    pub const fn tuple(self) -> Option<Tuple> {
         match self {
             Self::Recorded(tuple) | Self::Exact(tuple) => Some(tuple),
             Self::Unknown | Self::NothingNewer => None,
@@ -37,7 +39,8 @@ impl LastDisk {
 
 /// How an attached disk relates to the other node's detached disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Freshness {
+#[doc(hidden)]
+pub enum Freshness {
     /// The attached disk has every write that the detached disk has.
     Current,
     /// There is no evidence either way.
@@ -49,7 +52,8 @@ pub(crate) enum Freshness {
 }
 
 /// Compares the attached `disk` with what is known about the `detached` one.
-pub(crate) fn freshness(disk: &Tuple, detached: LastDisk) -> Freshness {
+#[doc(hidden)]
+pub fn freshness(disk: &Tuple, detached: LastDisk) -> Freshness {
     match detached {
         LastDisk::NothingNewer => Freshness::Current,
         LastDisk::Exact(other) => order(disk, &other),
@@ -61,7 +65,8 @@ pub(crate) fn freshness(disk: &Tuple, detached: LastDisk) -> Freshness {
 }
 
 /// Whether `other` descends from the current generation of `disk`.
-pub(crate) fn is_older(disk: &Tuple, other: &Tuple) -> bool {
+#[doc(hidden)]
+pub fn is_older(disk: &Tuple, other: &Tuple) -> bool {
     order(disk, other) == Freshness::Stale
 }
 
@@ -82,9 +87,10 @@ fn order(disk: &Tuple, other: &Tuple) -> Freshness {
 
 #[cfg(test)]
 mod tests {
+    use shimai_model::generation_id::GenerationId;
+
     use super::*;
-    use crate::generation::rotation::{continuation_of, is_continuation_of};
-    use crate::model::generation_id::GenerationId;
+    use crate::rotation::{continuation_of, is_continuation_of};
 
     fn tuple(current: u64, bitmap: u64) -> Tuple {
         let history = [GenerationId(0x900), GenerationId::NONE];

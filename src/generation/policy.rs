@@ -1,9 +1,10 @@
 //! Policies that automatically resolve a split brain, or a Primary that would become sync target. All default to
 //! `disconnect`.
 
+use shimai_model::state::Role;
+
 use super::decide::Side;
 use super::tuple::{Context, Tuple};
-use crate::model::state::Role;
 
 /// `after-sb-0pri`: the split-brain policy when neither node is Primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

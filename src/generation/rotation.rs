@@ -16,10 +16,11 @@
 //! Invariant: after every event, a bitmap slot covers all changes since the generation in its entry. The caller must
 //! write and flush the set before any action that relies on it.
 
+use shimai_model::generation_id::{GenerationId, GenerationSet};
+use shimai_model::ids::NodeId;
+use shimai_model::mutants::Mutant;
+
 use super::tuple::Tuple;
-use crate::model::generation_id::{GenerationId, GenerationSet};
-use crate::model::ids::NodeId;
-use crate::model::mutants::Mutant;
 
 /// The limit on consecutive resync starts missing from the target's superblock. The target writes it at each start, so
 /// there are few.
@@ -229,14 +230,16 @@ pub fn has_resync_hash(generation: GenerationId, resync: GenerationId) -> bool {
 
 /// Returns an identifier for a *continuation* of `parent`: a generation that a Secondary begins for the writes of a Primary
 /// without a disk. Its upper half is from `random`, and its lower half is a hash of the upper half and the parent.
-pub(crate) fn continuation_of(parent: GenerationId, random: u64) -> u64 {
+#[doc(hidden)]
+pub fn continuation_of(parent: GenerationId, random: u64) -> u64 {
     const HASH_BITS: u64 = 0xffff_ffff;
     let upper = random & !HASH_BITS;
     upper | mix(mix(parent.masked()) ^ upper) & HASH_BITS & !1
 }
 
 /// Whether `generation` was made by [`continuation_of`] from `parent`. One random identifier in 2³¹ also passes.
-pub(crate) fn is_continuation_of(generation: GenerationId, parent: GenerationId) -> bool {
+#[doc(hidden)]
+pub fn is_continuation_of(generation: GenerationId, parent: GenerationId) -> bool {
     !parent.is_none() && generation.masked() == continuation_of(parent, generation.0)
 }
 

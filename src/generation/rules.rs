@@ -2,9 +2,10 @@
 
 use std::fmt;
 
+use shimai_model::generation_id::{GenerationId, GenerationSet};
+
 use super::rotation::{HistoryRules, push_unchecked};
 use super::tuple::Tuple;
-use crate::model::generation_id::{GenerationId, GenerationSet};
 
 /// The resync strategy that follows from the UUIDs alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::model::generation_id::GenerationId;
-use crate::model::state::{DiskState, Role};
+use shimai_model::generation_id::GenerationId;
+use shimai_model::state::{DiskState, Role};
 
 /// The identifiers of one side as they go over the wire: one peer's view of v08 and v09 metadata alike.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

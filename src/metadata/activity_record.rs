@@ -20,12 +20,12 @@
 use std::collections::BTreeSet;
 
 use bytes::{Buf, BufMut};
+use shimai_model::mutants::Mutant;
+use shimai_model::units::ExtentIndex;
 use thiserror::Error;
 
 use super::METADATA_BLOCK_BYTES;
 use super::layout::{Format, Striping};
-use crate::model::mutants::Mutant;
-use crate::model::units::ExtentIndex;
 
 /// Most slots one record can change.
 pub const UPDATES_MAX: usize = 64;

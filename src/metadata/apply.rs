@@ -12,12 +12,12 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use shimai_model::units::{EXTENT_BYTES, ExtentIndex};
 use thiserror::Error;
 
 use super::activity_record::{Replay, looks_older_than_84, replay};
 use super::layout::Layout;
 use super::superblock::{DeviceFlags, Superblock};
-use crate::model::units::{EXTENT_BYTES, ExtentIndex};
 
 /// The policy for an unusable activity log on a disk that may have had writes in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,8 +12,9 @@
 
 use std::ops::Range;
 
+use shimai_model::units::BlockIndex;
+
 use super::METADATA_BLOCK_BYTES;
-use crate::model::units::BlockIndex;
 
 const HALF_BYTES: usize = 4;
 /// Half words (32 bits) in a page.

@@ -26,16 +26,18 @@ const HAS_RESYNC_IMAGE: u8 = 2;
 
 /// Identifies one disk at one point in time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DiskVersion {
+#[doc(hidden)]
+pub struct DiskVersion {
     /// Random, chosen when the disk gets its record. Never 0. A clone of the disk has the same id.
-    pub(crate) id: u64,
+    pub id: u64,
     /// Grows every few seconds while replicated data is written.
-    pub(crate) counter: u64,
+    pub counter: u64,
 }
 
 /// Whether the bitmap marks blocks that an online verify found to differ.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum DifferenceState {
+#[doc(hidden)]
+pub enum DifferenceState {
     #[default]
     None,
     /// The bitmap marks blocks that verify found to differ, and this disk holds the only copy of its version of them.
@@ -46,20 +48,21 @@ pub(crate) enum DifferenceState {
 
 /// The contents of the record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DiskRecord {
-    pub(crate) own: DiskVersion,
+#[doc(hidden)]
+pub struct DiskRecord {
+    pub own: DiskVersion,
     /// The disk that this one last replicated with.
-    pub(crate) peer: Option<DiskVersion>,
-    pub(crate) differences: DifferenceState,
+    pub peer: Option<DiskVersion>,
+    pub differences: DifferenceState,
     /// The peer was the last Primary while differences were known, so applications have seen the peer's version.
-    pub(crate) peer_was_primary: bool,
+    pub peer_was_primary: bool,
     /// The undo snapshot only keeps an image during the resync of an asynchronous copy, and is deleted afterwards.
-    pub(crate) has_resync_image: bool,
+    pub has_resync_image: bool,
 }
 
 impl DiskRecord {
     /// Reads the record from a superblock's bytes. `None` if there is none or it is damaged.
-    pub(crate) fn decode(superblock: &[u8]) -> Option<Self> {
+    pub fn decode(superblock: &[u8]) -> Option<Self> {
         let (mut fields, mut checksum) = superblock.get(RECORD_RANGE)?.split_at(CHECKSUM_AT);
         if crc32c::crc32c(fields) != checksum.get_u32() || fields.get_u32() != MAGIC {
             return None;
@@ -78,7 +81,7 @@ impl DiskRecord {
     }
 
     /// Writes the record into an encoded superblock.
-    pub(crate) fn encode_into(&self, superblock: &mut [u8; METADATA_BLOCK_BYTES]) {
+    pub fn encode_into(&self, superblock: &mut [u8; METADATA_BLOCK_BYTES]) {
         let (fields, mut checksum) = superblock[RECORD_RANGE].split_at_mut(CHECKSUM_AT);
         fields.fill(0);
         let mut out = &mut *fields;

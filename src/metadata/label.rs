@@ -29,22 +29,23 @@ const NAME_BYTES_MAX: usize = METADATA_BLOCK_BYTES - 0xF1D;
 
 /// One volume on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Owner {
+#[doc(hidden)]
+pub struct Owner {
     /// A random number. It survives a rename, and differs between volumes of the same name on other nodes.
-    pub(crate) id: u64,
-    pub(crate) resource: String,
-    pub(crate) volume: u16,
+    pub id: u64,
+    pub resource: String,
+    pub volume: u16,
 }
 
 impl Owner {
     /// A name that does not fit into the label is shortened.
-    pub(crate) fn new(id: u64, resource: &str, volume: u16) -> Self {
+    pub fn new(id: u64, resource: &str, volume: u16) -> Self {
         let end = (0..=NAME_BYTES_MAX.min(resource.len())).rfind(|end| resource.is_char_boundary(*end)).unwrap_or(0);
         Self { id, resource: resource[..end].to_owned(), volume }
     }
 
     /// Whether both have the same resource name and volume number.
-    pub(crate) fn has_name_of(&self, other: &Self) -> bool {
+    pub fn has_name_of(&self, other: &Self) -> bool {
         (&self.resource, self.volume) == (&other.resource, other.volume)
     }
 }
@@ -57,37 +58,39 @@ impl fmt::Display for Owner {
 
 /// Identifies a file or block device independently of its path. The default is "unknown".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct StoreId {
+#[doc(hidden)]
+pub struct StoreId {
     /// Where the identifier came from (inode, WWID, device-mapper UUID and so on); 0 if the store has none.
     kind: u8,
     hash: u32,
 }
 
 impl StoreId {
-    pub(crate) fn new(kind: u8, identifier: &str) -> Self {
+    pub fn new(kind: u8, identifier: &str) -> Self {
         Self { kind, hash: crc32c::crc32c(identifier.as_bytes()) }
     }
 
     /// Whether these are known to be two stores. Identifiers of different kinds prove nothing: a newer kernel may report
     /// a better one for the same disk.
-    pub(crate) fn differs_from(self, other: Self) -> bool {
+    pub fn differs_from(self, other: Self) -> bool {
         self.kind != 0 && self.kind == other.kind && self.hash != other.hash
     }
 }
 
 /// The contents of the label.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Label {
-    pub(crate) owner: Owner,
+#[doc(hidden)]
+pub struct Label {
+    pub owner: Owner,
     /// With external metadata, the data store that it describes. The data store has no room for a label of its own.
-    pub(crate) data_store: StoreId,
+    pub data_store: StoreId,
     /// With external metadata, the store that the label was written to.
-    pub(crate) metadata_store: StoreId,
+    pub metadata_store: StoreId,
 }
 
 impl Label {
     /// Writes the label into an encoded superblock.
-    pub(crate) fn encode(&self, superblock: &mut [u8; METADATA_BLOCK_BYTES]) {
+    pub fn encode(&self, superblock: &mut [u8; METADATA_BLOCK_BYTES]) {
         let (header, body) = superblock[LABEL].split_at_mut(HEADER_BYTES);
         body.fill(0);
         let mut out = &mut body[..];
@@ -104,7 +107,7 @@ impl Label {
     }
 
     /// Reads the label of a superblock; `None` if it has none or the checksum is wrong.
-    pub(crate) fn decode(superblock: &[u8]) -> Option<Self> {
+    pub fn decode(superblock: &[u8]) -> Option<Self> {
         let mut input = superblock.get(LABEL)?.strip_prefix(MAGIC)?;
         if input.get_u32() != crc32c::crc32c(input) {
             return None;

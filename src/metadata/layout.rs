@@ -16,11 +16,11 @@
 use std::fmt;
 use std::str::FromStr;
 
+use shimai_model::units::{BLOCK_BYTES, SECTOR_BYTES};
 use thiserror::Error;
 
 use super::METADATA_BLOCK_BYTES;
 use super::bitmap_page;
-use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES};
 
 /// The size of one slot on a shared metadata device.
 pub const INDEXED_AREA_BYTES: u64 = 128 << 20;

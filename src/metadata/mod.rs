@@ -13,13 +13,16 @@
 pub mod activity_record;
 pub mod apply;
 pub mod bitmap_page;
-pub(crate) mod disk_record;
+#[doc(hidden)]
+pub mod disk_record;
 pub mod dump;
 pub mod flags;
-pub(crate) mod label;
+#[doc(hidden)]
+pub mod label;
 pub mod layout;
 pub mod probe;
-pub(crate) mod scrub_record;
+#[doc(hidden)]
+pub mod scrub_record;
 pub mod superblock;
 
 /// Bytes in every unit of metadata: superblock, activity record, bitmap page.

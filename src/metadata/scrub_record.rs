@@ -20,25 +20,27 @@ const IS_RUNNING: u32 = 1;
 const IS_TABLE_NEW: u32 = 2;
 
 /// The most ranges in a record.
-pub(crate) const SCRUB_RANGES_MAX: usize = 5;
+#[doc(hidden)]
+pub const SCRUB_RANGES_MAX: usize = 5;
 
 /// The contents of the record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ScrubRecord {
+#[doc(hidden)]
+pub struct ScrubRecord {
     /// The position of the running scrub of the whole disk.
-    pub(crate) next_block: Option<u64>,
+    pub next_block: Option<u64>,
     /// True until the first scrub of a table that began empty has ended.
-    pub(crate) is_table_new: bool,
+    pub is_table_new: bool,
     /// The time from which the interval to the next scrub counts.
-    pub(crate) waits_since_s: Option<u64>,
-    pub(crate) ended_at_s: Option<u64>,
+    pub waits_since_s: Option<u64>,
+    pub ended_at_s: Option<u64>,
     /// Ranges that include every block which is due for a check, or was not good at its last one.
-    pub(crate) ranges: Vec<Range<u64>>,
+    pub ranges: Vec<Range<u64>>,
 }
 
 impl ScrubRecord {
     /// Reads the record from a superblock's bytes. `None` if there is none or it is damaged.
-    pub(crate) fn decode(superblock: &[u8]) -> Option<Self> {
+    pub fn decode(superblock: &[u8]) -> Option<Self> {
         let (mut fields, mut checksum) = superblock.get(RECORD_RANGE)?.split_at(CHECKSUM_AT);
         if crc32c::crc32c(fields) != checksum.get_u32() || fields.get_u32() != MAGIC {
             return None;
@@ -55,7 +57,7 @@ impl ScrubRecord {
     }
 
     /// Writes the record into an encoded superblock.
-    pub(crate) fn encode_into(&self, superblock: &mut [u8; METADATA_BLOCK_BYTES]) {
+    pub fn encode_into(&self, superblock: &mut [u8; METADATA_BLOCK_BYTES]) {
         let (fields, mut checksum) = superblock[RECORD_RANGE].split_at_mut(CHECKSUM_AT);
         fields.fill(0);
         let mut out = &mut *fields;

@@ -30,17 +30,18 @@ mod unverified;
 use std::ops::RangeInclusive;
 
 use bytes::BufMut;
+#[doc(hidden)]
+pub use copy::{BitmapChecksum, SuperblockCopy};
+use shimai_model::generation_id::{GenerationId, GenerationSet};
+use shimai_model::ids::NodeId;
+use shimai_model::units::BLOCK_BYTES;
 use thiserror::Error;
+pub use unverified::UnverifiedSuperblock;
 
 use super::METADATA_BLOCK_BYTES;
 pub use super::flags::{DeviceFlags, PeerFlags};
 pub use super::layout::superblock_offset;
 use super::layout::{Format, Layout, LayoutError, Striping};
-use crate::model::generation_id::{GenerationId, GenerationSet};
-use crate::model::ids::NodeId;
-use crate::model::units::BLOCK_BYTES;
-pub(crate) use copy::{BitmapChecksum, SuperblockCopy};
-pub use unverified::UnverifiedSuperblock;
 
 /// v08, activity log known to be applied (if AL_CLEAN is set as well).
 const MAGIC_V08: u32 = 0x8374_026B;
@@ -439,7 +440,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::metadata::layout::Placement;
+    use crate::layout::Placement;
 
     const DEVICE: u64 = 64 << 20;
 

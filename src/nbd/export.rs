@@ -3,12 +3,11 @@
 //! An [`Export`] is a snapshot from the time of the client's request. Later changes (a demotion, a lost quorum) reach
 //! the client as command errors.
 
-use super::status::Context;
-use super::wire::TransmissionFlags;
-
 // The names that release 0.1.0 used.
 #[doc(hidden)]
 pub use self::ExportLookup as Catalogue;
+use super::status::Context;
+use super::wire::TransmissionFlags;
 
 /// The preferred block size announced to clients: the bytes covered by one bitmap bit.
 pub const BLOCK_BYTES_PREFERRED: u32 = 4096;

@@ -10,7 +10,8 @@ const WRITETHROUGH: &str = "/writethrough";
 const CLIENT: &str = "/client=";
 
 /// The suffix of a volume's name with which `restore` disconnects all other clients, and keeps new ones out while it writes.
-pub(crate) const EXCLUSIVE: &str = "/exclusive";
+#[doc(hidden)]
+pub const EXCLUSIVE: &str = "/exclusive";
 
 /// Options that a reconnecting client appends to the export name: `NAME[/writethrough][/client=WHO]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -6,15 +6,14 @@
 
 use bytes::{Buf, Bytes};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::ValidRequest as Admitted;
 use super::export::Export;
 use super::session::{CommandKind, Limits};
 use super::status::{Context, EXTENTS_MAX, Query};
 use super::terms::{Headers, Terms};
 use super::wire::{CommandFlags, CommandNumber, NbdErrno, RequestHeader, TransmissionFlags};
-
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::ValidRequest as Admitted;
 
 /// A request that passed validation.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,13 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use shimai_cluster::catalog::{DiskDescription, DiskId};
+use shimai_engine::pool_file::{THIN_SEPARATOR, id_in_name};
+use shimai_io::files;
+
 use super::{FoundDisk, encode, is_stored};
-use crate::cluster::catalog::{DiskDescription, DiskId};
-use crate::engine::pool_file::{THIN_SEPARATOR, id_in_name};
-use crate::io::files;
 
 /// The file with the description of a disk.
-pub(crate) fn description_path(disk: &Path) -> PathBuf {
+pub fn description_path(disk: &Path) -> PathBuf {
     disk.with_file_name(format!(".{}.description", disk.file_stem().unwrap_or_default().display()))
 }
 
@@ -19,7 +20,7 @@ fn read_stored(disk: &Path) -> Vec<u8> {
 }
 
 /// Durably stores the description of an existing disk, unless the disk has it.
-pub(crate) fn describe(disk: &Path, description: &DiskDescription) -> io::Result<()> {
+pub fn describe(disk: &Path, description: &DiskDescription) -> io::Result<()> {
     fs::metadata(disk)?;
     if is_stored(&read_stored(disk), description) {
         return Ok(());
@@ -28,7 +29,7 @@ pub(crate) fn describe(disk: &Path, description: &DiskDescription) -> io::Result
 }
 
 /// Lists the finished disks in a directory.
-pub(crate) fn scan(directory: &Path) -> io::Result<Vec<FoundDisk>> {
+pub fn scan(directory: &Path) -> io::Result<Vec<FoundDisk>> {
     let found = |entry: fs::DirEntry| {
         let (name, path) = (entry.file_name().into_string().ok()?, entry.path());
         let id = id_in_name(&name).filter(|_| name.ends_with(".img") && path.is_file())?;

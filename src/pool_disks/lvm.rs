@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use shimai_cluster::catalog::{DiskDescription, DiskId};
+use shimai_io::process::{self, Command, Exit, ProcessError};
 
 use super::{FoundDisk, encode, is_stored};
-use crate::cluster::catalog::{DiskDescription, DiskId};
-use crate::io::process::{self, Command, Exit, ProcessError};
 
 /// The timeout of one LVM command. It includes the wait for LVM's lock and for udev.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// The start of the tag with a disk's id.
-pub(crate) const ID_TAG: &str = "shimai_id_";
+pub const ID_TAG: &str = "shimai_id_";
 /// The start of a tag with a piece of a description. The piece's number, `_` and its bytes in Base64 follow.
 const PIECE_TAG: &str = "shimai_description_";
 /// The bytes in one piece. A tag has at most 1,024 characters.
@@ -21,7 +21,7 @@ const PIECE_BYTES: usize = 720;
 
 /// Why an LVM command has failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum LvmError {
+pub enum LvmError {
     #[error("the program lvm is missing; install the package lvm2")]
     Missing,
     #[error(transparent)]
@@ -33,7 +33,7 @@ pub(crate) enum LvmError {
 }
 
 /// Runs an LVM command, and returns its standard output.
-pub(crate) fn run(arguments: &[&str]) -> Result<Vec<u8>, LvmError> {
+pub fn run(arguments: &[&str]) -> Result<Vec<u8>, LvmError> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let directories = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
     let program = directories.map(|directory| directory.join("lvm")).find(|program| program.is_file());
@@ -54,7 +54,7 @@ pub(crate) fn run(arguments: &[&str]) -> Result<Vec<u8>, LvmError> {
 }
 
 /// Stores the description of the logical volume `GROUP/NAME`, unless its `tags` have it.
-pub(crate) fn describe(volume: &str, tags: &[String], description: &DiskDescription) -> Result<(), LvmError> {
+pub fn describe(volume: &str, tags: &[String], description: &DiskDescription) -> Result<(), LvmError> {
     if is_stored(&from_tags(tags.iter().map(String::as_str)), description) {
         return Ok(());
     }
@@ -67,7 +67,7 @@ pub(crate) fn describe(volume: &str, tags: &[String], description: &DiskDescript
 }
 
 /// Lists the finished disks in a volume group. `thin_pool` selects those of one thin pool or, if it is empty, of none.
-pub(crate) fn scan(group: &str, thin_pool: Option<&str>) -> Result<Vec<FoundDisk>, LvmError> {
+pub fn scan(group: &str, thin_pool: Option<&str>) -> Result<Vec<FoundDisk>, LvmError> {
     let output =
         run(&["lvs", "--noheadings", "--separator", ",", "--options", "lv_name,pool_lv,lv_tags", "--", group])?;
     let found = |line: &str| {

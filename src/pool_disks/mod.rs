@@ -5,8 +5,10 @@
 //!
 //! Not here: its contents (`cluster::catalog`), and allocating disks (`daemon`).
 
-pub(crate) mod directory;
-pub(crate) mod lvm;
+#![allow(missing_docs, reason = "only the other packages of shimai use these items")]
+
+pub mod directory;
+pub mod lvm;
 mod ranking;
 #[cfg(test)]
 mod tests;
@@ -14,28 +16,29 @@ mod tests;
 use std::io;
 use std::path::{Path, PathBuf};
 
-pub(crate) use self::ranking::{Condition, condition, is_newest};
-use crate::cluster::catalog::{DiskDescription, DiskId, DiskRole};
-use crate::engine::offline::{FoundMetadata, read_found_metadata};
+use shimai_cluster::catalog::{DiskDescription, DiskId, DiskRole};
+use shimai_engine::offline::{FoundMetadata, read_found_metadata};
+
+pub use self::ranking::{Condition, condition, is_newest};
 
 /// A finished disk of a pool.
 #[derive(Clone, Debug)]
-pub(crate) struct FoundDisk {
-    pub(crate) id: DiskId,
+pub struct FoundDisk {
+    pub id: DiskId,
     /// The beginning of the volume's name, as the disk's own name has it.
-    pub(crate) label: String,
-    pub(crate) path: PathBuf,
+    pub label: String,
+    pub path: PathBuf,
     /// `None` if it is missing or damaged.
-    pub(crate) description: Option<DiskDescription>,
+    pub description: Option<DiskDescription>,
     /// `None` if the disk has none, or is an inactive logical volume.
-    pub(crate) metadata: Option<FoundMetadata>,
+    pub metadata: Option<FoundMetadata>,
     /// When a file was last written, in seconds since 1970.
-    pub(crate) modified: Option<u64>,
+    pub modified: Option<u64>,
 }
 
 /// Why the disks of a pool cannot be listed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ScanError {
+pub enum ScanError {
     #[error("cannot read {}: {}", .path.display(), .source)]
     Directory { path: PathBuf, source: io::Error },
     #[error(transparent)]
@@ -51,21 +54,21 @@ impl FoundDisk {
     }
 
     /// The name of the volume.
-    pub(crate) fn volume(&self) -> &str {
+    pub fn volume(&self) -> &str {
         self.description.as_ref().map_or(&self.label, |description| &description.volume)
     }
 
-    pub(crate) fn role(&self) -> Option<&DiskRole> {
+    pub fn role(&self) -> Option<&DiskRole> {
         self.description.as_ref().map(|description| &description.role)
     }
 
     /// Whether both are known to be disks of one volume.
-    pub(crate) fn is_related_to(&self, other: &Self) -> bool {
+    pub fn is_related_to(&self, other: &Self) -> bool {
         self.description.as_ref().zip(other.description.as_ref()).is_some_and(|(a, b)| a.volume_id == b.volume_id)
     }
 
     /// The size of the data in bytes. The metadata of a copy shows a grow before its description does.
-    pub(crate) fn size(&self) -> Option<u64> {
+    pub fn size(&self) -> Option<u64> {
         let stored = self.metadata.map(|metadata| metadata.size).filter(|size| *size > 0);
         match self.role() {
             Some(DiskRole::Snapshot { record, .. }) => Some(record.size),
@@ -75,7 +78,7 @@ impl FoundDisk {
     }
 
     /// When a snapshot was taken, or when any other file was last written.
-    pub(crate) fn time(&self) -> Option<u64> {
+    pub fn time(&self) -> Option<u64> {
         match self.role() {
             Some(DiskRole::Snapshot { record, .. }) => Some(record.at.0),
             _ => self.modified,
@@ -84,7 +87,7 @@ impl FoundDisk {
 }
 
 /// Lists the disks in a directory, or in the volume group that `/dev/GROUP` names.
-pub(crate) fn scan(path: &Path) -> Result<Vec<FoundDisk>, ScanError> {
+pub fn scan(path: &Path) -> Result<Vec<FoundDisk>, ScanError> {
     match path.file_name().and_then(|name| name.to_str()).filter(|_| path.parent() == Some(Path::new("/dev"))) {
         Some(group) => Ok(lvm::scan(group, None)?),
         None => directory::scan(path).map_err(|source| ScanError::Directory { path: path.to_owned(), source }),

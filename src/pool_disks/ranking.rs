@@ -1,12 +1,13 @@
 //! Compares the disks of a volume. A node that was cut off does not know that its copy has fallen behind, so the latest
 //! description of any copy decides for all.
 
+use shimai_cluster::catalog::DiskRole;
+
 use super::FoundDisk;
-use crate::cluster::catalog::DiskRole;
 
 /// What is known about the data on a disk, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Condition {
+pub enum Condition {
     /// A blank copy, or one whose resync or restore was interrupted.
     Inconsistent,
     /// A disk without a description, which may be a copy or a snapshot.
@@ -19,7 +20,7 @@ pub(crate) enum Condition {
 }
 
 impl Condition {
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Inconsistent => "inconsistent",
             Self::Undescribed => "undescribed",
@@ -31,7 +32,7 @@ impl Condition {
 }
 
 /// The condition of `disk`, which is one of `all`.
-pub(crate) fn condition(disk: &FoundDisk, all: &[FoundDisk]) -> Condition {
+pub fn condition(disk: &FoundDisk, all: &[FoundDisk]) -> Condition {
     let related = all.iter().filter(|other| other.is_related_to(disk)).filter_map(|other| other.description.as_ref());
     let verdicts = related.filter_map(|description| match &description.role {
         DiskRole::Copy { in_sync, .. } => Some((description.grant_version, in_sync.contains(&disk.id))),
@@ -49,7 +50,7 @@ pub(crate) fn condition(disk: &FoundDisk, all: &[FoundDisk]) -> Condition {
 }
 
 /// Whether no other disk of its volume has newer consistent data. The times decide unless a copy is in sync.
-pub(crate) fn is_newest(disk: &FoundDisk, all: &[FoundDisk]) -> bool {
+pub fn is_newest(disk: &FoundDisk, all: &[FoundDisk]) -> bool {
     let rank = |disk: &FoundDisk| match condition(disk, all) {
         Condition::InSync => Some((u64::MAX, Condition::InSync)),
         known @ (Condition::Behind | Condition::Snapshot) => Some((disk.time().unwrap_or(u64::MAX), known)),

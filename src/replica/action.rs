@@ -1,14 +1,14 @@
 //! The actions that the replication state machine returns to the I/O layer, which starts them in the order given.
 
 use bytes::Bytes;
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::{CommandId, HandlerId, RequestId, SocketId, Ticket};
 
 use super::admin::handler::Handler;
 use super::admin::refusal::Refusal;
 use super::event::RememberedSizes;
 use super::lease::in_sync_set::LostCopy;
 use super::undo::snapshot::StoreOperation;
-use crate::model::generation_id::GenerationId;
-use crate::model::ids::{CommandId, HandlerId, RequestId, SocketId, Ticket};
 
 /// One action for the I/O layer to perform.
 #[derive(Clone, Debug)]

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::{CheckpointId, CommandId, HandlerId, RequestId, SocketId, Ticket};
+use shimai_model::units::{Sector, SectorRange};
 
 use super::admin::handler::Handler;
 use super::lease::cluster_handshake::Expectation;
 use super::lease::reply_gate::Grant;
 use super::settings::{PeerSettings, VolumeSettings};
 use super::undo::snapshot::FoundSnapshot;
-use crate::model::generation_id::GenerationId;
-use crate::model::ids::{CheckpointId, CommandId, HandlerId, RequestId, SocketId, Ticket};
-use crate::model::units::{Sector, SectorRange};
 
 /// One input to the state machine. The engine or the simulator delivers events in the order in which it observed them.
 #[derive(Clone, Debug)]

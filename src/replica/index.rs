@@ -6,10 +6,9 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::ops::{Index, IndexMut};
 
+use shimai_model::copies::HOSTS_MAX;
+use shimai_model::ids::Ticket;
 use slab::Slab;
-
-use crate::model::copies::HOSTS_MAX;
-use crate::model::ids::Ticket;
 
 /// The most peers of a multi-copy resource, and the length of every array that is indexed by [`PeerIndex`].
 pub(super) const PEER_SLOTS: usize = HOSTS_MAX - 1;
@@ -25,9 +24,9 @@ macro_rules! key {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub(in crate::replica) struct $name(pub(in crate::replica) usize);
+        pub(crate) struct $name(pub(crate) usize);
 
-        impl $crate::replica::index::Key for $name {
+        impl $crate::index::Key for $name {
             #[inline]
             fn new(position: usize) -> Self {
                 Self(position)

@@ -1,10 +1,11 @@
 //! Asserts every invariant that the state machine can check locally. Tests and the simulator run the check after each
 //! event.
 
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
 use super::Resource;
 use super::request::Local;
 use super::rules::pair::verify::is_verify;
-use crate::model::state::{ConnectionState, DiskState, Role};
 
 impl Resource {
     /// Checks the state machine's invariants.

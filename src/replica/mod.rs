@@ -69,16 +69,19 @@ mod volume;
 #[cfg(test)]
 mod tests;
 
-pub use crate::model::mutants::mutant;
-pub(crate) use admin::status::VolumeCondition;
+#[doc(hidden)]
+pub use admin::status::VolumeCondition;
 pub use admin::tenure_facts::{TenureFacts, VolumeTenure};
 pub use admin::{handler, inspect, refusal, why};
 #[doc(hidden)]
 pub use automatic::AutomaticOptions;
-pub(crate) use connection::digests;
+#[doc(hidden)]
+pub use connection::digests;
 pub use disk::checkpoints;
-pub(crate) use disk::store;
-pub(crate) use dispatch::checksums::ChecksumDriver;
+#[doc(hidden)]
+pub use disk::store;
+#[doc(hidden)]
+pub use dispatch::checksums::ChecksumDriver;
 #[doc(hidden)]
 pub use healing::ScrubOptions;
 pub use lease::cluster_handshake::{Expectation, Precedence};
@@ -86,36 +89,38 @@ pub use lease::in_sync_set::LostCopy;
 pub use lease::reply_gate::Grant;
 pub use request::block_status;
 pub use resume::{ResumeRecord, ResumeRefusal};
-pub(crate) use resync::sharing::ResyncClaim;
+#[doc(hidden)]
+pub use resync::sharing::ResyncClaim;
 pub use rules::multi_copy::MultiCopyOptions;
 pub use rules::pair::split_brain::divergence;
 pub use rules::pair::verify::differences::{DifferenceRequest, DifferenceSample, Differences};
+use shimai_model::ids::Ticket;
+pub use shimai_model::mutants::mutant;
+use shimai_model::state::Role;
+use shimai_model::time::{Instant, earlier};
 pub use state::known_generations::KnownGenerations;
 pub use undo::snapshot;
 
-use crate::model::ids::Ticket;
-use crate::model::state::Role;
-use crate::model::time::{Instant, earlier};
-use crate::replica::action::Action;
-use crate::replica::admin::command::Commands;
-use crate::replica::connection::state::SharedConnectionState;
-use crate::replica::disk::io::Ticketed;
-use crate::replica::event::{Event, Request};
-use crate::replica::index::{KeyedSlab, PeerIndex, VolumeIndex};
-use crate::replica::lease::state::LeaseState;
-use crate::replica::output::Output;
-use crate::replica::peer::{Peer, Peers};
-use crate::replica::random::Random;
-use crate::replica::range_locks::ReadyQueue;
-use crate::replica::receiver::state::ReceiverState;
-use crate::replica::request::state::RequestState;
-use crate::replica::resync::state::ResyncState;
-use crate::replica::rules::Rules;
-use crate::replica::rules::pair::PairState;
-use crate::replica::settings::{PEERS_MAX, Settings};
-use crate::replica::undo::state::UndoState;
-use crate::replica::undo::store::StoreError;
-use crate::replica::volume::{Owner, Volume, Volumes};
+use crate::action::Action;
+use crate::admin::command::Commands;
+use crate::connection::state::SharedConnectionState;
+use crate::disk::io::Ticketed;
+use crate::event::{Event, Request};
+use crate::index::{KeyedSlab, PeerIndex, VolumeIndex};
+use crate::lease::state::LeaseState;
+use crate::output::Output;
+use crate::peer::{Peer, Peers};
+use crate::random::Random;
+use crate::range_locks::ReadyQueue;
+use crate::receiver::state::ReceiverState;
+use crate::request::state::RequestState;
+use crate::resync::state::ResyncState;
+use crate::rules::Rules;
+use crate::rules::pair::PairState;
+use crate::settings::{PEERS_MAX, Settings};
+use crate::undo::state::UndoState;
+use crate::undo::store::StoreError;
+use crate::volume::{Owner, Volume, Volumes};
 
 /// A replicated resource on this node.
 #[derive(Debug)]

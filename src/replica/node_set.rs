@@ -2,7 +2,7 @@
 
 use std::ops::{BitAnd, BitOr, Sub};
 
-use crate::model::ids::NodeId;
+use shimai_model::ids::NodeId;
 
 /// A set of node ids, as a mask with one bit for each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,12 +1,12 @@
 //! The time of the current event, and everything that handling it produces.
 
 use bytes::BytesMut;
+use shimai_model::ids::CommandId;
+use shimai_model::time::Instant;
 
 use super::action::{Action, LogLevel};
 use super::admin::refusal::Refusal;
 use super::automatic::AutomaticOptions;
-use crate::model::ids::CommandId;
-use crate::model::time::Instant;
 
 /// The size of the buffer from which encoded packet headers are split. It lasts for hundreds of packets; without
 /// preallocation each packet would allocate its own.

@@ -1,20 +1,21 @@
 //! The state of one peer, and of each volume with that peer. Each folder's part is a struct defined in that folder.
 
-use crate::model::ids::VolumeNumber;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::connection::digests::Digests;
-use crate::replica::connection::link::Link;
-use crate::replica::connection::sender::Sender;
-use crate::replica::connection::state::{Connection, PeerVolumeConnection};
-use crate::replica::index::{IndexVec, PeerIndex, VolumeIndex};
-use crate::replica::receiver::state::{PeerReceiver, PeerVolumeReceiver};
-use crate::replica::request::state::PeerVolumeRequests;
-use crate::replica::request::transfer_log::TransferLog;
-use crate::replica::resync::state::PeerVolumeResync;
-use crate::replica::rules::pair::split_brain::state::{PeerSplitBrain, PeerVolumeSplitBrain};
-use crate::replica::rules::pair::verify::state::PeerVolumeVerify;
-use crate::replica::settings::PeerSettings;
-use crate::replica::state::tracking::{PeerChanges, PeerVolumeHandshake};
+use shimai_model::ids::VolumeNumber;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
+use crate::connection::digests::Digests;
+use crate::connection::link::Link;
+use crate::connection::sender::Sender;
+use crate::connection::state::{Connection, PeerVolumeConnection};
+use crate::index::{IndexVec, PeerIndex, VolumeIndex};
+use crate::receiver::state::{PeerReceiver, PeerVolumeReceiver};
+use crate::request::state::PeerVolumeRequests;
+use crate::request::transfer_log::TransferLog;
+use crate::resync::state::PeerVolumeResync;
+use crate::rules::pair::split_brain::state::{PeerSplitBrain, PeerVolumeSplitBrain};
+use crate::rules::pair::verify::state::PeerVolumeVerify;
+use crate::settings::PeerSettings;
+use crate::state::tracking::{PeerChanges, PeerVolumeHandshake};
 
 /// A peer of the resource.
 #[derive(Debug)]
@@ -29,7 +30,7 @@ pub(super) struct Peer {
     pub(super) volumes: IndexVec<VolumeIndex, PeerVolume>,
     pub(super) log: TransferLog,
     /// The writes kept for retransmission in case the peer returns before the manager replies.
-    pub(super) kept: Option<crate::replica::rules::pair::kept_writes::KeptWrites>,
+    pub(super) kept: Option<crate::rules::pair::kept_writes::KeptWrites>,
     pub(super) split_brain: PeerSplitBrain,
     pub(super) receiver: PeerReceiver,
     pub(super) changes: PeerChanges,

@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 
+use shimai_model::units::SectorRange;
+
 use super::index::VolumeIndex;
 use super::request::conflicts::{Conflicts, Held, Kind};
 use super::volume::Owner;
-use crate::model::units::SectorRange;
 
 /// Owners whose range lock has been granted, with their volumes. They run at the end of the event.
 pub(super) type ReadyQueue = VecDeque<(VolumeIndex, Owner)>;

@@ -9,11 +9,11 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use shimai_model::member::Incarnation;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{ConnectionState, DiskState, Role};
 
-use crate::model::member::Incarnation;
-use crate::model::mutants::Mutant;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::state::View;
+use crate::state::View;
 
 /// What the next daemon needs to know about a promotion. It is valid until the machine reboots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,9 +98,10 @@ pub(super) fn is_peer_accounted_for(view: View, has_fencing: bool) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use ConnectionState as C;
     use DiskState as D;
+
+    use super::*;
 
     fn view(peer: Role, conn: ConnectionState, disk: DiskState, pdsk: DiskState) -> View {
         let (user_isp, peer_isp, aftr_isp, susp, susp_nod, susp_fen) = Default::default();

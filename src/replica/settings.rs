@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+pub use shimai_generation::RoleConflict;
+use shimai_metadata::layout::Placement;
+use shimai_model::ids::{NodeId, VolumeNumber};
+use shimai_wire::auth::{DigestAlgorithm, HmacAlgorithm};
+use shimai_wire::packet::{AfterSplitBrain, ReplicationProtocol};
+
 use super::admin::handler::Handler;
-pub use crate::generation::RoleConflict;
-use crate::metadata::layout::Placement;
-use crate::model::ids::{NodeId, VolumeNumber};
-use crate::wire::auth::{DigestAlgorithm, HmacAlgorithm};
-use crate::wire::packet::{AfterSplitBrain, ReplicationProtocol};
 
 /// The most peers a resource may have. Protocols 86 to 101 support one; the state is kept in lists so that more can be
 /// added without restructuring.

@@ -1,32 +1,33 @@
 //! The state of one volume: its disk, its range locks, and its waiting requests.
 
-use crate::bitmap::Bitmap;
-use crate::control::causes::DetachCause;
-use crate::model::ids::{NodeId, Ticket};
-use crate::model::state::DiskState;
-use crate::model::time::{Instant, earlier};
-use crate::replica::disk::attached::Disk;
-use crate::replica::disk::checkpoints::Checkpoints;
-use crate::replica::disk::io::{LocalDisk, Ticketed};
-use crate::replica::disk::marks::find_slot;
-use crate::replica::disk::metadata_writer::Then;
-use crate::replica::disk::slots::MemoryMarks;
-use crate::replica::disk::state::Backing;
-use crate::replica::disk::store::Store;
-use crate::replica::healing::Healing;
-use crate::replica::index::{IndexVec, KeyedSlab, PeerWriteKey, VolumeIndex, WriteKey};
-use crate::replica::range_locks::{RangeLocks, ReadyQueue};
-use crate::replica::receiver::PeerReadKey;
-use crate::replica::receiver::state::VolumeReceiver;
-use crate::replica::request::conflicts::Conflicts;
-use crate::replica::request::state::VolumeRequests;
-use crate::replica::resync::{SourceReadKey, TargetWriteKey};
-use crate::replica::rules::pair::verify::state::VolumeVerify;
-use crate::replica::rules::pair::verify::{ComparisonKey, RunKey};
-use crate::replica::settings::VolumeSettings;
-use crate::replica::state::disk_record::RecordState;
-use crate::replica::state::tracking::VolumeGenerations;
-use crate::replica::undo::snapshot::Snapshots;
+use shimai_bitmap::Bitmap;
+use shimai_control::causes::DetachCause;
+use shimai_model::ids::{NodeId, Ticket};
+use shimai_model::state::DiskState;
+use shimai_model::time::{Instant, earlier};
+
+use crate::disk::attached::Disk;
+use crate::disk::checkpoints::Checkpoints;
+use crate::disk::io::{LocalDisk, Ticketed};
+use crate::disk::marks::find_slot;
+use crate::disk::metadata_writer::Then;
+use crate::disk::slots::MemoryMarks;
+use crate::disk::state::Backing;
+use crate::disk::store::Store;
+use crate::healing::Healing;
+use crate::index::{IndexVec, KeyedSlab, PeerWriteKey, VolumeIndex, WriteKey};
+use crate::range_locks::{RangeLocks, ReadyQueue};
+use crate::receiver::PeerReadKey;
+use crate::receiver::state::VolumeReceiver;
+use crate::request::conflicts::Conflicts;
+use crate::request::state::VolumeRequests;
+use crate::resync::{SourceReadKey, TargetWriteKey};
+use crate::rules::pair::verify::state::VolumeVerify;
+use crate::rules::pair::verify::{ComparisonKey, RunKey};
+use crate::settings::VolumeSettings;
+use crate::state::disk_record::RecordState;
+use crate::state::tracking::VolumeGenerations;
+use crate::undo::snapshot::Snapshots;
 
 /// The operation that holds a range lock on a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

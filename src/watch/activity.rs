@@ -1,13 +1,15 @@
 //! Extracts the traffic and the replication of one resource from a node's report.
 
+use shimai_api::build;
+use shimai_api::view::{HealthProblem, HostActivity, LinkView, SyncProgress, TrafficView};
+use shimai_control::status::{PeerVolumeStatus, SyncStatus};
+use shimai_control::vitals::Traffic;
+
 use super::{Report, ResourceReport, Warning};
-use crate::api::build;
-use crate::api::view::{HealthProblem, HostActivity, LinkView, SyncProgress, TrafficView};
-use crate::control::status::{PeerVolumeStatus, SyncStatus};
-use crate::control::vitals::Traffic;
 
 /// `None` if the resource is not up, or does not respond.
-pub(crate) fn of(report: &Report, name: &str) -> Option<HostActivity> {
+#[doc(hidden)]
+pub fn of(report: &Report, name: &str) -> Option<HostActivity> {
     let ResourceReport { status, vitals } = report.resources.iter().find(|it| it.status.name == name)?;
     let links = status.peers.iter().flat_map(|peer| peer.volumes.iter().map(move |volume| link(&peer.name, volume)));
     Some(build!(HostActivity {
@@ -21,7 +23,8 @@ pub(crate) fn of(report: &Report, name: &str) -> Option<HostActivity> {
     }))
 }
 
-pub(crate) fn problem(Warning { subject, fact, rule, command }: Warning) -> HealthProblem {
+#[doc(hidden)]
+pub fn problem(Warning { subject, fact, rule, command }: Warning) -> HealthProblem {
     build!(HealthProblem { subject, fact, rule, command: command.unwrap_or_default() })
 }
 

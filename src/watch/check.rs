@@ -3,13 +3,13 @@
 //!
 //! Invariant: an unknown state fails. A resource that is down or not responding fails every check about it.
 
-use super::view::NodeView;
-use super::{Report, ResourceReport};
-use crate::model::state::{ConnectionState, DiskState, Role};
+use shimai_model::state::{ConnectionState, DiskState, Role};
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
 pub use self::{CheckScope as Scope, failure_reason as objection};
+use super::view::NodeView;
+use super::{Report, ResourceReport};
 
 /// A health check. `docs/reference/metrics.md` describes each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +80,8 @@ pub fn failure_reason(report: &Report, check: Check, scope: CheckScope<'_>) -> O
 }
 
 /// Returns the reason why a check fails, or `None` if it passes.
-pub(crate) fn evaluate(view: &NodeView, check: Check, scope: CheckScope<'_>) -> Option<String> {
+#[doc(hidden)]
+pub fn evaluate(view: &NodeView, check: Check, scope: CheckScope<'_>) -> Option<String> {
     let report = &view.report;
     let is_selected = |name: &&String| scope.resource.is_none_or(|only| only == *name);
     let no_quorum = || fail_unless(report.has_quorum(), "this node has no quorum");
@@ -183,7 +184,8 @@ pub fn agent_line(report: &Report, resource: Option<&str>) -> String {
 }
 
 /// As [`agent_line`], for a whole view.
-pub(crate) fn agent_reply(view: &NodeView, resource: Option<&str>) -> String {
+#[doc(hidden)]
+pub fn agent_reply(view: &NodeView, resource: Option<&str>) -> String {
     let report = &view.report;
     let evaluate = |check| evaluate(view, check, CheckScope { resource, lag_bytes: None });
     let mut nodes = report.cluster.iter().flat_map(|cluster| &cluster.nodes);

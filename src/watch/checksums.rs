@@ -1,21 +1,23 @@
 //! Describes what the block checksums have found, for the health and the API.
 
-use crate::api::build;
-use crate::api::view::ChecksumView;
-use crate::cluster::report::health::HealthWarning;
-use crate::control::checksums::ChecksumStatus;
+use shimai_api::build;
+use shimai_api::view::ChecksumView;
+use shimai_cluster::report::health::HealthWarning;
+use shimai_control::checksums::ChecksumStatus;
 
 /// The damage that was found in this node's part of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SnapshotDamage {
-    pub(crate) volume: String,
-    pub(crate) snapshot: String,
-    pub(crate) healed_blocks: u64,
-    pub(crate) bad_blocks: u64,
-    pub(crate) first_bad_offset: Option<u64>,
+#[doc(hidden)]
+pub struct SnapshotDamage {
+    pub volume: String,
+    pub snapshot: String,
+    pub healed_blocks: u64,
+    pub bad_blocks: u64,
+    pub first_bad_offset: Option<u64>,
 }
 
-pub(crate) fn view(status: &ChecksumStatus) -> ChecksumView {
+#[doc(hidden)]
+pub fn view(status: &ChecksumStatus) -> ChecksumView {
     build!(ChecksumView {
         healed_blocks: status.healed_blocks,
         bad_blocks: status.bad_blocks,
@@ -30,7 +32,8 @@ pub(crate) fn view(status: &ChecksumStatus) -> ChecksumView {
 /// The warnings about the copy on `node`, of which `healed` blocks were healed since its last scrub.
 ///
 /// Unverified blocks are a warning only if copies differ in them, because a mere crash leaves some.
-pub(crate) fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) -> Vec<HealthWarning> {
+#[doc(hidden)]
+pub fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) -> Vec<HealthWarning> {
     let (mut found, bad, undecided) = (Vec::new(), status.bad_blocks, status.undecided_blocks);
     if let Some(offset) = status.bad_offsets.first() {
         found.push(HealthWarning::new(
@@ -59,7 +62,8 @@ pub(crate) fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: 
     found
 }
 
-pub(crate) fn snapshot_warning(node: &str, damage: &SnapshotDamage) -> Option<HealthWarning> {
+#[doc(hidden)]
+pub fn snapshot_warning(node: &str, damage: &SnapshotDamage) -> Option<HealthWarning> {
     let (SnapshotDamage { volume, snapshot, bad_blocks: bad, .. }, offset) = (damage, damage.first_bad_offset?);
     Some(HealthWarning::new(
         volume,

@@ -2,26 +2,29 @@
 
 use std::collections::BTreeMap;
 
+use shimai_api::build;
+use shimai_api::view::{ClusterView, LostAttachmentView, MemberView};
+use shimai_cluster::catalog;
+use shimai_cluster::state::{ClusterState, Member, MemberKind};
+
 use super::storage_view::attachment_view;
-use crate::api::build;
-use crate::api::view::{ClusterView, LostAttachmentView, MemberView};
-use crate::cluster::catalog;
-use crate::cluster::state::{ClusterState, Member, MemberKind};
 
 /// What a running manager knows about the members, and the log does not show.
 #[derive(Debug, Default)]
-pub(crate) struct MemberFacts {
-    pub(crate) leader: Option<String>,
+#[doc(hidden)]
+pub struct MemberFacts {
+    pub leader: Option<String>,
     /// The current votes of each member.
-    pub(crate) votes: BTreeMap<String, usize>,
+    pub votes: BTreeMap<String, usize>,
     /// The members without recent contact.
-    pub(crate) missing: Vec<String>,
+    pub missing: Vec<String>,
     /// The nodes whose daemons are being replaced.
-    pub(crate) replaced: Vec<String>,
+    pub replaced: Vec<String>,
 }
 
 /// The view without the fields that describe the replying node.
-pub(crate) fn of(state: &ClusterState, facts: &MemberFacts) -> ClusterView {
+#[doc(hidden)]
+pub fn of(state: &ClusterState, facts: &MemberFacts) -> ClusterView {
     let mut view = build!(ClusterView { name: state.name.clone(), members: members(state, facts) });
     for (name, volume) in &state.catalog().volumes {
         view.attachments.extend(volume.attachment.clone().map(|it| (name.clone(), attachment_view(it))));
@@ -34,7 +37,8 @@ pub(crate) fn of(state: &ClusterState, facts: &MemberFacts) -> ClusterView {
 }
 
 /// The members in the order of their names.
-pub(crate) fn members(state: &ClusterState, facts: &MemberFacts) -> Vec<MemberView> {
+#[doc(hidden)]
+pub fn members(state: &ClusterState, facts: &MemberFacts) -> Vec<MemberView> {
     let mut members: Vec<_> = state.members.iter().map(|(name, it)| member_view(state, facts, name, it)).collect();
     for (name, volume) in &state.catalog().volumes {
         let needed = catalog::needed_copies(state, name, volume);

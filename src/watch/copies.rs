@@ -3,24 +3,14 @@
 #[cfg(test)]
 mod tests;
 
+use shimai_control::copies::{CopyDetail, CopyStatus, VerifyStatus};
+use shimai_control::split_brain::size;
+
 use super::Warning;
-use crate::control::copies::{CopyDetail, CopyStatus, VerifyStatus};
-use crate::control::split_brain::size;
-
-impl CopyStatus {
-    /// The hosts that have a disk.
-    pub(crate) fn disks(&self) -> impl Iterator<Item = &CopyDetail> {
-        self.copies.iter().filter(|copy| !copy.is_diskless)
-    }
-
-    /// The size of the in-sync set.
-    pub(crate) fn in_sync_count(&self) -> usize {
-        self.disks().filter(|copy| copy.is_in_sync_set).count()
-    }
-}
 
 /// The lines that `status` prints: a summary, and one line for each copy that is not a current member of the in-sync set.
-pub(crate) fn status_lines(name: &str, status: &CopyStatus) -> Vec<String> {
+#[doc(hidden)]
+pub fn status_lines(name: &str, status: &CopyStatus) -> Vec<String> {
     if status.copies.is_empty() {
         return status.problem.iter().map(|problem| format!("{name}: {problem}")).collect();
     }
@@ -65,7 +55,8 @@ fn seconds(milliseconds: u64) -> String {
 }
 
 /// What a verify has found, one sentence each.
-pub(crate) fn findings(verify: &VerifyStatus) -> Vec<String> {
+#[doc(hidden)]
+pub fn findings(verify: &VerifyStatus) -> Vec<String> {
     let outvoted = verify.outvoted_kib.iter().filter(|(_, kib)| **kib > 0).map(|(node, kib)| {
         let amount = size(kib * 1024);
         format!("the copy on {node} is outvoted: {amount} differ from the majority")
@@ -77,7 +68,8 @@ pub(crate) fn findings(verify: &VerifyStatus) -> Vec<String> {
 }
 
 /// The problems of a resource's copies, the most urgent first.
-pub(crate) fn warnings(name: &str, status: &CopyStatus) -> Vec<Warning> {
+#[doc(hidden)]
+pub fn warnings(name: &str, status: &CopyStatus) -> Vec<Warning> {
     let mut found = Vec::new();
     let mut warn = |fact: String, rule: &str, command: Option<String>| {
         found.push(Warning { subject: name.to_owned(), fact, rule: rule.to_owned(), command });
@@ -166,7 +158,8 @@ fn next_command(name: &str, status: &CopyStatus, copy: &CopyDetail) -> Option<St
 }
 
 /// What `primary --force` on node `own` would discard. `None` if that copy has every acknowledged write.
-pub(crate) fn force_warning(name: &str, own: &str, is_inconsistent: bool, status: &CopyStatus) -> Option<String> {
+#[doc(hidden)]
+pub fn force_warning(name: &str, own: &str, is_inconsistent: bool, status: &CopyStatus) -> Option<String> {
     let copy = status.copies.iter().find(|copy| copy.node == own).filter(|copy| !copy.is_in_sync_set)?;
     let others: Vec<&str> = status.disks().filter(|it| it.is_in_sync_set).map(|it| it.node.as_str()).collect();
     if others.is_empty() {

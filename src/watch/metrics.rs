@@ -9,18 +9,18 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use shimai_api::view::StorageView;
+use shimai_cluster::report::isolation::UNKNOWN;
+use shimai_cluster::report::overview::Overview;
+use shimai_control::copies::CopyStatus;
+use shimai_control::status::events::Promotion;
+use shimai_control::status::{PeerStatus, ResourceStatus};
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_model::units::SECTOR_BYTES;
 
 use super::check::{Check, CheckScope, evaluate};
 use super::view::NodeView;
 use super::{Report, ResourceReport};
-use crate::api::view::StorageView;
-use crate::cluster::report::isolation::UNKNOWN;
-use crate::cluster::report::overview::Overview;
-use crate::control::copies::CopyStatus;
-use crate::control::status::events::Promotion;
-use crate::control::status::{PeerStatus, ResourceStatus};
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::model::units::SECTOR_BYTES;
 
 /// The name and help text of every metric. Names that end in `_total` are counters.
 pub const FAMILIES: &[(&str, &str)] = &[
@@ -123,12 +123,13 @@ pub const FAMILIES: &[(&str, &str)] = &[
 
 /// The end of the validity of a certificate file that the daemon has loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct CertificateExpiry {
+#[doc(hidden)]
+pub struct CertificateExpiry {
     /// The interface that uses the certificate: `nbd`, `link` or `http`.
-    pub(crate) interface: &'static str,
-    pub(crate) file: String,
+    pub interface: &'static str,
+    pub file: String,
     /// The time in seconds since 1970.
-    pub(crate) at: u64,
+    pub at: u64,
 }
 
 /// OTLP's `AGGREGATION_TEMPORALITY_CUMULATIVE`.
@@ -181,7 +182,8 @@ pub fn render(report: &Report) -> String {
 }
 
 /// Like [`render`], with the metrics of pools, schedules and certificates.
-pub(crate) fn render_with(view: &NodeView) -> String {
+#[doc(hidden)]
+pub fn render_with(view: &NodeView) -> String {
     let label = |(name, value): &(&str, &str)| match value.contains(['\\', '"', '\n']) {
         true => [name, "=\"", &value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n"), "\""].concat(),
         false => [name, "=\"", value, "\""].concat(),
@@ -205,7 +207,8 @@ pub fn export(report: &Report, now: Duration) -> String {
 }
 
 /// Like [`export`], with the metrics of pools, schedules and certificates.
-pub(crate) fn export_with(view: &NodeView, now: Duration) -> String {
+#[doc(hidden)]
+pub fn export_with(view: &NodeView, now: Duration) -> String {
     let attributes = |labels: Labels<'_>| -> Value {
         labels.iter().map(|(key, value)| json!({ "key": key, "value": { "stringValue": value } })).collect()
     };

@@ -6,33 +6,41 @@
 //!
 //! [`Report`] is its released part. `daemon` collects the view and serves HTTP.
 
-pub(crate) mod activity;
+#[doc(hidden)]
+pub mod activity;
 pub mod check;
-pub(crate) mod checksums;
-pub(crate) mod cluster_view;
-pub(crate) mod copies;
+#[doc(hidden)]
+pub mod checksums;
+#[doc(hidden)]
+pub mod cluster_view;
+#[doc(hidden)]
+pub mod copies;
 pub mod metrics;
 pub mod runbook;
 pub mod screen;
 pub mod snmp;
-pub(crate) mod storage_query;
-pub(crate) mod storage_text;
-pub(crate) mod storage_view;
-pub(crate) mod summary;
+#[doc(hidden)]
+pub mod storage_query;
+#[doc(hidden)]
+pub mod storage_text;
+#[doc(hidden)]
+pub mod storage_view;
+#[doc(hidden)]
+pub mod summary;
 #[cfg(test)]
 mod tests;
-pub(crate) mod view;
+#[doc(hidden)]
+pub mod view;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-
-use crate::cluster::report::health;
-use crate::cluster::report::health::HealthWarning;
-use crate::cluster::report::overview::Overview;
-use crate::control::status::{PeerVolumeStatus, ResourceStatus};
-use crate::control::vitals::Vitals;
-use crate::model::state::{ConnectionState, DiskState};
+use shimai_cluster::report::health;
+use shimai_cluster::report::health::HealthWarning;
+use shimai_cluster::report::overview::Overview;
+use shimai_control::status::{PeerVolumeStatus, ResourceStatus};
+use shimai_control::vitals::Vitals;
+use shimai_model::state::{ConnectionState, DiskState};
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
@@ -102,11 +110,13 @@ pub struct Warning {
 }
 
 impl Warning {
-    pub(crate) fn of_finding(HealthWarning { subject, fact, rule, command, .. }: HealthWarning) -> Self {
+    #[doc(hidden)]
+    pub fn of_finding(HealthWarning { subject, fact, rule, command, .. }: HealthWarning) -> Self {
         Self { subject, fact, rule, command: Some(command).filter(|command| !command.is_empty()) }
     }
 
-    pub(crate) fn into_finding(self) -> HealthWarning {
+    #[doc(hidden)]
+    pub fn into_finding(self) -> HealthWarning {
         HealthWarning::new(&self.subject, self.fact, &self.rule, self.command.unwrap_or_default())
     }
 }
@@ -138,7 +148,8 @@ impl Report {
     }
 
     /// Returns the warnings about resources that are down or not responding.
-    pub(crate) fn warnings_of_resources(&self) -> Vec<Warning> {
+    #[doc(hidden)]
+    pub fn warnings_of_resources(&self) -> Vec<Warning> {
         let mut found = Vec::new();
         let mut warn = |subject: &str, fact: &str, rule: &str, command: &str| {
             let command = Some(format!("shimai {}", command.replace("{}", subject)));

@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use shimai_cluster::report::health;
+use shimai_cluster::report::isolation::UNKNOWN;
+use shimai_control::status::SyncStatus;
+use shimai_control::vitals::Traffic;
+
 use super::view::NodeView;
 use super::{Report, ResourceReport, Warning};
-use crate::cluster::report::health;
-use crate::cluster::report::isolation::UNKNOWN;
-use crate::control::status::SyncStatus;
-use crate::control::vitals::Traffic;
 
 /// The number of samples in a plot.
 const PLOT_SAMPLES: usize = 16;
@@ -30,7 +31,8 @@ impl Screen {
     }
 
     /// As [`Self::draw`], with the causes of the warnings if the daemon has sent them.
-    pub(crate) fn draw_with(&mut self, view: &NodeView) -> Vec<String> {
+    #[doc(hidden)]
+    pub fn draw_with(&mut self, view: &NodeView) -> Vec<String> {
         let (report, mut causes) = (&view.report, view.causes.clone());
         if causes.is_empty() {
             causes = health::causes(&report.warnings.iter().cloned().map(Warning::into_finding).collect::<Vec<_>>());

@@ -5,12 +5,11 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use super::Report;
-use super::check::{Check, CheckScope, failure_reason};
-
 // The names that release 0.1.0 used.
 #[doc(hidden)]
 pub use self::reply as answer;
+use super::Report;
+use super::check::{Check, CheckScope, failure_reason};
 
 /// The OID of `shimaiObjects`.
 const ROOT: [u32; 11] = [1, 3, 6, 1, 4, 1, 8072, 9999, 9999, 7789, 1];
@@ -36,7 +35,7 @@ pub fn reply(report: Option<&Report>, wants_next: bool, identifier: &str) -> Str
 fn objects(report: Option<&Report>) -> BTreeMap<Vec<u32>, String> {
     let truth = |holds: bool| format!("integer\n{}", if holds { 1 } else { 2 });
     let gauge = |number: u64| format!("gauge\n{}", number.min(u32::MAX.into()));
-    let text = |string_value: &str| format!("string\n{}", crate::model::text::single_line(string_value));
+    let text = |string_value: &str| format!("string\n{}", shimai_model::text::single_line(string_value));
     let scalar = |number: u32| [&ROOT[..], &[number, 0]].concat();
     let mut all = BTreeMap::from([(scalar(1), truth(report.is_some()))]);
     let Some(report) = report else { return all };

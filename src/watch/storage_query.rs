@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use shimai_api::view::{StorageView, VolumeView};
+use shimai_api::{ApiError, ErrorKind, Reply, Request, Selection};
+use shimai_cluster::catalog::CatalogError;
+
 use super::storage_view::api_error;
-use crate::api::view::{StorageView, VolumeView};
-use crate::api::{ApiError, ErrorKind, Reply, Request, Selection};
-use crate::cluster::catalog::CatalogError;
 
 /// Answers a query from a view of the whole catalog.
-pub(crate) fn answer(view: &StorageView, request: &Request) -> Result<Reply, ApiError> {
+#[doc(hidden)]
+pub fn answer(view: &StorageView, request: &Request) -> Result<Reply, ApiError> {
     let reply = select(view, request);
     // A caller may act on the absence of an object, which a member without quorum cannot know.
     reply.map_err(|mut error| {
@@ -56,7 +58,8 @@ fn volumes(view: &StorageView, name: &Option<String>) -> Result<Vec<VolumeView>,
 }
 
 /// The items of that name, of which there must be one. Without a name, all items.
-pub(crate) fn named<T: Clone>(
+#[doc(hidden)]
+pub fn named<T: Clone>(
     items: &[T],
     name: &Option<String>,
     name_of: fn(&T) -> &str,
@@ -67,7 +70,8 @@ pub(crate) fn named<T: Clone>(
     if found.is_empty() { Err(missing(name)) } else { Ok(found) }
 }
 
-pub(crate) fn not_found(message: String, next: &str) -> ApiError {
+#[doc(hidden)]
+pub fn not_found(message: String, next: &str) -> ApiError {
     ApiError::new(ErrorKind::NotFound, message).next(next)
 }
 
@@ -77,8 +81,9 @@ fn includes(labels: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>
 
 #[cfg(test)]
 mod tests {
+    use shimai_api::build;
+
     use super::*;
-    use crate::api::build;
 
     #[test]
     fn member_without_quorum_does_not_report_a_volume_as_absent() {

@@ -1,13 +1,15 @@
 //! The text about pools and catalog volumes in `status` and `why`.
 
-use super::Warning;
-use crate::api::view::{CopyView, PoolView, StorageView, VolumeView};
-use crate::cluster::catalog::{
+use shimai_api::view::{CopyView, PoolView, StorageView, VolumeView};
+use shimai_cluster::catalog::{
     Catalog, MountState, Operation, OperationKind, SnapshotState, Stage, Volume, format_size,
 };
 
+use super::Warning;
+
 /// The sections `Volumes` and `Pools` of `status`. A section without lines is left out.
-pub(crate) fn status_sections(view: &StorageView, catalog: &Catalog) -> Vec<String> {
+#[doc(hidden)]
+pub fn status_sections(view: &StorageView, catalog: &Catalog) -> Vec<String> {
     let volumes = view.volumes.iter().flat_map(|volume| {
         let notes = [explain(catalog, &volume.name), explain_hosts(volume)].concat();
         let notes = if view.is_stale { Vec::new() } else { notes };
@@ -52,7 +54,8 @@ fn note(name: &str, fact: String, rule: &str, command: String) -> Warning {
 }
 
 /// Explains the unfinished work and the lasting failures that the log has for a volume, which may be deleted.
-pub(crate) fn explain(catalog: &Catalog, name: &str) -> Vec<Warning> {
+#[doc(hidden)]
+pub fn explain(catalog: &Catalog, name: &str) -> Vec<Warning> {
     let Some(volume) = catalog.volumes.get(name) else { return pending_removal(catalog, name).into_iter().collect() };
     let mut found: Vec<Warning> = volume.operation.iter().map(|operation| waiting(name, operation)).collect();
     found.extend(remaining_step(name, volume));
@@ -86,7 +89,8 @@ pub(crate) fn explain(catalog: &Catalog, name: &str) -> Vec<Warning> {
 }
 
 /// Explains the changes of a volume's hosts that are in progress or due.
-pub(crate) fn explain_hosts(volume: &VolumeView) -> Vec<Warning> {
+#[doc(hidden)]
+pub fn explain_hosts(volume: &VolumeView) -> Vec<Warning> {
     let (name, rebuild_after) = (&volume.name, volume.options.get("rebuild-after"));
     let is_single_site = volume.copies.iter().all(|copy| !copy.is_asynchronous);
     let explain = |host: &CopyView| {
@@ -123,7 +127,8 @@ pub(crate) fn explain_hosts(volume: &VolumeView) -> Vec<Warning> {
 }
 
 /// Explains why the last operation or snapshot of a volume had no effect, if so.
-pub(crate) fn last_undone(catalog: &Catalog, name: &str) -> Option<Warning> {
+#[doc(hidden)]
+pub fn last_undone(catalog: &Catalog, name: &str) -> Option<Warning> {
     let volume = catalog.volumes.get(name)?;
     let reason = &volume.failure.as_ref().filter(|failure| failure.operation != volume.id)?.reason;
     let rule = "an operation that cannot finish leaves the volume unchanged, and is not retried";
@@ -131,13 +136,15 @@ pub(crate) fn last_undone(catalog: &Catalog, name: &str) -> Option<Warning> {
 }
 
 /// Explains a step that a node keeps retrying.
-pub(crate) fn failing_step(name: &str, node: &str, problem: &str) -> Warning {
+#[doc(hidden)]
+pub fn failing_step(name: &str, node: &str, problem: &str) -> Warning {
     let fact = format!("a step keeps failing on {node}: {problem}");
     note(name, fact, "the node retries the step until the cause is fixed", format!("shimai volume show {name}"))
 }
 
 /// Explains a pool that could not be measured.
-pub(crate) fn unusable_pool(pool: &PoolView) -> Option<Warning> {
+#[doc(hidden)]
+pub fn unusable_pool(pool: &PoolView) -> Option<Warning> {
     let (node, error) = (&pool.node, pool.error.as_ref()?);
     let rule = "a node creates and deletes no disks in a pool that it cannot reach";
     Some(note(&pool.name, format!("the pool cannot be checked on {node}: {error}"), rule, "shimai pool list".into()))
@@ -194,10 +201,11 @@ fn list<'a>(nodes: impl Iterator<Item = &'a String>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use shimai_api::build;
+    use shimai_api::view::PoolUsage;
+    use shimai_cluster::catalog::{Failure, Progress};
+
     use super::*;
-    use crate::api::build;
-    use crate::api::view::PoolUsage;
-    use crate::cluster::catalog::{Failure, Progress};
 
     fn catalog(change: impl FnOnce(&mut Volume)) -> Catalog {
         let (mut catalog, mut volume) = (Catalog::default(), Volume::default());
@@ -249,7 +257,7 @@ mod tests {
             let mut usage = PoolUsage::default();
             (usage.is_thin, usage.used_percent) = (is_thin, percent);
             let pools = [build!(PoolView { usage: Some(usage), disks })];
-            assert_eq!(crate::watch::storage_view::pool_warnings(&pools).len(), warnings);
+            assert_eq!(crate::storage_view::pool_warnings(&pools).len(), warnings);
         }
     }
 }

@@ -2,23 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::view::{
+use shimai_api::view::{
     AttachmentView, BackupView, CopyView, ExportView, OperationState, OperationView, PoolView, ScheduleView,
     SnapshotView, StorageView, VolumeState, VolumeView,
 };
-use crate::api::{ApiError, ErrorKind, Id, build};
-use crate::cluster::catalog::{
+use shimai_api::{ApiError, ErrorKind, Id, build};
+use shimai_api_conversion as api_conversion;
+use shimai_cluster::catalog::{
     self, CatalogError, MountState, NewestBackup, OperationKind, PoolUsage, RequestRecord, Schedule, ScheduleId,
     Snapshot, SnapshotState, Volume, VolumeCopy,
 };
-use crate::cluster::report::health::{self, HealthWarning};
-use crate::cluster::state::ClusterState;
-use crate::control::copies::CopyStatus;
-use crate::model::ids::CheckpointId;
-use crate::released;
+use shimai_cluster::report::health::{self, HealthWarning};
+use shimai_cluster::state::ClusterState;
+use shimai_control::copies::CopyStatus;
+use shimai_model::ids::CheckpointId;
 
 /// Builds the view from the log alone, so without the usage of pools and without URIs.
-pub(crate) fn of(state: &ClusterState) -> StorageView {
+#[doc(hidden)]
+pub fn of(state: &ClusterState) -> StorageView {
     let catalog = state.catalog();
     let default = catalog::Pool::default();
     let mut disks: BTreeMap<(&str, &str), usize> = BTreeMap::new();
@@ -31,7 +32,7 @@ pub(crate) fn of(state: &ClusterState) -> StorageView {
         let on = move |node: String| {
             build!(PoolView {
                 name: name.into(),
-                kind: released::pool_kind(pool.kind.clone()),
+                kind: api_conversion::pool_kind(pool.kind.clone()),
                 disks: disks.get(&(name, node.as_str())).copied().unwrap_or(0),
                 node,
             })
@@ -47,10 +48,11 @@ pub(crate) fn of(state: &ClusterState) -> StorageView {
 }
 
 /// The warnings about pools that are full or cannot be checked. Of the pools without disks, only thin ones warn.
-pub(crate) fn pool_warnings(pools: &[PoolView]) -> Vec<HealthWarning> {
+#[doc(hidden)]
+pub fn pool_warnings(pools: &[PoolView]) -> Vec<HealthWarning> {
     let warning = |pool: &PoolView| match &pool.usage {
         Some(usage) if usage.is_thin || pool.disks > 0 => {
-            health::of_pool(&pool.name, &pool.node, &released::measured_pool_usage(usage))
+            health::of_pool(&pool.name, &pool.node, &api_conversion::measured_pool_usage(usage))
         }
         None if pool.disks > 0 => Some(super::storage_text::unusable_pool(pool)?.into_finding().on_node(&pool.node)),
         _ => None,
@@ -59,9 +61,10 @@ pub(crate) fn pool_warnings(pools: &[PoolView]) -> Vec<HealthWarning> {
 }
 
 /// Stores the result of a measurement.
-pub(crate) fn set_usage(pool: &mut PoolView, usage: Result<PoolUsage, impl std::fmt::Display>) {
+#[doc(hidden)]
+pub fn set_usage(pool: &mut PoolView, usage: Result<PoolUsage, impl std::fmt::Display>) {
     (pool.usage, pool.error) =
-        (usage.as_ref().ok().map(released::pool_usage), usage.err().map(|error| error.to_string()));
+        (usage.as_ref().ok().map(api_conversion::pool_usage), usage.err().map(|error| error.to_string()));
 }
 
 fn copy_view(state: &ClusterState, name: &str, node: &str, copy: &VolumeCopy) -> CopyView {
@@ -87,7 +90,8 @@ fn is_healthy(copy: &CopyView) -> bool {
 }
 
 /// Adds what only the Primary knows about the asynchronous copies.
-pub(crate) fn add_status(volume: &mut VolumeView, status: &CopyStatus) {
+#[doc(hidden)]
+pub fn add_status(volume: &mut VolumeView, status: &CopyStatus) {
     for copy in volume.copies.iter_mut().filter(|copy| copy.is_asynchronous) {
         let Some(detail) = status.copies.iter().find(|detail| detail.node == copy.node) else { continue };
         copy.lag_ms = detail.lag_ms;
@@ -97,7 +101,8 @@ pub(crate) fn add_status(volume: &mut VolumeView, status: &CopyStatus) {
     }
 }
 
-pub(crate) fn volume_view(state: &ClusterState, name: &str, volume: &Volume) -> VolumeView {
+#[doc(hidden)]
+pub fn volume_view(state: &ClusterState, name: &str, volume: &Volume) -> VolumeView {
     let host = |(node, copy): (&String, &VolumeCopy)| copy_view(state, name, node, copy);
     let copies: Vec<CopyView> = volume.copies.iter().map(host).collect();
     let diskless_hosts: Vec<CopyView> = volume.diskless_hosts.iter().map(host).collect();
@@ -233,7 +238,7 @@ pub(crate) fn attachment_view(
 fn schedule_view(volume: &str, id: ScheduleId, schedule: &Schedule) -> ScheduleView {
     build!(ScheduleView {
         volume: volume.to_owned(),
-        job: released::job(id.job),
+        job: api_conversion::job(id.job),
         name: id.name,
         at: schedule.at_seconds.map(catalog::format_time_of_day),
         with: schedule.with.clone(),
@@ -252,11 +257,13 @@ fn schedule_view(volume: &str, id: ScheduleId, schedule: &Schedule) -> ScheduleV
 }
 
 /// The version of the view: a sum of counters that only grow. The timeline counts the arrivals and losses of nodes.
-pub(crate) fn version(state: &ClusterState) -> u64 {
+#[doc(hidden)]
+pub fn version(state: &ClusterState) -> u64 {
     state.catalog().version + state.timeline.last() + state.grants.version()
 }
 
-pub(crate) fn operation_view(state: &ClusterState, record: &RequestRecord) -> OperationView {
+#[doc(hidden)]
+pub fn operation_view(state: &ClusterState, record: &RequestRecord) -> OperationView {
     let RequestRecord { id, command, volume, object, caller, key, started, ended, obstacle, .. } = record.clone();
     let (state, error) = match catalog::request_outcome(state, record) {
         None => (OperationState::Running, None),
@@ -267,7 +274,8 @@ pub(crate) fn operation_view(state: &ClusterState, record: &RequestRecord) -> Op
     build!(OperationView { id, command, volume, object, caller, key, state, started, ended, obstacle, error })
 }
 
-pub(crate) fn api_error(error: CatalogError) -> ApiError {
+#[doc(hidden)]
+pub fn api_error(error: CatalogError) -> ApiError {
     let mut converted = ApiError::new(error.kind(), error.message);
     converted.exit_code = if error.is_usage { ErrorKind::Invalid } else { ErrorKind::Failed }.exit_code();
     converted.next = error.next;

@@ -4,23 +4,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::view::NodeView;
-use super::{Report, ResourceReport, TimelineEntry, storage_view};
-use crate::api::build;
-use crate::api::view::{
+use shimai_api::build;
+use shimai_api::view::{
     CauseView, ConsequenceView, CopyState, EventView, HealthStatus, NodeSummary, ServiceSummary, SummaryView,
     VolumeState, VolumeSummary,
 };
-use crate::cluster::catalog;
-use crate::cluster::effective;
-use crate::cluster::report::health::{Cause, Consequence};
-use crate::cluster::report::overview::{MemberLine, Overview};
-use crate::cluster::state::ClusterState;
-use crate::cluster::state::storage::{StorageCondition, StorageProblem, StorageReport};
-use crate::model::state::{ConnectionState, DiskState, Role};
+use shimai_cluster::catalog;
+use shimai_cluster::effective;
+use shimai_cluster::report::health::{Cause, Consequence};
+use shimai_cluster::report::overview::{MemberLine, Overview};
+use shimai_cluster::state::ClusterState;
+use shimai_cluster::state::storage::{StorageCondition, StorageProblem, StorageReport};
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
+use super::view::NodeView;
+use super::{Report, ResourceReport, TimelineEntry, storage_view};
 
 /// The volumes that the cluster's log describes. The grant records do not identify them, because a record outlives its volume.
-pub(crate) struct ManagedVolumes<'a> {
+#[doc(hidden)]
+pub struct ManagedVolumes<'a> {
     state: &'a ClusterState,
     names: BTreeSet<String>,
     /// The services that run them, each with its volume.
@@ -28,19 +30,20 @@ pub(crate) struct ManagedVolumes<'a> {
 }
 
 impl<'a> ManagedVolumes<'a> {
-    pub(crate) fn of(state: &'a ClusterState) -> Self {
+    pub fn of(state: &'a ClusterState) -> Self {
         let services = state.configuration().map(effective::granted_volumes).unwrap_or_default();
         let names = services.values().chain(state.catalog().volumes.keys()).cloned().collect();
         Self { state, names, services }
     }
 
-    pub(crate) fn contains(&self, name: &str) -> bool {
+    pub fn contains(&self, name: &str) -> bool {
         self.names.contains(name)
     }
 }
 
 /// `managed` is `None` while no manager runs.
-pub(crate) fn of(view: &NodeView, managed: Option<&ManagedVolumes<'_>>) -> SummaryView {
+#[doc(hidden)]
+pub fn of(view: &NodeView, managed: Option<&ManagedVolumes<'_>>) -> SummaryView {
     let (report, cluster) = (&view.report, view.report.cluster.as_ref());
     let mut names: BTreeSet<&String> = report.resources.iter().map(|it| &it.status.name).collect();
     names.extend(report.down.iter().chain(&report.silent));
@@ -107,7 +110,8 @@ fn services(cluster: &Overview, managed: &ManagedVolumes<'_>) -> Vec<ServiceSumm
 }
 
 /// The entry of one volume. `None` if neither the cluster nor this node has it.
-pub(crate) fn volume(report: &Report, managed: Option<&ManagedVolumes<'_>>, name: &str) -> Option<VolumeSummary> {
+#[doc(hidden)]
+pub fn volume(report: &Report, managed: Option<&ManagedVolumes<'_>>, name: &str) -> Option<VolumeSummary> {
     let local = report.resources.iter().find(|it| it.status.name == name);
     let without_status =
         |state, copy| build!(VolumeSummary { state, copies: BTreeMap::from([(report.node.clone(), copy)]) });

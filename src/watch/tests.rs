@@ -1,11 +1,12 @@
 //! Tests of the health checks, metrics and `top` for various node states.
 
+use shimai_cluster::report::overview::{ServiceLine, VolumeLine};
+use shimai_control::status::samples;
+use shimai_control::vitals::{Traffic, VolumeVitals};
+use shimai_model::state::Role;
+
 use super::check::{Check, CheckScope, NAMES, agent_line, failure_reason, lag_bytes};
 use super::*;
-use crate::cluster::report::overview::{ServiceLine, VolumeLine};
-use crate::control::status::samples;
-use crate::control::vitals::{Traffic, VolumeVitals};
-use crate::model::state::Role;
 
 fn report(change: impl FnOnce(&mut ResourceReport)) -> Report {
     let vitals = Vitals { volumes: vec![VolumeVitals::default()], ..Vitals::default() };

@@ -3,46 +3,47 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use shimai_api::view::StorageView;
+use shimai_cluster::report::health::{self, Cause, HealthWarning};
+use shimai_control::causes::Causes;
+use shimai_control::checksums::ChecksumStatus;
+use shimai_control::copies::CopyStatus;
+use shimai_control::status::ResourceStatus;
 
 use super::checksums::SnapshotDamage;
 use super::metrics::CertificateExpiry;
 use super::{Report, Warning};
-use crate::api::view::StorageView;
-use crate::cluster::report::health::{self, Cause, HealthWarning};
-use crate::control::causes::Causes;
-use crate::control::checksums::ChecksumStatus;
-use crate::control::copies::CopyStatus;
-use crate::control::status::ResourceStatus;
 
 /// One node at one point in time. Its JSON is the released [`Report`] with more keys, which an older daemon does not send.
 ///
 /// A load balancer's check must not wait for pools or other members, so the daemon adds those parts only on demand.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct NodeView {
+#[doc(hidden)]
+pub struct NodeView {
     #[serde(flatten)]
-    pub(crate) report: Report,
+    pub report: Report,
     /// The report's warnings, grouped.
     #[serde(default)]
-    pub(crate) causes: Vec<Cause>,
+    pub causes: Vec<Cause>,
     /// The resources that `volume create` has made or `volume adopt` has taken over.
     #[serde(default)]
-    pub(crate) catalog_volumes: Vec<String>,
+    pub catalog_volumes: Vec<String>,
     /// The rules of each resource, and why its peers and disks are missing.
     #[serde(default)]
-    pub(crate) replicas: BTreeMap<String, Causes>,
+    pub replicas: BTreeMap<String, Causes>,
     /// The copies of each multi-copy resource.
     #[serde(skip)]
-    pub(crate) copies: BTreeMap<String, CopyStatus>,
+    pub copies: BTreeMap<String, CopyStatus>,
     /// The status of each volume that has checksums, by resource.
     #[serde(skip)]
-    pub(crate) checksums: BTreeMap<String, Vec<ChecksumStatus>>,
+    pub checksums: BTreeMap<String, Vec<ChecksumStatus>>,
     #[serde(skip)]
-    pub(crate) damaged_snapshots: Vec<SnapshotDamage>,
+    pub damaged_snapshots: Vec<SnapshotDamage>,
     /// The volumes of the cluster, and this node's pools.
     #[serde(skip)]
-    pub(crate) storage: StorageView,
+    pub storage: StorageView,
     #[serde(skip)]
-    pub(crate) certificates: Vec<CertificateExpiry>,
+    pub certificates: Vec<CertificateExpiry>,
 }
 
 impl NodeView {
@@ -57,7 +58,7 @@ impl NodeView {
     }
 
     /// Puts the cluster's `warnings` before those about the local resources, which are details of the same faults.
-    pub(crate) fn with_warnings(mut self, mut warnings: Vec<HealthWarning>) -> Self {
+    pub fn with_warnings(mut self, mut warnings: Vec<HealthWarning>) -> Self {
         for local in std::mem::take(&mut self.report.warnings) {
             let resource = local.subject.clone();
             warnings.push(local.into_finding().following(&resource));
@@ -70,8 +71,9 @@ impl NodeView {
 
 #[cfg(test)]
 mod tests {
+    use shimai_control::status::samples::second_volume;
+
     use super::*;
-    use crate::control::status::samples::second_volume;
 
     #[test]
     fn rules_reach_a_client_although_the_status_looks_like_a_pairs() {

@@ -6,7 +6,8 @@ use std::fmt;
 
 use bytes::Bytes;
 
-pub(crate) use super::hash::Hash;
+#[doc(hidden)]
+pub use super::hash::Hash;
 
 /// Bytes in a challenge that we send.
 pub const CHALLENGE_BYTES: usize = 64;

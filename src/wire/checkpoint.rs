@@ -5,10 +5,10 @@
 //! ```
 
 use bytes::BufMut;
+use shimai_model::ids::CheckpointId;
 
 use super::error::WireError;
 use super::fields::Fields;
-use crate::model::ids::CheckpointId;
 
 const PAGE_BYTES: usize = 4096;
 

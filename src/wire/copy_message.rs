@@ -6,20 +6,21 @@
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-
-use crate::model::generation_id::GenerationId;
-use crate::model::ids::NodeId;
-use crate::model::state::DiskState;
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::NodeId;
+use shimai_model::state::DiskState;
 
 /// The most ranges in one `ClearBits` or `Findings`, which makes a packet of 64 KiB.
-pub(crate) const CLEAR_RANGES_MAX: usize = 4096;
+#[doc(hidden)]
+pub const CLEAR_RANGES_MAX: usize = 4096;
 
 /// The value of `lag_ms` on the wire if the lag is unknown.
 const UNKNOWN_LAG: u64 = u64::MAX;
 
 /// One message about a volume of a multi-copy resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum CopyMessage {
+#[doc(hidden)]
+pub enum CopyMessage {
     /// Any node to any other: the sender's role and disk.
     Status(NodeStatus),
     /// Primary to copy: begin a session.
@@ -56,52 +57,54 @@ pub(crate) enum CopyMessage {
 
 /// A node's role and the durable state of one of its disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct NodeStatus {
-    pub(crate) is_primary: bool,
+#[doc(hidden)]
+pub struct NodeStatus {
+    pub is_primary: bool,
     /// True if the sender's operator or its `resync-after` has paused the resync.
-    pub(crate) is_paused: bool,
+    pub is_paused: bool,
     /// True while an `invalidate` waits on the sender.
-    pub(crate) wants_full_resync: bool,
-    pub(crate) disk: DiskState,
+    pub wants_full_resync: bool,
+    pub disk: DiskState,
     /// The current generation, without the Primary flag.
-    pub(crate) generation: GenerationId,
-    pub(crate) sectors: u64,
+    pub generation: GenerationId,
+    pub sectors: u64,
     /// The largest size that the disk can hold, in sectors.
-    pub(crate) capacity: u64,
+    pub capacity: u64,
     /// The number of slots in the activity log.
-    pub(crate) log_slots: u16,
+    pub log_slots: u16,
     /// The latest grant epoch that the sender knows. It accepts no session of an earlier one.
-    pub(crate) epoch: u64,
+    pub epoch: u64,
     /// From a Primary, the lag of the receiver's copy. From any other node, its own.
-    pub(crate) lag_ms: Option<u64>,
+    pub lag_ms: Option<u64>,
 }
 
 /// The Primary's decisions about a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SessionTerms {
+#[doc(hidden)]
+pub struct SessionTerms {
     /// The epoch of the Primary's grant.
-    pub(crate) epoch: u64,
+    pub epoch: u64,
     /// The generation that the copy has reported, on which the decisions rest.
-    pub(crate) expected_generation: GenerationId,
+    pub expected_generation: GenerationId,
     /// The generation that the copy takes.
-    pub(crate) generation: GenerationId,
-    pub(crate) sectors: u64,
+    pub generation: GenerationId,
+    pub sectors: u64,
     /// The copy that the Primary reads.
-    pub(crate) source: NodeId,
-    pub(crate) copies: u32,
+    pub source: NodeId,
+    pub copies: u32,
     /// True if the copy is in the in-sync set or joins it, so that it stays consistent during the resync.
-    pub(crate) is_required: bool,
+    pub is_required: bool,
     /// True if every block is resynced.
-    pub(crate) is_full: bool,
+    pub is_full: bool,
     /// True if the copy must first give each bitmap slot the union of all.
-    pub(crate) must_merge: bool,
+    pub must_merge: bool,
     /// True if the Primary knows every block in which the copy differs, and does not need its bitmap.
-    pub(crate) is_compared: bool,
+    pub is_compared: bool,
 }
 
 impl CopyMessage {
     /// The message's name, for logs.
-    pub(crate) fn name(&self) -> &'static str {
+    pub fn name(&self) -> &'static str {
         match self {
             Self::Status(_) => "Status",
             Self::BeginSession(_) => "BeginSession",

@@ -4,8 +4,7 @@
 //! and at a byte offset that fits 63 bits. Arithmetic on it therefore cannot overflow.
 
 use bytes::{BufMut, Bytes};
-
-use crate::model::units::{SECTOR_BYTES, Sector};
+use shimai_model::units::{SECTOR_BYTES, Sector};
 
 use super::command::Command;
 use super::error::WireError;

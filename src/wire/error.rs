@@ -2,11 +2,11 @@
 //!
 //! Messages that the kernel also prints use its wording, so that both logs of an incident match.
 
+use shimai_model::units::DEVICE_SECTORS_MAX;
 use thiserror::Error;
 
 use super::command::{Command, CommandNumber};
 use super::framing::{PROTOCOL_MAX, PROTOCOL_MIN, Stream};
-use crate::model::units::DEVICE_SECTORS_MAX;
 
 /// The peer broke the protocol. The stream cannot be read any further.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -7,6 +7,7 @@
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use shimai_model::ids::VolumeNumber;
 
 use super::command::CommandNumber;
 use super::copy_message::CopyMessage;
@@ -14,16 +15,18 @@ use super::framing::{Header, header_bytes};
 use super::healing_message::HealingMessage;
 use super::progress::ProgressMessage;
 use super::resync_message::ResyncMessage;
-use crate::model::ids::VolumeNumber;
 
 /// The command number of the packet that carries shimai's protocol extensions.
-pub(crate) const EXTENSION: u16 = 0x534d;
+#[doc(hidden)]
+pub const EXTENSION: u16 = 0x534d;
 /// The first protocol version whose header has room for a volume number and a long body.
-pub(crate) const EXTENSION_VERSION_MIN: u32 = 100;
+#[doc(hidden)]
+pub const EXTENSION_VERSION_MIN: u32 = 100;
 
 /// One message of shimai's extensions to the DRBD protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Extension {
+#[doc(hidden)]
+pub enum Extension {
     Record(RecordMessage),
     Resync(ResyncMessage),
     /// A step of the repair with this id.
@@ -38,25 +41,27 @@ pub(crate) enum Extension {
 
 /// What a node reports of its disk record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RecordMessage {
-    pub(crate) disk: u64,
+#[doc(hidden)]
+pub struct RecordMessage {
+    pub disk: u64,
     /// The write counter that is durable on the sender's disk.
-    pub(crate) counter: u64,
+    pub counter: u64,
     /// The disk that the sender last replicated with; 0 for none.
-    pub(crate) peer_disk: u64,
-    pub(crate) peer_counter: u64,
+    pub peer_disk: u64,
+    pub peer_counter: u64,
     /// The sender's current generation.
-    pub(crate) generation: u64,
+    pub generation: u64,
     /// The counter has just grown, and the receiver is to store it.
-    pub(crate) is_update: bool,
-    pub(crate) is_consistent: bool,
+    pub is_update: bool,
+    pub is_consistent: bool,
     /// A verify found differences that are not repaired.
-    pub(crate) has_differences: bool,
+    pub has_differences: bool,
 }
 
 /// The steps of a repair. The target, whose blocks are overwritten, drives it. Ranges count 4 KiB blocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum RepairStep {
+#[doc(hidden)]
+pub enum RepairStep {
     /// Source to target: begin a repair from me.
     Offer { keeps_undo: bool },
     /// Target to source: list your marked blocks from this one on.
@@ -77,7 +82,7 @@ pub(crate) enum RepairStep {
 
 impl Extension {
     /// Appends the header and the head to `out`. Returns the payload that follows them, if any.
-    pub(crate) fn encode(&self, version: u32, volume: VolumeNumber, out: &mut BytesMut) -> Option<Bytes> {
+    pub fn encode(&self, version: u32, volume: VolumeNumber, out: &mut BytesMut) -> Option<Bytes> {
         let (start, header) = (out.len(), header_bytes(version));
         out.put_bytes(0, header);
         let payload = match self {
@@ -130,7 +135,7 @@ impl Extension {
     }
 
     /// Decodes a body. `None` if it is truncated, too long, of an unknown kind, or fails its checksum.
-    pub(crate) fn decode(mut body: Bytes) -> Option<Self> {
+    pub fn decode(mut body: Bytes) -> Option<Self> {
         let message = match body.try_get_u8().ok()? {
             0 => {
                 let flags = body.try_get_u8().ok()?;
@@ -232,8 +237,8 @@ mod released_packets;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::framing::{Features, PacketReader, Stream};
-    use crate::wire::packet::Packet;
+    use crate::framing::{Features, PacketReader, Stream};
+    use crate::packet::Packet;
 
     fn random_message(random: &mut fastrand::Rng) -> Extension {
         let range = |random: &mut fastrand::Rng| {

@@ -13,12 +13,10 @@
 use std::fmt;
 
 use bytes::BufMut;
-
-use crate::model::ids::VolumeNumber;
+use shimai_model::ids::VolumeNumber;
 
 use super::command::CommandNumber;
 use super::error::WireError;
-
 pub use super::reader::{PacketReader, Wants};
 
 /// The oldest version we speak.
@@ -65,21 +63,28 @@ impl Features {
     /// shimai only: a write may carry [`DataFlags::UNORDERED`](super::packet::DataFlags::UNORDERED).
     pub const UNORDERED_WRITES: Self = Self(1 << 25);
     /// shimai only: a resync target may poll the source's load, ask for holes and compare by digest.
-    pub(crate) const PACED_RESYNC: Self = Self(1 << 24);
+    #[doc(hidden)]
+    pub const PACED_RESYNC: Self = Self(1 << 24);
     /// shimai only, offered by a volume of the catalog: both nodes zero added space, and a handshake adds none.
-    pub(crate) const ZEROED_GROWTH: Self = Self(1 << 19);
+    #[doc(hidden)]
+    pub const ZEROED_GROWTH: Self = Self(1 << 19);
     /// shimai only, offered by a managed resource with automatic timeouts: progress reports and probes may be sent.
-    pub(crate) const PROGRESS: Self = Self(1 << 23);
+    #[doc(hidden)]
+    pub const PROGRESS: Self = Self(1 << 23);
     /// shimai only, offered by a multi-copy resource: sessions replace DRBD's exchange of sizes, generations and states.
     pub const MULTI_COPY: Self = Self(1 << 22);
     /// shimai only, offered by a multi-copy resource: `LogExtents` may be sent.
-    pub(crate) const LOG_EXTENTS: Self = Self(1 << 18);
+    #[doc(hidden)]
+    pub const LOG_EXTENTS: Self = Self(1 << 18);
     /// shimai only, offered by a multi-copy resource: a session may carry `Findings`, `SaveBlocks` and checkpoints.
-    pub(crate) const COPY_RECOVERY: Self = Self(1 << 17);
+    #[doc(hidden)]
+    pub const COPY_RECOVERY: Self = Self(1 << 17);
     /// shimai only, offered by a resource that has or may get block checksums: healing messages may be sent.
-    pub(crate) const HEALING: Self = Self(1 << 16);
+    #[doc(hidden)]
+    pub const HEALING: Self = Self(1 << 16);
     /// shimai only: the node allocates no chunks of a thin volume for `Zeroes` that may deallocate.
-    pub(crate) const THIN_ZEROES: Self = Self(1 << 21);
+    #[doc(hidden)]
+    pub const THIN_ZEROES: Self = Self(1 << 21);
     /// The features that shimai offers by default.
     pub const OURS: Self = Self(0xf | Self::WORDS.0);
 

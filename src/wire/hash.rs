@@ -20,7 +20,8 @@ static CRC32: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&KERNEL_CRC32);
 
 /// A hash function. Unlike the public [`DigestAlgorithm`] and [`HmacAlgorithm`], this list can grow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Hash {
+#[doc(hidden)]
+pub enum Hash {
     Crc32c,
     Crc32,
     CrcT10Dif,
@@ -33,7 +34,7 @@ pub(crate) enum Hash {
 }
 
 impl Hash {
-    pub(crate) const ALL: [Self; 9] = [
+    pub const ALL: [Self; 9] = [
         Self::Crc32c,
         Self::Crc32,
         Self::CrcT10Dif,
@@ -46,12 +47,12 @@ impl Hash {
     ];
 
     /// Looks up an algorithm (`sha512`) or one of the kernel's drivers for it (`sha512-generic`, `crct10dif-pclmul`).
-    pub(crate) fn from_name(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         let algorithm = name.split_once('-').map_or(name, |(algorithm, _)| algorithm);
         Self::ALL.into_iter().find(|hash| hash.name() == algorithm)
     }
 
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Crc32c => "crc32c",
             Self::Crc32 => "crc32",
@@ -66,7 +67,7 @@ impl Hash {
     }
 
     /// The size of a digest.
-    pub(crate) const fn bytes(self) -> usize {
+    pub const fn bytes(self) -> usize {
         match self {
             Self::CrcT10Dif => 2,
             Self::Crc32c | Self::Crc32 => 4,
@@ -80,12 +81,12 @@ impl Hash {
     }
 
     /// Whether an HMAC can be built on it.
-    pub(crate) const fn is_cryptographic(self) -> bool {
+    pub const fn is_cryptographic(self) -> bool {
         !matches!(self, Self::Crc32c | Self::Crc32 | Self::CrcT10Dif)
     }
 
     /// The digest as it stands in packets. CRCs are little-endian.
-    pub(crate) fn digest(self, data: &[u8]) -> Bytes {
+    pub fn digest(self, data: &[u8]) -> Bytes {
         match self {
             Self::Crc32c => Bytes::copy_from_slice(&crc32c::crc32c(data).to_le_bytes()),
             Self::Crc32 => Bytes::copy_from_slice(&CRC32.checksum(data).to_le_bytes()),
@@ -103,7 +104,7 @@ impl Hash {
     ///
     /// # Panics
     /// If the hash is a CRC. The configuration refuses those for `cram-hmac-alg`.
-    pub(crate) fn hmac(self, key: &[u8], message: &[u8]) -> Vec<u8> {
+    pub fn hmac(self, key: &[u8], message: &[u8]) -> Vec<u8> {
         fn compute<D: Digest + BlockSizeUser>(key: &[u8], message: &[u8]) -> Vec<u8> {
             let mac = SimpleHmac::<D>::new_from_slice(key).expect("HMAC takes keys of any length");
             mac.chain_update(message).finalize().into_bytes().to_vec()

@@ -4,15 +4,16 @@
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-
-use crate::checksums::Entry;
+use shimai_checksums::Entry;
 
 /// The most blocks in an `Ask` or a `Fix`: 512 KiB.
-pub(crate) const ASKED_BLOCKS_MAX: u64 = 128;
+#[doc(hidden)]
+pub const ASKED_BLOCKS_MAX: u64 = 128;
 
 /// One message about blocks that do not match their checksums. A reply repeats the `id` of its request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum HealingMessage {
+#[doc(hidden)]
+pub enum HealingMessage {
     /// Requests a `Report` of these blocks, as they are after the earlier writes of the stream.
     Ask { id: u64, blocks: Range<u64>, wants_data: bool },
     /// The reply to `Ask`. It has no blocks if they could not be read.
@@ -35,36 +36,40 @@ pub(crate) enum HealingMessage {
 
 /// What one copy has in consecutive blocks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Report {
-    pub(crate) has_table: bool,
-    pub(crate) blocks: Vec<BlockReport>,
+#[doc(hidden)]
+pub struct Report {
+    pub has_table: bool,
+    pub blocks: Vec<BlockReport>,
     /// Empty unless it was asked for.
-    pub(crate) data: Bytes,
+    pub data: Bytes,
 }
 
 /// What one copy has in one block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct BlockReport {
+#[doc(hidden)]
+pub struct BlockReport {
     /// `Sure` exactly if the block is good.
-    pub(crate) entry: Entry,
+    pub entry: Entry,
     /// The checksum of the data that was read.
-    pub(crate) crc: u32,
+    pub crc: u32,
     /// True if replication has given the block the same contents as on the other current copies.
-    pub(crate) is_current: bool,
+    pub is_current: bool,
 }
 
 /// A change of one block, which applies only while the block still has the entry and the data that were reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Fix {
-    pub(crate) block: u64,
-    pub(crate) entry: Entry,
-    pub(crate) crc: u32,
-    pub(crate) remedy: Remedy,
+#[doc(hidden)]
+pub struct Fix {
+    pub block: u64,
+    pub entry: Entry,
+    pub crc: u32,
+    pub remedy: Remedy,
 }
 
 /// What a [`Fix`] does.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Remedy {
+#[doc(hidden)]
+pub enum Remedy {
     /// The data is right, and the entry becomes `sure`.
     Confirm,
     /// A resync sends the unverified data, and the entry becomes `sure`.

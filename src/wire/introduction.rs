@@ -1,11 +1,11 @@
 //! The wire format of the cluster handshake, `model::member::Introduction`.
 
 use bytes::BufMut;
+use shimai_model::member::{Charter, Incarnation, Introduction};
 
 use super::command::NAME_BYTES_MAX;
 use super::error::WireError;
 use super::fields::Fields;
-use crate::model::member::{Charter, Incarnation, Introduction};
 
 /// The packet length: six 64-bit numbers and two zero-padded names.
 pub(super) const BYTES: u32 = 6 * 8 + 2 * NAME_BYTES_MAX;

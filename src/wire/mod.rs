@@ -15,20 +15,25 @@ pub mod bitmap_rle;
 pub mod bitmap_transfer;
 mod checkpoint;
 pub mod command;
-pub(crate) mod copy_message;
+#[doc(hidden)]
+pub mod copy_message;
 mod data;
 mod error;
-pub(crate) mod extension;
+#[doc(hidden)]
+pub mod extension;
 mod fields;
 pub mod framing;
 mod handshake;
 mod hash;
-pub(crate) mod healing_message;
+#[doc(hidden)]
+pub mod healing_message;
 mod introduction;
 pub mod packet;
-pub(crate) mod progress;
+#[doc(hidden)]
+pub mod progress;
 mod reader;
-pub(crate) mod resync_message;
+#[doc(hidden)]
+pub mod resync_message;
 mod volume_facts;
 
 pub use error::WireError;

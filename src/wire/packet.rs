@@ -4,33 +4,30 @@
 //! packet that the agreed version or features lack is never encoded: see [`Packet::supported`].
 
 use bytes::{BufMut, Bytes, BytesMut};
-
-use crate::model::generation_id::GenerationId;
-use crate::model::ids::VolumeNumber;
-use crate::model::member::Introduction;
-use crate::model::state::StateWord;
-use crate::model::units::Sector;
-
-use super::command::{Command, CommandNumber, data_bytes_max};
-use super::data::{decode_range, encode_range, unpack};
-use super::error::WireError;
-use super::fields::Fields;
-use super::framing::{Features, Header, PROTOCOL_BEFORE_AGREEMENT, header_bytes};
-use super::introduction;
-
-pub use super::checkpoint::{CheckpointContent, CheckpointMessage};
-pub use super::data::{
-    BarrierId, BlockAck, BlockId, BlockRequest, Data, DataFlags, Pattern, REQUEST_BYTES_MAX, ReadReply, TRIM_BYTES_MAX,
-    Trim,
-};
-pub use super::handshake::{
-    AfterSplitBrain, ConnectionFeatures, Protocol, ReplicationProtocol, ResolutionField, SyncParam,
-};
-pub use super::volume_facts::{Divergence, QueueLimits, Sizes, StateChange, UuidFlags, Uuids};
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::VolumeNumber;
+use shimai_model::member::Introduction;
+use shimai_model::state::StateWord;
+use shimai_model::units::Sector;
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
 pub use self::{CheckpointContent as Says, CheckpointMessage as CheckpointWord, ResolutionField as Word};
+pub use super::checkpoint::{CheckpointContent, CheckpointMessage};
+use super::command::{Command, CommandNumber, data_bytes_max};
+pub use super::data::{
+    BarrierId, BlockAck, BlockId, BlockRequest, Data, DataFlags, Pattern, REQUEST_BYTES_MAX, ReadReply, TRIM_BYTES_MAX,
+    Trim,
+};
+use super::data::{decode_range, encode_range, unpack};
+use super::error::WireError;
+use super::fields::Fields;
+use super::framing::{Features, Header, PROTOCOL_BEFORE_AGREEMENT, header_bytes};
+pub use super::handshake::{
+    AfterSplitBrain, ConnectionFeatures, Protocol, ReplicationProtocol, ResolutionField, SyncParam,
+};
+use super::introduction;
+pub use super::volume_facts::{Divergence, QueueLimits, Sizes, StateChange, UuidFlags, Uuids};
 
 /// A packet of the replication protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]

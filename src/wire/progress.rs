@@ -5,15 +5,15 @@
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-
-use crate::model::copies::CopyFault;
+use shimai_model::copies::CopyFault;
 
 /// The zeroes that end a probe and its reply. They exceed a jumbo frame, so they need packets of the full size.
 const PADDING_BYTES: usize = 10 << 10;
 
 /// One message about the progress of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ProgressMessage {
+#[doc(hidden)]
+pub enum ProgressMessage {
     Report(Report),
     /// Asks for a test write and a flush on each disk.
     Probe,
@@ -25,29 +25,31 @@ pub(crate) enum ProgressMessage {
 
 /// What a Secondary sends its Primary while it has work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Report {
+#[doc(hidden)]
+pub struct Report {
     /// The bytes that have arrived on the data stream, without an incomplete payload.
-    pub(crate) delivered_bytes: u64,
+    pub delivered_bytes: u64,
     /// The number of receives on the data stream. It also grows while a long payload arrives.
-    pub(crate) receives: u64,
+    pub receives: u64,
     /// True while the sender does not read the data stream.
-    pub(crate) is_throttled: bool,
-    pub(crate) disk: DiskTimes,
+    pub is_throttled: bool,
+    pub disk: DiskTimes,
 }
 
 /// The timings of one node's disks, as that node has measured them. The first three only grow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DiskTimes {
+#[doc(hidden)]
+pub struct DiskTimes {
     /// The completed operations, with a long transfer counted as several.
-    pub(crate) work: u64,
+    pub work: u64,
     /// The time with any operation in flight.
-    pub(crate) busy: Duration,
+    pub busy: Duration,
     /// The time with a slow write or flush of an application in flight.
-    pub(crate) slow: Duration,
+    pub slow: Duration,
     /// The longest recent operation.
-    pub(crate) peak: Duration,
+    pub peak: Duration,
     /// For how long operations are in flight without any completion.
-    pub(crate) stall: Duration,
+    pub stall: Duration,
 }
 
 impl ProgressMessage {

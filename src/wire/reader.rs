@@ -18,8 +18,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes, BytesMut};
-
-use crate::model::ids::VolumeNumber;
+use shimai_model::ids::VolumeNumber;
 
 use super::command::{Body, Command, CommandNumber, SKIPPED_BYTES_MAX, Streams};
 use super::error::WireError;
@@ -143,7 +142,8 @@ impl PacketReader {
     }
 
     /// The body of the extension packet that `next` has just returned as [`Packet::Ignored`], if the feature is agreed.
-    pub(crate) fn take_extension(&mut self) -> Option<Bytes> {
+    #[doc(hidden)]
+    pub fn take_extension(&mut self) -> Option<Bytes> {
         self.extension.take()
     }
 

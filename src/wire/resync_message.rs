@@ -1,15 +1,16 @@
 //! The resync messages of two nodes that both offer `Features::PACED_RESYNC`. They travel in the extension packet.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-
-use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
+use shimai_model::units::{SECTOR_BYTES, Sector, SectorRange};
 
 /// The longest range in a message, which is that of a hole query.
-pub(crate) const HOLE_BYTES_MAX: u32 = 16 << 20;
+#[doc(hidden)]
+pub const HOLE_BYTES_MAX: u32 = 16 << 20;
 
 /// One message between a resync's target and its source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ResyncMessage {
+#[doc(hidden)]
+pub enum ResyncMessage {
     /// Target to source: send `Load`. A resync that competes with the nodes' other resyncs names the binary logarithm
     /// of the blocks that it has left, and any other 0.
     Poll { size_class: u8 },
@@ -27,13 +28,14 @@ pub(crate) enum ResyncMessage {
 
 /// What the source's node does beside this resync.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SourceLoad {
+#[doc(hidden)]
+pub struct SourceLoad {
     /// The application requests so far: the resource's reads, its writes, and all requests of other resources.
-    pub(crate) requests: [u64; 3],
+    pub requests: [u64; 3],
     /// The number of the volume's copies that are UpToDate.
-    pub(crate) good_copies: u8,
+    pub good_copies: u8,
     /// The number of resyncs that yield to a more urgent one, if this is one of them, and otherwise 0.
-    pub(crate) yielding: u32,
+    pub yielding: u32,
 }
 
 impl ResyncMessage {

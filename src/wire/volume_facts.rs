@@ -1,10 +1,9 @@
 //! The per-volume packets: sizes, generations and state changes.
 
 use bytes::BufMut;
-
-use crate::model::generation_id::GenerationId;
-use crate::model::state::StateWord;
-use crate::model::units::{BLOCK_BYTES, BLOCK_SECTORS, BlockIndex, DEVICE_SECTORS_MAX};
+use shimai_model::generation_id::GenerationId;
+use shimai_model::state::StateWord;
+use shimai_model::units::{BLOCK_BYTES, BLOCK_SECTORS, BlockIndex, DEVICE_SECTORS_MAX};
 
 use super::error::WireError;
 use super::fields::Fields;

@@ -1,13 +1,13 @@
 //! The bytes of every extension message of release 0.2.0. The types are private, so `wire::extension` includes this file.
 
 use bytes::{Bytes, BytesMut};
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::{NodeId, VolumeNumber};
+use shimai_model::state::DiskState;
 
 use super::{Extension, RecordMessage, RepairStep};
-use crate::model::generation_id::GenerationId;
-use crate::model::ids::{NodeId, VolumeNumber};
-use crate::model::state::DiskState;
-use crate::wire::copy_message::{CopyMessage, NodeStatus, SessionTerms};
-use crate::wire::framing::Features;
+use crate::copy_message::{CopyMessage, NodeStatus, SessionTerms};
+use crate::framing::Features;
 
 /// Asserts that a packet's body is `head` followed by big-endian 64-bit `numbers`, in both directions.
 #[track_caller]

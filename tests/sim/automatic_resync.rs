@@ -1,6 +1,6 @@
 //! The resync options of a created volume in all simulators: pacing, hole queries, digests and zeroed growth.
 
-use shimai::replica::AutomaticOptions;
+use shimai_replica::AutomaticOptions;
 
 use crate::rng::mix;
 

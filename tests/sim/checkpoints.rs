@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use shimai::model::ids::CheckpointId;
-use shimai::replica::event::{Command, Event};
+use shimai_model::ids::CheckpointId;
+use shimai_replica::event::{Command, Event};
 
 use crate::contents::{BLOCK, Contents};
 use crate::profile::name;

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 
 use bytes::Bytes;
-use shimai::model::ids::RequestId;
-use shimai::model::state::{DiskState, Role};
-use shimai::model::units::{Sector, SectorRange};
-use shimai::replica::action::RequestError;
-use shimai::replica::event::{Event, Request, RequestKind};
+use shimai_model::ids::RequestId;
+use shimai_model::state::{DiskState, Role};
+use shimai_model::units::{Sector, SectorRange};
+use shimai_replica::action::RequestError;
+use shimai_replica::event::{Event, Request, RequestKind};
 
 use crate::contents::SECTOR;
 use crate::disk::Span;

@@ -1,6 +1,6 @@
 //! A simulated host clock, which runs at its own rate and can be frozen.
 
-use shimai::model::time::Instant;
+use shimai_model::time::Instant;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {

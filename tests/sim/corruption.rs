@@ -9,11 +9,11 @@
 //! image from its original.
 
 use bytes::Bytes;
-use shimai::model::state::{ConnectionState, DiskState, Role};
-use shimai::replica::DifferenceRequest;
-use shimai::replica::action::DiskOperation;
-use shimai::replica::event::Command;
-use shimai::wire::framing::Features;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_replica::DifferenceRequest;
+use shimai_replica::action::DiskOperation;
+use shimai_replica::event::Command;
+use shimai_wire::framing::Features;
 
 use crate::contents::{BLOCK, SECTOR};
 use crate::disk::{Disk, Span};

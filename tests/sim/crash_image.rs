@@ -7,12 +7,12 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use shimai::metadata::apply::{Unusable, apply_al};
-use shimai::metadata::bitmap_page;
-use shimai::metadata::layout::{Format, Layout, Placement};
-use shimai::metadata::superblock::{DeviceFlags, PeerFlags, Superblock, UnverifiedSuperblock};
-use shimai::model::generation_id::GenerationId;
-use shimai::replica::event::RememberedSizes;
+use shimai_metadata::apply::{Unusable, apply_al};
+use shimai_metadata::bitmap_page;
+use shimai_metadata::layout::{Format, Layout, Placement};
+use shimai_metadata::superblock::{DeviceFlags, PeerFlags, Superblock, UnverifiedSuperblock};
+use shimai_model::generation_id::GenerationId;
+use shimai_replica::event::RememberedSizes;
 
 use crate::contents::{Contents, SECTOR};
 
@@ -245,7 +245,7 @@ fn compare_generations(a: Generations, b: Generations) -> ResyncDecision {
     // shimai only: one node is unchanged since the end of a resync, and the other never learned that it ended.
     let stayed = |old: Generations, new: Generations| {
         let resync = old.history[0];
-        let shows = |id: &u64| shimai::generation::has_resync_hash(GenerationId(*id), GenerationId(resync));
+        let shows = |id: &u64| shimai_generation::has_resync_hash(GenerationId(*id), GenerationId(resync));
         let is_others = shows(&new.current) || new.history.iter().any(shows);
         let is_its_own = resync == old.current.wrapping_add(GenerationId::SYNC_OFFSET << 14) && !is_others;
         old.bitmap == 0 && known(resync) && !is_its_own && (resync == new.bitmap || named_from(resync, new))
@@ -255,7 +255,7 @@ fn compare_generations(a: Generations, b: Generations) -> ResyncDecision {
     }
     // shimai only: a source that continued alone during a resync between equal generations has lost its history.
     let continued = |old: Generations, new: Generations| {
-        let shows = shimai::generation::has_resync_hash(GenerationId(new.current), GenerationId(new.bitmap));
+        let shows = shimai_generation::has_resync_hash(GenerationId(new.current), GenerationId(new.bitmap));
         old.bitmap == 0 && new.bitmap == old.current.wrapping_add(GenerationId::SYNC_OFFSET << 14) && shows
     };
     if continued(a, b) || continued(b, a) {

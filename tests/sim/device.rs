@@ -10,10 +10,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shimai::model::state::{DiskState, Role};
-use shimai::replica::ResumeRecord;
-use shimai::replica::settings::Fencing;
-use shimai::wire::packet::ReplicationProtocol;
+use shimai_model::state::{DiskState, Role};
+use shimai_replica::ResumeRecord;
+use shimai_replica::settings::Fencing;
+use shimai_wire::packet::ReplicationProtocol;
 
 use crate::client::Expectation;
 use crate::contents::{BLOCK, CLIENT_BLOCKS};

@@ -13,10 +13,10 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use shimai::checksums::Anchor;
-use shimai::model::ids::Ticket;
-use shimai::replica::action::DiskOperation;
-use shimai::replica::event::DiskError;
+use shimai_checksums::Anchor;
+use shimai_model::ids::Ticket;
+use shimai_replica::action::DiskOperation;
+use shimai_replica::event::DiskError;
 
 use crate::checksums::damage::{LostWrite, closes_unflushed};
 use crate::contents::{Contents, SECTOR, is_zero};
@@ -479,7 +479,7 @@ enum WriteOutcome {
 
 #[cfg(test)]
 mod tests {
-    use shimai::replica::action::Area;
+    use shimai_replica::action::Area;
 
     use super::*;
 

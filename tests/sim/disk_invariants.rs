@@ -10,8 +10,8 @@
 //!
 //! A *fork* is a copy of both disks with a simulated power loss. It does not affect the run.
 
-use shimai::model::state::{ConnectionState, DiskState};
-use shimai::replica::why::explain;
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_replica::why::explain;
 
 use crate::contents::{BLOCK, Contents};
 use crate::crash_image::{CrashImage, ResyncDecision, decide_resync_if_promoted, decode, locate_metadata, verdict};
@@ -328,7 +328,7 @@ impl Simulation {
             match self.stable_superblock(node, volume) {
                 Err(text) => return self.fail("M1", text),
                 Ok(superblock) => {
-                    let index = if superblock.format == shimai::metadata::layout::Format::V08 { 0 } else { 1 - node };
+                    let index = if superblock.format == shimai_metadata::layout::Format::V08 { 0 } else { 1 - node };
                     let generations = &superblock.generations;
                     ids.push((generations.current.masked(), generations.bitmap[index].masked()));
                 }

@@ -4,8 +4,8 @@
 //! Requests and handshakes take milliseconds, so a randomly timed fault seldom hits one. Applications therefore send
 //! requests just before each fault, and half of the runs use triggered faults.
 
-use shimai::model::state::{DiskState, Role};
-use shimai::replica::event::Command;
+use shimai_model::state::{DiskState, Role};
+use shimai_replica::event::Command;
 
 use crate::contents::Contents;
 use crate::disk::Span;

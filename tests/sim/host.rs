@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use shimai::metadata::activity_record::initialised_block;
-use shimai::metadata::layout::{Format, Layout, Placement};
-use shimai::metadata::superblock::{DeviceFlags, Superblock};
-use shimai::model::generation_id::GenerationId;
-use shimai::model::ids::{NodeId, SocketId, Ticket};
-use shimai::model::time::Instant;
-use shimai::replica::Resource;
-use shimai::replica::action::{Area, DiskOperation};
-use shimai::replica::event::{Event, RememberedSizes};
+use shimai_metadata::activity_record::initialised_block;
+use shimai_metadata::layout::{Format, Layout, Placement};
+use shimai_metadata::superblock::{DeviceFlags, Superblock};
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::{NodeId, SocketId, Ticket};
+use shimai_model::time::Instant;
+use shimai_replica::Resource;
+use shimai_replica::action::{Area, DiskOperation};
+use shimai_replica::event::{Event, RememberedSizes};
 
 use crate::clock::Clock;
 use crate::disk::{Disk, Span, span_of};

@@ -1,9 +1,9 @@
 //! The only module that inspects the internal state of a `Resource`.
 
-use shimai::model::generation_id::GenerationId;
-use shimai::model::state::{ConnectionState, DiskState, Role};
-use shimai::model::units::BlockIndex;
-use shimai::replica::Resource;
+use shimai_model::generation_id::GenerationId;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_model::units::BlockIndex;
+use shimai_replica::Resource;
 
 /// A snapshot of a volume's state, for the invariants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -26,11 +26,11 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use shimai::metadata::superblock::{DeviceFlags, PeerFlags, Superblock};
-use shimai::model::state::{ConnectionState, DiskState, Role};
-use shimai::model::units::EXTENT_BLOCKS;
-use shimai::replica::action::{DiskOperation, RequestError};
-use shimai::replica::settings::OnCongestion;
+use shimai_metadata::superblock::{DeviceFlags, PeerFlags, Superblock};
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_model::units::EXTENT_BLOCKS;
+use shimai_replica::action::{DiskOperation, RequestError};
+use shimai_replica::settings::OnCongestion;
 
 use crate::activity_log::may_be_logged_ahead;
 use crate::client::{Expectation, Outstanding};
@@ -262,7 +262,7 @@ impl Simulation {
         let mut ids = [0; 2];
         for (side, current) in ids.iter_mut().enumerate() {
             let Ok(superblock) = self.stable_superblock(side, volume) else { return };
-            let index = if superblock.format == shimai::metadata::layout::Format::V08 { 0 } else { 1 - side };
+            let index = if superblock.format == shimai_metadata::layout::Format::V08 { 0 } else { 1 - side };
             if side == node && !superblock.generations.bitmap[index].is_none() {
                 return;
             }
@@ -522,7 +522,7 @@ impl Simulation {
     /// True if the disk is durably Inconsistent and flagged for a full resync.
     pub(crate) fn is_stably_invalid(&self, node: usize, volume: usize) -> bool {
         self.stable_superblock(node, volume).is_ok_and(|superblock| {
-            let index = if superblock.format == shimai::metadata::layout::Format::V08 { 0 } else { 1 - node };
+            let index = if superblock.format == shimai_metadata::layout::Format::V08 { 0 } else { 1 - node };
             superblock.peer_flag(index, PeerFlags::FULL_SYNC) && !superblock.flags.contains(DeviceFlags::CONSISTENT)
         })
     }
@@ -727,7 +727,7 @@ impl Simulation {
     fn check_resync_id(&mut self, target: usize, volume: usize, facts: VolumeState) {
         let is_source = self.facts(1 - target, volume).is_some_and(|it| it.connection == ConnectionState::SyncSource);
         let Some(source) = self.stable_superblock(1 - target, volume).ok().filter(|_| is_source) else { return };
-        let index = if source.format == shimai::metadata::layout::Format::V08 { 0 } else { target };
+        let index = if source.format == shimai_metadata::layout::Format::V08 { 0 } else { target };
         let id = source.generations.bitmap[index];
         if facts.current.is_some_and(|current| !current.same_as(id)) {
             self.fail("G6", format!("{} is the target of resync {id} under {:?}", name(target), facts.current));

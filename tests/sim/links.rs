@@ -1,9 +1,9 @@
 //! Simulates the engine's network I/O: performs the state machine's socket actions and delivers socket events.
 
 use bytes::Bytes;
-use shimai::model::ids::{HandlerId, SocketId};
-use shimai::replica::action::Closing;
-use shimai::replica::event::Event;
+use shimai_model::ids::{HandlerId, SocketId};
+use shimai_replica::action::Closing;
+use shimai_replica::event::Event;
 
 use crate::network::{Arrived, EndState};
 use crate::profile::{MILLISECOND, SECOND, name};

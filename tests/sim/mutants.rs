@@ -10,8 +10,8 @@ mod checksums;
 use std::process::Command;
 use std::time::Duration;
 
-use shimai::model::mutants::Mutant;
-use shimai::replica::settings::OnIoError;
+use shimai_model::mutants::Mutant;
+use shimai_replica::settings::OnIoError;
 
 use crate::cluster::{self, faults::Profile as Cluster};
 use crate::multi_copy;

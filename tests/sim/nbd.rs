@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use shimai::engine::{errno, request_kind};
-use shimai::nbd::{Client, ClientEvent, Export, ExportLookup, Limits, Output, Reply, Session};
-use shimai::replica::action::RequestError;
-use shimai::replica::event::RequestKind;
+use shimai_engine::{errno, request_kind};
+use shimai_nbd::{Client, ClientEvent, Export, ExportLookup, Limits, Output, Reply, Session};
+use shimai_replica::action::RequestError;
+use shimai_replica::event::RequestKind;
 
 use crate::contents::SECTOR;
 use crate::rng::Rng;

@@ -9,8 +9,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use shimai::model::ids::SocketId;
-use shimai::wire::command::Command;
+use shimai_model::ids::SocketId;
+use shimai_wire::command::Command;
 
 use crate::rng::Rng;
 

@@ -7,11 +7,11 @@ mod advised;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shimai::model::ids::CommandId;
-use shimai::model::mutants::Mutant;
-use shimai::model::state::{ConnectionState, DiskState, Role};
-use shimai::replica::event::{Command, DeviceFacts};
-use shimai::replica::settings::Settings;
+use shimai_model::ids::CommandId;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_replica::event::{Command, DeviceFacts};
+use shimai_replica::settings::Settings;
 
 use self::advised::Steps;
 use crate::contents::BLOCK;

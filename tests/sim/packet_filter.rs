@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use shimai::model::ids::{SocketId, VolumeNumber};
-use shimai::wire::command::{Command, Streams};
-use shimai::wire::framing::Features;
-use shimai::wire::packet::Packet;
+use shimai_model::ids::{SocketId, VolumeNumber};
+use shimai_wire::command::{Command, Streams};
+use shimai_wire::framing::Features;
+use shimai_wire::packet::Packet;
 
 use crate::simulation::Simulation;
 

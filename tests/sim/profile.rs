@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shimai::metadata::layout::{Format, Layout, Placement, Striping};
-use shimai::model::ids::{NodeId, VolumeNumber};
-use shimai::replica::handler::Handler;
-use shimai::replica::settings::{
+use shimai_metadata::layout::{Format, Layout, Placement, Striping};
+use shimai_model::ids::{NodeId, VolumeNumber};
+use shimai_replica::handler::Handler;
+use shimai_replica::settings::{
     Congestion, Fencing, OnCongestion, OnIoError, PeerSettings, ReadBalancing, ResyncSettings, Settings, VolumeSettings,
 };
-use shimai::wire::auth::{DigestAlgorithm, HmacAlgorithm};
-use shimai::wire::framing::Features;
-use shimai::wire::packet::{AfterSplitBrain, ReplicationProtocol};
+use shimai_wire::auth::{DigestAlgorithm, HmacAlgorithm};
+use shimai_wire::framing::Features;
+use shimai_wire::packet::{AfterSplitBrain, ReplicationProtocol};
 
 use crate::activity_log::{LogScale, draw_log_scale};
 use crate::checksums::Checksums;

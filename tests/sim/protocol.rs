@@ -8,9 +8,9 @@
 //!
 //! The model has no caches, packets, disk failures or cluster manager.
 
-use shimai::generation::{self, Context, Decision, HistoryRules, Outcome, Policies, RefuseReason, Tuple};
-use shimai::model::generation_id::{GenerationId, GenerationSet};
-use shimai::model::state::{DiskState, Role};
+use shimai_generation::{self as generation, Context, Decision, HistoryRules, Outcome, Policies, RefuseReason, Tuple};
+use shimai_model::generation_id::{GenerationId, GenerationSet};
+use shimai_model::state::{DiskState, Role};
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 use crate::runner::{IS_SAMPLED, env_number};
@@ -513,7 +513,7 @@ fn invariants_hold_for_two_nodes_in_every_order_of_events() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask test sim` runs it")]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci sim` runs it")]
 fn invariants_hold_if_a_swapped_node_is_invalidated_on_return() {
     explore(Some(Step::Swap { invalidates: true })).assert_properties();
 }

@@ -11,7 +11,7 @@ use std::sync::{Mutex, Once, PoisonError};
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
-use shimai::io::clock;
+use shimai_io::clock;
 
 use crate::checksums::driver::{HEALED, REFUSED, TABLES};
 use crate::checksums::pair::ROUNDS;

@@ -9,14 +9,14 @@
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
-use shimai::metadata::layout::Layout;
-use shimai::model::ids::{CommandId, HandlerId, Ticket};
-use shimai::model::mutants::Mutant;
-use shimai::model::time::Instant;
-use shimai::replica::Resource;
-use shimai::replica::action::Action;
-use shimai::replica::event::{Command, Event, RememberedSizes};
-use shimai::replica::handler::Handler;
+use shimai_metadata::layout::Layout;
+use shimai_model::ids::{CommandId, HandlerId, Ticket};
+use shimai_model::mutants::Mutant;
+use shimai_model::time::Instant;
+use shimai_replica::Resource;
+use shimai_replica::action::Action;
+use shimai_replica::event::{Command, Event, RememberedSizes};
+use shimai_replica::handler::Handler;
 
 use crate::checkpoints::Checkpoints;
 use crate::checksums::watch::{WATCHED, Watch};
@@ -563,7 +563,7 @@ impl Simulation {
         &mut self,
         node: usize,
         volume: usize,
-        request: shimai::replica::DifferenceRequest,
+        request: shimai_replica::DifferenceRequest,
     ) {
         self.note(|| format!("{}: {request:?}", name(node)));
         let id = CommandId(self.next_command);

@@ -10,10 +10,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use shimai::model::ids::Ticket;
-use shimai::model::state::DiskState;
-use shimai::replica::event::Event;
-use shimai::replica::snapshot::{DiskMark, FoundSnapshot, SnapshotFacts, StoreOperation};
+use shimai_model::ids::Ticket;
+use shimai_model::state::DiskState;
+use shimai_replica::event::Event;
+use shimai_replica::snapshot::{DiskMark, FoundSnapshot, SnapshotFacts, StoreOperation};
 
 use crate::contents::{BLOCK, Contents, SECTOR};
 use crate::profile::{MICROSECOND, name};

@@ -6,7 +6,6 @@ use crate::rust_text::{code_of, imports};
 
 /// The top-level modules, lowest first.
 const LAYERS: &[&str] = &[
-    "indices",
     "settings",
     "host",
     "resources",
@@ -30,8 +29,7 @@ fn imports_in_the_daemon_point_down() {
 #[test]
 fn upward_import_and_unlisted_module_are_detected() {
     let found = |file: &str, text: &str| lines(forbidden_imports(&format!("src/daemon/{file}"), text));
-    let text =
-        "use crate::daemon::host::error;\nuse crate::{daemon::service};\nuse super::node::Node;\nuse crate::daemon;\n";
+    let text = "use crate::host::error;\nuse crate::{service};\nuse super::node::Node;\nuse crate::run;\n";
     assert_eq!(found("storage/probe.rs", text), [2, 4]);
     assert_eq!(found("storage/mod.rs", text), [2, 3, 4]);
     assert_eq!(found("loose.rs", ""), [1]);
@@ -48,14 +46,7 @@ fn forbidden_imports(path: &str, text: &str) -> Vec<Violation> {
         return vec![violation(path, 1, format!("{module} is not in the list of layers"))];
     };
     let code = code_of(text);
-    let mut found = super_imports(file, &code);
-    for mut import in imports(&code, "crate::").into_iter().filter(|import| import.is_in("daemon")) {
-        import.path = import.path.trim_start_matches("daemon::").to_owned();
-        found.push(import);
-    }
-    // `pub(in crate::daemon)` imports nothing.
-    let is_visibility = |line: usize| code.lines().nth(line - 1).is_some_and(|it| it.contains("(in crate::daemon)"));
-    found.retain(|import| import.path != "daemon" || !is_visibility(import.line));
+    let mut found = [imports(&code, "crate::"), super_imports(file, &code)].concat();
     found.retain(|import| layer_of(import.top_module()).is_none_or(|target| target > layer));
     found.sort_by_key(|import| import.line);
     found.iter().map(|import| violation(path, import.line, format!("{module} -> {} points up", import.path))).collect()

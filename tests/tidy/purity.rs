@@ -19,6 +19,8 @@ const PURE: &[&str] = &[
     "replica",
     "nbd",
     "cluster",
+    "orders",
+    "api_conversion",
     "watch",
 ];
 
@@ -40,7 +42,7 @@ const PURE_STD: &[&str] = &[
     "time",
 ];
 
-/// The external crates that pure code may use, such as buffers, parsers and digests. `proptest` is for tests only.
+/// The other packages that pure ones may depend on, such as buffers, parsers and digests.
 const PURE_CRATES: &[&str] = &[
     "bytes",
     "calendar",
@@ -49,15 +51,17 @@ const PURE_CRATES: &[&str] = &[
     "glob",
     "hmac",
     "lz4_flex",
-    "md5",
-    "percent_encoding",
-    "quick_xml",
-    "regex_automata",
-    "regex_syntax",
+    "md-5",
+    "percent-encoding",
+    "quick-xml",
+    "regex-automata",
+    "regex-syntax",
     "serde",
     "serde_json",
     "sha1",
     "sha2",
+    // For its views. Only its client does I/O.
+    "shimai-api",
     "slab",
     "thiserror",
 ];
@@ -94,14 +98,29 @@ fn pure_modules_use_no_io_clock_or_randomness() {
     assert_clean(product_sources(), impurities);
 }
 
+#[test]
+fn pure_packages_depend_only_on_pure_ones() {
+    assert_clean(manifests(), impure_dependencies);
+}
+
+#[test]
+fn impure_dependency_is_detected() {
+    let manifest = "[dependencies]\nshimai-activity-log.workspace = true\nshimai-io.workspace = true\n# Why.\n\
+                    nix = \"1\"\nslab = \"1\"\n[dev-dependencies]\ntokio = \"1\"\n[target.a.dependencies]\nlibc = \"1\"\n";
+    assert_eq!(lines(impure_dependencies("src/replica/Cargo.toml", manifest)), [3, 5, 10]);
+    assert_eq!(impure_dependencies("src/engine/Cargo.toml", manifest), []);
+}
+
 /// An unused permission would let a new import through unnoticed.
 #[test]
 fn everything_allowed_in_pure_code_is_used() {
     let files = product_sources();
-    let is_pure = |path: &str| top_module_of(path).is_some_and(|module_name| PURE.contains(&module_name));
     let pure: Vec<String> = files.iter().filter(|(path, _)| is_pure(path)).map(|(_, text)| code_of(text)).collect();
+    let manifests = manifests();
+    let used: Vec<_> =
+        manifests.iter().filter(|(path, _)| is_pure(path)).flat_map(|(_, text)| dependencies(text)).collect();
     for name in PURE_CRATES {
-        assert!(pure.iter().any(|code| has_word(code, &format!("{name}::"))), "no pure module uses {name}");
+        assert!(used.iter().any(|(_, used)| used == name), "no pure module uses {name}");
     }
     for module in PURE_STD {
         assert!(pure.iter().any(|code| imports(code, "std::").iter().any(|import| import.is_in(module))), "{module}");
@@ -119,12 +138,6 @@ fn a_planted_clock_in_pure_code_is_caught() {
     assert_eq!(lines(impurities("src/wire/mod.rs", "use std::{fmt, net::IpAddr};\n")), [1]);
     assert_eq!(impurities("src/engine/resource.rs", clock), []);
     let sample = [
-        "use tokio::time;",
-        "use tokio_uring::fs::File;",
-        "use io_uring::IoUring;",
-        "let pid = nix::unistd::getpid();",
-        "libc::getpid();",
-        "use memmap2::Mmap;",
         "let home = std::env::var(\"HOME\");",
         "use std::os::fd::AsFd;",
         "use std as s;",
@@ -144,7 +157,7 @@ fn a_planted_clock_in_pure_code_is_caught() {
     }
     let group = "//! Words.\nuse std::{\n    collections::BTreeMap,\n    fmt,\n    sync::{\n        Arc,\n        RwLock,\n    },\n    fs,\n};\n";
     assert_eq!(lines(impurities("src/wire/mod.rs", group)), [7, 9]);
-    let pure = "//! Words.\nuse std::{cmp, collections::BTreeMap, sync::Arc};\nuse bytes::Bytes;\nlet nix = a.tokio;\n";
+    let pure = "//! Words.\nuse std::{cmp, collections::BTreeMap, sync::Arc};\nuse bytes::Bytes;\n";
     assert_eq!(impurities("src/wire/mod.rs", pure), []);
     let only_in_tests =
         "//! HashMap.\nfn operand() {}\n#[cfg(test)]\nmod tests {\n    use std::collections::HashMap;\n}\n";
@@ -153,8 +166,7 @@ fn a_planted_clock_in_pure_code_is_caught() {
 
 /// Returns the forbidden imports and words in a pure module's file. Test modules are exempt.
 fn impurities(path: &str, text: &str) -> Vec<Violation> {
-    let is_pure = top_module_of(path).is_some_and(|module_name| PURE.contains(&module_name));
-    if !is_pure || path == PURE_EXCEPTION || path.ends_with("/tests.rs") || path.contains("/tests/") {
+    if !is_pure(path) || path == PURE_EXCEPTION || path.ends_with("/tests.rs") || path.contains("/tests/") {
         return Vec::new();
     }
     let code = code_of(text);
@@ -165,11 +177,8 @@ fn impurities(path: &str, text: &str) -> Vec<Violation> {
             violations.push(violation(path, import.line, format!("`std::{}` in a pure folder", import.path)));
         }
     }
-    let foreign: Vec<&String> = dependencies().iter().filter(|name| !PURE_CRATES.contains(&name.as_str())).collect();
     for (number, line) in code.lines().enumerate() {
         let plain = without_strings(line);
-        let of_others = foreign.iter().filter(|name| has_word(&plain, &format!("{name}::")));
-        violations.extend(of_others.map(|name| violation(path, number + 1, format!("`{name}` in a pure folder"))));
         let words = IMPURE_WORDS.iter().filter(|(word, _)| has_word(&plain, word));
         violations.extend(
             words.map(|(word, instead)| violation(path, number + 1, format!("`{word}` in a pure folder: {instead}"))),
@@ -182,19 +191,32 @@ fn impurities(path: &str, text: &str) -> Vec<Violation> {
     violations
 }
 
-/// The outside dependencies of all packages, as they are spelled in code.
-fn dependencies() -> &'static [String] {
-    static NAMES: std::sync::LazyLock<Vec<String>> = std::sync::LazyLock::new(|| {
-        let mut manifests: Vec<String> = sources("crates", "toml").into_iter().map(|(_, text)| text).collect();
-        manifests.push(fs::read_to_string(root().join("Cargo.toml")).expect("the workspace has a manifest"));
-        let sections =
-            manifests.iter().flat_map(|text| text.split("\n[").filter_map(|it| it.strip_prefix("dependencies]")));
-        let names = sections.flat_map(str::lines).filter_map(|line| line.split_once(" = "));
-        let names =
-            names.map(|(name, _)| name.trim_end_matches(".workspace")).filter(|name| !name.starts_with("shimai"));
-        let names: std::collections::BTreeSet<String> =
-            names.map(|name| name.replace("md-5", "md5").replace('-', "_")).collect();
-        names.into_iter().collect()
-    });
-    &NAMES
+fn is_pure(path: &str) -> bool {
+    top_module_of(path).is_some_and(|module_name| PURE.contains(&module_name))
+}
+
+fn manifests() -> Vec<(String, String)> {
+    [sources("src", "toml"), sources("crates", "toml")].concat()
+}
+
+fn impure_dependencies(path: &str, manifest: &str) -> Vec<Violation> {
+    let is_allowed = |name: &str| {
+        PURE_CRATES.contains(&name)
+            || name.strip_prefix("shimai-").is_some_and(|it| PURE.contains(&&*it.replace('-', "_")))
+    };
+    let impure = dependencies(manifest).into_iter().filter(|(_, name)| is_pure(path) && !is_allowed(name));
+    impure.map(|(line, name)| violation(path, line, format!("a pure package depends on `{name}`"))).collect()
+}
+
+/// The line and name of each dependency in a manifest, without those of the tests.
+fn dependencies(manifest: &str) -> Vec<(usize, &str)> {
+    let (mut is_inside, mut found) = (false, Vec::new());
+    for (index, line) in manifest.lines().enumerate() {
+        if line.starts_with('[') {
+            is_inside = line.ends_with("dependencies]") && !line.ends_with("dev-dependencies]");
+        } else if is_inside && line.starts_with(char::is_alphabetic) {
+            found.extend(line.split(['.', ' ']).next().map(|name| (index + 1, name)));
+        }
+    }
+    found
 }

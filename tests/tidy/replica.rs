@@ -59,19 +59,19 @@ fn only_coordinating_folders_implement_resource() {
 #[test]
 fn a_planted_large_struct_is_caught() {
     let with_fields = |visibility: &str, count: usize| {
-        let field = "    /// Note: a comment.\n    pub(in crate::replica) field: Vec<\n        a::B,\n    >,\n";
+        let field = "    /// Note: a comment.\n    pub(in crate::disk) field: Vec<\n        a::B,\n    >,\n";
         format!("//! Words.\n{visibility}struct Large {{\n{}}}\n", field.repeat(count))
     };
     let path = "src/replica/peer.rs";
     assert_eq!(large_structs(path, &with_fields("", FIELDS_MAX)), []);
     assert_eq!(lines(large_structs(path, &with_fields("", FIELDS_MAX + 1))), [2]);
     assert_eq!(lines(large_structs(path, &with_fields("pub ", FIELDS_MAX + 1))), [2]);
-    assert_eq!(lines(large_structs(path, &with_fields("pub(in crate::replica) ", FIELDS_MAX + 1))), [2]);
+    assert_eq!(lines(large_structs(path, &with_fields("pub(in crate::disk) ", FIELDS_MAX + 1))), [2]);
 }
 
 #[test]
 fn a_planted_impl_of_resource_in_a_sub_machine_is_caught() {
-    let planted = "//! Words.\nimpl Resource {\n}\nimpl crate::replica::Resource {\n}\nimpl ResourceFacts {\n}\n";
+    let planted = "//! Words.\nimpl Resource {\n}\nimpl crate::Resource {\n}\nimpl ResourceFacts {\n}\n";
     assert_eq!(lines(misplaced_impls("src/replica/disk/attach/mod.rs", planted)), [2, 4]);
     assert_eq!(misplaced_impls("src/replica/dispatch/disk.rs", planted), []);
     assert_eq!(misplaced_impls("src/replica/invariants.rs", planted), []);

@@ -38,7 +38,8 @@ pub(crate) fn assert_clean(files: Vec<(String, String)>, rule: fn(&str, &str) ->
 
 /// Returns the repository root. It is read at run time, so that a build shared by two clones checks the right one.
 pub(crate) fn root() -> PathBuf {
-    std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the package is").into()
+    let package = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the package is"));
+    package.ancestors().nth(2).expect("the package is in tests/tidy").to_owned()
 }
 
 /// Returns the path and text of every text file under `dir` with `extension`, or of all if that is empty.
@@ -69,25 +70,14 @@ fn relative(path: &Path) -> String {
     path.strip_prefix(root()).expect("files of the repository are below its root").to_string_lossy().replace('\\', "/")
 }
 
-/// Path and text of every Rust file of the product, in the root package and in `crates`.
+/// Path and text of every Rust file of the product, in `src` and `crates`.
 pub(crate) fn product_sources() -> Vec<(String, String)> {
     [sources("src", "rs"), sources("crates", "rs")].concat()
 }
 
-/// The top-level module of a file: `wire` for `src/wire/data.rs` and `src/wire.rs`, `io` for `crates/io/src/tcp.rs`.
+/// The top-level module of a file: `wire` for `src/wire/data.rs`, `io` for `crates/io/src/tcp.rs`.
 pub(crate) fn top_module_of(path: &str) -> Option<&str> {
     let inside = path.strip_prefix("src/").or_else(|| path.strip_prefix("crates/"))?;
     let dir = inside.split('/').next()?.trim_end_matches(".rs");
     (dir != "lib").then_some(dir)
-}
-
-/// The names of all top-level modules.
-pub(crate) fn top_modules() -> Vec<String> {
-    let entries =
-        ["src", "crates"].into_iter().flat_map(|it| fs::read_dir(root().join(it)).expect("the directory exists"));
-    entries
-        .map(|entry| entry.expect("the directory can be read").path())
-        .filter(|path| path.is_dir())
-        .filter_map(|path| path.file_name().map(|name| name.to_string_lossy().into_owned()))
-        .collect()
 }

@@ -28,17 +28,5 @@ pub use membership::Membership;
 pub use notice::{Described, Note, Warning};
 pub use reply::{Change, Progress, Reply};
 pub use request::{ChangeOptions, ForwardBackup, OperationQuery, PrepareRestore, Request, Selection, Watch};
+pub use shimai_model::build;
 pub use shimai_model::error_kind::ErrorKind;
-
-/// Constructs a non-exhaustive struct like a literal whose other fields have their defaults, such as
-/// `build!(GrowVolume { volume, size: 1 << 30 })`.
-#[macro_export]
-macro_rules! build {
-    ($($name:ident)::+ { $($field:ident $(: $value:expr)?),+ $(,)? }) => {{
-        let mut built = <$($name)::+>::default();
-        $(built.$field = $crate::build!(@value $field $($value)?);)+
-        built
-    }};
-    (@value $field:ident) => { $field };
-    (@value $field:ident $value:expr) => { $value };
-}

@@ -1,7 +1,10 @@
 //! Basic types shared by all modules: quantities, identifiers, states and time. No behaviour beyond arithmetic and
 //! names.
 
+mod build;
 pub mod copies;
+#[doc(hidden)]
+pub mod demo_build;
 pub mod error_kind;
 pub mod generation_id;
 pub mod ids;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use crate::activity_log::*;
+use crate::*;
 
 struct Fixture {
     log: ActivityLog,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::activity_log::*;
+use crate::*;
 
 /// A seeded generator (SplitMix64), so that failures are reproducible.
 struct Random(u64);

@@ -4,16 +4,16 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use shimai_control::identity::DataIdentity;
+use shimai_model::ids::CheckpointId;
 use tempfile::TempDir;
 
 use super::*;
-use crate::backup::Location;
-use crate::backup::inventory::{Inventory, check_latest_is_unambiguous};
-use crate::backup::origin::Origin;
-use crate::backup::qcow2::{CLUSTER_BYTES, ImageLabel, Writer};
-use crate::backup::store::{PLAIN, file_path};
-use crate::control::identity::DataIdentity;
-use crate::model::ids::CheckpointId;
+use crate::Location;
+use crate::inventory::{Inventory, check_latest_is_unambiguous};
+use crate::origin::Origin;
+use crate::qcow2::{CLUSTER_BYTES, ImageLabel, Writer};
+use crate::store::{PLAIN, file_path};
 
 /// Backups of two volumes each. The checkpoint of a backup equals its number.
 struct Backups {

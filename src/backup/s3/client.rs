@@ -13,11 +13,11 @@ use bytes::Bytes;
 use hyper::{Request, Response};
 use md5::{Digest, Md5};
 use rusty_s3::{Bucket, Credentials, Method, S3Action};
+use shimai_io::clock;
 use url::{Position, Url};
 
 use super::http::HttpClient;
 use super::settings::Settings;
-use crate::io::clock;
 
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(3600);
 /// The pause doubles with each attempt.
@@ -224,13 +224,13 @@ fn error_code(reply: &Reply) -> String {
 }
 
 /// The first byte and the size of the object, from `bytes FIRST-LAST/SIZE`.
-pub(in crate::backup) fn parse_content_range(text: &str) -> Option<(u64, u64)> {
+pub(crate) fn parse_content_range(text: &str) -> Option<(u64, u64)> {
     let (range, size) = text.strip_prefix("bytes ")?.split_once('/')?;
     range.split_once('-')?.0.parse().ok().zip(size.parse().ok())
 }
 
 /// The text of the first element `name`, for the replies that `rusty_s3` does not parse.
-pub(in crate::backup) fn field(xml: &str, name: &str) -> Option<String> {
+pub(crate) fn field(xml: &str, name: &str) -> Option<String> {
     let text = xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0;
     Some(quick_xml::escape::unescape(text).ok()?.into_owned())
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::client::{Client, S3Error};
 use super::http::REPLY_BYTES_MAX;
-use crate::backup::activity;
+use crate::activity;
 
 /// The size of the first request, which covers the header of an image, and that of the first one after a seek.
 const HEADER_BYTES: u64 = 16 << 10;

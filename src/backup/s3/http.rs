@@ -17,6 +17,7 @@ use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
+use shimai_io::task::spawn;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
@@ -25,8 +26,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use url::Url;
 
-use crate::backup::activity;
-use crate::io::task::spawn;
+use crate::activity;
 
 /// A request fails if no data moves for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -10,10 +10,10 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use shimai_io::{clock, random::random_u64};
 
 use super::client::{Client, IF_ABSENT, S3Error, unless_missing};
-use crate::backup::{Output, activity};
-use crate::io::{clock, random::random_u64};
+use crate::{Output, activity};
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 const LEASE_SECONDS: u8 = 30;

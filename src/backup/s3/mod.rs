@@ -24,23 +24,24 @@ use self::client::{Client, S3Error};
 use self::download::{Download, Window};
 use self::lock::Lock;
 use self::settings::Settings;
+pub use self::settings::environment;
 use self::upload::Upload;
 use super::store::{Input, NewBackup, Store, files_to_delete};
 use super::{Output, activity};
 
-pub(super) struct S3Store {
+struct S3Store {
     client: Arc<Client>,
     prefix: String,
     window: Rc<RefCell<Window>>,
     lock: Option<Lock>,
 }
 
-impl S3Store {
-    pub(super) fn new(bucket: &str, prefix: &str) -> Result<Self> {
-        let client = Arc::new(Client::new(Settings::find(bucket)?)?);
-        Ok(Self { client, prefix: prefix.into(), window: Rc::default(), lock: None })
-    }
+pub(super) fn open(bucket: &str, prefix: &str) -> Result<Box<dyn Store>> {
+    let client = Arc::new(Client::new(Settings::find(bucket)?)?);
+    Ok(Box::new(S3Store { client, prefix: prefix.into(), window: Rc::default(), lock: None }))
+}
 
+impl S3Store {
     fn key(&self, path: &str) -> String {
         format!("{}{path}", self.prefix)
     }

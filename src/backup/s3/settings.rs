@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, bail, ensure};
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 
-use crate::backup::key_file;
+use crate::key_file;
 
 /// The file that both the daemon and the command line read, if it exists.
 const SYSTEM_FILE: &str = "/etc/shimai/s3-credentials";
@@ -22,7 +22,7 @@ const ATTEMPTS: u32 = 14;
 type Profiles = BTreeMap<String, BTreeMap<String, String>>;
 
 /// How to reach a bucket. It has no `Debug`, so that it cannot be logged.
-pub(in crate::backup) struct Settings {
+pub(crate) struct Settings {
     pub(super) bucket: Bucket,
     pub(super) credentials: Credentials,
     pub(super) ca_bundle: Option<PathBuf>,
@@ -30,7 +30,7 @@ pub(in crate::backup) struct Settings {
 }
 
 /// The variables of this process that a child needs to reach S3.
-pub(crate) fn environment() -> impl Iterator<Item = (OsString, OsString)> {
+pub fn environment() -> impl Iterator<Item = (OsString, OsString)> {
     let is_needed = |name: &str| name == "HOME" || name.starts_with("AWS_") || name.starts_with("SSL_CERT_");
     env::vars_os().filter(move |(name, _)| name.to_str().is_some_and(is_needed))
 }
@@ -61,7 +61,7 @@ impl Settings {
         Self::resolve(bucket, profiles, &variable)
     }
 
-    pub(in crate::backup) fn resolve(
+    pub(crate) fn resolve(
         bucket: &str,
         mut profiles: Profiles,
         variable: &dyn Fn(&str) -> Option<String>,
@@ -109,7 +109,7 @@ impl Settings {
 }
 
 /// Adds the settings of a file to `profiles`. Those before the first section belong to `default`, so a file of variables works too.
-pub(in crate::backup) fn parse_profiles(text: &str, profiles: &mut Profiles) -> Result<()> {
+pub(crate) fn parse_profiles(text: &str, profiles: &mut Profiles) -> Result<()> {
     let mut profile = "default";
     for (number, line) in key_file::lines(text) {
         if let Some(section) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {

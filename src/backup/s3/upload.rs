@@ -11,8 +11,8 @@ use rusty_s3::S3Action;
 use rusty_s3::actions::CreateMultipartUpload;
 
 use super::client::{Client, IF_ABSENT, S3Error, field, unless_missing};
-use crate::backup::activity;
-use crate::backup::store::{backup_number, volume_number};
+use crate::activity;
+use crate::store::{backup_number, volume_number};
 
 const PART_BYTES_MIN: u64 = 8 << 20;
 /// S3 allows 10,000 parts. The rest is room for the tables of qcow2 and the tags of `age`.

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use nix::fcntl::{Flock, FlockArg, PosixFadviseAdvice, posix_fadvise};
 
 use super::{Input, NewBackup, Store, files_to_delete};
-use crate::backup::{Output, activity};
+use crate::{Output, activity};
 
 /// The directory of the backup that is being written or deleted.
 const PARTIAL: &str = "partial";

@@ -6,8 +6,7 @@ use std::io::{self, Read, Seek, Write};
 
 use anyhow::{Result, ensure};
 
-use super::s3::S3Store;
-use super::{Location, Output};
+use super::{Location, Output, s3};
 
 /// A stored file that is open for reading.
 pub(super) trait Input: Read + Seek {}
@@ -52,7 +51,7 @@ pub(super) trait NewBackup: Write {
 pub(super) fn open(location: &Location) -> Result<Box<dyn Store>> {
     Ok(match location {
         Location::Directory(path) => Box::new(files::FileStore::new(path.clone())),
-        Location::S3 { bucket, prefix } => Box::new(S3Store::new(bucket, prefix)?),
+        Location::S3 { bucket, prefix } => s3::open(bucket, prefix)?,
     })
 }
 

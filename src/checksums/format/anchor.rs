@@ -10,11 +10,11 @@
 use std::ops::Range;
 
 use bytes::{Buf, BufMut};
+use shimai_model::units::BLOCK_BYTES;
 
 use super::PAGE_BYTES;
 use super::geometry::Geometry;
 use super::map::{self, PAGE_RECORDS, Record};
-use crate::model::units::BLOCK_BYTES;
 
 const PLACE: Range<usize> = 0xE40..0xE80;
 const CRC_AT: usize = 0x3C;
@@ -42,7 +42,7 @@ pub struct Anchor {
     /// The table's shape.
     pub geometry: Geometry,
     /// The checksum of the map of a cleanly detached `checksum-disk`, which could be restored apart from its data.
-    pub(crate) seal: Option<u32>,
+    pub seal: Option<u32>,
 }
 
 impl Anchor {
@@ -55,7 +55,7 @@ impl Anchor {
     }
 
     /// A table on a `checksum-disk` of `disk_bytes`, for a data area of `usable` bytes.
-    pub(crate) fn on_own_disk(id: u64, usable: u64, disk_bytes: u64, geometry: Geometry) -> Option<Self> {
+    pub fn on_own_disk(id: u64, usable: u64, disk_bytes: u64, geometry: Geometry) -> Option<Self> {
         let wanted = usable / BLOCK_BYTES * OWN_DISK_GROWTH;
         let blocks = most_blocks(|blocks| blocks <= wanted && geometry.stored_bytes(blocks) <= disk_bytes)?;
         Some(Self { id, offset: OWN_DISK_OFFSET, blocks, geometry, seal: None })
@@ -140,11 +140,11 @@ impl Anchor {
         })
     }
 
-    pub(in crate::checksums) fn map_pages(&self) -> u64 {
+    pub(crate) fn map_pages(&self) -> u64 {
         self.regions().div_ceil(PAGE_RECORDS as u64)
     }
 
-    pub(in crate::checksums) fn page_offset(&self, page: u64) -> u64 {
+    pub(crate) fn page_offset(&self, page: u64) -> u64 {
         self.map_bytes().end + page * PAGE_BYTES as u64
     }
 }

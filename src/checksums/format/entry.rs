@@ -1,7 +1,7 @@
 //! What the table knows about one block.
 
-use crate::model::units::BLOCK_BYTES;
-use crate::model::zeroes::is_zero;
+use shimai_model::units::BLOCK_BYTES;
+use shimai_model::zeroes::is_zero;
 
 /// The checksum of a block of zeroes.
 pub const ZERO_CRC: u32 = 0x98F9_4189;
@@ -72,17 +72,17 @@ impl Entry {
     }
 
     /// The entry of a block that may have been written since the entry was stored (rule 4).
-    pub(in crate::checksums) fn after_crash(self) -> Self {
+    pub(crate) fn after_crash(self) -> Self {
         if let Self::Sure(crc) = self { Self::Hint(crc) } else { self }
     }
 
     /// The entry of a block whose region has lost a table write (rule 5).
-    pub(in crate::checksums) fn after_table_damage(self) -> Self {
+    pub(crate) fn after_table_damage(self) -> Self {
         if self.is_bad() { self } else { Self::Unknown }
     }
 
     /// The entry of block `index` in a region that has no table, and begins with `zero_blocks` blocks of zeroes.
-    pub(in crate::checksums) fn blank(index: u64, zero_blocks: u16) -> Self {
+    pub(crate) fn blank(index: u64, zero_blocks: u16) -> Self {
         if index < u64::from(zero_blocks) { Self::Sure(ZERO_CRC) } else { Self::Unknown }
     }
 }

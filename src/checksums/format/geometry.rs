@@ -2,10 +2,11 @@
 
 use std::ops::Range;
 
+use shimai_model::units::BLOCK_BYTES;
+
 use super::map::PAGE_RECORDS;
 use super::page::SECTOR_ENTRIES;
 use super::{PAGE_BYTES, PAGE_SECTORS};
-use crate::model::units::BLOCK_BYTES;
 
 /// The shape of a table. Only tests use another than [`Geometry::DEFAULT`], to get many regions on a small disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,29 +56,29 @@ impl Geometry {
         (regions.div_ceil(PAGE_RECORDS as u64) + regions * u64::from(self.region_pages)) * PAGE_BYTES as u64
     }
 
-    pub(in crate::checksums) fn page_blocks(self) -> u64 {
+    pub(crate) fn page_blocks(self) -> u64 {
         u64::from(self.sector_blocks) * PAGE_SECTORS as u64
     }
 
     #[inline]
-    pub(in crate::checksums) fn pages_of(self, blocks: &Range<u64>) -> Range<u64> {
+    pub(crate) fn pages_of(self, blocks: &Range<u64>) -> Range<u64> {
         groups_of(blocks, self.page_blocks())
     }
 
     #[inline]
-    pub(in crate::checksums) fn regions_of(self, blocks: &Range<u64>) -> Range<u64> {
+    pub(crate) fn regions_of(self, blocks: &Range<u64>) -> Range<u64> {
         groups_of(blocks, self.region_blocks())
     }
 
-    pub(in crate::checksums) fn region_of_page(self, page: u64) -> u64 {
+    pub(crate) fn region_of_page(self, page: u64) -> u64 {
         page / u64::from(self.region_pages)
     }
 
-    pub(in crate::checksums) fn pages_of_region(self, region: u64) -> Range<u64> {
+    pub(crate) fn pages_of_region(self, region: u64) -> Range<u64> {
         region * u64::from(self.region_pages)..(region + 1) * u64::from(self.region_pages)
     }
 
-    pub(in crate::checksums) fn blocks_of_page(self, page: u64) -> Range<u64> {
+    pub(crate) fn blocks_of_page(self, page: u64) -> Range<u64> {
         page * self.page_blocks()..(page + 1) * self.page_blocks()
     }
 }

@@ -8,7 +8,7 @@ use super::{PAGE_BYTES, PAGE_SECTORS, SECTOR_BYTES, TRAILER_AT, valid_sector, wr
 
 const RECORD_BYTES: usize = 8;
 const SECTOR_RECORDS: usize = 60;
-pub(in crate::checksums) const PAGE_RECORDS: usize = SECTOR_RECORDS * PAGE_SECTORS;
+pub(crate) const PAGE_RECORDS: usize = SECTOR_RECORDS * PAGE_SECTORS;
 /// The number of the map's first sector. The table's sectors count from 0.
 const FIRST_SECTOR: u64 = 1 << 63;
 
@@ -18,7 +18,7 @@ const BLANK: u8 = 2;
 
 /// The stored state of a region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::checksums) enum Record {
+pub(crate) enum Record {
     /// The table may lag behind the data. `zero_blocks` stands in for sectors that were never written.
     Open { zero_blocks: u16 },
     /// The table describes the data, and the wrapping sum of its sectors' mixed CRCs is `digest`.
@@ -29,7 +29,7 @@ pub(in crate::checksums) enum Record {
 
 impl Record {
     /// A region without checksums.
-    pub(in crate::checksums) const UNKNOWN: Self = Self::Blank { zero_blocks: 0 };
+    pub(crate) const UNKNOWN: Self = Self::Blank { zero_blocks: 0 };
     const INVALID: Self = Self::Open { zero_blocks: 0 };
 
     fn encode(self) -> [u8; RECORD_BYTES] {
@@ -56,7 +56,7 @@ impl Record {
     }
 
     /// The record of the same region if it may have been written since.
-    pub(in crate::checksums) fn opened(self) -> Self {
+    pub(crate) fn opened(self) -> Self {
         match self {
             Self::Open { zero_blocks } | Self::Blank { zero_blocks } => Self::Open { zero_blocks },
             Self::Closed { .. } => Self::INVALID,
@@ -65,7 +65,7 @@ impl Record {
 }
 
 /// Encodes pages of the map. `record` is also called for the numbers after the last region.
-pub(in crate::checksums) fn encode(id: u64, pages: Range<u64>, record: impl Fn(u64) -> Record) -> Vec<u8> {
+pub(crate) fn encode(id: u64, pages: Range<u64>, record: impl Fn(u64) -> Record) -> Vec<u8> {
     let mut bytes = vec![0; (pages.end - pages.start) as usize * PAGE_BYTES];
     for (number, sector) in (pages.start * PAGE_SECTORS as u64..).zip(bytes.chunks_exact_mut(SECTOR_BYTES)) {
         let places = sector.chunks_exact_mut(RECORD_BYTES).take(SECTOR_RECORDS);
@@ -78,7 +78,7 @@ pub(in crate::checksums) fn encode(id: u64, pages: Range<u64>, record: impl Fn(u
 }
 
 /// Decodes a whole map. The regions of an invalid or missing sector are open.
-pub(in crate::checksums) fn decode(id: u64, regions: u64, bytes: &[u8]) -> Vec<Record> {
+pub(crate) fn decode(id: u64, regions: u64, bytes: &[u8]) -> Vec<Record> {
     let mut records = vec![Record::INVALID; regions as usize];
     for (index, records) in records.chunks_mut(SECTOR_RECORDS).enumerate() {
         let Some((sector, _)) = valid_sector(bytes, index, id, FIRST_SECTOR + index as u64) else { continue };
@@ -90,12 +90,12 @@ pub(in crate::checksums) fn decode(id: u64, regions: u64, bytes: &[u8]) -> Vec<R
 }
 
 /// True if a disk that starts with `head` has the map of some table, even a damaged one.
-pub(crate) fn starts_with_map(head: &[u8]) -> bool {
+pub fn starts_with_map(head: &[u8]) -> bool {
     let mut sectors = (FIRST_SECTOR..).zip(head.chunks_exact(SECTOR_BYTES));
     sectors.any(|(number, sector)| valid_sector(sector, 0, (&sector[TRAILER_AT..]).get_u64(), number).is_some())
 }
 
 /// The checksum of all records, which is never 0.
-pub(in crate::checksums) fn seal(records: impl Iterator<Item = Record>) -> u32 {
+pub(crate) fn seal(records: impl Iterator<Item = Record>) -> u32 {
     records.fold(0, |crc, record| crc32c::crc32c_append(crc, &record.encode())).max(1)
 }

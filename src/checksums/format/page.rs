@@ -18,18 +18,18 @@ const BAD: u8 = 3;
 
 /// A page in memory, in its stored form.
 #[derive(Debug)]
-pub(in crate::checksums) struct Page {
+pub(crate) struct Page {
     bytes: Box<[u8; PAGE_BYTES]>,
     blocks: Range<u64>,
     sector_blocks: u32,
     /// The page's share of its region's digest, as last read or encoded.
-    pub(in crate::checksums) digest: u32,
+    pub(crate) digest: u32,
 }
 
 impl Page {
     /// Decodes page `number`, and returns whether all its sectors are valid. The other sectors get the entries of a blank
     /// region with `zero_blocks`.
-    pub(in crate::checksums) fn decode(anchor: &Anchor, number: u64, bytes: &[u8], zero_blocks: u16) -> (Self, bool) {
+    pub(crate) fn decode(anchor: &Anchor, number: u64, bytes: &[u8], zero_blocks: u16) -> (Self, bool) {
         let geometry = anchor.geometry;
         let (blocks, sector_blocks) = (geometry.blocks_of_page(number), u32::from(geometry.sector_blocks));
         let region_start = geometry.region_of_page(number) * geometry.region_blocks();
@@ -49,12 +49,7 @@ impl Page {
     }
 
     /// Decodes the pages of a region, and returns the digest of their valid sectors.
-    pub(in crate::checksums) fn decode_region(
-        anchor: &Anchor,
-        region: u64,
-        bytes: &[u8],
-        zero_blocks: u16,
-    ) -> (Vec<Self>, u32) {
+    pub(crate) fn decode_region(anchor: &Anchor, region: u64, bytes: &[u8], zero_blocks: u16) -> (Vec<Self>, u32) {
         let (mut pages, mut digest, mut stored) = (Vec::new(), 0_u32, bytes.chunks(PAGE_BYTES));
         for number in anchor.geometry.pages_of_region(region) {
             let (page, _) = Self::decode(anchor, number, stored.next().unwrap_or_default(), zero_blocks);
@@ -65,7 +60,7 @@ impl Page {
     }
 
     /// Returns the bytes to store as page `number` of table `id`, and updates `digest`.
-    pub(in crate::checksums) fn encode(&mut self, id: u64, number: u64) -> &[u8] {
+    pub(crate) fn encode(&mut self, id: u64, number: u64) -> &[u8] {
         let sectors = self.bytes.chunks_exact_mut(SECTOR_BYTES).zip(sector_numbers(number));
         self.digest = sectors.map(|(sector, number)| mix(write_trailer(sector, id, number))).fold(0, u32::wrapping_add);
         &self.bytes[..]
@@ -73,17 +68,13 @@ impl Page {
 
     /// Calls `visit` for each of `blocks` that this page covers.
     #[inline]
-    pub(in crate::checksums) fn visit(&self, blocks: &Range<u64>, mut visit: impl FnMut(u64, Entry)) {
+    pub(crate) fn visit(&self, blocks: &Range<u64>, mut visit: impl FnMut(u64, Entry)) {
         self.places(blocks).for_each(|(block, sector, index)| visit(block, get(&self.bytes[sector..], index)));
     }
 
     /// Replaces the entry of each of `blocks` that this page covers. Returns true if one has changed.
     #[inline]
-    pub(in crate::checksums) fn update(
-        &mut self,
-        blocks: &Range<u64>,
-        mut new: impl FnMut(u64, Entry) -> Entry,
-    ) -> bool {
+    pub(crate) fn update(&mut self, blocks: &Range<u64>, mut new: impl FnMut(u64, Entry) -> Entry) -> bool {
         let mut has_changed = false;
         for (block, sector, index) in self.places(blocks) {
             let old = get(&self.bytes[sector..], index);
@@ -97,7 +88,7 @@ impl Page {
     }
 
     /// The blocks whose entries are bad.
-    pub(in crate::checksums) fn bad_blocks(&self) -> Vec<u64> {
+    pub(crate) fn bad_blocks(&self) -> Vec<u64> {
         let states = self.bytes.chunks_exact(SECTOR_BYTES).flat_map(|sector| &sector[STATES]);
         let mut bad = Vec::new();
         // Only `BAD` has both bits set.

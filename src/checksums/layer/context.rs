@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
+use shimai_model::units::BLOCK_BYTES;
 
 use super::locks::Locks;
 use super::partial::RecentBlocks;
-use crate::checksums::interface::{Io, IoId, Poll, Wait};
-use crate::checksums::table::{Span, Table};
-use crate::model::units::BLOCK_BYTES;
+use crate::interface::{Io, IoId, Poll, Wait};
+use crate::table::{Span, Table};
 
 /// The state that all jobs share, besides the table.
 #[derive(Debug, Default)]

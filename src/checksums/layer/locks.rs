@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use slab::Slab;
 
-use crate::checksums::interface::{Poll, Wait};
+use crate::interface::{Poll, Wait};
 
 #[derive(Debug)]
 struct Lock {

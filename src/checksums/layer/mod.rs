@@ -16,6 +16,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
+use shimai_model::ids::Ticket;
+use shimai_model::mutants::Mutant;
+use shimai_model::time::Instant;
+use shimai_model::units::BLOCK_BYTES;
 use slab::Slab;
 
 use self::context::{Context, Held, Shared};
@@ -25,10 +29,6 @@ use self::write::Write;
 use super::interface::{Io, IoFailed, IoId, Outcome, Request, Wait, blocks_of};
 use super::table::{Change, MoveStage, Storing, Table};
 use super::{Amendment, Anchor, ChecksumOptions, Notice};
-use crate::model::ids::Ticket;
-use crate::model::mutants::Mutant;
-use crate::model::time::Instant;
-use crate::model::units::BLOCK_BYTES;
 
 #[derive(Debug)]
 enum Work {
@@ -47,7 +47,7 @@ struct Job {
 
 /// The checksums of one attached disk.
 #[derive(Debug)]
-pub(crate) struct Layer {
+pub struct Layer {
     table: Table,
     shared: Shared,
     jobs: Slab<Job>,
@@ -64,12 +64,12 @@ pub(crate) struct Layer {
 /// Inputs.
 impl Layer {
     /// Starts a table in which all blocks are unknown. The anchor must have a new ID.
-    pub(crate) fn create(now: Instant, anchor: Anchor, options: ChecksumOptions) -> Self {
+    pub fn create(now: Instant, anchor: Anchor, options: ChecksumOptions) -> Self {
         Self::new(Table::create(now, anchor, options))
     }
 
     /// Continues a stored table. `map` holds the bytes at [`Anchor::map_bytes`], or nothing if they are unreadable.
-    pub(crate) fn load(now: Instant, anchor: Anchor, options: ChecksumOptions, map: &[u8]) -> Self {
+    pub fn load(now: Instant, anchor: Anchor, options: ChecksumOptions, map: &[u8]) -> Self {
         Self::new(Table::load(now, anchor, options, map))
     }
 
@@ -81,7 +81,7 @@ impl Layer {
 
     /// Starts a request on a volume of `volume_bytes`. One beyond the blocks that the table covers fails.
     #[inline]
-    pub(crate) fn submit(&mut self, now: Instant, volume_bytes: u64, ticket: Ticket, request: Request) {
+    pub fn submit(&mut self, now: Instant, volume_bytes: u64, ticket: Ticket, request: Request) {
         (self.table.now, self.shared.volume_bytes) = (now, volume_bytes);
         let mut crcs = self.spare_crcs.pop().unwrap_or_default();
         let (blocks, work) = self.plan(request, &mut crcs);
@@ -96,13 +96,13 @@ impl Layer {
     }
 
     /// Starts one or more writes and amendments that complete together.
-    pub(crate) fn submit_all(&mut self, now: Instant, volume_bytes: u64, ticket: Ticket, requests: Vec<Request>) {
+    pub fn submit_all(&mut self, now: Instant, volume_bytes: u64, ticket: Ticket, requests: Vec<Request>) {
         self.groups.insert(ticket, (requests.len(), Ok(())));
         requests.into_iter().for_each(|request| self.submit(now, volume_bytes, ticket, request));
     }
 
     /// Starts to open the regions of a write that still waits for something else.
-    pub(crate) fn expect_write(&mut self, now: Instant, bytes: &Range<u64>) {
+    pub fn expect_write(&mut self, now: Instant, bytes: &Range<u64>) {
         let blocks = blocks_of(bytes);
         if blocks.end <= self.anchor().blocks {
             self.table.now = now;
@@ -114,7 +114,7 @@ impl Layer {
     /// Handles the completion of an operation. Returns an error if the table could not be written, which ends the layer as
     /// [`Self::abort`] does.
     #[inline]
-    pub(crate) fn on_io(&mut self, now: Instant, id: IoId, result: Result<Bytes, IoFailed>) -> Result<(), IoFailed> {
+    pub fn on_io(&mut self, now: Instant, id: IoId, result: Result<Bytes, IoFailed>) -> Result<(), IoFailed> {
         self.table.now = now;
         match id {
             _ if self.has_failed => {}
@@ -138,7 +138,7 @@ impl Layer {
     }
 
     /// Handles a failed flush of the disk. As on the disk itself, all writes in flight fail too.
-    pub(crate) fn on_flush_failed(&mut self) {
+    pub fn on_flush_failed(&mut self) {
         if !Mutant::SureAfterFailedFlush.active() {
             self.table.on_flush_failed();
         }
@@ -156,37 +156,37 @@ impl Layer {
     }
 
     /// Fails all requests, now and later, and starts no more I/O. The stored table stays as after a crash.
-    pub(crate) fn abort(&mut self) {
+    pub fn abort(&mut self) {
         self.has_failed = true;
         self.completions.extend(self.jobs.drain().map(|job| (job.ticket, Err(IoFailed))));
         self.waiting.clear();
     }
 
-    pub(crate) fn on_timer(&mut self, now: Instant) {
+    pub fn on_timer(&mut self, now: Instant) {
         self.table.now = now;
         self.table.on_timer();
         self.settle();
     }
 
-    pub(crate) fn set_options(&mut self, options: ChecksumOptions) {
+    pub fn set_options(&mut self, options: ChecksumOptions) {
         self.table.set_options(options);
         self.settle();
     }
 
     /// Starts to move the table to `target`, which must not overlap it. [`Self::move_stage`] shows the progress.
-    pub(crate) fn begin_move(&mut self, target: Anchor) {
+    pub fn begin_move(&mut self, target: Anchor) {
         self.table.begin_move(target);
         self.settle();
     }
 
     /// Continues a move whose new anchor is durable.
-    pub(crate) fn finish_move(&mut self) {
+    pub fn finish_move(&mut self) {
         self.table.finish_move();
         self.settle();
     }
 
     /// Gives up a move whose new anchor was not stored, before a detach.
-    pub(crate) fn cancel_move(&mut self) {
+    pub fn cancel_move(&mut self) {
         self.table.cancel_move();
         self.settle();
     }
@@ -195,12 +195,12 @@ impl Layer {
 /// Outputs.
 impl Layer {
     #[inline]
-    pub(crate) fn take_io(&mut self) -> Option<(IoId, Io)> {
+    pub fn take_io(&mut self) -> Option<(IoId, Io)> {
         if self.has_failed { None } else { self.shared.unsent.pop_front().or_else(|| self.table.take_io()) }
     }
 
     #[inline]
-    pub(crate) fn take_completion(&mut self) -> Option<(Ticket, Result<Outcome, IoFailed>)> {
+    pub fn take_completion(&mut self) -> Option<(Ticket, Result<Outcome, IoFailed>)> {
         loop {
             let (ticket, result) = self.completions.pop_front()?;
             let Some((left, so_far)) = self.groups.remove(&ticket) else { return Some((ticket, result)) };
@@ -213,47 +213,47 @@ impl Layer {
 
     /// True if [`Self::settle`], `take_io` or `take_completion` has something to do.
     #[inline]
-    pub(crate) fn has_output(&self) -> bool {
+    pub fn has_output(&self) -> bool {
         !self.completions.is_empty()
             || !self.has_failed && (!self.shared.unsent.is_empty() || self.table.has_unsent_io())
     }
 
     #[inline]
-    pub(crate) fn take_notice(&mut self) -> Option<Notice> {
+    pub fn take_notice(&mut self) -> Option<Notice> {
         self.table.take_notice()
     }
 
     #[inline]
-    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+    pub fn next_deadline(&self) -> Option<Instant> {
         self.table.next_deadline()
     }
 
     /// True if no request and no operation is in flight.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.jobs.is_empty() && self.completions.is_empty() && self.table.is_idle()
     }
 
     #[inline]
-    pub(crate) fn anchor(&self) -> Anchor {
+    pub fn anchor(&self) -> Anchor {
         self.table.anchor()
     }
 
     /// The anchor to store when the disk is detached after [`Amendment::CloseAll`].
-    pub(crate) fn sealed_anchor(&self) -> Anchor {
+    pub fn sealed_anchor(&self) -> Anchor {
         let anchor = self.anchor();
         Anchor { seal: anchor.is_on_own_disk().then(|| self.table.seal()), ..anchor }
     }
 
-    pub(crate) fn move_stage(&self) -> Option<MoveStage> {
+    pub fn move_stage(&self) -> Option<MoveStage> {
         self.table.move_stage()
     }
 
     /// The known bad blocks. Those of a region that a crash has left open appear once the region is used.
-    pub(crate) fn bad_blocks(&self) -> &BTreeSet<u64> {
+    pub fn bad_blocks(&self) -> &BTreeSet<u64> {
         self.table.bad_blocks()
     }
 
-    pub(crate) fn cached_bytes(&self) -> u64 {
+    pub fn cached_bytes(&self) -> u64 {
         self.table.cached_bytes()
     }
 }
@@ -298,7 +298,7 @@ impl Layer {
     /// Runs the jobs that can continue, and starts the table's I/O. Only `expect_write` leaves this to the owner, so that
     /// writes which arrive together share a commit.
     #[inline]
-    pub(crate) fn settle(&mut self) {
+    pub fn settle(&mut self) {
         while let Some(key) = self.runnable.pop_front() {
             self.run(key);
         }

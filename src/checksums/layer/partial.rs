@@ -3,13 +3,14 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use shimai_model::mutants::Mutant;
+use shimai_model::units::BLOCK_BYTES;
+
 use super::context::Context;
 use super::read::judge;
-use crate::checksums::interface::{Io, Poll};
-use crate::checksums::table::Storing;
-use crate::checksums::{Entry, block_crc};
-use crate::model::mutants::Mutant;
-use crate::model::units::BLOCK_BYTES;
+use crate::interface::{Io, Poll};
+use crate::table::Storing;
+use crate::{Entry, block_crc};
 
 /// The number of recent blocks: enough for a few logs that are appended to in sectors.
 const RECENT_MAX: usize = 8;

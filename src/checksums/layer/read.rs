@@ -10,13 +10,13 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use shimai_model::mutants::Mutant;
+use shimai_model::units::BLOCK_BYTES;
 
 use super::context::Context;
-use crate::checksums::interface::{Outcome, Poll};
-use crate::checksums::table::{Span, Storing, Table};
-use crate::checksums::{Entry, Finding, block_crc};
-use crate::model::mutants::Mutant;
-use crate::model::units::BLOCK_BYTES;
+use crate::interface::{Outcome, Poll};
+use crate::table::{Span, Storing, Table};
+use crate::{Entry, Finding, block_crc};
 
 #[derive(Debug)]
 pub(super) struct Read {

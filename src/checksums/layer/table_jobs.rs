@@ -3,12 +3,13 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use shimai_model::mutants::Mutant;
+use shimai_model::units::BLOCK_BYTES;
+
 use super::context::Context;
-use crate::checksums::interface::{Outcome, Poll, Wait, blocks_of};
-use crate::checksums::table::Storing;
-use crate::checksums::{Entry, block_crc};
-use crate::model::mutants::Mutant;
-use crate::model::units::BLOCK_BYTES;
+use crate::interface::{Outcome, Poll, Wait, blocks_of};
+use crate::table::Storing;
+use crate::{Entry, block_crc};
 
 #[derive(Debug)]
 pub(super) enum TableJob {

@@ -7,13 +7,14 @@
 //!
 //! The job completes only when its pages are in memory, because they show whether it has replaced a bad block.
 
+use shimai_model::mutants::Mutant;
+use shimai_model::units::BLOCK_BYTES;
+
 use super::context::Context;
 use super::partial::PartialBlock;
-use crate::checksums::interface::{Io, IoId, Outcome, Poll};
-use crate::checksums::table::{Change, Storing};
-use crate::checksums::{Entry, ZERO_CRC, block_crc};
-use crate::model::mutants::Mutant;
-use crate::model::units::BLOCK_BYTES;
+use crate::interface::{Io, IoId, Outcome, Poll};
+use crate::table::{Change, Storing};
+use crate::{Entry, ZERO_CRC, block_crc};
 
 #[derive(Debug)]
 pub(super) struct Write {

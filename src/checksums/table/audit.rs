@@ -3,14 +3,15 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use shimai_model::mutants::Mutant;
+
 use super::regions::Contents;
 use super::transfers::Purpose;
 use super::{Span, Table};
-use crate::checksums::Notice;
-use crate::checksums::format::map::PAGE_RECORDS;
-use crate::checksums::format::page::Page;
-use crate::checksums::interface::{Io, Poll, Wait};
-use crate::model::mutants::Mutant;
+use crate::Notice;
+use crate::format::map::PAGE_RECORDS;
+use crate::format::page::Page;
+use crate::interface::{Io, Poll, Wait};
 
 /// The most audits at a time. Each adds 256 KiB to the cache.
 const RUNNING_MAX: usize = 8;
@@ -49,7 +50,7 @@ impl Audits {
 
 impl Table {
     /// Succeeds if no entry of a fetched span can stem from a lost table write.
-    pub(in crate::checksums) fn verify(&mut self, span: &Span) -> Poll {
+    pub(crate) fn verify(&mut self, span: &Span) -> Poll {
         let mut result = Ok(());
         for region in span.regions.clone().filter(|_| !Mutant::NoRegionDigest.active()) {
             let is_verified = |page| self.cache.get(page).is_some_and(|slot| slot.is_verified);
@@ -62,7 +63,7 @@ impl Table {
     }
 
     /// Audits a region for a scrub. The first region of each map page also has that page written again from memory.
-    pub(in crate::checksums) fn scrub(&mut self, region: u64) {
+    pub(crate) fn scrub(&mut self, region: u64) {
         self.request_audit(region);
         if region.is_multiple_of(PAGE_RECORDS as u64) {
             self.regions.mark_dirty(region);
@@ -76,17 +77,17 @@ impl Table {
         }
     }
 
-    pub(in crate::checksums) fn is_auditing(&self, region: u64) -> bool {
+    pub(crate) fn is_auditing(&self, region: u64) -> bool {
         self.audits.includes(region)
     }
 
     /// Has the span's regions recovered, because a write to them has failed.
-    pub(in crate::checksums) fn distrust(&mut self, span: &Span) {
+    pub(crate) fn distrust(&mut self, span: &Span) {
         span.regions.clone().for_each(|region| self.distrust_region(region));
     }
 
     /// Has all open regions recovered, because any write since the last flush may be lost.
-    pub(in crate::checksums) fn on_flush_failed(&mut self) {
+    pub(crate) fn on_flush_failed(&mut self) {
         for region in self.regions.unclosed().collect::<Vec<_>>() {
             self.distrust_region(region);
         }

@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use slab::Slab;
 
-use crate::checksums::format::page::Page;
+use crate::format::page::Page;
 
 /// The most leaving pages, 4 MiB. Beyond that no page enters the cache, which slows requests to the pace of the disk.
 const LEAVING_MAX: usize = 1024;

@@ -2,26 +2,27 @@
 
 use std::ops::Range;
 
+use shimai_model::mutants::Mutant;
+
 use super::Table;
 use super::regions::Contents;
 use super::transfers::Purpose;
-use crate::checksums::format::PAGE_BYTES;
-use crate::checksums::format::page::Page;
-use crate::checksums::interface::{Io, Poll, Wait};
-use crate::checksums::{Entry, ZERO_CRC};
-use crate::model::mutants::Mutant;
+use crate::format::PAGE_BYTES;
+use crate::format::page::Page;
+use crate::interface::{Io, Poll, Wait};
+use crate::{Entry, ZERO_CRC};
 
 /// A range of blocks, with the pages and regions that it touches.
 #[derive(Clone, Debug, Default)]
-pub(in crate::checksums) struct Span {
-    pub(in crate::checksums) blocks: Range<u64>,
+pub(crate) struct Span {
+    pub(crate) blocks: Range<u64>,
     pub(super) pages: Range<u64>,
     pub(super) regions: Range<u64>,
 }
 
 /// What a write puts into its blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::checksums) enum Change {
+pub(crate) enum Change {
     Data,
     /// Zeroes in whole blocks. They need no table where a blank region has zeroes already.
     Zeroes,
@@ -32,27 +33,27 @@ pub(in crate::checksums) enum Change {
 /// Pinning and loading.
 impl Table {
     #[inline]
-    pub(in crate::checksums) fn span(&self, blocks: Range<u64>) -> Span {
+    pub(crate) fn span(&self, blocks: Range<u64>) -> Span {
         let geometry = self.anchor.geometry;
         Span { pages: geometry.pages_of(&blocks), regions: geometry.regions_of(&blocks), blocks }
     }
 
     /// Keeps the span's pages in memory, and for a writer keeps its regions from closing.
     #[inline]
-    pub(in crate::checksums) fn pin(&mut self, span: &Span, is_writer: bool) {
+    pub(crate) fn pin(&mut self, span: &Span, is_writer: bool) {
         span.pages.clone().for_each(|page| self.cache.pin(page));
         span.regions.clone().for_each(|region| self.regions[region].writers += u32::from(is_writer));
     }
 
     #[inline]
-    pub(in crate::checksums) fn unpin(&mut self, span: &Span, is_writer: bool) {
+    pub(crate) fn unpin(&mut self, span: &Span, is_writer: bool) {
         span.pages.clone().for_each(|page| self.cache.unpin(page));
         span.regions.clone().for_each(|region| self.regions[region].writers -= u32::from(is_writer));
     }
 
     /// Succeeds if the entries of a pinned span can be used now. Otherwise starts to load them.
     #[inline]
-    pub(in crate::checksums) fn fetch(&mut self, span: &Span) -> Poll {
+    pub(crate) fn fetch(&mut self, span: &Span) -> Poll {
         let mut result = Ok(());
         for region in span.regions.clone() {
             match self.regions[region].contents {
@@ -75,7 +76,7 @@ impl Table {
 
     /// As `fetch`, before an update that may create the pages of a blank region.
     #[inline]
-    pub(in crate::checksums) fn fetch_to_update(&mut self, span: &Span) -> Poll {
+    pub(crate) fn fetch_to_update(&mut self, span: &Span) -> Poll {
         if span.regions.clone().any(|region| self.regions[region].contents == Contents::Blank) {
             self.make_room()?;
         }
@@ -125,7 +126,7 @@ impl Table {
 /// Reading and changing the entries of a fetched span.
 impl Table {
     #[inline]
-    pub(in crate::checksums) fn visit(&self, span: &Span, mut visit: impl FnMut(u64, Entry)) {
+    pub(crate) fn visit(&self, span: &Span, mut visit: impl FnMut(u64, Entry)) {
         for region in span.regions.clone() {
             if self.regions[region].contents == Contents::Blank {
                 self.blank_entries(span, region).for_each(|(block, entry)| visit(block, entry));
@@ -138,12 +139,12 @@ impl Table {
     }
 
     /// True if no region of the span has a stored table, so that all its blocks are zeroes or unknown.
-    pub(in crate::checksums) fn is_blank(&self, span: &Span) -> bool {
+    pub(crate) fn is_blank(&self, span: &Span) -> bool {
         span.regions.clone().all(|region| self.regions[region].contents == Contents::Blank)
     }
 
     /// The entry that all blocks of a span have, if it is within one blank region.
-    pub(in crate::checksums) fn common_entry(&self, span: &Span) -> Option<Entry> {
+    pub(crate) fn common_entry(&self, span: &Span) -> Option<Entry> {
         let is_within = span.regions.end == span.regions.start + 1 && self.is_blank(span);
         let mut entries = is_within.then(|| self.blank_entries(span, span.regions.start))?;
         let ((_, first), (_, last)) = (entries.next()?, entries.next_back()?);
@@ -151,7 +152,7 @@ impl Table {
     }
 
     #[inline]
-    pub(in crate::checksums) fn has_bad_entry(&self, span: &Span) -> bool {
+    pub(crate) fn has_bad_entry(&self, span: &Span) -> bool {
         let mut has_bad = false;
         if !self.is_blank(span) {
             self.visit(span, |_, entry| has_bad |= entry.is_bad());
@@ -160,7 +161,7 @@ impl Table {
     }
 
     #[inline]
-    pub(in crate::checksums) fn update(&mut self, span: &Span, new: impl Fn(u64, Entry) -> Entry) {
+    pub(crate) fn update(&mut self, span: &Span, new: impl Fn(u64, Entry) -> Entry) {
         span.regions.clone().for_each(|region| self.update_region(span, region, &new));
     }
 
@@ -188,7 +189,7 @@ impl Table {
     }
 
     /// Records that the span's blocks have been zeroed.
-    pub(in crate::checksums) fn set_zeroes(&mut self, span: &Span, change: Change) {
+    pub(crate) fn set_zeroes(&mut self, span: &Span, change: Change) {
         for region in span.regions.clone() {
             match self.zero_blocks_after(span, region, change) {
                 Some(count) if count == self.regions[region].zero_blocks => {}
@@ -238,7 +239,7 @@ impl Table {
 impl Table {
     /// Succeeds if the span's data may be changed now. Otherwise starts to open its regions.
     #[inline]
-    pub(in crate::checksums) fn open(&mut self, span: &Span, change: Change) -> Poll {
+    pub(crate) fn open(&mut self, span: &Span, change: Change) -> Poll {
         let mut is_open = true;
         for region in span.regions.clone() {
             if self.zero_blocks_after(span, region, change).is_none() {
@@ -251,7 +252,7 @@ impl Table {
 
     /// Opens the next region for a sequential writer in the last quarter of its region.
     #[inline]
-    pub(in crate::checksums) fn open_ahead(&mut self, span: &Span) {
+    pub(crate) fn open_ahead(&mut self, span: &Span) {
         let is_sequential = std::mem::replace(&mut self.last_write_end, span.blocks.end) == span.blocks.start;
         let size = self.anchor.geometry.region_blocks();
         if is_sequential && span.regions.end * size < self.anchor.blocks.min(span.blocks.end + size / 4) {

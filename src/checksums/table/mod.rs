@@ -24,12 +24,14 @@ mod write_back;
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use shimai_model::mutants::Mutant;
+use shimai_model::time::Instant;
 
 use self::audit::Audits;
 use self::cache::Cache;
 pub(super) use self::entries::{Change, Span};
 use self::regions::{Contents, Regions};
-pub(crate) use self::relocation::MoveStage;
+pub use self::relocation::MoveStage;
 use self::relocation::Relocation;
 use self::transfers::{Purpose, Transfers};
 pub(super) use self::write_back::Storing;
@@ -37,8 +39,6 @@ use self::write_back::WriteBack;
 use super::format::{PAGE_BYTES, map};
 use super::interface::{Io, IoFailed, IoId, Wait};
 use super::{Anchor, ChecksumOptions, Notice};
-use crate::model::mutants::Mutant;
-use crate::model::time::Instant;
 
 /// The most bad blocks that are listed in memory, 4 GiB of data. The table itself has no such limit.
 const BAD_BLOCKS_MAX: usize = 1 << 20;

@@ -10,9 +10,10 @@
 use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
 
-use crate::checksums::format::map::{PAGE_RECORDS, Record};
-use crate::model::mutants::Mutant;
-use crate::model::time::Instant;
+use shimai_model::mutants::Mutant;
+use shimai_model::time::Instant;
+
+use crate::format::map::{PAGE_RECORDS, Record};
 
 /// What a region's part of the table holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

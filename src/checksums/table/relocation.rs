@@ -12,12 +12,12 @@ use bytes::Bytes;
 use super::Table;
 use super::regions::Contents;
 use super::transfers::Purpose;
-use crate::checksums::Anchor;
-use crate::checksums::interface::Io;
+use crate::Anchor;
+use crate::interface::Io;
 
 /// How far a move has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MoveStage {
+pub enum MoveStage {
     Copying,
     /// The new place is complete. The owner must make this anchor durable, and then call `finish_move`.
     Copied(Anchor),
@@ -47,13 +47,13 @@ enum Step {
 
 impl Table {
     /// Starts a move to a place that does not overlap the current one.
-    pub(in crate::checksums) fn begin_move(&mut self, target: Anchor) {
+    pub(crate) fn begin_move(&mut self, target: Anchor) {
         self.relocation = Some(Relocation { target, next_region: 0, step: Step::Next, may_differ: false });
         self.regions.rewrite(target.regions());
         self.has_work = true;
     }
 
-    pub(in crate::checksums) fn move_stage(&self) -> Option<MoveStage> {
+    pub(crate) fn move_stage(&self) -> Option<MoveStage> {
         self.relocation.as_ref().map(|relocation| match relocation.step {
             Step::Copied => MoveStage::Copied(relocation.target),
             Step::Leaving => MoveStage::Leaving,
@@ -62,11 +62,11 @@ impl Table {
     }
 
     /// Gives up a move whose anchor was not stored. No other move may follow on this attach.
-    pub(in crate::checksums) fn cancel_move(&mut self) {
+    pub(crate) fn cancel_move(&mut self) {
         (self.relocation, self.has_work) = (None, true);
     }
 
-    pub(in crate::checksums) fn finish_move(&mut self) {
+    pub(crate) fn finish_move(&mut self) {
         if let Some(relocation) = &mut self.relocation {
             (self.anchor, relocation.step, self.has_work) = (relocation.target, Step::Leaving, true);
             self.transfers.leave_old_place();

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use slab::Slab;
 
-use crate::checksums::interface::{Io, IoId};
+use crate::interface::{Io, IoId};
 
 #[derive(Clone, Debug)]
 pub(super) enum Purpose {

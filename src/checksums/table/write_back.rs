@@ -6,14 +6,14 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use shimai_model::mutants::Mutant;
+use shimai_model::time::Instant;
 
 use super::transfers::Purpose;
 use super::{Span, Table};
-use crate::checksums::Anchor;
-use crate::checksums::format::{PAGE_BYTES, map};
-use crate::checksums::interface::{Io, Poll, Wait};
-use crate::model::mutants::Mutant;
-use crate::model::time::Instant;
+use crate::Anchor;
+use crate::format::{PAGE_BYTES, map};
+use crate::interface::{Io, Poll, Wait};
 
 /// The most page writes in flight. A sweep uses only a few, so that it leaves the disk to the clients.
 const WRITES_MAX: usize = 64;
@@ -32,7 +32,7 @@ pub(super) struct WriteBack {
 
 /// The progress of a job that waits until something is durable.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::checksums) struct Storing {
+pub(crate) struct Storing {
     stamp: Option<u64>,
     commit: Option<u64>,
 }
@@ -40,13 +40,13 @@ pub(in crate::checksums) struct Storing {
 /// What jobs wait for.
 impl Table {
     /// Succeeds once all writes are durable that had completed at the first call.
-    pub(in crate::checksums) fn flush(&mut self, storing: &mut Storing) -> Poll {
+    pub(crate) fn flush(&mut self, storing: &mut Storing) -> Poll {
         let commit = *storing.commit.get_or_insert_with(|| self.regions.request_flush());
         if self.regions.is_committed(commit) { Ok(()) } else { Err(Wait::Table) }
     }
 
     /// Succeeds once the entries are durable that the span had at the first call.
-    pub(in crate::checksums) fn store(&mut self, span: &Span, storing: &mut Storing) -> Poll {
+    pub(crate) fn store(&mut self, span: &Span, storing: &mut Storing) -> Poll {
         let stamp = *storing.stamp.get_or_insert_with(|| {
             span.pages.clone().for_each(|page| self.cache.hasten(page));
             self.has_work = true;
@@ -59,7 +59,7 @@ impl Table {
     }
 
     /// Succeeds once every region is durably closed that has not changed since the first call.
-    pub(in crate::checksums) fn close_all(&mut self, storing: &mut Storing) -> Poll {
+    pub(crate) fn close_all(&mut self, storing: &mut Storing) -> Poll {
         if storing.commit.is_none() {
             if self.regions.unclosed().next().is_none() && self.is_idle() && !self.regions.is_commit_due() {
                 return Ok(());
@@ -84,11 +84,11 @@ impl Table {
     }
 
     #[inline]
-    pub(in crate::checksums) fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.write_back.tick_at
     }
 
-    pub(in crate::checksums) fn on_timer(&mut self) {
+    pub(crate) fn on_timer(&mut self) {
         if self.write_back.tick_at.take_if(|at| *at <= self.now).is_none() {
             return;
         }

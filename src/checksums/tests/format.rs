@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::rig::BLOCK;
-use crate::checksums::*;
+use crate::*;
 
 /// A superblock's anchor, the map of two regions of one page, and the first region's page.
 const FIXTURE: &[u8] = include_bytes!("../../../tests/compat/fixtures/checksum-table.bin");

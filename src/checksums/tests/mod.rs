@@ -8,9 +8,9 @@ mod rules;
 #[cfg(feature = "mutants")]
 #[test]
 fn suite_finds_every_mutant() {
-    use crate::model::mutants::Mutant;
+    use shimai_model::mutants::Mutant;
     let survives = |mutant: &u32| {
-        ["checksums::tests::rules", "checksums::tests::random"].iter().all(|tests| {
+        ["tests::rules", "tests::random"].iter().all(|tests| {
             let mut test = std::process::Command::new(std::env::current_exe().unwrap());
             test.arg(tests).env("MUTANT", mutant.to_string()).output().unwrap().status.success()
         })

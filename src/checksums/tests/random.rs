@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use shimai_model::ids::Ticket;
+
 use super::rig::*;
-use crate::checksums::*;
-use crate::model::ids::Ticket;
+use crate::*;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Faults {

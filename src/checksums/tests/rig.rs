@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fastrand::Rng;
+use shimai_model::ids::Ticket;
+use shimai_model::time::Instant;
 
-use crate::checksums::*;
-use crate::model::ids::Ticket;
-use crate::model::time::Instant;
+use crate::*;
 
 pub(super) const BLOCK: u64 = 4096;
 /// Three regions of two pages.

@@ -1,8 +1,9 @@
 //! One scenario for each rule that the seeded runs do not pin down.
 
+use shimai_model::ids::Ticket;
+
 use super::rig::*;
-use crate::checksums::*;
-use crate::model::ids::Ticket;
+use crate::*;
 
 fn crc(value: u8) -> u32 {
     block_crc(&[value; BLOCK as usize])

@@ -1,10 +1,11 @@
 //! Converts a parsed command into its request to the daemon.
 
+use shimai_control::{Options, Request, Verb};
+
 use super::{Command, SplitBrain, Target};
-use crate::cli::backup::BackupCommand;
-use crate::cli::monitoring::MonitoringCommand;
-use crate::cli::option_changes::OptionChanges;
-use crate::control::{Options, Request, Verb};
+use crate::backup::BackupCommand;
+use crate::monitoring::MonitoringCommand;
+use crate::option_changes::OptionChanges;
 
 impl Command {
     /// Builds the request for the daemon. Returns `None` if the command is not a single daemon request.

@@ -1,8 +1,9 @@
 //! Command lines and the requests that they become.
 
-use super::*;
-use crate::control::{Options, Request};
 use clap::CommandFactory;
+use shimai_control::{Options, Request};
+
+use super::*;
 
 fn parse(line: &str) -> Arguments {
     Arguments::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"))

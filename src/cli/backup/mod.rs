@@ -8,18 +8,17 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
-
-use super::arguments::Common;
-use crate::backup::Daemon;
+use shimai_backup::Daemon;
 #[doc(hidden)]
-pub use crate::backup::fuzzing::fuzz_parsers;
-pub use crate::backup::qcow2;
-use crate::control::status::ResourceStatus;
-use crate::control::{Request, Response, Verb};
+pub use shimai_backup::fuzzing::fuzz_parsers;
+pub use shimai_backup::qcow2;
+use shimai_control::status::ResourceStatus;
+use shimai_control::{Request, Response, Verb};
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
 pub use self::{BackupCommand as Backups, CheckpointCommand as Checkpoint, CheckpointName as Named};
+use super::arguments::Common;
 
 /// The commands about backups.
 #[derive(Clone, Debug, Subcommand)]

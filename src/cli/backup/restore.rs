@@ -2,20 +2,20 @@
 //! volume meanwhile, and the daemon has a record of the restore from before its first write until after its last.
 
 use anyhow::{Context, Result, bail, ensure};
+use shimai_api::{self as api, PrepareRestore, Reply, build};
+use shimai_backup::restore::{OpenBackup, Target};
+use shimai_cluster::storage::RESTORE_NOTE;
+use shimai_control::backup_record::Step;
+use shimai_control::{Request, Response, Verb};
+use shimai_model::state::Role;
 
 use super::take::Printer;
 use super::{Restore, daemon, status};
-use crate::api::{self, PrepareRestore, Reply, build};
-use crate::backup::restore::{OpenBackup, Target};
-use crate::cli::arguments::Common;
-use crate::cli::client::manager_request;
-use crate::cli::{confirmation, storage};
-use crate::cluster::storage::RESTORE_NOTE;
-use crate::control::backup_record::Step;
-use crate::control::{Request, Response, Verb};
-use crate::model::state::Role;
+use crate::arguments::Common;
+use crate::client::manager_request;
+use crate::{confirmation, storage};
 
-pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> {
+pub(crate) fn restore(common: &Common, options: &Restore) -> Result<u8> {
     let name = &options.resource;
     let mut backup = OpenBackup::find(&options.backup, name, common.added.identity.as_deref())?;
     if options.dry_run {
@@ -43,7 +43,7 @@ pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> 
 }
 
 /// The restore of one resource on this node.
-pub(in crate::cli) struct Restoration<'a> {
+pub(crate) struct Restoration<'a> {
     common: &'a Common,
     name: &'a str,
     /// Whether the daemon is from before 0.3.0, as after a package upgrade. It checks no users and keeps no record.
@@ -51,7 +51,7 @@ pub(in crate::cli) struct Restoration<'a> {
 }
 
 impl<'a> Restoration<'a> {
-    pub(in crate::cli) fn new(common: &'a Common, name: &'a str) -> Result<Self> {
+    pub(crate) fn new(common: &'a Common, name: &'a str) -> Result<Self> {
         let replies = super::send_request(common, Request::new(Verb::Version, None))?;
         let is_old = |version: &str| version.split(' ').any(|it| it.starts_with("0.1.") || it.starts_with("0.2."));
         let has_old_daemon = replies.iter().any(|reply| matches!(reply, Response::Text(version) if is_old(version)));
@@ -107,7 +107,7 @@ impl<'a> Restoration<'a> {
     }
 
     /// Overwrites the volumes, and returns the name of the snapshot that has the replaced data.
-    pub(in crate::cli) fn write(&self, backup: &mut OpenBackup, takes_snapshot: bool) -> Result<Option<String>> {
+    pub(crate) fn write(&self, backup: &mut OpenBackup, takes_snapshot: bool) -> Result<Option<String>> {
         let (name, daemon, printer) = (self.name, daemon(self.common), Printer::new("restore"));
         // The last check may be hours old.
         let (uris, report) = (self.exports(backup)?.0, |output| printer.print(output));

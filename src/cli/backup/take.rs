@@ -4,17 +4,17 @@ use std::cell::RefCell;
 use std::io::Stderr;
 
 use anyhow::Result;
+use shimai_api::{ErrorKind, ForwardBackup, Reply, Request, build};
+use shimai_backup::encryption::read_recipients;
+use shimai_backup::{Job, Location, Output, take};
+use shimai_model::state::DiskState;
 
 use super::{Backup, daemon};
-use crate::api::{ErrorKind, ForwardBackup, Reply, Request, build};
-use crate::backup::encryption::read_recipients;
-use crate::backup::{Job, Location, Output, take};
-use crate::cli::arguments::Common;
-use crate::cli::progress::{Progress, ProgressLine};
-use crate::cli::storage;
-use crate::model::state::DiskState;
+use crate::arguments::Common;
+use crate::progress::{Progress, ProgressLine};
+use crate::storage;
 
-pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
+pub(crate) fn backup(common: &Common, options: &Backup) -> Result<u8> {
     let (resource, snapshot) = options.resource.split_once('@').unzip();
     let recipients = common.added.encrypt_to.iter().map(|it| read_recipients(it)).collect::<Result<Vec<_>>>()?;
     let job = Job {

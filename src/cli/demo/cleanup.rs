@@ -8,8 +8,7 @@ use std::process::Child;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nix::sys::signal::{SigSet, Signal};
-
-use crate::io::cgroup::Cgroup;
+use shimai_io::cgroup::Cgroup;
 
 /// The signals that a user, a shell or an init system sends to stop a program.
 const INTERRUPTS: [Signal; 3] = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP];

@@ -10,11 +10,11 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use shimai_io::random::random_u64;
+use shimai_nbd::client::ClientEvent;
 
-use crate::cli::bench::Random;
-use crate::cli::nbd::Connection;
-use crate::io::random::random_u64;
-use crate::nbd::client::ClientEvent;
+use crate::bench::Random;
+use crate::nbd::Connection;
 
 /// The size of one write.
 pub(super) const BLOCK_BYTES: u64 = 4096;

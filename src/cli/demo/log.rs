@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::format_thousands;
 use super::load::ReadBackResult;
 use super::pair::NodeName;
-use crate::cli::language::translated;
+use crate::language::translated;
 
 const RED: &str = "31";
 const GREEN: &str = "32";

@@ -18,15 +18,14 @@ mod pair;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+pub(super) use cluster::page::serve as serve_page;
+pub(super) use options::Demo;
+use shimai_control::Verb;
 
 use self::load::{BLOCK_BYTES, Load, ReadBackResult};
 use self::log::DemoLog;
 use self::pair::{ALICE, BOB, DemoPair, NodeName};
-pub(super) use cluster::page::serve as serve_page;
-pub(super) use options::Demo;
-
 use super::nbd::Connection;
-use crate::control::Verb;
 
 /// How long a takeover may take before the demonstration has failed.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,7 +35,7 @@ const EXIT_LOST: u8 = 42;
 /// Runs the demonstration.
 pub(super) fn demo(options: &Demo) -> anyhow::Result<u8> {
     // The daemons log this too, but their logs are removed with the demo's files.
-    if let Some(reason) = crate::io::backend::select().context("io_uring cannot be set up")?.fallback_reason {
+    if let Some(reason) = shimai_io::backend::select().context("io_uring cannot be set up")?.fallback_reason {
         remark!("io_uring is unavailable, using epoll and disk threads instead: {reason}");
     }
     if options.cluster {

@@ -8,14 +8,14 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use shimai_control::{Request, Response, Verb};
+use shimai_engine::offline::{MetadataLocation, NewMetadata, create_md};
+use shimai_io::backend;
+use shimai_io::block_file::{BlockFile, Create, Mode};
+use shimai_metadata::layout::{Format, Placement};
 
 use super::pause;
-use crate::cli::client::collect_responses;
-use crate::control::{Request, Response, Verb};
-use crate::engine::offline::{MetadataLocation, NewMetadata, create_md};
-use crate::io::backend;
-use crate::io::block_file::{BlockFile, Create, Mode};
-use crate::metadata::layout::{Format, Placement};
+use crate::client::collect_responses;
 
 /// The name of the demo's resource.
 pub(super) const RESOURCE: &str = "data";

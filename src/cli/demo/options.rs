@@ -3,7 +3,7 @@
 use clap::Args;
 
 use super::cluster::Flaw;
-use crate::cli::drill::SharedOptions;
+use crate::drill::SharedOptions;
 
 /// Options of `demo`.
 #[derive(Args, Clone, Debug)]

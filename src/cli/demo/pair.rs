@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use nix::sys::statvfs::statvfs;
+use shimai_control::status::ResourceStatus;
+use shimai_control::{Request, Response, Verb};
+use shimai_io::random::random_u64;
 
 use super::cleanup::Cleanup;
 use super::load::WRITTEN_BYTES;
 use super::node::{DemoNode, RESOURCE, configuration_path, write_configuration};
 use super::pause;
-use crate::cli::client::ClientError;
-use crate::cli::nbd::{ExportAddress, ServerAddress};
-use crate::control::status::ResourceStatus;
-use crate::control::{Request, Response, Verb};
-use crate::io::random::random_u64;
+use crate::client::ClientError;
+use crate::nbd::{ExportAddress, ServerAddress};
 
 /// How long a command may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);

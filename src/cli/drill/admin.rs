@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use shimai_cluster::commands;
+use shimai_cluster::configuration::Configuration;
+use shimai_cluster::report::overview::Overview;
+use shimai_cluster::report::timeline::TimelineEvent;
+use shimai_control::{Request, Response, Verb};
 
-use crate::cli::client::{ClientError, collect_responses};
-use crate::cluster::commands;
-use crate::cluster::configuration::Configuration;
-use crate::cluster::report::overview::Overview;
-use crate::cluster::report::timeline::TimelineEvent;
-use crate::control::{Request, Response, Verb};
+use crate::client::{ClientError, collect_responses};
 
 /// The timeout for a status query. After it, the next member is asked.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -18,13 +18,13 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A cluster member and its daemon's admin socket.
-pub(in crate::cli) struct MemberSocket {
-    pub(in crate::cli) name: String,
-    pub(in crate::cli) socket: PathBuf,
+pub(crate) struct MemberSocket {
+    pub(crate) name: String,
+    pub(crate) socket: PathBuf,
 }
 
 /// The members whose admin sockets are reachable. On a real cluster, that is only the local one.
-pub(in crate::cli) struct AdminClient(pub(in crate::cli) Vec<MemberSocket>);
+pub(crate) struct AdminClient(pub(crate) Vec<MemberSocket>);
 
 impl AdminClient {
     /// Returns the cluster status from a member other than `victim` that has quorum.
@@ -82,11 +82,7 @@ fn overview_from(member: &MemberSocket) -> anyhow::Result<Overview> {
 }
 
 /// Runs a cluster command on `member`, and returns its text output.
-pub(in crate::cli) fn run_on_member(
-    member: &MemberSocket,
-    arguments: &[&str],
-    timeout: Duration,
-) -> anyhow::Result<String> {
+pub(crate) fn run_on_member(member: &MemberSocket, arguments: &[&str], timeout: Duration) -> anyhow::Result<String> {
     let mut request = Request::new(Verb::Cluster, None);
     request.options.words = arguments.iter().map(|argument| (*argument).to_owned()).collect();
     let reply = collect_responses(&member.socket, request, timeout);

@@ -11,11 +11,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use shimai_io::clock::pause;
+use shimai_io::random::random_u64;
+use shimai_nbd::client::ClientEvent;
 
-use crate::cli::nbd::{Connection, ExportAddress, connect_tcp};
-use crate::io::clock::pause;
-use crate::io::random::random_u64;
-use crate::nbd::client::ClientEvent;
+use crate::nbd::{Connection, ExportAddress, connect_tcp};
 
 /// The size of one read or write.
 const BLOCK_BYTES: usize = 4096;

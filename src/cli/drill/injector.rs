@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use shimai_io::process;
 
 use super::plan::Fault;
-use crate::io::process;
 
 /// The timeout for the injector program. It is long because the program may power-cycle a machine.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(300);
@@ -22,7 +22,7 @@ const PROGRAM_TIMEOUT: Duration = Duration::from_secs(300);
 const REVERT: &str = "revert";
 
 /// A fault injector, which causes the faults that cluster commands cannot.
-pub(in crate::cli) trait FaultInjector {
+pub(crate) trait FaultInjector {
     /// Returns the reason why the injector cannot cause `fault`, or `None` if it can.
     fn unsupported_reason(&self, fault: Fault) -> Option<String>;
 

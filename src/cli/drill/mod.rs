@@ -22,24 +22,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::bail;
-use nix::sys::signal::{SigSet, Signal};
-
 pub(super) use admin::{AdminClient, MemberSocket, run_on_member};
+use anyhow::bail;
 pub(super) use clients::ClientSpec;
+use clients::{OVERWRITTEN_BYTES, RunningClients};
 pub(super) use injector::FaultInjector;
 use injector::{NoInjector, ProgramInjector};
+use nix::sys::signal::{SigSet, Signal};
 pub(super) use options::{DRILL_HELP, Drill, SharedOptions};
 pub(super) use plan::Fault;
 use plan::{Scenario, plan};
 pub(super) use report::DrillReport;
 use runner::ScenarioRunner;
+use shimai_control::{Request, Verb};
 use topology::{Baseline, Topology};
 
 use super::arguments::Common;
 use super::client::collect_responses;
-use crate::control::{Request, Verb};
-use clients::{OVERWRITTEN_BYTES, RunningClients};
 
 /// Exit code: the drill was not confirmed.
 const EXIT_REFUSED: u8 = 1;

@@ -26,7 +26,7 @@ pub struct SharedOptions {
 
 impl SharedOptions {
     /// True if all these options have their default values.
-    pub(in crate::cli) fn is_default(&self) -> bool {
+    pub(crate) fn is_default(&self) -> bool {
         self.only.is_empty() && self.report.is_empty() && self.patience == TIMEOUT_DEFAULT_SECONDS
     }
 }
@@ -57,7 +57,7 @@ pub struct Drill {
 }
 
 /// The long description in `drill --help`.
-pub(in crate::cli) const DRILL_HELP: &str = "\
+pub(crate) const DRILL_HELP: &str = "\
 Inject failures and check that clients are still served
 
 The drill inspects the cluster and runs a scenario for each possible failure. Moves and standby use ordinary commands. \

@@ -6,7 +6,7 @@ use super::topology::Topology;
 
 /// A fault that the drill can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::cli) enum Fault {
+pub(crate) enum Fault {
     /// An operator moves the volume to another node.
     Move,
     /// An operator puts the node in standby.
@@ -58,7 +58,7 @@ impl Fault {
     }
 
     /// Returns the fault's name in the injector program's interface.
-    pub(in crate::cli) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         self.table_entry().1
     }
 
@@ -148,7 +148,7 @@ impl ExpectedReaction {
 
 /// One drill scenario: a part, a fault and the expected reaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::cli) struct Scenario {
+pub(crate) struct Scenario {
     pub(super) part: FaultTarget,
     pub(super) fault: Fault,
     pub(super) expected: ExpectedReaction,

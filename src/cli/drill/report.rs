@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use serde::Serialize;
-
-use crate::model::text::xml as escape;
+use shimai_model::text::xml as escape;
 
 /// The outcome of a scenario. `Skipped` means skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -83,7 +82,7 @@ fn seconds(milliseconds: u64) -> String {
 
 /// The results of a whole drill.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(in crate::cli) struct DrillReport {
+pub(crate) struct DrillReport {
     pub(super) cluster: String,
     pub(super) volume: String,
     /// The number of writes acknowledged during the drill. It is 0 if the clients only read.
@@ -101,7 +100,7 @@ impl DrillReport {
     }
 
     /// True if at least one scenario passed, none failed and the drill was not aborted.
-    pub(in crate::cli) fn has_passed(&self) -> bool {
+    pub(crate) fn has_passed(&self) -> bool {
         self.count(Verdict::Failed) == 0 && self.count(Verdict::Passed) > 0 && self.abort_reason.is_none()
     }
 

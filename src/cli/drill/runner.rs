@@ -7,6 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use shimai_cluster::report::overview::Overview;
+use shimai_cluster::report::timeline::{EventKind, TimelineEvent};
+use shimai_io::clock::pause;
 
 use super::admin::AdminClient;
 use super::clients::RunningClients;
@@ -14,9 +17,6 @@ use super::injector::FaultInjector;
 use super::plan::{ExpectedReaction, Fault, FaultTarget, Scenario};
 use super::report::{ReplyGap, ScenarioResult, Verdict};
 use super::topology::{Baseline, Topology, has_daemon_ended, serving_node};
-use crate::cluster::report::overview::Overview;
-use crate::cluster::report::timeline::{EventKind, TimelineEvent};
-use crate::io::clock::pause;
 
 /// The interval for polling the cluster.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, bail};
-
-use crate::cluster::agent::{AgentClass, AgentName, Native};
-use crate::cluster::configuration::{Configuration, Primitive, Service, ServiceKind};
-use crate::cluster::effective;
-use crate::cluster::report::overview::Overview;
+use shimai_cluster::agent::{AgentClass, AgentName, Native};
+use shimai_cluster::configuration::{Configuration, Primitive, Service, ServiceKind};
+use shimai_cluster::effective;
+use shimai_cluster::report::overview::Overview;
 
 /// The parts and capabilities of a cluster, which determine the drill's scenarios.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::cli) struct Topology {
+pub(crate) struct Topology {
     pub(super) cluster: String,
     /// The replicated resource under test.
     pub(super) resource: String,
@@ -196,9 +195,10 @@ pub(super) fn serving_node<'a>(overview: &'a Overview, resource: &str) -> Option
 
 #[cfg(test)]
 mod tests {
+    use shimai_cluster::commands;
+    use shimai_cluster::report::overview::{MemberLine, NodeLine, ServiceLine, VolumeLine};
+
     use super::*;
-    use crate::cluster::commands;
-    use crate::cluster::report::overview::{MemberLine, NodeLine, ServiceLine, VolumeLine};
 
     const CONFIGURATION: &str = "\
 node add a

@@ -6,8 +6,9 @@
 
 use std::collections::BTreeMap;
 
+use shimai_cluster::commands::COMMANDS;
+
 use super::cut::{cells, edges};
-use crate::cluster::commands::COMMANDS;
 
 /// The separators between messages on one line.
 const SEPARATORS: [&str; 6] = [": ", "; ", ", ", ". ", " (", " - "];

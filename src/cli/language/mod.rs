@@ -16,17 +16,15 @@ use std::sync::{LazyLock, OnceLock};
 
 use clap::Command;
 use clap::builder::{Resettable, StyledStr};
+use shimai_cluster::report::timeline::Language;
+use shimai_model::text::printable;
 
 use self::catalogue::MessageCatalogue;
-use crate::cluster::report::timeline::Language;
-use crate::model::text::printable;
-
 // The names that release 0.1.0 used.
 #[doc(hidden)]
 pub use self::set_from_environment as follow_environment;
 
-static JAPANESE: LazyLock<MessageCatalogue> =
-    LazyLock::new(|| MessageCatalogue::parse(include_str!("../../../po/ja.po")));
+static JAPANESE: LazyLock<MessageCatalogue> = LazyLock::new(|| MessageCatalogue::parse(include_str!("ja.po")));
 
 /// The output language, which is process-wide like a locale.
 static OUTPUT_LANGUAGE: OnceLock<Language> = OnceLock::new();

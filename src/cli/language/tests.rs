@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use clap::CommandFactory;
 use proptest::prelude::*;
+use shimai_cluster::commands::COMMANDS;
+use shimai_cluster::report::timeline::{EventKind, TimelineEvent, format_events};
+use shimai_cluster::status::Timestamp;
 
 use super::catalogue::Format;
 use super::*;
-use crate::cli::arguments::Arguments;
-use crate::cluster::commands::COMMANDS;
-use crate::cluster::report::timeline::{EventKind, TimelineEvent, format_events};
-use crate::cluster::status::Timestamp;
+use crate::arguments::Arguments;
 
 #[test]
 fn first_non_empty_locale_variable_selects_the_language() {
@@ -32,7 +32,7 @@ fn a_sentence_is_taken_apart_into_its_messages() {
         ("{a} is like {a}", "{a} と同じ"),
         ("type `{command}`", "`{command:text}` を実行"),
     ];
-    let head = include_str!("../../../po/ja.po").split_inclusive("\n\n").next().unwrap().to_owned();
+    let head = include_str!("ja.po").split_inclusive("\n\n").next().unwrap().to_owned();
     let catalogue =
         MessageCatalogue::parse(&(head + &messages.map(|(a, b)| format!("msgid {a:?}\nmsgstr {b:?}\n\n")).concat()));
     for (english, expected) in [

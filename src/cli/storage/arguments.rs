@@ -4,11 +4,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum, ValueHint};
+use shimai_api::Id;
+use shimai_cluster::catalog::{parse_interval, parse_size};
 
 use super::flags::{ChangeFlags, SnapshotFlags, VolumeFlags};
 pub(super) use super::snapshot_name::SnapshotName;
-use crate::api::Id;
-use crate::cluster::catalog::{parse_interval, parse_size};
 
 /// Commands on the storage that the cluster's log defines.
 #[derive(Clone, Debug, Subcommand)]
@@ -236,7 +236,7 @@ pub enum VolumeArguments {
         flags: VolumeFlags,
     },
     /// Delete a volume with its data and snapshots
-    #[command(arg = crate::cli::added_options::force_despite_users())]
+    #[command(arg = crate::added_options::force_despite_users())]
     Delete {
         /// Name of the volume
         name: String,
@@ -448,7 +448,7 @@ pub enum SnapshotArguments {
         flags: SnapshotFlags,
     },
     /// Return a volume to a snapshot, keeping its current data as a new snapshot
-    #[command(arg = crate::cli::added_options::force_despite_users())]
+    #[command(arg = crate::added_options::force_despite_users())]
     Rollback {
         #[command(flatten)]
         snapshot: SnapshotName,

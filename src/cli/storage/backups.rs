@@ -4,23 +4,23 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use shimai_api::action::{CreateVolume, GrowVolume, MoveVolume, SetVolume};
+use shimai_api::view::StorageView;
+use shimai_api::{Action, ApiError, Change, ChangeOptions, ErrorKind, Note, Reply, Request, build};
+use shimai_backup::listing::{self, Entry};
+use shimai_backup::restore::OpenBackup;
+use shimai_cluster::catalog::format_size;
+use shimai_config::options::is_portable;
+use shimai_control::backup_record::Step;
+use shimai_control::identity::Description;
+use shimai_io::date::date;
 
 use super::arguments::Format;
 use super::flags::Invocation;
 use super::output::{print_error, print_json, print_reply, table};
 use super::{call, fetch_view};
-use crate::api::action::{CreateVolume, GrowVolume, MoveVolume, SetVolume};
-use crate::api::view::StorageView;
-use crate::api::{Action, ApiError, Change, ChangeOptions, ErrorKind, Note, Reply, Request, build};
-use crate::backup::listing::{self, Entry};
-use crate::backup::restore::OpenBackup;
-use crate::cli::arguments::Common;
-use crate::cli::backup::{Restoration, daemon};
-use crate::cluster::catalog::format_size;
-use crate::config::options::is_portable;
-use crate::control::backup_record::Step;
-use crate::control::identity::Description;
-use crate::io::date::date;
+use crate::arguments::Common;
+use crate::backup::{Restoration, daemon};
 
 // The options of `volume create` for a backup. clap would show a doc comment as the help of the command.
 #[derive(Clone, Debug, Args)]
@@ -64,7 +64,7 @@ fn row(entry: &Entry) -> [String; 7] {
 
 fn fail(error: &anyhow::Error, format: Format) -> u8 {
     let known = error.downcast_ref::<ApiError>().cloned();
-    let mut reported = known.unwrap_or_else(|| ApiError::new(crate::cli::json::kind_of(error), ""));
+    let mut reported = known.unwrap_or_else(|| ApiError::new(crate::json::kind_of(error), ""));
     reported.message = format!("{error:#}");
     print_error(&reported, format)
 }

@@ -9,16 +9,16 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
 use serde::Serialize;
+use shimai_api::action::ExportVolume;
+use shimai_api::{Action, ApiError, Change, ErrorKind, Reply, build};
+use shimai_cluster::catalog::check_name;
+use shimai_watch::storage_view::api_error;
 
 use self::credentials::Credentials;
 use self::instructions::Instructions;
 use super::flags::VolumeFlags;
 use super::{call, fetch_view, output};
-use crate::api::action::ExportVolume;
-use crate::api::{Action, ApiError, Change, ErrorKind, Reply, build};
-use crate::cli::arguments::Common;
-use crate::cluster::catalog::check_name;
-use crate::watch::storage_view::api_error;
+use crate::arguments::Common;
 
 // The arguments of `volume export`. clap would show a doc comment as the help of the command.
 #[derive(Clone, Debug, Args)]

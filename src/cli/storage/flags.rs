@@ -1,9 +1,9 @@
 //! The flags that all changes share, and the request that a command line becomes.
 
 use clap::Args;
+use shimai_api::{Action, ChangeOptions, Id, Request, build};
 
 use super::arguments::Format;
-use crate::api::{Action, ChangeOptions, Id, Request, build};
 
 /// A request, and how to print its reply.
 pub(super) struct Invocation {

@@ -15,6 +15,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, FromArgMatches};
+use shimai_api::action::EvacuateNode;
+use shimai_api::view::{StorageView, VolumeView};
+use shimai_api::{
+    self as api, Action, ApiError, Client, ClientError, ErrorKind, OperationQuery, Reply, Request, Selection, Watch,
+    build,
+};
+use shimai_backup::encryption::read_recipients;
+use shimai_cluster::catalog::StorageCommand;
+use shimai_watch::storage_query;
 
 pub(super) use self::arguments::StorageArguments;
 use self::arguments::{Format, SnapshotArguments, SnapshotName, VolumeArguments};
@@ -26,14 +35,6 @@ use super::client::connect;
 use super::confirmation::require_confirmation;
 use super::language::translated;
 use super::progress::{Progress, ProgressLine};
-use crate::api::action::EvacuateNode;
-use crate::api::view::{StorageView, VolumeView};
-use crate::api::{
-    self, Action, ApiError, Client, ClientError, ErrorKind, OperationQuery, Reply, Request, Selection, Watch, build,
-};
-use crate::backup::encryption::read_recipients;
-use crate::cluster::catalog::StorageCommand;
-use crate::watch::storage_query;
 
 /// How long `dump` waits for the daemon. Pacemaker's agents run it, and must not time out on a daemon that hangs.
 const DUMP_TIMEOUT: Duration = Duration::from_secs(1);

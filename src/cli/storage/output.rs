@@ -1,18 +1,18 @@
 //! Prints the replies of the API, as text or as JSON.
 
 use serde::Serialize;
-use unicode_width::UnicodeWidthStr;
-
-use super::arguments::Format;
-use crate::api::view::{
+use shimai_api::view::{
     CopyView, ExportView, List, OperationView, PoolKind, PoolView, ScheduleView, SnapshotView, UserKind, UserView,
     VolumeView,
 };
-use crate::api::{Action, ApiError, OperationQuery, Reply, Request};
-use crate::cli::language::translated;
-use crate::cluster::catalog::{format_interval, format_size};
-use crate::io::date::date;
-use crate::model::text::printable;
+use shimai_api::{Action, ApiError, OperationQuery, Reply, Request};
+use shimai_cluster::catalog::{format_interval, format_size};
+use shimai_io::date::date;
+use shimai_model::text::printable;
+use unicode_width::UnicodeWidthStr;
+
+use super::arguments::Format;
+use crate::language::translated;
 
 /// The cell of a value that does not exist.
 const NONE: &str = "-";
@@ -268,7 +268,7 @@ pub(super) fn or_none(value: &Option<impl ToString>) -> String {
 }
 
 /// Aligns rows under a header. Control characters in the cells are escaped.
-pub(in crate::cli) fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+pub(crate) fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     let escape = |cell: String| printable(&cell).replace('\n', " ");
     let rows: Vec<[String; N]> =
         std::iter::once(header.map(str::to_owned)).chain(rows).map(|row| row.map(escape)).collect();

@@ -3,12 +3,15 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::api::{self, ApiError, Change, ChangeOptions, Described, ErrorKind, Note, Progress, Reply, Request, build};
-use crate::cli::client::{manager_request, send_request};
-use crate::cluster::catalog::{STORAGE_COMMAND, StorageCommand, VolumeCommand};
-use crate::control::Response;
-use crate::released::command_of;
-use crate::watch::storage_query;
+use shimai_api::{
+    self as api, ApiError, Change, ChangeOptions, Described, ErrorKind, Note, Progress, Reply, Request, build,
+};
+use shimai_api_conversion::command_of;
+use shimai_cluster::catalog::{STORAGE_COMMAND, StorageCommand, VolumeCommand};
+use shimai_control::Response;
+use shimai_watch::storage_query;
+
+use crate::client::{manager_request, send_request};
 
 /// Sends the released form of a request, if it has one. The reply to a change has only its sentences.
 pub(super) fn call(

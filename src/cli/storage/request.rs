@@ -1,12 +1,13 @@
 //! Turns a parsed command line into a request of the API.
 
+use shimai_api::view::{Job, PoolKind};
+use shimai_api::{Action, ChangeOptions, OperationQuery, Request, Selection, action, build};
+
 use super::arguments::{
     self, NewCopyArguments, NewVolumeArguments, OperationArguments, OperationId, PoolArguments, ScheduleArguments,
     ServiceArguments, SnapshotArguments, SnapshotName, StorageArguments, VolumeArguments,
 };
 use super::flags::Invocation;
-use crate::api::view::{Job, PoolKind};
-use crate::api::{Action, ChangeOptions, OperationQuery, Request, Selection, action, build};
 
 /// The [`Action`] with these fields.
 macro_rules! act {

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::view::{ExportView, PoolKind, ScheduleView, StorageView, VolumeView};
-use crate::cluster::catalog::format_interval;
+use shimai_api::view::{ExportView, PoolKind, ScheduleView, StorageView, VolumeView};
+use shimai_cluster::catalog::format_interval;
 
 const HEADING: &str = "
 # `config load` does not create the following pools, volumes and schedules. On a new cluster, create them first.
@@ -13,7 +13,7 @@ const HEADING: &str = "
 ";
 
 /// The comment lines for a catalog. Empty if it has nothing.
-pub(in crate::cli) fn as_comments(view: &StorageView) -> String {
+pub(crate) fn as_comments(view: &StorageView) -> String {
     let mut commands = pools(view);
     commands.extend(view.volumes.iter().flat_map(volume));
     let mut schedules: Vec<_> = view.volumes.iter().flat_map(|volume| &volume.schedules).collect();

@@ -4,13 +4,13 @@ use std::cmp::Reverse;
 use std::path::PathBuf;
 
 use serde::Serialize;
+use shimai_api::{ApiError, ErrorKind, Id};
+use shimai_cluster::catalog::{DiskRole, format_size};
+use shimai_io::date::date;
+use shimai_pool_disks::{self as pool_disks, Condition, FoundDisk, condition, is_newest};
 
 use super::arguments::Format;
 use super::output::{or_none, print_error, print_json, table};
-use crate::api::{ApiError, ErrorKind, Id};
-use crate::cluster::catalog::{DiskRole, format_size};
-use crate::io::date::date;
-use crate::pool_disks::{self, Condition, FoundDisk, condition, is_newest};
 
 /// One disk in the output.
 #[derive(Serialize)]

@@ -1,9 +1,10 @@
 //! Parses a `drbdadm` command line: general options in any position, a command, targets and the command's options.
 
+use shimai_config::options::{Kind, Settable};
+
 use super::shell::Query;
 use super::wait::WaitOptions;
 use super::{OWN_OPTIONS, Tool, ToolCommand, ToolError, convert_flag, option, refuse_unsupported, take_net_timeout};
-use crate::config::options::{Kind, Settable};
 
 /// Exit code: wrong usage.
 const EXIT_USAGE: u8 = 1;
@@ -351,9 +352,10 @@ fn help() -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::cli::arguments::Arguments;
     use clap::{CommandFactory, Parser};
+
+    use super::*;
+    use crate::arguments::Arguments;
 
     fn parse_line(line: &str) -> Result<ToolCommand, ToolError> {
         parse(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())

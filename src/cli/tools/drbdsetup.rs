@@ -206,9 +206,10 @@ fn help() -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::cli::arguments::Arguments;
     use clap::{CommandFactory, Parser};
+
+    use super::*;
+    use crate::arguments::Arguments;
 
     fn parse_line(line: &str) -> Result<ToolCommand, ToolError> {
         parse(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())

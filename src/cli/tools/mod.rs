@@ -14,10 +14,11 @@ use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
+use shimai_cluster::agent;
+
 use super::arguments::{Arguments, Command};
 use super::dispatch::{run_with_exit_code, try_parse_arguments};
 use super::option_changes::NET_TIMEOUT;
-use crate::cluster::agent;
 
 /// A tool that the program emulates when it is invoked under that name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

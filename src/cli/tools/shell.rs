@@ -2,11 +2,12 @@
 
 use std::io::{ErrorKind, Write};
 
+use shimai_config::{MetaDisk, ResolveError, Resource, Volume};
+
 use super::ToolError;
 use super::wait::WaitTimeouts;
-use crate::cli::arguments::{Common, Target};
-use crate::cli::{configuration, target_forms};
-use crate::config::{MetaDisk, ResolveError, Resource, Volume};
+use crate::arguments::{Common, Target};
+use crate::{configuration, target_forms};
 
 /// Exit code: an unknown resource, wrong usage.
 const EXIT_USAGE: u8 = 1;
@@ -285,7 +286,7 @@ fn already_reported(exit: u8) -> ToolError {
 /// Prints `lines`, ignoring a closed pipe.
 fn print(lines: &[String]) -> Result<(), ToolError> {
     let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
-    match std::io::stdout().write_all(crate::cli::administer::escaped_on_terminal(&text).as_bytes()) {
+    match std::io::stdout().write_all(crate::administer::escaped_on_terminal(&text).as_bytes()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
             Err(ToolError { message: format!("cannot write: {error}"), exit: EXIT_EXECUTION })
         }

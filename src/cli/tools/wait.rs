@@ -5,12 +5,13 @@
 
 use std::time::{Duration, Instant};
 
+use shimai_config::Startup;
+use shimai_control::status::{Parting, ResourceStatus};
+use shimai_control::{Request, Response, Verb};
+
 use super::{OptionError, Tool, ToolError, arguments, option, run_shimai, shell};
-use crate::cli::arguments::{Common, Target};
-use crate::cli::client::{ClientError, send_request};
-use crate::config::Startup;
-use crate::control::status::{Parting, ResourceStatus};
-use crate::control::{Request, Response, Verb};
+use crate::arguments::{Common, Target};
+use crate::client::{ClientError, send_request};
 
 /// The `startup` options given on the command line. A timeout of 0 seconds means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -146,8 +147,9 @@ fn statuses(common: &Common, target: &Target, limit: Option<Duration>) -> Result
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     /// Builds a status with one volume for each of `partings`.
     fn status_with(partings: &[Parting]) -> ResourceStatus {

@@ -21,13 +21,12 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
-
-use crate::nbd::wire::{Greeting, OptionHeader, OptionKind, OptionReplyHeader, OptionReplyKind};
+use shimai_nbd::wire::{Greeting, OptionHeader, OptionKind, OptionReplyHeader, OptionReplyKind};
 
 /// The files of a client's directory, named as QEMU and libnbd expect them.
-pub(crate) const AUTHORITIES: &str = "ca-cert.pem";
-pub(crate) const CERTIFICATE: &str = "client-cert.pem";
-pub(crate) const KEY: &str = "client-key.pem";
+pub const AUTHORITIES: &str = "ca-cert.pem";
+pub const CERTIFICATE: &str = "client-cert.pem";
+pub const KEY: &str = "client-key.pem";
 
 /// The amount of plain text that the relay encrypts at once.
 const RELAY_BYTES: usize = 128 << 10;

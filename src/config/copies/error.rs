@@ -1,11 +1,13 @@
 //! The configurations that the multi-copy rules refuse.
 
-use crate::config::error::ResolveError;
-use crate::model::copies::HOSTS_MAX;
+use shimai_model::copies::HOSTS_MAX;
+
+use crate::error::ResolveError;
 
 /// Why the resource `name` cannot run under the multi-copy rules.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum CopySetError {
+#[doc(hidden)]
+pub enum CopySetError {
     #[error("resource {name} has {count} hosts, and the limit is {HOSTS_MAX}; remove some")]
     TooManyHosts { name: String, count: usize },
     #[error("resource {name}: {host} has a disk for only some volumes; give it a disk for all of them, or for none")]

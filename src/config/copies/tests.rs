@@ -1,7 +1,8 @@
 //! Tests of the copy set that a configuration describes.
 
-use crate::config::{Config, MemoryFiles, SupportedLimits};
-use crate::model::copies::CopySet;
+use shimai_model::copies::CopySet;
+
+use crate::{Config, MemoryFiles, SupportedLimits};
 
 const MESH: &str = "connection-mesh { hosts a b c; }";
 const FAR: &str =

@@ -1,17 +1,19 @@
 //! Finds what keeps a multi-copy resource from starting, and the options that have no effect there.
 
+use shimai_model::copies::CopySet;
+
 use super::Lints;
-use crate::config::copies::copy_set;
-use crate::config::options::OptionSpec;
-use crate::config::syntax::{Document, ResourceConfig};
-use crate::model::copies::CopySet;
+use crate::copies::copy_set;
+use crate::options::OptionSpec;
+use crate::syntax::{Document, ResourceConfig};
 
 /// The options that only the two-copy rules use.
 const UNUSED_OPTIONS: &[&str] =
     &["after-sb-0pri", "after-sb-1pri", "after-sb-2pri", "csums-alg", "on-congestion", "read-balancing", "verify-alg"];
 
 /// True if a multi-copy resource behaves as if the option did not have this value.
-pub(crate) fn is_ignored_by_copies(spec: &OptionSpec, value: &str) -> bool {
+#[doc(hidden)]
+pub fn is_ignored_by_copies(spec: &OptionSpec, value: &str) -> bool {
     UNUSED_OPTIONS.contains(&spec.name) && spec.default != Some(value)
         || (spec.name, value) == ("on-io-error", "pass_on")
 }

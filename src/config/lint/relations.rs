@@ -8,10 +8,10 @@
 use std::fmt::Write as _;
 
 use super::Lints;
-use crate::config::merged_options::MergedOptions;
-use crate::config::options::Section;
-use crate::config::syntax::{Document, OptionLine, Options, ResourceConfig, Sections};
-use crate::config::value::{Fencing, Quorum};
+use crate::merged_options::MergedOptions;
+use crate::options::Section;
+use crate::syntax::{Document, OptionLine, Options, ResourceConfig, Sections};
+use crate::value::{Fencing, Quorum};
 
 /// The effective options of one scope, which the rules inspect.
 struct Scope<'a> {

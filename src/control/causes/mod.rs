@@ -7,24 +7,25 @@ mod released;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-
-use crate::model::copies::CopyFault;
+use shimai_model::copies::CopyFault;
 
 /// The rules of a resource, and the causes behind the reasons in its status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
-pub(crate) struct Causes {
-    pub(crate) is_multi_copy: bool,
+#[doc(hidden)]
+pub struct Causes {
+    pub is_multi_copy: bool,
     /// By the name of the peer.
-    pub(crate) peers: BTreeMap<String, DisconnectCause>,
+    pub peers: BTreeMap<String, DisconnectCause>,
     /// By volume number.
-    pub(crate) disks: BTreeMap<u16, DetachCause>,
+    pub disks: BTreeMap<u16, DetachCause>,
 }
 
 /// Why a connection has ended, or does not come up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum DisconnectCause {
+#[doc(hidden)]
+pub enum DisconnectCause {
     /// This Primary continues without the peer's copy.
     PeerLeftBehind(CopyFault),
     /// The peer is Primary, and continues without this node's copy.
@@ -50,7 +51,8 @@ pub(crate) enum DisconnectCause {
 /// Why a volume has no disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum DetachCause {
+#[doc(hidden)]
+pub enum DetachCause {
     /// The disk is hung or slow.
     Faulty,
     /// The disk has grown, and its metadata is still at the former end.

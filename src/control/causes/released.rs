@@ -1,9 +1,10 @@
 //! Recovers the causes from the sentences of a released status, for callers and members that send nothing else.
 
+use shimai_model::copies::CopyFault;
+use shimai_model::state::{ConnectionState, DiskState};
+
 use super::{Causes, DetachCause, DisconnectCause};
-use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, VolumeStatus};
-use crate::model::copies::CopyFault;
-use crate::model::state::{ConnectionState, DiskState};
+use crate::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, VolumeStatus};
 
 /// Lowercase keywords, in the order in which they decide.
 const DISCONNECT_KEYWORDS: &[(&[&str], DisconnectCause)] = &[
@@ -30,18 +31,18 @@ const DETACH_KEYWORDS: &[(&[&str], DetachCause)] = &[
 
 impl Causes {
     /// The causes for a status that came without any.
-    pub(crate) fn of_released(status: &ResourceStatus) -> Self {
+    pub fn of_released(status: &ResourceStatus) -> Self {
         Self { is_multi_copy: shows_multi_copy_rules(status), ..Self::default() }
     }
 
     /// The cause of the peer's reason, if it has one.
-    pub(crate) fn of_peer(&self, peer: &PeerStatus) -> Option<DisconnectCause> {
+    pub fn of_peer(&self, peer: &PeerStatus) -> Option<DisconnectCause> {
         let reason = peer.reason.as_deref()?;
         Some(self.peers.get(&peer.name).copied().unwrap_or_else(|| disconnect_cause(reason)))
     }
 
     /// The cause of the volume's reason, if it has one.
-    pub(crate) fn of_disk(&self, volume: &VolumeStatus) -> Option<DetachCause> {
+    pub fn of_disk(&self, volume: &VolumeStatus) -> Option<DetachCause> {
         let reason = volume.reason.as_deref()?;
         let cause = self.disks.get(&volume.number).copied().or_else(|| find_keyword(DETACH_KEYWORDS, reason));
         Some(cause.unwrap_or(DetachCause::Other))
@@ -50,7 +51,8 @@ impl Causes {
 
 impl PeerStatus {
     /// The reason why the peer is disconnected, unless an operator has asked for that.
-    pub(crate) fn fault(&self) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn fault(&self) -> Option<&str> {
         self.reason.as_deref().filter(|reason| !reason.contains("by the operator"))
     }
 }

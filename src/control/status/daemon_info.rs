@@ -4,33 +4,35 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::control::copies::CopyStatus;
+use crate::copies::CopyStatus;
 
 /// The reply to `version` with the option `json`. A daemon that lacks the option refuses it, and the facts stay unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
-pub(crate) struct DaemonInfo {
-    pub(crate) version: String,
+#[doc(hidden)]
+pub struct DaemonInfo {
+    pub version: String,
     /// `uring` or `threads` for each resource that is up. They can differ, because the kernel may refuse a single ring.
-    pub(crate) io_backends: BTreeMap<String, String>,
+    pub io_backends: BTreeMap<String, String>,
     /// Whether the node is a cluster member without quorum.
-    pub(crate) lacks_quorum: bool,
+    pub lacks_quorum: bool,
     /// Findings about the daemon's options, for `lint`.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
     /// For each resource that is up, the volumes whose data or metadata goes through the page cache.
-    pub(crate) buffered_volumes: BTreeMap<String, Vec<u16>>,
+    pub buffered_volumes: BTreeMap<String, Vec<u16>>,
     /// The local block devices, by `RESOURCE/VOLUME`.
-    pub(crate) block_devices: BTreeMap<String, Vec<BlockDevice>>,
+    pub block_devices: BTreeMap<String, Vec<BlockDevice>>,
     /// The copies of each multi-copy resource that is up.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) copies: BTreeMap<String, CopyStatus>,
+    pub copies: BTreeMap<String, CopyStatus>,
 }
 
 /// A local block device of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) struct BlockDevice {
-    pub(crate) path: String,
+#[doc(hidden)]
+pub struct BlockDevice {
+    pub path: String,
     /// `ublk`, `nbd` or `fuse`.
-    pub(crate) front_end: String,
+    pub front_end: String,
 }

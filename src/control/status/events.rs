@@ -12,11 +12,13 @@
 //! changing fields. Two statuses are compared object by object. Counters are printed on request, but they change
 //! constantly, so they never trigger a line. Handlers are not objects: their lines report calls, not state differences.
 
-use super::{PathStatus, PeerStatus, PeerVolumeStatus, ResourceStatus, VolumeStatus, yes_no};
-use crate::model::state::{DiskState, Role};
 use core::fmt;
 use core::net::SocketAddr;
 use std::collections::BTreeMap;
+
+use shimai_model::state::{DiskState, Role};
+
+use super::{PathStatus, PeerStatus, PeerVolumeStatus, ResourceStatus, VolumeStatus, yes_no};
 
 /// Options that select the contents of event lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -338,9 +340,10 @@ fn replicas(status: &ResourceStatus, volume: &VolumeStatus) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use shimai_model::state::ConnectionState;
+
     use super::super::samples::{pair, second_volume, syncing};
     use super::*;
-    use crate::model::state::ConnectionState;
 
     const PLAIN: EventOptions = EventOptions { statistics: false, full: false, diff: false };
     const STATISTICS: EventOptions = EventOptions { statistics: true, ..PLAIN };

@@ -3,13 +3,15 @@
 //! The output is an array with one object per resource. The array's brackets and commas are on lines of their own,
 //! because line-oriented parsers rely on that.
 
+use core::net::SocketAddr;
+
+use serde::Serialize;
+use shimai_model::state::ConnectionState;
+
 use super::{
     BlockDevice, DaemonInfo, PathStatus, PeerStatus, PeerVolumeStatus, ResourceStatus, SyncStatus, VolumeStatus,
 };
-use crate::control::copies::CopyStatus;
-use crate::model::state::ConnectionState;
-use core::net::SocketAddr;
-use serde::Serialize;
+use crate::copies::CopyStatus;
 
 /// Renders the resources as a JSON array, with a trailing line feed.
 #[must_use]
@@ -18,7 +20,8 @@ pub fn json(resources: &[ResourceStatus]) -> String {
 }
 
 /// As [`json`], with what is known about the daemon.
-pub(crate) fn json_with(resources: &[ResourceStatus], daemon: &DaemonInfo) -> String {
+#[doc(hidden)]
+pub fn json_with(resources: &[ResourceStatus], daemon: &DaemonInfo) -> String {
     let mut sorted: Vec<&ResourceStatus> = resources.iter().collect();
     sorted.sort_by(|a, b| a.name.cmp(&b.name));
     let objects: Vec<String> = sorted
@@ -292,9 +295,10 @@ fn hundredths(value: f64) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use super::super::samples::{pair, syncing};
     use super::*;
-    use serde_json::Value;
 
     #[test]
     fn a_healthy_pair_has_drbds_keys_in_drbds_order() {

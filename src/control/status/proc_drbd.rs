@@ -3,9 +3,11 @@
 //! There is one entry per volume, sorted by minor number. DRBD 8.4 has only one peer, so the first peer is shown. A gap
 //! in the minor numbers is printed as an empty line.
 
-use super::{PeerStatus, PeerVolumeStatus, ResourceStatus, SyncStatus, VolumeStatus};
-use crate::model::state::{ConnectionState, DiskState, Role};
 use std::fmt::Write as _;
+
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
+use super::{PeerStatus, PeerVolumeStatus, ResourceStatus, SyncStatus, VolumeStatus};
 
 /// Progress is shown in MiB if the total exceeds this many KiB.
 const MEGABYTES_FROM_KIB: u64 = 4 << 20;

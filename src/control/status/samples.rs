@@ -1,13 +1,14 @@
 //! Sample statuses for the rendering tests.
 
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
 use super::{
     Parting, PathStatus, PeerStatus, PeerVolumeStatus, ResourceStatus, ResyncSuspended, Suspended, SyncStatus,
     VolumeStatus,
 };
-use crate::model::state::{ConnectionState, DiskState, Role};
 
 /// A connected Primary and Secondary with one volume, both UpToDate.
-pub(crate) fn pair() -> ResourceStatus {
+pub fn pair() -> ResourceStatus {
     ResourceStatus {
         name: "data".into(),
         node_name: "alpha".into(),
@@ -70,7 +71,7 @@ pub(crate) fn pair() -> ResourceStatus {
 }
 
 /// The `pair` sample with a second volume.
-pub(crate) fn second_volume() -> ResourceStatus {
+pub fn second_volume() -> ResourceStatus {
     let mut status = pair();
     let mut volume = status.volumes[0].clone();
     (volume.number, volume.minor) = (1, 1);
@@ -82,7 +83,7 @@ pub(crate) fn second_volume() -> ResourceStatus {
 }
 
 /// The `pair` sample during a resync to the peer.
-pub(crate) fn syncing() -> ResourceStatus {
+pub fn syncing() -> ResourceStatus {
     let mut status = pair();
     let volume = &mut status.peers[0].volumes[0];
     volume.replication = ConnectionState::SyncSource;

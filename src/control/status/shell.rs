@@ -4,8 +4,9 @@
 //! There is one block per volume, which ends with a call to the consumer's function `_sh_status_process`. DRBD 8.4 has
 //! only one peer, so the first peer is shown. Names are quoted if they contain characters that a shell would interpret.
 
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
 use super::{PeerVolumeStatus, ResourceStatus, VolumeStatus};
-use crate::model::state::{ConnectionState, DiskState, Role};
 
 /// Renders one block of shell assignments per volume, in the order of `resources`.
 #[must_use]

@@ -10,9 +10,11 @@
 //! Fields with their normal value are omitted unless requested. A line that exceeds the terminal width wraps, with four
 //! more columns of indentation.
 
-use super::{PeerStatus, PeerVolumeStatus, ResourceStatus, SyncStatus, VolumeStatus, yes_no};
-use crate::model::state::{ConnectionState, DiskState, Role};
 use std::fmt::Display;
+
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
+use super::{PeerStatus, PeerVolumeStatus, ResourceStatus, SyncStatus, VolumeStatus, yes_no};
 
 /// The line width when the output is not a terminal.
 const WIDTH_DEFAULT: usize = 80;

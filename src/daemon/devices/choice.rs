@@ -2,17 +2,18 @@
 
 use std::path::Path;
 
+use shimai_io::backend::{self, Backend};
+use shimai_io::capabilities::has_sys_admin;
+use shimai_io::ublk::UblkSupport;
+use shimai_manager::agents::{DeviceReply, FrontEnd};
+use shimai_manager::program::run_line;
+
 use super::node::Node;
 use super::{STEP_TIMEOUT, blocking};
-use crate::io::backend::{self, Backend};
-use crate::io::capabilities::has_sys_admin;
-use crate::io::ublk::UblkSupport;
-use crate::manager::agents::{DeviceReply, FrontEnd};
-use crate::manager::program::run_line;
 
 /// What a node lacks for its configured front end.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(in crate::daemon) enum FrontEndError {
+pub(crate) enum FrontEndError {
     #[error(
         "cannot create a ublk device: this needs io_uring and the kernel module ublk_drv of Linux 6.12 or later; choose another front end"
     )]
@@ -75,7 +76,7 @@ impl Drivers {
 ///
 /// # Errors
 /// The node lacks what its configured front end needs.
-pub(in crate::daemon) async fn would_use_fuse(node: &Node) -> Result<bool, FrontEndError> {
+pub(crate) async fn would_use_fuse(node: &Node) -> Result<bool, FrontEndError> {
     let has_io_uring = backend::select().is_ok_and(|selection| selection.backend == Backend::Uring);
     Drivers::probe(node.devices.front_end, has_io_uring).await.would_use_fuse(node.devices.front_end)
 }

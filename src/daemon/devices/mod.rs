@@ -28,6 +28,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use shimai_io::random::random_u64;
+use shimai_io::task::{spawn, spawn_blocking};
+use shimai_io::watched::Watched;
+use shimai_manager::agents::{FrontEnd, KernelDevice, fail_device, flush_device, start_device_timeout};
+use shimai_manager::program::run_line;
 use tokio::process::Child;
 use tokio::sync::watch;
 
@@ -35,12 +40,7 @@ pub(super) use self::choice::{FrontEndError, would_use_fuse};
 use self::node::Node;
 pub(super) use self::requests::listen;
 use self::resume::TakeoverError;
-use crate::daemon::resources::running::RunningResource;
-use crate::io::random::random_u64;
-use crate::io::task::{spawn, spawn_blocking};
-use crate::io::watched::Watched;
-use crate::manager::agents::{FrontEnd, KernelDevice, fail_device, flush_device, start_device_timeout};
-use crate::manager::program::run_line;
+use crate::resources::running::RunningResource;
 
 /// The timeout for a step that takes a moment unless a resource hangs.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);

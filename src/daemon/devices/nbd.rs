@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use shimai_io::nbd_device::{self, NbdConnection, NbdDevice};
+use shimai_manager::agents::{KernelDevice, open_export};
 
 use super::node::Node;
 use super::{STEP_TIMEOUT, blocking, configure_queue};
-use crate::daemon::resources::running::RunningResource;
-use crate::io::nbd_device::{self, NbdConnection, NbdDevice};
-use crate::manager::agents::{KernelDevice, open_export};
+use crate::resources::running::RunningResource;
 
 /// The highest device number that is tried. The driver creates devices beyond its `nbds_max` on demand.
 const INDEX_MAX: u32 = 4095;

@@ -3,14 +3,14 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::daemon::resources;
+use crate::resources;
 
 /// This node with its block devices.
 #[derive(Debug)]
-pub(in crate::daemon) struct Node {
+pub(crate) struct Node {
     below: Arc<resources::node::Node>,
-    pub(in crate::daemon) devices: super::Devices,
-    pub(in crate::daemon) resumptions: super::resume::Resumptions,
+    pub(crate) devices: super::Devices,
+    pub(crate) resumptions: super::resume::Resumptions,
 }
 
 impl Deref for Node {
@@ -22,7 +22,7 @@ impl Deref for Node {
 }
 
 impl Node {
-    pub(in crate::daemon) fn new(below: resources::node::Node, devices: super::Devices) -> Self {
+    pub(crate) fn new(below: resources::node::Node, devices: super::Devices) -> Self {
         Self { below: Arc::new(below), devices, resumptions: super::resume::Resumptions::default() }
     }
 }

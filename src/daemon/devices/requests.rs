@@ -5,18 +5,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_io::backend::Backend;
+use shimai_io::task::spawn;
+use shimai_io::unix;
+use shimai_manager::agents::{
+    DEVICE_SOCKET, DeviceReply, DeviceRequest, DeviceTarget, FrontEnd, KernelDevice, describe_export,
+};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 
 use super::choice::Drivers;
 use super::node::Node;
 use super::{Connection, STEP_TIMEOUT, blocking, ensure_timeout_process, nbd, ublk};
-use crate::io::backend::Backend;
-use crate::io::task::spawn;
-use crate::io::unix;
-use crate::manager::agents::{
-    DEVICE_SOCKET, DeviceReply, DeviceRequest, DeviceTarget, FrontEnd, KernelDevice, describe_export,
-};
 
 /// The longest request: two paths and a few names.
 const REQUEST_BYTES_MAX: u64 = 16 << 10;
@@ -24,7 +24,7 @@ const REQUEST_BYTES_MAX: u64 = 16 << 10;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The socket's file, which is removed on drop.
-pub(in crate::daemon) struct SocketFile(PathBuf);
+pub(crate) struct SocketFile(PathBuf);
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
@@ -33,7 +33,7 @@ impl Drop for SocketFile {
 }
 
 /// Binds the socket, and serves it until the daemon exits.
-pub(in crate::daemon) fn listen(node: Arc<Node>) -> anyhow::Result<SocketFile> {
+pub(crate) fn listen(node: Arc<Node>) -> anyhow::Result<SocketFile> {
     let path = node.run_dir().join(DEVICE_SOCKET);
     let listener = std::os::unix::net::UnixListener::from(unix::listener(&path)?);
     listener.set_nonblocking(true)?;

@@ -2,32 +2,32 @@
 
 use std::time::Duration;
 
+use shimai_control::Verb;
+use shimai_engine::{Predecessor, ResumeFile, ResumeRequest};
+use shimai_io::clock;
+use shimai_manager::agents::{KernelDevice, fail_devices};
+use shimai_model::time::Instant;
+use shimai_replica::ResumeRefusal;
+use shimai_replica::event::Command;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::timeout;
 
 use super::node::Node;
 use super::resume::TakeoverError;
 use super::{Instruction, STEP_TIMEOUT};
-use crate::control::Verb;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::resources::running::RunningResource;
-use crate::engine::{Predecessor, ResumeFile, ResumeRequest};
-use crate::io::clock;
-use crate::manager::agents::{KernelDevice, fail_devices};
-use crate::model::time::Instant;
-use crate::replica::ResumeRefusal;
-use crate::replica::event::Command;
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
+use crate::resources::running::RunningResource;
 
 /// The promotion of a stopped resource, which its next start is to continue.
-pub(in crate::daemon) struct PausedPromotion {
+pub(crate) struct PausedPromotion {
     name: String,
     outcome: UnboundedReceiver<Result<u64, ResumeRefusal>>,
     deadline: Instant,
 }
 
 /// Stops a resource without failing a request. Returns its promotion if that can continue, within `limit` from the stop.
-pub(in crate::daemon) async fn stop(node: &Node, name: &str, limit: Duration) -> Option<PausedPromotion> {
+pub(crate) async fn stop(node: &Node, name: &str, limit: Duration) -> Option<PausedPromotion> {
     let _guard = node.resource_locks.acquire(name, Verb::Down, &ReplySink::discarding()).await;
     let running = node.find(name)?;
     let devices = KernelDevice::all(node.run_dir()).into_iter().filter(|device| device.target.resource == name);
@@ -56,7 +56,7 @@ async fn pause_and_stop(running: &RunningResource) -> Result<(), RequestError> {
 
 impl PausedPromotion {
     /// Connects the devices when the resource is Primary again, or fails them.
-    pub(in crate::daemon) async fn resume(mut self, node: &Node) {
+    pub(crate) async fn resume(mut self, node: &Node) {
         if let Err(why) = self.connect_devices(node).await {
             tracing::warn!(resource = self.name, "the promotion does not continue after the restart: {why}");
             super::resume::give_up(node, &self.name).await;

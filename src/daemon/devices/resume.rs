@@ -11,31 +11,31 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use shimai_cluster::controller::{CRASH_RESUME_TIMEOUT, REPLACEMENT_TIMEOUT, Resumption};
+use shimai_control::Verb;
+use shimai_control::replacement::HANDOVER_FILE;
+use shimai_engine::{Predecessor, ResumeFile};
+use shimai_io::clock;
+use shimai_io::task::boxed;
+use shimai_io::watched::Watched;
+use shimai_manager::agents::{KernelDevice, fail_devices, local_devices};
+use shimai_model::time::Instant;
+use shimai_replica::ResumeRefusal;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::watch;
 
 use super::CRASHES_MAX;
 use super::node::Node;
-use crate::cluster::controller::{CRASH_RESUME_TIMEOUT, REPLACEMENT_TIMEOUT, Resumption};
-use crate::control::Verb;
-use crate::control::replacement::HANDOVER_FILE;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::resources::{managed, operate};
-use crate::engine::{Predecessor, ResumeFile};
-use crate::io::clock;
-use crate::io::task::boxed;
-use crate::io::watched::Watched;
-use crate::manager::agents::{KernelDevice, fail_devices, local_devices};
-use crate::model::time::Instant;
-use crate::replica::ResumeRefusal;
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
+use crate::resources::{managed, operate};
 
 /// How much longer than its deadline a resource's thread may take to report why it has given up.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// What a daemon leaves for its successor in a planned replacement.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::daemon) struct Handover {
+pub(crate) struct Handover {
     /// The kernel's boot id. The deadline and the resume records are void after a reboot.
     boot: String,
     deadline_nanos: u64,
@@ -44,18 +44,18 @@ pub(in crate::daemon) struct Handover {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::daemon) struct HandedResource {
+pub(crate) struct HandedResource {
     /// The file that the resource was started from. `None` if the cluster manager runs it.
-    pub(in crate::daemon) configuration: Option<PathBuf>,
-    pub(in crate::daemon) is_primary: bool,
+    pub(crate) configuration: Option<PathBuf>,
+    pub(crate) is_primary: bool,
 }
 
 impl Handover {
-    pub(in crate::daemon) fn new(deadline: Instant, resources: BTreeMap<String, HandedResource>) -> Self {
+    pub(crate) fn new(deadline: Instant, resources: BTreeMap<String, HandedResource>) -> Self {
         Self { boot: boot_id(), deadline_nanos: deadline.as_nanos(), resources }
     }
 
-    pub(in crate::daemon) fn write(&self, run_dir: &Path) -> std::io::Result<()> {
+    pub(crate) fn write(&self, run_dir: &Path) -> std::io::Result<()> {
         std::fs::write(run_dir.join(HANDOVER_FILE), serde_json::to_vec(self)?)
     }
 
@@ -72,14 +72,14 @@ fn boot_id() -> String {
 
 /// The state of this daemon's takeover.
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct Resumptions {
+pub(crate) struct Resumptions {
     for_manager: Mutex<Option<Resumption>>,
     progress: watch::Sender<Progress>,
 }
 
 /// Why a resource or its devices were not taken over from the previous daemon.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::daemon) enum TakeoverError {
+pub(crate) enum TakeoverError {
     #[error(transparent)]
     Promotion(#[from] ResumeRefusal),
     #[error(transparent)]
@@ -115,7 +115,7 @@ impl Resumptions {
     }
 
     /// What the first cluster manager of this daemon continues.
-    pub(in crate::daemon) fn take_for_manager(&self) -> Option<Resumption> {
+    pub(crate) fn take_for_manager(&self) -> Option<Resumption> {
         self.for_manager().take()
     }
 
@@ -123,15 +123,15 @@ impl Resumptions {
         self.progress.with_current(|progress| matches!(progress.results.get(name), Some(Some(Err(_)))))
     }
 
-    pub(in crate::daemon) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.progress.with_current(|progress| progress.is_running)
     }
 }
 
 /// The work that [`prepare`] has found.
-pub(in crate::daemon) struct Takeover {
+pub(crate) struct Takeover {
     /// Whether the previous daemon was replaced by a command.
-    pub(in crate::daemon) is_planned: bool,
+    pub(crate) is_planned: bool,
     resources: Vec<ResourceTakeover>,
 }
 
@@ -145,7 +145,7 @@ struct ResourceTakeover {
 }
 
 /// Finds what the previous daemon has left, and fails the devices that cannot continue. Call it before anything can start a resource.
-pub(in crate::daemon) async fn prepare(node: &Node) -> Takeover {
+pub(crate) async fn prepare(node: &Node) -> Takeover {
     let (run_dir, now) = (node.run_dir(), clock::now());
     let handover = Handover::read(run_dir);
     let planned_deadline = handover.as_ref().map(|handover| Instant::from_nanos(handover.deadline_nanos));
@@ -194,7 +194,7 @@ pub(in crate::daemon) async fn prepare(node: &Node) -> Takeover {
 }
 
 /// Performs the takeover. Call it after the cluster manager has started, if there is one.
-pub(in crate::daemon) async fn run(node: Arc<Node>, takeover: Takeover) {
+pub(crate) async fn run(node: Arc<Node>, takeover: Takeover) {
     // A manager that starts later, or in a new cluster, has nothing to continue.
     node.resumptions.take_for_manager();
     let mut tasks = tokio::task::JoinSet::new();
@@ -260,7 +260,7 @@ async fn continue_promotion(node: &Arc<Node>, resource: &mut ResourceTakeover) -
 ///
 /// # Errors
 /// A resource was not taken over.
-pub(in crate::daemon) async fn wait(node: &Node, resource: Option<&str>) -> Result<bool, RequestError> {
+pub(crate) async fn wait(node: &Node, resource: Option<&str>) -> Result<bool, RequestError> {
     let has_ended = |progress: &Progress| match resource {
         Some(name) => progress.results.get(name).is_none_or(Option::is_some),
         None => !progress.is_running,

@@ -5,14 +5,14 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use shimai_engine::{UblkAttachment, UblkMessage};
+use shimai_io::ublk::{QUEUE_DEPTH, UblkDevice, UblkGeometry, UblkQueue};
+use shimai_manager::agents::{ExportInfo, KernelDevice};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::{blocking, configure_queue};
-use crate::daemon::resources::running::RunningResource;
-use crate::engine::{UblkAttachment, UblkMessage};
-use crate::io::ublk::{QUEUE_DEPTH, UblkDevice, UblkGeometry, UblkQueue};
-use crate::manager::agents::{ExportInfo, KernelDevice};
+use crate::resources::running::RunningResource;
 
 /// How long the kernel may need to notice a server's death: a request's timeout, if the server held all tags.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(35);

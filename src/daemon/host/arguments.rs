@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Parser, ValueEnum, value_parser};
+use shimai_engine::{AllowedClient, NbdLimits};
+use shimai_io::backend::{self, Preference};
+use shimai_manager::agents::{DEVICE_TIMEOUT_SECONDS, FrontEnd};
 
 use super::otlp::OtlpEndpoint;
-use crate::engine::{AllowedClient, NbdLimits};
-use crate::io::backend::{self, Preference};
-use crate::manager::agents::{DEVICE_TIMEOUT_SECONDS, FrontEnd};
 
 /// Runs replicated volumes and serves them over NBD.
 #[derive(Clone, Debug, Parser)]
@@ -161,7 +161,7 @@ impl From<Arguments> for Invocation {
 }
 
 impl Arguments {
-    pub(in crate::daemon) fn nbd_limits(&self) -> NbdLimits {
+    pub(crate) fn nbd_limits(&self) -> NbdLimits {
         NbdLimits {
             clients: self.nbd_max_clients.into(),
             memory_bytes: self.nbd_memory << 20,
@@ -184,8 +184,9 @@ pub enum TlsMode {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use clap::CommandFactory;
+
+    use super::*;
 
     #[test]
     fn the_definitions_are_consistent() {

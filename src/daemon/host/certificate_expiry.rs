@@ -8,18 +8,18 @@ use std::sync::{Mutex, PoisonError};
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use shimai_cluster::report::health::HealthWarning;
+use shimai_io::date::date;
+use shimai_watch::metrics::CertificateExpiry;
 
 use super::certificates::{AUTHORITIES, CERTIFICATE};
-use crate::cluster::report::health::HealthWarning;
-use crate::io::date::date;
-use crate::watch::metrics::CertificateExpiry;
 
 /// How long before its expiry a certificate degrades the health. Automatic renewals usually happen 30 days before.
 const WARNING_SECONDS: u64 = 14 * 24 * 3600;
 
 /// The expiry times of all loaded certificate files.
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct Expiries {
+pub(crate) struct Expiries {
     files: Mutex<Vec<CertificateExpiry>>,
     /// The error of the last reload of each group of files, if it failed.
     reload_errors: Mutex<BTreeMap<&'static str, Option<String>>>,
@@ -27,7 +27,7 @@ pub(in crate::daemon) struct Expiries {
 
 impl Expiries {
     /// Replaces the times of an interface with those of the files in `dir`. `uses_authorities` includes the CA file.
-    pub(in crate::daemon) fn record(&self, interface: &'static str, dir: Option<&Path>, uses_authorities: bool) {
+    pub(crate) fn record(&self, interface: &'static str, dir: Option<&Path>, uses_authorities: bool) {
         let Some(dir) = dir else { return };
         let named = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path().join(CERTIFICATE));
         let mut files: Vec<PathBuf> = named.chain([dir.join(CERTIFICATE)]).collect();
@@ -42,12 +42,12 @@ impl Expiries {
         all.extend(found);
     }
 
-    pub(in crate::daemon) fn record_reload(&self, group: &'static str, error: Option<String>) {
+    pub(crate) fn record_reload(&self, group: &'static str, error: Option<String>) {
         self.reload_errors.lock().unwrap_or_else(PoisonError::into_inner).insert(group, error);
     }
 
     /// The warnings about failed reloads, and about certificates that expire soon after `now_s`.
-    pub(in crate::daemon) fn warnings(&self, node: &str, now_s: u64) -> Vec<HealthWarning> {
+    pub(crate) fn warnings(&self, node: &str, now_s: u64) -> Vec<HealthWarning> {
         let command = format!("systemctl reload shimaid    (on {node}, after replacing the file)");
         let mut found = Vec::new();
         for error in self.reload_errors.lock().unwrap_or_else(PoisonError::into_inner).values().flatten() {
@@ -64,7 +64,7 @@ impl Expiries {
         found
     }
 
-    pub(in crate::daemon) fn all(&self) -> Vec<CertificateExpiry> {
+    pub(crate) fn all(&self) -> Vec<CertificateExpiry> {
         self.files.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -21,20 +21,20 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use shimai_engine::{LinkTls, NbdTls};
+use shimai_io::watched::Watched;
 use tokio::sync::watch;
 
 use super::arguments::{Arguments, TlsMode};
 use super::certificate_expiry::Expiries;
-use crate::engine::{LinkTls, NbdTls};
-use crate::io::watched::Watched;
 
-pub(in crate::daemon) const CERTIFICATE: &str = "server-cert.pem";
-pub(in crate::daemon) const AUTHORITIES: &str = "ca-cert.pem";
+pub(crate) const CERTIFICATE: &str = "server-cert.pem";
+pub(crate) const AUTHORITIES: &str = "ca-cert.pem";
 const REVOKED: &str = "ca-crl.pem";
 
 /// The reason why the requested TLS configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::daemon) enum CertificateError {
+pub(crate) enum CertificateError {
     #[error("{} cannot be used for TLS: {reason}", path.display())]
     File { path: PathBuf, reason: Box<dyn std::error::Error + Send + Sync> },
     #[error("--nbd-allow checks client certificates, so it needs `--nbd-tls verify-peer`")]
@@ -43,15 +43,15 @@ pub(in crate::daemon) enum CertificateError {
 
 /// The most recently loaded TLS configurations for NBD and the replication link.
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct Certificates {
+pub(crate) struct Certificates {
     nbd: Option<watch::Sender<Arc<ServerConfig>>>,
     link: Option<watch::Sender<LinkTls>>,
     /// When the loaded certificates expire, including those of the HTTP port.
-    pub(in crate::daemon) expiries: Expiries,
+    pub(crate) expiries: Expiries,
 }
 
 impl Certificates {
-    pub(in crate::daemon) fn of(arguments: &Arguments) -> Result<Self, CertificateError> {
+    pub(crate) fn of(arguments: &Arguments) -> Result<Self, CertificateError> {
         let mode = arguments.nbd_tls.unwrap_or(TlsMode::VerifyPeer);
         if mode != TlsMode::VerifyPeer && !arguments.nbd_allow.is_empty() {
             return Err(CertificateError::NoNames);
@@ -71,18 +71,18 @@ impl Certificates {
     }
 
     /// Returns the TLS settings for a resource's NBD clients, if TLS is configured.
-    pub(in crate::daemon) fn nbd(&self, arguments: &Arguments) -> Option<NbdTls> {
+    pub(crate) fn nbd(&self, arguments: &Arguments) -> Option<NbdTls> {
         let (is_required, allowed) = (arguments.nbd_tls != Some(TlsMode::On), arguments.nbd_allow.clone().into());
         Some(NbdTls { config: self.nbd.as_ref()?.subscribe(), is_required, allowed })
     }
 
     /// Subscribes to the TLS configuration for replication links, if there is one.
-    pub(in crate::daemon) fn link(&self) -> Option<watch::Receiver<LinkTls>> {
+    pub(crate) fn link(&self) -> Option<watch::Receiver<LinkTls>> {
         self.link.as_ref().map(watch::Sender::subscribe)
     }
 
     /// Reloads the certificates, and keeps the old ones on failure. Established connections are not affected.
-    pub(in crate::daemon) fn reload(&self, arguments: &Arguments) {
+    pub(crate) fn reload(&self, arguments: &Arguments) {
         let loaded = Self::of(arguments);
         self.expiries.record_reload("nbd-and-link", loaded.as_ref().err().map(ToString::to_string));
         match loaded {
@@ -100,7 +100,7 @@ impl Certificates {
 
 /// Loads the HTTP port's TLS configuration. It asks for no client certificate, because browsers and load balancers
 /// present none.
-pub(in crate::daemon) fn read_for_http(dir: &Path) -> Result<Arc<ServerConfig>, CertificateError> {
+pub(crate) fn read_for_http(dir: &Path) -> Result<Arc<ServerConfig>, CertificateError> {
     read(dir, TlsMode::Require)
 }
 

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use crate::config::{Config, ConfigError, Files, Unreadable, default_file};
-use crate::io::files;
+use shimai_config::{Config, ConfigError, Files, Unreadable, default_file};
+use shimai_io::files;
 
 use super::error::RequestError;
 
@@ -27,7 +27,7 @@ impl Files for DiskFiles {
 }
 
 /// Reads the configuration from `path`, or else from the first of DRBD's default files that exists.
-pub(in crate::daemon) fn load(path: Option<&Path>) -> Result<Config, RequestError> {
+pub(crate) fn load(path: Option<&Path>) -> Result<Config, RequestError> {
     let path = match path {
         Some(path) => path.to_string_lossy().into_owned(),
         None => default_file(|path| Path::new(path).exists()).to_owned(),

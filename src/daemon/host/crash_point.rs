@@ -16,14 +16,14 @@ use nix::unistd::Pid;
 static SETTING: OnceLock<(String, PathBuf)> = OnceLock::new();
 
 /// Reads the environment variable.
-pub(in crate::daemon) fn init(run_dir: &Path) {
+pub(crate) fn init(run_dir: &Path) {
     if let Ok(value) = std::env::var("SHIMAI_CRASH_POINT") {
         SETTING.get_or_init(|| (value, run_dir.join("crash-points")));
     }
 }
 
 /// Marks a point between two steps of an operation.
-pub(in crate::daemon) fn crash_point(name: &str) {
+pub(crate) fn crash_point(name: &str) {
     let Some((value, trace)) = SETTING.get() else { return };
     if value == "trace" {
         let file = OpenOptions::new().create(true).append(true).open(trace);

@@ -3,15 +3,15 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::cluster::catalog::CatalogError;
-use crate::config::CopySetError;
-use crate::control::refusal::{ConfigurationRefusal, EXIT_FAILURE};
-use crate::control::{Response, Verb};
-use crate::engine::EngineError;
-use crate::metadata::superblock::SuperblockError;
-use crate::replica::refusal::{Code, Refusal};
+use shimai_cluster::catalog::CatalogError;
+use shimai_config::CopySetError;
+use shimai_control::refusal::{ConfigurationRefusal, EXIT_FAILURE};
+use shimai_control::{Response, Verb};
+use shimai_engine::EngineError;
+use shimai_metadata::superblock::SuperblockError;
+use shimai_replica::refusal::{Code, Refusal};
 
-use crate::daemon::settings::SettingsError;
+use crate::settings::SettingsError;
 
 /// The exit code for a usage error or an unknown resource.
 const EXIT_USAGE: i32 = 1;
@@ -22,7 +22,7 @@ const EXIT_EXECUTION: i32 = 20;
 
 /// The reason why an admin request failed.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::daemon) enum RequestError {
+pub(crate) enum RequestError {
     /// The replica state machine refused the request.
     #[error("{0}")]
     Refused(Refusal),
@@ -137,7 +137,7 @@ impl From<CatalogError> for RequestError {
 /// A storage command meets such an error only when this node has no cluster manager, or is shutting down.
 impl From<RequestError> for CatalogError {
     fn from(error: RequestError) -> Self {
-        let converted = Self::of(crate::api::ErrorKind::Unavailable, error.to_string());
+        let converted = Self::of(shimai_api::ErrorKind::Unavailable, error.to_string());
         match error {
             RequestError::Cluster { next: Some(next), .. } => converted.next(next),
             _ => converted,
@@ -165,12 +165,12 @@ fn format_several(errors: &[(String, RequestError)]) -> String {
 
 impl RequestError {
     /// Combines the errors of several resources. Returns `Ok` if there are none.
-    pub(in crate::daemon) fn of_several(errors: Vec<(String, RequestError)>) -> Result<(), Self> {
+    pub(crate) fn of_several(errors: Vec<(String, RequestError)>) -> Result<(), Self> {
         if errors.is_empty() { Ok(()) } else { Err(Self::Several(errors)) }
     }
 
     /// The exit code of the command.
-    pub(in crate::daemon) fn exit_code(&self) -> i32 {
+    pub(crate) fn exit_code(&self) -> i32 {
         match self {
             Self::Refused(refusal) => match refusal.code {
                 Code::State(code) => code.exit_code(),
@@ -197,7 +197,7 @@ impl RequestError {
     }
 
     /// Converts the error into the final response of a reply.
-    pub(in crate::daemon) fn response(&self) -> Response {
+    pub(crate) fn response(&self) -> Response {
         if let Self::Several(errors) = self
             && let [(name, problem)] = &errors[..]
         {
@@ -232,7 +232,7 @@ impl RequestError {
 
 /// The reason why a superblock cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::daemon) enum ReadError {
+pub(crate) enum ReadError {
     /// The configuration gives the volume no disk on this node.
     #[error("the volume has no disk on this node")]
     NoDisk,
@@ -265,12 +265,12 @@ pub(in crate::daemon) enum ReadError {
 
 impl ReadError {
     /// Whether the disk has no metadata at all, so that creating metadata would destroy none.
-    pub(in crate::daemon) fn is_missing(&self) -> bool {
+    pub(crate) fn is_missing(&self) -> bool {
         matches!(self, Self::Unusable { reason, .. } if reason.is_absence())
     }
 
     /// The DRBD error code for this error.
-    pub(in crate::daemon) fn code(&self) -> ConfigurationRefusal {
+    pub(crate) fn code(&self) -> ConfigurationRefusal {
         match self {
             Self::Unusable { .. } => ConfigurationRefusal::NoMetadata,
             _ => ConfigurationRefusal::CannotOpenDisk,
@@ -280,8 +280,9 @@ impl ReadError {
 
 #[cfg(test)]
 mod tests {
+    use shimai_control::StateRefusal;
+
     use super::*;
-    use crate::control::StateRefusal;
 
     #[test]
     fn the_highest_exit_code_of_several_resources_counts() {

@@ -10,7 +10,7 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
 /// Runs this program again with the same arguments, and returns its exit code. Call it before any thread is started.
-pub(in crate::daemon) fn run() -> std::io::Result<ExitCode> {
+pub(crate) fn run() -> std::io::Result<ExitCode> {
     let signals = SigSet::from_iter([Signal::SIGCHLD, Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP]);
     signals.thread_block()?;
     let (mut command, mut arguments) = (Command::new(std::env::current_exe()?), std::env::args_os());

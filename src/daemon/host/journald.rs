@@ -8,22 +8,21 @@ use std::fmt::{self, Debug};
 use std::io::{self, Write};
 use std::os::unix::net::UnixDatagram;
 
+use shimai_model::text::single_line;
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent};
 use tracing_subscriber::registry::LookupSpan;
 
-use crate::model::text::single_line;
-
 const SOCKET: &str = "/run/systemd/journal/socket";
 
 /// A writer that sends each write to journald as one entry.
-pub(in crate::daemon) struct JournaldWriter(UnixDatagram);
+pub(crate) struct JournaldWriter(UnixDatagram);
 
 impl JournaldWriter {
     /// Returns a journal writer if standard error is connected to the journal, detected as systemd.exec(5) describes.
-    pub(in crate::daemon) fn from_stderr() -> Option<Self> {
+    pub(crate) fn from_stderr() -> Option<Self> {
         let stderr = nix::sys::stat::fstat(io::stderr()).ok()?;
         let is_journal = std::env::var("JOURNAL_STREAM").ok()? == format!("{}:{}", stderr.st_dev, stderr.st_ino);
         UnixDatagram::unbound().ok().filter(|_| is_journal).map(Self)
@@ -41,7 +40,7 @@ impl Write for JournaldWriter {
 }
 
 /// Formats a tracing event as a journal entry. `MESSAGE` repeats all fields, because most readers see only that.
-pub(in crate::daemon) struct JournaldFormat;
+pub(crate) struct JournaldFormat;
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, DefaultFields> for JournaldFormat {
     fn format_event(

@@ -2,14 +2,13 @@
 
 use std::fmt;
 
+use shimai_model::text::single_line;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 
-use crate::model::text::single_line;
-
 /// The default field format, with control characters escaped.
-pub(in crate::daemon) struct EscapedFields;
+pub(crate) struct EscapedFields;
 
 impl<'writer> FormatFields<'writer> for EscapedFields {
     fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {

@@ -1,25 +1,20 @@
 //! Reads the log filter from `SHIMAI_LOG`.
 //!
-//! Users name log targets by their public path, such as `shimai::manager`. Four of those modules are crates of their own
-//! and log under the crate's name, such as `shimai_manager`, so their directives are translated.
+//! Users name log targets by their public path, such as `shimai::manager`. Each of those modules is a crate of its own
+//! and logs under the crate's name, such as `shimai_manager`, so the directives are translated.
 
 use tracing_subscriber::EnvFilter;
 
 /// The filter when the variable is unset or invalid. openraft logs every late message, so it is switched off.
 const DEFAULT: &str = "info,openraft=off";
 
-/// The public modules that are crates.
-const CRATES: [&str; 4] = ["cluster", "io", "manager", "model"];
-
-pub(in crate::daemon) fn from_environment() -> EnvFilter {
+pub(crate) fn from_environment() -> EnvFilter {
     let chosen = std::env::var("SHIMAI_LOG").ok().and_then(|text| EnvFilter::try_new(with_crate_names(&text)).ok());
     chosen.unwrap_or_else(|| EnvFilter::new(DEFAULT))
 }
 
 fn with_crate_names(directives: &str) -> String {
-    CRATES
-        .iter()
-        .fold(directives.to_owned(), |text, name| text.replace(&format!("shimai::{name}"), &format!("shimai_{name}")))
+    directives.replace("shimai::", "shimai_")
 }
 
 #[cfg(test)]
@@ -30,7 +25,7 @@ mod tests {
     fn public_paths_of_crates_become_their_log_targets() {
         assert_eq!(
             with_crate_names("warn,shimai::manager::member=debug,shimai::io=trace,shimai::engine=info"),
-            "warn,shimai_manager::member=debug,shimai_io=trace,shimai::engine=info"
+            "warn,shimai_manager::member=debug,shimai_io=trace,shimai_engine=info"
         );
     }
 }

@@ -9,23 +9,22 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-use crate::cluster::catalog::CatalogError;
-use crate::manager::consensus::{CallError, MemberCall};
-use crate::manager::{Manager, ROLLOUT};
-use crate::model::error_kind::ErrorKind;
+use shimai_cluster::catalog::CatalogError;
+use shimai_manager::consensus::{CallError, MemberCall};
+use shimai_manager::{Manager, ROLLOUT};
+use shimai_model::error_kind::ErrorKind;
 
 /// The refusal of a request that a member cannot decode. All releases send this text.
-pub(in crate::daemon) const UNSUPPORTED: &str = "this version does not support the request";
+pub(crate) const UNSUPPORTED: &str = "this version does not support the request";
 
 /// The start of a call whose caller understands a reply with [`ERROR_PREFIX`].
-pub(in crate::daemon) const TYPED_PREFIX: &[u8] = b"typed ";
+pub(crate) const TYPED_PREFIX: &[u8] = b"typed ";
 /// The start of a reply that is an error. No JSON starts like this.
 const ERROR_PREFIX: &[u8] = b"error ";
 
 /// Why a question to a member has no reply.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::daemon) enum AskError {
+pub(crate) enum AskError {
     /// The member's handler has failed.
     #[error(transparent)]
     Refused(CatalogError),
@@ -44,7 +43,7 @@ pub(in crate::daemon) enum AskError {
 }
 
 impl AskError {
-    pub(in crate::daemon) fn kind(&self) -> ErrorKind {
+    pub(crate) fn kind(&self) -> ErrorKind {
         match self {
             Self::Refused(error) => error.kind(),
             Self::Unsupported { .. } => ErrorKind::Unsupported,
@@ -56,7 +55,7 @@ impl AskError {
 }
 
 /// Asks a member, which may be this one.
-pub(in crate::daemon) async fn ask<Q: Serialize + Sync, R: DeserializeOwned>(
+pub(crate) async fn ask<Q: Serialize + Sync, R: DeserializeOwned>(
     manager: &Manager,
     node: &str,
     topic: &str,
@@ -90,7 +89,7 @@ async fn call(manager: &Manager, node: &str, body: Vec<u8>, limit: Duration) -> 
 }
 
 /// Replies to a call. A caller before 0.3.0 gets only the message of an error.
-pub(in crate::daemon) fn reply<R: Serialize>(call: MemberCall, result: Result<R, CatalogError>) {
+pub(crate) fn reply<R: Serialize>(call: MemberCall, result: Result<R, CatalogError>) {
     match result.and_then(|reply| serde_json::to_vec(&reply).map_err(|error| CatalogError::new(error.to_string()))) {
         Ok(body) => call.answer(body),
         Err(why) if call.body.starts_with(TYPED_PREFIX) => call.answer(encode_error(why)),

@@ -8,41 +8,41 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
+use shimai_io::files;
+use shimai_manager::Manager;
 
 use super::node::Node;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::volume_files;
-use crate::io::files;
-use crate::manager::Manager;
+use crate::host::error::RequestError;
+use crate::host::volume_files;
 
 /// The settings that a member needs even without its Raft log, stored in `listen.json`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::daemon) struct MemberFile {
+pub(crate) struct MemberFile {
     /// The addresses on which the member listens.
-    pub(in crate::daemon) listen: Vec<SocketAddr>,
+    pub(crate) listen: Vec<SocketAddr>,
     /// Whether the cluster uses the short (tight) timeouts. This is the same on all members.
-    pub(in crate::daemon) is_tight: bool,
+    pub(crate) is_tight: bool,
     /// The addresses of the other members, which this member contacts if its log is lost.
-    pub(in crate::daemon) others: Vec<SocketAddr>,
+    pub(crate) others: Vec<SocketAddr>,
     /// The resources that an operator has promoted outside the cluster. The manager does not run while there are any.
-    pub(in crate::daemon) alone: Vec<String>,
+    pub(crate) alone: Vec<String>,
     /// The member's former IP addresses that volumes may still have stored, each with the one that replaces it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(in crate::daemon) moved: BTreeMap<IpAddr, IpAddr>,
+    pub(crate) moved: BTreeMap<IpAddr, IpAddr>,
 }
 
 impl MemberFile {
-    pub(in crate::daemon) const FILE: &str = "listen.json";
+    pub(crate) const FILE: &str = "listen.json";
 
-    pub(in crate::daemon) fn read(node: &Node) -> Result<Self, RequestError> {
+    pub(crate) fn read(node: &Node) -> Result<Self, RequestError> {
         let path = directory(node).join(Self::FILE);
         let text = std::fs::read(&path).map_err(|error| cluster_error(format!("{}: {error}", path.display())))?;
         serde_json::from_slice(&text).map_err(|error| cluster_error(format!("{}: {error}", path.display())))
     }
 
     /// Changes the addresses on which the member listens. The IP addresses that are new replace those that go, in order.
-    pub(in crate::daemon) fn move_to(&mut self, addresses: &[SocketAddr]) {
+    pub(crate) fn move_to(&mut self, addresses: &[SocketAddr]) {
         let only_in = |one: &[SocketAddr], other: &[SocketAddr]| -> Vec<IpAddr> {
             one.iter().map(SocketAddr::ip).filter(|ip| other.iter().all(|it| it.ip() != *ip)).collect()
         };
@@ -53,7 +53,7 @@ impl MemberFile {
         self.listen = addresses.to_vec();
     }
 
-    pub(in crate::daemon) fn write(&self, node: &Node) -> Result<(), RequestError> {
+    pub(crate) fn write(&self, node: &Node) -> Result<(), RequestError> {
         let text = serde_json::to_vec(self).expect("addresses serialize as strings");
         let path = directory(node).join(Self::FILE);
         let is_made = DirBuilder::new().recursive(true).mode(0o700).create(directory(node));
@@ -64,12 +64,12 @@ impl MemberFile {
 }
 
 /// Returns the directory that holds the member's identity and Raft log.
-pub(in crate::daemon) fn directory(node: &Node) -> PathBuf {
+pub(crate) fn directory(node: &Node) -> PathBuf {
     node.state_dir().join("cluster")
 }
 
 /// Whether this node belongs to a cluster. One whose log is missing still does, and rejoins.
-pub(in crate::daemon) fn is_member(node: &Node) -> bool {
+pub(crate) fn is_member(node: &Node) -> bool {
     let exists = |name: &str| match std::fs::metadata(directory(node).join(name)) {
         Ok(_) => true,
         Err(error) => error.raw_os_error() == Some(nix::errno::Errno::EIO as i32),
@@ -78,12 +78,12 @@ pub(in crate::daemon) fn is_member(node: &Node) -> bool {
     exists("log") || exists("log-end") || MemberFile::read(node).is_ok_and(|member_file| !member_file.others.is_empty())
 }
 
-pub(in crate::daemon) fn cluster_error(message: String) -> RequestError {
+pub(crate) fn cluster_error(message: String) -> RequestError {
     RequestError::Cluster { message, is_usage: false, next: None }
 }
 
 /// Returns the warning that heads every status while a resource is promoted outside the cluster.
-pub(in crate::daemon) fn alone_warning(node: &Node) -> Option<String> {
+pub(crate) fn alone_warning(node: &Node) -> Option<String> {
     let alone = MemberFile::read(node).ok().map(|member_file| member_file.alone).filter(|alone| !alone.is_empty())?;
     let warning = format!(
         "WARNING: {} was promoted on this node outside the cluster: another node could serve it too, and no \
@@ -100,7 +100,7 @@ pub(in crate::daemon) fn alone_warning(node: &Node) -> Option<String> {
 }
 
 /// Returns the cluster manager, or the reason why none runs.
-pub(in crate::daemon) async fn manager(node: &Node) -> Result<Arc<Manager>, RequestError> {
+pub(crate) async fn manager(node: &Node) -> Result<Arc<Manager>, RequestError> {
     let manager = node.manager.read().await.clone();
     manager.ok_or_else(|| match is_member(node) {
         true => cluster_error(no_manager_message(node)),
@@ -113,14 +113,14 @@ pub(in crate::daemon) async fn manager(node: &Node) -> Result<Arc<Manager>, Requ
 }
 
 /// Returns the message that explains why this member's manager is not running.
-pub(in crate::daemon) fn no_manager_message(node: &Node) -> String {
+pub(crate) fn no_manager_message(node: &Node) -> String {
     let unknown = "the manager of this node is not running, or is waiting to rejoin the cluster; see the daemon's log";
     alone_warning(node).or_else(|| node.store_error.get()).unwrap_or_else(|| unknown.to_owned())
 }
 
 /// Why the manager does not run, while it is waiting for its store.
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct StoreProblem(Mutex<Option<String>>);
+pub(crate) struct StoreProblem(Mutex<Option<String>>);
 
 impl StoreProblem {
     fn lock(&self) -> MutexGuard<'_, Option<String>> {
@@ -131,12 +131,12 @@ impl StoreProblem {
         self.lock().clone()
     }
 
-    pub(in crate::daemon) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         *self.lock() = None;
     }
 
     /// Records the problem, and logs it if it is new.
-    pub(in crate::daemon) fn report(&self, problem: String) {
+    pub(crate) fn report(&self, problem: String) {
         if self.lock().replace(problem.clone()).as_ref() != Some(&problem) {
             tracing::error!("{problem}");
         }

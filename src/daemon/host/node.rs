@@ -4,33 +4,33 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use shimai_config::{Config, ResolveError};
+use shimai_control::Request;
+use shimai_io::interfaces;
+use shimai_manager::Manager;
 use tokio::sync::watch;
 
-use crate::config::{Config, ResolveError};
-use crate::control::Request;
-use crate::daemon::host::arguments::Arguments;
-use crate::daemon::host::certificates::Certificates;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::{config_files, volume_files};
-use crate::io::interfaces;
-use crate::manager::Manager;
+use crate::host::arguments::Arguments;
+use crate::host::certificates::Certificates;
+use crate::host::error::RequestError;
+use crate::host::{config_files, volume_files};
 
 /// This node, without its resources.
 #[derive(Debug)]
-pub(in crate::daemon) struct Node {
+pub(crate) struct Node {
     arguments: Arguments,
     name: String,
-    pub(in crate::daemon) certificates: Certificates,
+    pub(crate) certificates: Certificates,
     /// The cluster manager, while this node belongs to a cluster.
-    pub(in crate::daemon) manager: Arc<tokio::sync::RwLock<Option<Arc<Manager>>>>,
-    pub(in crate::daemon) store_error: super::membership::StoreProblem,
+    pub(crate) manager: Arc<tokio::sync::RwLock<Option<Arc<Manager>>>>,
+    pub(crate) store_error: super::membership::StoreProblem,
     /// The progress of the daemon's shutdown. A separate task performs it, because the client that requests it may
     /// disconnect.
-    pub(in crate::daemon) shutdown_phase: watch::Sender<ShutdownPhase>,
+    pub(crate) shutdown_phase: watch::Sender<ShutdownPhase>,
 }
 
 impl Node {
-    pub(in crate::daemon) fn new(arguments: Arguments, name: String, certificates: Certificates) -> Self {
+    pub(crate) fn new(arguments: Arguments, name: String, certificates: Certificates) -> Self {
         Self {
             arguments,
             name,
@@ -42,32 +42,32 @@ impl Node {
     }
 
     /// The daemon's command-line options.
-    pub(in crate::daemon) fn arguments(&self) -> &Arguments {
+    pub(crate) fn arguments(&self) -> &Arguments {
         &self.arguments
     }
 
     /// The node's name in the configuration.
-    pub(in crate::daemon) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
     /// The directory for state that must survive a restart.
-    pub(in crate::daemon) fn state_dir(&self) -> &Path {
+    pub(crate) fn state_dir(&self) -> &Path {
         &self.arguments.state_dir
     }
 
     /// The directory for sockets and other files that need not survive a reboot.
-    pub(in crate::daemon) fn run_dir(&self) -> &Path {
+    pub(crate) fn run_dir(&self) -> &Path {
         &self.arguments.run_dir
     }
 
     /// Returns the cluster manager without waiting. Returns `None` if there is none, or while it is starting.
-    pub(in crate::daemon) fn try_manager(&self) -> Option<Arc<Manager>> {
+    pub(crate) fn try_manager(&self) -> Option<Arc<Manager>> {
         self.manager.try_read().ok()?.clone()
     }
 
     /// Reads the configuration from the request's `path`, or else from the daemon's own file.
-    pub(in crate::daemon) fn config(&self, path: Option<&str>) -> Result<Config, RequestError> {
+    pub(crate) fn config(&self, path: Option<&str>) -> Result<Config, RequestError> {
         if self.arguments.arbiter {
             return Err(RequestError::NoConfiguration {
                 message: "this daemon is an arbiter (--arbiter), and has no volumes".into(),
@@ -86,7 +86,7 @@ impl Node {
     }
 
     /// Reads the configuration that defines a resource: the definition of a catalog volume, or else the daemon's file.
-    pub(in crate::daemon) fn config_for(&self, name: &str) -> Result<Config, RequestError> {
+    pub(crate) fn config_for(&self, name: &str) -> Result<Config, RequestError> {
         match volume_files::definition_path(self, name) {
             Some(path) => config_files::load(Some(&path)),
             None => self.config(None),
@@ -94,11 +94,7 @@ impl Node {
     }
 
     /// Like [`Self::config_for`], but a resource that is no catalog volume comes from the file that the request names.
-    pub(in crate::daemon) fn config_of_request(
-        &self,
-        request: &Request,
-        name: Option<&str>,
-    ) -> Result<Config, RequestError> {
+    pub(crate) fn config_of_request(&self, request: &Request, name: Option<&str>) -> Result<Config, RequestError> {
         match name.and_then(|name| volume_files::definition_path(self, name)) {
             Some(path) => config_files::load(Some(&path)),
             None => self.config(request.options.config.as_deref()),
@@ -106,7 +102,7 @@ impl Node {
     }
 
     /// Returns the names of the resources configured for this node, in file order. Fails if there are none.
-    pub(in crate::daemon) fn configured(&self, config: &Config) -> Result<Vec<String>, RequestError> {
+    pub(crate) fn configured(&self, config: &Config) -> Result<Vec<String>, RequestError> {
         let (mut ours, mut others) = (Vec::new(), BTreeSet::new());
         for resource in config.resources() {
             match config.resolve(&resource.name, &self.name) {
@@ -132,7 +128,7 @@ impl Node {
 
 /// The phase of the daemon's shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::daemon) enum ShutdownPhase {
+pub(crate) enum ShutdownPhase {
     /// No shutdown was requested.
     NotRequested,
     /// Shutdown has started, and no more resources are brought up.

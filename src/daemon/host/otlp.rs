@@ -11,13 +11,13 @@ use tokio::net::TcpStream;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OtlpEndpoint {
     /// The OTLP collector's address, as `HOST:PORT`.
-    pub(in crate::daemon) address: String,
+    pub(crate) address: String,
     path: String,
 }
 
 impl OtlpEndpoint {
     /// Parses the collector's base URL, which all OTLP signals share, and appends `/v1/metrics`.
-    pub(in crate::daemon) fn parse(url: &str) -> anyhow::Result<Self> {
+    pub(crate) fn parse(url: &str) -> anyhow::Result<Self> {
         let is_plain = |it: &Uri| it.scheme_str() == Some("http") && it.port().is_some() && !url.contains(['@', '?']);
         let url = url.parse().ok().filter(is_plain).context(
             "expected http://HOST:PORT[/PATH], such as http://localhost:4318; for TLS or passwords, use a \
@@ -27,7 +27,7 @@ impl OtlpEndpoint {
         Ok(Self { address, path: format!("{}/v1/metrics", url.path().trim_end_matches('/')) })
     }
 
-    pub(in crate::daemon) async fn post(&self, body: String) -> anyhow::Result<()> {
+    pub(crate) async fn post(&self, body: String) -> anyhow::Result<()> {
         let request = Request::post(&self.path).header(HOST, &self.address).header(CONTENT_TYPE, "application/json");
         let (mut sender, connection) = http1::handshake(TokioIo::new(TcpStream::connect(&self.address).await?)).await?;
         let response = sender.send_request(request.body(body)?);

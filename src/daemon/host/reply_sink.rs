@@ -2,16 +2,15 @@
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use shimai_control::{LINE_BYTES_MAX, Response};
 use tokio::sync::mpsc;
 
-use crate::control::{LINE_BYTES_MAX, Response};
-
 /// The number of output lines that are buffered for a client before the verb blocks.
-pub(in crate::daemon) const LINES_MAX: usize = 64;
+pub(crate) const LINES_MAX: usize = 64;
 
 /// The sink for a verb's output before its final response. It also records what the verb is waiting for.
 #[derive(Debug)]
-pub(in crate::daemon) struct ReplySink {
+pub(crate) struct ReplySink {
     lines: mpsc::Sender<Response>,
     waited_for: Mutex<String>,
     /// The sinks of the concurrent subtasks. Each entry is valid while its subtask runs.
@@ -20,18 +19,18 @@ pub(in crate::daemon) struct ReplySink {
 
 impl ReplySink {
     /// Creates the sink for one request. `what` is the initial description for a timeout message.
-    pub(in crate::daemon) fn new(lines: mpsc::Sender<Response>, what: impl Into<String>) -> Self {
+    pub(crate) fn new(lines: mpsc::Sender<Response>, what: impl Into<String>) -> Self {
         Self { lines, waited_for: Mutex::new(what.into()), parts: Mutex::default() }
     }
 
     /// Creates a sink that discards all output.
-    pub(in crate::daemon) fn discarding() -> Self {
+    pub(crate) fn discarding() -> Self {
         let (lines, _) = mpsc::channel(1);
         Self::new(lines, "")
     }
 
     /// Creates a sink for one of several concurrent subtasks, and the receiver for its lines.
-    pub(in crate::daemon) fn part(&self, what: impl Into<String>) -> (Arc<Self>, mpsc::Receiver<Response>) {
+    pub(crate) fn part(&self, what: impl Into<String>) -> (Arc<Self>, mpsc::Receiver<Response>) {
         let (lines, arrived) = mpsc::channel(LINES_MAX);
         let part = Arc::new(Self::new(lines, what));
         self.parts.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&part));
@@ -39,17 +38,17 @@ impl ReplySink {
     }
 
     /// Sends a line to the client, and ignores a client that has disconnected.
-    pub(in crate::daemon) async fn send(&self, response: Response) {
+    pub(crate) async fn send(&self, response: Response) {
         let _ = self.lines.send(response).await;
     }
 
     /// Records what the verb is now waiting for, for use in a timeout message.
-    pub(in crate::daemon) fn set_waiting_for(&self, what: impl Into<String>) {
+    pub(crate) fn set_waiting_for(&self, what: impl Into<String>) {
         *self.waited_for.lock().unwrap_or_else(PoisonError::into_inner) = what.into();
     }
 
     /// Returns what each unfinished subtask is waiting for, or else what this verb itself is waiting for.
-    pub(in crate::daemon) fn waited_for(&self) -> String {
+    pub(crate) fn waited_for(&self) -> String {
         let parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
         let parts: Vec<String> = parts.iter().filter_map(Weak::upgrade).map(|part| part.waited_for()).collect();
         if parts.is_empty() {
@@ -63,7 +62,7 @@ impl ReplySink {
 const PART_BYTES_MAX: usize = LINE_BYTES_MAX / 4;
 
 /// Sends a value as JSON, in several parts if it is large.
-pub(in crate::daemon) async fn send_json(value: &(impl serde::Serialize + Sync), out: &ReplySink) {
+pub(crate) async fn send_json(value: &(impl serde::Serialize + Sync), out: &ReplySink) {
     let json = serde_json::to_string(value).expect("all keys are text");
     for part in parts(&json, PART_BYTES_MAX) {
         out.send(Response::Text(part.to_owned())).await;

@@ -4,29 +4,29 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::node::Node;
-use crate::daemon::host::membership;
+use crate::host::membership;
 
 /// The comment line that marks a definition whose link uses the members' certificates. The daemon reads it from the
 /// file, because it must also be able to start the volume while no cluster manager runs.
-pub(in crate::daemon) const MEMBER_TLS_LINE: &str = "    # The link uses the certificates of the cluster members.";
+pub(crate) const MEMBER_TLS_LINE: &str = "    # The link uses the certificates of the cluster members.";
 
-pub(in crate::daemon) fn directory(state_dir: &Path) -> PathBuf {
+pub(crate) fn directory(state_dir: &Path) -> PathBuf {
     state_dir.join("volumes")
 }
 
-pub(in crate::daemon) fn path(state_dir: &Path, name: &str, extension: &str) -> PathBuf {
+pub(crate) fn path(state_dir: &Path, name: &str, extension: &str) -> PathBuf {
     directory(state_dir).join(format!("{name}.{extension}"))
 }
 
 /// Returns the path of the definition, if `name` is a catalog volume with a copy on this node.
-pub(in crate::daemon) fn definition_path(node: &Node, name: &str) -> Option<PathBuf> {
+pub(crate) fn definition_path(node: &Node, name: &str) -> Option<PathBuf> {
     let path = path(node.state_dir(), name, "res");
     // The name can come from a client.
     (!name.contains('/') && path.exists() && membership::is_member(node)).then_some(path)
 }
 
 /// Returns the sorted names of the catalog volumes that have a definition on this node.
-pub(in crate::daemon) fn defined_names(node: &Node) -> Vec<String> {
+pub(crate) fn defined_names(node: &Node) -> Vec<String> {
     let entries = fs::read_dir(directory(node.state_dir())).into_iter().flatten().flatten();
     let name = |entry: fs::DirEntry| Some(entry.file_name().to_str()?.strip_suffix(".res")?.to_owned());
     let mut names: Vec<String> = entries.filter_map(name).collect();
@@ -35,12 +35,12 @@ pub(in crate::daemon) fn defined_names(node: &Node) -> Vec<String> {
 }
 
 /// Whether `name` is a catalog volume whose link uses the members' certificates.
-pub(in crate::daemon) fn uses_member_tls(node: &Node, name: &str) -> bool {
+pub(crate) fn uses_member_tls(node: &Node, name: &str) -> bool {
     let text = definition_path(node, name).and_then(|path| fs::read_to_string(path).ok());
     text.is_some_and(|text| text.lines().any(|line| line == MEMBER_TLS_LINE))
 }
 
 /// The command that may have replaced or removed the disk of a volume's definition without this node's knowledge.
-pub(in crate::daemon) fn stopped_for(node: &Node, name: &str) -> Option<String> {
+pub(crate) fn stopped_for(node: &Node, name: &str) -> Option<String> {
     definition_path(node, name).and_then(|_| fs::read_to_string(path(node.state_dir(), name, "stopped")).ok())
 }

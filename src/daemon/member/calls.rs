@@ -5,21 +5,21 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
+use shimai_cluster::catalog::{CATALOG_LEVEL, CatalogError};
+use shimai_io::task::{spawn, spawn_blocking};
+use shimai_manager::consensus::MemberCall;
+use shimai_manager::{CATALOG_LEVEL_REQUEST, DEFINITION_REQUEST};
 use tokio::sync::mpsc;
 
 use super::node::Node;
 use super::volume_definitions;
-use crate::cluster::catalog::{CATALOG_LEVEL, CatalogError};
-use crate::daemon::host::member_calls::{TYPED_PREFIX, reply};
-use crate::daemon::monitoring::{health, summary};
-use crate::daemon::resources::rollout::{ActiveRollouts, PhaseRequest};
-use crate::daemon::resources::{multi_copy, nbd_ports};
-use crate::daemon::storage::forward::ForwardedJobs;
-use crate::daemon::storage::{adopt, export_port, forward, probe, users};
-use crate::daemon::storage::{pools, schedules, snapshots};
-use crate::io::task::{spawn, spawn_blocking};
-use crate::manager::consensus::MemberCall;
-use crate::manager::{CATALOG_LEVEL_REQUEST, DEFINITION_REQUEST};
+use crate::host::member_calls::{TYPED_PREFIX, reply};
+use crate::monitoring::{health, summary};
+use crate::resources::rollout::{ActiveRollouts, PhaseRequest};
+use crate::resources::{multi_copy, nbd_ports};
+use crate::storage::forward::ForwardedJobs;
+use crate::storage::{adopt, export_port, forward, probe, users};
+use crate::storage::{pools, schedules, snapshots};
 
 /// What another member asks for. A `String` is the name of the resource or pool.
 enum Request {
@@ -78,7 +78,7 @@ pub(super) async fn serve(node: Weak<Node>, mut calls: mpsc::UnboundedReceiver<M
     while let Some((call, node)) = calls.recv().await.zip(node.upgrade()) {
         match Request::decode(&call.body) {
             Some(request) => dispatch(node, request, call, &mut rollouts, &mut jobs),
-            None => call.refuse(crate::daemon::host::member_calls::UNSUPPORTED),
+            None => call.refuse(crate::host::member_calls::UNSUPPORTED),
         }
     }
 }

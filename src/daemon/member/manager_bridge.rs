@@ -6,23 +6,23 @@
 
 use std::sync::Arc;
 
+use shimai_cluster::controller::volumes::ReplicaEvent;
+use shimai_control::Verb;
+use shimai_engine::ManagerEvent;
+use shimai_io::task::spawn;
+use shimai_manager::VolumeRequest;
+use shimai_orders::{Indices, VolumeAction};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
 use super::node::Node;
-use crate::cluster::controller::volumes::ReplicaEvent;
-use crate::control::Verb;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::indices::{Indices, VolumeAction};
-use crate::daemon::resources::operate;
-use crate::daemon::settings::ManagerLink;
-use crate::engine::ManagerEvent;
-use crate::io::task::spawn;
-use crate::manager::VolumeRequest;
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
+use crate::resources::operate;
+use crate::settings::ManagerLink;
 
 /// Runs the manager's orders and forwards resource events to it, until the manager stops.
-pub(in crate::daemon) async fn run(
+pub(crate) async fn run(
     node: Arc<Node>,
     mut requests: UnboundedReceiver<VolumeRequest>,
     events: UnboundedSender<ReplicaEvent>,
@@ -74,7 +74,7 @@ fn spawn_and_reply(
 async fn start(node: Arc<Node>, name: String, manager_link: ManagerLink) -> Result<(), RequestError> {
     let out = ReplySink::discarding();
     let _guard = node.resource_locks.acquire(&name, Verb::Up, &out).await;
-    crate::daemon::storage::volumes::before_start(&node, &name).await?;
+    crate::storage::volumes::before_start(&node, &name).await?;
     let config = node.config_for(&name)?;
     if node.has_grants(&name) != Some(manager_link.has_grants) {
         // Restart a resource that was brought up manually, because it would reply to clients without checking a grant.

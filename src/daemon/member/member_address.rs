@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
-use crate::daemon::host::error::RequestError;
+use crate::host::error::RequestError;
 
 /// Returns the only address among `all` that other machines can reach, or `None` if there is none. Fails if there are
 /// several, because the wrong network would only be noticed at the first join.
-pub(in crate::daemon) fn only_reachable(mut all: Vec<IpAddr>) -> Result<Option<IpAddr>, RequestError> {
+pub(crate) fn only_reachable(mut all: Vec<IpAddr>) -> Result<Option<IpAddr>, RequestError> {
     all.retain(|address| match address {
         IpAddr::V4(address) => !address.is_loopback() && !address.is_link_local(),
         IpAddr::V6(address) => !address.is_loopback() && !address.is_unicast_link_local(),

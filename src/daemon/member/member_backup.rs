@@ -9,19 +9,19 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use shimai_io::files;
 
-use crate::daemon::host::membership::MemberFile;
-use crate::io::files;
+use crate::host::membership::MemberFile;
 
 /// The name of the copy in the member's directory.
-pub(in crate::daemon) const FILE: &str = "identity-backup.json";
+pub(crate) const FILE: &str = "identity-backup.json";
 
 /// Files that only `cluster rebuild` changes after a member has joined. An arbiter has no `authority.key`.
 const CREDENTIALS: [&str; 4] = ["member.key", "member.pem", "authority.pem", "authority.key"];
 
 /// The contents of each file, by name.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::daemon) struct IdentityBackup {
+pub(crate) struct IdentityBackup {
     files: BTreeMap<String, String>,
     /// Of each name and its contents, in the order of the names.
     crc32c: u32,
@@ -36,7 +36,7 @@ impl std::fmt::Debug for IdentityBackup {
 
 impl IdentityBackup {
     /// Copies the files as they are now.
-    pub(in crate::daemon) fn take(dir: &Path) -> io::Result<Self> {
+    pub(crate) fn take(dir: &Path) -> io::Result<Self> {
         let mut files = BTreeMap::new();
         for name in CREDENTIALS.into_iter().chain([MemberFile::FILE]) {
             match fs::read_to_string(dir.join(name)) {
@@ -48,17 +48,17 @@ impl IdentityBackup {
     }
 
     /// Reads the stored copy. `None` if it is missing or damaged.
-    pub(in crate::daemon) fn load(dir: &Path) -> Option<Self> {
+    pub(crate) fn load(dir: &Path) -> Option<Self> {
         let backup: Self = serde_json::from_slice(&fs::read(dir.join(FILE)).ok()?).ok()?;
         (backup.crc32c == checksum(&backup.files)).then_some(backup)
     }
 
-    pub(in crate::daemon) fn save(&self, dir: &Path) -> io::Result<()> {
+    pub(crate) fn save(&self, dir: &Path) -> io::Result<()> {
         files::replace_privately(&dir.join(FILE), &serde_json::to_vec(self)?)
     }
 
     /// Rewrites each credential that differs from the copy, and the addresses if they cannot be read.
-    pub(in crate::daemon) fn restore(&self, dir: &Path) -> io::Result<()> {
+    pub(crate) fn restore(&self, dir: &Path) -> io::Result<()> {
         for name in CREDENTIALS.into_iter().chain([MemberFile::FILE]) {
             let (path, Some(text)) = (dir.join(name), self.files.get(name)) else { continue };
             let is_good = |found: Vec<u8>| match name {

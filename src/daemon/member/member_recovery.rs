@@ -18,20 +18,21 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use shimai_cluster::grants::SELF_STOP_TIMEOUT;
+use shimai_cluster::report::timeline::format_event;
+use shimai_io::task::spawn_blocking;
+use shimai_io::watched::{WatchReceiver, Watched};
+use shimai_io::{date::date, files};
+use shimai_manager::consensus::NewAddresses;
+use shimai_manager::{Manager, joining};
+
 use super::member_backup::IdentityBackup;
 use super::node::Node;
-use crate::cluster::grants::SELF_STOP_TIMEOUT;
-use crate::cluster::report::timeline::format_event;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::membership::directory;
-use crate::daemon::host::membership::{MemberFile, StoreProblem};
-use crate::daemon::host::node::ShutdownPhase;
-use crate::daemon::member;
-use crate::io::task::spawn_blocking;
-use crate::io::watched::{WatchReceiver, Watched};
-use crate::io::{date::date, files};
-use crate::manager::consensus::NewAddresses;
-use crate::manager::{Manager, joining};
+use crate::host::error::RequestError;
+use crate::host::membership::directory;
+use crate::host::membership::{MemberFile, StoreProblem};
+use crate::host::node::ShutdownPhase;
+use crate::member;
 
 /// The pause before the store, or a rejoin, is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -51,7 +52,7 @@ const PROBE_BYTES: usize = 128 << 10;
 
 /// The result of an attempt to start the manager.
 #[derive(Debug)]
-pub(in crate::daemon) enum StartOutcome {
+pub(crate) enum StartOutcome {
     Running(Weak<Manager>),
     /// The store cannot be read or written for this reason. Its contents may be intact.
     Unusable(String),
@@ -61,11 +62,11 @@ pub(in crate::daemon) enum StartOutcome {
 
 /// The state of the task that supervises the manager.
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct StoreRecovery {
+pub(crate) struct StoreRecovery {
     /// Held while the member's files are restored.
     supervisor: Mutex<Supervisor>,
     /// Held during `cluster rebuild` and `cluster readdress`.
-    pub(in crate::daemon) commands: tokio::sync::Mutex<()>,
+    pub(crate) commands: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -77,7 +78,7 @@ struct Supervisor {
 
 impl StoreRecovery {
     /// Ends the current supervisor, and returns the number of the next one.
-    pub(in crate::daemon) fn next_supervisor_id(&self, store_error: &StoreProblem) -> u64 {
+    pub(crate) fn next_supervisor_id(&self, store_error: &StoreProblem) -> u64 {
         let mut supervisor = lock_ignoring_poison(&self.supervisor);
         *supervisor = Supervisor { supervisor_id: supervisor.supervisor_id + 1, backup: None };
         store_error.clear();
@@ -87,7 +88,7 @@ impl StoreRecovery {
 
 /// Restores damaged credentials from their copy, and updates the copy. A first copy is made only of files that the manager has
 /// accepted.
-pub(in crate::daemon) fn repair_files(node: &Node, supervisor_id: u64, are_accepted: bool) -> io::Result<()> {
+pub(crate) fn repair_files(node: &Node, supervisor_id: u64, are_accepted: bool) -> io::Result<()> {
     let mut supervisor = lock_ignoring_poison(&node.recovery.supervisor);
     if supervisor.supervisor_id != supervisor_id {
         return Ok(());
@@ -112,7 +113,7 @@ pub(super) fn edit_member_file(node: &Node, change: impl FnOnce(&mut MemberFile)
 }
 
 /// Restarts the manager as often as necessary. Ends when the manager is stopped on request.
-pub(in crate::daemon) async fn supervise(node: Arc<Node>, supervisor_id: u64, mut outcome: StartOutcome) {
+pub(crate) async fn supervise(node: Arc<Node>, supervisor_id: u64, mut outcome: StartOutcome) {
     let is_wanted = || {
         lock_ignoring_poison(&node.recovery.supervisor).supervisor_id == supervisor_id
             && node.shutdown_phase.current() == ShutdownPhase::NotRequested

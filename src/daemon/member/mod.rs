@@ -21,26 +21,26 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_cluster::commands::Hazard;
+use shimai_cluster::grants::LeaseTiming;
+use shimai_io::device_stack;
+use shimai_io::task::{boxed, spawn};
+use shimai_io::watched::Watched;
+use shimai_manager::agents::AgentHost;
+use shimai_manager::consensus::{self, StartError};
+use shimai_manager::joining::StoreError;
+use shimai_manager::{Manager, Settings};
+use shimai_replica::event::Command;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::JoinSet;
 
 use self::member_recovery::StartOutcome;
 use self::node::Node;
-use crate::cluster::commands::Hazard;
-use crate::cluster::grants::LeaseTiming;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::membership::{MemberFile, cluster_error, directory, is_member};
-use crate::daemon::host::node::ShutdownPhase;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::resources::operate;
-use crate::io::device_stack;
-use crate::io::task::{boxed, spawn};
-use crate::io::watched::Watched;
-use crate::manager::agents::AgentHost;
-use crate::manager::consensus::{self, StartError};
-use crate::manager::joining::StoreError;
-use crate::manager::{Manager, Settings};
-use crate::replica::event::Command;
+use crate::host::error::RequestError;
+use crate::host::membership::{MemberFile, cluster_error, directory, is_member};
+use crate::host::node::ShutdownPhase;
+use crate::host::reply_sink::ReplySink;
+use crate::resources::operate;
 
 /// How long a Primary without a manager may take to step down cleanly.
 const DEMOTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -104,7 +104,7 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
             "a volume is served outside the cluster on this node, or the daemon is shutting down".into(),
         ));
     }
-    crate::daemon::host::crash_point::init(node.run_dir());
+    crate::host::crash_point::init(node.run_dir());
     let (volume_requests, orders) = unbounded_channel();
     let (event_sender, replica_events) = unbounded_channel();
     let (rollouts, rollout_calls) = unbounded_channel();
@@ -122,7 +122,7 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
     if let ended @ 1.. = host.end_leftovers() {
         tracing::warn!("killed {ended} agents that a previous daemon left running");
     }
-    crate::daemon::storage::snapshots::thaw_leftovers(node.run_dir());
+    crate::storage::snapshots::thaw_leftovers(node.run_dir());
     let installed = std::env::current_exe().and_then(|program| host.provide_tools(&program));
     if let Err(error) = installed {
         tracing::warn!("cannot create the Pacemaker tools for agents in {}: {error}", host.tools.display());
@@ -161,7 +161,7 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
         }
         Err(error) => return Err(cluster_error(error.to_string())),
     };
-    node.resync_hook.get_or_init(|| crate::daemon::storage::snapshots::resync_hook(node));
+    node.resync_hook.get_or_init(|| crate::storage::snapshots::resync_hook(node));
     node.copy_manager.set(&manager);
     // Lease renewals reach the volumes through this task, so it must not wait for a worker that computes a status report.
     let (runtime, orders) =
@@ -172,17 +172,17 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
         return Err(RequestError::System { action: "start a thread for the cluster manager".into(), source });
     }
     spawn(calls::serve(Arc::downgrade(node), rollout_calls));
-    spawn(crate::daemon::storage::volumes::run(Arc::downgrade(node), Arc::downgrade(&manager)));
-    spawn(crate::daemon::storage::volumes::keep_descriptions(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::storage::volumes::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::storage::volumes::keep_descriptions(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(readdress::move_replication_addresses(Arc::downgrade(node), Arc::downgrade(&manager)));
-    spawn(crate::daemon::resources::clients::run(Arc::downgrade(node), Arc::downgrade(&manager)));
-    spawn(crate::daemon::storage::export_port::run(Arc::downgrade(node), Arc::downgrade(&manager)));
-    spawn(crate::daemon::storage::attachments::run(Arc::downgrade(node), Arc::downgrade(&manager)));
-    spawn(crate::daemon::storage::snapshots::run(Arc::downgrade(node), Arc::downgrade(&manager)));
-    spawn(crate::daemon::storage::restores::undo::run(Arc::downgrade(node), Arc::downgrade(&manager)));
-    spawn(crate::daemon::storage::schedules::run(Arc::downgrade(node), Arc::downgrade(&manager)));
-    spawn(crate::daemon::storage::operations::advance_operations(Arc::downgrade(&manager)));
-    spawn(crate::daemon::resources::nbd_ports::share(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::resources::clients::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::storage::export_port::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::storage::attachments::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::storage::snapshots::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::storage::restores::undo::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::storage::schedules::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::storage::operations::advance_operations(Arc::downgrade(&manager)));
+    spawn(crate::resources::nbd_ports::share(Arc::downgrade(node), Arc::downgrade(&manager)));
     Ok(StartOutcome::Running(Arc::downgrade(manager_slot.insert(manager))))
 }
 
@@ -223,7 +223,7 @@ async fn bring_down(node: Arc<Node>, name: String) -> Result<(), RequestError> {
 pub(super) async fn hand_over(node: &Node) {
     let manager = node.manager.read().await.clone();
     if let Some(manager) = manager {
-        crate::daemon::storage::attachments::flush_all(node).await;
+        crate::storage::attachments::flush_all(node).await;
         manager.hand_over().await;
     }
 }

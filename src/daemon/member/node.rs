@@ -3,19 +3,19 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::daemon::member::member_recovery::StoreRecovery;
-use crate::daemon::monitoring;
+use crate::member::member_recovery::StoreRecovery;
+use crate::monitoring;
 
 /// This node with all its parts.
 #[derive(Debug)]
-pub(in crate::daemon) struct Node {
+pub(crate) struct Node {
     below: Arc<monitoring::node::Node>,
     /// What restarts the manager after its store has failed.
-    pub(in crate::daemon) recovery: StoreRecovery,
-    pub(in crate::daemon) replacement: super::replacement::Replacement,
+    pub(crate) recovery: StoreRecovery,
+    pub(crate) replacement: super::replacement::Replacement,
     pub(super) readiness: super::readiness::Readiness,
     /// Each `node evacuate` that runs for a client holds a read lock, so that this daemon does not also resume it.
-    pub(in crate::daemon) evacuations: tokio::sync::RwLock<()>,
+    pub(crate) evacuations: tokio::sync::RwLock<()>,
 }
 
 impl Deref for Node {
@@ -27,7 +27,7 @@ impl Deref for Node {
 }
 
 impl Node {
-    pub(in crate::daemon) fn new(below: monitoring::node::Node) -> Self {
+    pub(crate) fn new(below: monitoring::node::Node) -> Self {
         Self {
             below: Arc::new(below),
             evacuations: tokio::sync::RwLock::default(),

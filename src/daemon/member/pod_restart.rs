@@ -5,19 +5,19 @@
 
 use std::time::Duration;
 
+use shimai_cluster::controller::REPLACEMENT_TIMEOUT;
+use shimai_engine::ResumeFile;
+use shimai_io::clock;
+use shimai_io::task::boxed;
+use shimai_manager::agents::{flush_device, local_devices, stop_file_system_calls};
+use shimai_model::time::Instant;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::node::Node;
 use super::replacement::{self, STEP_TIMEOUT, handed_resource, running_resources};
-use crate::cluster::controller::REPLACEMENT_TIMEOUT;
-use crate::daemon::devices::resume::{self, Handover};
-use crate::daemon::host::membership;
-use crate::engine::ResumeFile;
-use crate::io::clock;
-use crate::io::task::boxed;
-use crate::manager::agents::{flush_device, local_devices, stop_file_system_calls};
-use crate::model::time::Instant;
+use crate::devices::resume::{self, Handover};
+use crate::host::membership;
 
 /// How long the preparation may take. The devices are served meanwhile.
 const PREPARATION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -25,7 +25,7 @@ const PREPARATION_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Ends this daemon's work, and leaves its devices waiting.
-pub(in crate::daemon) async fn hand_over(node: &Node) {
+pub(crate) async fn hand_over(node: &Node) {
     if let Some(deadline) = announce(node).await {
         tracing::info!("leaving the resources and block devices to the next daemon");
         return replacement::hand_over(node, deadline).await;
@@ -35,7 +35,7 @@ pub(in crate::daemon) async fn hand_over(node: &Node) {
 }
 
 /// Waits for what the exit should not interrupt. Call it before [`hand_over`].
-pub(in crate::daemon) async fn prepare(node: &Node) {
+pub(crate) async fn prepare(node: &Node) {
     let prepared = async {
         // The takeover has logged its failures.
         let _ = resume::wait(node, None).await;

@@ -7,22 +7,23 @@
 
 use std::sync::Arc;
 
+use shimai_cluster::catalog::OldData;
+use shimai_cluster::state::ClusterState;
+use shimai_config::Resource;
+use shimai_io::watched::Watched;
+use shimai_manager::Manager;
+use shimai_model::state::DiskState;
+use shimai_replica::event::Command;
+
 use super::node::Node;
-use crate::cluster::catalog::OldData;
-use crate::cluster::state::ClusterState;
-use crate::config::Resource;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::membership::cluster_error;
-use crate::daemon::host::membership::{MemberFile, alone_warning};
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::host::volume_files;
-use crate::daemon::member;
-use crate::daemon::resources::operate;
-use crate::daemon::storage::volumes;
-use crate::io::watched::Watched;
-use crate::manager::Manager;
-use crate::model::state::DiskState;
-use crate::replica::event::Command;
+use crate::host::error::RequestError;
+use crate::host::membership::cluster_error;
+use crate::host::membership::{MemberFile, alone_warning};
+use crate::host::reply_sink::ReplySink;
+use crate::host::volume_files;
+use crate::member;
+use crate::resources::operate;
+use crate::storage::volumes;
 
 /// Refuses a catalog volume whose definition names a disk that the log has since made a snapshot, or discarded.
 fn check_disk_is_current(state: &ClusterState, node: &str, resource: &Resource) -> Result<(), RequestError> {
@@ -47,11 +48,7 @@ fn check_disk_is_current(state: &ClusterState, node: &str, resource: &Resource) 
 
 /// Stops the manager and force-promotes `resource` outside the cluster. `lost` lists the members that the operator
 /// confirms are off.
-pub(in crate::daemon) async fn promote(
-    node: &Arc<Node>,
-    resource: &str,
-    lost: &[String],
-) -> Result<String, RequestError> {
+pub(crate) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -> Result<String, RequestError> {
     let (config, out) = (node.config_for(resource)?, ReplySink::discarding());
     let resolved = node.resolve(&config, resource)?;
     let manager = node.manager.read().await.clone();
@@ -128,7 +125,7 @@ fn check_allowed(manager: &Manager, resource: &str, lost: &[String]) -> Result<(
 
 /// Brings down the resources that were promoted outside the cluster, and restarts the manager, which then controls all
 /// volumes again.
-pub(in crate::daemon) async fn resume(node: &Arc<Node>) -> Result<String, RequestError> {
+pub(crate) async fn resume(node: &Arc<Node>) -> Result<String, RequestError> {
     if alone_warning(node).is_none() {
         return Err(cluster_error("no volume was promoted outside the cluster on this node".into()));
     }

@@ -4,25 +4,25 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use shimai_cluster::catalog::{self, CatalogError, Edit};
+use shimai_cluster::state::ClusterState;
+use shimai_io::task::{spawn, spawn_blocking};
+use shimai_manager::Manager;
+use shimai_manager::consensus::NewAddresses;
+use shimai_manager::joining::StoppedMember;
 use tokio::time::{sleep, timeout};
 
 use super::member_recovery::edit_member_file;
 use super::node::Node;
-use crate::cluster::catalog::{self, CatalogError, Edit};
-use crate::cluster::state::ClusterState;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::membership::{MemberFile, alone_warning, cluster_error, directory};
-use crate::io::task::{spawn, spawn_blocking};
-use crate::manager::Manager;
-use crate::manager::consensus::NewAddresses;
-use crate::manager::joining::StoppedMember;
+use crate::host::error::RequestError;
+use crate::host::membership::{MemberFile, alone_warning, cluster_error, directory};
 
 /// How long the command waits for the log to record this node's addresses. It covers a few elections.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Stores the addresses, and starts the manager if it could not listen. Returns the output, and whether anything has changed.
-pub(in crate::daemon) async fn readdress(node: &Arc<Node>, new: NewAddresses) -> Result<(String, bool), RequestError> {
+pub(crate) async fn readdress(node: &Arc<Node>, new: NewAddresses) -> Result<(String, bool), RequestError> {
     let (dir, name, manager) = (directory(node), node.name(), node.manager.read().await.clone());
     // A member with a damaged log needs the addresses in order to rejoin.
     let state = match &manager {

@@ -5,13 +5,14 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use shimai_cluster::catalog;
+use shimai_cluster::state::ClusterState;
+use shimai_io::clock;
+use shimai_model::state::DiskState;
+use shimai_model::time::Instant;
+
 use super::node::Node;
-use crate::cluster::catalog;
-use crate::cluster::state::ClusterState;
-use crate::daemon::host::membership;
-use crate::io::clock;
-use crate::model::state::DiskState;
-use crate::model::time::Instant;
+use crate::host::membership;
 
 /// How long copies are waited for without progress. A failed disk must not block the upgrade of the other nodes.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,7 +33,7 @@ pub(super) enum NotReady {
 
 /// What the earlier checks have found.
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct Readiness(Mutex<CatchUp>);
+pub(crate) struct Readiness(Mutex<CatchUp>);
 
 impl Readiness {
     fn lock(&self) -> MutexGuard<'_, CatchUp> {

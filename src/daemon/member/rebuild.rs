@@ -8,29 +8,29 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_api::build;
+use shimai_cluster::catalog::{SurvivingCopy, SurvivingDisk, Survivor};
+use shimai_cluster::state::{ClusterState, MemberKind};
+use shimai_config::{Config, MemoryFiles};
+use shimai_io::date::date;
+use shimai_io::task::{boxed, spawn_blocking};
+use shimai_io::watched::Watched;
+use shimai_manager::Manager;
+use shimai_manager::consensus::PathState;
+use shimai_manager::joining::StoppedMember;
+use shimai_metadata::superblock::DeviceFlags;
+use shimai_model::units::SECTOR_BYTES;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::member_recovery::edit_member_file;
 use super::node::Node;
 use super::{member_backup, readdress};
-use crate::api::build;
-use crate::cluster::catalog::{SurvivingCopy, SurvivingDisk, Survivor};
-use crate::cluster::state::{ClusterState, MemberKind};
-use crate::config::{Config, MemoryFiles};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::membership::{self, MemberFile, cluster_error, directory};
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::resources::{generation_ids, operate};
-use crate::daemon::storage::volumes::definition;
-use crate::io::date::date;
-use crate::io::task::{boxed, spawn_blocking};
-use crate::io::watched::Watched;
-use crate::manager::Manager;
-use crate::manager::consensus::PathState;
-use crate::manager::joining::StoppedMember;
-use crate::metadata::superblock::DeviceFlags;
-use crate::model::units::SECTOR_BYTES;
+use crate::host::error::RequestError;
+use crate::host::membership::{self, MemberFile, cluster_error, directory};
+use crate::host::reply_sink::ReplySink;
+use crate::resources::{generation_ids, operate};
+use crate::storage::volumes::definition;
 
 /// How long the other members get to connect, or to time out. It is above the longest pause between two attempts.
 const CONTACT_TIME: Duration = Duration::from_secs(3);
@@ -38,7 +38,7 @@ const CONTACT_TIME: Duration = Duration::from_secs(3);
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Describes what a rebuild on this node would keep.
-pub(in crate::daemon) async fn preview(node: &Node) -> Result<String, RequestError> {
+pub(crate) async fn preview(node: &Node) -> Result<String, RequestError> {
     let state = local_state(node).await?;
     let (name, last) = (&state.name, state.timeline.after(0).next_back().map_or(0, |event| event.at.0));
     let mut lines = vec![format!("the last event in this node's log is from {}", date(last))];
@@ -48,11 +48,7 @@ pub(in crate::daemon) async fn preview(node: &Node) -> Result<String, RequestErr
 }
 
 /// Rebuilds the cluster `name`. `addresses` is empty if this node keeps its own.
-pub(in crate::daemon) async fn rebuild(
-    node: &Arc<Node>,
-    name: &str,
-    addresses: Vec<SocketAddr>,
-) -> Result<String, RequestError> {
+pub(crate) async fn rebuild(node: &Arc<Node>, name: &str, addresses: Vec<SocketAddr>) -> Result<String, RequestError> {
     let (state, file) = (local_state(node).await?, MemberFile::read(node)?);
     if state.name != name {
         return Err(cluster_error(format!("this node belongs to cluster {:?}, not {name:?}", state.name)));
@@ -108,7 +104,7 @@ fn refusal(message: String, next: &str) -> RequestError {
 async fn retire(manager: &Manager) -> Result<(), RequestError> {
     sleep(CONTACT_TIME).await;
     check_is_alone(manager)?;
-    let deadline = Instant::now() + 2 * crate::cluster::grants::SELF_STOP_TIMEOUT;
+    let deadline = Instant::now() + 2 * shimai_cluster::grants::SELF_STOP_TIMEOUT;
     while !manager.retire().await {
         check_is_alone(manager)?;
         if Instant::now() >= deadline {

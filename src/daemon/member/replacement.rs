@@ -18,26 +18,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sd_notify::NotifyState;
+use shimai_cluster::controller::REPLACEMENT_TIMEOUT;
+use shimai_control::Response;
+use shimai_control::replacement::{CHECK, HANDOVER_FILE, PROBE, READY, START, WAIT};
+use shimai_engine::{ReplaceRefusal, ResumeRequest};
+use shimai_io::watched::Watched;
+use shimai_io::{clock, descriptor_limit};
+use shimai_manager::agents::check_devices_outlive_daemon;
+use shimai_model::state::{ConnectionState, Role};
+use shimai_model::time::Instant;
+use shimai_replica::event::Command as ReplicaCommand;
 use tokio::task::JoinSet;
 
 use super::node::Node;
-use crate::cluster::controller::REPLACEMENT_TIMEOUT;
-use crate::control::Response;
-use crate::control::replacement::{CHECK, HANDOVER_FILE, PROBE, READY, START, WAIT};
-use crate::daemon::devices::resume::{self, HandedResource, Handover};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::membership;
-use crate::daemon::host::node::ShutdownPhase;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::resources::operate;
-use crate::daemon::resources::running::RunningResource;
-use crate::engine::{ReplaceRefusal, ResumeRequest};
-use crate::io::watched::Watched;
-use crate::io::{clock, descriptor_limit};
-use crate::manager::agents::check_devices_outlive_daemon;
-use crate::model::state::{ConnectionState, Role};
-use crate::model::time::Instant;
-use crate::replica::event::Command as ReplicaCommand;
+use crate::devices::resume::{self, HandedResource, Handover};
+use crate::host::error::RequestError;
+use crate::host::membership;
+use crate::host::node::ShutdownPhase;
+use crate::host::reply_sink::ReplySink;
+use crate::resources::operate;
+use crate::resources::running::RunningResource;
 
 /// The time for each of the steps that wait for a program, a resource or its disks.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,7 +52,7 @@ const DETACH: &str = r#"exec 3<&0; /bin/sh -c "$0" "$@" <&3 3<&- >&2 & echo $!"#
 
 /// The state of this daemon's replacement.
 #[derive(Debug)]
-pub(in crate::daemon) struct Replacement {
+pub(crate) struct Replacement {
     /// The path under which this program was started. An upgrade puts another file there.
     program: Option<PathBuf>,
     /// Locked during a request. It has the deadline once the replacement is certain.
@@ -60,7 +60,7 @@ pub(in crate::daemon) struct Replacement {
 }
 
 impl Replacement {
-    pub(in crate::daemon) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         // Unlike `current_exe`, the first argument keeps a symbolic link that an upgrade may redirect.
         let named = std::env::args_os().next().map(PathBuf::from).filter(|path| path.components().count() > 1);
         let program = named.map_or_else(std::env::current_exe, std::path::absolute).ok();
@@ -68,17 +68,13 @@ impl Replacement {
     }
 
     /// The deadline, if this daemon is exiting in order to be replaced.
-    pub(in crate::daemon) async fn deadline(&self) -> Option<Instant> {
+    pub(crate) async fn deadline(&self) -> Option<Instant> {
         *self.deadline.lock().await
     }
 }
 
 /// Handles the requests of `control::replacement`. `words` follow the first.
-pub(in crate::daemon) async fn perform(
-    node: &Arc<Node>,
-    words: &[String],
-    out: &ReplySink,
-) -> Result<(), RequestError> {
+pub(crate) async fn perform(node: &Arc<Node>, words: &[String], out: &ReplySink) -> Result<(), RequestError> {
     match words.first().map(String::as_str) {
         Some(PROBE) => Ok(()),
         Some(CHECK) => check(node).await.map(|_| ()),
@@ -290,7 +286,7 @@ pub(super) async fn pause(node: &Node) {
 }
 
 /// Ends this daemon's work so that the next one can continue it. A clean demotion saves the resync that follows a crash.
-pub(in crate::daemon) async fn hand_over(node: &Node, deadline: Instant) {
+pub(crate) async fn hand_over(node: &Node, deadline: Instant) {
     pause(node).await;
     let manager = node.try_manager();
     if let Some(manager) = &manager {

@@ -1,11 +1,12 @@
 //! Tells the cluster manager what this node's `.res` files say about a resource.
 
+use shimai_cluster::volume_definitions::VolumeDefinition;
+use shimai_config::{ResolveError, Resource};
+
 use super::node::Node;
-use crate::cluster::volume_definitions::VolumeDefinition;
-use crate::config::{ResolveError, Resource};
 
 /// The reply to another member's question about a resource.
-pub(in crate::daemon) fn reply(node: &Node, name: &str) -> Vec<u8> {
+pub(crate) fn reply(node: &Node, name: &str) -> Vec<u8> {
     serde_json::to_vec(&definition(node, name)).expect("a definition has no maps")
 }
 

@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
+use shimai_cluster::report::health::{HealthWarning, ReplicaAdvice};
+use shimai_io::task::spawn_blocking;
+use shimai_manager::Manager;
+use shimai_replica::why::Explanation;
+
 use super::health;
 use super::node::Node;
-use crate::cluster::report::health::{HealthWarning, ReplicaAdvice};
-use crate::io::task::spawn_blocking;
-use crate::manager::Manager;
-use crate::replica::why::Explanation;
 
 /// Runs `work` off the async threads, because finding advice runs the scheduler several times.
-pub(in crate::daemon) async fn run_blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     node: &Node,
     work: impl FnOnce(&Manager) -> T + Send + 'static,
 ) -> Option<T> {
@@ -19,7 +20,7 @@ pub(in crate::daemon) async fn run_blocking<T: Send + 'static>(
 }
 
 /// The cluster's warnings about one resource, or about everything.
-pub(in crate::daemon) async fn warnings(node: &Node, resource: Option<&str>) -> Vec<(String, Explanation)> {
+pub(crate) async fn warnings(node: &Node, resource: Option<&str>) -> Vec<(String, Explanation)> {
     let found = match node.try_manager() {
         Some(manager) => {
             // `storage_status::explain` covers the pools.
@@ -44,7 +45,7 @@ pub(in crate::daemon) async fn warnings(node: &Node, resource: Option<&str>) -> 
 }
 
 /// Replaces the commands that the cluster would refuse. Changes nothing if it does not manage the resource.
-pub(in crate::daemon) async fn adapt(node: &Node, resource: &str, found: Vec<Explanation>) -> Vec<Explanation> {
+pub(crate) async fn adapt(node: &Node, resource: &str, found: Vec<Explanation>) -> Vec<Explanation> {
     let (resource, own, mut adapted) = (resource.to_owned(), node.name().to_owned(), found.clone());
     let work = move |manager: &Manager| {
         if manager.has_grants(&resource).is_some() {
@@ -84,12 +85,7 @@ fn without_create_md(line: &str, name: &str, node: &str) -> String {
 }
 
 /// Replaces `up` and `down` in one explanation of the node `own`.
-pub(in crate::daemon) fn adapt_one(
-    explanation: &mut Explanation,
-    resource: &str,
-    own: &str,
-    advice: ReplicaAdvice<'_>,
-) {
+pub(crate) fn adapt_one(explanation: &mut Explanation, resource: &str, own: &str, advice: ReplicaAdvice<'_>) {
     let Some(line) = &explanation.command else { return };
     let (command, notes) = split(line);
     let peer = notes.first().and_then(|note| note.strip_prefix("on "));

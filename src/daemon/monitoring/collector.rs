@@ -10,28 +10,28 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_cluster::report::overview::Overview;
+use shimai_cluster::report::timeline::{EventKind, TimelineEvent, format_event};
+use shimai_engine::Inspection;
+use shimai_io::task::{spawn, spawn_blocking};
+use shimai_io::watched::Watched;
+use shimai_io::{clock, files};
+use shimai_manager::Manager;
+use shimai_replica::why::{Explanation, explain_with_causes};
+use shimai_watch::view::NodeView;
+use shimai_watch::{LastChecks, Report, ResourceReport, TimelineEntry, Warning};
 use tokio::sync::Mutex;
 use tokio::sync::oneshot::{Receiver, error::TryRecvError};
 use tokio::time::{Instant, timeout_at};
 
 use super::cluster_advice::{adapt_one, adapt_to_catalog};
 use super::node::Node;
-use crate::cluster::report::overview::Overview;
-use crate::cluster::report::timeline::{EventKind, TimelineEvent, format_event};
-use crate::daemon::host::membership;
-use crate::daemon::host::node::ShutdownPhase;
-use crate::engine::Inspection;
-use crate::io::task::{spawn, spawn_blocking};
-use crate::io::watched::Watched;
-use crate::io::{clock, files};
-use crate::manager::Manager;
-use crate::replica::why::{Explanation, explain_with_causes};
-use crate::watch::view::NodeView;
-use crate::watch::{LastChecks, Report, ResourceReport, TimelineEntry, Warning};
+use crate::host::membership;
+use crate::host::node::ShutdownPhase;
 
 /// How long a report is cached for network clients: a tenth of the shortest usual interval between load balancer
 /// checks.
-pub(in crate::daemon) const REPORT_CACHE_TIME: Duration = Duration::from_millis(100);
+pub(crate) const REPORT_CACHE_TIME: Duration = Duration::from_millis(100);
 /// The timeout for a resource's thread to reply. A thread that is this slow also misses its peer's pings.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the list of configured resources is cached.
@@ -43,7 +43,7 @@ const TIMELINE_MAX: usize = 50;
 const JITTER_S: u64 = 2;
 
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct StatusCollector(Mutex<Cache>);
+pub(crate) struct StatusCollector(Mutex<Cache>);
 
 #[derive(Debug, Default)]
 struct Cache {
@@ -55,7 +55,7 @@ struct Cache {
 }
 
 /// Returns the cached report if it is younger than `age_max`, and otherwise collects a new one.
-pub(in crate::daemon) async fn report(node: &Arc<Node>, age_max: Duration) -> Arc<NodeView> {
+pub(crate) async fn report(node: &Arc<Node>, age_max: Duration) -> Arc<NodeView> {
     let known =
         move |cache: &Cache| cache.report.clone().filter(|(at, _)| at.elapsed() < age_max).map(|(_, report)| report);
     if let Some(report) = known(&*node.collector.0.lock().await) {
@@ -77,7 +77,7 @@ pub(in crate::daemon) async fn report(node: &Arc<Node>, age_max: Duration) -> Ar
 }
 
 /// A current report for the admin socket, whose timeline has whole commands.
-pub(in crate::daemon) async fn report_for_admin(node: &Arc<Node>) -> NodeView {
+pub(crate) async fn report_for_admin(node: &Arc<Node>) -> NodeView {
     let mut view = NodeView::clone(&*report(node, Duration::ZERO).await);
     if let Some(manager) = node.try_manager() {
         view.report.timeline = timeline(&manager, format_event);
@@ -91,7 +91,7 @@ fn why_command(resource: &str, _node: &str) -> Option<String> {
 }
 
 /// Records that a complete drill has just passed.
-pub(in crate::daemon) async fn record_drill(node: &Node) {
+pub(crate) async fn record_drill(node: &Node) {
     node.collector
         .0
         .lock()
@@ -114,7 +114,7 @@ impl Cache {
         report.at_ms = clock::time_of_day().as_millis() as u64;
         describe_cluster(node, report);
         report.warnings = report.warnings_of_resources();
-        report.warnings.extend(copies.iter().flat_map(|(name, status)| crate::watch::copies::warnings(name, status)));
+        report.warnings.extend(copies.iter().flat_map(|(name, status)| shimai_watch::copies::warnings(name, status)));
         for ResourceReport { status, .. } in &report.resources {
             let warning =
                 |Explanation { fact, rule, command }| Warning { subject: status.name.clone(), fact, rule, command };
@@ -220,8 +220,9 @@ fn without_values(event: &TimelineEvent) -> String {
 
 #[cfg(test)]
 mod tests {
+    use shimai_cluster::status::Timestamp;
+
     use super::*;
-    use crate::cluster::status::Timestamp;
 
     #[test]
     fn timeline_for_http_hides_option_values() {

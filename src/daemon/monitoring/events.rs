@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use calendar::OffsetDateTime;
+use shimai_cluster::report::timeline::format_event;
+use shimai_control::status::ResourceStatus;
+use shimai_control::status::events::{EventOptions, HandlerCall, as_json, changes, initial};
+use shimai_control::{Options, Request, Response};
+use shimai_io::clock;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::TryRecvError;
 
 use super::node::Node;
-use crate::cluster::report::timeline::format_event;
-use crate::control::status::ResourceStatus;
-use crate::control::status::events::{EventOptions, HandlerCall, as_json, changes, initial};
-use crate::control::{Options, Request, Response};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::io::clock;
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
 
 /// The polling interval. A state that lasts less than this may produce no line, but handler calls always do. Polling
 /// means that the resources' event loops need not report every change to watchers.
@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Streams event lines until the client disconnects, or sends only the current state with `--now`. Waits for a resource
 /// that is configured but not up.
-pub(in crate::daemon) async fn watch(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+pub(crate) async fn watch(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     let only = request.resource.as_deref();
     if let (Some(name), Some(volume)) = (only, request.volume) {
         let message = format!("{} applies to whole resources; name {name} without /{volume}", request.verb);

@@ -1,23 +1,20 @@
 //! Explains what is wrong with a running resource, for `why`.
 
+use shimai_cluster::report::health::of_restores;
+use shimai_control::status::ResourceStatus;
+use shimai_model::copies::CopySet;
+use shimai_replica::why;
+use shimai_replica::why::Explanation;
+use shimai_watch::{Warning, copies};
+
 use super::node::Node;
-use crate::cluster::report::health::of_restores;
-use crate::control::status::ResourceStatus;
-use crate::daemon::host::volume_files;
-use crate::daemon::monitoring::cluster_advice;
-use crate::daemon::resources::running::RunningResource;
-use crate::daemon::storage::restores::marker;
-use crate::model::copies::CopySet;
-use crate::replica::why;
-use crate::replica::why::Explanation;
-use crate::watch::{Warning, copies};
+use crate::host::volume_files;
+use crate::monitoring::cluster_advice;
+use crate::resources::running::RunningResource;
+use crate::storage::restores::marker;
 
 /// Explains what is wrong with a running resource of either kind: its copies, its configuration file, and its `status`.
-pub(in crate::daemon) async fn explain(
-    node: &Node,
-    running: &RunningResource,
-    status: &ResourceStatus,
-) -> Vec<Explanation> {
+pub(crate) async fn explain(node: &Node, running: &RunningResource, status: &ResourceStatus) -> Vec<Explanation> {
     let name = running.name();
     let (causes, of_copies) = running.inspect().await.map(|it| (it.causes, it.copies)).unwrap_or_default();
     let warnings = of_copies.iter().flat_map(|of_copies| copies::warnings(name, of_copies));

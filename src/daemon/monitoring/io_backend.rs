@@ -1,18 +1,18 @@
 //! Reports facts about the daemon's process: the I/O back end and the buffered volumes of each resource, quorum, and open ports.
 
+use shimai_control::Response;
+use shimai_control::status::{BlockDevice, DaemonInfo};
+use shimai_io::watched::Watched;
+
 use super::node::Node;
-use crate::control::Response;
-use crate::control::status::{BlockDevice, DaemonInfo};
-use crate::io::watched::Watched;
 
 /// The reply to `version` with the option `json`.
-pub(in crate::daemon) async fn describe(node: &Node) -> Response {
+pub(crate) async fn describe(node: &Node) -> Response {
     let lacks_quorum = match node.try_manager() {
         Some(manager) => !manager.consensus().has_quorum().current(),
-        None => crate::daemon::host::membership::is_member(node),
+        None => crate::host::membership::is_member(node),
     };
-    let (version, warnings) =
-        (env!("CARGO_PKG_VERSION").to_owned(), crate::daemon::resources::open_ports::warnings(node));
+    let (version, warnings) = (env!("CARGO_PKG_VERSION").to_owned(), crate::resources::open_ports::warnings(node));
     let mut info = DaemonInfo { version, lacks_quorum, warnings, ..DaemonInfo::default() };
     for name in node.names() {
         let Some(running) = node.find(&name) else { continue };
@@ -23,7 +23,7 @@ pub(in crate::daemon) async fn describe(node: &Node) -> Response {
         info.copies.extend(running.copy_status().await.ok().flatten().map(|status| (name.clone(), status)));
         info.io_backends.insert(name, running.io_backend().name().to_owned());
     }
-    for device in crate::daemon::resources::local_devices::list(node).await {
+    for device in crate::resources::local_devices::list(node).await {
         let listed = BlockDevice { path: device.path.display().to_string(), front_end: device.front_end.to_string() };
         info.block_devices.entry(format!("{}/{}", device.resource, device.volume)).or_default().push(listed);
     }

@@ -3,15 +3,15 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::daemon::monitoring::collector::StatusCollector;
-use crate::daemon::storage;
+use crate::monitoring::collector::StatusCollector;
+use crate::storage;
 
 /// This node with its cached reports.
 #[derive(Debug)]
-pub(in crate::daemon) struct Node {
+pub(crate) struct Node {
     below: Arc<storage::node::Node>,
-    pub(in crate::daemon) collector: StatusCollector,
-    pub(in crate::daemon) health: super::health::HealthCache,
+    pub(crate) collector: StatusCollector,
+    pub(crate) health: super::health::HealthCache,
 }
 
 impl Deref for Node {
@@ -23,7 +23,7 @@ impl Deref for Node {
 }
 
 impl Node {
-    pub(in crate::daemon) fn new(below: storage::node::Node) -> Self {
+    pub(crate) fn new(below: storage::node::Node) -> Self {
         Self { below: Arc::new(below), collector: StatusCollector::default(), health: Default::default() }
     }
 }

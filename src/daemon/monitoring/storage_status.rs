@@ -7,28 +7,28 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_api::view::{PoolView, StorageView};
+use shimai_cluster::catalog::{self, Catalog};
+use shimai_cluster::report::health::HealthWarning;
+use shimai_manager::Manager;
+use shimai_watch::{Warning, storage_text, storage_view};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::health;
 use super::node::Node;
-use crate::api::view::{PoolView, StorageView};
-use crate::cluster::catalog::{self, Catalog};
-use crate::cluster::report::health::HealthWarning;
-use crate::daemon::storage::pools;
-use crate::daemon::storage::probe::probe;
-use crate::manager::Manager;
-use crate::watch::{Warning, storage_text, storage_view};
+use crate::storage::pools;
+use crate::storage::probe::probe;
 
 /// How long `status` and `why` wait for the usage of a pool. A node that has just failed still counts as online.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(in crate::daemon) fn is_in_use(catalog: &Catalog) -> bool {
+pub(crate) fn is_in_use(catalog: &Catalog) -> bool {
     !catalog.volumes.is_empty() || !catalog.pools.is_empty()
 }
 
 /// The cluster's part of `status`, with the sections about volumes and pools if the catalog has any.
-pub(in crate::daemon) async fn status_text(manager: &Arc<Manager>, is_full: bool) -> String {
+pub(crate) async fn status_text(manager: &Arc<Manager>, is_full: bool) -> String {
     let mut view = StorageView::default();
     let pools = async {
         view = measured_view(manager).await;
@@ -41,7 +41,7 @@ pub(in crate::daemon) async fn status_text(manager: &Arc<Manager>, is_full: bool
 }
 
 /// The warnings about the pools of all nodes.
-pub(in crate::daemon) async fn pool_warnings(manager: &Arc<Manager>) -> Vec<HealthWarning> {
+pub(crate) async fn pool_warnings(manager: &Arc<Manager>) -> Vec<HealthWarning> {
     online_pool_warnings(manager, &measured_view(manager).await)
 }
 
@@ -63,7 +63,7 @@ async fn measured_view(manager: &Arc<Manager>) -> StorageView {
 }
 
 /// Explains the state of one volume or pool of the catalog, or of all. Returns nothing without quorum.
-pub(in crate::daemon) async fn explain(node: &Node, name: Option<&str>) -> Vec<Warning> {
+pub(crate) async fn explain(node: &Node, name: Option<&str>) -> Vec<Warning> {
     let Some(manager) = node.try_manager() else { return Vec::new() };
     let Some(state) = manager.current_state().filter(|state| state.catalog().version > 0) else { return Vec::new() };
     let catalog = state.catalog();
@@ -104,7 +104,7 @@ pub(in crate::daemon) async fn explain(node: &Node, name: Option<&str>) -> Vec<W
 }
 
 /// The volumes of the cluster and this node's pools. Options are left out, because a handler can contain a password.
-pub(in crate::daemon) async fn local_view(node: &Node) -> StorageView {
+pub(crate) async fn local_view(node: &Node) -> StorageView {
     let Some(manager) = node.try_manager() else { return StorageView::default() };
     let mut view = from_log(&manager);
     drop(manager);
@@ -119,7 +119,7 @@ pub(in crate::daemon) async fn local_view(node: &Node) -> StorageView {
 }
 
 /// Returns the view without asking any node.
-pub(in crate::daemon) fn from_log(manager: &Manager) -> StorageView {
+pub(crate) fn from_log(manager: &Manager) -> StorageView {
     let mut view = storage_view::of(&manager.consensus().latest());
     if manager.current_state().is_none() {
         view.mark_stale();
@@ -128,11 +128,7 @@ pub(in crate::daemon) fn from_log(manager: &Manager) -> StorageView {
 }
 
 /// Asks the nodes of `pools` for their usage, all at once. Returns the pools by name and node.
-pub(in crate::daemon) async fn measure_pools(
-    manager: &Arc<Manager>,
-    pools: Vec<PoolView>,
-    limit: Duration,
-) -> Vec<PoolView> {
+pub(crate) async fn measure_pools(manager: &Arc<Manager>, pools: Vec<PoolView>, limit: Duration) -> Vec<PoolView> {
     let calls = pools.into_iter().map(|pool| with_usage(Arc::clone(manager), pool, limit));
     let mut pools = JoinSet::from_iter(calls).join_all().await;
     pools.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));

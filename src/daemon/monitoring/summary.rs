@@ -5,25 +5,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_api::view::{ActivityView, CopyState, HostActivity, SummaryView, VolumeSummary, WhyView};
+use shimai_api::{ApiError, ErrorKind, build};
+use shimai_io::task::boxed;
+use shimai_replica::why::Explanation;
+use shimai_watch::summary::ManagedVolumes;
+use shimai_watch::view::NodeView;
+use shimai_watch::{Warning, activity, summary};
 use tokio::task::JoinSet;
 
 use super::collector::{self, REPORT_CACHE_TIME};
 use super::node::Node;
 use super::{cluster_advice, health, storage_status};
-use crate::api::view::{ActivityView, CopyState, HostActivity, SummaryView, VolumeSummary, WhyView};
-use crate::api::{ApiError, ErrorKind, build};
-use crate::daemon::host::member_calls;
-use crate::io::task::boxed;
-use crate::replica::why::Explanation;
-use crate::watch::summary::ManagedVolumes;
-use crate::watch::view::NodeView;
-use crate::watch::{Warning, activity, summary};
+use crate::host::member_calls;
 
 /// The topic of the member call that asks a host for its activity. The question is the volume's name.
-pub(in crate::daemon) const ACTIVITY_TOPIC: &str = "volume-activity";
+pub(crate) const ACTIVITY_TOPIC: &str = "volume-activity";
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(in crate::daemon) async fn of_cluster(node: &Arc<Node>) -> SummaryView {
+pub(crate) async fn of_cluster(node: &Arc<Node>) -> SummaryView {
     let Some(manager) = node.try_manager() else { return summary::of(&health::report(node).await, None) };
     let warnings = health::warnings(node).await;
     let mut view = NodeView::clone(&*collector::report(node, REPORT_CACHE_TIME).await);
@@ -48,12 +48,12 @@ async fn find_volume(node: &Arc<Node>, name: &str) -> Result<VolumeSummary, ApiE
         .ok_or_else(|| ApiError::new(ErrorKind::NotFound, format!("there is no volume {name:?}")).next("status"))
 }
 
-pub(in crate::daemon) async fn local_activity(node: &Arc<Node>, name: &str) -> Option<HostActivity> {
+pub(crate) async fn local_activity(node: &Arc<Node>, name: &str) -> Option<HostActivity> {
     activity::of(&collector::report(node, REPORT_CACHE_TIME).await.report, name)
 }
 
 /// Asks all hosts of the volume at once.
-pub(in crate::daemon) async fn volume_activity(node: &Arc<Node>, name: &str) -> Result<ActivityView, ApiError> {
+pub(crate) async fn volume_activity(node: &Arc<Node>, name: &str) -> Result<ActivityView, ApiError> {
     let mut calls = JoinSet::new();
     for (host, state) in find_volume(node, name).await?.copies {
         let is_asked = host != node.name() && state != CopyState::Offline;
@@ -72,7 +72,7 @@ pub(in crate::daemon) async fn volume_activity(node: &Arc<Node>, name: &str) -> 
 }
 
 /// The part of `why` that is the same on all members. The activity has what each host adds.
-pub(in crate::daemon) async fn why(node: &Arc<Node>, name: &str) -> Result<WhyView, ApiError> {
+pub(crate) async fn why(node: &Arc<Node>, name: &str) -> Result<WhyView, ApiError> {
     let service = find_volume(node, name).await?.name;
     let mut found = storage_status::explain(node, Some(name)).await;
     for (subject, Explanation { fact, rule, command }) in cluster_advice::warnings(node, Some(name)).await {

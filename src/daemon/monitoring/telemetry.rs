@@ -9,19 +9,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use shimai_io::clock;
+use shimai_watch::metrics;
 use tokio::time::{sleep, timeout};
 
 use super::health;
 use super::node::Node;
-use crate::io::clock;
-use crate::watch::metrics;
 
 /// The timeout for one export, the same as in OpenTelemetry's own exporters.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Exports metrics periodically if a collector is configured. Logs once when exports start to fail, and once when they
 /// recover.
-pub(in crate::daemon) async fn export(node: Arc<Node>) {
+pub(crate) async fn export(node: Arc<Node>) {
     let Some(endpoint) = &node.arguments().otlp_endpoint else { return };
     let mut was_accepted = true;
     loop {

@@ -10,24 +10,25 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_config::{Config, Peer, Resource, Rules, Volume};
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_control::status::ResourceStatus;
+use shimai_control::{Request, Response};
+use shimai_engine::EngineError;
+use shimai_io::tcp::StreamOptions;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_replica::event::Command;
+use shimai_replica::refusal::{Code, Refusal};
+use shimai_replica::settings::Settings;
+
 use super::node::Node;
 use super::running::{RunningResource, volumes};
 use super::trial::TrialAdjust;
 use super::{attach, generation_ids, multi_copy, operate};
-use crate::config::{Config, Peer, Resource, Rules, Volume};
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::control::status::ResourceStatus;
-use crate::control::{Request, Response};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::resources::managed;
-use crate::daemon::settings::{connections, digests, extended_settings, stream_options};
-use crate::engine::EngineError;
-use crate::io::tcp::StreamOptions;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::event::Command;
-use crate::replica::refusal::{Code, Refusal};
-use crate::replica::settings::Settings;
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
+use crate::resources::managed;
+use crate::settings::{connections, digests, extended_settings, stream_options};
 
 /// The timeout for reading a disk's metadata before a restart takes the running resource down.
 const DISK_READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -107,7 +108,7 @@ fn plan(running: Option<(&Resource, &ResourceStatus)>, wanted: &Resource) -> Vec
 }
 
 /// Returns the indexes in `wanted` of the volumes whose disk is attached.
-pub(in crate::daemon) fn attached(status: &ResourceStatus, wanted: &Resource) -> Vec<usize> {
+pub(crate) fn attached(status: &ResourceStatus, wanted: &Resource) -> Vec<usize> {
     let is_in_use = |volume: &Volume| {
         let found = status.volumes.iter().find(|status| status.number == volume.number.0);
         found.is_some_and(|status| status.disk != DiskState::Diskless)
@@ -141,7 +142,7 @@ fn size_change_refusal(now: &Resource, status: &ResourceStatus, wanted: &Resourc
 }
 
 /// Names the first changed setting that needs a restart of the resource, if any.
-pub(in crate::daemon) fn needs_restart(now: &Resource, wanted: &Resource) -> Option<&'static str> {
+pub(crate) fn needs_restart(now: &Resource, wanted: &Resource) -> Option<&'static str> {
     let location = |volume: &Volume| {
         let Volume { number, minor, device_name, disk, meta, .. } = volume;
         (*number, *minor, device_name.clone(), disk.clone(), meta.clone())
@@ -166,7 +167,7 @@ pub(in crate::daemon) fn needs_restart(now: &Resource, wanted: &Resource) -> Opt
 }
 
 /// Whether the addresses of a connection have changed.
-pub(in crate::daemon) fn have_addresses_changed(now: &Resource, wanted: &Resource) -> bool {
+pub(crate) fn have_addresses_changed(now: &Resource, wanted: &Resource) -> bool {
     let ends = |peer: &Peer| (peer.my_address.clone(), peer.address.clone());
     let has_moved = |peer: &Peer| now.peers.iter().any(|old| old.name == peer.name && ends(old) != ends(peer));
     match common_rules(now, wanted) {
@@ -219,11 +220,7 @@ fn streams(resource: &Resource) -> Vec<(StreamOptions, bool)> {
 }
 
 /// Handles the `adjust` verb for one resource or for all.
-pub(in crate::daemon) async fn adjust(
-    node: &Arc<Node>,
-    request: &Request,
-    out: &Arc<ReplySink>,
-) -> Result<(), RequestError> {
+pub(crate) async fn adjust(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     let config = Arc::new(node.config_of_request(request, request.resource.as_deref())?);
     let (names, volume) = (names(node, &config, request)?, request.volume);
     let trial = request.options.trial_seconds.map(|seconds| Duration::from_secs(seconds.into()));
@@ -241,7 +238,7 @@ pub(in crate::daemon) async fn adjust(
 }
 
 /// Handles `adjust --dry-run`. It is read-only, so it does not take the per-resource lock.
-pub(in crate::daemon) async fn dry_run(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+pub(crate) async fn dry_run(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     let config = node.config_of_request(request, request.resource.as_deref())?;
     let mut errors = Vec::new();
     for name in names(node, &config, request)? {
@@ -254,7 +251,7 @@ pub(in crate::daemon) async fn dry_run(node: &Node, request: &Request, out: &Rep
     RequestError::of_several(errors)
 }
 
-pub(in crate::daemon) fn names(node: &Node, config: &Config, request: &Request) -> Result<Vec<String>, RequestError> {
+pub(crate) fn names(node: &Node, config: &Config, request: &Request) -> Result<Vec<String>, RequestError> {
     match &request.resource {
         Some(name) => Ok(vec![name.clone()]),
         None => node.configured(config),
@@ -262,21 +259,21 @@ pub(in crate::daemon) fn names(node: &Node, config: &Config, request: &Request) 
 }
 
 /// A resource's running state, its wanted configuration, and the steps between them.
-pub(in crate::daemon) struct AdjustPlan {
-    pub(in crate::daemon) wanted: Resource,
+pub(crate) struct AdjustPlan {
+    pub(crate) wanted: Resource,
     target: Settings,
-    pub(in crate::daemon) running: Option<(Arc<RunningResource>, ResourceStatus)>,
+    pub(crate) running: Option<(Arc<RunningResource>, ResourceStatus)>,
     steps: Vec<AdjustStep>,
 }
 
 impl AdjustPlan {
     /// Returns the steps as command lines.
-    pub(in crate::daemon) fn lines(&self) -> Vec<String> {
+    pub(crate) fn lines(&self) -> Vec<String> {
         self.steps.iter().map(|step| StepDisplay(step, &self.wanted).to_string()).collect()
     }
 
     /// Refuses a plan that is known to fail, before any change is made.
-    pub(in crate::daemon) async fn validate(&self, node: &Node) -> Result<(), RequestError> {
+    pub(crate) async fn validate(&self, node: &Node) -> Result<(), RequestError> {
         let name = &self.wanted.name;
         connections(&self.wanted)?;
         if self.wanted.peers.iter().any(|peer| peer.net.tls) && super::managed::link_tls(node, name).is_none() {
@@ -305,7 +302,7 @@ impl AdjustPlan {
 }
 
 /// Computes the `adjust` plan for one resource, and sends its steps to the client.
-pub(in crate::daemon) async fn plan_and_report(
+pub(crate) async fn plan_and_report(
     node: &Node,
     config: &Config,
     name: &str,
@@ -329,7 +326,7 @@ pub(in crate::daemon) async fn plan_and_report(
     Ok(adjust_plan)
 }
 
-pub(in crate::daemon) async fn compare(node: &Node, wanted: Resource) -> Result<AdjustPlan, RequestError> {
+pub(crate) async fn compare(node: &Node, wanted: Resource) -> Result<AdjustPlan, RequestError> {
     let target = extended_settings(&wanted, [0; 32])?;
     let running = match node.find(&wanted.name).filter(|running| !running.is_finished()) {
         Some(running) => {
@@ -349,7 +346,7 @@ pub(in crate::daemon) async fn compare(node: &Node, wanted: Resource) -> Result<
 
 /// Validates the plan and runs its steps. It must run to completion, because between steps the resource matches neither
 /// the old nor the new configuration.
-pub(in crate::daemon) async fn run_plan(
+pub(crate) async fn run_plan(
     node: &Node,
     config: &Config,
     adjust_plan: &AdjustPlan,
@@ -443,7 +440,7 @@ async fn apply(
 
 /// Applies new options to the running resource. Restores the old connection settings if the resource refuses the
 /// options.
-pub(in crate::daemon) async fn apply_options(
+pub(crate) async fn apply_options(
     running: &RunningResource,
     wanted: &Resource,
     target: &Settings,
@@ -472,9 +469,10 @@ pub(in crate::daemon) async fn apply_options(
 
 #[cfg(test)]
 mod tests {
+    use shimai_config::{MemoryFiles, OnNoData};
+    use shimai_control::status::{PeerStatus, VolumeStatus};
+
     use super::*;
-    use crate::config::{MemoryFiles, OnNoData};
-    use crate::control::status::{PeerStatus, VolumeStatus};
 
     fn resource(net: &str, disk: &str, port: u16) -> Resource {
         let text = format!(

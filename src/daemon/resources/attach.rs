@@ -8,24 +8,21 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
+use shimai_config::{MetaDisk, Volume};
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_engine::offline::find_old_end;
+use shimai_io::task::spawn_blocking;
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_replica::refusal::{Code, Refusal};
 
 use super::running::RunningResource;
-use crate::config::{MetaDisk, Volume};
-use crate::control::refusal::ConfigurationRefusal;
-use crate::daemon::host::error::RequestError;
-use crate::engine::offline::find_old_end;
-use crate::io::task::spawn_blocking;
-use crate::model::state::{ConnectionState, DiskState};
-use crate::replica::refusal::{Code, Refusal};
+use crate::host::error::RequestError;
 
 /// How often the status is read while the nodes compare their disks. That normally takes one round trip.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Waits until a disk that was attached while connected has been accepted or refused.
-pub(in crate::daemon) async fn wait_for_handshake(
-    running: &RunningResource,
-    volume: usize,
-) -> Result<(), RequestError> {
+pub(crate) async fn wait_for_handshake(running: &RunningResource, volume: usize) -> Result<(), RequestError> {
     loop {
         let status = running.status().await?;
         let Some(own) = status.volumes.get(volume) else { return Ok(()) };
@@ -47,7 +44,7 @@ pub(in crate::daemon) async fn wait_for_handshake(
 }
 
 /// The refusal for a disk that has no metadata at its end, if the metadata is found where the disk once ended.
-pub(in crate::daemon) async fn grown_disk(resource: &str, volume: &Volume, state_dir: &Path) -> Option<Refusal> {
+pub(crate) async fn grown_disk(resource: &str, volume: &Volume, state_dir: &Path) -> Option<Refusal> {
     let disk = volume.disk.clone().filter(|_| volume.meta == MetaDisk::Internal)?;
     let (path, directory, minor) = (PathBuf::from(&disk), state_dir.to_owned(), volume.minor);
     let bytes = spawn_blocking(move || find_old_end(&path, &directory, minor)).await.ok()??;
@@ -57,9 +54,9 @@ pub(in crate::daemon) async fn grown_disk(resource: &str, volume: &Volume, state
 }
 
 /// Whether an attach has failed because the disk is failing or full, and not because it is missing, in use or the wrong one.
-pub(in crate::daemon) async fn is_disk_error(error: &RequestError, volume: &Volume) -> bool {
+pub(crate) async fn is_disk_error(error: &RequestError, volume: &Volume) -> bool {
     let RequestError::Refused(Refusal { code: Code::Configuration(code), .. }) = error else { return false };
-    let Some(paths) = crate::daemon::settings::backing_paths(volume) else { return false };
+    let Some(paths) = crate::settings::backing_paths(volume) else { return false };
     let path = match code {
         ConfigurationRefusal::MetadataUnreadable => return true,
         ConfigurationRefusal::CannotOpenDisk => paths.data,

@@ -3,18 +3,20 @@
 use std::borrow::Cow;
 use std::path::Path;
 
+use shimai_config::Config;
+use shimai_model::build;
+use shimai_replica::AutomaticOptions;
+
 use super::node::Node;
 use super::running::RunningResource;
-use crate::config::Config;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::volume_files;
-use crate::replica::AutomaticOptions;
+use crate::host::error::RequestError;
+use crate::host::volume_files;
 
 /// The options that select DRBD's resync rate controller.
 const RESYNC_OPTIONS: [&str; 5] = ["resync-rate", "c-plan-ahead", "c-delay-target", "c-fill-target", "c-min-rate"];
 
 /// Gives a running resource the automatic options and the checksum options of `config`, which includes the operator's overrides.
-pub(in crate::daemon) fn apply(node: &Node, config: &Config, running: &RunningResource) -> Result<(), RequestError> {
+pub(crate) fn apply(node: &Node, config: &Config, running: &RunningResource) -> Result<(), RequestError> {
     let name = running.name();
     let (config, is_in_catalog) =
         (defining_config(node, config, name)?, volume_files::definition_path(node, name).is_some());
@@ -36,7 +38,7 @@ pub(super) fn defining_config<'a>(
 fn choose(config: &Config, name: &str, is_managed: bool, is_in_catalog: bool) -> AutomaticOptions {
     let is_unset = |options: &[&str]| !config.sets_any(name, options);
     let tunes_resync = is_in_catalog || config.explicit_value(name, &["resync-controller"]) == Some("auto");
-    AutomaticOptions {
+    build!(AutomaticOptions {
         disk_timeout: is_managed && is_unset(&["disk-timeout"]),
         request_timeout: is_managed && is_unset(&["timeout", "ko-count"]),
         ping: is_managed && is_unset(&["ping-int", "ping-timeout"]),
@@ -45,13 +47,14 @@ fn choose(config: &Config, name: &str, is_managed: bool, is_in_catalog: bool) ->
         resync_digests: tunes_resync,
         size: is_in_catalog,
         al_extents: is_in_catalog && is_unset(&["al-extents"]),
-    }
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use shimai_config::MemoryFiles;
+
     use super::*;
-    use crate::config::MemoryFiles;
 
     fn config(common: &str, own: &str) -> Config {
         let text = format!(
@@ -82,7 +85,8 @@ mod tests {
     #[test]
     fn an_explicit_option_wins_even_if_it_has_the_default_value() {
         let config = config("net { ko-count 7; }", "disk { disk-timeout 0; }");
-        let expected = AutomaticOptions { disk_timeout: false, request_timeout: false, ..AutomaticOptions::ALL };
+        let expected =
+            build!(AutomaticOptions { disk_timeout: false, request_timeout: false, ..AutomaticOptions::ALL });
         assert_eq!(choose(&config, "r0", true, true), expected);
     }
 }

@@ -1,19 +1,20 @@
 //! Handles the `checkpoint` verbs, and the other requests of `backup`.
 
+use shimai_control::checkpoint::CheckpointStatus;
+use shimai_control::identity::DataIdentity;
+use shimai_control::{Request, Response, Verb};
+use shimai_io::random::random_u64;
+use shimai_io::{clock, date};
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::CheckpointId;
+use shimai_replica::event::Command;
+
 use super::node::Node;
 use super::running::RunningResource;
-use crate::control::checkpoint::CheckpointStatus;
-use crate::control::identity::DataIdentity;
-use crate::control::{Request, Response, Verb};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::io::random::random_u64;
-use crate::io::{clock, date};
-use crate::model::generation_id::GenerationId;
-use crate::model::ids::CheckpointId;
-use crate::replica::event::Command;
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
 
-pub(in crate::daemon) async fn perform(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+pub(crate) async fn perform(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     let unknown = |message: String| RequestError::Unknown { message };
     let whole = || unknown("a checkpoint covers one whole resource; name a resource".into());
     let name = request.resource.as_deref().ok_or_else(whole)?;
@@ -45,7 +46,7 @@ pub(in crate::daemon) async fn perform(node: &Node, request: &Request, out: &Rep
 }
 
 /// Creates a checkpoint with its images. Returns `None` if it was deleted at once.
-pub(in crate::daemon) async fn create(
+pub(crate) async fn create(
     running: &RunningResource,
     since: Option<CheckpointId>,
 ) -> Result<Option<CheckpointStatus>, RequestError> {
@@ -57,7 +58,7 @@ pub(in crate::daemon) async fn create(
 }
 
 /// What distinguishes a running resource from others of the same name.
-pub(in crate::daemon) async fn identity(node: &Node, name: &str) -> Result<DataIdentity, RequestError> {
+pub(crate) async fn identity(node: &Node, name: &str) -> Result<DataIdentity, RequestError> {
     let (resource, mut identity) = (node.require(name)?.resource(), DataIdentity::default());
     identity.is_multi_copy = Some(resource.is_multi_copy());
     if let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) {

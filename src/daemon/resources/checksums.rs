@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
-use crate::config::ChecksumConfig;
-use crate::engine::ChecksumSpec;
-use crate::replica::ScrubOptions;
+use shimai_config::ChecksumConfig;
+use shimai_engine::ChecksumSpec;
+use shimai_model::build;
+use shimai_replica::ScrubOptions;
 
 pub(super) fn spec(config: &ChecksumConfig) -> ChecksumSpec {
     let disk = config.disk.as_ref().map(PathBuf::from);
@@ -12,7 +13,7 @@ pub(super) fn spec(config: &ChecksumConfig) -> ChecksumSpec {
 }
 
 pub(super) fn scrub_options(config: &ChecksumConfig) -> ScrubOptions {
-    ScrubOptions { interval: config.scrub_interval, rate: config.scrub_rate }
+    build!(ScrubOptions { interval: config.scrub_interval, rate: config.scrub_rate })
 }
 
 /// The names of the options that differ for any volume.

@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use shimai_cluster::catalog::{self, CatalogError, Edit, Volume, VolumeClient, VolumeMounts};
+use shimai_cluster::state::ClusterState;
+use shimai_engine::{AccessList, ClientAccess, ClientChange, ClientIdentity, ClientRegistry, ExportRules};
+use shimai_manager::Manager;
 use tokio::sync::watch;
 
 use super::node::Node;
-use crate::cluster::catalog::{self, CatalogError, Edit, Volume, VolumeClient, VolumeMounts};
-use crate::cluster::state::ClusterState;
-use crate::engine::{AccessList, ClientAccess, ClientChange, ClientIdentity, ClientRegistry, ExportRules};
-use crate::manager::Manager;
 
 /// The shortest interval between two log entries about this node's clients.
 const RECORD_INTERVAL: Duration = Duration::from_millis(200);
@@ -26,7 +26,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The client registries of this node's resources.
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct Registries {
+pub(crate) struct Registries {
     by_name: Mutex<BTreeMap<String, Arc<ClientRegistry>>>,
     /// The mounts with their revision. The lock also keeps older rules from overwriting newer ones.
     mounts: Mutex<Option<(u64, VolumeMounts)>>,
@@ -36,7 +36,7 @@ pub(in crate::daemon) struct Registries {
 }
 
 /// Returns the registry for a resource that is about to start, with the current rules.
-pub(in crate::daemon) fn registry_for_start(node: &Node, name: &str) -> Arc<ClientRegistry> {
+pub(crate) fn registry_for_start(node: &Node, name: &str) -> Arc<ClientRegistry> {
     let all = &node.clients;
     let new = || Arc::new(ClientRegistry::new(all.changed.clone()));
     let registry = Arc::clone(lock(&all.by_name).entry(name.to_owned()).or_insert_with(new));
@@ -48,12 +48,12 @@ pub(in crate::daemon) fn registry_for_start(node: &Node, name: &str) -> Arc<Clie
 }
 
 /// Returns the registry of a resource that runs, or has unrecorded changes.
-pub(in crate::daemon) fn registry(node: &Node, name: &str) -> Option<Arc<ClientRegistry>> {
+pub(crate) fn registry(node: &Node, name: &str) -> Option<Arc<ClientRegistry>> {
     lock(&node.clients.by_name).get(name).cloned()
 }
 
 /// Gives one resource, or all, the rules of the latest cluster state.
-pub(in crate::daemon) fn apply_rules(node: &Node, manager: &Manager, only: Option<&str>) {
+pub(crate) fn apply_rules(node: &Node, manager: &Manager, only: Option<&str>) {
     let all = &node.clients;
     let mut cached = lock(&all.mounts);
     let state = manager.consensus().latest();
@@ -87,7 +87,7 @@ fn access_list(volume: &Volume) -> AccessList {
 }
 
 /// Applies the rules and records the clients, until the manager ends.
-pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
+pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
     tokio::join!(follow_rules(&node, &manager), follow_clients(&node, &manager));
 }
 
@@ -122,7 +122,7 @@ async fn follow_clients(node: &Weak<Node>, manager: &Weak<Manager>) -> Option<()
 }
 
 /// Commits the arrivals and departures of this node's clients. They are dropped while a member is too old to store them.
-pub(in crate::daemon) async fn record(node: &Node, manager: &Manager) -> Result<(), CatalogError> {
+pub(crate) async fn record(node: &Node, manager: &Manager) -> Result<(), CatalogError> {
     let all = &node.clients;
     let _turn = all.recording.lock().await;
     let reports: Vec<Report> = {
@@ -152,7 +152,7 @@ pub(in crate::daemon) async fn record(node: &Node, manager: &Manager) -> Result<
 }
 
 /// The record of a client of this node.
-pub(in crate::daemon) fn record_of(node: &Node, client: &ClientIdentity) -> VolumeClient {
+pub(crate) fn record_of(node: &Node, client: &ClientIdentity) -> VolumeClient {
     let mut record = VolumeClient::default();
     (record.name, record.host) = (client.name.clone(), client.host.clone().unwrap_or_else(|| node.name().to_owned()));
     record

@@ -7,28 +7,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
+use shimai_cluster::agent::tools::{self, AttributeScope};
+use shimai_cluster::differences::{self as cluster, VerifyDifferences};
+use shimai_cluster::status::Timestamp;
+use shimai_config::Rules;
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_control::split_brain::size;
+use shimai_control::status::ResourceStatus;
+use shimai_control::{Options, Request, Response, Verb};
+use shimai_io::clock;
+use shimai_io::watched::WatchReceiver;
+use shimai_manager::Manager;
+use shimai_model::state::ConnectionState;
+use shimai_replica::event::Command;
+use shimai_replica::refusal::{Code, Refusal};
+use shimai_replica::{DifferenceRequest, DifferenceSample, Differences};
 use tokio::sync::{RwLock, watch};
 
 use super::node::Node;
 use super::only_copy;
 use super::running::RunningResource;
-use crate::cluster::agent::tools::{self, AttributeScope};
-use crate::cluster::differences::{self as cluster, VerifyDifferences};
-use crate::cluster::status::Timestamp;
-use crate::config::Rules;
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::control::split_brain::size;
-use crate::control::status::ResourceStatus;
-use crate::control::{Options, Request, Response, Verb};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::io::clock;
-use crate::io::watched::WatchReceiver;
-use crate::manager::Manager;
-use crate::model::state::ConnectionState;
-use crate::replica::event::Command;
-use crate::replica::refusal::{Code, Refusal};
-use crate::replica::{DifferenceRequest, DifferenceSample, Differences};
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
 
 /// Ranges of a volume that are listed by default, and with `--all`.
 const RANGES_SHOWN: usize = 16;
@@ -39,7 +39,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::daemon) enum Subcommand {
+pub(crate) enum Subcommand {
     VerifyAndWait,
     List,
     Repair,
@@ -47,7 +47,7 @@ pub(in crate::daemon) enum Subcommand {
 
 impl Subcommand {
     /// The subcommand that a request names, and the request without the options that only the subcommand has.
-    pub(in crate::daemon) fn of(request: &Request) -> Option<(Self, Request)> {
+    pub(crate) fn of(request: &Request) -> Option<(Self, Request)> {
         let ([argument], Verb::Verify) = (request.options.words.as_slice(), request.verb) else { return None };
         let options = Options { words: Vec::new(), ..request.options.clone() };
         let (subcommand, options) = match argument.as_str() {
@@ -62,7 +62,7 @@ impl Subcommand {
 }
 
 /// Runs a subcommand on each resource that is meant. One that fails does not stop the others.
-pub(in crate::daemon) async fn perform(
+pub(crate) async fn perform(
     node: &Node,
     subcommand: Subcommand,
     request: &Request,
@@ -330,7 +330,7 @@ fn as_json(status: &ResourceStatus, number: u16, peer: &str, differences: &Diffe
 }
 
 /// A line for `status` about each volume whose copies differ.
-pub(in crate::daemon) fn status_lines(statuses: &[ResourceStatus]) -> Vec<String> {
+pub(crate) fn status_lines(statuses: &[ResourceStatus]) -> Vec<String> {
     let mut lines = Vec::new();
     for status in statuses {
         for peer in &status.peers {
@@ -346,7 +346,7 @@ pub(in crate::daemon) fn status_lines(statuses: &[ResourceStatus]) -> Vec<String
 }
 
 /// Refuses a planned switchover that would change what applications read.
-pub(in crate::daemon) async fn refuse_promotion(running: &RunningResource) -> Result<(), RequestError> {
+pub(crate) async fn refuse_promotion(running: &RunningResource) -> Result<(), RequestError> {
     let all = running.differences(0).await?;
     let bytes: u64 = all.iter().flatten().filter(|it| it.peer_was_primary).map(|it| it.bytes).sum();
     if bytes == 0 {
@@ -361,7 +361,7 @@ pub(in crate::daemon) async fn refuse_promotion(running: &RunningResource) -> Re
 }
 
 /// Keeps the cluster informed of a resource's differences, for its timeline and for planned moves. Ends with the resource.
-pub(in crate::daemon) async fn report_to_cluster(
+pub(crate) async fn report_to_cluster(
     manager: Arc<RwLock<Option<Arc<Manager>>>>,
     resource: String,
     mut sizes: watch::Receiver<u64>,

@@ -10,25 +10,24 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
-
-use crate::config::Volume;
-use crate::control::{Request, Response, Verb};
-use crate::engine::offline::peer_entry;
-use crate::io::buffer::{AlignedBuffer, BufferPool};
-use crate::io::task::spawn_blocking;
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::metadata::dump::{get_gi, show_gi};
-use crate::metadata::layout::{Format, Placement, superblock_offset};
-use crate::metadata::superblock::{Superblock, UnverifiedSuperblock};
+use shimai_config::Volume;
+use shimai_control::{Request, Response, Verb};
+use shimai_engine::offline::peer_entry;
+use shimai_io::buffer::{AlignedBuffer, BufferPool};
+use shimai_io::task::spawn_blocking;
+use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_metadata::dump::{get_gi, show_gi};
+use shimai_metadata::layout::{Format, Placement, superblock_offset};
+use shimai_metadata::superblock::{Superblock, UnverifiedSuperblock};
 
 use super::node::Node;
 use super::running::volumes;
-use crate::daemon::host::error::{ReadError, RequestError};
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::settings::{backing_paths, placement};
+use crate::host::error::{ReadError, RequestError};
+use crate::host::reply_sink::ReplySink;
+use crate::settings::{backing_paths, placement};
 
 /// Handles `show-gi` and `get-gi`.
-pub(in crate::daemon) async fn show(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+pub(crate) async fn show(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     let names = match &request.resource {
         Some(name) => vec![name.clone()],
         None => node.all()?,
@@ -55,7 +54,7 @@ pub(in crate::daemon) async fn show(node: &Node, request: &Request, out: &ReplyS
 
 /// Reads and validates a volume's superblock. If the caller stops waiting, the reading thread remains until the disk
 /// responds.
-pub(in crate::daemon) async fn read(volume: &Volume) -> Result<Superblock, ReadError> {
+pub(crate) async fn read(volume: &Volume) -> Result<Superblock, ReadError> {
     let paths = backing_paths(volume).ok_or(ReadError::NoDisk)?;
     let (path, placement) = (paths.metadata.unwrap_or(paths.data), placement(&volume.meta));
     let joined = spawn_blocking(move || read_superblock(path, placement)).await;

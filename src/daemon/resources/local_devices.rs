@@ -3,20 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::sync::Weak;
 
+use shimai_io::task::spawn_blocking;
+use shimai_manager::agents::{LocalDevice, grow_devices, local_devices};
+use shimai_model::state::Role;
 use tokio::sync::watch;
 
 use super::node::Node;
 use super::running::RunningResource;
-use crate::io::task::spawn_blocking;
-use crate::manager::agents::{LocalDevice, grow_devices, local_devices};
-use crate::model::state::Role;
 
 /// Grows the devices after every change of size, also one that the peer has asked for. Returns when the resource ends.
-pub(in crate::daemon) async fn grow_on_resize(
-    run_dir: PathBuf,
-    running: Weak<RunningResource>,
-    mut sizes: watch::Receiver<()>,
-) {
+pub(crate) async fn grow_on_resize(run_dir: PathBuf, running: Weak<RunningResource>, mut sizes: watch::Receiver<()>) {
     while sizes.changed().await.is_ok() {
         let Some(running) = running.upgrade() else { return };
         for volume in running.resource().volumes {
@@ -28,7 +24,7 @@ pub(in crate::daemon) async fn grow_on_resize(
 }
 
 /// Grows the devices of one volume. Returns a warning if one keeps its old size.
-pub(in crate::daemon) async fn grow(run_dir: &Path, running: &RunningResource, volume: u16) -> Option<String> {
+pub(crate) async fn grow(run_dir: &Path, running: &RunningResource, volume: u16) -> Option<String> {
     running.status().await.ok().filter(|status| status.role == Role::Primary)?;
     let name = running.name();
     let why = grow_devices(run_dir, name, volume).await.err()?;
@@ -38,7 +34,7 @@ pub(in crate::daemon) async fn grow(run_dir: &Path, running: &RunningResource, v
 }
 
 /// The node's working devices.
-pub(in crate::daemon) async fn list(node: &Node) -> Vec<LocalDevice> {
+pub(crate) async fn list(node: &Node) -> Vec<LocalDevice> {
     let run_dir = node.run_dir().to_owned();
     spawn_blocking(move || local_devices(&run_dir)).await.unwrap_or_default()
 }

@@ -1,29 +1,25 @@
 //! What differs for a resource that the cluster manages: its link's certificates, and the manual commands that it refuses.
 
+use shimai_cluster::catalog;
+use shimai_cluster::catalog::CatalogError;
+use shimai_control::{Request, Verb};
+use shimai_engine::LinkTls;
+use shimai_manager::joining::read_member_tls;
 use tokio::sync::watch;
 
 use super::node::Node;
-use crate::cluster::catalog;
-use crate::cluster::catalog::CatalogError;
-use crate::control::{Request, Verb};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::{membership, volume_files};
-use crate::engine::LinkTls;
-use crate::manager::joining::read_member_tls;
+use crate::host::error::RequestError;
+use crate::host::{membership, volume_files};
 
 /// Whether grants control promotion of a resource. Returns `None` if the cluster manager neither runs it nor is about
 /// to.
-pub(in crate::daemon) async fn has_grants(node: &Node, resource: &str) -> Option<bool> {
+pub(crate) async fn has_grants(node: &Node, resource: &str) -> Option<bool> {
     let manager = node.manager.read().await.clone();
     node.has_grants(resource).or_else(|| manager?.has_grants(resource))
 }
 
 /// Refuses a manual `up`, `down`, `primary` or `secondary` that would bypass the cluster manager.
-pub(in crate::daemon) async fn refuse_manual_command(
-    node: &Node,
-    request: &Request,
-    name: &str,
-) -> Result<(), RequestError> {
+pub(crate) async fn refuse_manual_command(node: &Node, request: &Request, name: &str) -> Result<(), RequestError> {
     let is_running = node.has_grants(name).is_some();
     let (what, next) = match (request.verb, has_grants(node, name).await) {
         (Verb::Up, Some(_)) if !is_running => ("brings it up", format!("why {name}")),
@@ -64,7 +60,7 @@ pub(super) fn checks_members(node: &Node, name: &str) -> bool {
 
 /// Returns the certificates for a resource's link: those of `--link-tls-certificates`, or else this member's. A volume
 /// that was created with TLS always uses the member's.
-pub(in crate::daemon) fn link_tls(node: &Node, name: &str) -> Option<watch::Receiver<LinkTls>> {
+pub(crate) fn link_tls(node: &Node, name: &str) -> Option<watch::Receiver<LinkTls>> {
     node.certificates.link().filter(|_| !volume_files::uses_member_tls(node, name)).or_else(|| {
         let (client, server) = match node.try_manager() {
             Some(manager) => manager.member_tls(),

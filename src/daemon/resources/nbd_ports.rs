@@ -14,26 +14,26 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use shimai_config::Config;
+use shimai_engine::NbdListen;
+use shimai_io::files;
+use shimai_io::task::spawn_blocking;
+use shimai_manager::ROLLOUT;
+use shimai_manager::consensus::{CallError, MemberCall};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
 use super::node::Node;
-use crate::config::Config;
-use crate::daemon::host::error::RequestError;
-use crate::engine::NbdListen;
-use crate::io::files;
-use crate::io::task::spawn_blocking;
-use crate::manager::ROLLOUT;
-use crate::manager::consensus::{CallError, MemberCall};
+use crate::host::error::RequestError;
 
 mod sharing;
 
-pub(in crate::daemon) use sharing::share;
+pub(crate) use sharing::share;
 
 const FILE: &str = "nbd-ports.json";
 /// The body of the call that asks a member for its table. A member that does not know it refuses the call. The caller's served
 /// offsets may follow, as JSON; the member then stores them, and replies with served offsets only.
-pub(in crate::daemon) const TABLE_REQUEST: &[u8] = b"nbd-ports";
+pub(crate) const TABLE_REQUEST: &[u8] = b"nbd-ports";
 /// How long the start of a resource waits for the other members.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -94,7 +94,7 @@ impl PortTable {
 
 /// The daemon's access to the table.
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct NbdPorts {
+pub(crate) struct NbdPorts {
     /// Held while the file is read and replaced.
     file: Mutex<()>,
     /// Notifies `sharing` that the file has changed.
@@ -142,7 +142,7 @@ async fn update(
 }
 
 /// Records the offsets of the present configuration when the daemon starts, before a resource can be added to it.
-pub(in crate::daemon) async fn reserve(node: &Node) {
+pub(crate) async fn reserve(node: &Node) {
     if let Some(config) = config_with_ports(node)
         && let Err(error) = update(node, Some(&config), |_| {}).await
     {
@@ -151,7 +151,7 @@ pub(in crate::daemon) async fn reserve(node: &Node) {
 }
 
 /// The TCP and vsock ports of a resource that is about to come up.
-pub(in crate::daemon) fn listeners(node: &Node, name: &str, offset: u32) -> Result<Vec<NbdListen>, RequestError> {
+pub(crate) fn listeners(node: &Node, name: &str, offset: u32) -> Result<Vec<NbdListen>, RequestError> {
     let beyond = |option: &str| RequestError::Unsupported {
         message: format!(
             "the NBD port of {name} is {offset} above that of {option}, which is out of range; choose a lower one"
@@ -173,7 +173,7 @@ pub(in crate::daemon) fn listeners(node: &Node, name: &str, offset: u32) -> Resu
 }
 
 /// Fixes the offset of a resource, in agreement with the other members. `None` if this node gives resources no ports.
-pub(in crate::daemon) async fn claim(node: &Node, config: &Config, name: &str) -> Result<Option<u32>, RequestError> {
+pub(crate) async fn claim(node: &Node, config: &Config, name: &str) -> Result<Option<u32>, RequestError> {
     if !has_ports(node) {
         return Ok(None);
     }
@@ -214,7 +214,7 @@ async fn fetch_member_tables(node: &Node) -> BTreeMap<String, PortTable> {
 }
 
 /// Answers another member's [`TABLE_REQUEST`].
-pub(in crate::daemon) async fn send_table(node: &Node, call: MemberCall) {
+pub(crate) async fn send_table(node: &Node, call: MemberCall) {
     let table = match &call.body[TABLE_REQUEST.len()..] {
         [] => update(node, config_with_ports(node).as_ref(), |_| {}).await,
         text => match serde_json::from_slice(text) {

@@ -7,28 +7,27 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use shimai_config::{Config, ResolveError, Resource};
+use shimai_control::status::events::HandlerCall;
+use shimai_engine::shared_port::ExportSource;
+use shimai_engine::specification::Extensions;
+use shimai_engine::{NbdListen, ResyncHook, ResyncOrder};
+use shimai_io::descriptor::Descriptor;
+use shimai_io::random::fill_random;
+use shimai_io::task::spawn;
+use shimai_io::watched::Watched;
 use tokio::sync::broadcast;
-
-use crate::config::{Config, ResolveError, Resource};
-use crate::control::status::events::HandlerCall;
-use crate::daemon::host;
-use crate::daemon::host::node::ShutdownPhase;
-use crate::engine::shared_port::ExportSource;
-use crate::engine::specification::Extensions;
-use crate::engine::{NbdListen, ResyncHook, ResyncOrder};
-use crate::io::descriptor::Descriptor;
-use crate::io::random::fill_random;
-use crate::io::task::spawn;
-use crate::io::watched::Watched;
 
 use super::nbd_ports::{self, NbdPorts};
 use super::resource_locks::ResourceLocks;
 use super::resync_cycle;
 use super::running::RunningResource;
 use super::{managed, node_ids};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::{config_files, volume_files};
-use crate::daemon::settings::{ManagerLink, ResourceContext, digests, extended_specification};
+use crate::host;
+use crate::host::error::RequestError;
+use crate::host::node::ShutdownPhase;
+use crate::host::{config_files, volume_files};
+use crate::settings::{ManagerLink, ResourceContext, digests, extended_specification};
 
 /// The number of handler start and exit events buffered for `events` clients. An incident causes a few per resource,
 /// and may hit a hundred resources at once.
@@ -36,7 +35,7 @@ const HANDLER_CALLS_MAX: usize = 1024;
 
 /// This node with its resources.
 #[derive(Debug)]
-pub(in crate::daemon) struct Node {
+pub(crate) struct Node {
     below: Arc<host::node::Node>,
     /// The NBD listening sockets passed in by socket activation, each with its name.
     activated_sockets: Vec<(String, Descriptor)>,
@@ -49,19 +48,19 @@ pub(in crate::daemon) struct Node {
     handler_calls: broadcast::Sender<HandlerCall>,
     /// The resources that the cluster manager controls, each with its channel for events to the manager.
     managed: Mutex<BTreeMap<String, ManagerLink>>,
-    pub(in crate::daemon) copy_manager: super::multi_copy::ManagerSlot,
+    pub(crate) copy_manager: super::multi_copy::ManagerSlot,
     /// Takes the snapshot before a resync. It is set before a manager starts a resource.
-    pub(in crate::daemon) resync_hook: OnceLock<ResyncHook>,
+    pub(crate) resync_hook: OnceLock<ResyncHook>,
     /// The per-resource locks for bringing a resource up or down.
-    pub(in crate::daemon) resource_locks: ResourceLocks,
-    pub(in crate::daemon) nbd_ports: NbdPorts,
-    pub(in crate::daemon) storage_reports: Arc<super::storage_reports::StorageReports>,
-    pub(in crate::daemon) clients: super::clients::Registries,
-    pub(in crate::daemon) predecessors: super::predecessors::Predecessors,
+    pub(crate) resource_locks: ResourceLocks,
+    pub(crate) nbd_ports: NbdPorts,
+    pub(crate) storage_reports: Arc<super::storage_reports::StorageReports>,
+    pub(crate) clients: super::clients::Registries,
+    pub(crate) predecessors: super::predecessors::Predecessors,
     /// Notified when a resource has started, and so exports no snapshot yet.
-    pub(in crate::daemon) resource_started: tokio::sync::Notify,
+    pub(crate) resource_started: tokio::sync::Notify,
     /// The port that serves all resources by export name.
-    pub(in crate::daemon) shared_port: Option<SocketAddr>,
+    pub(crate) shared_port: Option<SocketAddr>,
     /// Held for reading while a resource starts. Shutdown takes it for writing once, so that it sees every resource.
     starting: tokio::sync::RwLock<()>,
 }
@@ -75,7 +74,7 @@ impl Deref for Node {
 }
 
 impl Node {
-    pub(in crate::daemon) fn new(
+    pub(crate) fn new(
         below: host::node::Node,
         activated_sockets: Vec<(String, Descriptor)>,
         shared_port: Option<SocketAddr>,
@@ -102,7 +101,7 @@ impl Node {
     }
 
     /// Subscribes to all future handler starts and exits.
-    pub(in crate::daemon) fn handler_calls(&self) -> broadcast::Receiver<HandlerCall> {
+    pub(crate) fn handler_calls(&self) -> broadcast::Receiver<HandlerCall> {
         self.handler_calls.subscribe()
     }
 
@@ -116,32 +115,32 @@ impl Node {
 
     /// Puts a resource under the cluster manager's control from its next start. The resource reports to the manager
     /// through `manager_link`.
-    pub(in crate::daemon) fn manage(&self, name: &str, manager_link: ManagerLink) {
+    pub(crate) fn manage(&self, name: &str, manager_link: ManagerLink) {
         self.managed().insert(name.to_owned(), manager_link);
     }
 
     /// Removes a resource from the cluster manager's control, after the manager has brought it down.
-    pub(in crate::daemon) fn unmanage_one(&self, name: &str) {
+    pub(crate) fn unmanage_one(&self, name: &str) {
         self.managed().remove(name);
     }
 
     /// The resources that the cluster manager has started.
-    pub(in crate::daemon) fn managed_names(&self) -> Vec<String> {
+    pub(crate) fn managed_names(&self) -> Vec<String> {
         self.managed().keys().cloned().collect()
     }
 
     /// Whether grants control promotion of the resource. Returns `None` unless the cluster manager runs it.
-    pub(in crate::daemon) fn has_grants(&self, name: &str) -> Option<bool> {
+    pub(crate) fn has_grants(&self, name: &str) -> Option<bool> {
         self.managed().get(name).map(|manager_link| manager_link.has_grants)
     }
 
     /// Returns the named resource if it is up.
-    pub(in crate::daemon) fn find(&self, name: &str) -> Option<Arc<RunningResource>> {
+    pub(crate) fn find(&self, name: &str) -> Option<Arc<RunningResource>> {
         self.running().get(name).cloned()
     }
 
     /// Returns the named resource, or an error if it is not up.
-    pub(in crate::daemon) fn require(&self, name: &str) -> Result<Arc<RunningResource>, RequestError> {
+    pub(crate) fn require(&self, name: &str) -> Result<Arc<RunningResource>, RequestError> {
         if let Some(running) = self.find(name) {
             return Ok(running);
         }
@@ -154,7 +153,7 @@ impl Node {
 
     /// Returns the names that `all` expands to: the resources configured for this node, plus its catalog volumes and any
     /// others that are up.
-    pub(in crate::daemon) fn all(&self) -> Result<Vec<String>, RequestError> {
+    pub(crate) fn all(&self) -> Result<Vec<String>, RequestError> {
         let running =
             Vec::from_iter(self.names().into_iter().chain(volume_files::defined_names(self)).collect::<BTreeSet<_>>());
         match self.config(None).and_then(|config| self.configured(&config)) {
@@ -169,17 +168,17 @@ impl Node {
     }
 
     /// Returns the sorted names of all resources that are up.
-    pub(in crate::daemon) fn names(&self) -> Vec<String> {
+    pub(crate) fn names(&self) -> Vec<String> {
         self.running().keys().cloned().collect()
     }
 
     /// The resources that are up, for the shared NBD port.
-    pub(in crate::daemon) fn export_sources(&self) -> Vec<ExportSource> {
+    pub(crate) fn export_sources(&self) -> Vec<ExportSource> {
         self.running().values().map(|running| running.export_source()).collect()
     }
 
     /// Removes a resource whose thread has ended, unless a newer one with the same name has replaced it.
-    pub(in crate::daemon) fn forget(&self, ended: &Arc<RunningResource>) {
+    pub(crate) fn forget(&self, ended: &Arc<RunningResource>) {
         let mut running = self.running();
         if running.get(ended.name()).is_some_and(|running| Arc::ptr_eq(running, ended)) {
             running.remove(ended.name());
@@ -189,12 +188,12 @@ impl Node {
     }
 
     /// Waits until every resource that is starting has been registered. No more can start once shutdown has begun.
-    pub(in crate::daemon) async fn wait_for_starts(&self) {
+    pub(crate) async fn wait_for_starts(&self) {
         let _starting = self.starting.write().await;
     }
 
     /// Records the error of a failed `up`, or clears it on success.
-    pub(in crate::daemon) fn record_up_result(&self, name: &str, result: &Result<(), RequestError>) {
+    pub(crate) fn record_up_result(&self, name: &str, result: &Result<(), RequestError>) {
         let mut failures = self.up_failures.lock().unwrap_or_else(PoisonError::into_inner);
         match result {
             Ok(()) => drop(failures.remove(name)),
@@ -203,13 +202,13 @@ impl Node {
     }
 
     /// Returns the error of the resource's last `up`, if that failed.
-    pub(in crate::daemon) fn up_failure(&self, name: &str) -> Option<String> {
+    pub(crate) fn up_failure(&self, name: &str) -> Option<String> {
         self.up_failures.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
     }
 
     /// Resolves a resource's configuration for this node. The definition of a catalog volume takes precedence over
     /// `config`, which may still have the resource from before it was adopted.
-    pub(in crate::daemon) fn resolve(&self, config: &Config, name: &str) -> Result<Resource, RequestError> {
+    pub(crate) fn resolve(&self, config: &Config, name: &str) -> Result<Resource, RequestError> {
         let path = volume_files::definition_path(self, name).filter(|path| path != Path::new(config.main_file()));
         let definition = path.map(|path| config_files::load(Some(&path))).transpose()?;
         let config = definition.as_ref().unwrap_or(config);
@@ -239,18 +238,14 @@ impl Node {
     }
 
     /// Refuses a resource that is part of a `resync-after` cycle.
-    pub(in crate::daemon) fn refuse_resync_cycle(
-        &self,
-        config: &Config,
-        wanted: &Resource,
-    ) -> Result<(), RequestError> {
+    pub(crate) fn refuse_resync_cycle(&self, config: &Config, wanted: &Resource) -> Result<(), RequestError> {
         let names = config.resources().iter().map(|resource| &resource.name);
         let configured: Vec<Resource> = names.filter_map(|name| config.resolve(name, self.name()).ok()).collect();
         resync_cycle::refusal(&configured, wanted).map_or(Ok(()), |refusal| Err(RequestError::Refused(refusal)))
     }
 
     /// Starts a resource's thread. The resource begins as Secondary, diskless and disconnected.
-    pub(in crate::daemon) async fn start(
+    pub(crate) async fn start(
         &self,
         config: &Config,
         resource: Resource,
@@ -321,16 +316,16 @@ impl Node {
     }
 
     /// The addresses of the TCP listeners that systemd has passed.
-    pub(in crate::daemon) fn activated_tcp_ports(&self) -> impl Iterator<Item = SocketAddr> {
-        self.activated_sockets.iter().filter_map(|(_, socket)| crate::io::tcp::local_address(socket).ok())
+    pub(crate) fn activated_tcp_ports(&self) -> impl Iterator<Item = SocketAddr> {
+        self.activated_sockets.iter().filter_map(|(_, socket)| shimai_io::tcp::local_address(socket).ok())
     }
 
-    pub(in crate::daemon) fn has_activated_sockets(&self) -> bool {
+    pub(crate) fn has_activated_sockets(&self) -> bool {
         !self.activated_sockets.is_empty()
     }
 
     /// The path of a resource's unix socket for NBD clients.
-    pub(in crate::daemon) fn nbd_socket(&self, resource: &str) -> PathBuf {
+    pub(crate) fn nbd_socket(&self, resource: &str) -> PathBuf {
         self.arguments().run_dir.join(format!("{resource}.nbd"))
     }
 

@@ -6,9 +6,9 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::config::{Config, Resource};
-use crate::io::files;
-use crate::model::ids::NodeId;
+use shimai_config::{Config, Resource};
+use shimai_io::files;
+use shimai_model::ids::NodeId;
 
 fn file(state_dir: &Path, minor: u32) -> PathBuf {
     state_dir.join(format!("drbd-minor-{minor}.node-id"))
@@ -19,7 +19,7 @@ fn recorded(state_dir: &Path, minor: u32) -> Option<NodeId> {
 }
 
 /// Records the id under which a volume has been attached. It blocks.
-pub(in crate::daemon) fn record(state_dir: &Path, minor: u32, id: NodeId) {
+pub(crate) fn record(state_dir: &Path, minor: u32, id: NodeId) {
     if recorded(state_dir, minor) != Some(id)
         && let Err(error) = files::replace(&file(state_dir, minor), format!("{id}\n").as_bytes())
     {
@@ -32,7 +32,7 @@ fn are_derived(config: &Config, name: &str) -> bool {
 }
 
 /// The volumes, by index, that this node last attached under the id that the addresses now give to its peer.
-pub(in crate::daemon) fn swapped(config: &Config, resource: &Resource, state_dir: &Path) -> Vec<usize> {
+pub(crate) fn swapped(config: &Config, resource: &Resource, state_dir: &Path) -> Vec<usize> {
     let Some(peer) =
         resource.peers.first().filter(|_| !resource.is_multi_copy() && are_derived(config, &resource.name))
     else {
@@ -43,7 +43,7 @@ pub(in crate::daemon) fn swapped(config: &Config, resource: &Resource, state_dir
 }
 
 /// Gives `wanted` the derived ids of the running resource, so that `adjust` can change addresses without a restart.
-pub(in crate::daemon) fn keep(config: &Config, running: &Resource, wanted: &mut Resource) {
+pub(crate) fn keep(config: &Config, running: &Resource, wanted: &mut Resource) {
     if let ([before], [peer]) = (&running.peers[..], &mut wanted.peers[..])
         && are_derived(config, &wanted.name)
         && (running.me.node_id, before.node_id) == (peer.node_id, wanted.me.node_id)

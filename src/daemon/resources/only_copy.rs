@@ -1,10 +1,11 @@
 //! `verify --wait` and `repair` of a resource that has one copy. Its checksums take the place of a comparison.
 
+use shimai_control::{Request, Response};
+use shimai_replica::DifferenceRequest;
+
 use super::running::RunningResource;
-use crate::control::{Request, Response};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::replica::DifferenceRequest;
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
 
 /// True if this node has the only copy, and it has checksums.
 pub(super) async fn is_checked_here(running: &RunningResource) -> bool {

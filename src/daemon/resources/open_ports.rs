@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 
 use super::node::Node;
-use crate::daemon::host::arguments::TlsMode;
+use crate::host::arguments::TlsMode;
 
 /// A warning with its fix for each such port of this daemon.
-pub(in crate::daemon) fn warnings(node: &Node) -> Vec<String> {
+pub(crate) fn warnings(node: &Node) -> Vec<String> {
     let arguments = node.arguments();
     let ports = arguments.nbd_listen.into_iter().chain(node.shared_port).chain(node.activated_tcp_ports());
     let tls = arguments.nbd_tls_certificates.as_ref().map(|_| arguments.nbd_tls.unwrap_or(TlsMode::VerifyPeer));

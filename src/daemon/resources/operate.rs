@@ -3,26 +3,26 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_config::{Config, Resource};
+use shimai_control::refusal::StateRefusal;
+use shimai_control::split_brain::size;
+use shimai_control::status::{PeerVolumeStatus, ResourceStatus};
+use shimai_control::{Options, Request, Response, Verb};
+use shimai_io::task::spawn;
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_model::units::SECTOR_BYTES;
+use shimai_replica::event::Command;
+use shimai_replica::refusal::{Code, Refusal};
 use tokio::task::JoinHandle;
 
 use super::attach::is_disk_error;
 use super::differences;
 use super::node::Node;
 use super::running::{RunningResource, volumes};
-use crate::config::{Config, Resource};
-use crate::control::refusal::StateRefusal;
-use crate::control::split_brain::size;
-use crate::control::status::{PeerVolumeStatus, ResourceStatus};
-use crate::control::{Options, Request, Response, Verb};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::node::ShutdownPhase;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::resources::managed;
-use crate::io::task::spawn;
-use crate::model::state::{ConnectionState, DiskState};
-use crate::model::units::SECTOR_BYTES;
-use crate::replica::event::Command;
-use crate::replica::refusal::{Code, Refusal};
+use crate::host::error::RequestError;
+use crate::host::node::ShutdownPhase;
+use crate::host::reply_sink::ReplySink;
+use crate::resources::managed;
 
 /// The interval between progress updates while a command waits.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -33,11 +33,7 @@ const RECONNECT_RETRIES: u32 = 20;
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the verb on the named resource, or on all of them. A failure on one resource does not stop the others.
-pub(in crate::daemon) async fn run_on_all(
-    node: &Arc<Node>,
-    request: &Request,
-    out: &Arc<ReplySink>,
-) -> Result<(), RequestError> {
+pub(crate) async fn run_on_all(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     if let Some(name) = &request.resource {
         return run_on_one(node, request, name, out).await;
     }
@@ -50,11 +46,7 @@ pub(in crate::daemon) async fn run_on_all(
 }
 
 /// Handles `up`, using the configuration as it is at the time of the request.
-pub(in crate::daemon) async fn up(
-    node: &Arc<Node>,
-    request: &Request,
-    out: &Arc<ReplySink>,
-) -> Result<(), RequestError> {
+pub(crate) async fn up(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     let config = Arc::new(node.config_of_request(request, request.resource.as_deref())?);
     let volume = request.volume;
     let names = match &request.resource {
@@ -69,11 +61,7 @@ pub(in crate::daemon) async fn up(
 }
 
 /// Handles `down` for one resource or for all.
-pub(in crate::daemon) async fn down(
-    node: &Arc<Node>,
-    request: &Request,
-    out: &Arc<ReplySink>,
-) -> Result<(), RequestError> {
+pub(crate) async fn down(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     let names = match &request.resource {
         Some(name) => vec![name.clone()],
         None => node.all()?,
@@ -87,7 +75,7 @@ pub(in crate::daemon) async fn down(
 }
 
 /// Brings up all resources that the daemon's own configuration defines for this node.
-pub(in crate::daemon) async fn up_all(node: &Arc<Node>) -> Result<(), RequestError> {
+pub(crate) async fn up_all(node: &Arc<Node>) -> Result<(), RequestError> {
     up(node, &Request::new(Verb::Up, None), &Arc::new(ReplySink::discarding())).await
 }
 
@@ -96,7 +84,7 @@ pub(in crate::daemon) async fn up_all(node: &Arc<Node>) -> Result<(), RequestErr
 ///
 /// All resources start concurrently, so one that hangs does not block the others. Output is sent in the order of
 /// `names`.
-pub(in crate::daemon) async fn for_each_locked<F>(
+pub(crate) async fn for_each_locked<F>(
     node: &Arc<Node>,
     request: &Request,
     names: Vec<String>,
@@ -221,7 +209,7 @@ async fn resize(
     out: &ReplySink,
 ) -> Result<(), RequestError> {
     let (name, number) = (running.name(), number(running, volume));
-    if crate::daemon::host::volume_files::definition_path(node, name).is_some() {
+    if crate::host::volume_files::definition_path(node, name).is_some() {
         // The next start would apply the size in the cluster's log again, and could cut off data.
         let message = format!("{name} is a volume, so the cluster sets its size");
         return Err(RequestError::Cluster {
@@ -309,7 +297,7 @@ fn commands(request: &Request, volumes: &[usize]) -> Vec<Command> {
 }
 
 /// Brings a resource up, and records the error if that fails. With `volume`, only that volume's disk is attached.
-pub(in crate::daemon) async fn bring_up(
+pub(crate) async fn bring_up(
     node: &Node,
     config: &Config,
     name: &str,
@@ -323,7 +311,7 @@ pub(in crate::daemon) async fn bring_up(
 
 /// Like `bring_up`, for the cluster manager: a volume whose disk has an I/O error comes up Diskless, as if the error had come
 /// just after the start. A failed start would ban the resource from this node, and `attach` could not bring the disk back.
-pub(in crate::daemon) async fn bring_up_managed(
+pub(crate) async fn bring_up_managed(
     node: &Node,
     config: &Config,
     name: &str,
@@ -336,7 +324,7 @@ pub(in crate::daemon) async fn bring_up_managed(
 }
 
 /// Like `bring_up`, but with a given resource definition, which may differ from the configuration.
-pub(in crate::daemon) async fn bring_up_as(
+pub(crate) async fn bring_up_as(
     node: &Node,
     config: &Config,
     wanted: &Resource,
@@ -386,7 +374,7 @@ async fn run(
 }
 
 /// Returns the indexes of the volumes that have a configured disk but are diskless.
-pub(in crate::daemon) fn to_attach(running: &RunningResource, status: &ResourceStatus) -> Vec<usize> {
+pub(crate) fn to_attach(running: &RunningResource, status: &ResourceStatus) -> Vec<usize> {
     let resource = running.resource();
     let is_diskless =
         |number: u16| status.volumes.iter().any(|volume| volume.number == number && volume.disk == DiskState::Diskless);
@@ -408,7 +396,7 @@ async fn attach(running: &RunningResource, volume: usize, force: bool, out: &Rep
 }
 
 /// Disconnects, detaches the disks and stops the resource's thread. Refused while an application has the resource open.
-pub(in crate::daemon) async fn bring_down(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {
+pub(crate) async fn bring_down(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {
     let Some(running) = node.find(name) else { return require_configured(node, name) };
     out.set_waiting_for(format!("{name} to disconnect and detach its disks"));
     if !running.is_finished() {
@@ -424,7 +412,7 @@ pub(in crate::daemon) async fn bring_down(node: &Node, name: &str, out: &ReplySi
 }
 
 /// Runs `work` in its own task, so that it completes even if the caller is cancelled.
-pub(in crate::daemon) async fn run_uncancellable(
+pub(crate) async fn run_uncancellable(
     work: impl Future<Output = Result<(), RequestError>> + Send + 'static,
 ) -> Result<(), RequestError> {
     spawn(work).await.unwrap_or(Err(RequestError::Interrupted))
@@ -554,7 +542,7 @@ fn progress(status: &ResourceStatus, what: &str) -> Response {
 
 /// Stops every resource: gracefully if that takes less than [`STOP_TIMEOUT`], otherwise immediately. A resource stays
 /// registered until it has stopped, so an operator can inspect it and unblock it.
-pub(in crate::daemon) async fn stop_all(node: &Node) {
+pub(crate) async fn stop_all(node: &Node) {
     let _ = tokio::time::timeout(STOP_TIMEOUT, node.wait_for_starts()).await;
     let mut stopping = tokio::task::JoinSet::new();
     for name in node.names() {
@@ -580,7 +568,7 @@ pub(in crate::daemon) async fn stop_all(node: &Node) {
 
 /// Requests the daemon's shutdown and waits until all resources are down. The shutdown continues if the client stops
 /// waiting.
-pub(in crate::daemon) async fn shut_down(node: &Node, out: &ReplySink) {
+pub(crate) async fn shut_down(node: &Node, out: &ReplySink) {
     out.set_waiting_for("all resources to go down");
     let mut ending = node.shutdown_phase.subscribe();
     node.shutdown_phase.send_if_modified(|ending| {
@@ -592,8 +580,9 @@ pub(in crate::daemon) async fn shut_down(node: &Node, out: &ReplySink) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn resyncing(is_held: bool) -> ResourceStatus {
         serde_json::from_value(json!({

@@ -6,17 +6,18 @@
 
 use std::sync::Arc;
 
+use shimai_config::options::Settable;
+use shimai_config::{OptionOverride, Resource};
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_control::{Options, Request, Response, Verb};
+use shimai_replica::refusal::{Code, Refusal};
+
 use super::adjust;
 use super::node::Node;
 use super::operate::for_each_locked;
-use crate::config::options::Settable;
-use crate::config::{OptionOverride, Resource};
-use crate::control::refusal::ConfigurationRefusal;
-use crate::control::{Options, Request, Response, Verb};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::settings::extended_settings;
-use crate::replica::refusal::{Code, Refusal};
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
+use crate::settings::extended_settings;
 
 /// Returns the group of options that the verb can set.
 fn settable(verb: Verb) -> Settable {
@@ -29,11 +30,7 @@ fn settable(verb: Verb) -> Settable {
 }
 
 /// Handles one of the `*-options` verbs, for one resource or for all.
-pub(in crate::daemon) async fn change(
-    node: &Arc<Node>,
-    request: &Request,
-    out: &Arc<ReplySink>,
-) -> Result<(), RequestError> {
+pub(crate) async fn change(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     let names = match &request.resource {
         Some(name) => vec![name.clone()],
         None => node.all()?,
@@ -148,8 +145,9 @@ fn refuse(now: &Resource, wanted: &Resource) -> Result<(), RequestError> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::collections::BTreeMap;
+
+    use super::*;
 
     fn options(set: &[(&str, &str)], defaults: bool) -> Options {
         let set: BTreeMap<String, String> =

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::engine::{Predecessor, ResumeFile, ResumeSpec};
+use shimai_engine::{Predecessor, ResumeFile, ResumeSpec};
 
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct Predecessors {
+pub(crate) struct Predecessors {
     pending: Mutex<Pending>,
 }
 
@@ -24,16 +24,16 @@ impl Predecessors {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(in crate::daemon) fn insert(&self, name: String, predecessor: Predecessor) {
+    pub(crate) fn insert(&self, name: String, predecessor: Predecessor) {
         self.pending().predecessors.insert(name, predecessor);
     }
 
-    pub(in crate::daemon) fn remove(&self, name: &str) -> Option<Predecessor> {
+    pub(crate) fn remove(&self, name: &str) -> Option<Predecessor> {
         self.pending().predecessors.remove(name)
     }
 
     /// What the thread of a starting resource needs. Only its first start can continue a promotion.
-    pub(in crate::daemon) fn spec_for(&self, run_dir: &Path, name: &str, configuration: &Path) -> ResumeSpec {
+    pub(crate) fn spec_for(&self, run_dir: &Path, name: &str, configuration: &Path) -> ResumeSpec {
         let mut pending = self.pending();
         pending.configurations.insert(name.to_owned(), configuration.to_owned());
         let predecessor = pending.predecessors.remove(name);
@@ -41,7 +41,7 @@ impl Predecessors {
     }
 
     /// The file that a running resource was started from.
-    pub(in crate::daemon) fn configuration_of(&self, name: &str) -> Option<PathBuf> {
+    pub(crate) fn configuration_of(&self, name: &str) -> Option<PathBuf> {
         self.pending().configurations.get(name).cloned()
     }
 }

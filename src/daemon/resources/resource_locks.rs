@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use shimai_control::Verb;
 use tokio::sync::OwnedMutexGuard;
 
-use crate::control::Verb;
-use crate::daemon::host::reply_sink::ReplySink;
+use crate::host::reply_sink::ReplySink;
 
 /// The locks of the resources that are being brought up or down, or that have such a request waiting.
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct ResourceLocks(Mutex<BTreeMap<String, Weak<ResourceLock>>>);
+pub(crate) struct ResourceLocks(Mutex<BTreeMap<String, Weak<ResourceLock>>>);
 
 #[derive(Debug)]
 struct ResourceLock {
@@ -25,14 +25,14 @@ struct ResourceLock {
 
 /// The guard of a resource's lock. Dropping it releases the lock to the next waiter.
 #[derive(Debug)]
-pub(in crate::daemon) struct ResourceGuard {
+pub(crate) struct ResourceGuard {
     _guard: OwnedMutexGuard<()>,
     _lock: Arc<ResourceLock>,
 }
 
 impl ResourceLocks {
     /// Acquires a resource's lock in order to run `verb`. If it must wait, it reports which command it is waiting for.
-    pub(in crate::daemon) async fn acquire(&self, name: &str, verb: Verb, out: &ReplySink) -> ResourceGuard {
+    pub(crate) async fn acquire(&self, name: &str, verb: Verb, out: &ReplySink) -> ResourceGuard {
         let resource_lock = self.lock_for(name, verb);
         let guard = if let Ok(guard) = Arc::clone(&resource_lock.mutex).try_lock_owned() {
             guard

@@ -2,15 +2,15 @@
 //!
 //! `engine` enforces the order at run time.
 
-use crate::config::{Resource, Volume};
-use crate::control::refusal::ConfigurationRefusal;
-use crate::replica::refusal::Refusal;
-use crate::replica::settings::ResyncAfter;
+use shimai_config::{Resource, Volume};
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_replica::refusal::Refusal;
+use shimai_replica::settings::ResyncAfter;
 
-use crate::daemon::settings::resync_after;
+use crate::settings::resync_after;
 
 /// Returns a refusal if a volume of `wanted` forms a `resync-after` cycle with the resources configured for this node.
-pub(in crate::daemon) fn refusal(configured: &[Resource], wanted: &Resource) -> Option<Refusal> {
+pub(crate) fn refusal(configured: &[Resource], wanted: &Resource) -> Option<Refusal> {
     let others = configured.iter().filter(|other| other.name != wanted.name);
     let all: Vec<(&Resource, &Volume)> =
         others.chain([wanted]).flat_map(|resource| resource.volumes.iter().map(move |it| (resource, it))).collect();
@@ -43,8 +43,9 @@ fn find_cycle(all: &[(&Resource, &Volume)], start: (&Resource, &Volume)) -> Opti
 
 #[cfg(test)]
 mod tests {
+    use shimai_config::{Config, MemoryFiles};
+
     use super::*;
-    use crate::config::{Config, MemoryFiles};
 
     fn resources(dependencies: [(&str, &str); 3]) -> Vec<Resource> {
         let text: String = dependencies

@@ -22,6 +22,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use shimai_config::Peer;
+use shimai_control::{Request, Response, Verb};
+use shimai_io::task::spawn;
+use shimai_manager::ROLLOUT;
+use shimai_manager::consensus::{CallError, Consensus, MemberCall};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -29,15 +34,10 @@ use tokio::time::timeout;
 use super::node::Node;
 use super::trial::TrialAdjust;
 use super::{adjust, operate};
-use crate::config::Peer;
-use crate::control::{Request, Response, Verb};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::membership;
-use crate::daemon::host::membership::cluster_error;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::io::task::spawn;
-use crate::manager::ROLLOUT;
-use crate::manager::consensus::{CallError, Consensus, MemberCall};
+use crate::host::error::RequestError;
+use crate::host::membership;
+use crate::host::membership::cluster_error;
+use crate::host::reply_sink::ReplySink;
 
 /// The default timeout for peers to reconnect: more than twice DRBD's `connect-int`.
 const TRIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
@@ -59,7 +59,7 @@ enum RolloutPhase {
 
 /// The coordinator's request to a node to run one phase of a rollout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::daemon) struct PhaseRequest {
+pub(crate) struct PhaseRequest {
     /// Distinguishes this rollout from others with the same coordinator.
     id: u64,
     resource: String,
@@ -78,11 +78,7 @@ struct Prepared {
 }
 
 /// Handles `adjust --all-nodes`, with or without `--dry-run`.
-pub(in crate::daemon) async fn adjust(
-    node: &Arc<Node>,
-    request: &Request,
-    out: &Arc<ReplySink>,
-) -> Result<(), RequestError> {
+pub(crate) async fn adjust(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     let consensus = membership::manager(node).await?.consensus().clone();
     let config = request.resource.as_deref().map_or_else(|| node.config(None), |name| node.config_for(name))?;
     let trial_timeout =
@@ -91,7 +87,7 @@ pub(in crate::daemon) async fn adjust(
         let wanted = node.resolve(&config, &resource)?;
         let nodes = wanted.peers.into_iter().map(|peer| peer.name).chain([wanted.me.name]).collect();
         let phase_request = PhaseRequest {
-            id: crate::io::clock::now().as_nanos(),
+            id: shimai_io::clock::now().as_nanos(),
             resource,
             trial_timeout,
             phase: RolloutPhase::Prepare,
@@ -228,11 +224,11 @@ struct ActiveRollout {
 
 /// The rollouts in which this node takes part, by resource. A resource is in at most one at a time.
 #[derive(Default)]
-pub(in crate::daemon) struct ActiveRollouts(BTreeMap<String, ActiveRollout>);
+pub(crate) struct ActiveRollouts(BTreeMap<String, ActiveRollout>);
 
 impl ActiveRollouts {
     /// Passes a coordinator's call to its rollout, or begins one.
-    pub(in crate::daemon) fn serve_call(&mut self, node: Arc<Node>, phase_request: PhaseRequest, call: MemberCall) {
+    pub(crate) fn serve_call(&mut self, node: Arc<Node>, phase_request: PhaseRequest, call: MemberCall) {
         let Self(active_rollouts) = self;
         let id = (call.from.clone(), phase_request.id);
         active_rollouts.retain(|_, active| !active.phases.is_closed());

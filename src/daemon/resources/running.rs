@@ -6,29 +6,28 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{oneshot, watch};
-
-use crate::config::{ChecksumConfig, OptionOverride, Peer, Resource, Rules};
-use crate::control::checkpoint::CheckpointStatus;
-use crate::control::copies::CopyStatus;
-use crate::control::refusal::StateRefusal;
-use crate::control::split_brain::SplitBrainReport;
-use crate::control::status::ResourceStatus;
-use crate::engine::shared_port::ExportSource;
-use crate::engine::specification::Extensions;
-use crate::engine::{
+use shimai_config::{ChecksumConfig, OptionOverride, Peer, Resource, Rules};
+use shimai_control::checkpoint::CheckpointStatus;
+use shimai_control::copies::CopyStatus;
+use shimai_control::refusal::StateRefusal;
+use shimai_control::split_brain::SplitBrainReport;
+use shimai_control::status::ResourceStatus;
+use shimai_engine::shared_port::ExportSource;
+use shimai_engine::specification::Extensions;
+use shimai_engine::{
     CopyRequest, EngineError, Inspection, PeerAddresses, PeerSpec, ReplyCallback, ResourceHandle, ResourceSpec,
     SnapshotRequest,
 };
-use crate::io::task::spawn_blocking;
-use crate::model::ids::{CheckpointId, CommandId};
-use crate::replica::digests::Digests;
-use crate::replica::event::{Command, Event};
-use crate::replica::refusal::{Code, Refusal};
-use crate::replica::{AutomaticOptions, DifferenceRequest, Differences};
+use shimai_io::task::spawn_blocking;
+use shimai_model::ids::{CheckpointId, CommandId};
+use shimai_replica::digests::Digests;
+use shimai_replica::event::{Command, Event};
+use shimai_replica::refusal::{Code, Refusal};
+use shimai_replica::{AutomaticOptions, DifferenceRequest, Differences};
+use tokio::sync::{oneshot, watch};
 
 use super::{attach, checksums, node_ids};
-use crate::daemon::host::error::RequestError;
+use crate::host::error::RequestError;
 
 /// The number of attempts for a command that is refused because of a transient state. With the pauses, they take four
 /// seconds.
@@ -42,7 +41,7 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A resource that is up.
 #[derive(Debug)]
-pub(in crate::daemon) struct RunningResource {
+pub(crate) struct RunningResource {
     handle: ResourceHandle,
     state_dir: Option<PathBuf>,
     rules: Rules,
@@ -66,7 +65,7 @@ struct Configured {
 
 impl RunningResource {
     /// Starts the resource's thread.
-    pub(in crate::daemon) async fn start(
+    pub(crate) async fn start(
         spec: ResourceSpec,
         extensions: Extensions,
         resource: Resource,
@@ -87,7 +86,7 @@ impl RunningResource {
 
     /// Records that the replica has accepted new options. Volumes in `attached` keep their attach-time options until
     /// their next attach.
-    pub(in crate::daemon) fn on_options_accepted(&self, sent: Resource, attached: &[usize]) {
+    pub(crate) fn on_options_accepted(&self, sent: Resource, attached: &[usize]) {
         let mut configured = self.configured();
         let before = std::mem::replace(&mut configured.used, sent.clone());
         for &index in attached {
@@ -99,17 +98,17 @@ impl RunningResource {
     }
 
     /// Options that an operator has set since the last `adjust`.
-    pub(in crate::daemon) fn overrides(&self) -> Vec<OptionOverride> {
+    pub(crate) fn overrides(&self) -> Vec<OptionOverride> {
         self.configured().overrides.clone()
     }
 
     /// Replaces the operator's option overrides.
-    pub(in crate::daemon) fn set_overrides(&self, overrides: Vec<OptionOverride>) {
+    pub(crate) fn set_overrides(&self, overrides: Vec<OptionOverride>) {
         self.configured().overrides = overrides;
     }
 
     /// Records that a disk was attached, so the volume's most recently sent options are now in effect.
-    pub(in crate::daemon) fn on_attached(&self, index: usize) {
+    pub(crate) fn on_attached(&self, index: usize) {
         let mut configured = self.configured();
         let Configured { used, sent, .. } = &mut *configured;
         if let (Some(volume), Some(sent)) = (used.volumes.get_mut(index), sent.volumes.get(index)) {
@@ -118,7 +117,7 @@ impl RunningResource {
     }
 
     /// Records a volume's configured size after a resize. 0 means as large as the disks allow.
-    pub(in crate::daemon) fn on_resized(&self, index: usize, size_sectors: u64) {
+    pub(crate) fn on_resized(&self, index: usize, size_sectors: u64) {
         let mut configured = self.configured();
         let Configured { used, sent, .. } = &mut *configured;
         for volume in [used, sent].into_iter().filter_map(|resource| resource.volumes.get_mut(index)) {
@@ -132,37 +131,37 @@ impl RunningResource {
     }
 
     /// The resource's name.
-    pub(in crate::daemon) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         self.handle.name()
     }
 
-    pub(in crate::daemon) fn io_backend(&self) -> crate::io::backend::Backend {
+    pub(crate) fn io_backend(&self) -> shimai_io::backend::Backend {
         self.handle.io_backend()
     }
 
     /// Returns the configuration in effect.
-    pub(in crate::daemon) fn resource(&self) -> Resource {
+    pub(crate) fn resource(&self) -> Resource {
         self.configured().used.clone()
     }
 
     /// Returns the index of volume `number`, or of all volumes if it is `None`.
-    pub(in crate::daemon) fn volumes(&self, number: Option<u16>) -> Result<Vec<usize>, RequestError> {
+    pub(crate) fn volumes(&self, number: Option<u16>) -> Result<Vec<usize>, RequestError> {
         volumes(&self.configured().used, number)
     }
 
     /// Runs a command on the replica, and retries while it is refused because of a transient state.
-    pub(in crate::daemon) async fn command(&self, command: Command) -> Result<(), RequestError> {
+    pub(crate) async fn command(&self, command: Command) -> Result<(), RequestError> {
         self.retry(|reply| self.handle.command(command.clone(), reply)).await
     }
 
     /// Runs an `Adjust` command on the replica like [`Self::command`], with the digests that its settings cannot name.
-    pub(in crate::daemon) async fn adjust(&self, command: Command, digests: Vec<Digests>) -> Result<(), RequestError> {
+    pub(crate) async fn adjust(&self, command: Command, digests: Vec<Digests>) -> Result<(), RequestError> {
         self.retry(|reply| self.handle.adjust(command.clone(), digests.clone(), reply)).await
     }
 
     /// Runs a `Resize` command on the replica like [`Self::command`]. With `force` it may cut off the volume's
     /// contents.
-    pub(in crate::daemon) async fn resize(&self, command: Command, force: bool) -> Result<(), RequestError> {
+    pub(crate) async fn resize(&self, command: Command, force: bool) -> Result<(), RequestError> {
         if !force {
             return self.command(command).await;
         }
@@ -199,34 +198,31 @@ impl RunningResource {
 
     /// Sends a command without retries, and returns a future for its result. The command is queued before this returns,
     /// so later messages cannot overtake it.
-    pub(in crate::daemon) fn begin_command(
-        self: Arc<Self>,
-        command: Command,
-    ) -> impl Future<Output = Result<(), RequestError>> {
+    pub(crate) fn begin_command(self: Arc<Self>, command: Command) -> impl Future<Output = Result<(), RequestError>> {
         let (reply, outcome) = channel();
         let id = self.handle.command(command, reply).map_err(|error| self.unreachable(error));
         async move { self.outcome(id?, outcome).await }
     }
 
     /// Sends an event from the cluster manager to the replica.
-    pub(in crate::daemon) fn send_event(&self, event: Event) -> Result<(), RequestError> {
+    pub(crate) fn send_event(&self, event: Event) -> Result<(), RequestError> {
         self.handle.tell(event).map_err(|error| self.unreachable(error))
     }
 
     /// Sets the addresses and socket options for future peer connections.
-    pub(in crate::daemon) async fn set_peer_addresses(&self, peers: Vec<PeerAddresses>) -> Result<(), RequestError> {
+    pub(crate) async fn set_peer_addresses(&self, peers: Vec<PeerAddresses>) -> Result<(), RequestError> {
         let (reply, outcome) = channel();
         self.handle.tune(peers, reply).map_err(|error| self.unreachable(error))?;
         outcome.await.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(RequestError::Refused)
     }
 
     /// Opens, locks and attaches a volume's backing store.
-    pub(in crate::daemon) async fn attach(&self, volume: usize) -> Result<(), RequestError> {
+    pub(crate) async fn attach(&self, volume: usize) -> Result<(), RequestError> {
         self.attach_with(volume, false).await
     }
 
     /// As [`Self::attach`]; with `force` the disk's owner label is not checked.
-    pub(in crate::daemon) async fn attach_with(&self, volume: usize, force: bool) -> Result<(), RequestError> {
+    pub(crate) async fn attach_with(&self, volume: usize, force: bool) -> Result<(), RequestError> {
         let (reply, outcome) = channel();
         let id = self.handle.attach_with(volume, force, reply).map_err(|error| self.unreachable(error))?;
         match self.outcome(id, outcome).await {
@@ -257,7 +253,7 @@ impl RunningResource {
     }
 
     /// Sets the options that the replica may choose by itself.
-    pub(in crate::daemon) fn set_automatic_options(&self, automatic: AutomaticOptions) -> Result<(), RequestError> {
+    pub(crate) fn set_automatic_options(&self, automatic: AutomaticOptions) -> Result<(), RequestError> {
         self.handle.set_automatic_options(automatic).map_err(|error| self.unreachable(error))
     }
 
@@ -266,7 +262,7 @@ impl RunningResource {
     }
 
     /// Sets the options of the checksums and of the scrub, by volume.
-    pub(in crate::daemon) fn set_checksum_options(&self, volumes: &[ChecksumConfig]) -> Result<(), RequestError> {
+    pub(crate) fn set_checksum_options(&self, volumes: &[ChecksumConfig]) -> Result<(), RequestError> {
         self.configured().checksums = volumes.to_vec();
         let sent = self.handle.set_scrub_options(volumes.iter().map(checksums::scrub_options).collect());
         sent.and_then(|()| self.handle.set_checksums(volumes.iter().map(checksums::spec).collect()))
@@ -274,12 +270,12 @@ impl RunningResource {
     }
 
     /// Serves or closes a ublk device.
-    pub(in crate::daemon) fn send_ublk(&self, message: crate::engine::UblkMessage) -> Result<(), RequestError> {
+    pub(crate) fn send_ublk(&self, message: shimai_engine::UblkMessage) -> Result<(), RequestError> {
         self.handle.send_ublk(message).map_err(|error| self.unreachable(error))
     }
 
     /// How the shared NBD port reaches it.
-    pub(in crate::daemon) fn export_source(&self) -> ExportSource {
+    pub(crate) fn export_source(&self) -> ExportSource {
         self.handle.export_source()
     }
 
@@ -305,7 +301,7 @@ impl RunningResource {
     }
 
     /// Returns the resource's status.
-    pub(in crate::daemon) async fn status(&self) -> Result<ResourceStatus, RequestError> {
+    pub(crate) async fn status(&self) -> Result<ResourceStatus, RequestError> {
         let (sender, receiver) = oneshot::channel();
         let requested = self.handle.status(Box::new(move |status| drop(sender.send(status))));
         requested.map_err(|error| self.unreachable(error))?;
@@ -313,7 +309,7 @@ impl RunningResource {
     }
 
     /// What is notable about the attached stores, of one volume or all. Empty if the resource has ended.
-    pub(in crate::daemon) async fn store_notes(&self, number: Option<u16>) -> Vec<crate::engine::StoreNote> {
+    pub(crate) async fn store_notes(&self, number: Option<u16>) -> Vec<shimai_engine::StoreNote> {
         let (sender, receiver) = oneshot::channel();
         // A thread that has ended drops the sender.
         let _ = self.handle.store_notes(Box::new(move |notes| drop(sender.send(notes))));
@@ -324,7 +320,7 @@ impl RunningResource {
 
     /// Requests the resource's status and vitals for monitoring. Unlike with [`Self::status`], the request is already
     /// sent when this returns, so that many resources reply at once.
-    pub(in crate::daemon) fn inspect(&self) -> oneshot::Receiver<Inspection> {
+    pub(crate) fn inspect(&self) -> oneshot::Receiver<Inspection> {
         let (sender, receiver) = oneshot::channel();
         // A thread that has ended drops the sender.
         let _ = self.handle.inspect(Box::new(move |found| drop(sender.send(found))));
@@ -332,14 +328,14 @@ impl RunningResource {
     }
 
     /// How long client requests have been waiting without any completion.
-    pub(in crate::daemon) fn request_stall(&self) -> std::time::Duration {
+    pub(crate) fn request_stall(&self) -> std::time::Duration {
         self.handle.request_stall()
     }
 
     /// Sends a request that concerns the next daemon, and returns its reply.
-    pub(in crate::daemon) async fn request_resume<T: Send + 'static>(
+    pub(crate) async fn request_resume<T: Send + 'static>(
         &self,
-        request: fn(Box<dyn FnOnce(T) + Send>) -> crate::engine::ResumeRequest,
+        request: fn(Box<dyn FnOnce(T) + Send>) -> shimai_engine::ResumeRequest,
     ) -> Result<T, RequestError> {
         let (sender, receiver) = oneshot::channel();
         let requested = self.handle.request_resume(request(Box::new(move |reply| drop(sender.send(reply)))));
@@ -348,12 +344,12 @@ impl RunningResource {
     }
 
     /// The id of this node's unbroken period as Primary, under which local block devices may be served.
-    pub(in crate::daemon) async fn promotion_id(&self) -> Option<u64> {
-        self.request_resume(crate::engine::ResumeRequest::PromotionId).await.ok()?
+    pub(crate) async fn promotion_id(&self) -> Option<u64> {
+        self.request_resume(shimai_engine::ResumeRequest::PromotionId).await.ok()?
     }
 
     /// Returns the split-brain report, with at most `ranges_max` ranges per volume.
-    pub(in crate::daemon) async fn split_brain(&self, ranges_max: usize) -> Result<SplitBrainReport, RequestError> {
+    pub(crate) async fn split_brain(&self, ranges_max: usize) -> Result<SplitBrainReport, RequestError> {
         let (sender, receiver) = oneshot::channel();
         let requested = self.handle.split_brain(ranges_max, Box::new(move |report| drop(sender.send(report))));
         requested.map_err(|error| self.unreachable(error))?;
@@ -361,7 +357,7 @@ impl RunningResource {
     }
 
     /// Waits for a volume's verify, or inspects or repairs what it found.
-    pub(in crate::daemon) async fn request_difference(
+    pub(crate) async fn request_difference(
         &self,
         volume: usize,
         request: DifferenceRequest,
@@ -372,10 +368,7 @@ impl RunningResource {
     }
 
     /// The differences of each volume, with at most so many ranges.
-    pub(in crate::daemon) async fn differences(
-        &self,
-        ranges_max: usize,
-    ) -> Result<Vec<Option<Differences>>, RequestError> {
+    pub(crate) async fn differences(&self, ranges_max: usize) -> Result<Vec<Option<Differences>>, RequestError> {
         let (sender, receiver) = oneshot::channel();
         let requested = self.handle.differences(ranges_max, Box::new(move |all| drop(sender.send(all))));
         requested.map_err(|error| self.unreachable(error))?;
@@ -383,34 +376,34 @@ impl RunningResource {
     }
 
     /// Follows the size of the differences in bytes. The channel closes when the resource's thread ends.
-    pub(in crate::daemon) fn watch_differences(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch_differences(&self) -> watch::Receiver<u64> {
         let (sender, receiver) = watch::channel(0);
         let _ = self.handle.watch_differences(Box::new(move |bytes| _ = sender.send(bytes)));
         receiver
     }
 
     /// Signals each change of a volume's size. The channel closes when the resource's thread ends.
-    pub(in crate::daemon) fn watch_sizes(&self) -> watch::Receiver<()> {
+    pub(crate) fn watch_sizes(&self) -> watch::Receiver<()> {
         let (sender, receiver) = watch::channel(());
         let _ = self.handle.watch_sizes(Box::new(move || _ = sender.send(())));
         receiver
     }
 
     /// Has `notify` called after each change of a disk, the connection or a size.
-    pub(in crate::daemon) fn observe(&self, notify: crate::engine::ObserverCallback) {
+    pub(crate) fn observe(&self, notify: shimai_engine::ObserverCallback) {
         // A thread that has ended has no changes.
         let _ = self.handle.observe(notify);
     }
 
     /// Starts exporting a volume's undo snapshot if `show` is set, and otherwise stops the export.
-    pub(in crate::daemon) async fn undo(&self, volume: usize, show: bool) -> Result<(), RequestError> {
+    pub(crate) async fn undo(&self, volume: usize, show: bool) -> Result<(), RequestError> {
         let (reply, outcome) = channel();
         self.handle.undo(volume, show, reply).map_err(|error| self.unreachable(error))?;
         outcome.await.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(RequestError::Refused)
     }
 
     /// Makes a checkpoint and exports its images.
-    pub(in crate::daemon) async fn make_checkpoint(
+    pub(crate) async fn make_checkpoint(
         &self,
         id: CheckpointId,
         since: Option<CheckpointId>,
@@ -420,7 +413,7 @@ impl RunningResource {
         outcome.await.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(RequestError::Refused)
     }
 
-    pub(in crate::daemon) async fn checkpoints(&self) -> Result<Vec<CheckpointStatus>, RequestError> {
+    pub(crate) async fn checkpoints(&self) -> Result<Vec<CheckpointStatus>, RequestError> {
         let (sender, receiver) = oneshot::channel();
         self.handle
             .checkpoints(Box::new(move |all| drop(sender.send(all))))
@@ -428,17 +421,17 @@ impl RunningResource {
         receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
     }
 
-    pub(in crate::daemon) fn release_images(&self, id: CheckpointId) -> Result<(), RequestError> {
+    pub(crate) fn release_images(&self, id: CheckpointId) -> Result<(), RequestError> {
         self.handle.release_images(id).map_err(|error| self.unreachable(error))
     }
 
     /// Queues a request about snapshots. If the thread exits first, the request's callbacks are dropped.
-    pub(in crate::daemon) fn request_snapshot(&self, request: SnapshotRequest) -> Result<(), RequestError> {
+    pub(crate) fn request_snapshot(&self, request: SnapshotRequest) -> Result<(), RequestError> {
         self.handle.request_snapshot(request).map_err(|error| self.unreachable(error))
     }
 
     /// Disconnects the clients, demotes, disconnects from the peer, detaches and stops the thread.
-    pub(in crate::daemon) async fn stop_gracefully(&self) -> Result<(), RequestError> {
+    pub(crate) async fn stop_gracefully(&self) -> Result<(), RequestError> {
         self.is_stopping.store(true, Ordering::SeqCst);
         let (reply, outcome) = channel();
         self.handle.stop_gracefully(reply)?;
@@ -452,7 +445,7 @@ impl RunningResource {
     }
 
     /// Stops the thread immediately, without demoting or detaching first.
-    pub(in crate::daemon) async fn stop_now(&self) {
+    pub(crate) async fn stop_now(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
         if self.handle.stop_now().is_ok() {
             self.wait_for_exit().await;
@@ -460,22 +453,22 @@ impl RunningResource {
     }
 
     /// Whether the thread has exited, for any reason.
-    pub(in crate::daemon) fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.handle.is_finished()
     }
 
-    pub(in crate::daemon) fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::SeqCst)
     }
 
     /// Whether the thread has exited without a stop request.
-    pub(in crate::daemon) fn has_died(&self) -> bool {
+    pub(crate) fn has_died(&self) -> bool {
         self.is_finished() && !self.is_stopping()
     }
 
     /// Makes the thread panic, as a violated invariant would.
     #[cfg(test)]
-    pub(in crate::daemon) fn panic(&self) {
+    pub(crate) fn panic(&self) {
         self.handle.status(Box::new(|_| panic!("panic requested by a test"))).expect("the thread runs");
         while !self.is_finished() {
             std::thread::yield_now();
@@ -492,22 +485,22 @@ impl RunningResource {
 /// The interface of a multi-copy resource.
 impl RunningResource {
     /// Whether the resource was started under the multi-copy rules.
-    pub(in crate::daemon) fn is_multi_copy(&self) -> bool {
+    pub(crate) fn is_multi_copy(&self) -> bool {
         self.rules == Rules::MultiCopy
     }
 
     /// The rules with which the resource was started.
-    pub(in crate::daemon) fn rules(&self) -> Rules {
+    pub(crate) fn rules(&self) -> Rules {
         self.rules
     }
 
     /// Queues a request. If the thread exits first, the request's callback is dropped.
-    pub(in crate::daemon) fn request_copies(&self, request: CopyRequest) -> Result<CommandId, RequestError> {
+    pub(crate) fn request_copies(&self, request: CopyRequest) -> Result<CommandId, RequestError> {
         self.handle.request_copies(request).map_err(|error| self.unreachable(error))
     }
 
     /// Returns the state of the copies, or `None` for a two-copy resource.
-    pub(in crate::daemon) async fn copy_status(&self) -> Result<Option<CopyStatus>, RequestError> {
+    pub(crate) async fn copy_status(&self) -> Result<Option<CopyStatus>, RequestError> {
         if self.rules == Rules::Pair {
             return Ok(None);
         }
@@ -517,17 +510,13 @@ impl RunningResource {
     }
 
     /// Adds new peers, gives the others their options, and sets `on-no-quorum`.
-    pub(in crate::daemon) async fn set_peers(
-        &self,
-        peers: &[PeerSpec],
-        fails_without_quorum: bool,
-    ) -> Result<(), RequestError> {
+    pub(crate) async fn set_peers(&self, peers: &[PeerSpec], fails_without_quorum: bool) -> Result<(), RequestError> {
         let request = |callback| CopyRequest::SetPeers { peers: peers.to_vec(), fails_without_quorum, callback };
         self.retry(|reply| self.handle.request_copies(request(reply))).await
     }
 
     /// Records that the replica has accepted these peers.
-    pub(in crate::daemon) fn on_peers_accepted(&self, peers: &[Peer]) {
+    pub(crate) fn on_peers_accepted(&self, peers: &[Peer]) {
         let mut configured = self.configured();
         (configured.used.peers, configured.sent.peers) = (peers.to_vec(), peers.to_vec());
     }
@@ -535,7 +524,7 @@ impl RunningResource {
 
 /// Returns the index of volume `number`, or of all volumes if it is `None`. An unknown number is an error, so that a
 /// request for one volume never applies to the others.
-pub(in crate::daemon) fn volumes(resource: &Resource, number: Option<u16>) -> Result<Vec<usize>, RequestError> {
+pub(crate) fn volumes(resource: &Resource, number: Option<u16>) -> Result<Vec<usize>, RequestError> {
     let matches = |candidate: u16| number.is_none_or(|number| number == candidate);
     let all = resource.volumes.iter().enumerate();
     let found: Vec<usize> = all.filter(|(_, volume)| matches(volume.number.0)).map(|(index, _)| index).collect();

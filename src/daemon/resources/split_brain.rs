@@ -3,18 +3,19 @@
 
 use std::time::Duration;
 
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_control::split_brain::SplitBrainReport;
+use shimai_control::status::ResourceStatus;
+use shimai_control::{Request, Response, Verb};
+use shimai_io::date::date;
+use shimai_model::state::{ConnectionState, Role};
+use shimai_replica::event::Command;
+use shimai_replica::refusal::{Code, Refusal};
+
 use super::node::Node;
 use super::running::RunningResource;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::control::split_brain::SplitBrainReport;
-use crate::control::status::ResourceStatus;
-use crate::control::{Request, Response, Verb};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::io::date::date;
-use crate::model::state::{ConnectionState, Role};
-use crate::replica::event::Command;
-use crate::replica::refusal::{Code, Refusal};
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
 
 /// The number of ranges shown per volume by default.
 const RANGES_SHOWN: usize = 10;
@@ -25,7 +26,7 @@ const RANGES_MAX: usize = 10_000;
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Handles `split-brain-show`, `-undo`, `-forget` and `-resolve`.
-pub(in crate::daemon) async fn perform(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+pub(crate) async fn perform(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     if request.verb == Verb::SplitBrainShow {
         return show(node, request, out).await;
     }

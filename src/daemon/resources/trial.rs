@@ -4,22 +4,23 @@
 
 use std::time::Duration;
 
+use shimai_config::{Config, Resource};
+use shimai_control::Verb;
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_control::status::ResourceStatus;
+use shimai_model::state::ConnectionState;
+use shimai_replica::refusal::Refusal;
+
 use super::adjust::{AdjustPlan, compare, run_plan};
 use super::node::Node;
-use crate::config::{Config, Resource};
-use crate::control::Verb;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::control::status::ResourceStatus;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::model::state::ConnectionState;
-use crate::replica::refusal::Refusal;
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
 
 /// The interval for checking whether the peers have reconnected.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A change to a running resource, with the previous configuration for a rollback.
-pub(in crate::daemon) struct TrialAdjust<'a> {
+pub(crate) struct TrialAdjust<'a> {
     node: &'a Node,
     config: &'a Config,
     adjust_plan: &'a AdjustPlan,
@@ -31,7 +32,7 @@ pub(in crate::daemon) struct TrialAdjust<'a> {
 
 impl<'a> TrialAdjust<'a> {
     /// Prepares a trial. Returns `None` if the resource is not running, because there is nothing to roll back to.
-    pub(in crate::daemon) fn of(
+    pub(crate) fn of(
         node: &'a Node,
         config: &'a Config,
         adjust_plan: &'a AdjustPlan,
@@ -44,7 +45,7 @@ impl<'a> TrialAdjust<'a> {
 
     /// Runs `adjust --trial` on this node only. The caller holds the resource's lock. The peers may need their own
     /// `adjust` during the trial.
-    pub(in crate::daemon) async fn run_locally(&self, out: &ReplySink) -> Result<(), RequestError> {
+    pub(crate) async fn run_locally(&self, out: &ReplySink) -> Result<(), RequestError> {
         let name = &self.previous.name;
         if self.node.has_grants(name).is_some() {
             // The manager could not stop the resource during the trial, and a failed stop gets the node fenced.
@@ -67,11 +68,11 @@ impl<'a> TrialAdjust<'a> {
         Err(RequestError::Refused(refusal.next(format!("adjust --dry-run {name}"))))
     }
 
-    pub(in crate::daemon) async fn apply(&self, out: &ReplySink) -> Result<(), RequestError> {
+    pub(crate) async fn apply(&self, out: &ReplySink) -> Result<(), RequestError> {
         run_plan(self.node, self.config, self.adjust_plan, out).await
     }
 
-    pub(in crate::daemon) async fn wait_for_peers(&self, out: &ReplySink) -> Result<(), RequestError> {
+    pub(crate) async fn wait_for_peers(&self, out: &ReplySink) -> Result<(), RequestError> {
         let (name, peers_required) = (&self.previous.name, self.peers_required);
         let waited_for = format!("{peers_required} of the peers of {name} to be connected again");
         out.set_waiting_for(waited_for.clone());
@@ -86,7 +87,7 @@ impl<'a> TrialAdjust<'a> {
         tokio::time::timeout(self.reconnect_timeout, have_reconnected).await.unwrap_or(Err(late))
     }
 
-    pub(in crate::daemon) async fn roll_back(&self, out: &ReplySink) -> Result<(), RequestError> {
+    pub(crate) async fn roll_back(&self, out: &ReplySink) -> Result<(), RequestError> {
         tracing::warn!(resource = self.previous.name, "a change failed its trial; restoring the previous settings");
         run_plan(self.node, self.config, &compare(self.node, self.previous.clone()).await?, out).await
     }

@@ -3,26 +3,27 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use shimai_api::view::VolumeView;
+use shimai_api::{ApiError, ErrorKind, Reply, Request};
+use shimai_watch::storage_view::api_error;
+
 use super::{membership, storage_commands, views};
-use crate::api::view::VolumeView;
-use crate::api::{ApiError, ErrorKind, Reply, Request};
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
-use crate::daemon::storage::forward;
-use crate::watch::storage_view::api_error;
+use crate::host::reply_sink::ReplySink;
+use crate::node::Node;
+use crate::storage::forward;
 
 /// The sender of a request, as its transport has authenticated it.
 #[derive(Clone, Debug)]
-pub(in crate::daemon) struct Caller {
+pub(crate) struct Caller {
     /// The name in the list of operations and in the timeline.
-    pub(in crate::daemon) name: String,
+    pub(crate) name: String,
     /// Whether the request came through the admin socket, whose clients may read secrets.
-    pub(in crate::daemon) is_local: bool,
+    pub(crate) is_local: bool,
 }
 
 impl Caller {
     /// A client of the admin socket.
-    pub(in crate::daemon) fn local(node: &Node, uid: u32) -> Self {
+    pub(crate) fn local(node: &Node, uid: u32) -> Self {
         let user = if uid == 0 { "root".to_owned() } else { format!("uid-{uid}") };
         Self { name: format!("{user}@{}", node.name()), is_local: true }
     }
@@ -31,7 +32,7 @@ impl Caller {
 /// Answers a request. Dropping the future ends only the wait: a change that is in the cluster log continues.
 ///
 /// The future is boxed, so that each transport does not contain all handlers.
-pub(in crate::daemon) fn call<'a>(
+pub(crate) fn call<'a>(
     node: &'a Arc<Node>,
     caller: &'a Caller,
     request: Request,

@@ -10,30 +10,31 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_api::ErrorKind;
+use shimai_cluster::commands;
+use shimai_cluster::commands::{AdminOperation, MembershipCommand, ParsedCommand};
+use shimai_cluster::configuration::Configuration;
+use shimai_cluster::report::timeline::StorageKind;
+use shimai_cluster::state::MemberKind;
+use shimai_cluster::storage::RESTORE_NOTE;
+use shimai_control::{Request, Response};
+use shimai_io::interfaces;
+use shimai_manager::joining::{self, AdmissionError, JoinError, JoinToken, NewMember};
+use shimai_manager::{AdminError, AdminReply, Manager, Progress};
+use shimai_model::state::DiskState;
+
 use super::Caller;
 use super::cluster_json::{self, Failure};
-use crate::api::ErrorKind;
-use crate::cluster::commands;
-use crate::cluster::commands::{AdminOperation, MembershipCommand, ParsedCommand};
-use crate::cluster::configuration::Configuration;
-use crate::cluster::report::timeline::StorageKind;
-use crate::cluster::state::MemberKind;
-use crate::cluster::storage::RESTORE_NOTE;
-use crate::control::{Request, Response};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::membership;
-use crate::daemon::host::membership::directory;
-use crate::daemon::host::membership::{cluster_error, manager, no_manager_message};
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::member::{self, start_supervised, stop_permanently};
-use crate::daemon::member::{member_address, promote_alone};
-use crate::daemon::monitoring::storage_status;
-use crate::daemon::node::Node;
-use crate::daemon::resources::managed;
-use crate::io::interfaces;
-use crate::manager::joining::{self, AdmissionError, JoinError, JoinToken, NewMember};
-use crate::manager::{AdminError, AdminReply, Manager, Progress};
-use crate::model::state::DiskState;
+use crate::host::error::RequestError;
+use crate::host::membership;
+use crate::host::membership::directory;
+use crate::host::membership::{cluster_error, manager, no_manager_message};
+use crate::host::reply_sink::ReplySink;
+use crate::member::{self, start_supervised, stop_permanently};
+use crate::member::{member_address, promote_alone};
+use crate::monitoring::storage_status;
+use crate::node::Node;
+use crate::resources::managed;
 
 /// The default port for connections between members.
 const PORT: u16 = 7780;
@@ -51,21 +52,17 @@ const INITIAL_COMMANDS: &[&str] =
     &["property set stonith-enabled=false no-quorum-policy=stop", "resource defaults resource-stickiness=1"];
 
 /// Handles the `cluster` verb: runs membership commands here, and passes the others to the manager.
-pub(in crate::daemon) async fn perform(
-    node: &Arc<Node>,
-    request: &Request,
-    out: &Arc<ReplySink>,
-) -> Result<(), RequestError> {
+pub(crate) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     let arguments = &request.options.words;
     if let [word, json] = arguments.as_slice()
-        && word == crate::cluster::catalog::STORAGE_COMMAND
+        && word == shimai_cluster::catalog::STORAGE_COMMAND
     {
         return super::released::perform(node, json, out).await;
     }
     if let [word, command @ ..] = arguments.as_slice()
-        && word == crate::control::PREVIEW_COMMAND
+        && word == shimai_control::PREVIEW_COMMAND
     {
-        crate::daemon::monitoring::health::preview(node, command, out).await;
+        crate::monitoring::health::preview(node, command, out).await;
         return Ok(());
     }
     if let [note, resource, outcome, detail] = arguments.as_slice()
@@ -76,19 +73,19 @@ pub(in crate::daemon) async fn perform(
         return Ok(());
     }
     if let [word, resource] = arguments.as_slice()
-        && word == crate::control::identity::COMMAND
+        && word == shimai_control::identity::COMMAND
     {
-        return crate::daemon::storage::restores::send_identity(node, resource, out).await;
+        return crate::storage::restores::send_identity(node, resource, out).await;
     }
     if let [word, resource, step] = arguments.as_slice()
-        && word == crate::control::backup_record::COMMAND
+        && word == shimai_control::backup_record::COMMAND
     {
-        return crate::daemon::storage::restores::perform(node, resource, step, out).await;
+        return crate::storage::restores::perform(node, resource, step, out).await;
     }
     if let [word, json] = arguments.as_slice()
-        && word == crate::control::backup::COMMAND
+        && word == shimai_control::backup::COMMAND
     {
-        return crate::daemon::storage::backup_requests::perform(node, json, out).await;
+        return crate::storage::backup_requests::perform(node, json, out).await;
     }
     if arguments.iter().any(|it| it == "--json") && arguments[0] != "timeline" {
         return cluster_json::perform(node, arguments, out).await;
@@ -119,7 +116,7 @@ pub(super) async fn execute(
 }
 
 /// Runs a command of the console, and records its caller in the timeline.
-pub(in crate::daemon) async fn perform_as(
+pub(crate) async fn perform_as(
     node: &Node,
     caller: &Caller,
     arguments: &[String],
@@ -161,17 +158,13 @@ pub(super) async fn local_hazards(node: &Node, arguments: &[String]) -> Vec<comm
     }
     let mut hazards = member::store_hazards(node);
     if let Some(manager) = node.try_manager().filter(|it| it.consensus().latest().catalog().version > 0) {
-        hazards.extend(crate::daemon::storage::pools::hazards(&manager, |_, _| true).await);
+        hazards.extend(crate::storage::pools::hazards(&manager, |_, _| true).await);
     }
     hazards
 }
 
 /// Answers a query that a resource agent made through an emulated tool. The query and the reply are JSON.
-pub(in crate::daemon) async fn reply_to_tool(
-    node: &Arc<Node>,
-    request: &Request,
-    out: &ReplySink,
-) -> Result<(), RequestError> {
+pub(crate) async fn reply_to_tool(node: &Arc<Node>, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     let [encoded] = &request.options.words[..] else {
         return Err(RequestError::Unknown { message: "a tool request must have exactly one argument".into() });
     };
@@ -187,7 +180,7 @@ pub(in crate::daemon) async fn reply_to_tool(
 }
 
 /// Returns the cluster status text that precedes the volumes in `status`, or `None` if this node is not in a cluster.
-pub(in crate::daemon) async fn status_text(node: &Node, is_full: bool) -> Option<String> {
+pub(crate) async fn status_text(node: &Node, is_full: bool) -> Option<String> {
     let manager = node.manager.read().await.clone();
     match manager {
         Some(manager) => Some(storage_status::status_text(&manager, is_full).await),
@@ -197,20 +190,20 @@ pub(in crate::daemon) async fn status_text(node: &Node, is_full: bool) -> Option
 
 /// Returns one section of the cluster status: `nodes`, `resources`, or a service. Returns `None` if `argument` matches
 /// nothing.
-pub(in crate::daemon) async fn status_section(node: &Node, argument: &str) -> Option<String> {
+pub(crate) async fn status_section(node: &Node, argument: &str) -> Option<String> {
     let manager = node.manager.read().await.clone()?;
     Some(manager.status(&[argument.to_owned()])).filter(|status_section| !status_section.is_empty())
 }
 
 /// Whether the cluster manager controls promotion of the resource, or is about to.
-pub(in crate::daemon) async fn is_managed(node: &Node, resource: Option<&str>) -> bool {
+pub(crate) async fn is_managed(node: &Node, resource: Option<&str>) -> bool {
     let Some(resource) = resource else { return false };
     managed::has_grants(node, resource).await == Some(true)
 }
 
 /// Waits, with a timeout, until all disks of a resource are attached. The manager brings up a newly added volume
 /// asynchronously, and a command that follows immediately should not need a retry.
-pub(in crate::daemon) async fn wait_for_disks(node: &Node, resource: &str, out: &ReplySink) {
+pub(crate) async fn wait_for_disks(node: &Node, resource: &str, out: &ReplySink) {
     out.set_waiting_for(format!("the disks of {resource}"));
     let attached = async {
         loop {
@@ -232,14 +225,14 @@ pub(in crate::daemon) async fn wait_for_disks(node: &Node, resource: &str, out: 
 }
 
 /// Tells the manager that the operator has declared the local data authoritative. The other copies are discarded.
-pub(in crate::daemon) async fn force(node: &Node, resource: &str) -> Result<(), RequestError> {
+pub(crate) async fn force(node: &Node, resource: &str) -> Result<(), RequestError> {
     manager(node).await?.force(resource).await.map_err(|error| from_admin_error(&error, &[]))
 }
 
 /// The output of `cluster status`.
 pub(super) async fn status(node: &Node, is_json: bool) -> Result<String, Failure> {
     let manager = running_manager(node).await?;
-    let health = crate::daemon::monitoring::health::current(&manager).await;
+    let health = crate::monitoring::health::current(&manager).await;
     Ok(match is_json {
         true => manager.status_json_with(health).await,
         false => {
@@ -429,7 +422,7 @@ async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String
     }
     if let Some(manager) = &current {
         // Without quorum the services are about to stop, and nothing would unmount them once the manager is gone.
-        let _ = tokio::time::timeout(crate::cluster::grants::SELF_STOP_TIMEOUT, manager.retire()).await;
+        let _ = tokio::time::timeout(shimai_cluster::grants::SELF_STOP_TIMEOUT, manager.retire()).await;
         manager.stand_down().await;
     }
     drop(current);

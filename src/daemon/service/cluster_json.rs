@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use shimai_api::{ApiError, ErrorKind};
+use shimai_cluster::commands::{Hazard, MembershipCommand};
+use shimai_control::Response;
+use shimai_manager::AdminFailure;
 
 use super::cluster;
-use crate::api::{ApiError, ErrorKind};
-use crate::cluster::commands::{Hazard, MembershipCommand};
-use crate::control::Response;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::{ReplySink, send_json};
-use crate::daemon::node::Node;
-use crate::manager::AdminFailure;
+use crate::host::error::RequestError;
+use crate::host::reply_sink::{ReplySink, send_json};
+use crate::node::Node;
 
 /// A failed command with its kind. The error alone determines the exit code, which releases have fixed.
 pub(super) struct Failure {

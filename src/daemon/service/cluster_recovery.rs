@@ -3,16 +3,17 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use shimai_cluster::catalog::CatalogError;
+use shimai_cluster::commands::RecoveryCommand;
+use shimai_io::task::spawn;
+use shimai_manager::AdminReply;
+use shimai_manager::consensus::NewAddresses;
+
 use super::cluster::parse_address;
-use crate::cluster::catalog::CatalogError;
-use crate::cluster::commands::RecoveryCommand;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::membership::{cluster_error, is_member};
-use crate::daemon::member::{readdress, rebuild};
-use crate::daemon::node::Node;
-use crate::io::task::spawn;
-use crate::manager::AdminReply;
-use crate::manager::consensus::NewAddresses;
+use crate::host::error::RequestError;
+use crate::host::membership::{cluster_error, is_member};
+use crate::member::{readdress, rebuild};
+use crate::node::Node;
 
 /// Runs the command to its end, even if the client disconnects.
 pub(super) async fn perform(node: &Arc<Node>, command: RecoveryCommand) -> Result<AdminReply, RequestError> {

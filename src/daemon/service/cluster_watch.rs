@@ -4,16 +4,16 @@ use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_api::view::ClusterView;
+use shimai_io::task::spawn_blocking;
+use shimai_io::watched::Watched;
+use shimai_manager::Manager;
+use shimai_manager::joining::{StoppedMember, cluster_identity};
+use shimai_watch::cluster_view::{self, MemberFacts};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::api::view::ClusterView;
-use crate::daemon::host::membership::{self, directory, is_member};
-use crate::daemon::node::Node;
-use crate::io::task::spawn_blocking;
-use crate::io::watched::Watched;
-use crate::manager::Manager;
-use crate::manager::joining::{StoppedMember, cluster_identity};
-use crate::watch::cluster_view::{self, MemberFacts};
+use crate::host::membership::{self, directory, is_member};
+use crate::node::Node;
 
 /// The pause after a change of the state, so that a burst of log entries costs one view.
 const BATCH_DELAY: Duration = Duration::from_millis(50);

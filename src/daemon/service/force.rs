@@ -6,30 +6,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::catalog::{self, CatalogError, Edit, GrantChange};
-use crate::cluster::effective;
-use crate::cluster::status::Timestamp;
-use crate::control::{Request, Response};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
-use crate::daemon::resources::operate;
-use crate::daemon::resources::running::RunningResource;
-use crate::daemon::service::cluster;
-use crate::io::clock;
-use crate::model::copies::CopySet;
-use crate::model::state::{DiskState, Role};
+use shimai_cluster::catalog::{self, CatalogError, Edit, GrantChange};
+use shimai_cluster::effective;
+use shimai_cluster::status::Timestamp;
+use shimai_control::{Request, Response};
+use shimai_io::clock;
+use shimai_model::copies::CopySet;
+use shimai_model::state::{DiskState, Role};
+
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
+use crate::node::Node;
+use crate::resources::operate;
+use crate::resources::running::RunningResource;
+use crate::service::cluster;
 
 /// How long the command waits for the promotion that follows the grant.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Declares this node's copy of a managed resource to be the good one.
-pub(in crate::daemon) async fn force(
-    node: &Arc<Node>,
-    request: &Request,
-    out: &Arc<ReplySink>,
-) -> Result<(), RequestError> {
+pub(crate) async fn force(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     let name = request.resource.as_deref().unwrap_or_default();
     if let Err(error @ RequestError::Unknown { .. }) = node.require(name) {
         return Err(error);
@@ -105,9 +102,8 @@ async fn record_rules(
         let message = format!("a disk of {name} is not attached on this node; nothing was changed");
         return Err(RequestError::Cluster { message, is_usage: false, next: Some(format!("why {name}")) });
     }
-    let mut set = multi_copy
-        .map(|_| crate::daemon::resources::multi_copy::copy_set(&node.config_for(name)?, name))
-        .transpose()?;
+    let mut set =
+        multi_copy.map(|_| crate::resources::multi_copy::copy_set(&node.config_for(name)?, name)).transpose()?;
     if let Some(set) = &mut set {
         set.site = set.site_of(node.name()).unwrap_or_default();
     }

@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
+use shimai_api::membership::{InitCluster, JoinCluster, RemoveNode, SetAttributes};
+use shimai_api::{ApiError, Change, ErrorKind, Membership, build};
+use shimai_cluster::commands::{self, MembershipCommand, RecoveryCommand};
+use shimai_io::task::spawn;
+
 use super::cluster::{change_members, execute_as, running_manager};
 use super::cluster_json::Failure;
 use super::{Caller, cluster_recovery};
-use crate::api::membership::{InitCluster, JoinCluster, RemoveNode, SetAttributes};
-use crate::api::{ApiError, Change, ErrorKind, Membership, build};
-use crate::cluster::commands::{self, MembershipCommand, RecoveryCommand};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::membership::cluster_error;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
-use crate::io::task::spawn;
+use crate::host::error::RequestError;
+use crate::host::membership::cluster_error;
+use crate::host::reply_sink::ReplySink;
+use crate::node::Node;
 
 /// Performs the change to its end, even if the client disconnects.
 pub(super) async fn perform(node: &Arc<Node>, caller: &Caller, request: Membership) -> Result<Change, ApiError> {

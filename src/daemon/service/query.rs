@@ -1,23 +1,24 @@
 //! Handles the read-only verbs.
 
+use shimai_control::status::{PeerStatus, ResourceStatus};
+use shimai_control::{Request, Response, Verb};
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_replica::why::Explanation;
+use shimai_watch::Warning;
+
 use super::cluster;
 use super::why_output::WhyOutput;
-use crate::control::status::{PeerStatus, ResourceStatus};
-use crate::control::{Request, Response, Verb};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::monitoring::storage_status;
-use crate::daemon::monitoring::{cluster_advice, explain};
-use crate::daemon::node::Node;
-use crate::daemon::resources::differences;
-use crate::daemon::resources::multi_copy;
-use crate::daemon::resources::running::volumes;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::why::Explanation;
-use crate::watch::Warning;
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
+use crate::monitoring::storage_status;
+use crate::monitoring::{cluster_advice, explain};
+use crate::node::Node;
+use crate::resources::differences;
+use crate::resources::multi_copy;
+use crate::resources::running::volumes;
 
 /// Handles `status`: sends the structured status of the requested resources, and the cluster status if requested.
-pub(in crate::daemon) async fn status(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+pub(crate) async fn status(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     if let Some(name) =
         request.resource.as_deref().filter(|name| request.options.with_cluster && node.find(name).is_none())
         && let Some(part) = cluster::status_section(node, name).await
@@ -75,7 +76,7 @@ pub(in crate::daemon) async fn status(node: &Node, request: &Request, out: &Repl
 
 /// Lines about the resources' block devices and backing stores, for the text that people read.
 async fn store_notes(node: &Node, statuses: &[ResourceStatus], number: Option<u16>) -> Option<String> {
-    let (mut lines, devices) = (Vec::new(), crate::daemon::resources::local_devices::list(node).await);
+    let (mut lines, devices) = (Vec::new(), crate::resources::local_devices::list(node).await);
     for ResourceStatus { name, .. } in statuses {
         for device in devices.iter().filter(|it| it.resource == *name && number.is_none_or(|only| only == it.volume)) {
             let (volume, path, front_end) = (device.volume, device.path.display(), device.front_end);
@@ -103,7 +104,7 @@ fn restrict_to_volume(mut status: ResourceStatus, number: Option<u16>) -> Resour
 }
 
 /// Handles `role`, `cstate` and `dstate`: prints one line per selected resource or volume.
-pub(in crate::daemon) async fn states(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+pub(crate) async fn states(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     let names = match &request.resource {
         Some(name) => vec![name.clone()],
         None => node.all()?,
@@ -151,7 +152,7 @@ fn peer_disk(peer: Option<&PeerStatus>, number: u16) -> DiskState {
 }
 
 /// Handles `why`: prints each notable fact, the rule that caused it, and the command to run next.
-pub(in crate::daemon) async fn why(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+pub(crate) async fn why(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     let mut output = WhyOutput::new(out, request.options.json);
     let result = find_explanations(node, request, &mut output).await;
     output.finish(result).await
@@ -278,9 +279,9 @@ fn why_ended(name: &str) -> Explanation {
 
 /// Explains why a resource is not up: it was never brought up, or it cannot be.
 fn why_not_up(node: &Node, name: &str, volume: Option<u16>) -> Result<Explanation, RequestError> {
-    if node.try_manager().is_none() && crate::daemon::host::volume_files::definition_path(node, name).is_some() {
+    if node.try_manager().is_none() && crate::host::volume_files::definition_path(node, name).is_some() {
         return Ok(Explanation {
-            fact: crate::daemon::host::membership::no_manager_message(node),
+            fact: crate::host::membership::no_manager_message(node),
             rule: "only the cluster manager starts a volume".into(),
             command: None,
         });
@@ -293,7 +294,7 @@ fn why_not_up(node: &Node, name: &str, volume: Option<u16>) -> Result<Explanatio
     volumes(&resource, volume)?;
     let here = format!("{name} is configured for node {} but not up", node.name());
     let random = [0; 32];
-    let settings = crate::daemon::settings::extended_settings(&resource, random).map_err(RequestError::from);
+    let settings = crate::settings::extended_settings(&resource, random).map_err(RequestError::from);
     if let Err(error) = multi_copy::check_configuration(node, &config, &resource).and(settings) {
         return Ok(Explanation {
             fact: error.to_string(),

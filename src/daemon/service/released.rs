@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
+use shimai_api::{ChangeOptions, ErrorKind, Reply, Request};
+use shimai_api_conversion as api_conversion;
+use shimai_cluster::catalog::{CatalogError, StorageCommand, VolumeCommand};
+use shimai_control::Response;
+
 use super::{Caller, call, views};
-use crate::api::{ChangeOptions, ErrorKind, Reply, Request};
-use crate::cluster::catalog::{CatalogError, StorageCommand, VolumeCommand};
-use crate::control::Response;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::membership;
-use crate::daemon::host::reply_sink::{ReplySink, send_json};
-use crate::daemon::monitoring::storage_status::from_log;
-use crate::daemon::node::Node;
-use crate::daemon::storage::snapshots;
-use crate::released;
+use crate::host::error::RequestError;
+use crate::host::membership;
+use crate::host::reply_sink::{ReplySink, send_json};
+use crate::monitoring::storage_status::from_log;
+use crate::node::Node;
+use crate::storage::snapshots;
 
 /// Runs a [`StorageCommand`] that is given in JSON.
 pub(super) async fn perform(node: &Arc<Node>, json: &str, out: &Arc<ReplySink>) -> Result<(), RequestError> {
@@ -37,7 +38,7 @@ pub(super) async fn perform(node: &Arc<Node>, json: &str, out: &Arc<ReplySink>) 
         StorageCommand::Volume(VolumeCommand::Dump { name }) => Request::Definition(name),
         command => {
             let unsupported = || CatalogError::usage("this version does not support the request");
-            Request::change(released::action_of(command).ok_or_else(unsupported)?, ChangeOptions::default())
+            Request::change(api_conversion::action_of(command).ok_or_else(unsupported)?, ChangeOptions::default())
         }
     };
     let lines = match call(node, &Caller::local(node, 0), request, out).await {
@@ -46,7 +47,7 @@ pub(super) async fn perform(node: &Arc<Node>, json: &str, out: &Arc<ReplySink>) 
         Ok(_) => Vec::new(),
         Err(error) => {
             let is_usage = error.exit_code == ErrorKind::Invalid.exit_code();
-            return Err(crate::api::build!(CatalogError { message: error.message, next: error.next, is_usage }).into());
+            return Err(shimai_api::build!(CatalogError { message: error.message, next: error.next, is_usage }).into());
         }
     };
     for line in lines {

@@ -2,14 +2,14 @@
 
 use serde::Serialize;
 use serde_json::{Value, json};
+use shimai_control::Response;
+use shimai_replica::why::Explanation;
 
 use super::cluster_json::Failure;
-use crate::control::Response;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::{ReplySink, send_json};
-use crate::daemon::monitoring::cluster_advice::run_blocking;
-use crate::daemon::node::Node;
-use crate::replica::why::Explanation;
+use crate::host::error::RequestError;
+use crate::host::reply_sink::{ReplySink, send_json};
+use crate::monitoring::cluster_advice::run_blocking;
+use crate::node::Node;
 
 /// Receives the findings of one `why`.
 pub(super) struct WhyOutput<'a> {

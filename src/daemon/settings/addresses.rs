@@ -2,14 +2,15 @@
 
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 
+use shimai_config::{Address, Family, NetOptions, Peer, Resource};
+use shimai_engine::PeerAddresses;
+use shimai_io::interfaces;
+use shimai_io::tcp::StreamOptions;
+
 use super::SettingsError;
-use crate::config::{Address, Family, NetOptions, Peer, Resource};
-use crate::engine::PeerAddresses;
-use crate::io::interfaces;
-use crate::io::tcp::StreamOptions;
 
 /// Returns the addresses and socket options of the connection to each peer.
-pub(in crate::daemon) fn connections(resource: &Resource) -> Result<Vec<PeerAddresses>, SettingsError> {
+pub(crate) fn connections(resource: &Resource) -> Result<Vec<PeerAddresses>, SettingsError> {
     let addresses = |peer: &Peer| {
         Ok(PeerAddresses {
             mine: own_address(resource, peer)?,
@@ -71,7 +72,7 @@ fn socket_address(resource: &Resource, address: &Address) -> Result<SocketAddr, 
     Ok(SocketAddrV6::new(ip, address.port, 0, scope).into())
 }
 
-pub(in crate::daemon) fn stream_options(net: &NetOptions) -> StreamOptions {
+pub(crate) fn stream_options(net: &NetOptions) -> StreamOptions {
     let size = |bytes: u64| usize::try_from(bytes).ok().filter(|&bytes| bytes > 0);
     StreamOptions {
         send_buffer: size(net.sndbuf_size),

@@ -1,7 +1,7 @@
 //! The reasons why a valid configuration cannot run.
 
-use crate::config::{Family, OnCongestion};
-use crate::replica::settings::PEERS_MAX;
+use shimai_config::{Family, OnCongestion};
+use shimai_replica::settings::PEERS_MAX;
 
 /// The reason why a configured resource cannot be run.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

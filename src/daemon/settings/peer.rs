@@ -1,17 +1,18 @@
 //! Converts the options of a connection: its protocol, its policies and its hash functions.
 
-use super::SettingsError;
-use super::addresses::{own_address, peer_address};
-use crate::config::{
+use shimai_config::{
     Fencing as ConfiguredFencing, NetOptions, OnCongestion, Peer, ReplicationProtocol as ConfiguredProtocol, Resource,
     RrConflict,
 };
-use crate::replica::digests::{Digests, NamedHash};
-use crate::replica::settings::{
+use shimai_replica::digests::{Digests, NamedHash};
+use shimai_replica::settings::{
     self as replica_settings, Congestion, Fencing, PeerSettings, RoleConflict, VERSION_MAX,
 };
-use crate::wire::auth::{DigestAlgorithm, Hash, HmacAlgorithm};
-use crate::wire::packet::{AfterSplitBrain, ReplicationProtocol};
+use shimai_wire::auth::{DigestAlgorithm, Hash, HmacAlgorithm};
+use shimai_wire::packet::{AfterSplitBrain, ReplicationProtocol};
+
+use super::SettingsError;
+use super::addresses::{own_address, peer_address};
 
 /// Builds the settings of one peer connection.
 ///
@@ -100,7 +101,7 @@ fn role_conflict(keyword: RrConflict) -> RoleConflict {
 }
 
 /// The hash functions of each connection.
-pub(in crate::daemon) fn digests(resource: &Resource) -> Result<Vec<Digests>, SettingsError> {
+pub(crate) fn digests(resource: &Resource) -> Result<Vec<Digests>, SettingsError> {
     resource.peers.iter().map(|peer| peer_digests(resource, &peer.net)).collect()
 }
 
@@ -145,7 +146,7 @@ fn authentication(resource: &Resource, net: &NetOptions) -> Result<Option<(Hash,
     }
 }
 
-pub(in crate::daemon) fn digest(
+pub(crate) fn digest(
     resource: &Resource,
     option: &'static str,
     name: Option<&str>,

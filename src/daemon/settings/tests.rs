@@ -1,12 +1,13 @@
 //! Configurations and the settings that they give.
 
+use shimai_config::{Config, MemoryFiles};
+use shimai_metadata::layout::Placement;
+use shimai_model::ids::VolumeNumber;
+use shimai_replica::settings::{PeerSettings, ResyncSettings, VolumeSettings};
+use shimai_wire::auth::{DigestAlgorithm, HmacAlgorithm};
+
 use super::peer::after_split_brain;
 use super::*;
-use crate::config::{Config, MemoryFiles};
-use crate::metadata::layout::Placement;
-use crate::model::ids::VolumeNumber;
-use crate::replica::settings::{PeerSettings, ResyncSettings, VolumeSettings};
-use crate::wire::auth::{DigestAlgorithm, HmacAlgorithm};
 
 /// Returns the resource `data` of a sample configuration, resolved for node alpha.
 fn resource(net: &str, disk: &str, more: &str) -> Resource {
@@ -134,7 +135,7 @@ fn link_local_peer_address_uses_the_local_interface() {
 
 #[test]
 fn every_policy_of_the_configuration_has_a_number_on_the_wire() {
-    use crate::config::{AfterSb0Pri, AfterSb1Pri, AfterSb2Pri};
+    use shimai_config::{AfterSb0Pri, AfterSb1Pri, AfterSb2Pri};
     for keyword in [AfterSb0Pri::WORDS, AfterSb1Pri::WORDS, AfterSb2Pri::WORDS].concat() {
         assert_eq!(after_split_brain(keyword).to_string(), keyword);
     }

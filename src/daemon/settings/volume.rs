@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::config::{self, MetaDisk, OnIoError as ConfiguredOnIoError, PeerDeviceOptions, Resource, Volume};
-use crate::engine::BackingPaths;
-use crate::metadata::layout::Placement;
-use crate::model::ids::VolumeNumber;
-use crate::replica::settings::{OnIoError, ReadBalancing, ResyncAfter, ResyncSettings, VolumeSettings};
+use shimai_config::{self as config, MetaDisk, OnIoError as ConfiguredOnIoError, PeerDeviceOptions, Resource, Volume};
+use shimai_engine::BackingPaths;
+use shimai_metadata::layout::Placement;
+use shimai_model::ids::VolumeNumber;
+use shimai_replica::settings::{OnIoError, ReadBalancing, ResyncAfter, ResyncSettings, VolumeSettings};
 
 /// The upper bound for `al-extents`, which must fit into the on-disk activity log. The replica limits it further.
 const AL_EXTENTS_MAX: u32 = u16::MAX as u32;
@@ -42,7 +42,7 @@ pub(super) fn volume_settings(resource: &Resource, volume: &Volume) -> VolumeSet
 }
 
 /// Parses a `resync-after` value: `RESOURCE/VOLUME`, `RESOURCE` for volume 0, or a minor number.
-pub(in crate::daemon) fn resync_after(text: &str) -> Option<ResyncAfter> {
+pub(crate) fn resync_after(text: &str) -> Option<ResyncAfter> {
     if let Ok(minor) = text.parse() {
         return Some(ResyncAfter::Minor(minor));
     }

@@ -7,34 +7,34 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
+use shimai_api::ErrorKind;
+use shimai_cluster::catalog::{
+    self, CatalogError, DEFAULT_POOL, Edit, GrantChange, QUORUM_OPTIONS, Volume, VolumeCopy,
+};
+use shimai_cluster::effective;
+use shimai_cluster::state::{ClusterState, MemberKind};
+use shimai_config::syntax::Options;
+use shimai_config::{Config, MetaDisk, ResolveError, Resource};
+use shimai_manager::Manager;
+use shimai_model::copies::CopySet;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_model::units::SECTOR_BYTES;
 
 use super::node::Node;
 use super::probe::CALL_TIMEOUT;
 use super::probe::node_list;
-use crate::api::ErrorKind;
-use crate::cluster::catalog::{
-    self, CatalogError, DEFAULT_POOL, Edit, GrantChange, QUORUM_OPTIONS, Volume, VolumeCopy,
-};
-use crate::cluster::effective;
-use crate::cluster::state::{ClusterState, MemberKind};
-use crate::config::syntax::Options;
-use crate::config::{Config, MetaDisk, ResolveError, Resource};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::member_calls;
-use crate::daemon::resources::generation_ids;
-use crate::daemon::storage::volumes::definition;
-use crate::manager::Manager;
-use crate::model::copies::CopySet;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::model::units::SECTOR_BYTES;
+use crate::host::error::RequestError;
+use crate::host::member_calls;
+use crate::resources::generation_ids;
+use crate::storage::volumes::definition;
 
 /// The topic of the member call that asks for a node's [`ExistingCopy`].
-pub(in crate::daemon) const TOPIC: &str = "volume-adopt";
+pub(crate) const TOPIC: &str = "volume-adopt";
 
 /// A running resource from the `.res` files of one node.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::daemon) struct ExistingCopy {
+pub(crate) struct ExistingCopy {
     copy: VolumeCopy,
     /// The address at which this node expects its peer.
     peer_address: Option<SocketAddr>,
@@ -51,14 +51,14 @@ pub(in crate::daemon) struct ExistingCopy {
 }
 
 /// A resource whose hosts agree, and that can be recorded as a volume.
-pub(in crate::daemon) struct Adoption {
+pub(crate) struct Adoption {
     volume: Volume,
     hosts: BTreeMap<String, ExistingCopy>,
 }
 
 impl Adoption {
     /// Adds the volume to the catalog, and returns its hosts.
-    pub(in crate::daemon) fn record(&self, edit: &mut Edit<'_>, name: &str) -> Result<Vec<String>, CatalogError> {
+    pub(crate) fn record(&self, edit: &mut Edit<'_>, name: &str) -> Result<Vec<String>, CatalogError> {
         catalog::record_adoption(edit, name, self.volume.clone())?;
         if !self.volume.is_multi_copy {
             put_under_cluster_control(edit, name, &self.hosts)?;
@@ -68,7 +68,7 @@ impl Adoption {
 }
 
 /// Asks the nodes for their definitions of a resource, and compares them.
-pub(in crate::daemon) async fn inspect(
+pub(crate) async fn inspect(
     manager: &Manager,
     state: &ClusterState,
     name: &str,
@@ -216,7 +216,7 @@ fn put_under_cluster_control(
 
 /// Why this node's copy of a resource cannot be adopted.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::daemon) enum AdoptError {
+pub(crate) enum AdoptError {
     #[error(transparent)]
     Resource(#[from] RequestError),
     #[error(transparent)]
@@ -240,7 +240,7 @@ impl From<AdoptError> for CatalogError {
 }
 
 /// Describes the resource on this node. `None` if its files do not define it for this node.
-pub(in crate::daemon) async fn local_copy(node: &Node, name: &str) -> Result<Option<ExistingCopy>, AdoptError> {
+pub(crate) async fn local_copy(node: &Node, name: &str) -> Result<Option<ExistingCopy>, AdoptError> {
     let running = node.find(name);
     let config = match node.config(None) {
         Ok(config) => config,
@@ -260,16 +260,14 @@ pub(in crate::daemon) async fn local_copy(node: &Node, name: &str) -> Result<Opt
     let path = volume.disk.clone().or_else(|| resource.is_multi_copy().then(String::new));
     let path = path.filter(|_| volume.number.0 == 0 && has_one_path);
     let path = path.ok_or(AdoptError::UnsupportedLayout)?;
-    if let Some(what) =
-        crate::daemon::resources::adjust::needs_restart(&running.resource(), &node.resolve(&config, name)?)
-    {
+    if let Some(what) = crate::resources::adjust::needs_restart(&running.resource(), &node.resolve(&config, name)?) {
         return Err(AdoptError::FilesDiffer { what });
     }
     let status = running.status().await?;
     let local = status.volumes.first().filter(|it| it.disk > DiskState::Negotiating || path.is_empty());
     let local = local.ok_or(AdoptError::Detached)?;
     let link = status.peers.first().and_then(|peer| peer.volumes.first());
-    let socket = |address: &crate::config::Address| {
+    let socket = |address: &shimai_config::Address| {
         address
             .ip()
             .map(|ip| SocketAddr::new(ip, address.port))
@@ -341,8 +339,9 @@ fn options(config: &Config, resource: &Resource) -> BTreeMap<String, String> {
 
 #[cfg(test)]
 mod tests {
+    use shimai_config::MemoryFiles;
+
     use super::*;
-    use crate::config::MemoryFiles;
 
     #[test]
     fn adopted_options_include_inherited_ones_and_the_most_specific_wins() {

@@ -8,19 +8,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use shimai_cluster::catalog::{self, Attachment, DetachRequest, Edit};
+use shimai_cluster::grants::SELF_STOP_TIMEOUT;
+use shimai_cluster::state::ClusterState;
+use shimai_io::task::boxed;
+use shimai_io::watched::{WatchReceiver, Watched};
+use shimai_manager::Manager;
+use shimai_manager::agents::{AttachError, AttachedDevice};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::node::Node;
-use crate::cluster::catalog::{self, Attachment, DetachRequest, Edit};
-use crate::cluster::grants::SELF_STOP_TIMEOUT;
-use crate::cluster::state::ClusterState;
-use crate::daemon::host::crash_point::crash_point;
-use crate::daemon::resources::clients;
-use crate::io::task::boxed;
-use crate::io::watched::{WatchReceiver, Watched};
-use crate::manager::Manager;
-use crate::manager::agents::{AttachError, AttachedDevice};
+use crate::host::crash_point::crash_point;
+use crate::resources::clients;
 
 /// How often a device is checked for a failure, and an offline node for the end of its wait.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,12 +36,12 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 const LAST_FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs until the manager ends.
-pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
+pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
     tokio::join!(start_tasks(&node, &manager), end_abandoned(&manager));
 }
 
 /// Writes the dirty pages of all attached devices, before a shutdown takes their volumes away.
-pub(in crate::daemon) async fn flush_all(node: &Node) {
+pub(crate) async fn flush_all(node: &Node) {
     let mut flushes = JoinSet::new();
     for name in AttachedDevice::volumes(node.run_dir()) {
         let Ok(device) = AttachedDevice::new(node.run_dir(), &name) else { continue };

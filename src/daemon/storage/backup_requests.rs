@@ -3,20 +3,20 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use shimai_control::Response;
+use shimai_control::backup::{BackupRequest, FlushedCheckpoint};
+use shimai_io::files;
+use shimai_io::task::spawn_blocking;
+use shimai_model::ids::CheckpointId;
 use tokio::time::{sleep, timeout};
 
 use super::node::Node;
 use super::snapshots::{BackupFreeze, SnapshotError};
 use super::turns::Turns;
-use crate::control::Response;
-use crate::control::backup::{BackupRequest, FlushedCheckpoint};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::member_calls::AskError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::resources::checkpoints;
-use crate::io::files;
-use crate::io::task::spawn_blocking;
-use crate::model::ids::CheckpointId;
+use crate::host::error::RequestError;
+use crate::host::member_calls::AskError;
+use crate::host::reply_sink::ReplySink;
+use crate::resources::checkpoints;
 
 /// The file in the state directory that lists the mount points of backup directories, one per line, oldest first.
 const MOUNT_POINTS_FILE: &str = "backup-mount-points";
@@ -34,7 +34,7 @@ pub(super) struct BackupRequests {
 }
 
 /// Replies to a [`BackupRequest`] in JSON.
-pub(in crate::daemon) async fn perform(node: &Arc<Node>, json: &str, out: &ReplySink) -> Result<(), RequestError> {
+pub(crate) async fn perform(node: &Arc<Node>, json: &str, out: &ReplySink) -> Result<(), RequestError> {
     let invalid = |error: serde_json::Error| RequestError::Unknown { message: error.to_string() };
     let reply = match serde_json::from_str(json).map_err(invalid)? {
         BackupRequest::Checkpoint { resource, since, waits } => {

@@ -13,17 +13,17 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use shimai_backup::{self as backup, Daemon, Job, Location, Output};
+use shimai_cluster::catalog::CatalogError;
+use shimai_control::Response;
+use shimai_model::error_kind::ErrorKind;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
 use super::node::Node;
 use super::pools::check_writable;
-use crate::backup::{self, Daemon, Job, Location, Output};
-use crate::cluster::catalog::CatalogError;
-use crate::control::Response;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::model::error_kind::ErrorKind;
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
 
 /// The name of the child process.
 const WORKER_NAME: &str = "shimai-backup";
@@ -40,7 +40,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a backup has failed.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::daemon) enum BackupError {
+pub(crate) enum BackupError {
     #[error("cannot run the process for the backup: {0}")]
     Process(#[from] io::Error),
     #[error(transparent)]
@@ -88,7 +88,7 @@ enum Line {
 }
 
 /// Takes a backup into an existing directory, and returns its summary. Dropping the future kills the backup.
-pub(in crate::daemon) async fn take(node: &Node, job: &Job, out: &ReplySink) -> Result<String, BackupError> {
+pub(crate) async fn take(node: &Node, job: &Job, out: &ReplySink) -> Result<String, BackupError> {
     tokio::time::timeout(BACKUP_TIMEOUT, run_child(node, job, out)).await.unwrap_or(Err(BackupError::TimedOut))
 }
 

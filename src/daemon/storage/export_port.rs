@@ -12,27 +12,27 @@ use std::time::Duration;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
+use shimai_cluster::report::health::HealthWarning;
+use shimai_cluster::state::ClusterState;
+use shimai_engine::shared_port::{ExportSource, SharedPort, Sources};
+use shimai_engine::{EngineError, NbdTls, fingerprint};
+use shimai_io::task::{spawn, spawn_blocking};
+use shimai_io::watched::Watched;
+use shimai_manager::joining::IdentityError;
+use shimai_manager::{Manager, export_tls};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::node::Node;
-use crate::cluster::report::health::HealthWarning;
-use crate::cluster::state::ClusterState;
-use crate::daemon::host::membership;
-use crate::daemon::resources::clients;
-use crate::engine::shared_port::{ExportSource, SharedPort, Sources};
-use crate::engine::{EngineError, NbdTls, fingerprint};
-use crate::io::task::{spawn, spawn_blocking};
-use crate::io::watched::Watched;
-use crate::manager::joining::IdentityError;
-use crate::manager::{Manager, export_tls};
+use crate::host::membership;
+use crate::resources::clients;
 
 /// The topic of the member call that waits until a change of exports is in effect. The question is a volume and a catalog version.
-pub(in crate::daemon) const TOPIC: &str = "export-state";
+pub(crate) const TOPIC: &str = "export-state";
 
 /// How long that call waits.
-pub(in crate::daemon) const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The pause before a port that could not be opened is tried again.
@@ -51,7 +51,7 @@ enum ListenError {
 
 /// This node's listeners for exports.
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct ExportPorts {
+pub(crate) struct ExportPorts {
     listeners: Mutex<Listeners>,
     /// The last failure to open a port, while it lasts.
     problem: watch::Sender<Option<String>>,
@@ -163,7 +163,7 @@ async fn reconcile(node: &Arc<Node>, manager: Option<Arc<Manager>>) -> Option<St
 }
 
 /// Keeps the port open while the catalog needs it, until the manager ends.
-pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
+pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
     let Some(mut states) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
     while let Some((node, manager)) = node.upgrade().zip(manager.upgrade()) {
         let has_problem = reconcile(&node, Some(manager)).await.is_some();
@@ -180,7 +180,7 @@ pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
 }
 
 /// The health warning about a port that cannot be opened.
-pub(in crate::daemon) fn warning(node: &Node) -> Option<HealthWarning> {
+pub(crate) fn warning(node: &Node) -> Option<HealthWarning> {
     let (problem, own) = (node.export_ports.problem.current()?, node.name());
     let rule = "the clients of an export cannot connect while this node is Primary";
     Some(HealthWarning::new(own, problem, rule, "shimai help volume export    (--port chooses another port)"))
@@ -189,17 +189,17 @@ pub(in crate::daemon) fn warning(node: &Node) -> Option<HealthWarning> {
 /// A host's reply to [`TOPIC`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::daemon) struct ExportState {
+pub(crate) struct ExportState {
     /// Whether the host has the change, and all requests of the revoked connections have ended.
-    pub(in crate::daemon) is_applied: bool,
+    pub(crate) is_applied: bool,
     /// The number of connections that may write.
-    pub(in crate::daemon) writers: usize,
+    pub(crate) writers: usize,
     /// Why the host does not listen.
-    pub(in crate::daemon) problem: Option<String>,
+    pub(crate) problem: Option<String>,
 }
 
 /// Waits until the exports that a volume has in the catalog `version` are in effect on this node.
-pub(in crate::daemon) async fn local_state(node: &Arc<Node>, name: &str, version: u64) -> ExportState {
+pub(crate) async fn local_state(node: &Arc<Node>, name: &str, version: u64) -> ExportState {
     let deadline = Instant::now() + APPLY_TIMEOUT;
     while Instant::now() < deadline {
         if let Some(manager) = node.try_manager().filter(|it| it.consensus().latest().catalog().version >= version) {

@@ -13,28 +13,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use shimai_api::{Change, ForwardBackup, Note, build};
+use shimai_backup as backup;
+use shimai_cluster::catalog::{self, CatalogError};
+use shimai_control::{Request, Response, Verb};
+use shimai_io::random::random_u64;
+use shimai_io::task::spawn;
+use shimai_manager::consensus::MemberCall;
+use shimai_model::error_kind::ErrorKind;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::backups;
 use super::node::Node;
-use crate::api::{Change, ForwardBackup, Note, build};
-use crate::backup;
-use crate::cluster::catalog::{self, CatalogError};
-use crate::control::{Request, Response, Verb};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::member_calls::{self, AskError, reply};
-use crate::daemon::host::membership;
-use crate::daemon::host::reply_sink::{LINES_MAX, ReplySink};
-use crate::daemon::resources::differences::{self, Subcommand};
-use crate::daemon::resources::operate;
-use crate::io::random::random_u64;
-use crate::io::task::spawn;
-use crate::manager::consensus::MemberCall;
-use crate::model::error_kind::ErrorKind;
+use crate::host::error::RequestError;
+use crate::host::member_calls::{self, AskError, reply};
+use crate::host::membership;
+use crate::host::reply_sink::{LINES_MAX, ReplySink};
+use crate::resources::differences::{self, Subcommand};
+use crate::resources::operate;
 
 /// The topic of the member call that carries a [`Question`].
-pub(in crate::daemon) const TOPIC: &str = "on-primary";
+pub(crate) const TOPIC: &str = "on-primary";
 /// How long the Primary holds a call while the job has no output.
 const OUTPUT_WAIT: Duration = Duration::from_secs(1);
 /// How long either side waits for the other.
@@ -42,7 +42,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the Primary is asked to do.
 #[derive(Debug, Serialize, Deserialize)]
-pub(in crate::daemon) enum Job {
+pub(crate) enum Job {
     /// `verify`, `differences` or `repair`.
     Verify(Box<Request>),
     Backup(backup::Job),
@@ -50,13 +50,13 @@ pub(in crate::daemon) enum Job {
 
 /// A call about the job with a random `id`. The reply is an optional [`Response`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(in crate::daemon) enum Question {
+pub(crate) enum Question {
     Start { id: u64, job: Job },
     Next { id: u64 },
 }
 
 /// Forwards a request that only the Primary can handle, and returns its final response. `None` if it is this node's.
-pub(in crate::daemon) async fn to_primary(
+pub(crate) async fn to_primary(
     node: &Node,
     request: &Request,
     out: &ReplySink,
@@ -68,11 +68,7 @@ pub(in crate::daemon) async fn to_primary(
 }
 
 /// Has another node take a backup. The result is unchanged if none can.
-pub(in crate::daemon) async fn take_backup(
-    node: &Node,
-    request: ForwardBackup,
-    out: &ReplySink,
-) -> Result<Change, CatalogError> {
+pub(crate) async fn take_backup(node: &Node, request: ForwardBackup, out: &ReplySink) -> Result<Change, CatalogError> {
     let ForwardBackup { volume, directory, full, keep, recipients, stall_seconds, .. } = request;
     if !directory.starts_with('/') && !directory.starts_with("s3://") || keep == Some(0) {
         return Err(CatalogError::usage("a backup needs an absolute directory, and must keep at least one backup"));
@@ -152,11 +148,11 @@ async fn relay(
 
 /// The jobs that this node runs for other members, by id.
 #[derive(Default)]
-pub(in crate::daemon) struct ForwardedJobs(BTreeMap<u64, mpsc::Sender<MemberCall>>);
+pub(crate) struct ForwardedJobs(BTreeMap<u64, mpsc::Sender<MemberCall>>);
 
 impl ForwardedJobs {
     /// Passes a call to its job, after starting that if it is new.
-    pub(in crate::daemon) fn serve_call(&mut self, node: Arc<Node>, question: Question, call: MemberCall) {
+    pub(crate) fn serve_call(&mut self, node: Arc<Node>, question: Question, call: MemberCall) {
         self.0.retain(|_, calls| !calls.is_closed());
         let id = match question {
             Question::Start { id, job } => {

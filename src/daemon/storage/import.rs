@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use shimai_api::action::ImportVolume;
+use shimai_api::{ErrorKind, build};
+use shimai_cluster::catalog::{Catalog, CatalogError, DEFAULT_POOL, Disk, DiskId, DiskRole, Import, Volume};
+use shimai_engine::offline::{MetadataLocation, check_resize, read_found_metadata, reset_for_import};
+use shimai_metadata::layout::Placement;
+use shimai_pool_disks::{Condition, FoundDisk, condition};
+
 use super::node::Node;
 use super::pools::PoolStorage;
-use crate::api::action::ImportVolume;
-use crate::api::{ErrorKind, build};
-use crate::cluster::catalog::{Catalog, CatalogError, DEFAULT_POOL, Disk, DiskId, DiskRole, Import, Volume};
-use crate::engine::offline::{MetadataLocation, check_resize, read_found_metadata, reset_for_import};
-use crate::metadata::layout::Placement;
-use crate::pool_disks::{Condition, FoundDisk, condition};
 
 /// The number of copies for a disk whose description does not have it.
 const DEFAULT_COPIES: usize = 2;
@@ -23,7 +24,7 @@ struct UnusedDisks {
 }
 
 /// Finds what a request asks for. The result lacks the generation, which [`prepare`] returns.
-pub(in crate::daemon) fn find(
+pub(crate) fn find(
     node: &Node,
     catalog: &Catalog,
     request: &ImportVolume,
@@ -38,7 +39,7 @@ pub(in crate::daemon) fn find(
         _ => (build!(Volume { uses_member_tls: true }), DEFAULT_COPIES),
     };
     (settings.size, settings.pool) = (chosen.size().unwrap_or_default(), disk.pool.clone().unwrap_or_default());
-    settings.options.remove(crate::cluster::catalog::CHECKSUM_DISK_OPTION);
+    settings.options.remove(shimai_cluster::catalog::CHECKSUM_DISK_OPTION);
     if chosen.metadata.is_some_and(|metadata| metadata.has_checksums) {
         settings.set_checksums(true);
     }
@@ -143,7 +144,7 @@ fn open(node: &Node, catalog: &Catalog, disk: &Disk, chosen: &mut FoundDisk) -> 
 }
 
 /// Makes the disk a good copy without peers, and returns its generation. It fails while a replica has the disk attached.
-pub(in crate::daemon) fn prepare(disk: &Disk, size: u64) -> Result<u64, CatalogError> {
+pub(crate) fn prepare(disk: &Disk, size: u64) -> Result<u64, CatalogError> {
     // Two imports of one disk must write the same value, because only one is committed. Small values have special meanings.
     let generation = (disk.id.0 | 0x100) & !1;
     reset_for_import(Path::new(&disk.path), size, generation).map_err(|error| CatalogError::new(error.to_string()))?;

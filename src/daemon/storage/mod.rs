@@ -2,7 +2,7 @@
 
 pub(super) mod adopt;
 pub(super) mod attachments;
-pub(in crate::daemon) mod backup_requests;
+pub(crate) mod backup_requests;
 pub(super) mod backups;
 pub(super) mod export_port;
 pub(super) mod forward;

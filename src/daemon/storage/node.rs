@@ -3,19 +3,19 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::daemon::devices;
-use crate::daemon::storage::volumes::LocalVolumes;
+use crate::devices;
+use crate::storage::volumes::LocalVolumes;
 
 /// This node with its pools, volumes and snapshots.
 #[derive(Debug)]
-pub(in crate::daemon) struct Node {
+pub(crate) struct Node {
     below: Arc<devices::node::Node>,
     pub(super) backup_requests: super::backup_requests::BackupRequests,
     pub(super) hung_backups: super::backups::HungBackups,
     pub(super) export_ports: super::export_port::ExportPorts,
-    pub(in crate::daemon) snapshots: super::snapshots::Snapshots,
-    pub(in crate::daemon) pool_usage: super::pools::UsageCache,
-    pub(in crate::daemon) volumes: LocalVolumes,
+    pub(crate) snapshots: super::snapshots::Snapshots,
+    pub(crate) pool_usage: super::pools::UsageCache,
+    pub(crate) volumes: LocalVolumes,
 }
 
 impl Deref for Node {
@@ -27,7 +27,7 @@ impl Deref for Node {
 }
 
 impl Node {
-    pub(in crate::daemon) fn new(below: devices::node::Node) -> Self {
+    pub(crate) fn new(below: devices::node::Node) -> Self {
         Self {
             below: Arc::new(below),
             backup_requests: super::backup_requests::BackupRequests::default(),

@@ -3,11 +3,12 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use crate::cluster::catalog;
-use crate::cluster::catalog::Edit;
-use crate::daemon::storage::rebuild;
-use crate::io::watched::WatchReceiver;
-use crate::manager::Manager;
+use shimai_cluster::catalog;
+use shimai_cluster::catalog::Edit;
+use shimai_io::watched::WatchReceiver;
+use shimai_manager::Manager;
+
+use crate::storage::rebuild;
 
 /// The pause before the leader tries again to commit or undo operations.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -17,7 +18,7 @@ const PAUSE_PER_HUNDRED_VOLUMES: Duration = Duration::from_millis(20);
 
 /// While this member is the leader, commits or undoes the operations that a change of the cluster has made due, such as the loss of a
 /// node, and rebuilds lost copies. Runs until the manager ends.
-pub(in crate::daemon) async fn advance_operations(manager: Weak<Manager>) {
+pub(crate) async fn advance_operations(manager: Weak<Manager>) {
     tokio::join!(commit_due_changes(&manager), rebuild::run(&manager));
 }
 

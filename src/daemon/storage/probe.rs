@@ -10,26 +10,26 @@ use std::time::Duration;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::SockaddrStorage;
 use serde::{Deserialize, Serialize};
+use shimai_api::view::ChecksumView;
+use shimai_cluster::catalog::{self, CatalogError, NodeOffer, NodeOffers, Volume};
+use shimai_cluster::state::{ClusterState, MemberKind};
+use shimai_config::Resource;
+use shimai_engine::Inspection;
+use shimai_io::task::{boxed, spawn_blocking};
+use shimai_manager::Manager;
+use shimai_model::state::{ConnectionState, DiskState, Role};
 use tokio::task::JoinSet;
 
 use super::node::Node;
-use crate::api::view::ChecksumView;
-use crate::cluster::catalog::{self, CatalogError, NodeOffer, NodeOffers, Volume};
-use crate::cluster::state::{ClusterState, MemberKind};
-use crate::config::Resource;
-use crate::daemon::devices;
-use crate::daemon::host::{member_calls, volume_files};
-use crate::daemon::storage::{pools, volumes};
-use crate::engine::Inspection;
-use crate::io::task::{boxed, spawn_blocking};
-use crate::manager::Manager;
-use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::devices;
+use crate::host::{member_calls, volume_files};
+use crate::storage::{pools, volumes};
 
-pub(in crate::daemon) const STATUS_TOPIC: &str = "volume-status";
-pub(in crate::daemon) const HOST_TOPIC: &str = "volume-host";
+pub(crate) const STATUS_TOPIC: &str = "volume-status";
+pub(crate) const HOST_TOPIC: &str = "volume-host";
 
 /// The timeout of a question for which the node reads files.
-pub(in crate::daemon) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout of a question about the status, which the node answers from memory.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -49,50 +49,46 @@ const EXT4_GROWTH_CAPABILITY: u64 = 1 << 24;
 /// The state of a volume on one node, beyond what the log has.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::daemon) struct VolumeProbe {
+pub(crate) struct VolumeProbe {
     /// Whether the node is the Primary.
-    pub(in crate::daemon) is_serving: bool,
+    pub(crate) is_serving: bool,
     /// The NBD URIs of the volume there.
-    pub(in crate::daemon) uris: Vec<String>,
+    pub(crate) uris: Vec<String>,
     /// The last error of a step that the node is retrying.
-    pub(in crate::daemon) problem: Option<String>,
+    pub(crate) problem: Option<String>,
     /// The progress of a disk that the node is copying, or that a resync is filling.
-    pub(in crate::daemon) percent: Option<u8>,
+    pub(crate) percent: Option<u8>,
     /// Why a snapshot cannot be copied to the node.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::daemon) transfer_problem: Option<String>,
+    pub(crate) transfer_problem: Option<String>,
     /// The progress of the snapshot that is being copied to the node.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::daemon) transfer_percent: Option<u8>,
+    pub(crate) transfer_percent: Option<u8>,
     /// Whether the volume runs there with its disk attached.
-    pub(in crate::daemon) has_disk: bool,
+    pub(crate) has_disk: bool,
     /// What the checksums have found on that disk, if it has a table.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::daemon) checksums: Option<ChecksumView>,
+    pub(crate) checksums: Option<ChecksumView>,
 }
 
 /// Asks a node, which may be this one, for the state of a volume there.
-pub(in crate::daemon) async fn probe(
-    manager: &Manager,
-    node: &str,
-    volume: &str,
-) -> Result<VolumeProbe, member_calls::AskError> {
+pub(crate) async fn probe(manager: &Manager, node: &str, volume: &str) -> Result<VolumeProbe, member_calls::AskError> {
     member_calls::ask(manager, node, STATUS_TOPIC, &volume, STATUS_TIMEOUT).await
 }
 
-pub(in crate::daemon) async fn local_status(node: &Node, name: &str) -> VolumeProbe {
+pub(crate) async fn local_status(node: &Node, name: &str) -> VolumeProbe {
     let mut probe = VolumeProbe {
         problem: volumes::problem(node, name),
         percent: volumes::percent(node, name),
-        transfer_problem: crate::daemon::storage::snapshots::transfer_problem(node, name),
-        transfer_percent: crate::daemon::storage::snapshots::transfer_percent(node, name),
+        transfer_problem: crate::storage::snapshots::transfer_problem(node, name),
+        transfer_percent: crate::storage::snapshots::transfer_percent(node, name),
         ..VolumeProbe::default()
     };
     if let Some(running) = node.find(name)
         && let Ok(Inspection { status, checksums, .. }) = running.inspect().await
     {
         probe.has_disk = status.volumes.iter().any(|volume| volume.disk > DiskState::Failed);
-        probe.checksums = checksums.first().map(crate::watch::checksums::view);
+        probe.checksums = checksums.first().map(shimai_watch::checksums::view);
         probe.is_serving = status.role == Role::Primary;
         let links = status.peers.iter().flat_map(|peer| &peer.volumes);
         let resync = links.filter(|it| it.replication == ConnectionState::SyncTarget).find_map(|it| it.sync.as_ref());
@@ -121,7 +117,7 @@ fn with_virtual_ip(node: &Node, name: &str, uri: &str) -> Option<String> {
 /// What a new volume needs on a node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::daemon) struct Needs {
+pub(crate) struct Needs {
     name: String,
     /// The file system, if the volume is to be mounted.
     fs: Option<String>,
@@ -134,7 +130,7 @@ pub(in crate::daemon) struct Needs {
 }
 
 impl Needs {
-    pub(in crate::daemon) fn of(name: &str, volume: &Volume) -> Self {
+    pub(crate) fn of(name: &str, volume: &Volume) -> Self {
         Self {
             name: name.into(),
             fs: volume.mount.as_ref().map(|mount| mount.fs.clone()),
@@ -145,12 +141,7 @@ impl Needs {
     }
 
     /// What an existing volume needs on a new host. A host in another site need not be on the network of the virtual IP.
-    pub(in crate::daemon) fn of_new_host(
-        name: &str,
-        volume: &Volume,
-        address: Option<SocketAddr>,
-        is_remote: bool,
-    ) -> Self {
+    pub(crate) fn of_new_host(name: &str, volume: &Volume, address: Option<SocketAddr>, is_remote: bool) -> Self {
         Self {
             vip: volume.vip.clone().filter(|_| !is_remote),
             port: Some(address.map_or(volume.port, |address| address.port())),
@@ -163,7 +154,7 @@ impl Needs {
 /// A node's reply to [`Needs`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::daemon) struct Host {
+pub(crate) struct Host {
     objection: Option<CatalogError>,
     is_in_files: bool,
     minors: Vec<u32>,
@@ -175,22 +166,22 @@ pub(in crate::daemon) struct Host {
 }
 
 /// Whether a node replies that a directory is not empty there.
-pub(in crate::daemon) async fn has_files_in(manager: &Manager, node: &str, directory: &str) -> bool {
+pub(crate) async fn has_files_in(manager: &Manager, node: &str, directory: &str) -> bool {
     let needs = Needs { directory: Some(directory.into()), ..Needs::default() };
     member_calls::ask::<_, Host>(manager, node, HOST_TOPIC, &needs, CALL_TIMEOUT).await.is_ok_and(|host| host.has_files)
 }
 
 /// What decides between the file systems, for some nodes.
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct FileSystemSupport {
+pub(crate) struct FileSystemSupport {
     /// The first node that cannot grow a mounted ext4 file system.
-    pub(in crate::daemon) without_ext4_growth: Option<String>,
+    pub(crate) without_ext4_growth: Option<String>,
     /// Whether a node cannot create and mount XFS.
-    pub(in crate::daemon) lacks_xfs: bool,
+    pub(crate) lacks_xfs: bool,
 }
 
 /// Asks nodes about the file systems. One that does not reply is left to the checks that follow.
-pub(in crate::daemon) async fn file_system_support(manager: &Manager, nodes: &[&String]) -> FileSystemSupport {
+pub(crate) async fn file_system_support(manager: &Manager, nodes: &[&String]) -> FileSystemSupport {
     let (needs, mut support) = (Needs { fs: Some("xfs".into()), ..Needs::default() }, FileSystemSupport::default());
     for node in nodes {
         if let Ok(host) = member_calls::ask::<_, Host>(manager, node, HOST_TOPIC, &needs, CALL_TIMEOUT).await {
@@ -204,7 +195,7 @@ pub(in crate::daemon) async fn file_system_support(manager: &Manager, nodes: &[&
 }
 
 /// Asks all online nodes at once whether they can take a disk. `pool_on` names the pool for a node, or `None` if it gets no disk.
-pub(in crate::daemon) async fn offers(
+pub(crate) async fn offers(
     manager: &Arc<Manager>,
     state: &ClusterState,
     needs: Option<&Needs>,
@@ -233,12 +224,7 @@ async fn is_declared_lost(manager: &Manager, node: &str) -> bool {
 }
 
 /// Like [`offers`], for one node.
-pub(in crate::daemon) async fn offer(
-    manager: &Manager,
-    node: &str,
-    needs: Option<Needs>,
-    pool: Option<String>,
-) -> NodeOffer {
+pub(crate) async fn offer(manager: &Manager, node: &str, needs: Option<Needs>, pool: Option<String>) -> NodeOffer {
     ask_for_offer(manager, node, needs, pool).await.0
 }
 
@@ -274,7 +260,7 @@ async fn ask_for_offer(manager: &Manager, node: &str, needs: Option<Needs>, pool
 }
 
 /// Inspects this node for a new volume.
-pub(in crate::daemon) async fn local_host(node: Arc<Node>, needs: Needs) -> Result<Host, tokio::task::JoinError> {
+pub(crate) async fn local_host(node: Arc<Node>, needs: Needs) -> Result<Host, tokio::task::JoinError> {
     let uses_fuse = if needs.fs.is_some() { devices::would_use_fuse(&node).await } else { Ok(false) };
     spawn_blocking(move || inspect_host(&node, &needs, uses_fuse)).await
 }
@@ -417,7 +403,7 @@ fn listening_ports(table: impl Read) -> Vec<u16> {
 }
 
 /// Asks all nodes whether they could take over the copy on `old`.
-pub(in crate::daemon) async fn replacement_offers(
+pub(crate) async fn replacement_offers(
     manager: &Arc<Manager>,
     state: &ClusterState,
     name: &str,
@@ -430,11 +416,11 @@ pub(in crate::daemon) async fn replacement_offers(
 }
 
 /// Whether a mount on `directory` would hide anything.
-pub(in crate::daemon) fn has_files(directory: &Path) -> bool {
+pub(crate) fn has_files(directory: &Path) -> bool {
     std::fs::read_dir(directory).into_iter().flatten().flatten().any(|entry| entry.file_name() != "lost+found")
 }
 
-pub(in crate::daemon) fn node_list<'a>(nodes: impl IntoIterator<Item = &'a String>) -> String {
+pub(crate) fn node_list<'a>(nodes: impl IntoIterator<Item = &'a String>) -> String {
     nodes.into_iter().map(String::as_str).collect::<Vec<_>>().join(", ")
 }
 

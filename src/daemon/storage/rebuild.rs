@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use shimai_cluster::catalog::{self, CatalogError, Edit};
+use shimai_cluster::state::ClusterState;
+use shimai_io::watched::WatchReceiver;
+use shimai_manager::Manager;
 use tokio::time::{Instant, sleep};
 
 use super::probe::replacement_offers;
-use crate::cluster::catalog::{self, CatalogError, Edit};
-use crate::cluster::state::ClusterState;
-use crate::io::watched::WatchReceiver;
-use crate::manager::Manager;
 
 /// How often the leader looks at the time while a copy is lost.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ const PASS_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Runs until the manager ends.
-pub(in crate::daemon) async fn run(manager: &Weak<Manager>) {
+pub(crate) async fn run(manager: &Weak<Manager>) {
     let watch = |manager: Arc<Manager>| (manager.consensus().state(), manager.consensus().leadership());
     let Some((mut states, mut leadership)) = manager.upgrade().map(watch) else { return };
     let mut lost_since: BTreeMap<(String, String), Instant> = BTreeMap::new();

@@ -10,25 +10,25 @@ use std::path::{Path, PathBuf};
 use std::sync::Weak;
 use std::time::Duration;
 
+use shimai_backup::Job;
+use shimai_cluster::catalog::{self, CatalogError, JobKind, Schedule, ScheduleId};
+use shimai_cluster::state::ClusterState;
+use shimai_cluster::status::Timestamp;
+use shimai_control::{Request, Verb};
+use shimai_io::clock;
+use shimai_io::task::boxed;
+use shimai_manager::Manager;
 use tokio::task::JoinSet;
 
-pub(in crate::daemon) use self::snapshot_job::yield_to_rollback;
+pub(crate) use self::snapshot_job::yield_to_rollback;
 use super::node::Node;
-use crate::backup::Job;
-use crate::cluster::catalog::{self, CatalogError, JobKind, Schedule, ScheduleId};
-use crate::cluster::state::ClusterState;
-use crate::cluster::status::Timestamp;
-use crate::control::{Request, Verb};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::host::{member_calls, membership};
-use crate::daemon::resources::differences::{self, Subcommand};
-use crate::io::clock;
-use crate::io::task::boxed;
-use crate::manager::Manager;
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
+use crate::host::{member_calls, membership};
+use crate::resources::differences::{self, Subcommand};
 
 /// The topic of the member call that checks a backup directory.
-pub(in crate::daemon) const TOPIC: &str = "backup-directory";
+pub(crate) const TOPIC: &str = "backup-directory";
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the check of a location may make no progress.
 const CHECK_STALL_SECONDS: u64 = 15;
@@ -38,7 +38,7 @@ const SLEEP_MAX: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Checks a backup directory on each online node with a copy, because any of them may run the backup.
-pub(in crate::daemon) async fn check_directory_on_copies(
+pub(crate) async fn check_directory_on_copies(
     manager: &Manager,
     volume: &str,
     directory: &str,
@@ -60,14 +60,14 @@ pub(in crate::daemon) async fn check_directory_on_copies(
 }
 
 /// This node's part of [`check_directory_on_copies`].
-pub(in crate::daemon) async fn check_directory(node: &Node, directory: PathBuf) -> Result<(), CatalogError> {
+pub(crate) async fn check_directory(node: &Node, directory: PathBuf) -> Result<(), CatalogError> {
     let job = Job { directory, is_trial: true, stall_seconds: Some(CHECK_STALL_SECONDS), ..Job::default() };
     let checked = super::backups::take(node, &job, &ReplySink::discarding()).await;
     checked.map(drop).map_err(|error| CatalogError::new(error.to_string()).with_kind(error.kind()))
 }
 
 /// Claims and runs the jobs that are due on this node, until the manager stops.
-pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
+pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
     let Some(mut states) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
     let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::new());
     loop {

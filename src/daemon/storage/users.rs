@@ -7,22 +7,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use shimai_api::view::{UserKind, UserView};
+use shimai_api::{ErrorKind, Warning, build};
+use shimai_cluster::catalog::{self, CatalogError, MountState, VolumeClient};
+use shimai_engine::ClientIdentity;
+use shimai_io::task::{boxed, spawn};
+use shimai_manager::agents::volume_users;
+use shimai_manager::{Device, Manager};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::node::Node;
 use super::probe::CALL_TIMEOUT;
-use crate::api::view::{UserKind, UserView};
-use crate::api::{ErrorKind, Warning, build};
-use crate::cluster::catalog::{self, CatalogError, MountState, VolumeClient};
-use crate::daemon::host::member_calls;
-use crate::daemon::resources::clients;
-use crate::engine::ClientIdentity;
-use crate::io::task::{boxed, spawn};
-use crate::manager::agents::volume_users;
-use crate::manager::{Device, Manager};
+use crate::host::member_calls;
+use crate::resources::clients;
 
-pub(in crate::daemon) const TOPIC: &str = "volume-users";
+pub(crate) const TOPIC: &str = "volume-users";
 
 /// How long the check waits for a client that has just disconnected to be gone.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ const NAMED_MAX: usize = 8;
 
 /// A command that can harm the users of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::daemon) enum Action {
+pub(crate) enum Action {
     Delete,
     Rollback,
     Restore,
@@ -49,7 +49,7 @@ pub(in crate::daemon) enum Action {
 /// What uses a volume on one node, apart from the cluster's own mount. Release 0.2.0 has only the first three fields.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::daemon) struct LocalUsers {
+pub(crate) struct LocalUsers {
     /// The processes, mounts and other devices on the volume's block devices.
     processes: Vec<String>,
     /// Whether the volume has a device from `attach-device`.
@@ -64,7 +64,7 @@ pub(in crate::daemon) struct LocalUsers {
 }
 
 /// Finds the users on this node.
-pub(in crate::daemon) async fn local(node: &Arc<Node>, name: &str) -> Result<LocalUsers, CatalogError> {
+pub(crate) async fn local(node: &Arc<Node>, name: &str) -> Result<LocalUsers, CatalogError> {
     let connected = clients::registry(node, name).map(|registry| registry.connected()).unwrap_or_default();
     let mut users = LocalUsers { has_client: !connected.is_empty(), ..LocalUsers::default() };
     users.clients = connected.iter().map(|it| (describe(node, it), clients::record_of(node, it))).collect();
@@ -105,7 +105,7 @@ fn describe(node: &Node, client: &ClientIdentity) -> String {
 }
 
 /// Lists the users of a volume on all its online hosts. For a resource from `.res` files, only this node is searched.
-pub(in crate::daemon) async fn find(node: &Arc<Node>, name: &str) -> Vec<UserView> {
+pub(crate) async fn find(node: &Arc<Node>, name: &str) -> Vec<UserView> {
     let manager = node.try_manager();
     let replies = match manager.as_ref().filter(|it| it.consensus().latest().catalog().volumes.contains_key(name)) {
         Some(manager) => ask_hosts(manager, name).await,
@@ -163,7 +163,7 @@ async fn ask_hosts(manager: &Arc<Manager>, name: &str) -> Vec<(String, Result<Lo
 }
 
 /// Refuses `action` while the volume has users. If it `is_forced`, returns a warning about each of them instead.
-pub(in crate::daemon) async fn check(
+pub(crate) async fn check(
     node: &Arc<Node>,
     name: &str,
     action: Action,
@@ -189,7 +189,7 @@ pub(in crate::daemon) async fn check(
 }
 
 /// Refuses the first writable export of a volume while a block device, or a client without an export, has it open.
-pub(in crate::daemon) async fn check_only_export_clients(
+pub(crate) async fn check_only_export_clients(
     node: &Arc<Node>,
     name: &str,
     volume: &catalog::Volume,
@@ -280,7 +280,7 @@ fn clauses(name: &str, users: &[UserView]) -> Vec<String> {
 }
 
 /// Runs the check of `restore`, which then writes as an NBD client.
-pub(in crate::daemon) async fn prepare_restore(
+pub(crate) async fn prepare_restore(
     node: &Arc<Node>,
     name: &str,
     is_forced: bool,

@@ -3,11 +3,11 @@
 //! At the limit, the host with the most connections loses its oldest one. So a host that holds many connections open
 //! cannot lock out a load balancer.
 
-use crate::io::task::spawn;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use shimai_io::task::spawn;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
@@ -18,7 +18,7 @@ const CONNECTIONS_MAX: usize = 128;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Accepts connections and runs `handle` for each in its own task, until the daemon exits.
-pub(in crate::daemon) async fn serve<F: Future<Output = ()> + Send + 'static>(
+pub(crate) async fn serve<F: Future<Output = ()> + Send + 'static>(
     listener: TcpListener,
     handle: impl Fn(TcpStream) -> F,
 ) {

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::socket::{Call, Message};
-use crate::api::{ApiError, ErrorKind, Progress, Reply, Request, build};
-use crate::control::Response;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
-use crate::daemon::service::{self, Caller};
+use shimai_api::socket::{Call, Message};
+use shimai_api::{ApiError, ErrorKind, Progress, Reply, Request, build};
+use shimai_control::Response;
+
+use crate::host::reply_sink::ReplySink;
+use crate::node::Node;
+use crate::service::{self, Caller};
 
 /// Returns the last line of the reply.
 pub(super) async fn answer(

@@ -6,18 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use shimai_api::socket::Call;
+use shimai_control::{LINE_BYTES_MAX, Response, decode_request, encode};
+use shimai_io::task::spawn;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 
 use super::{api_calls, verbs};
-use crate::api::socket::Call;
-use crate::control::{LINE_BYTES_MAX, Response, decode_request, encode};
-use crate::daemon::host::reply_sink::{LINES_MAX, ReplySink};
-use crate::daemon::node::Node;
-use crate::daemon::service::Caller;
-use crate::io::task::spawn;
+use crate::host::reply_sink::{LINES_MAX, ReplySink};
+use crate::node::Node;
+use crate::service::Caller;
 
 /// How long to wait before accepting again when there are no descriptors left.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -25,7 +25,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 const HANGUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Accepts admin connections until the daemon exits.
-pub(in crate::daemon) async fn serve(node: Arc<Node>, listener: OwnedFd) -> std::io::Result<()> {
+pub(crate) async fn serve(node: Arc<Node>, listener: OwnedFd) -> std::io::Result<()> {
     let listener = PlainListener::from(listener);
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
@@ -43,7 +43,7 @@ pub(in crate::daemon) async fn serve(node: Arc<Node>, listener: OwnedFd) -> std:
 }
 
 /// Serves the requests of one admin connection in sequence.
-pub(in crate::daemon) async fn serve_connection(node: Arc<Node>, stream: UnixStream) {
+pub(crate) async fn serve_connection(node: Arc<Node>, stream: UnixStream) {
     let caller = Caller::local(&node, stream.peer_cred().map_or(u32::MAX, |peer| peer.uid()));
     let (read, mut write) = stream.into_split();
     let mut reader = BufReader::new(read);

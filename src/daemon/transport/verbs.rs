@@ -3,19 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::control::{Options, Request, Response, Verb};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::monitoring::io_backend;
-use crate::daemon::monitoring::{collector, events};
-use crate::daemon::node::Node;
-use crate::daemon::resources::differences::{self, Subcommand};
-use crate::daemon::resources::{adjust, checkpoints, generation_ids, operate, options, rollout, split_brain};
-use crate::daemon::service::{cluster, query};
-use crate::daemon::storage::forward;
+use shimai_control::{Options, Request, Response, Verb};
+
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
+use crate::monitoring::io_backend;
+use crate::monitoring::{collector, events};
+use crate::node::Node;
+use crate::resources::differences::{self, Subcommand};
+use crate::resources::{adjust, checkpoints, generation_ids, operate, options, rollout, split_brain};
+use crate::service::{cluster, query};
+use crate::storage::forward;
 
 /// Runs a request and returns its final response.
-pub(in crate::daemon) async fn handle_request(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Response {
+pub(crate) async fn handle_request(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Response {
     within_timeout(request, out, Box::pin(perform(node, request, out))).await
 }
 
@@ -66,21 +67,21 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> R
         Verb::AdjustPlan => adjust::dry_run(node, request, out).await?,
         Verb::Adjust => adjust::adjust(node, request, out).await?,
         Verb::Cluster
-            if request.options.words.first().is_some_and(|word| word == crate::control::replacement::COMMAND) =>
+            if request.options.words.first().is_some_and(|word| word == shimai_control::replacement::COMMAND) =>
         {
-            crate::daemon::member::replacement::perform(node, &request.options.words[1..], out).await?;
+            crate::member::replacement::perform(node, &request.options.words[1..], out).await?;
         }
         Verb::Cluster => cluster::perform(node, request, out).await?,
         Verb::AgentTool => cluster::reply_to_tool(node, request, out).await?,
         Verb::Primary if request.options.force && cluster::is_managed(node, request.resource.as_deref()).await => {
-            crate::daemon::service::force::force(node, request, out).await?;
+            crate::service::force::force(node, request, out).await?;
         }
         Verb::Up => operate::up(node, request, out).await?,
         Verb::Down => operate::down(node, request, out).await?,
         Verb::DiskOptions | Verb::NetOptions | Verb::ResourceOptions | Verb::PeerDeviceOptions => {
             options::change(node, request, out).await?;
         }
-        Verb::Report => crate::daemon::monitoring::health::send_report(node, request.resource.is_some(), out).await,
+        Verb::Report => crate::monitoring::health::send_report(node, request.resource.is_some(), out).await,
         Verb::DrillPassed => collector::record_drill(node).await,
         Verb::Version if request.options.json => out.send(io_backend::describe(node).await).await,
         Verb::Version => out.send(Response::Text(format!("shimaid {}", env!("CARGO_PKG_VERSION")))).await,

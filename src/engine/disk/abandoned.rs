@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::io::clock;
-use crate::io::ring::Ring;
+use shimai_io::clock;
+use shimai_io::ring::Ring;
 
 /// The time for the cancelled socket operations to end, which frees the resource's ports.
 const CANCEL_TIME: Duration = Duration::from_millis(250);
@@ -21,25 +21,26 @@ fn busy_disks() -> MutexGuard<'static, Vec<PathBuf>> {
 }
 
 /// True if a stopped resource still has requests on this disk. A caller can then avoid waiting for its lock.
-pub(crate) fn has_abandoned_requests(disk: &Path) -> bool {
+#[doc(hidden)]
+pub fn has_abandoned_requests(disk: &Path) -> bool {
     busy_disks().iter().any(|busy| busy == disk)
 }
 
 /// The ring of a stopped resource, and the disks on which it has requests.
-pub(in crate::engine) struct AbandonedRequests {
+pub(crate) struct AbandonedRequests {
     ring: Ring,
     disks: Vec<PathBuf>,
 }
 
 impl AbandonedRequests {
-    pub(in crate::engine) fn new(mut ring: Ring, disks: Vec<PathBuf>) -> Self {
+    pub(crate) fn new(mut ring: Ring, disks: Vec<PathBuf>) -> Self {
         busy_disks().extend(disks.iter().cloned());
         ring.shut_down(CANCEL_TIME);
         Self { ring, disks }
     }
 
     /// Blocks until the disks have completed the requests.
-    pub(in crate::engine) fn wait(mut self) {
+    pub(crate) fn wait(mut self) {
         while !self.ring.shut_down(WAIT_TIME) {
             // A ring that has failed returns at once.
             clock::pause(CANCEL_TIME);

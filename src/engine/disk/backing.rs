@@ -7,48 +7,48 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai_checksums::starts_with_map;
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_io::block_file::{BlockFile, BlockFileError, Claim, Mode, Punted};
+use shimai_io::buffer::BufferPool;
+use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_metadata::layout::INDEXED_AREA_BYTES;
+use shimai_model::units::SECTOR_BYTES;
+use shimai_model::zeroes::is_zero;
+use shimai_replica::event::{DeviceFacts, RememberedSizes};
+use shimai_replica::refusal::{Code, Refusal};
+use shimai_replica::store::OpenedStore;
 
 use super::pool_file;
 use super::store_watch::StoreWatch;
-use crate::checksums::starts_with_map;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::engine::specification::BackingPaths;
-use crate::io::block_file::{BlockFile, BlockFileError, Claim, Mode, Punted};
-use crate::io::buffer::BufferPool;
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::metadata::layout::INDEXED_AREA_BYTES;
-use crate::model::units::SECTOR_BYTES;
-use crate::model::zeroes::is_zero;
-use crate::replica::event::{DeviceFacts, RememberedSizes};
-use crate::replica::refusal::{Code, Refusal};
-use crate::replica::store::OpenedStore;
+use crate::specification::BackingPaths;
 
 /// The largest request that is sent to a store or advertised to the peer. It is DRBD's own limit.
 const IO_BYTES_MAX: u32 = 1 << 20;
 
 /// A volume's stores, open and locked.
 #[derive(Debug)]
-pub(in crate::engine) struct OpenStores {
-    pub(in crate::engine) data: BlockFile,
+pub(crate) struct OpenStores {
+    pub(crate) data: BlockFile,
     /// The external metadata device, or `None` for internal metadata.
-    pub(in crate::engine) metadata: Option<BlockFile>,
+    pub(crate) metadata: Option<BlockFile>,
     /// The `checksum-disk`, if the volume has one.
-    pub(in crate::engine) checksums: Option<BlockFile>,
+    pub(crate) checksums: Option<BlockFile>,
     /// The disk sizes at which the metadata was last written.
-    pub(in crate::engine) recorded_sizes: Option<RememberedSizes>,
+    pub(crate) recorded_sizes: Option<RememberedSizes>,
     /// The volume's saved checkpoint data, if any.
-    pub(in crate::engine) checkpoints: Option<Bytes>,
+    pub(crate) checkpoints: Option<Bytes>,
     /// The kinds of data transfer that the event loop performs synchronously. They block the loop, so there are none
     /// unless buffered I/O was requested.
-    pub(in crate::engine) inline: Punted,
+    pub(crate) inline: Punted,
     /// What the machine is told about the stores before the attach.
-    pub(in crate::engine) inspected: Option<Box<OpenedStore>>,
-    pub(in crate::engine) watch: Option<StoreWatch>,
+    pub(crate) inspected: Option<Box<OpenedStore>>,
+    pub(crate) watch: Option<StoreWatch>,
 }
 
 impl OpenStores {
     /// Opens and locks the data and metadata devices. `timeout` is the timeout for each lock.
-    pub(in crate::engine) fn open(paths: &BackingPaths, direct: bool, timeout: Duration) -> Result<Self, Refusal> {
+    pub(crate) fn open(paths: &BackingPaths, direct: bool, timeout: Duration) -> Result<Self, Refusal> {
         use ConfigurationRefusal as C;
         let data = open(&paths.data, direct, Claim::Whole, timeout)
             .map_err(|error| refusal(&error, C::CannotOpenDisk, C::DiskClaimed))?;
@@ -75,11 +75,11 @@ impl OpenStores {
         })
     }
 
-    pub(in crate::engine) fn files(&self) -> impl Iterator<Item = &BlockFile> {
+    pub(crate) fn files(&self) -> impl Iterator<Item = &BlockFile> {
         std::iter::once(&self.data).chain(&self.metadata).chain(&self.checksums)
     }
 
-    pub(in crate::engine) fn facts(&self) -> DeviceFacts {
+    pub(crate) fn facts(&self) -> DeviceFacts {
         DeviceFacts {
             data_bytes: self.data.size(),
             metadata_bytes: self.metadata_size(),
@@ -90,12 +90,12 @@ impl OpenStores {
     }
 
     /// Returns the size in bytes of the device that holds the metadata, as of when it was opened.
-    pub(in crate::engine) fn metadata_size(&self) -> u64 {
+    pub(crate) fn metadata_size(&self) -> u64 {
         self.metadata.as_ref().map_or(self.data.size(), BlockFile::size)
     }
 
     /// Measures the current sizes in bytes of the data device and the metadata device.
-    pub(in crate::engine) fn measure_sizes(&self) -> Result<(u64, u64), BlockFileError> {
+    pub(crate) fn measure_sizes(&self) -> Result<(u64, u64), BlockFileError> {
         let data = self.data.measure_size()?;
         let Some(metadata) = &self.metadata else { return Ok((data, data)) };
         // Direct I/O cannot reach a partial block at the end of a file that has grown.
@@ -104,11 +104,7 @@ impl OpenStores {
 }
 
 /// Opens and locks a `checksum-disk`. No command initializes one, so a disk with other contents is refused here.
-pub(in crate::engine) fn open_checksum_disk(
-    path: &Path,
-    direct: bool,
-    timeout: Duration,
-) -> Result<BlockFile, Refusal> {
+pub(crate) fn open_checksum_disk(path: &Path, direct: bool, timeout: Duration) -> Result<BlockFile, Refusal> {
     use ConfigurationRefusal as C;
     let refuse = |error| refusal(&error, C::CannotOpenMetaDisk, C::MetaDiskClaimed);
     let file = open(path, direct, Claim::Whole, timeout).map_err(refuse)?;
@@ -125,7 +121,7 @@ pub(in crate::engine) fn open_checksum_disk(
 
 /// Returns the part of the metadata device that a volume locks: its slot if the device is shared, otherwise the whole
 /// device.
-pub(in crate::engine) fn slot_claim(slot: Option<u8>) -> Claim {
+pub(crate) fn slot_claim(slot: Option<u8>) -> Claim {
     match slot {
         Some(slot) => Claim::Part { start: u64::from(slot) * INDEXED_AREA_BYTES, bytes: INDEXED_AREA_BYTES },
         None => Claim::Whole,

@@ -8,18 +8,18 @@ use std::ops::Range;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use crate::checksums::{Entry, Outcome, Request, Verdict, block_crc, blocks_of};
-use crate::io::block_file::BlockFile;
-use crate::io::buffer::{AlignedBuffer, BufferPool};
-use crate::model::units::BLOCK_BYTES;
-use crate::replica::event::DiskError;
+use shimai_checksums::{Entry, Outcome, Request, Verdict, block_crc, blocks_of};
+use shimai_io::block_file::BlockFile;
+use shimai_io::buffer::{AlignedBuffer, BufferPool};
+use shimai_model::units::BLOCK_BYTES;
+use shimai_replica::event::DiskError;
 
 /// How long the thread waits for healing. That needs the block's range lock, which a held write may have, and a write
 /// that is held for 5 s ends the image.
 const HEALING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A request from an image's thread to the event loop.
-pub(in crate::engine) enum TableCall {
+pub(crate) enum TableCall {
     Query(Request, mpsc::Sender<Result<Outcome, DiskError>>),
     /// Resolves these bytes with the other copies, and then drops the sender.
     Heal(Range<u64>, mpsc::Sender<()>),
@@ -35,18 +35,18 @@ pub(super) struct CheckedData {
     first_damaged: Option<u64>,
 }
 
-pub(in crate::engine) struct CheckedDisk {
+pub(crate) struct CheckedDisk {
     pub(super) file: BlockFile,
     pub(super) pool: BufferPool,
     table: Option<Box<dyn Fn(TableCall) + Send>>,
 }
 
 impl CheckedDisk {
-    pub(in crate::engine) fn new(file: BlockFile, pool: BufferPool) -> Self {
+    pub(crate) fn new(file: BlockFile, pool: BufferPool) -> Self {
         Self { file, pool, table: None }
     }
 
-    pub(in crate::engine) fn with_table(self, call: impl Fn(TableCall) + Send + 'static) -> Self {
+    pub(crate) fn with_table(self, call: impl Fn(TableCall) + Send + 'static) -> Self {
         Self { table: Some(Box::new(call)), ..self }
     }
 

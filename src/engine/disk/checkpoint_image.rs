@@ -15,31 +15,32 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 
+use shimai_io::buffer::AlignedBuffer;
+use shimai_io::{files, holes};
+use shimai_model::ids::{CheckpointId, Ticket};
+use shimai_model::zeroes::is_zero;
+use shimai_nbd::session::CommandKind;
+use shimai_nbd::status::{Context, Query};
+use shimai_nbd::{NbdErrno, Reply};
+use shimai_replica::checkpoints::{Changes, GRANULE_BYTES};
+
 use super::checked_disk::CheckedDisk;
 use super::copy_before_write::{Image, ImageResult, ImageStore, PIECE_BYTES, whole_granules};
-use crate::engine::specification::UndoSpec;
-use crate::io::buffer::AlignedBuffer;
-use crate::io::{files, holes};
-use crate::model::ids::{CheckpointId, Ticket};
-use crate::model::zeroes::is_zero;
-use crate::nbd::session::CommandKind;
-use crate::nbd::status::{Context, Query};
-use crate::nbd::{NbdErrno, Reply};
-use crate::replica::checkpoints::{Changes, GRANULE_BYTES};
+use crate::specification::UndoSpec;
 
 /// The inputs for creating a checkpoint image.
-pub(in crate::engine) struct ImageSource {
-    pub(in crate::engine) disk: CheckedDisk,
-    pub(in crate::engine) bytes: u64,
+pub(crate) struct ImageSource {
+    pub(crate) disk: CheckedDisk,
+    pub(crate) bytes: u64,
     /// The blocks that had changed since each earlier checkpoint.
-    pub(in crate::engine) changes: BTreeMap<CheckpointId, Changes>,
+    pub(crate) changes: BTreeMap<CheckpointId, Changes>,
     /// The blocks that the image must preserve, which are the only readable ones.
-    pub(in crate::engine) needed: Changes,
-    pub(in crate::engine) scratch_spec: UndoSpec,
+    pub(crate) needed: Changes,
+    pub(crate) scratch_spec: UndoSpec,
 }
 
 /// Creates the image of one volume, and starts its thread.
-pub(in crate::engine) fn begin(
+pub(crate) fn begin(
     source: ImageSource,
     in_flight: BTreeSet<Ticket>,
     report: impl Fn(ImageResult) + Send + 'static,

@@ -16,13 +16,13 @@ use std::ops::Range;
 use std::sync::mpsc::{self, TryRecvError};
 use std::time::Duration;
 
-use crate::model::ids::{RequestId, Ticket};
-use crate::model::time::{Instant, earlier};
-use crate::nbd::Reply;
-use crate::nbd::session::CommandKind;
-use crate::replica::action::DiskOperation;
-use crate::replica::checkpoints::{Changes, GRANULE_BYTES};
-use crate::replica::settings::Settings;
+use shimai_model::ids::{RequestId, Ticket};
+use shimai_model::time::{Instant, earlier};
+use shimai_nbd::Reply;
+use shimai_nbd::session::CommandKind;
+use shimai_replica::action::DiskOperation;
+use shimai_replica::checkpoints::{Changes, GRANULE_BYTES};
+use shimai_replica::settings::Settings;
 
 /// The amount that is read from the disk at a time when saving data.
 pub(super) const PIECE_BYTES: u64 = 16 * GRANULE_BYTES;
@@ -58,7 +58,7 @@ pub(super) trait ImageStore {
 
 /// Whether an operation replaces at most [`SHORT_BYTES_MAX`]. Each class has its own queue, and is saved in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::engine) enum Length {
+pub(crate) enum Length {
     Short,
     Long,
 }
@@ -70,7 +70,7 @@ impl Length {
 }
 
 /// A result from the image's thread.
-pub(in crate::engine) enum ImageResult {
+pub(crate) enum ImageResult {
     /// The old data of the oldest held operation of that length is saved, so the operation can proceed.
     Saved(Length),
     /// The whole volume is saved, and the thread has exited.
@@ -86,15 +86,15 @@ enum ImageJob {
 }
 
 /// The event loop's state for the image of one volume.
-pub(in crate::engine) struct Image {
-    pub(in crate::engine) bytes: u64,
+pub(crate) struct Image {
+    pub(crate) bytes: u64,
     needed: Changes,
     saved: Changes,
     /// The disk operations that were in flight when the image began and have not completed.
     in_flight: BTreeSet<Ticket>,
     /// The held operations, indexed by [`Length`].
     held: [VecDeque<(Instant, Ticket, DiskOperation)>; 2],
-    pub(in crate::engine) pending_requests: BTreeSet<RequestId>,
+    pub(crate) pending_requests: BTreeSet<RequestId>,
     jobs: mpsc::Sender<ImageJob>,
 }
 
@@ -124,7 +124,7 @@ impl Image {
     }
 
     /// Records the successful completion of an operation on any disk.
-    pub(in crate::engine) fn on_completed(&mut self, ticket: Ticket) {
+    pub(crate) fn on_completed(&mut self, ticket: Ticket) {
         if self.in_flight.remove(&ticket) && self.in_flight.is_empty() {
             self.send(ImageJob::Begin);
         }
@@ -132,12 +132,7 @@ impl Image {
 
     /// Returns the operation if it can go to the disk now. Otherwise holds it until the data that it overwrites is
     /// saved.
-    pub(in crate::engine) fn admit(
-        &mut self,
-        now: Instant,
-        ticket: Ticket,
-        operation: DiskOperation,
-    ) -> Option<DiskOperation> {
+    pub(crate) fn admit(&mut self, now: Instant, ticket: Ticket, operation: DiskOperation) -> Option<DiskOperation> {
         let Some(bytes) = operation.changed_data().map(|bytes| whole_granules(bytes, self.bytes)) else {
             return Some(operation);
         };
@@ -149,30 +144,30 @@ impl Image {
         None
     }
 
-    pub(in crate::engine) fn on_saved(&mut self, length: Length) -> (Ticket, DiskOperation) {
+    pub(crate) fn on_saved(&mut self, length: Length) -> (Ticket, DiskOperation) {
         let (_, ticket, operation) = self.held[length as usize].pop_front().expect("every saved range was requested");
         self.saved.mark(operation.changed_data().expect("only operations that change data are held"));
         (ticket, operation)
     }
 
-    pub(in crate::engine) fn held_tickets(&self) -> impl Iterator<Item = Ticket> {
+    pub(crate) fn held_tickets(&self) -> impl Iterator<Item = Ticket> {
         self.held.iter().flatten().map(|(_, ticket, _)| *ticket)
     }
 
     /// Removes the held operations, when the image ends.
-    pub(in crate::engine) fn take_held(&mut self) -> Vec<(Ticket, DiskOperation)> {
+    pub(crate) fn take_held(&mut self) -> Vec<(Ticket, DiskOperation)> {
         self.held.iter_mut().flat_map(std::mem::take).map(|(_, ticket, operation)| (ticket, operation)).collect()
     }
 
     /// When a held operation will have waited too long. `limit` comes from [`hold_limit`].
-    pub(in crate::engine) fn deadline(&self, limit: Duration) -> Option<Instant> {
+    pub(crate) fn deadline(&self, limit: Duration) -> Option<Instant> {
         let of = |length: Length, timeout: Duration| {
             self.held[length as usize].front().map(|(since, ..)| *since + timeout.min(limit))
         };
         earlier(of(Length::Short, SHORT_HOLD_TIMEOUT), of(Length::Long, LONG_HOLD_TIMEOUT))
     }
 
-    pub(in crate::engine) fn submit_command(&mut self, id: RequestId, command: CommandKind) {
+    pub(crate) fn submit_command(&mut self, id: RequestId, command: CommandKind) {
         self.pending_requests.insert(id);
         self.send(ImageJob::Command(id, command));
     }
@@ -185,7 +180,7 @@ impl Image {
 
 /// Returns how long the settings let any operation be held: half of each timeout that would drop the disk or the
 /// connection.
-pub(in crate::engine) fn hold_limit(settings: &Settings) -> Duration {
+pub(crate) fn hold_limit(settings: &Settings) -> Duration {
     let disks = settings.volumes.iter().map(|volume| volume.disk_timeout);
     let all = disks.chain(settings.peers.iter().map(|peer| peer.timeout * peer.ko_count));
     all.filter(|limit| !limit.is_zero()).map(|limit| limit / 2).fold(LONG_HOLD_TIMEOUT, Duration::min)
@@ -266,8 +261,9 @@ fn run(
 mod tests {
     use std::cell::RefCell;
 
+    use shimai_replica::action::Area;
+
     use super::*;
-    use crate::replica::action::Area;
 
     /// Records the pieces that it is asked to save.
     #[derive(Default)]

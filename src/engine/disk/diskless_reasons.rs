@@ -8,17 +8,18 @@
 
 use std::collections::BTreeMap;
 
-use crate::control::refusal::ConfigurationRefusal;
-use crate::engine::specification::BackingPaths;
-use crate::model::ids::CommandId;
-use crate::replica::refusal::{Code, Refusal};
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_model::ids::CommandId;
+use shimai_replica::refusal::{Code, Refusal};
+
+use crate::specification::BackingPaths;
 
 /// The reason shown for a disk that an operator detached.
 const DETACHED: &str = "an operator detached it";
 
 /// The reason why each volume lost its disk, or failed to attach one.
 #[derive(Debug)]
-pub(in crate::engine) struct DiskReasons {
+pub(crate) struct DiskReasons {
     volumes: Vec<Option<String>>,
     /// The attach and detach commands in progress, each with its volume and stage.
     commands: BTreeMap<CommandId, (usize, DiskCommand)>,
@@ -28,7 +29,7 @@ pub(in crate::engine) struct DiskReasons {
 
 /// The kind and stage of a command on a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::engine) enum DiskCommand {
+pub(crate) enum DiskCommand {
     /// An attach whose stores are still being opened.
     Open,
     /// An attach whose stores were handed to the replica.
@@ -37,25 +38,25 @@ pub(in crate::engine) enum DiskCommand {
 }
 
 impl DiskReasons {
-    pub(in crate::engine) fn new(volumes: usize) -> Self {
+    pub(crate) fn new(volumes: usize) -> Self {
         Self { volumes: vec![None; volumes], commands: BTreeMap::new(), down: None }
     }
 
-    pub(in crate::engine) fn begin_down(&mut self, id: CommandId) {
+    pub(crate) fn begin_down(&mut self, id: CommandId) {
         self.down.get_or_insert(id);
     }
 
-    pub(in crate::engine) fn is_going_down(&self) -> bool {
+    pub(crate) fn is_going_down(&self) -> bool {
         self.down.is_some()
     }
 
     /// Registers an attach or detach command that has started.
-    pub(in crate::engine) fn begin(&mut self, id: CommandId, volume: usize, stage: DiskCommand) {
+    pub(crate) fn begin(&mut self, id: CommandId, volume: usize, stage: DiskCommand) {
         self.commands.insert(id, (volume, stage));
     }
 
     /// Records the result of a command, if it was an attach or detach.
-    pub(in crate::engine) fn complete(&mut self, id: CommandId, result: &Result<(), Refusal>) {
+    pub(crate) fn complete(&mut self, id: CommandId, result: &Result<(), Refusal>) {
         self.down = self.down.filter(|down| *down != id || result.is_ok());
         match (self.commands.remove(&id), result) {
             (Some((volume, DiskCommand::Open | DiskCommand::Attach)), Ok(())) => self.set(volume, None),
@@ -69,7 +70,7 @@ impl DiskReasons {
 
     /// Records that an attach has opened its stores. From here on it runs to completion, even if its client stops
     /// waiting.
-    pub(in crate::engine) fn on_opened(&mut self, id: CommandId) {
+    pub(crate) fn on_opened(&mut self, id: CommandId) {
         if let Some((volume, stage @ DiskCommand::Open)) = self.commands.get_mut(&id) {
             *stage = DiskCommand::Attach;
             let volume = *volume;
@@ -78,12 +79,7 @@ impl DiskReasons {
     }
 
     /// Adds to the machine's refusal of an attach what only the engine knows: the path, and an I/O error on the way.
-    pub(in crate::engine) fn with_cause(
-        &self,
-        id: CommandId,
-        mut refusal: Refusal,
-        backing: &[Option<BackingPaths>],
-    ) -> Refusal {
+    pub(crate) fn with_cause(&self, id: CommandId, mut refusal: Refusal, backing: &[Option<BackingPaths>]) -> Refusal {
         use ConfigurationRefusal::{MetaDiskTooSmall, MetadataUnreadable, NoMetadata};
         let Some(&(volume, DiskCommand::Attach)) = self.commands.get(&id) else { return refusal };
         let (Code::Configuration(code), Some(Some(paths))) = (refusal.code, backing.get(volume)) else {
@@ -103,7 +99,7 @@ impl DiskReasons {
 
     /// Handles a command whose client has stopped waiting. Only an attach that is still opening its stores is
     /// cancelled.
-    pub(in crate::engine) fn cancel(&mut self, id: CommandId) {
+    pub(crate) fn cancel(&mut self, id: CommandId) {
         if matches!(self.commands.get(&id), Some((_, DiskCommand::Open))) {
             self.commands.remove(&id);
         }
@@ -111,24 +107,24 @@ impl DiskReasons {
 
     /// Records a disk error. While the disk is attached (`is_attached`), it replaces the reason. Errors after a detach are
     /// only consequences, and do not.
-    pub(in crate::engine) fn record_error(&mut self, volume: usize, is_attached: bool, error: &str) {
+    pub(crate) fn record_error(&mut self, volume: usize, is_attached: bool, error: &str) {
         if is_attached || self.of(volume).is_none() {
             self.set(volume, Some(error.to_owned()));
         }
     }
 
     /// Why the volume has no disk, if it has none.
-    pub(in crate::engine) fn of(&self, volume: usize) -> Option<&str> {
+    pub(crate) fn of(&self, volume: usize) -> Option<&str> {
         self.volumes.get(volume).and_then(Option::as_deref)
     }
 
     /// Whether an operator has detached the disk, or is detaching it.
-    pub(in crate::engine) fn is_detached(&self, volume: usize) -> bool {
+    pub(crate) fn is_detached(&self, volume: usize) -> bool {
         self.of(volume) == Some(DETACHED)
             || self.commands.values().any(|command| *command == (volume, DiskCommand::Detach))
     }
 
-    pub(in crate::engine) fn set(&mut self, volume: usize, reason: Option<String>) {
+    pub(crate) fn set(&mut self, volume: usize, reason: Option<String>) {
         if let Some(entry) = self.volumes.get_mut(volume) {
             *entry = reason;
         }
@@ -137,8 +133,9 @@ impl DiskReasons {
 
 #[cfg(test)]
 mod tests {
+    use shimai_control::refusal::StateRefusal;
+
     use super::*;
-    use crate::control::refusal::StateRefusal;
 
     #[test]
     fn latest_cause_of_disk_loss_is_recorded() {

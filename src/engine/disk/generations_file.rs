@@ -8,14 +8,15 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Sender};
 use std::thread::JoinHandle;
 
-use crate::engine::specification::ResourceSpec;
-use crate::io::files;
-use crate::replica::{KnownGenerations, Resource};
+use shimai_io::files;
+use shimai_replica::{KnownGenerations, Resource};
+
+use crate::specification::ResourceSpec;
 
 type Update = (PathBuf, KnownGenerations);
 
 /// The files of one resource.
-pub(in crate::engine) struct GenerationsFiles {
+pub(crate) struct GenerationsFiles {
     /// By volume: the file, and what was last read from it or queued for it.
     files: Vec<Update>,
     /// Started with the first update.
@@ -24,7 +25,7 @@ pub(in crate::engine) struct GenerationsFiles {
 
 impl GenerationsFiles {
     /// Reads the files into a new `resource`.
-    pub(in crate::engine) fn restore(spec: &ResourceSpec, resource: &mut Resource) -> Self {
+    pub(crate) fn restore(spec: &ResourceSpec, resource: &mut Resource) -> Self {
         let mut files = Vec::new();
         for (volume, settings) in spec.settings.volumes.iter().enumerate() {
             let Some(directory) = &spec.state_dir else { break };
@@ -37,7 +38,7 @@ impl GenerationsFiles {
     }
 
     /// Queues what has changed since the last call.
-    pub(in crate::engine) fn update(&mut self, resource: &Resource) {
+    pub(crate) fn update(&mut self, resource: &Resource) {
         for (volume, (path, stored)) in self.files.iter_mut().enumerate() {
             let known = resource.known_generations(volume);
             if *stored == known {

@@ -30,21 +30,21 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use shimai_checksums::OWN_DISK_OFFSET;
+use shimai_io::block_file::{BlockFile, Punted};
+use shimai_io::buffer::{ALIGNMENT, BufferPool};
+use shimai_io::descriptor::Descriptor;
+use shimai_io::page_cache::{Copier, Direction, Transfer};
+use shimai_io::ring::{Completion, OPERATIONS_MAX, Operation, Outcome, Refused, Ring, RingError};
+use shimai_model::ids::Ticket;
+use shimai_replica::action::{Area, DiskOperation};
+use shimai_replica::event::{DiskError, Event};
 use slab::Slab;
 
 use self::partial_blocks::{BlockLocks, Patch, Stage};
 use super::backing::OpenStores;
 use super::store_watch::StoreWatch;
-use crate::checksums::OWN_DISK_OFFSET;
-use crate::engine::tag::Tag;
-use crate::io::block_file::{BlockFile, Punted};
-use crate::io::buffer::{ALIGNMENT, BufferPool};
-use crate::io::descriptor::Descriptor;
-use crate::io::page_cache::{Copier, Direction, Transfer};
-use crate::io::ring::{Completion, OPERATIONS_MAX, Operation, Outcome, Refused, Ring, RingError};
-use crate::model::ids::Ticket;
-use crate::replica::action::{Area, DiskOperation};
-use crate::replica::event::{DiskError, Event};
+use crate::tag::Tag;
 
 /// The maximum number of jobs in the ring. It is more than a disk benefits from, and half the ring's capacity, so
 /// sockets, listeners and the mailbox always have room. Clients may submit several times as many.
@@ -73,7 +73,7 @@ const NO_DISK: &str = "there is no disk";
 
 /// The backing disks of a resource's volumes, and their operations in progress.
 #[derive(Debug)]
-pub(in crate::engine) struct LocalDisks {
+pub(crate) struct LocalDisks {
     pool: BufferPool,
     disks: Vec<Option<OpenStores>>,
     /// The bytes written to the page cache since the last writeback, by volume.
@@ -180,7 +180,7 @@ struct JobSteps {
 }
 
 impl LocalDisks {
-    pub(in crate::engine) fn new(volumes: usize, pool: BufferPool) -> Self {
+    pub(crate) fn new(volumes: usize, pool: BufferPool) -> Self {
         let disks = (0..volumes).map(|_| None).collect();
         let (jobs, waiting, stalled) = (Slab::new(), VecDeque::new(), VecDeque::new());
         let (dirty_bytes, errors, released_descriptors) = (vec![0; volumes], Vec::new(), Vec::new());
@@ -206,13 +206,13 @@ impl LocalDisks {
         }
     }
 
-    pub(in crate::engine) fn has(&self, volume: usize) -> bool {
+    pub(crate) fn has(&self, volume: usize) -> bool {
         self.disks.get(volume).is_some_and(Option::is_some)
     }
 
     /// Returns an event with the current sizes of a volume's devices, or `None` if it has no disk. On an error it
     /// reports the sizes at opening.
-    pub(in crate::engine) fn measure_sizes(&self, volume: usize) -> Option<Event> {
+    pub(crate) fn measure_sizes(&self, volume: usize) -> Option<Event> {
         let opened = self.disks.get(volume).and_then(Option::as_ref)?;
         let measured = opened.measure_sizes();
         if let Err(error) = &measured {
@@ -223,30 +223,30 @@ impl LocalDisks {
     }
 
     /// Whether zeroing a range costs less than writing zeroes.
-    pub(in crate::engine) fn has_fast_zeroes(&self, volume: usize) -> bool {
+    pub(crate) fn has_fast_zeroes(&self, volume: usize) -> bool {
         self.disks.get(volume).and_then(Option::as_ref).is_some_and(|disk| disk.data.supports_discard())
     }
 
     /// Whether any disk reads the ranges that it zeroes, so that a large trim takes seconds.
-    pub(in crate::engine) fn reads_to_zero(&self) -> bool {
+    pub(crate) fn reads_to_zero(&self) -> bool {
         self.disks.iter().flatten().any(|disk| disk.data.reads_to_zero())
     }
 
     /// Returns the descriptor of a volume's data store if that is a regular file and not a block device.
-    pub(in crate::engine) fn regular_file(&self, volume: usize) -> Option<Descriptor> {
+    pub(crate) fn regular_file(&self, volume: usize) -> Option<Descriptor> {
         let data = &self.disks.get(volume)?.as_ref()?.data;
         (!data.is_block_device()).then(|| data.descriptor().clone())
     }
 
-    pub(in crate::engine) fn data(&self, volume: usize) -> Option<&BlockFile> {
+    pub(crate) fn data(&self, volume: usize) -> Option<&BlockFile> {
         Some(&self.disks.get(volume)?.as_ref()?.data)
     }
 
-    pub(in crate::engine) fn opened(&self, volume: usize) -> Option<&OpenStores> {
+    pub(crate) fn opened(&self, volume: usize) -> Option<&OpenStores> {
         self.disks.get(volume)?.as_ref()
     }
 
-    pub(in crate::engine) fn watch_mut(&mut self, volume: usize) -> Option<&mut StoreWatch> {
+    pub(crate) fn watch_mut(&mut self, volume: usize) -> Option<&mut StoreWatch> {
         self.disks.get_mut(volume)?.as_mut()?.watch.as_mut()
     }
 
@@ -270,14 +270,14 @@ impl LocalDisks {
     }
 
     /// Returns the tickets of a volume's queued and running operations.
-    pub(in crate::engine) fn tickets_in_flight(&self, volume: usize) -> BTreeSet<Ticket> {
+    pub(crate) fn tickets_in_flight(&self, volume: usize) -> BTreeSet<Ticket> {
         let started = self.jobs.iter().map(|(_, job)| (job.volume, job.ticket));
         let all = started.chain(self.waiting.iter().map(|waiting| (waiting.volume, waiting.ticket)));
         all.filter(|(of, _)| *of == volume).map(|(_, ticket)| ticket).collect()
     }
 
     /// Asks the kernel to read a range into the page cache. Does nothing with direct I/O or if the ring is busy.
-    pub(in crate::engine) fn read_ahead(&self, volume: usize, bytes: Range<u64>, ring: &mut Ring) {
+    pub(crate) fn read_ahead(&self, volume: usize, bytes: Range<u64>, ring: &mut Ring) {
         let Some(data) = self.data(volume).filter(|data| !data.is_direct()) else { return };
         for offset in
             bytes.step_by(READ_AHEAD_BYTES as usize).take(READ_AHEAD_OPERATIONS_MAX.saturating_sub(ring.len()))
@@ -287,12 +287,12 @@ impl LocalDisks {
         }
     }
 
-    pub(in crate::engine) fn is_rotational(&self, volume: usize) -> bool {
+    pub(crate) fn is_rotational(&self, volume: usize) -> bool {
         self.disks.get(volume).and_then(Option::as_ref).and_then(|disk| disk.data.is_rotational()).unwrap_or(false)
     }
 
     /// Installs an opened disk for a volume, and registers its descriptors with the ring.
-    pub(in crate::engine) fn install(&mut self, volume: usize, opened: OpenStores, ring: &mut Ring) {
+    pub(crate) fn install(&mut self, volume: usize, opened: OpenStores, ring: &mut Ring) {
         for file in opened.files() {
             // Registration is only an optimization.
             let _ = ring.register(file.descriptor());
@@ -302,7 +302,7 @@ impl LocalDisks {
     }
 
     /// Closes a volume's disk, which releases its lock. Returns failure events for the operations that had not started.
-    pub(in crate::engine) fn release(&mut self, volume: usize, ring: &mut Ring) -> Vec<Event> {
+    pub(crate) fn release(&mut self, volume: usize, ring: &mut Ring) -> Vec<Event> {
         if let Some(opened) = self.disks.get_mut(volume).and_then(Option::take) {
             self.released_descriptors.extend(opened.files().map(|file| file.descriptor().clone()));
         }
@@ -330,7 +330,7 @@ impl LocalDisks {
     }
 
     /// Closes all disks. A descriptor that is used by operations in flight closes when the last of them completes.
-    pub(in crate::engine) fn release_all(&mut self, ring: &mut Ring) {
+    pub(crate) fn release_all(&mut self, ring: &mut Ring) {
         for volume in 0..self.disks.len() {
             // The replica is stopping, so the failure events have no recipient.
             let _ = self.release(volume, ring);
@@ -344,40 +344,40 @@ impl LocalDisks {
 
     /// Whether any descriptors still have to be unregistered. The ring gives no notification when that becomes
     /// possible.
-    pub(in crate::engine) fn has_released_descriptors(&self) -> bool {
+    pub(crate) fn has_released_descriptors(&self) -> bool {
         !self.released_descriptors.is_empty()
     }
 
     /// Returns the disk errors since the last call, each with its volume.
-    pub(in crate::engine) fn take_errors(&mut self) -> Vec<(usize, String)> {
+    pub(crate) fn take_errors(&mut self) -> Vec<(usize, String)> {
         std::mem::take(&mut self.errors)
     }
 
-    pub(in crate::engine) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.jobs.is_empty() && self.waiting.is_empty()
     }
 
     /// Queues an operation for the next `pump`, which fails it if it cannot start.
-    pub(in crate::engine) fn submit(&mut self, volume: usize, ticket: Ticket, operation: DiskOperation) {
+    pub(crate) fn submit(&mut self, volume: usize, ticket: Ticket, operation: DiskOperation) {
         let sync_error = self.unreported_failures[volume].as_ref().map(|(_, reason)| reason.clone());
         self.waiting.push_back(QueuedOperation { volume, ticket, operation, sync_error });
     }
 
     /// Whether the next `pump` starts with inline copies to or from the page cache.
-    pub(in crate::engine) fn is_about_to_copy(&self) -> bool {
+    pub(crate) fn is_about_to_copy(&self) -> bool {
         self.waiting.front().is_some_and(|waiting| self.is_inline(waiting))
     }
 
     /// Records that the replica is receiving the failure of operation `ticket`, so a failed sync no longer affects new
     /// operations.
-    pub(in crate::engine) fn on_failure_reported(&mut self, ticket: Ticket) {
+    pub(crate) fn on_failure_reported(&mut self, ticket: Ticket) {
         for unreported_failures in &mut self.unreported_failures {
             unreported_failures.take_if(|(failed, _)| *failed == ticket);
         }
     }
 
     /// Starts as many stalled steps and queued operations as there is room for.
-    pub(in crate::engine) fn pump(&mut self, ring: &mut Ring, events: &mut VecDeque<Event>) {
+    pub(crate) fn pump(&mut self, ring: &mut Ring, events: &mut VecDeque<Event>) {
         while !ring.is_full()
             && let Some((key, step)) = self.stalled.pop_front()
         {
@@ -500,7 +500,7 @@ impl LocalDisks {
     }
 
     /// More reads may have ended since the sizes were last checked.
-    pub(in crate::engine) fn expire_size_checks(&mut self) {
+    pub(crate) fn expire_size_checks(&mut self) {
         self.size_checked.fill(false);
     }
 
@@ -509,7 +509,7 @@ impl LocalDisks {
     }
 
     /// Handles the completion of a job's step.
-    pub(in crate::engine) fn on_completion(
+    pub(crate) fn on_completion(
         &mut self,
         job: u64,
         completion: Completion,

@@ -9,7 +9,8 @@ pub(super) mod diskless_reasons;
 pub(super) mod generations_file;
 pub(super) mod local;
 pub(super) mod owner_record;
-pub(crate) mod pool_file;
+#[doc(hidden)]
+pub mod pool_file;
 pub(super) mod reattach;
 pub(super) mod size_record;
 pub(super) mod snapshot_copy;

@@ -11,18 +11,18 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::io::files;
-use crate::metadata::label::Owner;
+use shimai_io::files;
+use shimai_metadata::label::Owner;
 
-pub(in crate::engine) fn file(state_dir: &Path, minor: u32) -> PathBuf {
+pub(crate) fn file(state_dir: &Path, minor: u32) -> PathBuf {
     state_dir.join(format!("drbd-minor-{minor}.label"))
 }
 
-pub(in crate::engine) fn read(file: &Path, node: &str) -> Option<Owner> {
+pub(crate) fn read(file: &Path, node: &str) -> Option<Owner> {
     parse(std::str::from_utf8(&files::read(file.to_str()?).ok()?).ok()?, node)
 }
 
-pub(in crate::engine) fn write(file: &Path, node: &str, owner: &Owner) -> std::io::Result<()> {
+pub(crate) fn write(file: &Path, node: &str, owner: &Owner) -> std::io::Result<()> {
     files::replace(file, text(node, owner).as_bytes())
 }
 

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_io::block_file::BlockFile;
+use shimai_io::buffer::BufferPool;
+use shimai_io::clock;
+use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_model::time::Instant;
+use shimai_replica::refusal::Refusal;
+
 use super::backing::OpenStores;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::io::block_file::BlockFile;
-use crate::io::buffer::BufferPool;
-use crate::io::clock;
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::model::time::Instant;
-use crate::replica::refusal::Refusal;
 
 /// The pause after a first fault, which lets the role of a pair move. It doubles with each further fault.
 const DELAY_MIN: Duration = Duration::from_secs(5);
@@ -27,7 +28,7 @@ const TEST_READS: usize = 3;
 
 /// The back-off of one volume.
 #[derive(Clone, Debug, Default)]
-pub(in crate::engine) struct ReattachSchedule {
+pub(crate) struct ReattachSchedule {
     /// The start and the length of the current pause. `None` if no attach is wanted.
     pause: Option<(Instant, Duration)>,
     /// The pause after the last fault.
@@ -36,36 +37,36 @@ pub(in crate::engine) struct ReattachSchedule {
 }
 
 impl ReattachSchedule {
-    pub(in crate::engine) fn on_fault(&mut self, now: Instant) {
+    pub(crate) fn on_fault(&mut self, now: Instant) {
         let was_stable = self.attached_at.take().is_some_and(|at| now.since(at) >= STABLE_TIME);
         self.fault_delay = if was_stable { DELAY_MIN } else { (2 * self.fault_delay).clamp(DELAY_MIN, DELAY_MAX) };
         self.pause = Some((now, self.fault_delay));
     }
 
-    pub(in crate::engine) fn on_attempt(&mut self, now: Instant) {
+    pub(crate) fn on_attempt(&mut self, now: Instant) {
         self.pause = self.pause.map(|(_, delay)| (now, (2 * delay).min(RETRY_DELAY_MAX)));
     }
 
-    pub(in crate::engine) fn on_attached(&mut self, now: Instant) {
+    pub(crate) fn on_attached(&mut self, now: Instant) {
         (self.pause, self.attached_at) = (None, Some(now));
     }
 
     /// Gives up the attempts. Returns true if one was pending.
-    pub(in crate::engine) fn cancel(&mut self) -> bool {
+    pub(crate) fn cancel(&mut self) -> bool {
         self.pause.take().is_some()
     }
 
-    pub(in crate::engine) fn is_pending(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         self.pause.is_some()
     }
 
-    pub(in crate::engine) fn due_at(&self, is_needed: bool) -> Option<Instant> {
+    pub(crate) fn due_at(&self, is_needed: bool) -> Option<Instant> {
         self.pause.map(|(since, delay)| since + if is_needed { NEEDED_DELAY } else { delay })
     }
 }
 
 /// Refuses stores that are still slow. This blocks.
-pub(in crate::engine) fn test_speed(opened: &OpenStores) -> Result<(), Refusal> {
+pub(crate) fn test_speed(opened: &OpenStores) -> Result<(), Refusal> {
     let Some(file) = std::iter::once(&opened.data).chain(&opened.metadata).find(|file| is_slow(file)) else {
         return Ok(());
     };

@@ -16,28 +16,28 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use shimai_io::files;
+use shimai_model::ids::Ticket;
+use shimai_replica::event::{DiskError, Event, RememberedSizes};
 
-use crate::engine::handle::{Control, ResourceMailbox};
-use crate::engine::specification::ResourceSpec;
-use crate::io::files;
-use crate::model::ids::Ticket;
-use crate::replica::event::{DiskError, Event, RememberedSizes};
+use crate::handle::{Control, ResourceMailbox};
+use crate::specification::ResourceSpec;
 
 /// Returns the path of the size record for the volume with this minor.
 #[must_use]
-pub(in crate::engine) fn file(state_dir: &Path, minor: u32) -> PathBuf {
+pub(crate) fn file(state_dir: &Path, minor: u32) -> PathBuf {
     state_dir.join(format!("drbd-minor-{minor}.lkbd"))
 }
 
 /// Reads the recorded sizes for `disk`. Returns `None` if there are none.
 #[must_use]
-pub(in crate::engine) fn read(file: &Path, disk: &Path) -> Option<RememberedSizes> {
+pub(crate) fn read(file: &Path, disk: &Path) -> Option<RememberedSizes> {
     let bytes = files::read(file.to_str()?).ok()?;
     parse(std::str::from_utf8(&bytes).ok()?, disk)
 }
 
 /// The sizes in the file, whichever disk they were written for.
-pub(in crate::engine) fn sizes_of_any_disk(file: &Path) -> Vec<u64> {
+pub(crate) fn sizes_of_any_disk(file: &Path) -> Vec<u64> {
     let bytes = file.to_str().and_then(|file| files::read(file).ok()).unwrap_or_default();
     String::from_utf8_lossy(&bytes).lines().filter_map(|line| line.split_once('\t')?.0.parse().ok()).collect()
 }
@@ -59,13 +59,13 @@ fn text(sizes: RememberedSizes, disk: &Path) -> String {
 ///
 /// # Errors
 /// The file cannot be written.
-pub(in crate::engine) fn write(file: &Path, disk: &Path, sizes: RememberedSizes) -> std::io::Result<()> {
+pub(crate) fn write(file: &Path, disk: &Path, sizes: RememberedSizes) -> std::io::Result<()> {
     files::replace(file, text(sizes, disk).as_bytes())
 }
 
 /// Writes the size record on a helper thread, because the state directory may be slow. Returns the completion event
 /// directly if there is nothing to write or no thread can be started.
-pub(in crate::engine) fn write_in_background(
+pub(crate) fn write_in_background(
     spec: &ResourceSpec,
     mailbox: &ResourceMailbox,
     volume: usize,

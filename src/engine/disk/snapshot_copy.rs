@@ -15,17 +15,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use shimai_checksums::{Anchor, Entry};
+use shimai_io::block_file::{BlockFile, Mode};
+use shimai_io::reflink;
+use shimai_model::ids::Ticket;
+use shimai_model::zeroes::is_zero;
+use shimai_nbd::Reply;
+use shimai_nbd::session::CommandKind;
+use shimai_replica::checkpoints::{Changes, GRANULE_BYTES};
+
 use super::checked_disk::{CheckedData, CheckedDisk};
 use super::copy_before_write::{Image, ImageResult, ImageStore, PIECE_BYTES};
 use super::snapshot_table::SnapshotTable;
-use crate::checksums::{Anchor, Entry};
-use crate::io::block_file::{BlockFile, Mode};
-use crate::io::reflink;
-use crate::model::ids::Ticket;
-use crate::model::zeroes::is_zero;
-use crate::nbd::Reply;
-use crate::nbd::session::CommandKind;
-use crate::replica::checkpoints::{Changes, GRANULE_BYTES};
 
 /// The most that one reflink covers, however few extents that has.
 const CLONE_BYTES_MAX: u64 = 256 << 20;
@@ -35,24 +36,25 @@ const HOLE_REGIONS_MAX: u64 = 8;
 
 /// The disk that receives a copy of a volume.
 #[derive(Debug)]
-pub(crate) struct CopyTarget {
+#[doc(hidden)]
+pub struct CopyTarget {
     /// Distinguishes this copy from others of the same volume.
-    pub(crate) id: u64,
-    pub(crate) path: PathBuf,
+    pub id: u64,
+    pub path: PathBuf,
     /// The amount to copy. The disk must be at least that large, rounded up to its block size.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     /// Whether the disk reads as zeroes, so that zeroes need not be written.
-    pub(crate) is_zeroed: bool,
+    pub is_zeroed: bool,
     /// Whether the disk is a sparse file that may share the extents of the volume.
-    pub(crate) may_clone: bool,
+    pub may_clone: bool,
     /// The checksum table to write on the disk. The caller stores the anchor afterwards.
-    pub(crate) table: Option<Anchor>,
+    pub table: Option<Anchor>,
     /// The offset below which everything is copied.
-    pub(crate) progress: Arc<AtomicU64>,
+    pub progress: Arc<AtomicU64>,
 }
 
 /// Starts the copy. It ends with `ImageResult::Complete`; the caller then syncs the target.
-pub(in crate::engine) fn begin(
+pub(crate) fn begin(
     disk: CheckedDisk,
     target: CopyTarget,
     in_flight: BTreeSet<Ticket>,
@@ -236,10 +238,10 @@ mod tests {
     use std::os::unix::fs::FileExt;
 
     use proptest::prelude::*;
+    use shimai_io::buffer::BufferPool;
 
     use super::super::copy_before_write::whole_granules;
     use super::*;
-    use crate::io::buffer::BufferPool;
 
     /// The volume ends inside a granule.
     const BYTES: u64 = 5 * PIECE_BYTES + 4096;

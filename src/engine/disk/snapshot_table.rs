@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::checksums::{Anchor, Entry, TableWriter, ZERO_CRC};
-use crate::model::units::BLOCK_BYTES;
+use shimai_checksums::{Anchor, Entry, TableWriter, ZERO_CRC};
+use shimai_model::units::BLOCK_BYTES;
 
 pub(super) struct SnapshotTable {
     anchor: Anchor,
@@ -69,8 +69,9 @@ impl SnapshotTable {
 
 #[cfg(test)]
 mod tests {
+    use shimai_checksums::{Geometry, TableReader};
+
     use super::*;
-    use crate::checksums::{Geometry, TableReader};
 
     #[test]
     fn entries_that_arrive_out_of_order_are_stored_in_place() {

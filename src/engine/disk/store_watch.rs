@@ -11,14 +11,15 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use shimai_control::split_brain::size;
+use shimai_io::block_file::BlockFile;
+use shimai_io::buffer::BufferPool;
+use shimai_io::store_identity::is_loop_device;
+use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_metadata::superblock::UnverifiedSuperblock;
+use shimai_replica::store::{Damage, StoreUse};
+
 use super::backing::OpenStores;
-use crate::control::split_brain::size;
-use crate::io::block_file::BlockFile;
-use crate::io::buffer::BufferPool;
-use crate::io::store_identity::is_loop_device;
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::metadata::superblock::UnverifiedSuperblock;
-use crate::replica::store::{Damage, StoreUse};
 
 /// Short enough to fail a damaged disk within two seconds on a busy machine.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -35,7 +36,7 @@ struct Stores {
 
 /// What the watching thread has found.
 #[derive(Debug)]
-pub(in crate::engine) struct StoreFinding {
+pub(crate) struct StoreFinding {
     stores: Weak<Stores>,
     /// The use that `damage` was judged against.
     used: StoreUse,
@@ -45,7 +46,7 @@ pub(in crate::engine) struct StoreFinding {
 
 /// Watches the stores of one attached volume. The thread ends when this is dropped.
 #[derive(Debug)]
-pub(in crate::engine) struct StoreWatch {
+pub(crate) struct StoreWatch {
     /// The thread holds only a weak reference between checks, so it does not keep the stores locked.
     stores: Arc<Stores>,
     updates: mpsc::Sender<StoreUse>,
@@ -56,10 +57,7 @@ pub(in crate::engine) struct StoreWatch {
 }
 
 impl StoreWatch {
-    pub(in crate::engine) fn start(
-        opened: &OpenStores,
-        report: impl Fn(StoreFinding) + Send + 'static,
-    ) -> std::io::Result<Self> {
+    pub(crate) fn start(opened: &OpenStores, report: impl Fn(StoreFinding) + Send + 'static) -> std::io::Result<Self> {
         let stores = Arc::new(Stores { data: opened.data.clone(), metadata: opened.metadata.clone() });
         let (updates, receiver) = mpsc::channel();
         let weak = Arc::downgrade(&stores);
@@ -67,7 +65,7 @@ impl StoreWatch {
         Ok(Self { stores, updates, used: None, damage: None, is_damage_taken: false, path_warning: None })
     }
 
-    pub(in crate::engine) fn set_use(&mut self, used: StoreUse) {
+    pub(crate) fn set_use(&mut self, used: StoreUse) {
         if self.used.replace(used) != Some(used) {
             // The thread ends only after the sender is dropped.
             let _ = self.updates.send(used);
@@ -75,19 +73,19 @@ impl StoreWatch {
     }
 
     /// Whether a write of data up to this offset would give a truncated file its full size again.
-    pub(in crate::engine) fn reaches_end(&self, end: u64) -> bool {
+    pub(crate) fn reaches_end(&self, end: u64) -> bool {
         self.used.is_some_and(|used| end >= used.data_bytes)
     }
 
     /// Checks the size of regular files without blocking.
-    pub(in crate::engine) fn check_size(&mut self) {
+    pub(crate) fn check_size(&mut self) {
         if let (None, Some(used)) = (&self.damage, self.used) {
             self.damage = self.stores.truncation(used, BlockFile::cached_file_size);
         }
     }
 
     /// Takes over a finding. Returns a warning about the path if it is new.
-    pub(in crate::engine) fn on_finding(&mut self, finding: StoreFinding) -> Option<&str> {
+    pub(crate) fn on_finding(&mut self, finding: StoreFinding) -> Option<&str> {
         if !finding.stores.ptr_eq(&Arc::downgrade(&self.stores)) {
             return None;
         }
@@ -100,18 +98,18 @@ impl StoreWatch {
         self.path_warning().filter(|_| is_new)
     }
 
-    pub(in crate::engine) fn damage(&self) -> Option<&Damage> {
+    pub(crate) fn damage(&self) -> Option<&Damage> {
         self.damage.as_ref()
     }
 
     /// Returns the detected damage to the backing store, only once, for the replica state machine.
-    pub(in crate::engine) fn take_damage(&mut self) -> Option<Damage> {
+    pub(crate) fn take_damage(&mut self) -> Option<Damage> {
         let damage = self.damage.clone().filter(|_| !self.is_damage_taken)?;
         self.is_damage_taken = true;
         Some(damage)
     }
 
-    pub(in crate::engine) fn path_warning(&self) -> Option<&str> {
+    pub(crate) fn path_warning(&self) -> Option<&str> {
         self.path_warning.as_deref()
     }
 }

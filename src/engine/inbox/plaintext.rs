@@ -7,13 +7,13 @@
 //! Invariant: bytes come out in stream order, without loss or duplication.
 
 use bytes::Bytes;
+use shimai_io::buffer::{BufferPool, CHUNK_BYTES, Chunk};
 
 use super::{DISK_ALIGNMENT, Expect, HEADS_BYTES, Inbox, LARGE_PAYLOAD_BYTES};
-use crate::engine::framing::Framing;
-use crate::io::buffer::{BufferPool, CHUNK_BYTES, Chunk};
+use crate::framing::Framing;
 
 #[derive(Debug)]
-pub(in crate::engine) struct Plaintext {
+pub(crate) struct Plaintext {
     /// Tracks the frames and holds the long payloads. It never receives from a socket.
     frames: Inbox,
     /// Holds the bytes that are not part of a long payload.
@@ -23,12 +23,12 @@ pub(in crate::engine) struct Plaintext {
 }
 
 impl Plaintext {
-    pub(in crate::engine) fn new(pool: &BufferPool, framing: Framing) -> Self {
+    pub(crate) fn new(pool: &BufferPool, framing: Framing) -> Self {
         Self { frames: Inbox::new(pool, framing), short: pool.chunk_of(HEADS_BYTES), start: 0 }
     }
 
     /// Prepares for up to `bytes` bytes of plaintext, unless long payloads are expected.
-    pub(in crate::engine) fn reserve(&mut self, bytes: usize) {
+    pub(crate) fn reserve(&mut self, bytes: usize) {
         if self.frames.single_frames > 0 || self.start < self.short.filled() {
             return;
         }
@@ -53,7 +53,7 @@ impl Plaintext {
 
     /// Takes the next bytes of the stream. Appends each long payload that they complete to `out`, after the bytes that
     /// precede it.
-    pub(in crate::engine) fn append(&mut self, mut bytes: &[u8], out: &mut Vec<Bytes>) {
+    pub(crate) fn append(&mut self, mut bytes: &[u8], out: &mut Vec<Bytes>) {
         while !bytes.is_empty() {
             let count = match self.frames.expect {
                 Expect::Payload { payload, held } if payload.bytes >= LARGE_PAYLOAD_BYTES => {
@@ -79,7 +79,7 @@ impl Plaintext {
     }
 
     /// Appends all collected bytes to `out`, except for an incomplete long payload.
-    pub(in crate::engine) fn flush(&mut self, out: &mut Vec<Bytes>) {
+    pub(crate) fn flush(&mut self, out: &mut Vec<Bytes>) {
         let collected = self.start..self.short.filled();
         self.start = collected.end;
         if !collected.is_empty() {

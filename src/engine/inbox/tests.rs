@@ -1,9 +1,10 @@
 //! Tests of the inbox with streams that are split into receives in many ways.
 
-use super::*;
-use crate::io::buffer::is_aligned;
-use crate::io::unix;
 use proptest::prelude::*;
+use shimai_io::buffer::is_aligned;
+use shimai_io::unix;
+
+use super::*;
 
 /// Builds an NBD request: a write of `bytes` bytes, or a request without a payload if that is 0.
 fn nbd_frame(bytes: u32, seed: u8) -> Vec<u8> {

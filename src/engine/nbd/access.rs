@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, ServerName};
+use shimai_nbd::terms::EXCLUSIVE;
+use shimai_nbd::{Export, ExportLookup, Tls};
 use tokio::sync::watch;
 
 use super::client::OpenExport;
 use super::export_connections::ClientAccess;
 use super::exports::{Exports, is_device_name};
-use crate::engine::tls_session::{fingerprint, is_valid_for};
-use crate::nbd::terms::EXCLUSIVE;
-use crate::nbd::{Export, ExportLookup, Tls};
+use crate::tls_session::{fingerprint, is_valid_for};
 
 /// The TLS settings for NBD clients on TCP.
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ pub struct NbdTls {
 
 impl NbdTls {
     /// What a session on a port with this setting offers.
-    pub(in crate::engine) fn offer(tls: Option<&Self>) -> Tls {
+    pub(crate) fn offer(tls: Option<&Self>) -> Tls {
         tls.map_or(Tls::Off, |tls| if tls.is_required { Tls::Required } else { Tls::Optional })
     }
 }
@@ -47,7 +47,8 @@ pub struct AllowedClient {
 
 impl AllowedClient {
     /// The rule as it is written, if it is for this resource.
-    pub(crate) fn text_for(&self, resource: &str) -> Option<String> {
+    #[doc(hidden)]
+    pub fn text_for(&self, resource: &str) -> Option<String> {
         let volume = self.volume.map(|volume| format!("/{volume}")).unwrap_or_default();
         (self.resource == resource).then(|| format!("{resource}{volume}={}", self.name.to_str()))
     }
@@ -75,7 +76,7 @@ impl FromStr for AllowedClient {
 
 /// Where a client connects from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::engine) enum Origin {
+pub(crate) enum Origin {
     /// TCP or vsock.
     Network,
     /// The export port, where the catalog decides about access instead of the daemon's options.
@@ -107,11 +108,11 @@ impl Origin {
 }
 
 /// The exports as one client sees them, filtered by the access rules and its certificate.
-pub(in crate::engine) struct FilteredExports<'a> {
-    pub(in crate::engine) exports: &'a Exports<'a>,
-    pub(in crate::engine) allowed: &'a [AllowedClient],
-    pub(in crate::engine) certificate: Option<&'a CertificateDer<'static>>,
-    pub(in crate::engine) origin: Origin,
+pub(crate) struct FilteredExports<'a> {
+    pub(crate) exports: &'a Exports<'a>,
+    pub(crate) allowed: &'a [AllowedClient],
+    pub(crate) certificate: Option<&'a CertificateDer<'static>>,
+    pub(crate) origin: Origin,
 }
 
 impl ExportLookup for FilteredExports<'_> {
@@ -158,7 +159,7 @@ impl ExportLookup for FilteredExports<'_> {
 }
 
 /// The refusal of a name on the export port. It does not show whether such a volume exists.
-pub(in crate::engine) fn not_exported(name: &str) -> Export {
+pub(crate) fn not_exported(name: &str) -> Export {
     Export {
         name: name.to_owned(),
         description: String::new(),

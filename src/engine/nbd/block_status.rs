@@ -15,27 +15,28 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
+use shimai_io::ring::{Completion, Operation, Outcome, Ring};
+use shimai_model::ids::{CheckpointId, RequestId};
+use shimai_model::state::DiskState;
+use shimai_model::time::Instant;
+use shimai_model::units::{SECTOR_BYTES, Sector, SectorRange};
+use shimai_nbd::status::{Context, Query};
+use shimai_nbd::{NbdErrno, Reply};
+use shimai_replica::block_status::DiskStamp;
+
 use super::exports::Exports;
-use crate::engine::tag::Tag;
-use crate::io::ring::{Completion, Operation, Outcome, Ring};
-use crate::model::ids::{CheckpointId, RequestId};
-use crate::model::state::DiskState;
-use crate::model::time::Instant;
-use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
-use crate::nbd::status::{Context, Query};
-use crate::nbd::{NbdErrno, Reply};
-use crate::replica::block_status::DiskStamp;
+use crate::tag::Tag;
 
 /// The timeout for a query's queueing and hole search: a third of the request timeout of Linux's NBD client.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A client's `BLOCK_STATUS` query for one volume.
 #[derive(Debug)]
-pub(in crate::engine) struct PendingQuery {
-    pub(in crate::engine) id: RequestId,
-    pub(in crate::engine) volume: usize,
-    pub(in crate::engine) query: Query,
-    pub(in crate::engine) since: Instant,
+pub(crate) struct PendingQuery {
+    pub(crate) id: RequestId,
+    pub(crate) volume: usize,
+    pub(crate) query: Query,
+    pub(crate) since: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -52,7 +53,7 @@ enum HoleSearch {
 
 /// The queue of all clients' `BLOCK_STATUS` queries. The clients' in-flight limits bound its length.
 #[derive(Debug, Default)]
-pub(in crate::engine) struct BlockStatusQueue {
+pub(crate) struct BlockStatusQueue {
     waiting: VecDeque<PendingQuery>,
     search: HoleSearch,
     /// The volume and the holes that the search has found, until they are passed on to be checked.
@@ -60,11 +61,11 @@ pub(in crate::engine) struct BlockStatusQueue {
 }
 
 impl BlockStatusQueue {
-    pub(in crate::engine) fn enqueue(&mut self, pending: PendingQuery) {
+    pub(crate) fn enqueue(&mut self, pending: PendingQuery) {
         self.waiting.push_back(pending);
     }
 
-    pub(in crate::engine) fn on_holes_found(&mut self, completion: Completion) {
+    pub(crate) fn on_holes_found(&mut self, completion: Completion) {
         match (&self.search, completion.result) {
             (HoleSearch::Searching { pending, .. }, Ok(Outcome::Holes(holes))) if !holes.is_empty() => {
                 self.unchecked = Some((pending.volume, holes))
@@ -74,12 +75,12 @@ impl BlockStatusQueue {
     }
 
     /// Returns holes, with their volume, for which the caller must call `on_holes_checked`.
-    pub(in crate::engine) fn take_unchecked_holes(&mut self) -> Option<(usize, Vec<Range<u64>>)> {
+    pub(crate) fn take_unchecked_holes(&mut self) -> Option<(usize, Vec<Range<u64>>)> {
         self.unchecked.take()
     }
 
     /// Ends the search with the holes in which the checksum table expects no data.
-    pub(in crate::engine) fn on_holes_checked(&mut self, holes: Vec<Range<u64>>) {
+    pub(crate) fn on_holes_checked(&mut self, holes: Vec<Range<u64>>) {
         match &mut self.search {
             HoleSearch::Searching { found, .. } => *found = Some(holes),
             HoleSearch::Idle | HoleSearch::Abandoned => self.search = HoleSearch::Idle,
@@ -88,7 +89,7 @@ impl BlockStatusQueue {
 
     /// Advances one query, and returns its reply if it is complete. Call this only after the replica has received all
     /// pending events.
-    pub(in crate::engine) fn advance(&mut self, exports: &Exports<'_>, ring: &mut Ring) -> Option<(RequestId, Reply)> {
+    pub(crate) fn advance(&mut self, exports: &Exports<'_>, ring: &mut Ring) -> Option<(RequestId, Reply)> {
         if self.next_deadline()? > exports.now {
             return None;
         }
@@ -125,7 +126,7 @@ impl BlockStatusQueue {
     }
 
     /// Returns the time at which `advance` next has work to do.
-    pub(in crate::engine) fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let at_once = Instant::default();
         match &self.search {
             HoleSearch::Searching { found: None, pending, .. } => Some(pending.since + SEARCH_TIMEOUT),

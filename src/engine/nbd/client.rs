@@ -13,31 +13,31 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use nix::sys::socket::{getsockopt, sockopt};
 use rustls::ServerConnection;
+use shimai_io::buffer::BufferPool;
+use shimai_io::descriptor::Descriptor;
+use shimai_io::ring::Ring;
+use shimai_io::watched::Watched;
+use shimai_model::ids::RequestId;
+use shimai_model::text::single_line;
+use shimai_model::time::{Instant, earlier};
+use shimai_model::units::SECTOR_BYTES;
+use shimai_nbd::Export;
+use shimai_nbd::session::{CloseReason, Command, CommandKind, Limits, Output, Reply, Session, Tls};
+use shimai_nbd::terms::{EXCLUSIVE, Headers};
+use shimai_nbd::wire::NbdErrno;
+use shimai_replica::action::Closing;
 
 use super::access::{FilteredExports, NbdTls, Origin};
 use super::export_connections::ExportConnection;
 use super::exports::{Exports, GROWABLE};
 use super::registry::{ClientIdentity, ClientRegistry};
-use crate::engine::framing::Framing;
-use crate::engine::inbox::Inbox;
-use crate::engine::shared_port::Negotiated;
-use crate::engine::specification::NbdLimits;
-use crate::engine::stream::{ReceiveEnd, Stream};
-use crate::engine::tag::Tag;
-use crate::engine::tls_session::{TlsSession, fingerprint};
-use crate::io::buffer::BufferPool;
-use crate::io::descriptor::Descriptor;
-use crate::io::ring::Ring;
-use crate::io::watched::Watched;
-use crate::model::ids::RequestId;
-use crate::model::text::single_line;
-use crate::model::time::{Instant, earlier};
-use crate::model::units::SECTOR_BYTES;
-use crate::nbd::Export;
-use crate::nbd::session::{CloseReason, Command, CommandKind, Limits, Output, Reply, Session, Tls};
-use crate::nbd::terms::{EXCLUSIVE, Headers};
-use crate::nbd::wire::NbdErrno;
-use crate::replica::action::Closing;
+use crate::framing::Framing;
+use crate::inbox::Inbox;
+use crate::shared_port::Negotiated;
+use crate::specification::NbdLimits;
+use crate::stream::{ReceiveEnd, Stream};
+use crate::tag::Tag;
+use crate::tls_session::{TlsSession, fingerprint};
 
 /// The amount of unsent replies above which a client's requests are no longer read: several times a socket's buffer.
 const REPLY_BYTES_MAX: usize = 8 << 20;
@@ -46,11 +46,11 @@ const REPLY_BYTES_MAX: usize = 8 << 20;
 const NAME_CHARACTERS_MAX: usize = 128;
 
 /// The timeout for a client to open an export.
-pub(in crate::engine) const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The kind of export that a client has open, with its volume's index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::engine) enum OpenExport {
+pub(crate) enum OpenExport {
     Volume(usize),
     /// The undo snapshot: the volume before its writes were discarded in a split brain.
     Undo(usize),
@@ -61,10 +61,10 @@ pub(in crate::engine) enum OpenExport {
 }
 
 #[derive(Debug)]
-pub(in crate::engine) struct NbdClient {
-    pub(in crate::engine) id: u64,
+pub(crate) struct NbdClient {
+    pub(crate) id: u64,
     /// The client's host, if it connected over TCP or vsock.
-    pub(in crate::engine) host: Option<String>,
+    pub(crate) host: Option<String>,
     origin: Origin,
     /// The fingerprint of the certificate of a client on the export port.
     pub(super) fingerprint: Option<String>,
@@ -72,18 +72,18 @@ pub(in crate::engine) struct NbdClient {
     is_device: bool,
     /// Whether the client has ended the connection by itself, and is not expected to reconnect.
     has_left: bool,
-    pub(in crate::engine) stream: Stream,
+    pub(crate) stream: Stream,
     session: Session,
     /// The TLS settings of the listener that accepted the client.
     tls: Option<NbdTls>,
-    pub(in crate::engine) open: Option<OpenExport>,
+    pub(crate) open: Option<OpenExport>,
     /// The deadline for opening an export.
     negotiation_deadline: Instant,
     /// The last time that the socket sent or received data, or that the client had commands in flight.
-    pub(in crate::engine) active_at: Instant,
+    pub(crate) active_at: Instant,
     /// The time since which the client has held memory that it could free, by reading replies or by finishing a
     /// payload. Sending part of a payload does not reset it.
-    pub(in crate::engine) holds_memory_since: Option<Instant>,
+    pub(crate) holds_memory_since: Option<Instant>,
     /// Whether commands were in flight at the last `pump`.
     was_busy: bool,
     idle_timeout: Option<Duration>,
@@ -97,16 +97,16 @@ pub(in crate::engine) struct NbdClient {
     /// pending commands to be completed.
     has_sent_disconnect: bool,
     /// Whether the client was evicted to free a connection slot for a new one.
-    pub(in crate::engine) is_evicted: bool,
+    pub(crate) is_evicted: bool,
     /// Whether the client has sent any command other than `DISC`.
-    pub(in crate::engine) has_sent_command: bool,
+    pub(crate) has_sent_command: bool,
     /// The number of zeroes to append to the reply of each read that [`Self::clip_read`] has shortened, by slot.
     padding: BTreeMap<u32, usize>,
 }
 
 impl NbdClient {
     /// A client to which nothing has been sent yet. [`Self::send_greeting`] or [`Self::resume`] comes next.
-    pub(in crate::engine) fn new(
+    pub(crate) fn new(
         id: u64,
         socket: Descriptor,
         host: Option<String>,
@@ -146,7 +146,7 @@ impl NbdClient {
     }
 
     /// Begins the negotiation: the server speaks first.
-    pub(in crate::engine) fn send_greeting(&mut self) {
+    pub(crate) fn send_greeting(&mut self) {
         let mut outputs = Vec::new();
         self.session.greeting(&mut outputs);
         for output in outputs {
@@ -157,7 +157,7 @@ impl NbdClient {
     }
 
     /// Continues a negotiation that the shared port began. The options answered there are replayed without a reply.
-    pub(in crate::engine) fn resume(&mut self, negotiated: Negotiated, limits: &NbdLimits, exports: &Exports<'_>) {
+    pub(crate) fn resume(&mut self, negotiated: Negotiated, limits: &NbdLimits, exports: &Exports<'_>) {
         let Negotiated { origin, tls, replayed: answered, unprocessed: unanswered } = negotiated;
         self.origin = origin;
         if let Some(connection) = tls {
@@ -174,23 +174,23 @@ impl NbdClient {
     }
 
     /// Returns the payload bytes that the client holds, in its commands and its unsent replies.
-    pub(in crate::engine) fn payload_bytes_held(&self) -> u64 {
+    pub(crate) fn payload_bytes_held(&self) -> u64 {
         self.session.payload_bytes_held() + self.stream.waiting_bytes() as u64
     }
 
     /// Sets the client's memory limits like `Session::set_memory_limits`, but counts its unsent replies too.
-    pub(in crate::engine) fn set_memory_limits(&mut self, below: u64, at_most: u64) {
+    pub(crate) fn set_memory_limits(&mut self, below: u64, at_most: u64) {
         let replies = self.stream.waiting_bytes() as u64;
         self.reply_bytes_max = REPLY_BYTES_MAX.min(below.max(at_most) as usize);
         self.session.allow(below.saturating_sub(replies), at_most.saturating_sub(replies));
     }
 
-    pub(in crate::engine) fn waits_for_memory(&self) -> bool {
+    pub(crate) fn waits_for_memory(&self) -> bool {
         self.may_accept_input() && self.session.waits_for_memory()
     }
 
     /// Buffers the result of a receive, for `step` to parse.
-    pub(in crate::engine) fn on_received(
+    pub(crate) fn on_received(
         &mut self,
         pieces: impl Iterator<Item = Bytes>,
         result: Result<(), ReceiveEnd>,
@@ -216,7 +216,7 @@ impl NbdClient {
     }
 
     /// Parses the buffered input, unless the client is closing or has too many unsent replies.
-    pub(in crate::engine) fn step(&mut self, exports: &Exports<'_>, outputs: &mut Vec<Output>) {
+    pub(crate) fn step(&mut self, exports: &Exports<'_>, outputs: &mut Vec<Output>) {
         if !self.may_accept_input() || !self.is_stalled {
             return;
         }
@@ -299,7 +299,7 @@ impl NbdClient {
     }
 
     /// Shortens a read of a growable export that crosses the end of the volume. The page cache reads ahead, and in whole pages.
-    pub(in crate::engine) fn clip_read(&mut self, command: &mut Command, exports: &Exports<'_>) {
+    pub(crate) fn clip_read(&mut self, command: &mut Command, exports: &Exports<'_>) {
         let (Some(OpenExport::Volume(volume)), CommandKind::Read { offset, bytes }) = (self.open, &mut command.kind)
         else {
             return;
@@ -314,13 +314,13 @@ impl NbdClient {
     }
 
     /// Whether `step` has input that it may parse.
-    pub(in crate::engine) fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.is_stalled && self.may_accept_input() && !self.session.wants_pause()
     }
 
     /// Sends the reply to a command. If the volume is no longer served here, a remote client is disconnected instead.
     /// An error would reach its application, whereas it can resend an unanswered request to the next server.
-    pub(in crate::engine) fn reply(&mut self, slot: u32, mut reply: Reply) {
+    pub(crate) fn reply(&mut self, slot: u32, mut reply: Reply) {
         if let (Some(zeroes), Reply::Data(pieces)) = (self.padding.remove(&slot), &mut reply) {
             pieces.push(vec![0; zeroes].into());
         }
@@ -343,12 +343,12 @@ impl NbdClient {
     }
 
     /// Queues bytes that the session generated, such as negotiation replies.
-    pub(in crate::engine) fn send(&mut self, bytes: Bytes) {
+    pub(crate) fn send(&mut self, bytes: Bytes) {
         self.stream.outbox().push(bytes);
     }
 
     /// Starts TLS. Output queued so far is sent unencrypted, and all later output is encrypted.
-    pub(in crate::engine) fn start_tls(&mut self) {
+    pub(crate) fn start_tls(&mut self) {
         let config = self.tls.as_ref().expect("STARTTLS is accepted only if TLS is configured").config.current();
         match ServerConnection::new(config) {
             Ok(connection) => self.stream.start_tls(connection.into()),
@@ -357,7 +357,7 @@ impl NbdClient {
     }
 
     /// Stops accepting input. Pending replies are still sent if the client may be reading.
-    pub(in crate::engine) fn close(&mut self, reason: &CloseReason) {
+    pub(crate) fn close(&mut self, reason: &CloseReason) {
         self.has_sent_disconnect = reason.is_orderly();
         self.has_left = reason.is_orderly();
         match reason.is_silent_refusal() {
@@ -368,29 +368,29 @@ impl NbdClient {
     }
 
     /// Whether work that has not started must still be done for this client: it is open, or it closed with `DISC`.
-    pub(in crate::engine) fn needs_pending_work(&self) -> bool {
+    pub(crate) fn needs_pending_work(&self) -> bool {
         !self.is_closing || self.has_sent_disconnect
     }
 
     /// Returns the name that the client gave for itself, if any.
-    pub(in crate::engine) fn name(&self) -> Option<&str> {
+    pub(crate) fn name(&self) -> Option<&str> {
         self.session.client()
     }
 
     /// Whether the client is still negotiating: it has opened no export and is not closing.
-    pub(in crate::engine) fn is_negotiating(&self) -> bool {
+    pub(crate) fn is_negotiating(&self) -> bool {
         self.open.is_none() && !self.is_closing
     }
 
     /// Closes the connection immediately, without sending pending replies.
-    pub(in crate::engine) fn abort(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
+    pub(crate) fn abort(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
         self.close_for(reason);
         self.stream.end(now, Closing::AtOnce, ring);
     }
 
     /// Starts closing the connection from the server's side, for example because the volume is no longer served. Logs
     /// `reason`.
-    pub(in crate::engine) fn close_for(&mut self, reason: &str) {
+    pub(crate) fn close_for(&mut self, reason: &str) {
         self.has_sent_disconnect = false;
         if !self.is_closing {
             tracing::info!(client = self.id, host = self.host, reason, "closed a client's connection");
@@ -399,7 +399,7 @@ impl NbdClient {
     }
 
     /// Closes the connection immediately after a socket error.
-    pub(in crate::engine) fn on_socket_error(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
+    pub(crate) fn on_socket_error(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
         if !self.is_closing {
             tracing::debug!(client = self.id, reason, "a client is gone");
         }
@@ -408,7 +408,7 @@ impl NbdClient {
     }
 
     /// Applies the client's timeouts, and starts any sends and receives that are possible.
-    pub(in crate::engine) fn pump(&mut self, now: Instant, ring: &mut Ring) {
+    pub(crate) fn pump(&mut self, now: Instant, ring: &mut Ring) {
         if std::mem::replace(&mut self.was_busy, self.session.in_flight() > 0) {
             self.active_at = now;
         }
@@ -433,11 +433,11 @@ impl NbdClient {
     }
 
     /// Whether the client can be removed: its stream has ended and no commands are in flight.
-    pub(in crate::engine) fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.stream.is_finished() && self.session.in_flight() == 0
     }
 
-    pub(in crate::engine) fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         earlier(self.timeout_at(), self.stream.deadline())
     }
 
@@ -459,17 +459,17 @@ fn session_limits(limits: &NbdLimits) -> Limits {
 }
 
 /// Builds a command's request id for the replica from the client id, the slot, and whether it is a read.
-pub(in crate::engine) fn request_id(client: u64, command: &Command) -> RequestId {
+pub(crate) fn request_id(client: u64, command: &Command) -> RequestId {
     request_id_of(client, command.slot, matches!(command.kind, CommandKind::Read { .. }))
 }
 
 /// The inverse of [`split_request_id`].
-pub(in crate::engine) fn request_id_of(client: u64, slot: u32, is_read: bool) -> RequestId {
+pub(crate) fn request_id_of(client: u64, slot: u32, is_read: bool) -> RequestId {
     RequestId(client << 32 | u64::from(slot) << 1 | u64::from(is_read))
 }
 
 /// Splits a request id into the client id, the slot, and whether it is a read.
-pub(in crate::engine) fn split_request_id(id: RequestId) -> (u64, u32, bool) {
+pub(crate) fn split_request_id(id: RequestId) -> (u64, u32, bool) {
     let slot = u32::try_from(id.0 >> 1 & u64::from(u32::MAX >> 1)).expect("31 bits");
     (id.0 >> 32, slot, id.0 & 1 == 1)
 }

@@ -9,11 +9,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use shimai_io::ring::Ring;
+use shimai_model::time::{Instant, earlier};
+use shimai_nbd::session::Limits;
+
 use super::client::NbdClient;
-use crate::engine::specification::NbdLimits;
-use crate::io::ring::Ring;
-use crate::model::time::{Instant, earlier};
-use crate::nbd::session::Limits;
+use crate::specification::NbdLimits;
 
 /// The memory that each client may hold even when others use a lot: enough for a queue of small requests.
 const RESERVED_BYTES: u64 = 2 << 20;
@@ -51,8 +52,8 @@ impl MemoryUse {
 }
 
 #[derive(Debug)]
-pub(in crate::engine) struct NbdClients {
-    pub(in crate::engine) limits: NbdLimits,
+pub(crate) struct NbdClients {
+    pub(crate) limits: NbdLimits,
     /// The clients by id, so the oldest is first.
     entries: BTreeMap<u64, Box<ClientEntry>>,
     to_service: Vec<u64>,
@@ -65,7 +66,7 @@ pub(in crate::engine) struct NbdClients {
 }
 
 impl NbdClients {
-    pub(in crate::engine) fn new(limits: NbdLimits) -> Self {
+    pub(crate) fn new(limits: NbdLimits) -> Self {
         let (entries, to_service, starved) = Default::default();
         Self {
             limits,
@@ -78,23 +79,23 @@ impl NbdClients {
         }
     }
 
-    pub(in crate::engine) fn insert(&mut self, client: NbdClient) {
+    pub(crate) fn insert(&mut self, client: NbdClient) {
         self.to_service.push(client.id);
         self.entries
             .insert(client.id, Box::new(ClientEntry { client, bytes_held: 0, needs_service: true, is_starved: false }));
     }
 
-    pub(in crate::engine) fn iter(&self) -> impl ExactSizeIterator<Item = &NbdClient> {
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &NbdClient> {
         self.entries.values().map(|entry| &entry.client)
     }
 
     /// Returns a client, and marks it for service in this pass.
-    pub(in crate::engine) fn mark_for_service(&mut self, id: u64) -> Option<&mut NbdClient> {
+    pub(crate) fn mark_for_service(&mut self, id: u64) -> Option<&mut NbdClient> {
         Some(self.entries.get_mut(&id)?.mark_for_service(&mut self.to_service))
     }
 
     /// Returns all clients that match `is_selected`, and marks them for service in this pass.
-    pub(in crate::engine) fn mark_all_for_service(
+    pub(crate) fn mark_all_for_service(
         &mut self,
         is_selected: impl Fn(&NbdClient) -> bool,
     ) -> impl Iterator<Item = &mut NbdClient> {
@@ -106,12 +107,12 @@ impl NbdClients {
 
     /// Whether `step` would visit a client.
     #[inline]
-    pub(in crate::engine) fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         self.has_freed || !self.to_service.is_empty()
     }
 
     /// Calls `parse` for each client that has input to parse, within the memory that it may use.
-    pub(in crate::engine) fn step(&mut self, mut parse: impl FnMut(&mut NbdClient)) {
+    pub(crate) fn step(&mut self, mut parse: impl FnMut(&mut NbdClient)) {
         let starved = if std::mem::take(&mut self.has_freed) { self.starved.len() } else { 0 };
         let mut served = Vec::new();
         for turn in 0..starved + self.to_service.len() {
@@ -149,7 +150,7 @@ impl NbdClients {
     }
 
     /// Starts the sends and receives of the marked clients. Removes and returns the clients that have finished.
-    pub(in crate::engine) fn pump(&mut self, now: Instant, ring: &mut Ring) -> Vec<NbdClient> {
+    pub(crate) fn pump(&mut self, now: Instant, ring: &mut Ring) -> Vec<NbdClient> {
         if self.sweep_at.take_if(|at| *at <= now).is_some() {
             let is_scarce = !self.starved.is_empty();
             let is_late = |client: &&mut NbdClient| {
@@ -181,7 +182,7 @@ impl NbdClients {
         over
     }
 
-    pub(in crate::engine) fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         if self.has_freed && !self.starved.is_empty() { Some(Instant::default()) } else { self.sweep_at }
     }
 }

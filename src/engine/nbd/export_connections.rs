@@ -6,15 +6,17 @@ use std::collections::BTreeMap;
 
 /// What one client may do with a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ClientAccess {
+#[doc(hidden)]
+pub struct ClientAccess {
     /// The client's name in the catalog.
-    pub(crate) client: String,
-    pub(crate) is_read_only: bool,
-    pub(crate) is_shared: bool,
+    pub client: String,
+    pub is_read_only: bool,
+    pub is_shared: bool,
 }
 
 /// The access of each client, by the fingerprint of its certificate.
-pub(crate) type AccessList = BTreeMap<String, ClientAccess>;
+#[doc(hidden)]
+pub type AccessList = BTreeMap<String, ClientAccess>;
 
 /// A connection on the export port that has opened the volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -8,45 +8,45 @@
 
 use std::collections::BTreeSet;
 
-use crate::control::status::ResourceStatus;
-use crate::model::ids::CheckpointId;
-use crate::model::state::Role;
-use crate::model::time::Instant;
-use crate::model::units::SECTOR_BYTES;
-use crate::nbd::terms::EXCLUSIVE;
-use crate::nbd::{Context, Export, ExportLookup};
-use crate::replica::Resource;
-use crate::replica::settings::Settings;
+use shimai_control::status::ResourceStatus;
+use shimai_model::ids::CheckpointId;
+use shimai_model::state::Role;
+use shimai_model::time::Instant;
+use shimai_model::units::SECTOR_BYTES;
+use shimai_nbd::terms::EXCLUSIVE;
+use shimai_nbd::{Context, Export, ExportLookup};
+use shimai_replica::Resource;
+use shimai_replica::settings::Settings;
 
 use super::client::OpenExport;
 use super::registry::ClientRegistry;
 use super::snapshot_reader::SnapshotExport;
-use crate::engine::disk::local::LocalDisks;
-use crate::engine::resource::Images;
+use crate::disk::local::LocalDisks;
+use crate::resource::Images;
 
 /// The last component of an undo snapshot's export name.
 const UNDO_SUFFIX: &str = "before-split-brain";
 
 /// The suffix of a volume's name under which it claims to have [`GROWABLE_BYTES`]. It is for nbdfuse, which cannot change
 /// the size of its file; a loop device on that file limits access to the real size.
-pub(in crate::engine) const GROWABLE: &str = "/growable";
+pub(crate) const GROWABLE: &str = "/growable";
 
 /// The largest size of a volume in DRBD, 1 PiB.
 const GROWABLE_BYTES: u64 = 1 << 50;
 
 /// A resource's exports as a negotiating client sees them. It is rebuilt for each client request.
-pub(in crate::engine) struct Exports<'a> {
-    pub(in crate::engine) settings: &'a Settings,
-    pub(in crate::engine) resource: &'a Resource,
-    pub(in crate::engine) disks: &'a LocalDisks,
-    pub(in crate::engine) registry: &'a ClientRegistry,
+pub(crate) struct Exports<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) resource: &'a Resource,
+    pub(crate) disks: &'a LocalDisks,
+    pub(crate) registry: &'a ClientRegistry,
     /// The volumes whose undo snapshot is exported.
-    pub(in crate::engine) exported_undo: &'a BTreeSet<usize>,
-    pub(in crate::engine) snapshots: &'a [SnapshotExport],
-    pub(in crate::engine) images: Option<&'a Images>,
+    pub(crate) exported_undo: &'a BTreeSet<usize>,
+    pub(crate) snapshots: &'a [SnapshotExport],
+    pub(crate) images: Option<&'a Images>,
     /// The checkpoint whose images ended last, and why.
-    pub(in crate::engine) ended_images: Option<&'a (CheckpointId, String)>,
-    pub(in crate::engine) now: Instant,
+    pub(crate) ended_images: Option<&'a (CheckpointId, String)>,
+    pub(crate) now: Instant,
 }
 
 impl ExportLookup for Exports<'_> {
@@ -110,12 +110,12 @@ impl Exports<'_> {
 
     /// Whether `allow-two-primaries` is set. If so, sub-sector writes are unsafe, because the peer might write the same
     /// sector concurrently.
-    pub(in crate::engine) fn allows_two_primaries(&self) -> bool {
+    pub(crate) fn allows_two_primaries(&self) -> bool {
         self.settings.peers.iter().any(|peer| peer.allow_two_primaries)
     }
 
     /// Resolves an export name to a volume, an undo snapshot, a checkpoint image or a snapshot.
-    pub(in crate::engine) fn resolve(&self, name: &str) -> Option<OpenExport> {
+    pub(crate) fn resolve(&self, name: &str) -> Option<OpenExport> {
         let among =
             |all: Vec<(String, usize)>| all.into_iter().find(|(known, _)| known == name).map(|(_, volume)| volume);
         let undo = || among(undo_names(self.settings, self.exported_undo)).map(OpenExport::Undo);
@@ -204,7 +204,7 @@ fn bitmaps<'a>(checkpoints: impl IntoIterator<Item = &'a CheckpointId>) -> impl 
 }
 
 /// The export name of a checkpoint's image: `RESOURCE/VOLUME/CHECKPOINT`.
-pub(in crate::engine) fn image_name(settings: &Settings, volume: usize, id: CheckpointId) -> String {
+pub(crate) fn image_name(settings: &Settings, volume: usize, id: CheckpointId) -> String {
     format!("{}/{}/{id}", settings.name, settings.volumes[volume].number)
 }
 
@@ -219,7 +219,7 @@ fn not_primary_message(status: &ResourceStatus) -> String {
 }
 
 /// Returns the export names of all volumes, each with its volume's index.
-pub(in crate::engine) fn export_names(settings: &Settings) -> Vec<(String, usize)> {
+pub(crate) fn export_names(settings: &Settings) -> Vec<(String, usize)> {
     let whole = (!settings.volumes.is_empty()).then(|| (settings.name.clone(), 0));
     let each = settings.volumes.iter().enumerate();
     whole
@@ -230,7 +230,7 @@ pub(in crate::engine) fn export_names(settings: &Settings) -> Vec<(String, usize
 
 /// Returns the export names of the undo snapshots in `shown`: `RESOURCE/VOLUME/before-split-brain` for each, and also
 /// `RESOURCE/before-split-brain` for the first.
-pub(in crate::engine) fn undo_names(settings: &Settings, shown: &BTreeSet<usize>) -> Vec<(String, usize)> {
+pub(crate) fn undo_names(settings: &Settings, shown: &BTreeSet<usize>) -> Vec<(String, usize)> {
     let name = &settings.name;
     let first = shown.first().map(|volume| (format!("{name}/{UNDO_SUFFIX}"), *volume));
     let each = shown.iter().filter_map(|volume| {

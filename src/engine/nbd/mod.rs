@@ -1,4 +1,4 @@
-//! A resource's NBD server: listeners, client connections, exports and access control. The protocol itself is in `crate::nbd`.
+//! A resource's NBD server: listeners, client connections, exports and access control. The protocol itself is in `shimai_nbd`.
 
 pub(super) mod access;
 pub(super) mod block_status;

@@ -7,63 +7,67 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use shimai_io::wake::Waker;
 use tokio::sync::watch;
 
 use super::export_connections::{AccessList, ExportConnection, ExportConnections};
-use crate::io::wake::Waker;
 
 /// The largest number of unrecorded changes. Outside a cluster they are never recorded.
 const CHANGES_MAX: usize = 256;
 
 /// What the cluster has decided about access to a resource's volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ExportRules {
+#[doc(hidden)]
+pub struct ExportRules {
     /// The id in the export name `RESOURCE/id=ID`.
-    pub(crate) contents_id: Option<u64>,
+    pub contents_id: Option<u64>,
     /// The id of an unfinished restore. Only `RESOURCE/id=ID/exclusive` with this id can be opened meanwhile.
-    pub(crate) restore_id: Option<u64>,
+    pub restore_id: Option<u64>,
     /// The numbers of the volumes that are read-only for network clients, because the cluster mounts them.
-    pub(crate) mounted: BTreeSet<u16>,
+    pub mounted: BTreeSet<u16>,
     /// The pending command that replaces or deletes the data. New clients are refused meanwhile.
-    pub(crate) pending_command: Option<&'static str>,
+    pub pending_command: Option<&'static str>,
     /// Whether the volume was deleted without its snapshots.
-    pub(crate) has_only_snapshots: bool,
+    pub has_only_snapshots: bool,
     /// Whether an export or an attachment is the volume's writer, so that other network clients may only read.
-    pub(crate) is_reserved: bool,
+    pub is_reserved: bool,
     /// The clients that may open the volume on the export port.
-    pub(crate) clients: AccessList,
+    pub clients: AccessList,
     /// The fingerprints of the members' certificates.
-    pub(crate) members: Arc<BTreeSet<String>>,
+    pub members: Arc<BTreeSet<String>>,
 }
 
 /// An NBD client that has opened a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ClientIdentity {
+#[doc(hidden)]
+pub struct ClientIdentity {
     /// The name of an export's client, or else the name from the suffix `/client=NAME`.
-    pub(crate) name: Option<String>,
+    pub name: Option<String>,
     /// The host of a TCP or vsock client.
-    pub(crate) host: Option<String>,
+    pub host: Option<String>,
     /// The process id of a client on the unix socket.
-    pub(crate) process: Option<u32>,
+    pub process: Option<u32>,
 }
 
 impl ClientIdentity {
     /// Whether the client can be recognized when it reconnects, so that the cluster keeps a record of it.
-    pub(crate) fn is_recorded(&self) -> bool {
+    pub fn is_recorded(&self) -> bool {
         self.name.is_some() || self.host.is_some()
     }
 }
 
 /// The arrival or departure of a client, which the daemon has yet to record in the cluster log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ClientChange {
-    pub(crate) client: ClientIdentity,
-    pub(crate) has_left: bool,
+#[doc(hidden)]
+pub struct ClientChange {
+    pub client: ClientIdentity,
+    pub has_left: bool,
 }
 
 /// The clients of one resource, and the rules for them.
 #[derive(Debug, Default)]
-pub(crate) struct ClientRegistry {
+#[doc(hidden)]
+pub struct ClientRegistry {
     state: Mutex<State>,
     has_mounted_volume: AtomicBool,
     is_reserved: AtomicBool,
@@ -90,15 +94,15 @@ struct State {
 }
 
 impl ClientRegistry {
-    pub(crate) fn new(changed: watch::Sender<()>) -> Self {
+    pub fn new(changed: watch::Sender<()>) -> Self {
         Self { changed, ..Self::default() }
     }
 
-    pub(crate) fn rules(&self) -> ExportRules {
+    pub fn rules(&self) -> ExportRules {
         self.state().rules.clone()
     }
 
-    pub(crate) fn set_rules(&self, rules: ExportRules) {
+    pub fn set_rules(&self, rules: ExportRules) {
         let mut state = self.state();
         if state.rules.contents_id.is_some_and(|id| Some(id) != rules.contents_id) {
             state.changes.clear();
@@ -112,23 +116,23 @@ impl ClientRegistry {
         }
     }
 
-    pub(in crate::engine) fn set_waker(&self, waker: Waker) {
+    pub(crate) fn set_waker(&self, waker: Waker) {
         self.state().waker = Some(waker);
     }
 
     /// Whether the clients or the members have changed since the last call.
-    pub(in crate::engine) fn take_access_change(&self) -> bool {
+    pub(crate) fn take_access_change(&self) -> bool {
         self.has_new_access.swap(false, Ordering::SeqCst)
     }
 
     /// The connections that have lost their permission, and are still open or have requests in flight.
-    pub(crate) fn revoked_connections(&self) -> Vec<u64> {
+    pub fn revoked_connections(&self) -> Vec<u64> {
         let state = self.state();
         state.export_connections.revoked(&state.rules.clients)
     }
 
     /// The number of connections on the export port that may write.
-    pub(crate) fn export_writer_count(&self) -> usize {
+    pub fn export_writer_count(&self) -> usize {
         self.state().export_connections.writer_count()
     }
 
@@ -151,20 +155,20 @@ impl ClientRegistry {
     }
 
     /// The clients that have a volume open, each once.
-    pub(crate) fn connected(&self) -> BTreeSet<ClientIdentity> {
+    pub fn connected(&self) -> BTreeSet<ClientIdentity> {
         self.state().connected.values().cloned().collect()
     }
 
     /// Whether a local block device has a volume open.
-    pub(crate) fn has_device(&self) -> bool {
+    pub fn has_device(&self) -> bool {
         self.state().devices > 0
     }
 
-    pub(crate) fn changes(&self) -> Vec<ClientChange> {
+    pub fn changes(&self) -> Vec<ClientChange> {
         self.state().changes.clone()
     }
 
-    pub(crate) fn on_recorded(&self, changes: &[ClientChange]) {
+    pub fn on_recorded(&self, changes: &[ClientChange]) {
         self.state().changes.retain(|change| !changes.contains(change));
     }
 
@@ -173,7 +177,7 @@ impl ClientRegistry {
         self.has_mounted_volume.load(Ordering::Relaxed) && self.state().rules.mounted.contains(&volume)
     }
 
-    pub(crate) fn has_exclusive_client(&self) -> bool {
+    pub fn has_exclusive_client(&self) -> bool {
         self.state().exclusive.is_some()
     }
 

@@ -15,6 +15,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai_io::buffer::BufferPool;
+use shimai_io::descriptor::Descriptor;
+use shimai_io::descriptor_limit::percent_in_use;
+use shimai_io::ring::{Completion, Outcome, Ring};
+use shimai_io::tcp::{self, StreamOptions};
+use shimai_io::{listeners, unix};
+use shimai_model::ids::RequestId;
+use shimai_model::time::{Instant, earlier};
+use shimai_model::units::{SECTOR_BYTES, Sector, SectorRange};
+use shimai_nbd::ExportLookup;
+use shimai_nbd::session::{CommandKind, Output, Reply};
+use shimai_nbd::wire::NbdErrno;
+use shimai_replica::action::RequestError;
+use shimai_replica::event::{Event, Request, RequestKind};
 
 use super::access::{NbdTls, Origin};
 use super::block_status::{BlockStatusQueue, PendingQuery};
@@ -24,31 +38,17 @@ use super::exports::Exports;
 use super::registry::ClientRegistry;
 use super::unaligned::{UnalignedWork, WriteSerializer, align};
 use super::zeroing::ZeroingQueue;
-use crate::engine::handle::EngineError;
-use crate::engine::shared_port::Negotiated;
-use crate::engine::specification::{NbdLimits, NbdListen};
-use crate::engine::stream;
-use crate::engine::stream::{ReceiveEnd, Stream};
-use crate::engine::tag::Tag;
-use crate::engine::ublk::{UblkMessage, UblkQueues, UblkRefusal};
-use crate::io::buffer::BufferPool;
-use crate::io::descriptor::Descriptor;
-use crate::io::descriptor_limit::percent_in_use;
-use crate::io::ring::{Completion, Outcome, Ring};
-use crate::io::tcp::{self, StreamOptions};
-use crate::io::{listeners, unix};
-use crate::model::ids::RequestId;
-use crate::model::time::{Instant, earlier};
-use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
-use crate::nbd::ExportLookup;
-use crate::nbd::session::{CommandKind, Output, Reply};
-use crate::nbd::wire::NbdErrno;
-use crate::replica::action::RequestError;
-use crate::replica::event::{Event, Request, RequestKind};
+use crate::handle::EngineError;
+use crate::shared_port::Negotiated;
+use crate::specification::{NbdLimits, NbdListen};
+use crate::stream;
+use crate::stream::{ReceiveEnd, Stream};
+use crate::tag::Tag;
+use crate::ublk::{UblkMessage, UblkQueues, UblkRefusal};
 
 /// The percentage of the process's file descriptors in use at which new clients are rejected. The rest is reserved for
 /// the admin socket, peers, disks and handlers.
-pub(in crate::engine) const RESERVED_PERCENT: u64 = 75;
+pub(crate) const RESERVED_PERCENT: u64 = 75;
 
 /// The percentage of file descriptors in use at which a resource keeps only [`NEGOTIATING_MAX`] negotiating clients. That
 /// leaves room, across all resources, for active clients.
@@ -114,12 +114,12 @@ impl Drop for NbdListener {
 }
 
 #[derive(Debug)]
-pub(in crate::engine) struct NbdServer {
+pub(crate) struct NbdServer {
     pool: BufferPool,
     listeners: Vec<NbdListener>,
     /// The daemon's port for all resources. Its clients arrive through [`Self::adopt_client`].
-    pub(in crate::engine) shared_port: Option<SocketAddr>,
-    pub(in crate::engine) registry: Arc<ClientRegistry>,
+    pub(crate) shared_port: Option<SocketAddr>,
+    pub(crate) registry: Arc<ClientRegistry>,
     tls: Option<NbdTls>,
     is_accepting: bool,
     next_client: u64,
@@ -127,14 +127,14 @@ pub(in crate::engine) struct NbdServer {
     ublk: UblkQueues,
     /// The number of clients that have each export open.
     open_counts: BTreeMap<OpenExport, u32>,
-    pub(in crate::engine) zeroing: ZeroingQueue,
+    pub(crate) zeroing: ZeroingQueue,
     /// The serialization of sub-sector writes, by volume.
     serializers: BTreeMap<usize, WriteSerializer>,
-    pub(in crate::engine) status: BlockStatusQueue,
+    pub(crate) status: BlockStatusQueue,
     /// Commands for a volume's checkpoint image, which the event loop forwards.
-    pub(in crate::engine) image_commands: Vec<(usize, RequestId, CommandKind)>,
+    pub(crate) image_commands: Vec<(usize, RequestId, CommandKind)>,
     /// Commands for a snapshot, by its id, which the event loop forwards.
-    pub(in crate::engine) snapshot_commands: Vec<(u64, RequestId, CommandKind)>,
+    pub(crate) snapshot_commands: Vec<(u64, RequestId, CommandKind)>,
     /// An empty vector, kept to reuse its allocation.
     pieces: Vec<Bytes>,
     outputs: Vec<Output>,
@@ -149,7 +149,7 @@ impl Drop for NbdServer {
 impl NbdServer {
     /// Creates the server and opens its listeners. A socket in `passed` is used instead of opening one with the same
     /// address.
-    pub(in crate::engine) fn new(
+    pub(crate) fn new(
         listen_addresses: &[NbdListen],
         passed: &[Descriptor],
         limits: NbdLimits,
@@ -187,7 +187,7 @@ impl NbdServer {
     }
 
     /// Returns the NBD URIs of an export, one per listener. `own` replaces a wildcard listen address.
-    pub(in crate::engine) fn uris(&self, export: &str, own: Option<IpAddr>) -> impl Iterator<Item = String> {
+    pub(crate) fn uris(&self, export: &str, own: Option<IpAddr>) -> impl Iterator<Item = String> {
         let requires_tls = self.tls.as_ref().is_some_and(|tls| tls.is_required);
         let listen_addresses = self.listeners.iter().map(|listener| listener.listen_address.clone());
         listen_addresses
@@ -209,13 +209,7 @@ impl NbdServer {
         }
     }
 
-    pub(in crate::engine) fn on_accepted(
-        &mut self,
-        number: u64,
-        completion: Completion,
-        now: Instant,
-        ring: &mut Ring,
-    ) {
+    pub(crate) fn on_accepted(&mut self, number: u64, completion: Completion, now: Instant, ring: &mut Ring) {
         let listener = usize::try_from(number).ok().and_then(|number| self.listeners.get_mut(number));
         let Some(listener) = listener else { return };
         let after_pause = completion.result.is_err();
@@ -241,7 +235,7 @@ impl NbdServer {
     }
 
     /// Takes a client of the shared port that is about to open one of this resource's exports.
-    pub(in crate::engine) fn adopt_client(
+    pub(crate) fn adopt_client(
         &mut self,
         socket: OwnedFd,
         negotiated: Negotiated,
@@ -260,7 +254,7 @@ impl NbdServer {
     }
 
     /// Serves or closes a ublk device. It is refused whenever an NBD client of its export would be.
-    pub(in crate::engine) fn on_ublk(
+    pub(crate) fn on_ublk(
         &mut self,
         message: UblkMessage,
         exports: &Exports<'_>,
@@ -292,7 +286,7 @@ impl NbdServer {
     }
 
     /// Appends the new requests of the ublk devices to `events`.
-    pub(in crate::engine) fn receive_from_ublk(&mut self, ring: &mut Ring, events: &mut VecDeque<Event>) {
+    pub(crate) fn receive_from_ublk(&mut self, ring: &mut Ring, events: &mut VecDeque<Event>) {
         let Self { ublk, pool, zeroing, serializers, .. } = self;
         ublk.receive(ring, pool, |request| {
             if let Some((request, unaligned)) = zeroing.submit(request, None) {
@@ -342,7 +336,7 @@ impl NbdServer {
     }
 
     /// Handles a client's completed receive. `take` feeds the received data to the client's stream.
-    pub(in crate::engine) fn on_received(
+    pub(crate) fn on_received(
         &mut self,
         id: u64,
         take: impl FnOnce(&mut Stream, &mut Vec<Bytes>) -> Result<(), ReceiveEnd>,
@@ -357,7 +351,7 @@ impl NbdServer {
         }
     }
 
-    pub(in crate::engine) fn on_sent(&mut self, id: u64, completion: &Completion, now: Instant, ring: &mut Ring) {
+    pub(crate) fn on_sent(&mut self, id: u64, completion: &Completion, now: Instant, ring: &mut Ring) {
         let Some(client) = self.clients.mark_for_service(id) else { return };
         (client.active_at, client.holds_memory_since) = (now, None);
         if let Err(reason) = client.stream.on_sent(completion) {
@@ -367,12 +361,12 @@ impl NbdServer {
 
     /// Whether a client may have input for `step`.
     #[inline]
-    pub(in crate::engine) fn needs_step(&self) -> bool {
+    pub(crate) fn needs_step(&self) -> bool {
         self.clients.has_work()
     }
 
     /// Parses the clients' input, and appends the resulting requests to `events`.
-    pub(in crate::engine) fn step(&mut self, exports: &Exports<'_>, events: &mut VecDeque<Event>, ring: &mut Ring) {
+    pub(crate) fn step(&mut self, exports: &Exports<'_>, events: &mut VecDeque<Event>, ring: &mut Ring) {
         let Self {
             clients, open_counts, zeroing, serializers, status, image_commands, snapshot_commands, outputs, ..
         } = self;
@@ -449,12 +443,12 @@ impl NbdServer {
     }
 
     /// Advances the `BLOCK_STATUS` queries. Returns whether a reply was queued.
-    pub(in crate::engine) fn advance_block_status(&mut self, exports: &Exports<'_>, ring: &mut Ring) -> bool {
+    pub(crate) fn advance_block_status(&mut self, exports: &Exports<'_>, ring: &mut Ring) -> bool {
         self.status.advance(exports, ring).map(|(id, reply)| self.send_reply(id, reply)).is_some()
     }
 
     /// Sends the reply to a command that did not go to the replica.
-    pub(in crate::engine) fn send_reply(&mut self, id: RequestId, reply: Reply) {
+    pub(crate) fn send_reply(&mut self, id: RequestId, reply: Reply) {
         let (client, slot, _) = split_request_id(id);
         if self.ublk.volume_of(client).is_some() {
             // Every request of a device is for the replica, so this one was abandoned.
@@ -464,7 +458,7 @@ impl NbdServer {
     }
 
     /// Handles the replica's result for a request. Replies to the client, or appends the follow-up request to `events`.
-    pub(in crate::engine) fn on_replica_reply(
+    pub(crate) fn on_replica_reply(
         &mut self,
         id: RequestId,
         mut result: Result<Vec<Bytes>, RequestError>,
@@ -515,21 +509,16 @@ impl NbdServer {
     }
 
     /// Holds or releases a volume's requests other than reads.
-    pub(in crate::engine) fn set_writes_paused(
-        &mut self,
-        volume: usize,
-        is_paused: bool,
-        events: &mut VecDeque<Event>,
-    ) {
+    pub(crate) fn set_writes_paused(&mut self, volume: usize, is_paused: bool, events: &mut VecDeque<Event>) {
         self.serializers.entry(volume).or_default().set_paused(is_paused, events);
     }
 
-    pub(in crate::engine) fn has_writes_in_flight(&self) -> bool {
+    pub(crate) fn has_writes_in_flight(&self) -> bool {
         self.serializers.values().any(WriteSerializer::has_writes_in_flight)
     }
 
     /// Closes all clients that have a live volume open.
-    pub(in crate::engine) fn close_volume_clients(&mut self, reason: &str) {
+    pub(crate) fn close_volume_clients(&mut self, reason: &str) {
         self.ublk.close(None, reason);
         let held = self.serializers.values_mut().flat_map(WriteSerializer::abandon);
         for id in held.chain(self.zeroing.abandon()).collect::<Vec<_>>() {
@@ -543,7 +532,7 @@ impl NbdServer {
 
     /// Disconnects the TCP clients of live volumes without any further reply, so that they resend their requests. The requests
     /// that wait in the replica stay ahead of those of a later connection.
-    pub(in crate::engine) fn abort_tcp_clients(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
+    pub(crate) fn abort_tcp_clients(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
         let is_selected = |client: &NbdClient| {
             let is_tcp = client.host.as_ref().is_some_and(|host| host.parse::<IpAddr>().is_ok());
             is_tcp && client.stream.is_open() && matches!(client.open, Some(OpenExport::Volume(_)))
@@ -554,7 +543,7 @@ impl NbdServer {
     }
 
     /// Disconnects the clients that have lost their export, without any further reply.
-    pub(in crate::engine) fn close_revoked(&mut self, now: Instant, ring: &mut Ring) {
+    pub(crate) fn close_revoked(&mut self, now: Instant, ring: &mut Ring) {
         let revoked = self.registry.revoked_connections();
         for client in self.clients.mark_all_for_service(|client| revoked.contains(&client.id)) {
             client.revoke(now, ring);
@@ -562,21 +551,21 @@ impl NbdServer {
     }
 
     /// Closes all clients that have this export open.
-    pub(in crate::engine) fn close_export(&mut self, export: OpenExport, reason: &str) {
+    pub(crate) fn close_export(&mut self, export: OpenExport, reason: &str) {
         for client in self.clients.mark_all_for_service(|client| client.open == Some(export)) {
             client.close_for(reason);
         }
     }
 
     /// Closes all clients that have a checkpoint image open.
-    pub(in crate::engine) fn close_images(&mut self, reason: &str) {
+    pub(crate) fn close_images(&mut self, reason: &str) {
         for client in self.clients.mark_all_for_service(|client| matches!(client.open, Some(OpenExport::Image(_)))) {
             client.close_for(reason);
         }
     }
 
     /// Closes all clients, and stops accepting new ones.
-    pub(in crate::engine) fn close_all(&mut self, reason: &str) {
+    pub(crate) fn close_all(&mut self, reason: &str) {
         self.is_accepting = false;
         self.ublk.close(None, reason);
         for client in self.clients.mark_all_for_service(|_| true) {
@@ -585,7 +574,7 @@ impl NbdServer {
     }
 
     /// Like `close_all`, but at once and without any further reply.
-    pub(in crate::engine) fn abort_all(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
+    pub(crate) fn abort_all(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
         self.is_accepting = false;
         self.ublk.abandon();
         for client in self.clients.mark_all_for_service(|_| true) {
@@ -594,28 +583,28 @@ impl NbdServer {
     }
 
     /// Resumes accepting clients.
-    pub(in crate::engine) fn reopen(&mut self) {
+    pub(crate) fn reopen(&mut self) {
         self.is_accepting = true;
     }
 
-    pub(in crate::engine) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.clients.iter().len() == 0 && self.ublk.is_idle()
     }
 
-    pub(in crate::engine) fn has_volume_clients(&self) -> bool {
+    pub(crate) fn has_volume_clients(&self) -> bool {
         self.open_counts.keys().any(|open| matches!(open, OpenExport::Volume(_)))
     }
 
-    pub(in crate::engine) fn is_open(&self, export: OpenExport) -> bool {
+    pub(crate) fn is_open(&self, export: OpenExport) -> bool {
         self.open_counts.contains_key(&export)
     }
 
-    pub(in crate::engine) fn has_image_readers(&self) -> bool {
+    pub(crate) fn has_image_readers(&self) -> bool {
         self.open_counts.keys().any(|open| matches!(open, OpenExport::Image(_)))
     }
 
     /// Starts accepts, sends and receives, and removes the clients that have finished.
-    pub(in crate::engine) fn pump(&mut self, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
+    pub(crate) fn pump(&mut self, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
         for mut gone in self.clients.pump(now, ring) {
             gone.unregister(&self.registry);
             events.extend(update_open_count(&mut self.open_counts, gone.open, -1));
@@ -628,7 +617,7 @@ impl NbdServer {
         self.listen(ring);
     }
 
-    pub(in crate::engine) fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         earlier(self.clients.next_deadline(), self.status.next_deadline())
     }
 }
@@ -745,9 +734,10 @@ pub fn errno(error: RequestError) -> NbdErrno {
 
 #[cfg(test)]
 mod tests {
+    use shimai_io::clock;
+    use shimai_io::ring::Operation;
+
     use super::*;
-    use crate::io::clock;
-    use crate::io::ring::Operation;
 
     #[test]
     fn negotiating_clients_are_evicted_when_descriptors_are_scarce() {

@@ -7,26 +7,29 @@ use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::{fmt, io};
 
-use crate::engine::offline::DiskImage;
-use crate::model::ids::RequestId;
-use crate::nbd::session::CommandKind;
-use crate::nbd::{Context, NbdErrno, Reply};
+use shimai_model::ids::RequestId;
+use shimai_nbd::session::CommandKind;
+use shimai_nbd::{Context, NbdErrno, Reply};
+
+use crate::offline::DiskImage;
 
 /// A snapshot of the resource's first volume, exported as `RESOURCE@NAME`.
 #[derive(Clone, Debug)]
-pub(crate) struct SnapshotExport {
+#[doc(hidden)]
+pub struct SnapshotExport {
     /// Distinguishes it from an earlier snapshot with the same name.
-    pub(crate) id: u64,
-    pub(crate) name: String,
-    pub(crate) path: PathBuf,
+    pub id: u64,
+    pub name: String,
+    pub path: PathBuf,
     /// The size of the export. The disk may continue with metadata.
-    pub(crate) bytes: u64,
-    pub(crate) healer: SnapshotHealer,
+    pub bytes: u64,
+    pub healer: SnapshotHealer,
 }
 
 /// Rewrites these damaged blocks of a snapshot from other nodes, as far as it can. It blocks.
 #[derive(Clone)]
-pub(crate) struct SnapshotHealer(pub(crate) Arc<Heal>);
+#[doc(hidden)]
+pub struct SnapshotHealer(pub Arc<Heal>);
 
 type Heal = dyn Fn(&[u64]) + Send + Sync;
 
@@ -43,13 +46,10 @@ impl PartialEq for SnapshotExport {
 }
 
 /// The thread of one snapshot. After a drop it replies to the commands that it has, and exits.
-pub(in crate::engine) struct SnapshotReader(mpsc::Sender<(RequestId, CommandKind)>);
+pub(crate) struct SnapshotReader(mpsc::Sender<(RequestId, CommandKind)>);
 
 impl SnapshotReader {
-    pub(in crate::engine) fn start(
-        export: SnapshotExport,
-        reply: impl Fn(RequestId, Reply) + Send + 'static,
-    ) -> io::Result<Self> {
+    pub(crate) fn start(export: SnapshotExport, reply: impl Fn(RequestId, Reply) + Send + 'static) -> io::Result<Self> {
         let (commands, queue) = mpsc::channel();
         std::thread::Builder::new().name("snapshot".into()).spawn(move || {
             let (mut opened, path) = (None, &export.path);
@@ -61,7 +61,7 @@ impl SnapshotReader {
         Ok(Self(commands))
     }
 
-    pub(in crate::engine) fn submit(&self, id: RequestId, command: CommandKind) {
+    pub(crate) fn submit(&self, id: RequestId, command: CommandKind) {
         self.0.send((id, command)).expect("the thread runs until the sender is dropped");
     }
 }

@@ -13,18 +13,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
-
-use crate::model::ids::RequestId;
-use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
-use crate::nbd::session::CommandKind;
-use crate::replica::action::RequestError;
-use crate::replica::event::{Event, Request, RequestKind};
+use shimai_model::ids::RequestId;
+use shimai_model::units::{SECTOR_BYTES, Sector, SectorRange};
+use shimai_nbd::session::CommandKind;
+use shimai_replica::action::RequestError;
+use shimai_replica::event::{Event, Request, RequestKind};
 
 type Outcome = Result<Vec<Bytes>, RequestError>;
 
 /// The new bytes for part of one sector, at the start or end of a write.
 #[derive(Debug)]
-pub(in crate::engine) struct PartialSector {
+pub(crate) struct PartialSector {
     offset: u64,
     bytes: Bytes,
     fua: bool,
@@ -32,14 +31,14 @@ pub(in crate::engine) struct PartialSector {
 
 /// The extra work that an unaligned command needs besides its request for whole sectors.
 #[derive(Debug)]
-pub(in crate::engine) enum UnalignedWork {
+pub(crate) enum UnalignedWork {
     /// Return only this byte range of the data read.
     TrimRead(Range<usize>),
     PartialSectors(Vec<PartialSector>),
 }
 
 /// Rewrites a command to cover whole sectors, possibly none. Returns the extra work if it was unaligned.
-pub(in crate::engine) fn align(command: &mut CommandKind) -> Option<UnalignedWork> {
+pub(crate) fn align(command: &mut CommandKind) -> Option<UnalignedWork> {
     let bytes = span(command).filter(|bytes| !(bytes.start | bytes.end).is_multiple_of(SECTOR_BYTES))?;
     let start = bytes.start.next_multiple_of(SECTOR_BYTES);
     let end = (bytes.end - bytes.end % SECTOR_BYTES).max(start);
@@ -86,7 +85,7 @@ fn span(command: &CommandKind) -> Option<Range<u64>> {
 /// Serializes sub-sector writes with the writes that overlap them. All of a volume's requests and replies pass through
 /// it.
 #[derive(Debug, Default)]
-pub(in crate::engine) struct WriteSerializer {
+pub(crate) struct WriteSerializer {
     /// The requests in the replica, other than reads and edges, with the sectors that they change.
     running: BTreeMap<RequestId, Range<u64>>,
     /// The writes whose edges are being patched. Each has one operation in the replica.
@@ -131,12 +130,7 @@ enum Step {
 }
 
 impl WriteSerializer {
-    pub(in crate::engine) fn submit(
-        &mut self,
-        request: Request,
-        remainder: Option<UnalignedWork>,
-        events: &mut VecDeque<Event>,
-    ) {
+    pub(crate) fn submit(&mut self, request: Request, remainder: Option<UnalignedWork>, events: &mut VecDeque<Event>) {
         match remainder {
             Some(UnalignedWork::TrimRead(wanted)) => {
                 self.read_trims.insert(request.id, wanted);
@@ -150,7 +144,7 @@ impl WriteSerializer {
     }
 
     /// Handles a reply from the replica. Returns the submitted request's final result, or `None` if it has more steps.
-    pub(in crate::engine) fn on_reply(
+    pub(crate) fn on_reply(
         &mut self,
         id: RequestId,
         is_read: bool,
@@ -188,18 +182,18 @@ impl WriteSerializer {
 
     /// Cancels the held requests at the end of a tenure, so that none runs in the next one. Returns the ids of those
     /// that the replica will not answer.
-    pub(in crate::engine) fn abandon(&mut self) -> Vec<RequestId> {
+    pub(crate) fn abandon(&mut self) -> Vec<RequestId> {
         self.patching.values_mut().for_each(|(_, step)| *step = Step::Abandoned);
         self.waiting.drain(..).map(|write| write.request.id).collect()
     }
 
     /// Holds or releases the requests other than reads. Those in flight complete.
-    pub(in crate::engine) fn set_paused(&mut self, is_paused: bool, events: &mut VecDeque<Event>) {
+    pub(crate) fn set_paused(&mut self, is_paused: bool, events: &mut VecDeque<Event>) {
         self.is_paused = is_paused;
         self.advance(events);
     }
 
-    pub(in crate::engine) fn has_writes_in_flight(&self) -> bool {
+    pub(crate) fn has_writes_in_flight(&self) -> bool {
         !self.running.is_empty() || !self.patching.is_empty()
     }
 
@@ -248,7 +242,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::engine::request_kind;
+    use crate::request_kind;
 
     /// Submits all commands at once to a fake disk that completes them in the order given by `picks`. Returns the
     /// replies.

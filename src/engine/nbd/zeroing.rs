@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use shimai_model::ids::RequestId;
+use shimai_model::units::{SECTOR_BYTES, SectorRange};
+use shimai_replica::event::{Request, RequestKind};
+
 use super::unaligned::UnalignedWork;
-use crate::model::ids::RequestId;
-use crate::model::units::{SECTOR_BYTES, SectorRange};
-use crate::replica::event::{Request, RequestKind};
 
 /// The most that the replica gets at a time of one command: 4 GiB, the limit without 64-bit headers. With them, one
 /// command can cover the whole volume, and the replica keeps state for every few MiB.
@@ -18,13 +19,13 @@ const SEGMENT_SECTORS: u64 = (4 << 30) / SECTOR_BYTES;
 const LIMITED_SECTORS: u64 = (128 << 20) / SECTOR_BYTES;
 
 /// A request, and the extra work if it is unaligned.
-pub(in crate::engine) type Submission = (Request, Option<UnalignedWork>);
+pub(crate) type Submission = (Request, Option<UnalignedWork>);
 
 /// The trims and write-zeroes of all clients.
 #[derive(Debug, Default)]
-pub(in crate::engine) struct ZeroingQueue {
+pub(crate) struct ZeroingQueue {
     /// Whether [`LIMITED_SECTORS`] applies.
-    pub(in crate::engine) is_limited: bool,
+    pub(crate) is_limited: bool,
     waiting: VecDeque<Submission>,
     /// The length of each segment in flight, and the remainder of its command.
     running: BTreeMap<RequestId, (u64, Option<Request>)>,
@@ -33,11 +34,7 @@ pub(in crate::engine) struct ZeroingQueue {
 
 impl ZeroingQueue {
     /// Takes any request. Returns what the replica gets of it now.
-    pub(in crate::engine) fn submit(
-        &mut self,
-        request: Request,
-        unaligned: Option<UnalignedWork>,
-    ) -> Option<Submission> {
+    pub(crate) fn submit(&mut self, request: Request, unaligned: Option<UnalignedWork>) -> Option<Submission> {
         if !matches!(request.kind, RequestKind::Trim { .. } | RequestKind::WriteZeroes { .. }) {
             return Some((request, unaligned));
         }
@@ -46,7 +43,7 @@ impl ZeroingQueue {
     }
 
     /// Returns the next segment, if there is room for it.
-    pub(in crate::engine) fn start_next(&mut self) -> Option<Submission> {
+    pub(crate) fn start_next(&mut self) -> Option<Submission> {
         let sectors_max = if self.is_limited { LIMITED_SECTORS } else { SEGMENT_SECTORS };
         let sectors = self.waiting.front()?.0.kind.range().map_or(0, |range| range.sectors).min(sectors_max);
         if self.is_limited && !self.running.is_empty() && self.running_sectors + sectors > LIMITED_SECTORS {
@@ -60,7 +57,7 @@ impl ZeroingQueue {
     }
 
     /// Records the result of any request. Returns true if its command has another segment, which is then queued.
-    pub(in crate::engine) fn finish(&mut self, id: RequestId, has_succeeded: bool) -> bool {
+    pub(crate) fn finish(&mut self, id: RequestId, has_succeeded: bool) -> bool {
         let Some((sectors, remainder)) = self.running.remove(&id) else { return false };
         self.running_sectors -= sectors;
         let Some(remainder) = remainder.filter(|_| has_succeeded) else { return false };
@@ -69,7 +66,7 @@ impl ZeroingQueue {
     }
 
     /// Removes the commands that have no segment in flight, and returns their ids.
-    pub(in crate::engine) fn abandon(&mut self) -> Vec<RequestId> {
+    pub(crate) fn abandon(&mut self) -> Vec<RequestId> {
         self.waiting.drain(..).map(|(request, _)| request.id).collect()
     }
 }
@@ -92,8 +89,9 @@ fn split_off_remainder(kind: &mut RequestKind, sectors_max: u64) -> Option<Reque
 
 #[cfg(test)]
 mod tests {
+    use shimai_model::units::Sector;
+
     use super::*;
-    use crate::model::units::Sector;
 
     const GIB: u64 = (1 << 30) / SECTOR_BYTES;
 

@@ -5,13 +5,14 @@
 
 use std::path::Path;
 
+use shimai_metadata::layout::{Layout, Placement};
+use shimai_metadata::superblock::Superblock;
+use shimai_model::units::SECTOR_BYTES;
+use shimai_replica::event::RememberedSizes;
+
 use super::device::{MetadataDevice, encode_without_magic};
 use super::{CommandOutput, MetadataLocation, OfflineError};
-use crate::engine::disk::size_record;
-use crate::metadata::layout::{Layout, Placement};
-use crate::metadata::superblock::Superblock;
-use crate::model::units::SECTOR_BYTES;
-use crate::replica::event::RememberedSizes;
+use crate::disk::size_record;
 
 /// Moves internal metadata to the end of the disk if necessary. The state file for `minor` records its previous
 /// location. With `forget`, that file is ignored, and the metadata must be at the current end.
@@ -89,7 +90,7 @@ async fn move_to_end(
 ) -> Result<Layout, OfflineError> {
     let size = device.size();
     let new = device.layout(old.format, old.max_peers, old.striping, old.bytes_per_bit)?;
-    if new.bitmap < old.superblock + crate::metadata::METADATA_BLOCK_BYTES as u64 {
+    if new.bitmap < old.superblock + shimai_metadata::METADATA_BLOCK_BYTES as u64 {
         return Err(OfflineError::TooNear { path: device.path(), old: old_size, new: size });
     }
     let log = device.read_log(old).await?;

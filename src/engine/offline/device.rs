@@ -7,23 +7,23 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai_checksums::Anchor;
+use shimai_io::block_file::{BlockFile, Mode};
+use shimai_io::buffer::{AlignedBuffer, BufferPool};
+use shimai_io::bulk;
+use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_metadata::activity_record::initialised_block;
+use shimai_metadata::bitmap_page::{decode_page, encode_page};
+use shimai_metadata::disk_record::DiskRecord;
+use shimai_metadata::label::Label;
+use shimai_metadata::layout::{Format, Layout, Placement, Striping, superblock_offset};
+use shimai_metadata::probe::{Contents, Extent, Finding, HEAD_BYTES, UNRECOGNISED, owner, probe};
+use shimai_metadata::scrub_record::ScrubRecord;
+use shimai_metadata::superblock::{MAGIC, Superblock, SuperblockCopy, SuperblockError, UnverifiedSuperblock};
+use shimai_model::units::SECTOR_BYTES;
 
 use super::{MetadataLocation, OfflineError, layout_on};
-use crate::checksums::Anchor;
-use crate::engine::disk::backing::slot_claim;
-use crate::io::block_file::{BlockFile, Mode};
-use crate::io::buffer::{AlignedBuffer, BufferPool};
-use crate::io::bulk;
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::metadata::activity_record::initialised_block;
-use crate::metadata::bitmap_page::{decode_page, encode_page};
-use crate::metadata::disk_record::DiskRecord;
-use crate::metadata::label::Label;
-use crate::metadata::layout::{Format, Layout, Placement, Striping, superblock_offset};
-use crate::metadata::probe::{Contents, Extent, Finding, HEAD_BYTES, UNRECOGNISED, owner, probe};
-use crate::metadata::scrub_record::ScrubRecord;
-use crate::metadata::superblock::{MAGIC, Superblock, SuperblockCopy, SuperblockError, UnverifiedSuperblock};
-use crate::model::units::SECTOR_BYTES;
+use crate::disk::backing::slot_claim;
 
 const BLOCK: u64 = METADATA_BLOCK_BYTES as u64;
 

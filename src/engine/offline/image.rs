@@ -13,13 +13,12 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-
-use crate::checksums::{Anchor, Entry, TableReader, Verdict, ZERO_CRC, block_crc};
-use crate::io::descriptor::Descriptor;
-use crate::io::holes;
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::metadata::layout::{Placement, superblock_offset};
-use crate::model::units::BLOCK_BYTES;
+use shimai_checksums::{Anchor, Entry, TableReader, Verdict, ZERO_CRC, block_crc};
+use shimai_io::descriptor::Descriptor;
+use shimai_io::holes;
+use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_metadata::layout::{Placement, superblock_offset};
+use shimai_model::units::BLOCK_BYTES;
 
 /// The number of regions whose entries stay in memory. They cover 14 GiB of data, and take 28 MiB.
 const CACHED_REGIONS_MAX: usize = 64;
@@ -29,7 +28,8 @@ const PIECE_BLOCKS: usize = 256;
 
 /// The entries of a range of blocks. Most ranges of a large, empty volume need no list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Entries {
+#[doc(hidden)]
+pub enum Entries {
     /// All blocks are sure zeroes.
     Zeroes,
     /// The entries of the first blocks. The others are unknown.
@@ -38,7 +38,7 @@ pub(crate) enum Entries {
 
 impl Entries {
     /// Returns one entry for each of the range's `count` blocks.
-    pub(crate) fn to_list(&self, count: usize) -> Vec<Entry> {
+    pub fn to_list(&self, count: usize) -> Vec<Entry> {
         let (mut list, rest) = match self {
             Self::Zeroes => (Vec::new(), Entry::Sure(ZERO_CRC)),
             Self::Listed(list) => (list.clone(), Entry::Unknown),
@@ -50,14 +50,15 @@ impl Entries {
 
 /// A block that is unreadable, or does not match its checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DamagedBlock {
-    pub(crate) block: u64,
+#[doc(hidden)]
+pub struct DamagedBlock {
+    pub block: u64,
     /// The checksum of the right data, if it is known.
     pub(crate) expected: Option<u32>,
 }
 
 impl DamagedBlock {
-    pub(crate) const fn offset(self) -> u64 {
+    pub const fn offset(self) -> u64 {
         self.block * BLOCK_BYTES
     }
 
@@ -67,7 +68,8 @@ impl DamagedBlock {
 }
 
 /// The data at the start of a disk, with its checksums.
-pub(crate) struct DiskImage {
+#[doc(hidden)]
+pub struct DiskImage {
     path: PathBuf,
     file: File,
     bytes: u64,
@@ -83,7 +85,7 @@ pub(super) fn anchor_block(mut file: &File, bytes: u64) -> io::Result<Option<u64
 
 impl DiskImage {
     /// Opens a disk that has `bytes` of data.
-    pub(crate) fn open(path: &Path, bytes: u64) -> io::Result<Self> {
+    pub fn open(path: &Path, bytes: u64) -> io::Result<Self> {
         let file = File::open(path)?;
         let mut image = Self { path: path.to_owned(), file, bytes, table: None, regions: VecDeque::new() };
         if let Some(offset) = anchor_block(&image.file, bytes)? {
@@ -95,16 +97,16 @@ impl DiskImage {
         Ok(image)
     }
 
-    pub(crate) const fn has_table(&self) -> bool {
+    pub const fn has_table(&self) -> bool {
         self.table.is_some()
     }
 
     /// The number of blocks. The last one can be short.
-    pub(crate) const fn blocks(&self) -> u64 {
+    pub const fn blocks(&self) -> u64 {
         self.bytes.div_ceil(BLOCK_BYTES)
     }
 
-    pub(crate) fn entries(&mut self, blocks: Range<u64>) -> io::Result<Entries> {
+    pub fn entries(&mut self, blocks: Range<u64>) -> io::Result<Entries> {
         let are_zeroes = self.table.as_ref().is_some_and(|(_, reader)| reader.are_zeroes(&blocks));
         if are_zeroes { Ok(Entries::Zeroes) } else { self.list(blocks).map(Entries::Listed) }
     }
@@ -154,12 +156,12 @@ impl DiskImage {
     }
 
     /// Returns those of `blocks` that do not match the disk's own table.
-    pub(crate) fn check(&mut self, blocks: Range<u64>) -> io::Result<Vec<DamagedBlock>> {
+    pub fn check(&mut self, blocks: Range<u64>) -> io::Result<Vec<DamagedBlock>> {
         self.entries(blocks.clone()).and_then(|entries| self.compare(blocks, &entries))
     }
 
     /// Returns those of `blocks` that do not match `entries`. It reads the disk, not the page cache.
-    pub(crate) fn compare(&self, blocks: Range<u64>, entries: &Entries) -> io::Result<Vec<DamagedBlock>> {
+    pub fn compare(&self, blocks: Range<u64>, entries: &Entries) -> io::Result<Vec<DamagedBlock>> {
         let (first, count) = (blocks.start, (blocks.end - blocks.start) as usize);
         // Readahead would fill the cache for preallocated ranges, which then no longer count as holes.
         posix_fadvise(&self.file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM)?;
@@ -210,7 +212,7 @@ impl DiskImage {
     /// Durably overwrites each damaged block for which `find` has data, and returns the other blocks.
     ///
     /// `find` gets the block's byte range and its checksum. Data that does not match the checksum is never written.
-    pub(crate) fn repair(
+    pub fn repair(
         &self,
         damaged: &[DamagedBlock],
         find: &mut dyn FnMut(Range<u64>, u32) -> Option<Vec<u8>>,

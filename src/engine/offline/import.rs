@@ -5,26 +5,29 @@ use std::io::{Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use shimai_checksums::Anchor;
+use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_metadata::layout::{Placement, superblock_offset};
+use shimai_metadata::superblock::{DeviceFlags, Superblock, UnverifiedSuperblock};
+use shimai_model::generation_id::GenerationId;
+use shimai_model::units::SECTOR_BYTES;
+
 use super::{MetadataLocation, OfflineError, with_device};
-use crate::checksums::Anchor;
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::metadata::layout::{Placement, superblock_offset};
-use crate::metadata::superblock::{DeviceFlags, Superblock, UnverifiedSuperblock};
-use crate::model::generation_id::GenerationId;
-use crate::model::units::SECTOR_BYTES;
 
 /// What the superblock of a disk says about its data.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct FoundMetadata {
+#[doc(hidden)]
+pub struct FoundMetadata {
     /// The size of the data in bytes; 0 if the disk was never used.
-    pub(crate) size: u64,
-    pub(crate) is_consistent: bool,
-    pub(crate) is_up_to_date: bool,
-    pub(crate) has_checksums: bool,
+    pub size: u64,
+    pub is_consistent: bool,
+    pub is_up_to_date: bool,
+    pub has_checksums: bool,
 }
 
 /// Reads the internal metadata of a disk without locking it. It blocks.
-pub(crate) fn read_found_metadata(path: &Path) -> Option<FoundMetadata> {
+#[doc(hidden)]
+pub fn read_found_metadata(path: &Path) -> Option<FoundMetadata> {
     let (mut file, mut block) = (File::open(path).ok()?, [0; METADATA_BLOCK_BYTES]);
     let bytes = file.seek(SeekFrom::End(0)).ok()?;
     file.read_exact_at(&mut block, superblock_offset(Placement::Internal, bytes)?).ok()?;
@@ -39,7 +42,8 @@ pub(crate) fn read_found_metadata(path: &Path) -> Option<FoundMetadata> {
 
 /// Makes a disk UpToDate with `generation`, without peers or an owner. Only its superblock is written, and its checksums stay
 /// valid. It blocks.
-pub(crate) fn reset_for_import(path: &Path, size: u64, generation: u64) -> Result<(), OfflineError> {
+#[doc(hidden)]
+pub fn reset_for_import(path: &Path, size: u64, generation: u64) -> Result<(), OfflineError> {
     let location = MetadataLocation { path: path.to_owned(), placement: Placement::Internal };
     with_device(&location, false, async |device| {
         let (_, layout) = device.read_superblock().await?;

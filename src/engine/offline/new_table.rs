@@ -8,17 +8,19 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use shimai_checksums::{Anchor, Geometry, TableWriter};
+use shimai_io::random::random_u64;
+use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_model::units::BLOCK_BYTES;
+
 use super::image::{Entries, anchor_block};
-use crate::checksums::{Anchor, Geometry, TableWriter};
-use crate::io::random::random_u64;
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::model::units::BLOCK_BYTES;
 
 /// The number of regions written between two flushes. A large backlog would delay the cluster log on the same disk.
 const UNFLUSHED_REGIONS_MAX: u64 = 64;
 
 /// A table behind the data of a disk. It counts only once it has its anchor.
-pub(crate) struct NewTable {
+#[doc(hidden)]
+pub struct NewTable {
     file: File,
     anchor: Anchor,
     anchor_block: u64,
@@ -26,7 +28,7 @@ pub(crate) struct NewTable {
 
 impl NewTable {
     /// Plans the table for `bytes` of data. It ends at `metadata`, where DRBD's metadata begins, or else at the last block.
-    pub(crate) fn plan(path: &Path, bytes: u64, metadata: Option<u64>) -> io::Result<Self> {
+    pub fn plan(path: &Path, bytes: u64, metadata: Option<u64>) -> io::Result<Self> {
         let file = File::options().read(true).write(true).open(path)?;
         let no_room = || io::Error::other("the disk has no room for its checksums");
         let anchor_block = anchor_block(&file, bytes)?.ok_or_else(no_room)?;
@@ -35,18 +37,18 @@ impl NewTable {
         Ok(Self { file, anchor, anchor_block })
     }
 
-    pub(crate) const fn anchor(&self) -> Anchor {
+    pub const fn anchor(&self) -> Anchor {
         self.anchor
     }
 
     /// Completes the table of a disk whose first `bytes` read as zeroes.
-    pub(crate) fn write_blank(self, bytes: u64) -> io::Result<()> {
+    pub fn write_blank(self, bytes: u64) -> io::Result<()> {
         self.file.write_all_at(&self.anchor.new_map(bytes), self.anchor.offset)?;
         self.write_anchor()
     }
 
     /// Completes the table with the entries that `source` returns for each range of blocks.
-    pub(crate) fn write_entries(self, source: &mut dyn FnMut(Range<u64>) -> io::Result<Entries>) -> io::Result<()> {
+    pub fn write_entries(self, source: &mut dyn FnMut(Range<u64>) -> io::Result<Entries>) -> io::Result<()> {
         let (mut writer, mut written) = (TableWriter::new(self.anchor), 0_u64);
         for region in 0..self.anchor.regions() {
             let Entries::Listed(entries) = source(self.anchor.blocks_of_region(region))? else {
@@ -66,7 +68,7 @@ impl NewTable {
     }
 
     /// Completes a table whose map and entries are written.
-    pub(crate) fn write_anchor(self) -> io::Result<()> {
+    pub fn write_anchor(self) -> io::Result<()> {
         let mut block = [0; METADATA_BLOCK_BYTES];
         self.file.read_exact_at(&mut block, self.anchor_block)?;
         self.anchor.encode_into(&mut block);
@@ -76,7 +78,8 @@ impl NewTable {
 }
 
 /// Erases an anchor behind `bytes` of data. A new logical volume can have one from its origin or from an earlier volume.
-pub(crate) fn erase_stale_anchor(path: &Path, bytes: u64) -> io::Result<()> {
+#[doc(hidden)]
+pub fn erase_stale_anchor(path: &Path, bytes: u64) -> io::Result<()> {
     let (file, mut block) = (File::options().read(true).write(true).open(path)?, [0; METADATA_BLOCK_BYTES]);
     let Some(offset) = anchor_block(&file, bytes)? else { return Ok(()) };
     file.read_exact_at(&mut block, offset)?;

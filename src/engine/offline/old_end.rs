@@ -9,11 +9,11 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use nix::unistd::{Whence, lseek};
+use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_metadata::layout::{Placement, superblock_offset};
+use shimai_metadata::superblock::UnverifiedSuperblock;
 
-use crate::engine::disk::size_record;
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::metadata::layout::{Placement, superblock_offset};
-use crate::metadata::superblock::UnverifiedSuperblock;
+use crate::disk::size_record;
 
 /// How many evenly spaced sizes are tried. Each costs one read, so a rotating disk needs some seconds for all.
 const ROUND_SIZES_MAX: u64 = 1024;
@@ -23,7 +23,8 @@ const STEP_BYTES_MIN: u64 = 1 << 20;
 /// The size that the disk had when its internal metadata was written, if that is found before the present end.
 ///
 /// Tried are the sizes recorded for this minor under any path, the end of a sparse file's data, and round sizes. It blocks.
-pub(crate) fn find_old_end(disk: &Path, state_dir: &Path, minor: u32) -> Option<u64> {
+#[doc(hidden)]
+pub fn find_old_end(disk: &Path, state_dir: &Path, minor: u32) -> Option<u64> {
     let mut file = File::open(disk).ok()?;
     let size = file.seek(SeekFrom::End(0)).ok()?;
     let step = (size / ROUND_SIZES_MAX).next_power_of_two().max(STEP_BYTES_MIN);

@@ -165,7 +165,7 @@ fn unclean_metadata_is_dumped_only_by_force_and_cleaned_by_applying_the_log() {
 fn a_device_in_use_is_refused_with_its_user() {
     let directory = tempfile::tempdir().unwrap();
     let location = sample_location(&directory);
-    let daemon = crate::io::block_file::BlockFile::open(&location.path, Default::default()).unwrap();
+    let daemon = shimai_io::block_file::BlockFile::open(&location.path, Default::default()).unwrap();
     daemon.lock().unwrap();
     let error = create_md(&location, &new(Format::V08, 1)).unwrap_err();
     assert_eq!(error.exit_code(), 20);
@@ -237,7 +237,7 @@ fn existing_format_is_kept_by_default_even_if_corrupt() {
     assert_eq!(dump_md(&location, false).unwrap_err().exit_code(), 1);
     create_md(&location, &keep).unwrap();
     assert!(dump_md(&location, false).unwrap().contains("version \"v08\""));
-    let daemon = crate::io::block_file::BlockFile::open(&location.path, Default::default()).unwrap();
+    let daemon = shimai_io::block_file::BlockFile::open(&location.path, Default::default()).unwrap();
     daemon.lock().unwrap();
     assert_eq!(create_md(&location, &keep).unwrap_err().exit_code(), 20, "the lock is respected");
     drop(daemon);
@@ -261,9 +261,9 @@ fn slots_of_a_shared_device_are_independent_of_each_other() {
         dump_md(location, false).unwrap();
     }
     // While a daemon uses one slot, the other remains available.
-    let claim = crate::io::block_file::Claim::Part { start: 0, bytes: 128 << 20 };
-    let mode = crate::io::block_file::Mode { claim, ..Default::default() };
-    let daemon = crate::io::block_file::BlockFile::open(&first.path, mode).unwrap();
+    let claim = shimai_io::block_file::Claim::Part { start: 0, bytes: 128 << 20 };
+    let mode = shimai_io::block_file::Mode { claim, ..Default::default() };
+    let daemon = shimai_io::block_file::BlockFile::open(&first.path, mode).unwrap();
     daemon.lock().unwrap();
     for verb in [get_gi, show_gi] {
         assert_eq!(verb(&first, 0).unwrap_err().exit_code(), 20);

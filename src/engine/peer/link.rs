@@ -17,27 +17,27 @@ use std::time::Duration;
 use bytes::Bytes;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, Connection, ServerConnection};
+use shimai_control::status::PeerStatus;
+use shimai_io::buffer::BufferPool;
+use shimai_io::descriptor::Descriptor;
+use shimai_io::ring::{Completion, Operation, Ring, RingError};
+use shimai_io::tcp::{self, SocketError};
+use shimai_io::watched::Watched;
+use shimai_model::ids::SocketId;
+use shimai_model::state::ConnectionState;
+use shimai_model::time::Instant;
+use shimai_replica::action::Closing;
+use shimai_replica::event::Event;
 use tokio::sync::watch;
 
 use super::listener::PeerListener;
-use crate::control::status::PeerStatus;
-use crate::engine::framing::Framing;
-use crate::engine::inbox::{Inbox, Plaintext};
-use crate::engine::nbd::registry::ClientRegistry;
-use crate::engine::specification::{LOCK_TIMEOUT, LinkTls, PeerAddresses};
-use crate::engine::stream::{ReceiveEnd, Stream};
-use crate::engine::tag::Tag;
-use crate::engine::tls_session::{TlsSession, fingerprint};
-use crate::io::buffer::BufferPool;
-use crate::io::descriptor::Descriptor;
-use crate::io::ring::{Completion, Operation, Ring, RingError};
-use crate::io::tcp::{self, SocketError};
-use crate::io::watched::Watched;
-use crate::model::ids::SocketId;
-use crate::model::state::ConnectionState;
-use crate::model::time::Instant;
-use crate::replica::action::Closing;
-use crate::replica::event::Event;
+use crate::framing::Framing;
+use crate::inbox::{Inbox, Plaintext};
+use crate::nbd::registry::ClientRegistry;
+use crate::specification::{LOCK_TIMEOUT, LinkTls, PeerAddresses};
+use crate::stream::{ReceiveEnd, Stream};
+use crate::tag::Tag;
+use crate::tls_session::{TlsSession, fingerprint};
 
 /// The maximum number of peer sockets. A connection has two, and briefly a few more when attempts cross or fail.
 /// The limit applies to each peer.
@@ -49,12 +49,12 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const FORMER_MEMBER: &str = "TLS: its certificate does not belong to a current member of the cluster";
 
 #[derive(Debug)]
-pub(in crate::engine) struct PeerLinks {
+pub(crate) struct PeerLinks {
     pool: BufferPool,
     peers: Vec<PeerAddresses>,
     tls: Option<watch::Receiver<LinkTls>>,
     /// The source of the member list, if the link uses the members' certificates.
-    pub(in crate::engine) members: Option<Arc<ClientRegistry>>,
+    pub(crate) members: Option<Arc<ClientRegistry>>,
     /// The connect timeout for each peer.
     connect_timeouts: Vec<Duration>,
     listeners: BTreeMap<u64, PeerListener>,
@@ -130,7 +130,7 @@ impl Origin {
 
 impl PeerLinks {
     /// Binds the local addresses, but does not listen on them yet.
-    pub(in crate::engine) fn new(
+    pub(crate) fn new(
         peers: &[PeerAddresses],
         tls: Option<watch::Receiver<LinkTls>>,
         connect_timeouts: Vec<Duration>,
@@ -157,12 +157,12 @@ impl PeerLinks {
 
     /// Sets the addresses and socket options for future connections. If a local address cannot be bound, nothing
     /// changes.
-    pub(in crate::engine) fn set_addresses(&mut self, peers: &[PeerAddresses]) -> Result<(), SocketError> {
+    pub(crate) fn set_addresses(&mut self, peers: &[PeerAddresses]) -> Result<(), SocketError> {
         self.apply_addresses(peers, Duration::ZERO)
     }
 
     /// Sets the connect timeout for each peer.
-    pub(in crate::engine) fn set_connect_timeouts(&mut self, timeouts: Vec<Duration>) {
+    pub(crate) fn set_connect_timeouts(&mut self, timeouts: Vec<Duration>) {
         self.connect_timeouts = timeouts;
     }
 
@@ -188,7 +188,7 @@ impl PeerLinks {
     }
 
     /// Listens on the addresses where a peer is expected, and stops listening on the others.
-    pub(in crate::engine) fn listen(&mut self, is_expected: impl Fn(usize) -> bool, now: Instant, ring: &mut Ring) {
+    pub(crate) fn listen(&mut self, is_expected: impl Fn(usize) -> bool, now: Instant, ring: &mut Ring) {
         let Self { listeners, peers, .. } = self;
         for listener in listeners.values_mut() {
             let mut users = peers.iter().enumerate().filter(|(_, peer)| peer.mine == listener.address);
@@ -196,7 +196,7 @@ impl PeerLinks {
         }
     }
 
-    pub(in crate::engine) fn on_accepted(
+    pub(crate) fn on_accepted(
         &mut self,
         number: u64,
         completion: Completion,
@@ -274,7 +274,7 @@ impl PeerLinks {
     }
 
     /// Adds to the status of an unreachable peer why it cannot connect to this node either, if that is known.
-    pub(in crate::engine) fn add_listen_failure(&self, peer: &mut PeerStatus) {
+    pub(crate) fn add_listen_failure(&self, peer: &mut PeerStatus) {
         let obstacle = self.listeners.values().find_map(PeerListener::failure).or(self.rejection.as_deref());
         if let (Some(obstacle), Some(reason), ConnectionState::WfConnection) =
             (obstacle, &mut peer.reason, peer.connection)
@@ -284,7 +284,7 @@ impl PeerLinks {
     }
 
     /// Whether the replica has at least one socket to a peer, and all of those use TLS.
-    pub(in crate::engine) fn are_encrypted(&self, peer: usize) -> bool {
+    pub(crate) fn are_encrypted(&self, peer: usize) -> bool {
         self.sockets
             .values()
             .filter(|socket| socket.is_known && socket.peer == peer)
@@ -299,7 +299,7 @@ impl PeerLinks {
     }
 
     /// Starts connecting to a peer from the configured local address.
-    pub(in crate::engine) fn dial(&mut self, peer: usize, ring: &mut Ring, events: &mut VecDeque<Event>) {
+    pub(crate) fn dial(&mut self, peer: usize, ring: &mut Ring, events: &mut VecDeque<Event>) {
         if let Err(reason) = self.try_dial(peer, ring) {
             events.push_back(Event::DialFailed { peer, reason: reason.to_string() });
         }
@@ -318,13 +318,7 @@ impl PeerLinks {
         Ok(())
     }
 
-    pub(in crate::engine) fn on_dialled(
-        &mut self,
-        id: u64,
-        completion: &Completion,
-        now: Instant,
-        events: &mut VecDeque<Event>,
-    ) {
+    pub(crate) fn on_dialled(&mut self, id: u64, completion: &Completion, now: Instant, events: &mut VecDeque<Event>) {
         let Some(Dial { peer, socket }) = self.dials.remove(&id) else { return };
         match &completion.result {
             Ok(_) => {
@@ -337,7 +331,7 @@ impl PeerLinks {
         }
     }
 
-    pub(in crate::engine) fn send(&mut self, socket: SocketId, head: Bytes, payload: Option<Bytes>) {
+    pub(crate) fn send(&mut self, socket: SocketId, head: Bytes, payload: Option<Bytes>) {
         let Some(socket) = self.known(socket) else { return };
         socket.stream.outbox().tail().extend_from_slice(&head);
         if let Some(payload) = payload {
@@ -345,13 +339,13 @@ impl PeerLinks {
         }
     }
 
-    pub(in crate::engine) fn throttle(&mut self, socket: SocketId, stop: bool) {
+    pub(crate) fn throttle(&mut self, socket: SocketId, stop: bool) {
         if let Some(socket) = self.known(socket) {
             socket.is_throttled = stop;
         }
     }
 
-    pub(in crate::engine) fn close(&mut self, socket: SocketId, how: Closing, now: Instant, ring: &mut Ring) {
+    pub(crate) fn close(&mut self, socket: SocketId, how: Closing, now: Instant, ring: &mut Ring) {
         if let Some(socket) = self.sockets.get_mut(&socket.0) {
             socket.is_known = false;
             socket.stream.end(now, how, ring);
@@ -360,7 +354,7 @@ impl PeerLinks {
 
     /// Whether the replica should receive events for this socket. Events still queued when it closed the socket must be
     /// dropped.
-    pub(in crate::engine) fn is_known(&self, socket: SocketId) -> bool {
+    pub(crate) fn is_known(&self, socket: SocketId) -> bool {
         self.sockets.get(&socket.0).is_some_and(|socket| socket.is_known)
     }
 
@@ -370,7 +364,7 @@ impl PeerLinks {
 
     /// Handles a socket's completed receive. `take` feeds the received data to its stream. Returns `FailedSocket` if the
     /// socket has failed.
-    pub(in crate::engine) fn on_received(
+    pub(crate) fn on_received(
         &mut self,
         id: u64,
         take: impl FnOnce(&mut Stream, &mut Vec<Bytes>) -> Result<(), ReceiveEnd>,
@@ -399,7 +393,7 @@ impl PeerLinks {
         result.err().map(|reason| FailedSocket { socket, reason })
     }
 
-    pub(in crate::engine) fn on_sent(
+    pub(crate) fn on_sent(
         &mut self,
         id: u64,
         completion: &Completion,
@@ -415,7 +409,7 @@ impl PeerLinks {
     }
 
     /// Closes a failed socket, and notifies the replica after the socket's earlier events.
-    pub(in crate::engine) fn on_failed(
+    pub(crate) fn on_failed(
         &mut self,
         failed: FailedSocket,
         now: Instant,
@@ -439,12 +433,7 @@ impl PeerLinks {
     }
 
     /// Closes the sockets whose certificates have left the member list.
-    pub(in crate::engine) fn close_former_members(
-        &mut self,
-        now: Instant,
-        ring: &mut Ring,
-        events: &mut VecDeque<Event>,
-    ) {
+    pub(crate) fn close_former_members(&mut self, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
         let is_former = |session: &TlsSession| is_former_member(self.members.as_deref(), session);
         let former = self.sockets.iter().filter(|(_, socket)| socket.stream.tls_session().is_some_and(is_former));
         for socket in former.map(|(id, _)| SocketId(*id)).collect::<Vec<_>>() {
@@ -453,33 +442,27 @@ impl PeerLinks {
     }
 
     /// Suppresses further events for a socket, after the replica has been notified that it closed.
-    pub(in crate::engine) fn suppress_events(&mut self, socket: SocketId) {
+    pub(crate) fn suppress_events(&mut self, socket: SocketId) {
         if let Some(socket) = self.sockets.get_mut(&socket.0) {
             socket.is_known = false;
         }
     }
 
     /// Sets for each peer whether its small sends may be delayed, so that they form batches.
-    pub(in crate::engine) fn allow_send_delays(&mut self, is_allowed: impl Fn(usize) -> bool) {
+    pub(crate) fn allow_send_delays(&mut self, is_allowed: impl Fn(usize) -> bool) {
         for socket in self.sockets.values_mut() {
             socket.stream.send_delay.is_allowed = socket.is_known && is_allowed(socket.peer);
         }
     }
 
     /// Whether `pump` would start a send that may not be delayed.
-    pub(in crate::engine) fn has_unsent(&self) -> bool {
+    pub(crate) fn has_unsent(&self) -> bool {
         self.sockets.values().any(|socket| socket.stream.has_unsent())
     }
 
     /// Starts sends and receives, and removes finished sockets. `is_awaited` means that the replica needs each send
     /// completion immediately.
-    pub(in crate::engine) fn pump(
-        &mut self,
-        now: Instant,
-        is_awaited: bool,
-        ring: &mut Ring,
-        events: &mut VecDeque<Event>,
-    ) {
+    pub(crate) fn pump(&mut self, now: Instant, is_awaited: bool, ring: &mut Ring, events: &mut VecDeque<Event>) {
         let (mut broken, mut has_unknown) = (Vec::new(), false);
         for (id, socket) in &mut self.sockets {
             if socket.is_known && socket.stream.is_idle() {
@@ -503,21 +486,21 @@ impl PeerLinks {
         }
     }
 
-    pub(in crate::engine) fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let sockets =
             self.sockets.values().filter_map(|it| it.unverified.as_ref().map(|it| it.until).or(it.stream.deadline()));
         sockets.chain(self.listeners.values().filter_map(PeerListener::deadline)).min()
     }
 
     /// Whether no socket is left.
-    pub(in crate::engine) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.sockets.is_empty()
     }
 }
 
 /// A socket that has failed, with the reason.
 #[derive(Debug)]
-pub(in crate::engine) struct FailedSocket {
+pub(crate) struct FailedSocket {
     socket: SocketId,
     reason: String,
 }

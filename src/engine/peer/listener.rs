@@ -14,14 +14,15 @@ use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use crate::engine::specification::PeerAddresses;
-use crate::engine::stream;
-use crate::engine::tag::Tag;
-use crate::io::clock;
-use crate::io::descriptor::Descriptor;
-use crate::io::ring::{Completion, Outcome, Ring};
-use crate::io::tcp::{self, SocketError, StreamOptions};
-use crate::model::time::Instant;
+use shimai_io::clock;
+use shimai_io::descriptor::Descriptor;
+use shimai_io::ring::{Completion, Outcome, Ring};
+use shimai_io::tcp::{self, SocketError, StreamOptions};
+use shimai_model::time::Instant;
+
+use crate::specification::PeerAddresses;
+use crate::stream;
+use crate::tag::Tag;
 
 /// The retry interval while waiting to bind a port that is in use.
 const LISTEN_RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -29,8 +30,8 @@ const LISTEN_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const PORT_LOST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(in crate::engine) struct PeerListener {
-    pub(in crate::engine) address: SocketAddr,
+pub(crate) struct PeerListener {
+    pub(crate) address: SocketAddr,
     tag: Tag,
     socket: Descriptor,
     is_open: bool,
@@ -45,7 +46,7 @@ pub(in crate::engine) struct PeerListener {
 impl PeerListener {
     /// Binds the local address for this peer, without listening yet. If the port is in use, it blocks the thread for up
     /// to `timeout`.
-    pub(in crate::engine) fn new(peer: &PeerAddresses, number: u64, timeout: Duration) -> Result<Self, SocketError> {
+    pub(crate) fn new(peer: &PeerAddresses, number: u64, timeout: Duration) -> Result<Self, SocketError> {
         let socket = listen(peer, timeout)?;
         tcp::stop_listening(&socket)?;
         Ok(Self {
@@ -60,14 +61,14 @@ impl PeerListener {
     }
 
     /// Sets the listener's buffer sizes, which accepted connections inherit.
-    pub(in crate::engine) fn set_buffer_sizes(&self, stream: &StreamOptions) {
+    pub(crate) fn set_buffer_sizes(&self, stream: &StreamOptions) {
         if let Err(error) = tcp::set_buffers(&self.socket, stream) {
             tracing::warn!(address = %self.address, %error, "cannot set the listener's buffer sizes");
         }
     }
 
     /// Starts or stops listening according to `is_wanted`. This is cheap if nothing changes.
-    pub(in crate::engine) fn set_listening(&mut self, is_wanted: bool, now: Instant, ring: &mut Ring) {
+    pub(crate) fn set_listening(&mut self, is_wanted: bool, now: Instant, ring: &mut Ring) {
         match (is_wanted, self.is_open) {
             (true, false) if self.retry_at.is_none_or(|at| at <= now) => self.open(now, ring),
             (false, true) => self.close(),
@@ -97,7 +98,7 @@ impl PeerListener {
     }
 
     /// Stops listening, which also ends an accept in flight.
-    pub(in crate::engine) fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         if self.is_open
             && let Err(error) = tcp::stop_listening(&self.socket)
         {
@@ -107,12 +108,12 @@ impl PeerListener {
     }
 
     /// Why peers cannot connect although they are expected.
-    pub(in crate::engine) fn failure(&self) -> Option<&str> {
+    pub(crate) fn failure(&self) -> Option<&str> {
         self.retry_at.and(self.failure.as_deref())
     }
 
     /// Returns the time by which `set_listening` must be called again.
-    pub(in crate::engine) fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.retry_at
     }
 
@@ -124,7 +125,7 @@ impl PeerListener {
     }
 
     /// Handles the completion of an accept or a pause. Returns the accepted connection, if any.
-    pub(in crate::engine) fn on_accepted(&mut self, completion: Completion, ring: &mut Ring) -> Option<OwnedFd> {
+    pub(crate) fn on_accepted(&mut self, completion: Completion, ring: &mut Ring) -> Option<OwnedFd> {
         self.is_waiting = false;
         self.accept(completion.result.is_err(), ring);
         match completion.result {

@@ -1,17 +1,18 @@
 //! Attaches a disk: a helper thread opens and locks its stores, and then the replica gets the command.
 
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_io::block_file::{BlockFile, Punted};
+use shimai_model::ids::CommandId;
+use shimai_model::state::DiskState;
+use shimai_replica::event::{Command, Event};
+use shimai_replica::refusal::{Code, Refusal};
+
 use super::shutdown::stopping_refusal;
 use super::{ResourceLoop, checkpoints};
-use crate::control::refusal::ConfigurationRefusal;
-use crate::engine::disk::backing::{OpenStores, open_checksum_disk};
-use crate::engine::disk::diskless_reasons::DiskCommand;
-use crate::engine::disk::{reattach, size_record};
-use crate::engine::handle::{Control, ReplyCallback};
-use crate::io::block_file::{BlockFile, Punted};
-use crate::model::ids::CommandId;
-use crate::model::state::DiskState;
-use crate::replica::event::{Command, Event};
-use crate::replica::refusal::{Code, Refusal};
+use crate::disk::backing::{OpenStores, open_checksum_disk};
+use crate::disk::diskless_reasons::DiskCommand;
+use crate::disk::{reattach, size_record};
+use crate::handle::{Control, ReplyCallback};
 
 impl ResourceLoop {
     pub(super) fn begin_attach(&mut self, id: CommandId, volume: usize, force: bool, callback: ReplyCallback) {

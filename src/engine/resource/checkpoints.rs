@@ -8,32 +8,32 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai_control::checkpoint::CheckpointStatus;
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_model::ids::{CheckpointId, CommandId};
+use shimai_model::time::Instant;
+use shimai_model::units::SECTOR_BYTES;
+use shimai_nbd::{NbdErrno, Reply};
+use shimai_replica::checkpoints::{CHECKPOINTS_MAX, Changes};
+use shimai_replica::event::{Command, Event};
+use shimai_replica::refusal::Refusal;
 
 use super::ResourceLoop;
-use crate::control::checkpoint::CheckpointStatus;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::engine::disk::checkpoint_image::{self, ImageSource};
-use crate::engine::disk::copy_before_write::{Image, ImageResult, hold_limit};
-use crate::engine::handle::{Control, ReplyCallback};
-use crate::engine::nbd::exports::image_name;
-use crate::model::ids::{CheckpointId, CommandId};
-use crate::model::time::Instant;
-use crate::model::units::SECTOR_BYTES;
-use crate::nbd::{NbdErrno, Reply};
-use crate::replica::checkpoints::{CHECKPOINTS_MAX, Changes};
-use crate::replica::event::{Command, Event};
-use crate::replica::refusal::Refusal;
+use crate::disk::checkpoint_image::{self, ImageSource};
+use crate::disk::copy_before_write::{Image, ImageResult, hold_limit};
+use crate::handle::{Control, ReplyCallback};
+use crate::nbd::exports::image_name;
 
 /// How long images are kept while no client has them open. They slow down writes, and the backup that requested them
 /// may have died.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The images of all volumes for one checkpoint.
-pub(in crate::engine) struct Images {
-    pub(in crate::engine) id: CheckpointId,
-    pub(in crate::engine) volumes: Vec<Image>,
+pub(crate) struct Images {
+    pub(crate) id: CheckpointId,
+    pub(crate) volumes: Vec<Image>,
     /// For each volume, the checkpoints that it had before this one.
-    pub(in crate::engine) earlier: Vec<Vec<CheckpointId>>,
+    pub(crate) earlier: Vec<Vec<CheckpointId>>,
     unused_until: Instant,
     hold_limit: Duration,
 }

@@ -5,17 +5,19 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use shimai_checksums::{ChecksumOptions, Outcome, Request};
+use shimai_io::block_file::BlockFile;
+use shimai_io::clock;
+use shimai_model::build;
+use shimai_model::time::Instant;
+use shimai_model::units::{BLOCK_BYTES, SECTOR_BYTES, Sector, SectorRange};
+use shimai_replica::event::DiskError;
+use shimai_replica::{ChecksumDriver, ScrubOptions};
+
 use super::ResourceLoop;
-use crate::checksums::{ChecksumOptions, Outcome, Request};
-use crate::engine::checksum_cache::CacheShare;
-use crate::engine::disk::checked_disk::{CheckedDisk, TableCall};
-use crate::engine::handle::Control;
-use crate::io::block_file::BlockFile;
-use crate::io::clock;
-use crate::model::time::Instant;
-use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES, Sector, SectorRange};
-use crate::replica::event::DiskError;
-use crate::replica::{ChecksumDriver, ScrubOptions};
+use crate::checksum_cache::CacheShare;
+use crate::disk::checked_disk::{CheckedDisk, TableCall};
+use crate::handle::Control;
 
 /// The pages of one region, 256 KiB.
 const CACHE_PAGES_MIN: u64 = 64;
@@ -25,12 +27,13 @@ const SHARE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The checksum options of one volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ChecksumSpec {
-    pub(crate) is_enabled: bool,
+#[doc(hidden)]
+pub struct ChecksumSpec {
+    pub is_enabled: bool,
     /// The `checksum-disk`. A change applies at the next attach.
-    pub(crate) disk: Option<PathBuf>,
+    pub disk: Option<PathBuf>,
     /// The size of the cache. With `None` the volume shares the daemon's.
-    pub(crate) cache_bytes: Option<u64>,
+    pub cache_bytes: Option<u64>,
 }
 
 /// Receives the reply to a query of the table.
@@ -95,13 +98,12 @@ impl ResourceLoop {
             cache_bytes.unwrap_or(0)
         };
         let opened = self.disks.opened(volume).and_then(|opened| opened.checksums.as_ref());
-        let options = ChecksumOptions {
+        let options = build!(ChecksumOptions {
             is_enabled,
             own_disk_bytes: disk.map(|_| opened.map_or(0, BlockFile::size)),
             // An audit needs room for the pages of a region.
-            cache_pages: (cache_bytes / BLOCK_BYTES).max(CACHE_PAGES_MIN) as usize,
-            ..ChecksumOptions::default()
-        };
+            cache_pages: (cache_bytes / BLOCK_BYTES).max(CACHE_PAGES_MIN) as usize
+        });
         if is_enabled {
             self.resource.offer_healing();
         }

@@ -1,26 +1,26 @@
 //! Handles the messages in a resource's mailbox: commands, queries, and the results of helper threads.
 
 use bytes::Bytes;
+use shimai_control::causes::Causes;
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_control::status::{PathStatus, ResourceStatus};
+use shimai_control::vitals::Vitals;
+use shimai_io::ring::Operation;
+use shimai_model::ids::CommandId;
+use shimai_model::state::DiskState;
+use shimai_replica::event::{Command, Event};
+use shimai_replica::refusal::Refusal;
+use shimai_replica::settings::Settings;
+use shimai_replica::store::StoreEvent;
 
 use super::shutdown::stopping_refusal;
 use super::{ResourceLoop, differences, observer, require_certificates, sizes};
-use crate::control::causes::Causes;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::control::status::{PathStatus, ResourceStatus};
-use crate::control::vitals::Vitals;
-use crate::engine::ResyncHook;
-use crate::engine::disk::diskless_reasons::DiskCommand;
-use crate::engine::handle::{Control, Inspection, ReplyCallback};
-use crate::engine::nbd::exports::export_names;
-use crate::engine::specification::PeerAddresses;
-use crate::engine::tag::Tag;
-use crate::io::ring::Operation;
-use crate::model::ids::CommandId;
-use crate::model::state::DiskState;
-use crate::replica::event::{Command, Event};
-use crate::replica::refusal::Refusal;
-use crate::replica::settings::Settings;
-use crate::replica::store::StoreEvent;
+use crate::ResyncHook;
+use crate::disk::diskless_reasons::DiskCommand;
+use crate::handle::{Control, Inspection, ReplyCallback};
+use crate::nbd::exports::export_names;
+use crate::specification::PeerAddresses;
+use crate::tag::Tag;
 
 impl ResourceLoop {
     /// Submits a poll of the mailbox. If the ring is full, the next pass tries again.

@@ -6,28 +6,30 @@
 use std::fmt;
 use std::sync::Arc;
 
+use shimai_control::copies::CopyStatus;
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_control::status::ResourceStatus;
+use shimai_model::copies::{CopyReport, GrantView};
+use shimai_model::time::Instant;
+use shimai_replica::action::Action;
+use shimai_replica::digests::Digests;
+use shimai_replica::refusal::Refusal;
+use shimai_replica::settings::{PeerSettings, Settings};
+use shimai_replica::{MultiCopyOptions, Resource};
+
 use super::ResourceLoop;
-use crate::control::copies::CopyStatus;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::control::status::ResourceStatus;
-use crate::engine::handle::ReplyCallback;
-use crate::engine::specification::PeerAddresses;
-use crate::engine::{ResyncHook, handlers};
-use crate::model::copies::{CopyReport, GrantView};
-use crate::model::time::Instant;
-use crate::replica::action::Action;
-use crate::replica::digests::Digests;
-use crate::replica::refusal::Refusal;
-use crate::replica::settings::{PeerSettings, Settings};
-use crate::replica::{MultiCopyOptions, Resource};
+use crate::handle::ReplyCallback;
+use crate::specification::PeerAddresses;
+use crate::{ResyncHook, handlers};
 
 /// What a multi-copy resource needs besides its settings.
 #[derive(Clone)]
-pub(crate) struct MultiCopySpec {
-    pub(crate) options: MultiCopyOptions,
-    pub(crate) resync_hook: Option<ResyncHook>,
+#[doc(hidden)]
+pub struct MultiCopySpec {
+    pub options: MultiCopyOptions,
+    pub resync_hook: Option<ResyncHook>,
     /// Called on the resource's thread with each changed report, so no report follows the thread's exit.
-    pub(crate) on_report: Arc<dyn Fn(CopyReport) + Send + Sync>,
+    pub on_report: Arc<dyn Fn(CopyReport) + Send + Sync>,
 }
 
 impl fmt::Debug for MultiCopySpec {
@@ -38,14 +40,16 @@ impl fmt::Debug for MultiCopySpec {
 
 /// Everything about the connection to one peer.
 #[derive(Clone, Debug)]
-pub(crate) struct PeerSpec {
-    pub(crate) settings: PeerSettings,
-    pub(crate) digests: Digests,
-    pub(crate) addresses: PeerAddresses,
+#[doc(hidden)]
+pub struct PeerSpec {
+    pub settings: PeerSettings,
+    pub digests: Digests,
+    pub addresses: PeerAddresses,
 }
 
 /// A request to a multi-copy resource's thread.
-pub(crate) enum CopyRequest {
+#[doc(hidden)]
+pub enum CopyRequest {
     /// The cluster manager's latest view.
     View(Box<GrantView>),
     /// Adds the peers that are new, and gives the others their options. A peer leaves with the view that omits it.
@@ -184,9 +188,10 @@ fn index_for(
 
 #[cfg(test)]
 mod tests {
+    use shimai_io::tcp::StreamOptions;
+    use shimai_model::ids::NodeId;
+
     use super::*;
-    use crate::io::tcp::StreamOptions;
-    use crate::model::ids::NodeId;
 
     fn peer(name: &str, id: u8) -> PeerSpec {
         let address = "127.0.0.1:1".parse().unwrap();

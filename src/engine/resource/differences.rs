@@ -1,11 +1,12 @@
 //! Passes requests about verify's differences to the machine, and reports when their size changes.
 
+use shimai_control::copies::CopyStatus;
+use shimai_model::ids::CommandId;
+use shimai_replica::{DifferenceRequest, Differences};
+
 use super::ResourceLoop;
 use super::shutdown::stopping_refusal;
-use crate::control::copies::CopyStatus;
-use crate::engine::handle::{DifferenceWatcher, ReplyCallback};
-use crate::model::ids::CommandId;
-use crate::replica::{DifferenceRequest, Differences};
+use crate::handle::{DifferenceWatcher, ReplyCallback};
 
 /// The receiver of updates on the size of the differences, and the last size that it was sent.
 pub(super) struct DifferenceReporter {

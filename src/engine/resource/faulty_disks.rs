@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_io::ring::Ring;
+use shimai_model::ids::CommandId;
+use shimai_model::state::DiskState;
+use shimai_model::time::{Instant, earlier};
+use shimai_replica::refusal::Refusal;
+use shimai_replica::why::Explanation;
+
 use super::ResourceLoop;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::engine::disk::abandoned::{self, AbandonedRequests};
-use crate::engine::disk::reattach::ReattachSchedule;
-use crate::io::ring::Ring;
-use crate::model::ids::CommandId;
-use crate::model::state::DiskState;
-use crate::model::time::{Instant, earlier};
-use crate::replica::refusal::Refusal;
-use crate::replica::why::Explanation;
+use crate::disk::abandoned::{self, AbandonedRequests};
+use crate::disk::reattach::ReattachSchedule;
 
 /// How long opening a disk may take, beyond the wait for its lock.
 const OPEN_TIME: Duration = Duration::from_secs(2);
@@ -118,7 +119,7 @@ impl ResourceLoop {
     }
 
     /// Ends the loop. Returns the requests that a hung disk still has, instead of waiting for them.
-    pub(in crate::engine) fn finish(mut self) -> Option<AbandonedRequests> {
+    pub(crate) fn finish(mut self) -> Option<AbandonedRequests> {
         // Without a ring to leave in its place, dropping the loop waits for the requests.
         let empty = self.has_abandoned_requests().then(|| Ring::new(8))?.ok()?;
         let hung = (0..self.recoveries.len()).filter(|volume| self.resource.has_abandoned_requests(*volume));

@@ -2,42 +2,46 @@
 //!
 //! Polling the status would miss a short resync, so the loop compares a few fields after each pass.
 
+use shimai_control::causes::Causes;
+use shimai_control::checksums::ChecksumStatus;
+use shimai_control::copies::VerifyStatus;
+use shimai_control::status::ResourceStatus;
+use shimai_replica::VolumeCondition;
+
 use super::ResourceLoop;
-use crate::control::causes::Causes;
-use crate::control::checksums::ChecksumStatus;
-use crate::control::copies::VerifyStatus;
-use crate::control::status::ResourceStatus;
-use crate::replica::VolumeCondition;
 
 /// The state of a resource after a change.
 #[derive(Clone, Debug)]
-pub(crate) struct Observation {
-    pub(crate) status: ResourceStatus,
-    pub(crate) causes: Causes,
+#[doc(hidden)]
+pub struct Observation {
+    pub status: ResourceStatus,
+    pub causes: Causes,
     /// The data for each volume, in the same order as in the status.
-    pub(crate) volumes: Vec<ObservedVolume>,
+    pub volumes: Vec<ObservedVolume>,
 }
 
 /// What the status lacks.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ObservedVolume {
-    pub(crate) is_split_brain: bool,
+#[doc(hidden)]
+pub struct ObservedVolume {
+    pub is_split_brain: bool,
     /// Whether a verify of every block has ended since the previous observation.
-    pub(crate) was_verified: bool,
+    pub was_verified: bool,
     /// The latest I/O error, also of a disk that is still attached.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
     /// Whether an operator's `detach` removed the disk.
-    pub(crate) was_detached: bool,
+    pub was_detached: bool,
     /// Whether this is an asynchronous copy of a multi-copy resource, which is Outdated by design.
-    pub(crate) is_asynchronous: bool,
+    pub is_asynchronous: bool,
     /// The running or last verify of a multi-copy volume.
-    pub(crate) verify: Option<VerifyStatus>,
+    pub verify: Option<VerifyStatus>,
     /// `None` if the disk has no checksums.
-    pub(crate) checksums: Option<ChecksumStatus>,
+    pub checksums: Option<ChecksumStatus>,
 }
 
 /// Called on the resource's thread. It is dropped when that thread ends.
-pub(crate) type ObserverCallback = Box<dyn FnMut(Observation) + Send>;
+#[doc(hidden)]
+pub type ObserverCallback = Box<dyn FnMut(Observation) + Send>;
 
 pub(super) struct Observer {
     notify: ObserverCallback,

@@ -6,28 +6,29 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
+use shimai_model::time::Instant;
+use shimai_replica::{Resource, ResumeRecord, ResumeRefusal};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::ResourceLoop;
-use crate::model::time::Instant;
-use crate::replica::{Resource, ResumeRecord, ResumeRefusal};
 
 /// The contents of a resource's file in `RUN-DIR/resume`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ResumeFile {
+#[doc(hidden)]
+pub struct ResumeFile {
     /// The configuration file that the resource was started from.
-    pub(crate) configuration: PathBuf,
-    pub(crate) record: ResumeRecord,
+    pub configuration: PathBuf,
+    pub record: ResumeRecord,
 }
 
 impl ResumeFile {
     /// The file of a resource.
-    pub(crate) fn path(run_dir: &Path, resource: &str) -> PathBuf {
+    pub fn path(run_dir: &Path, resource: &str) -> PathBuf {
         run_dir.join("resume").join(resource)
     }
 
     /// Reads a file. One that is missing or damaged means that no promotion continues.
-    pub(crate) fn read(path: &Path) -> Option<Self> {
+    pub fn read(path: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(path).ok()?).ok()
     }
 
@@ -42,19 +43,21 @@ impl ResumeFile {
 
 /// Where a resource stores its record, and the promotion that it is to continue.
 #[derive(Clone, Debug)]
-pub(crate) struct ResumeSpec {
-    pub(crate) path: PathBuf,
-    pub(crate) configuration: PathBuf,
-    pub(crate) predecessor: Option<Predecessor>,
+#[doc(hidden)]
+pub struct ResumeSpec {
+    pub path: PathBuf,
+    pub configuration: PathBuf,
+    pub predecessor: Option<Predecessor>,
 }
 
 /// The promotion of the previous daemon.
 #[derive(Clone, Debug)]
-pub(crate) struct Predecessor {
-    pub(crate) record: ResumeRecord,
-    pub(crate) deadline: Instant,
+#[doc(hidden)]
+pub struct Predecessor {
+    pub record: ResumeRecord,
+    pub deadline: Instant,
     /// Receives the promotion's id if it continues.
-    pub(crate) outcome: UnboundedSender<Result<u64, ResumeRefusal>>,
+    pub outcome: UnboundedSender<Result<u64, ResumeRefusal>>,
 }
 
 impl ResumeSpec {
@@ -87,7 +90,8 @@ impl ResumeSpec {
 
 /// Why the next daemon could not continue what a resource does.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ReplaceRefusal {
+#[doc(hidden)]
+pub enum ReplaceRefusal {
     #[error("a backup is reading its checkpoint")]
     Backup,
     #[error("its I/O is suspended")]
@@ -97,7 +101,8 @@ pub(crate) enum ReplaceRefusal {
 }
 
 /// A request to a resource's thread that concerns the next daemon.
-pub(crate) enum ResumeRequest {
+#[doc(hidden)]
+pub enum ResumeRequest {
     /// Asks for [`Resource::promotion_id`].
     PromotionId(Box<dyn FnOnce(Option<u64>) + Send>),
     /// Asks whether the next daemon could continue what this resource does, or why not.

@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 
-use crate::engine::specification::ResourceSpec;
-use crate::replica::Resource;
-use crate::replica::event::Event;
+use shimai_replica::Resource;
+use shimai_replica::event::Event;
+
+use crate::specification::ResourceSpec;
 
 /// What was last exchanged with the node's resync order, for each volume.
 pub(super) struct ResyncTurns {

@@ -1,9 +1,10 @@
 //! A resource's side of the shared NBD port: it describes its exports, takes clients over, and ends revoked connections.
 
+use shimai_nbd::ExportLookup;
+
 use super::ResourceLoop;
-use crate::engine::nbd::access::FilteredExports;
-use crate::engine::shared_port::SharedPortMessage;
-use crate::nbd::ExportLookup;
+use crate::nbd::access::FilteredExports;
+use crate::shared_port::SharedPortMessage;
 
 impl ResourceLoop {
     /// Disconnects the clients and peers whose certificates the cluster has withdrawn.

@@ -5,12 +5,13 @@
 //!      ▲─────────────────────┘ the replica refuses `Down`
 //! ```
 
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_model::ids::CommandId;
+use shimai_replica::event::{Command, Event};
+use shimai_replica::refusal::{Code, Refusal};
+
 use super::ResourceLoop;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::engine::handle::ReplyCallback;
-use crate::model::ids::CommandId;
-use crate::replica::event::{Command, Event};
-use crate::replica::refusal::{Code, Refusal};
+use crate::handle::ReplyCallback;
 
 /// The progress of a shutdown. A stop request during a shutdown joins the earlier ones.
 #[derive(Default)]

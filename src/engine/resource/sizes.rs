@@ -1,7 +1,7 @@
 //! Reports when the size of a volume changes, whichever node or event has changed it.
 
 use super::ResourceLoop;
-use crate::engine::handle::SizeWatcher;
+use crate::handle::SizeWatcher;
 
 /// The receiver of the reports, and the total size at the last check.
 pub(super) struct SizeReporter {

@@ -3,31 +3,33 @@
 
 use std::path::PathBuf;
 
+use shimai_io::block_file::BlockFile;
+use shimai_io::buffer::BufferPool;
+use shimai_io::random::random_u64;
+use shimai_io::store_identity::StoreIdentity;
+use shimai_metadata::label::{Label, Owner, StoreId};
+use shimai_metadata::probe::HEAD_BYTES;
+use shimai_model::state::DiskState;
+use shimai_replica::store::{ExpectedOwner, OpenedStore, StoreEvent};
+use shimai_replica::why::Explanation;
+
 use super::ResourceLoop;
-use crate::engine::disk::backing::OpenStores;
-use crate::engine::disk::owner_record;
-use crate::engine::disk::store_watch::{StoreFinding, StoreWatch};
-use crate::engine::handle::Control;
-use crate::io::block_file::BlockFile;
-use crate::io::buffer::BufferPool;
-use crate::io::random::random_u64;
-use crate::io::store_identity::StoreIdentity;
-use crate::metadata::label::{Label, Owner, StoreId};
-use crate::metadata::probe::HEAD_BYTES;
-use crate::model::state::DiskState;
-use crate::replica::store::{ExpectedOwner, OpenedStore, StoreEvent};
-use crate::replica::why::Explanation;
+use crate::disk::backing::OpenStores;
+use crate::disk::owner_record;
+use crate::disk::store_watch::{StoreFinding, StoreWatch};
+use crate::handle::Control;
 
 /// Something about a volume or its attached stores that `status` mentions.
 #[derive(Clone, Debug)]
-pub(crate) struct StoreNote {
+#[doc(hidden)]
+pub struct StoreNote {
     /// The number of the volume.
-    pub(crate) volume: u16,
+    pub volume: u16,
     /// Data is at risk, so `why` reports it too.
-    pub(crate) is_warning: bool,
+    pub is_warning: bool,
     /// The note says that a store uses the page cache.
-    pub(crate) is_buffered: bool,
-    pub(crate) explanation: Explanation,
+    pub is_buffered: bool,
+    pub explanation: Explanation,
 }
 
 impl ResourceLoop {

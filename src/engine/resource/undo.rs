@@ -2,18 +2,19 @@
 
 use std::time::Duration;
 
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_control::split_brain::{Divergence, KeptState, SplitBrainReport, SplitBrainVolume};
+use shimai_model::ids::Ticket;
+use shimai_model::units::{BLOCK_BYTES, BlockIndex};
+use shimai_replica::divergence::SplitBrain;
+use shimai_replica::event::Event;
+use shimai_replica::refusal::{Code, Refusal};
+use shimai_replica::snapshot::StoreOperation;
+
 use super::ResourceLoop;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::control::split_brain::{Divergence, KeptState, SplitBrainReport, SplitBrainVolume};
-use crate::engine::handle::ReplyCallback;
-use crate::engine::nbd::client::OpenExport;
-use crate::engine::nbd::exports::undo_names;
-use crate::model::ids::Ticket;
-use crate::model::units::{BLOCK_BYTES, BlockIndex};
-use crate::replica::divergence::SplitBrain;
-use crate::replica::event::Event;
-use crate::replica::refusal::{Code, Refusal};
-use crate::replica::snapshot::StoreOperation;
+use crate::handle::ReplyCallback;
+use crate::nbd::client::OpenExport;
+use crate::nbd::exports::undo_names;
 
 /// The longest interval between expiry checks. Expiry uses the wall clock, which may be changed.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(3600);

@@ -9,28 +9,30 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
+use shimai_checksums::{Amendment, Request};
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_model::ids::{RequestId, Ticket};
+use shimai_model::state::{DiskState, Role};
+use shimai_model::time::{Instant, earlier};
+use shimai_model::units::SECTOR_BYTES;
+use shimai_nbd::session::CommandKind;
+use shimai_nbd::{NbdErrno, Reply};
+use shimai_replica::action::DiskOperation;
+use shimai_replica::refusal::Refusal;
+
 use super::ResourceLoop;
-use crate::checksums::{Amendment, Request};
-use crate::control::refusal::ConfigurationRefusal;
-use crate::engine::disk::copy_before_write::{Image, ImageResult, hold_limit};
-use crate::engine::disk::snapshot_copy::{self, CopyTarget};
-use crate::engine::handle::{Control, ReplyCallback};
-use crate::engine::nbd::client::OpenExport;
-use crate::engine::nbd::snapshot_reader::{SnapshotExport, SnapshotReader};
-use crate::model::ids::{RequestId, Ticket};
-use crate::model::state::{DiskState, Role};
-use crate::model::time::{Instant, earlier};
-use crate::model::units::SECTOR_BYTES;
-use crate::nbd::session::CommandKind;
-use crate::nbd::{NbdErrno, Reply};
-use crate::replica::action::DiskOperation;
-use crate::replica::refusal::Refusal;
+use crate::disk::copy_before_write::{Image, ImageResult, hold_limit};
+use crate::disk::snapshot_copy::{self, CopyTarget};
+use crate::handle::{Control, ReplyCallback};
+use crate::nbd::client::OpenExport;
+use crate::nbd::snapshot_reader::{SnapshotExport, SnapshotReader};
 
 /// The index of the volume that has snapshots.
 const VOLUME: usize = 0;
 
 /// A request about snapshots to a resource's thread.
-pub(crate) enum SnapshotRequest {
+#[doc(hidden)]
+pub enum SnapshotRequest {
     /// Holds new client writes for at most `limit`. `drained` is called once no write is in flight.
     PauseWrites { limit: Duration, drained: ReplyCallback },
     /// Ends the pause. The callback gets a refusal if the pause has already ended by itself.
@@ -46,7 +48,7 @@ pub(crate) enum SnapshotRequest {
 }
 
 /// A request, or a result from a helper thread.
-pub(in crate::engine) enum SnapshotMessage {
+pub(crate) enum SnapshotMessage {
     Request(SnapshotRequest),
     Copied(u64, ImageResult),
     Replied(RequestId, Reply),

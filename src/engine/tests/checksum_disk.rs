@@ -3,9 +3,10 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
+use shimai_replica::event::Command;
+
 use super::node::{TestNode, addresses};
-use crate::engine::ChecksumSpec;
-use crate::replica::event::Command;
+use crate::ChecksumSpec;
 
 #[test]
 fn a_checksum_disk_must_be_blank_and_then_detects_damage_over_a_restart() {

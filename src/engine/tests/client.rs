@@ -8,8 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-
-use crate::nbd::client::{Client, ClientError, ClientEvent};
+use shimai_nbd::client::{Client, ClientError, ClientEvent};
 
 pub(super) struct TestClient {
     socket: UnixStream,

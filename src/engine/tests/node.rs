@@ -7,20 +7,20 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use shimai_control::status::ResourceStatus;
+use shimai_io::tcp::StreamOptions;
+use shimai_metadata::layout::{Format, Placement};
+use shimai_model::ids::{NodeId, VolumeNumber};
+use shimai_replica::event::Command;
+use shimai_replica::refusal::Refusal;
+use shimai_replica::settings::{PeerSettings, ResyncSettings, Settings, VolumeSettings};
 use tokio::sync::broadcast;
 
 use super::client::TestClient;
-use crate::control::status::ResourceStatus;
-use crate::engine::offline::{MetadataLocation, NewMetadata, create_md};
-use crate::engine::{
+use crate::offline::{MetadataLocation, NewMetadata, create_md};
+use crate::{
     BackingPaths, NbdLimits, NbdListen, PeerAddresses, ReplyCallback, ResourceHandle, ResourceSpec, ResyncOrder,
 };
-use crate::io::tcp::StreamOptions;
-use crate::metadata::layout::{Format, Placement};
-use crate::model::ids::{NodeId, VolumeNumber};
-use crate::replica::event::Command;
-use crate::replica::refusal::Refusal;
-use crate::replica::settings::{PeerSettings, ResyncSettings, Settings, VolumeSettings};
 
 /// The NBD connection limit of the test nodes.
 pub(super) const NBD_CLIENTS_MAX: usize = 128;

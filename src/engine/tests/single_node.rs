@@ -8,19 +8,19 @@ use std::os::unix::net::UnixStream;
 use std::sync::mpsc;
 
 use nix::sys::socket::SockaddrStorage;
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_io::tcp::{self, StreamOptions};
+use shimai_metadata::activity_record::initialised_block;
+use shimai_metadata::layout::{Format, Layout, Placement, Striping};
+use shimai_metadata::superblock::{Superblock, UnverifiedSuperblock};
+use shimai_model::ids::NodeId;
+use shimai_model::state::{DiskState, Role};
+use shimai_replica::event::Command;
+use shimai_replica::refusal::Code;
 
 use super::client::TestClient;
 use super::node::{NBD_CLIENTS_MAX, TestNode, addresses};
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::engine::NbdListen;
-use crate::io::tcp::{self, StreamOptions};
-use crate::metadata::activity_record::initialised_block;
-use crate::metadata::layout::{Format, Layout, Placement, Striping};
-use crate::metadata::superblock::{Superblock, UnverifiedSuperblock};
-use crate::model::ids::NodeId;
-use crate::model::state::{DiskState, Role};
-use crate::replica::event::Command;
-use crate::replica::refusal::Code;
+use crate::NbdListen;
 
 fn primary() -> TestNode {
     let node = TestNode::new(0, addresses());
@@ -105,7 +105,7 @@ fn a_volume_is_attached_once_and_only_one_daemon_has_it() {
     node.attach().unwrap();
     let refusal = node.attach().unwrap_err();
     assert_eq!(refusal.code, Code::Configuration(ConfigurationRefusal::AlreadyAttached));
-    let disk = crate::io::block_file::BlockFile::open(node.disk(), Default::default()).unwrap();
+    let disk = shimai_io::block_file::BlockFile::open(node.disk(), Default::default()).unwrap();
     assert!(disk.lock().is_err());
     node.command(Command::Detach { volume: 0, force: false }).unwrap();
     disk.wait_for_lock(std::time::Duration::from_secs(100)).unwrap();
@@ -115,7 +115,7 @@ fn a_volume_is_attached_once_and_only_one_daemon_has_it() {
 #[test]
 fn disk_still_being_opened_is_reported_and_can_be_detached() {
     let node = TestNode::new(0, addresses());
-    let disk = crate::io::block_file::BlockFile::open(node.disk(), Default::default()).unwrap();
+    let disk = shimai_io::block_file::BlockFile::open(node.disk(), Default::default()).unwrap();
     disk.lock().unwrap();
     let attach = || {
         let (sender, receiver) = mpsc::channel();

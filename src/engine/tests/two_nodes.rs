@@ -3,16 +3,17 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use shimai_control::refusal::StateRefusal;
+use shimai_control::status::ResourceStatus;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_replica::event::Command;
+use shimai_replica::refusal::Code;
+use shimai_replica::settings::PeerSettings;
+use shimai_wire::auth::{DigestAlgorithm, HmacAlgorithm};
+use shimai_wire::packet::ReplicationProtocol;
+
 use super::node::{TestNode, addresses};
-use crate::control::refusal::StateRefusal;
-use crate::control::status::ResourceStatus;
-use crate::engine::{ResourceSpec, UndoSpec};
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::event::Command;
-use crate::replica::refusal::Code;
-use crate::replica::settings::PeerSettings;
-use crate::wire::auth::{DigestAlgorithm, HmacAlgorithm};
-use crate::wire::packet::ReplicationProtocol;
+use crate::{ResourceSpec, UndoSpec};
 
 const CONNECT: Command = Command::Connect { discard_my_data: false, without_undo: false };
 

@@ -1,16 +1,17 @@
 //! Table tests of the comparison rules, and properties that hold for any two tuples.
 
-use crate::generation::*;
-use crate::model::generation_id::{GenerationId, GenerationSet};
-use crate::model::state::Role;
+use shimai_model::generation_id::{GenerationId, GenerationSet};
+use shimai_model::state::Role;
+
+use crate::*;
 
 /// Builds a generation tuple from the ids `[current, bitmap, history 1, history 2]`.
-pub(in crate::generation) fn tuple(ids: [u64; 4]) -> Tuple {
+pub(crate) fn tuple(ids: [u64; 4]) -> Tuple {
     let [current, bitmap, first, second] = ids.map(GenerationId);
     Tuple { current, bitmap, history: [first, second], ..Tuple::default() }
 }
 
-pub(in crate::generation) const CONTEXT: Context =
+pub(crate) const CONTEXT: Context =
     Context { version: 101, wsame: true, role: Role::Secondary, peer_role: Role::Secondary, resolve: true };
 
 const OFFSET: u64 = GenerationId::SYNC_OFFSET;

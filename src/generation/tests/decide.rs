@@ -1,8 +1,9 @@
 //! From verdicts to outcomes, and the mirror property over flags, roles, disks and policies.
 
+use shimai_model::state::{DiskState, Role};
+
 use super::compare::{CONTEXT, tuple};
-use crate::generation::*;
-use crate::model::state::{DiskState, Role};
+use crate::*;
 
 const UP_TO_DATE: DiskState = DiskState::UpToDate;
 const INCONSISTENT: DiskState = DiskState::Inconsistent;

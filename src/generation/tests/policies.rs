@@ -1,8 +1,9 @@
 //! The table of `tests/golden/data/after-split-brain.txt`, row by row, from both sides.
 
+use shimai_model::state::{DiskState, Role};
+
 use super::compare::{CONTEXT, tuple};
-use crate::generation::*;
-use crate::model::state::{DiskState, Role};
+use crate::*;
 
 const TABLE: &str = include_str!("../../../tests/golden/data/after-split-brain.txt");
 const UP_TO_DATE: DiskState = DiskState::UpToDate;

@@ -1,9 +1,10 @@
 //! Scenarios that follow the UUIDs of two disks through sequences of events.
 
+use shimai_model::generation_id::{GenerationId, GenerationSet};
+use shimai_model::ids::NodeId;
+
 use super::compare::CONTEXT;
-use crate::generation::*;
-use crate::model::generation_id::{GenerationId, GenerationSet};
-use crate::model::ids::NodeId;
+use crate::*;
 
 const OFFSET: u64 = GenerationId::SYNC_OFFSET;
 const V08: HistoryRules = HistoryRules::V08;

@@ -2,12 +2,12 @@
 
 use std::fmt::Write;
 
+use shimai_model::generation_id::GenerationId;
+use shimai_model::units::SECTOR_BYTES;
 use thiserror::Error;
 
-use crate::metadata::layout::Format;
-use crate::metadata::superblock::{DeviceFlags, PeerFlags, Superblock};
-use crate::model::generation_id::GenerationId;
-use crate::model::units::SECTOR_BYTES;
+use crate::layout::Format;
+use crate::superblock::{DeviceFlags, PeerFlags, Superblock};
 
 const IDENTIFIERS: usize = 4;
 /// Columns of the four identifiers with their colons.
@@ -263,7 +263,7 @@ fn format_size(kibibytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::layout::{Layout, Placement, Striping};
+    use crate::layout::{Layout, Placement, Striping};
 
     fn fresh(format: Format) -> Superblock {
         let layout = Layout::compute(format, Placement::Internal, 64 << 20, 1, Striping::default());

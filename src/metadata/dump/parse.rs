@@ -3,15 +3,15 @@
 
 use std::ops::RangeInclusive;
 
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::NodeId;
+use shimai_model::units::SECTOR_BYTES;
 use thiserror::Error;
 
 use super::write::UNCLEAN_WORD;
 use super::{Dump, SlotWords, WordRun};
-use crate::metadata::layout::{DEVICE_BYTES_MAX, Format, PEERS_MAX, Striping};
-use crate::metadata::superblock::{DeviceFlags, PEER_ENTRIES, PeerEntry, PeerFlags, Superblock};
-use crate::model::generation_id::GenerationId;
-use crate::model::ids::NodeId;
-use crate::model::units::SECTOR_BYTES;
+use crate::layout::{DEVICE_BYTES_MAX, Format, PEERS_MAX, Striping};
+use crate::superblock::{DeviceFlags, PEER_ENTRIES, PeerEntry, PeerFlags, Superblock};
 
 /// The longest string that drbdmeta reads.
 const STRING_MAX: usize = 20;
@@ -409,7 +409,7 @@ mod tests {
 
     use super::super::write;
     use super::*;
-    use crate::metadata::layout::{Layout, Placement};
+    use crate::layout::{Layout, Placement};
 
     const HEAD: &str = "version \"v08\"; uuid { 0x0000000000000001; 0x0000000000000002; 0x0000000000000003;\n\
         0x00000000000000aB; flags 0x00000091; } la-size-sect 1000;# remark\n bm-byte-per-bit 4096;\n\

@@ -2,8 +2,8 @@
 
 use std::fmt::{self, Write};
 
-use crate::metadata::layout::{Format, Layout};
-use crate::metadata::superblock::{PeerFlags, Superblock};
+use crate::layout::{Format, Layout};
+use crate::superblock::{PeerFlags, Superblock};
 
 /// Words in a line.
 const ROW: usize = 4;

@@ -10,10 +10,10 @@
 use std::ops::Range;
 
 use bytes::{Buf, BufMut};
+use shimai_model::mutants::Mutant;
 
 use super::{MAGIC_AT, MAGIC_V08, MAGIC_V08_UNCLEAN, MAGIC_V09};
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::model::mutants::Mutant;
+use crate::METADATA_BLOCK_BYTES;
 
 const MAGIC: &[u8; 4] = b"SMSC";
 const FIELD_BYTES: usize = 0x570;
@@ -25,14 +25,15 @@ const V08_STRIPING: Range<usize> = 0x58..0x60;
 
 /// Identifies the bytes of the bitmap of a cleanly detached disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct BitmapChecksum {
-    pub(crate) pages: u32,
+#[doc(hidden)]
+pub struct BitmapChecksum {
+    pub pages: u32,
     crc: u32,
 }
 
 impl BitmapChecksum {
     /// Combines the CRC-32C of each page.
-    pub(crate) fn of(page_crcs: &[u32]) -> Self {
+    pub fn of(page_crcs: &[u32]) -> Self {
         let crc = page_crcs.iter().fold(0, |crc, page| crc32c::crc32c_append(crc, &page.to_be_bytes()));
         Self { pages: page_crcs.len() as u32, crc }
     }
@@ -40,13 +41,14 @@ impl BitmapChecksum {
 
 /// What a valid copy holds besides DRBD's fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SuperblockCopy {
-    pub(crate) bitmap: Option<BitmapChecksum>,
+#[doc(hidden)]
+pub struct SuperblockCopy {
+    pub bitmap: Option<BitmapChecksum>,
 }
 
 impl SuperblockCopy {
     /// Reads the copy in a superblock's bytes. `None` if there is none, or it is damaged or may be stale.
-    pub(crate) fn decode(block: &[u8]) -> Option<Self> {
+    pub fn decode(block: &[u8]) -> Option<Self> {
         let mut checked = block.get(CHECKED)?;
         let is_current = match (&block[MAGIC_AT..]).get_u32() {
             MAGIC_V08 | MAGIC_V08_UNCLEAN => block[V08_STRIPING] != [0; 8],
@@ -60,7 +62,7 @@ impl SuperblockCopy {
     }
 
     /// Adds the copy to an encoded superblock.
-    pub(crate) fn encode_into(self, block: &mut [u8; METADATA_BLOCK_BYTES]) {
+    pub fn encode_into(self, block: &mut [u8; METADATA_BLOCK_BYTES]) {
         block.copy_within(..FIELD_BYTES, FIELDS.start);
         let mut out = &mut block[CHECKED];
         out.put_u32(self.bitmap.map_or(0, |bitmap| bitmap.pages));
@@ -72,7 +74,7 @@ impl SuperblockCopy {
     }
 
     /// True if the block has a valid copy that differs from DRBD's fields.
-    pub(crate) fn corrects(block: &[u8]) -> bool {
+    pub fn corrects(block: &[u8]) -> bool {
         Self::decode(block).is_some() && block[FIELDS] != block[..FIELD_BYTES]
     }
 }
@@ -85,10 +87,11 @@ pub(super) fn trusted_fields(block: &[u8; METADATA_BLOCK_BYTES]) -> &[u8] {
 
 #[cfg(test)]
 mod tests {
+    use shimai_model::generation_id::GenerationId;
+
     use super::*;
-    use crate::metadata::layout::{Format, Layout, Placement, Striping};
-    use crate::metadata::superblock::{self, Superblock, UnverifiedSuperblock};
-    use crate::model::generation_id::GenerationId;
+    use crate::layout::{Format, Layout, Placement, Striping};
+    use crate::superblock::{self, Superblock, UnverifiedSuperblock};
 
     const DEVICE: u64 = 64 << 20;
 

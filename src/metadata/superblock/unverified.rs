@@ -4,18 +4,18 @@
 //! a torn write can cause.
 
 use bytes::Buf;
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::NodeId;
+use shimai_model::units::SECTOR_BYTES;
 
 use super::copy::trusted_fields;
 use super::{
     MAGIC_AT, MAGIC_V08, MAGIC_V08_UNCLEAN, MAGIC_V09, MAGICS_NEWER, MAGICS_OLDER, PEER_ENTRIES, PeerEntry, PeerFlags,
     Superblock, SuperblockError,
 };
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::metadata::layout::{Format, Layout, PEERS_MAX, Placement, Striping};
-use crate::metadata::superblock::DeviceFlags;
-use crate::model::generation_id::GenerationId;
-use crate::model::ids::NodeId;
-use crate::model::units::SECTOR_BYTES;
+use crate::METADATA_BLOCK_BYTES;
+use crate::layout::{Format, Layout, PEERS_MAX, Placement, Striping};
+use crate::superblock::DeviceFlags;
 
 /// A decoded superblock with a valid magic, whose other fields have not been validated yet.
 #[derive(Clone, Debug)]

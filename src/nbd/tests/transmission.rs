@@ -88,7 +88,7 @@ fn writethrough_suffix_sets_fua_on_all_writing_commands() {
     use CommandKind::{Trim, Write, WriteZeroes};
     for (name, expected) in [("data", false), ("data/writethrough", true)] {
         let mut session = session();
-        feed(&mut session, crate::nbd::Client::connect_bytes(name).1);
+        feed(&mut session, crate::Client::connect_bytes(name).1);
         for (cookie, number) in (1..).zip([CommandNumber::WRITE, CommandNumber::TRIM, CommandNumber::WRITE_ZEROES]) {
             let mut bytes = BytesMut::from(&request(number, CommandFlags::NONE, cookie, 0, 512)[..]);
             bytes.put_bytes(3, if number == CommandNumber::WRITE { 512 } else { 0 });

@@ -10,17 +10,18 @@
 
 use std::time::Duration;
 
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_model::ids::CommandId;
+use shimai_model::state::{ConnectionState, Role};
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::{Packet, ReplicationProtocol};
+
 use super::refusal::Refusal;
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::model::ids::CommandId;
-use crate::model::state::{ConnectionState, Role};
-use crate::replica::Resource;
-use crate::replica::connection::digests::Digests;
-use crate::replica::index::PeerIndex;
-use crate::replica::peer::Peer;
-use crate::replica::settings::{PeerSettings, VolumeSettings};
-use crate::wire::framing::Stream;
-use crate::wire::packet::{Packet, ReplicationProtocol};
+use crate::Resource;
+use crate::connection::digests::Digests;
+use crate::index::PeerIndex;
+use crate::peer::Peer;
+use crate::settings::{PeerSettings, VolumeSettings};
 
 /// The first protocol version that allows an online change of the replication protocol, data integrity digest or
 /// `allow-two-primaries`.
@@ -36,7 +37,7 @@ fn has_same_handshake_options(now: &Peer, wanted: &PeerSettings, digests: &Diges
 
 impl Resource {
     /// Applies new peer and volume settings, or refuses and changes nothing.
-    pub(in crate::replica) fn adjust(
+    pub(crate) fn adjust(
         &mut self,
         peers: Vec<(PeerSettings, Digests)>,
         volumes: Vec<VolumeSettings>,
@@ -64,12 +65,7 @@ impl Resource {
     }
 
     /// Stores a peer's new net options. Returns true if an option that the handshake compares has changed.
-    pub(in crate::replica) fn apply_net_options(
-        &mut self,
-        peer: PeerIndex,
-        wanted: PeerSettings,
-        digests: Digests,
-    ) -> bool {
+    pub(crate) fn apply_net_options(&mut self, peer: PeerIndex, wanted: PeerSettings, digests: Digests) -> bool {
         let before = self.peers[peer].own_protocol();
         let is_same = has_same_handshake_options(&self.peers[peer], &wanted, &digests);
         self.peers[peer].digests = digests;
@@ -89,7 +85,7 @@ impl Resource {
         true
     }
 
-    pub(in crate::replica) fn refuse_net_options(
+    pub(crate) fn refuse_net_options(
         &self,
         peer: PeerIndex,
         wanted: &PeerSettings,
@@ -146,19 +142,22 @@ impl Resource {
     }
 
     /// Replaces the digests that [`Resource::new`] derived from the settings, one for each peer.
-    pub(crate) fn set_digests(&mut self, digests: Vec<Digests>) {
+    #[doc(hidden)]
+    pub fn set_digests(&mut self, digests: Vec<Digests>) {
         for (peer, digests) in self.peers.iter_mut().zip(digests) {
             peer.digests = digests;
         }
     }
 
     /// Supplies the digests for the `Adjust` command with this id, which must follow.
-    pub(crate) fn stage_digests(&mut self, adjust: CommandId, digests: Vec<Digests>) {
+    #[doc(hidden)]
+    pub fn stage_digests(&mut self, adjust: CommandId, digests: Vec<Digests>) {
         self.commands.staged_digests.insert(adjust, digests);
     }
 
     /// Sets the NBD port offset that the handshake sends. Call it before the first event.
-    pub(crate) fn set_nbd_port_offset(&mut self, offset: Option<u32>) {
+    #[doc(hidden)]
+    pub fn set_nbd_port_offset(&mut self, offset: Option<u32>) {
         self.connection.set_own_nbd_port(offset);
     }
 }

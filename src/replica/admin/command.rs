@@ -2,59 +2,60 @@
 
 use std::collections::BTreeMap;
 
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_model::ids::CommandId;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
 use super::handler::Handler;
 use super::refusal::Refusal;
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::model::ids::CommandId;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::connection::digests::Digests;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::lease::state::LeaseState;
-use crate::replica::output::Output;
-use crate::replica::rules::pair::peer_request::DisconnectMode;
-use crate::replica::settings::{Fencing, PeerSettings, VolumeSettings};
-use crate::replica::state::promotion::Promotion;
-use crate::replica::state::resume::ResumeState;
-use crate::replica::state::{Origin, View};
-use crate::replica::volume::Volumes;
+use crate::Resource;
+use crate::connection::digests::Digests;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::lease::state::LeaseState;
+use crate::output::Output;
+use crate::rules::pair::peer_request::DisconnectMode;
+use crate::settings::{Fencing, PeerSettings, VolumeSettings};
+use crate::state::promotion::Promotion;
+use crate::state::resume::ResumeState;
+use crate::state::{Origin, View};
+use crate::volume::Volumes;
 
 /// Admin commands that still await their reply.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct Commands {
+pub(crate) struct Commands {
     /// The number of handler runs requested so far, from which their IDs are taken.
     pub(super) handlers_run: u64,
-    pub(in crate::replica) promotion: Option<Promotion>,
-    pub(in crate::replica) recheck_promotion: bool,
-    pub(in crate::replica) resume: ResumeState,
+    pub(crate) promotion: Option<Promotion>,
+    pub(crate) recheck_promotion: bool,
+    pub(crate) resume: ResumeState,
     /// The demotion that waits for I/O in flight to finish.
-    pub(in crate::replica) demotion: Option<CommandId>,
+    pub(crate) demotion: Option<CommandId>,
     /// The demotion that proceeds even if clients have the volumes open: their sessions end with the tenure.
-    pub(in crate::replica) demotion_with_open_clients: Option<CommandId>,
+    pub(crate) demotion_with_open_clients: Option<CommandId>,
     /// Finished demotions, each with its number of superblocks not yet durable. With a slow disk, the node may be
     /// demoted again meanwhile.
-    pub(in crate::replica) demoted: Vec<(CommandId, usize)>,
-    pub(in crate::replica) detaching: Vec<(VolumeIndex, CommandId)>,
+    pub(crate) demoted: Vec<(CommandId, usize)>,
+    pub(crate) detaching: Vec<(VolumeIndex, CommandId)>,
     /// `invalidate` commands that wait for the resync of the next connection, by volume.
-    pub(in crate::replica) invalidating: Vec<(VolumeIndex, CommandId)>,
-    pub(in crate::replica) wait_connect: Vec<CommandId>,
-    pub(in crate::replica) wait_sync: Vec<(VolumeIndex, CommandId)>,
+    pub(crate) invalidating: Vec<(VolumeIndex, CommandId)>,
+    pub(crate) wait_connect: Vec<CommandId>,
+    pub(crate) wait_sync: Vec<(VolumeIndex, CommandId)>,
     /// The command that is resolving a split brain.
-    pub(in crate::replica) resolving: Option<CommandId>,
+    pub(crate) resolving: Option<CommandId>,
     down: Option<CommandId>,
     /// Commands that wait for the last writes of a closed connection to finish.
-    pub(in crate::replica) awaiting_drain: Vec<CommandId>,
+    pub(crate) awaiting_drain: Vec<CommandId>,
     /// True if this node has asked a Primary with a fencing policy to agree to the disconnect.
     disconnect_requested: bool,
     /// Peers to disconnect at the end of this event.
-    pub(in crate::replica) disconnect_now: Vec<PeerIndex>,
+    pub(crate) disconnect_now: Vec<PeerIndex>,
     /// Digests for `Adjust` commands that have not arrived yet.
     pub(super) staged_digests: BTreeMap<CommandId, Vec<Digests>>,
 }
 
 impl Commands {
     /// Abandons a command whose caller no longer waits for the reply.
-    pub(in crate::replica) fn cancel(&mut self, id: CommandId) {
+    pub(crate) fn cancel(&mut self, id: CommandId) {
         self.wait_connect.retain(|waiting| *waiting != id);
         self.wait_sync.retain(|(_, waiting)| *waiting != id);
         self.invalidating.retain(|(_, waiting)| *waiting != id);
@@ -68,22 +69,22 @@ impl Commands {
 
     /// True if this detach command is still pending. If the disk is dropped for another reason, the command gets its
     /// reply and must not affect the next disk attached.
-    pub(in crate::replica) fn is_detaching(&self, id: CommandId) -> bool {
+    pub(crate) fn is_detaching(&self, id: CommandId) -> bool {
         self.detaching.iter().any(|(_, waiting)| *waiting == id)
     }
 
-    pub(in crate::replica) fn detaches(&self, volume: VolumeIndex) -> bool {
+    pub(crate) fn detaches(&self, volume: VolumeIndex) -> bool {
         self.detaching.iter().any(|(meant, _)| *meant == volume)
     }
 
     /// Removes a pending detach command. Returns true if it was still pending.
-    pub(in crate::replica) fn forget_detach(&mut self, id: CommandId) -> bool {
+    pub(crate) fn forget_detach(&mut self, id: CommandId) -> bool {
         let before = self.detaching.len();
         self.detaching.retain(|(_, waiting)| *waiting != id);
         self.detaching.len() < before
     }
 
-    pub(in crate::replica) fn begin_down(
+    pub(crate) fn begin_down(
         &mut self,
         out: &mut Output,
         role: Role,
@@ -114,7 +115,7 @@ impl Commands {
 }
 
 impl Resource {
-    pub(in crate::replica) fn on_adjust(
+    pub(crate) fn on_adjust(
         &mut self,
         id: CommandId,
         peers: Vec<PeerSettings>,
@@ -133,12 +134,12 @@ impl Resource {
         result
     }
 
-    pub(in crate::replica) fn disconnect_peer(&mut self, peer: PeerIndex) {
+    pub(crate) fn disconnect_peer(&mut self, peer: PeerIndex) {
         self.end_link(peer, ConnectionState::Disconnecting);
         self.peers[peer].connection.set_reason(Some("disconnected by the operator".into()));
     }
 
-    pub(in crate::replica) fn detach(&mut self, id: CommandId, volume: VolumeIndex, force: bool) {
+    pub(crate) fn detach(&mut self, id: CommandId, volume: VolumeIndex, force: bool) {
         if let Err(refusal) = self.volumes[volume].refuse_without_disk() {
             return self.out.reply_to_command(id, Err(refusal));
         }
@@ -157,7 +158,7 @@ impl Resource {
         for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             let wanted = View { disk: DiskState::Failed, ..view };
-            let checked = crate::replica::state::transition(view, wanted, self.constraints(volume), Origin::Requested);
+            let checked = crate::state::transition(view, wanted, self.constraints(volume), Origin::Requested);
             if let Err(code) = checked {
                 self.commands.forget_detach(id);
                 let message = format!("{}: this is the only UpToDate copy, and it is in use", code.text());
@@ -171,7 +172,7 @@ impl Resource {
         self.begin_close(volume);
     }
 
-    pub(in crate::replica) fn forget_snapshot(&mut self, volume: VolumeIndex) -> Result<(), Refusal> {
+    pub(crate) fn forget_snapshot(&mut self, volume: VolumeIndex) -> Result<(), Refusal> {
         if self.remove_snapshot(volume) {
             return Ok(());
         }
@@ -179,7 +180,7 @@ impl Resource {
         Err(Refusal::configuration(ConfigurationRefusal::InvalidRequest, message))
     }
 
-    pub(in crate::replica) fn set_pause(&mut self, volume: VolumeIndex, pause: bool) -> Result<(), Refusal> {
+    pub(crate) fn set_pause(&mut self, volume: VolumeIndex, pause: bool) -> Result<(), Refusal> {
         for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             if view.user_isp == pause {
@@ -205,7 +206,7 @@ impl Resource {
     }
 
     /// Sets or clears the `resync-after` pause. `held` is true while a resync that must finish first is running.
-    pub(in crate::replica) fn on_resync_order(&mut self, volume: VolumeIndex, held: bool) {
+    pub(crate) fn on_resync_order(&mut self, volume: VolumeIndex, held: bool) {
         for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             self.force_change(volume, peer, View { aftr_isp: held, ..view });
@@ -224,7 +225,7 @@ impl Resource {
             })
     }
 
-    pub(in crate::replica) fn set_suspended(&mut self, suspended: bool) -> Result<(), Refusal> {
+    pub(crate) fn set_suspended(&mut self, suspended: bool) -> Result<(), Refusal> {
         if !suspended && self.lease.awaits_manager() {
             let message = "an in-sync copy was lost, and could be promoted without new writes: I/O resumes automatically \
                  once a majority of the cluster has recorded the loss";
@@ -252,7 +253,7 @@ impl Resource {
     }
 
     /// Advances the pending commands, and replies to those whose condition now holds.
-    pub(in crate::replica) fn settle_commands(&mut self) {
+    pub(crate) fn settle_commands(&mut self) {
         for peer in std::mem::take(&mut self.commands.disconnect_now) {
             self.disconnect_peer(peer);
         }
@@ -358,7 +359,7 @@ impl Resource {
 
 impl Volumes {
     /// The `DeviceInUse` refusal, if a client has any volume open.
-    pub(in crate::replica) fn refuse_while_open(&self) -> Option<Refusal> {
+    pub(crate) fn refuse_while_open(&self) -> Option<Refusal> {
         let volume = self.iter().find(|volume| volume.openers > 0)?;
         let clients =
             if volume.openers == 1 { "1 client has".into() } else { format!("{} clients have", volume.openers) };

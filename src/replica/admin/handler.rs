@@ -7,12 +7,13 @@
 //!
 //! `engine` builds the command and its environment, and `fencing` applies the result of `fence-peer`.
 
+use shimai_model::ids::HandlerId;
+
 use super::command::Commands;
-use crate::model::ids::HandlerId;
-use crate::replica::action::Action;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::output::Output;
-use crate::replica::settings::Settings;
+use crate::action::Action;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::output::Output;
+use crate::settings::Settings;
 
 /// The events for which a handler can be configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -74,13 +75,13 @@ impl Handler {
 }
 
 /// Describes a handler's exit status for a log line.
-pub(in crate::replica) fn describe_exit(exit: Option<u8>) -> String {
+pub(crate) fn describe_exit(exit: Option<u8>) -> String {
     exit.map_or_else(|| "did not exit normally".to_owned(), |code| format!("returned {code}"))
 }
 
 impl Commands {
     /// Requests a run of a handler and returns the run's ID. `None` if the handler is not configured.
-    pub(in crate::replica) fn run_handler(
+    pub(crate) fn run_handler(
         &mut self,
         out: &mut Output,
         settings: &Settings,

@@ -1,12 +1,13 @@
 //! Read-only views of the state, for the simulator's invariant checks and the engine's catalogue.
 
-use crate::bitmap::Bitmap;
-use crate::model::generation_id::GenerationSet;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::index::{Key, KeyedSlab, PeerIndex, VolumeIndex};
-use crate::replica::rules::pair::split_brain::divergence::SplitBrain;
-use crate::replica::undo::snapshot::SnapshotView;
+use shimai_bitmap::Bitmap;
+use shimai_model::generation_id::GenerationSet;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
+use crate::Resource;
+use crate::index::{Key, KeyedSlab, PeerIndex, VolumeIndex};
+use crate::rules::pair::split_brain::divergence::SplitBrain;
+use crate::undo::snapshot::SnapshotView;
 
 /// Facts about one volume.
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +72,7 @@ impl Resource {
 
     /// The in-memory superblock of a volume's disk. `None` without a disk.
     #[must_use]
-    pub fn superblock(&self, volume: usize) -> Option<&crate::metadata::superblock::Superblock> {
+    pub fn superblock(&self, volume: usize) -> Option<&shimai_metadata::superblock::Superblock> {
         let volume = VolumeIndex(volume);
         self.volumes[volume].disk.as_ref().map(|disk| &disk.superblock)
     }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
 
 /// Why a command was not carried out.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,15 +25,17 @@ pub enum Code {
 }
 
 impl Refusal {
-    pub(in crate::replica) fn state(code: StateRefusal, sentence: impl Into<String>) -> Self {
+    pub(crate) fn state(code: StateRefusal, sentence: impl Into<String>) -> Self {
         Self { code: Code::State(code), sentence: sentence.into(), next: None }
     }
 
-    pub(crate) fn configuration(code: ConfigurationRefusal, sentence: impl Into<String>) -> Self {
+    #[doc(hidden)]
+    pub fn configuration(code: ConfigurationRefusal, sentence: impl Into<String>) -> Self {
         Self { code: Code::Configuration(code), sentence: sentence.into(), next: None }
     }
 
-    pub(crate) fn next(mut self, command: impl Into<String>) -> Self {
+    #[doc(hidden)]
+    pub fn next(mut self, command: impl Into<String>) -> Self {
         self.next = Some(command.into());
         self
     }

@@ -2,37 +2,39 @@
 
 use std::collections::BTreeSet;
 
-use crate::control::causes::Causes;
-use crate::control::status::{
+use shimai_control::causes::Causes;
+use shimai_control::status::{
     Parting, PeerStatus, PeerVolumeStatus, ResourceStatus, ResyncSuspended, Suspended, VolumeStatus,
 };
-use crate::control::vitals::{MAP_CELLS, Vitals, VolumeVitals};
-use crate::model::state::{ConnectionState, DiskState};
-use crate::model::time::Instant;
-use crate::model::units::BlockIndex;
-use crate::replica::Resource;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::peer::Peer;
-use crate::replica::request::state::RequestState;
-use crate::replica::resync::progress::BLOCK_KIB;
-use crate::replica::settings::Fencing;
-use crate::replica::volume::Volume;
-use crate::wire::packet::ReplicationProtocol;
+use shimai_control::vitals::{MAP_CELLS, Vitals, VolumeVitals};
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_model::time::Instant;
+use shimai_model::units::BlockIndex;
+use shimai_wire::packet::ReplicationProtocol;
+
+use crate::Resource;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::peer::Peer;
+use crate::request::state::RequestState;
+use crate::resync::progress::BLOCK_KIB;
+use crate::settings::Fencing;
+use crate::volume::Volume;
 
 /// The data socket backlog above which the link is reported as congested: one request of the largest size.
 const CONGESTED_BYTES: u64 = 1 << 20;
 
 /// The fields of a volume whose changes are reported to the cluster. Cheap enough to read after every event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct VolumeCondition {
+#[doc(hidden)]
+pub struct VolumeCondition {
     disk: DiskState,
     /// The connection state with each peer, in five bits each.
     connections: u64,
     sectors: u64,
     is_suspended: bool,
-    pub(crate) is_split_brain: bool,
+    pub is_split_brain: bool,
     /// When a verify of every block last ended.
-    pub(crate) verified: Option<Instant>,
+    pub verified: Option<Instant>,
     verify_of_copies: Option<(bool, bool)>,
     /// The number of bad blocks, and `Healing::condition`.
     checksums: Option<(usize, [u64; 4])>,
@@ -40,7 +42,8 @@ pub(crate) struct VolumeCondition {
 
 impl Resource {
     /// The condition of each volume.
-    pub(crate) fn conditions(&self) -> impl Iterator<Item = VolumeCondition> {
+    #[doc(hidden)]
+    pub fn conditions(&self) -> impl Iterator<Item = VolumeCondition> {
         self.volumes.entries().map(|(index, volume)| VolumeCondition {
             disk: volume.disk_state,
             connections: self
@@ -57,7 +60,8 @@ impl Resource {
     }
 
     /// The rules, and the causes of the reasons in [`Self::status`].
-    pub(crate) fn causes(&self) -> Causes {
+    #[doc(hidden)]
+    pub fn causes(&self) -> Causes {
         let of_peer = |peer: &Peer| Some((peer.settings.name.clone(), peer.connection.reason()?.cause()));
         let of_disk = |volume: &Volume| Some((volume.settings.number.0, volume.detach_reason()?.0));
         Causes {
@@ -227,7 +231,7 @@ impl RequestState {
 
 impl Volume {
     /// True if the volume is intentionally diskless on this node.
-    pub(in crate::replica) fn is_client(&self) -> bool {
+    pub(crate) fn is_client(&self) -> bool {
         self.settings.backing_device.is_none() && self.disk_state == DiskState::Diskless
     }
 }

@@ -1,10 +1,11 @@
 //! The state of a resource as it is reported to the cluster manager.
 
-use crate::generation;
-use crate::model::generation_id::GenerationId;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::index::VolumeIndex;
+use shimai_generation as generation;
+use shimai_model::generation_id::GenerationId;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
+use crate::Resource;
+use crate::index::VolumeIndex;
 
 /// The state of a resource as reported to the cluster manager.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,7 +54,8 @@ impl Resource {
     }
 
     /// Whether `tenure_facts` would return these facts. It does not allocate.
-    pub(crate) fn has_tenure_facts(&self, facts: &TenureFacts) -> bool {
+    #[doc(hidden)]
+    pub fn has_tenure_facts(&self, facts: &TenureFacts) -> bool {
         let TenureFacts { is_primary, volumes } = facts;
         *is_primary == (self.role == Role::Primary)
             && volumes.len() == self.volumes.len()

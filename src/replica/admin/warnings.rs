@@ -2,22 +2,24 @@
 
 use std::time::Duration;
 
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_model::time::Instant;
+
 use super::why::{Explanation, checksums};
-use crate::model::state::{ConnectionState, DiskState};
-use crate::model::time::Instant;
-use crate::replica::Resource;
-use crate::replica::index::VolumeIndex;
-use crate::replica::peer::Peer;
-use crate::replica::settings::Settings;
-use crate::replica::state::View;
-use crate::replica::volume::Volume;
+use crate::Resource;
+use crate::index::VolumeIndex;
+use crate::peer::Peer;
+use crate::settings::Settings;
+use crate::state::View;
+use crate::volume::Volume;
 
 /// The steps before a resync count as stalled after this long without progress.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 impl Resource {
     /// The warnings about one volume. Those about the whole resource are given for the first volume.
-    pub(crate) fn warnings(&self, now: Instant, volume: usize) -> Vec<Explanation> {
+    #[doc(hidden)]
+    pub fn warnings(&self, now: Instant, volume: usize) -> Vec<Explanation> {
         let volume = VolumeIndex(volume);
         let of_peer = |peer| {
             [

@@ -14,13 +14,14 @@ mod connection;
 mod disk;
 mod replication;
 
+use shimai_control::causes::{Causes, DisconnectCause};
+use shimai_control::copies::CopyStatus;
+use shimai_control::status::{PeerStatus, ResourceStatus};
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
 use self::connection::{connection, unannounced_volumes};
 use self::disk::{disk, restore_data_command};
 use self::replication::replication;
-use crate::control::causes::{Causes, DisconnectCause};
-use crate::control::copies::CopyStatus;
-use crate::control::status::{PeerStatus, ResourceStatus};
-use crate::model::state::{ConnectionState, DiskState, Role};
 
 /// One problem with a resource, with its cause and remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,11 +45,8 @@ pub fn explain(status: &ResourceStatus) -> Vec<Explanation> {
 }
 
 /// As [`explain`], with the causes that the replica has reported, and the `copies` of a multi-copy resource.
-pub(crate) fn explain_with_causes(
-    status: &ResourceStatus,
-    causes: &Causes,
-    copies: Option<&CopyStatus>,
-) -> Vec<Explanation> {
+#[doc(hidden)]
+pub fn explain_with_causes(status: &ResourceStatus, causes: &Causes, copies: Option<&CopyStatus>) -> Vec<Explanation> {
     let is_multi_copy = copies.is_some() || causes.is_multi_copy;
     // Without the cluster's record of the copies, no host connects and none is promoted.
     let is_recorded = copies.is_none_or(|copies| !copies.copies.is_empty());

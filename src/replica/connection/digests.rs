@@ -4,19 +4,20 @@
 //! is derived from the settings unless the owner supplies it.
 
 use bytes::Bytes;
+use shimai_wire::auth::Hash;
 
-use crate::replica::settings::PeerSettings;
-use crate::wire::auth::Hash;
+use crate::settings::PeerSettings;
 
 /// A hash function under its configured name. Peers compare the name, so `crc32c-intel` must be sent as written.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct NamedHash {
-    pub(crate) name: String,
+#[doc(hidden)]
+pub struct NamedHash {
+    pub name: String,
     pub(crate) hash: Hash,
 }
 
 impl NamedHash {
-    pub(crate) fn from_name(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Some(Self { hash: Hash::from_name(name)?, name: name.to_owned() })
     }
 
@@ -28,25 +29,26 @@ impl NamedHash {
 
 /// The hash functions of the connection to one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Digests {
+#[doc(hidden)]
+pub struct Digests {
     /// The hash and the secret that authenticate the peer (`cram-hmac-alg` and `shared-secret`).
-    pub(crate) authentication: Option<(Hash, Vec<u8>)>,
+    pub authentication: Option<(Hash, Vec<u8>)>,
     /// The hash that protects data packets in transit (`data-integrity-alg`).
-    pub(crate) integrity: Option<NamedHash>,
+    pub integrity: Option<NamedHash>,
     /// The hash with which a resync skips equal blocks (`csums-alg`).
-    pub(crate) csums: Option<NamedHash>,
+    pub csums: Option<NamedHash>,
 }
 
 impl Digests {
     /// The `data-integrity-alg` digest for an outgoing payload. Empty if the connection uses none.
-    pub(in crate::replica) fn of_payload(&self, version: u32, payload: &Bytes) -> Bytes {
+    pub(crate) fn of_payload(&self, version: u32, payload: &Bytes) -> Bytes {
         match &self.integrity {
             Some(integrity) if version >= 87 => integrity.hash.digest(payload),
             _ => Bytes::new(),
         }
     }
 
-    pub(crate) fn of(settings: &PeerSettings) -> Self {
+    pub fn of(settings: &PeerSettings) -> Self {
         Self {
             authentication: settings.authentication.clone().map(|(algorithm, secret)| (algorithm.into(), secret)),
             integrity: settings.integrity.and_then(|algorithm| NamedHash::from_name(algorithm.name())),

@@ -18,15 +18,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai_model::ids::{SocketId, VolumeNumber};
+use shimai_model::time::Instant;
+use shimai_wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, PacketReader, Stream};
+use shimai_wire::packet::Packet;
 
-use crate::model::ids::{SocketId, VolumeNumber};
-use crate::model::time::Instant;
-use crate::replica::action::{Action, Closing};
-use crate::replica::index::PeerIndex;
-use crate::replica::output::Output;
-use crate::replica::settings::PeerSettings;
-use crate::wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, PacketReader, Stream};
-use crate::wire::packet::Packet;
+use crate::action::{Action, Closing};
+use crate::index::PeerIndex;
+use crate::output::Output;
+use crate::settings::PeerSettings;
 
 /// Accepted sockets that may wait for identification: a peer needs two, one more for each of a few crossed attempts.
 const UNIDENTIFIED_MAX: usize = 8;
@@ -35,13 +35,13 @@ const META_DIAL_DELAY: Duration = Duration::from_millis(150);
 
 /// The configured timeouts for establishing a connection.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct Timeouts {
+pub(crate) struct Timeouts {
     connect_interval: Duration,
     first_packet: Duration,
 }
 
 impl Timeouts {
-    pub(in crate::replica) fn of(settings: &PeerSettings) -> Self {
+    pub(crate) fn of(settings: &PeerSettings) -> Self {
         Self { connect_interval: settings.connect_interval, first_packet: 4 * settings.ping_timeout }
     }
 }
@@ -56,20 +56,20 @@ struct StreamSocket {
 
 /// The two established sockets of a connection, with their packet readers.
 #[derive(Debug)]
-pub(in crate::replica) struct Pair {
-    pub(in crate::replica) data: SocketId,
-    pub(in crate::replica) meta: SocketId,
-    pub(in crate::replica) data_reader: PacketReader,
-    pub(in crate::replica) meta_reader: PacketReader,
+pub(crate) struct Pair {
+    pub(crate) data: SocketId,
+    pub(crate) meta: SocketId,
+    pub(crate) data_reader: PacketReader,
+    pub(crate) meta_reader: PacketReader,
     /// The peer dialled the data stream.
-    pub(in crate::replica) data_accepted: bool,
+    pub(crate) data_accepted: bool,
     /// The resolve-conflicts flag: true if this node accepted meta. Ties are decided against this node.
-    pub(in crate::replica) resolves_conflicts: bool,
+    pub(crate) resolves_conflicts: bool,
 }
 
 /// A socket action that `Establish` asks its caller to perform.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Step {
+pub(crate) enum Step {
     Dial,
     /// Send "initial data" or "initial meta".
     SendInitial(SocketId, Stream),
@@ -86,7 +86,7 @@ struct Unidentified {
 
 /// The state machine that establishes the two sockets to one peer.
 #[derive(Debug)]
-pub(in crate::replica) struct Establish {
+pub(crate) struct Establish {
     times: Timeouts,
     address_is_lower: bool,
     data: Option<StreamSocket>,
@@ -103,7 +103,7 @@ pub(in crate::replica) struct Establish {
 
 impl Establish {
     /// Starts establishing a connection, with the first dial after `pause`.
-    pub(in crate::replica) fn begin(now: Instant, pause: Duration, times: Timeouts, address_is_lower: bool) -> Self {
+    pub(crate) fn begin(now: Instant, pause: Duration, times: Timeouts, address_is_lower: bool) -> Self {
         Self {
             times,
             address_is_lower,
@@ -118,18 +118,18 @@ impl Establish {
     }
 
     /// Starts establishing a connection from accepted sockets only, without dialling.
-    pub(in crate::replica) fn begin_accepting(now: Instant, times: Timeouts) -> Self {
+    pub(crate) fn begin_accepting(now: Instant, times: Timeouts) -> Self {
         Self { dial_at: None, only_accepts: true, ..Self::begin(now, Duration::ZERO, times, false) }
     }
 
-    pub(in crate::replica) fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let unidentified = self.unidentified.iter().map(|candidate| candidate.deadline).min();
         // A dial in progress must finish before the next one is due.
         let dial_at = self.dial_at.filter(|_| !self.dialling && !self.only_accepts);
         [dial_at, unidentified].into_iter().flatten().min()
     }
 
-    pub(in crate::replica) fn on_timer(&mut self, now: Instant, steps: &mut Vec<Step>) {
+    pub(crate) fn on_timer(&mut self, now: Instant, steps: &mut Vec<Step>) {
         if self.dial_at.is_some_and(|at| at <= now) && !self.dialling && !self.only_accepts {
             self.dial(steps);
         }
@@ -148,7 +148,7 @@ impl Establish {
         steps.push(Step::Dial);
     }
 
-    pub(in crate::replica) fn on_dialled(&mut self, now: Instant, socket: SocketId, steps: &mut Vec<Step>) {
+    pub(crate) fn on_dialled(&mut self, now: Instant, socket: SocketId, steps: &mut Vec<Step>) {
         self.dialling = false;
         let end = |stream| Some(StreamSocket { socket, reader: PacketReader::new(stream), accepted: false });
         if let Some(until) = self.hold_off.filter(|until| *until > now && self.data.is_none()) {
@@ -169,7 +169,7 @@ impl Establish {
         }
     }
 
-    pub(in crate::replica) fn on_dial_failed(&mut self, now: Instant, jitter: u64) {
+    pub(crate) fn on_dial_failed(&mut self, now: Instant, jitter: u64) {
         self.dialling = false;
         // Vary the interval by up to a seventh, so that two nodes do not retry in lockstep.
         let seventh = self.times.connect_interval.as_millis() as u64 / 7;
@@ -182,7 +182,7 @@ impl Establish {
         self.dial_at = self.dial_at.map(|planned| planned.min(at));
     }
 
-    pub(in crate::replica) fn on_accepted(&mut self, now: Instant, socket: SocketId, steps: &mut Vec<Step>) {
+    pub(crate) fn on_accepted(&mut self, now: Instant, socket: SocketId, steps: &mut Vec<Step>) {
         if self.unidentified.len() == UNIDENTIFIED_MAX {
             steps.push(Step::Close(socket));
             return;
@@ -192,13 +192,7 @@ impl Establish {
     }
 
     /// Buffers bytes received on a socket, and identifies an accepted socket by its first packet.
-    pub(in crate::replica) fn on_received(
-        &mut self,
-        now: Instant,
-        socket: SocketId,
-        bytes: Bytes,
-        steps: &mut Vec<Step>,
-    ) {
+    pub(crate) fn on_received(&mut self, now: Instant, socket: SocketId, bytes: Bytes, steps: &mut Vec<Step>) {
         if let Some(end) = [&mut self.data, &mut self.meta].into_iter().flatten().find(|end| end.socket == socket) {
             end.reader.push(bytes);
             return;
@@ -246,7 +240,7 @@ impl Establish {
     }
 
     /// Handles a closed socket. Returns true if it belonged to this connection attempt.
-    pub(in crate::replica) fn on_closed(&mut self, now: Instant, socket: SocketId, steps: &mut Vec<Step>) -> bool {
+    pub(crate) fn on_closed(&mut self, now: Instant, socket: SocketId, steps: &mut Vec<Step>) -> bool {
         let unidentified = self.unidentified.len();
         self.unidentified.retain(|candidate| candidate.socket != socket);
         let is = |end: &Option<StreamSocket>| end.as_ref().is_some_and(|end| end.socket == socket);
@@ -271,12 +265,12 @@ impl Establish {
     }
 
     /// True once both sockets exist.
-    pub(in crate::replica) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.data.is_some() && self.meta.is_some()
     }
 
     /// Returns the completed socket pair and closes all unused sockets.
-    pub(in crate::replica) fn finish(mut self, steps: &mut Vec<Step>) -> Pair {
+    pub(crate) fn finish(mut self, steps: &mut Vec<Step>) -> Pair {
         let data = self.data.take().expect("asked when complete");
         let meta = self.meta.take().expect("asked when complete");
         steps.extend(self.unidentified.iter().map(|candidate| Step::Close(candidate.socket)));
@@ -291,18 +285,14 @@ impl Establish {
     }
 
     /// Closes all sockets of this connection attempt.
-    pub(in crate::replica) fn abandon(self, steps: &mut Vec<Step>) {
+    pub(crate) fn abandon(self, steps: &mut Vec<Step>) {
         let ends = [self.data, self.meta].into_iter().flatten().map(|end| end.socket);
         steps.extend(ends.chain(self.unidentified.into_iter().map(|candidate| candidate.socket)).map(Step::Close));
     }
 }
 
 /// Runs one call of an [`Establish`] with the current time, and turns its steps into actions.
-pub(in crate::replica) fn perform<T>(
-    out: &mut Output,
-    peer: PeerIndex,
-    call: impl FnOnce(Instant, &mut Vec<Step>) -> T,
-) -> T {
+pub(crate) fn perform<T>(out: &mut Output, peer: PeerIndex, call: impl FnOnce(Instant, &mut Vec<Step>) -> T) -> T {
     let mut steps = Vec::new();
     let result = call(out.now, &mut steps);
     for step in steps {

@@ -9,35 +9,36 @@
 //! that must be equal ends in StandAlone, with a log line that names the option.
 
 use bytes::Bytes;
+use shimai_control::causes::DisconnectCause;
+use shimai_model::member::{Incarnation, Introduction};
+use shimai_wire::auth::{Hash, equal};
+use shimai_wire::framing::{Features, PROTOCOL_MIN, Stream};
+use shimai_wire::packet::{AfterSplitBrain, ConnectionFeatures, Packet, Protocol, ResolutionField};
 
 use super::Failure;
 use super::digests::{Digests, NamedHash};
 use super::link::{Link, Phase};
 use super::state::Connection;
-use crate::control::causes::DisconnectCause;
-use crate::model::member::{Incarnation, Introduction};
-use crate::replica::output::Output;
-use crate::replica::random::Random;
-use crate::replica::settings::PeerSettings;
-use crate::wire::auth::{Hash, equal};
-use crate::wire::framing::{Features, PROTOCOL_MIN, Stream};
-use crate::wire::packet::{AfterSplitBrain, ConnectionFeatures, Packet, Protocol, ResolutionField};
+use crate::connection::reason::DisconnectReason;
+use crate::output::Output;
+use crate::random::Random;
+use crate::settings::PeerSettings;
 
 /// The services and facts for one handshake packet.
 #[derive(Debug)]
-pub(in crate::replica) struct Context<'a> {
-    pub(in crate::replica) out: &'a mut Output,
-    pub(in crate::replica) random: &'a mut Random,
-    pub(in crate::replica) digests: &'a Digests,
-    pub(in crate::replica) own_features: ConnectionFeatures,
+pub(crate) struct Context<'a> {
+    pub(crate) out: &'a mut Output,
+    pub(crate) random: &'a mut Random,
+    pub(crate) digests: &'a Digests,
+    pub(crate) own_features: ConnectionFeatures,
     /// The number of the resource's volumes.
-    pub(in crate::replica) volumes: usize,
+    pub(crate) volumes: usize,
 }
 
 /// What the resource must do after a handshake packet.
 #[derive(Debug)]
 #[must_use]
-pub(in crate::replica) enum Outcome {
+pub(crate) enum Outcome {
     /// The caller has nothing more to do.
     Continue,
     /// The peer has authenticated, or need not: call [`Link::send_options`], and announce the volumes.
@@ -49,7 +50,7 @@ pub(in crate::replica) enum Outcome {
 }
 
 /// The protocol versions and features that this node offers.
-pub(in crate::replica) fn own_features(settings: &PeerSettings, is_managed: bool) -> ConnectionFeatures {
+pub(crate) fn own_features(settings: &PeerSettings, is_managed: bool) -> ConnectionFeatures {
     let protocol_max = settings.version_max;
     let managed = if is_managed { Features::GRANTS } else { Features::NONE };
     let packed = if settings.compresses_resync { Features::LZ4 } else { Features::NONE };
@@ -63,7 +64,7 @@ pub(in crate::replica) fn own_features(settings: &PeerSettings, is_managed: bool
 }
 
 /// The local connection options. `word` is the split-brain resolution field.
-pub(in crate::replica) fn own_protocol(
+pub(crate) fn own_protocol(
     settings: &PeerSettings,
     digests: &Digests,
     discard_my_data: bool,
@@ -105,13 +106,13 @@ fn differing_option(own: &Protocol, theirs: &Protocol, version: u32) -> Option<&
 
 impl Link {
     /// Sends the first packet of the handshake.
-    pub(in crate::replica) fn begin_handshake(&mut self, out: &mut Output, own: ConnectionFeatures) {
+    pub(crate) fn begin_handshake(&mut self, out: &mut Output, own: ConnectionFeatures) {
         self.send_connection(out, Stream::Data, &Packet::ConnectionFeatures(own));
         debug_assert!(self.version < PROTOCOL_MIN, "nothing is agreed yet");
     }
 
     /// True if the remote end must authenticate and has not done so yet.
-    pub(in crate::replica) fn awaits_authentication(&self, digests: &Digests) -> bool {
+    pub(crate) fn awaits_authentication(&self, digests: &Digests) -> bool {
         match self.phase {
             Phase::Features => digests.authentication.is_some(),
             Phase::Challenge(_) | Phase::Response(_) => true,
@@ -120,7 +121,7 @@ impl Link {
     }
 
     /// Handles a data stream packet that arrives before the link is up.
-    pub(in crate::replica) fn on_handshake_packet(
+    pub(crate) fn on_handshake_packet(
         &mut self,
         context: &mut Context<'_>,
         packet: Packet,
@@ -134,17 +135,18 @@ impl Link {
             (Phase::Cluster, Packet::Introduction(theirs)) => Ok(Outcome::ClusterHandshake(theirs)),
             (Phase::Challenge(_), other) => {
                 let reason = format!("expected AuthChallenge packet, received: {}", name(&other));
-                Err(Failure::Refused(
-                    DisconnectCause::Authentication.with(format!("{reason}; is cram-hmac-alg set on both nodes?")),
-                ))
+                Err(Failure::Refused(DisconnectReason::new(
+                    DisconnectCause::Authentication,
+                    format!("{reason}; is cram-hmac-alg set on both nodes?"),
+                )))
             }
-            (Phase::Response(_), other) => Err(Failure::protocol_error(
-                DisconnectCause::Authentication
-                    .with(format!("expected AuthResponse packet, received: {}", name(&other))),
-            )),
+            (Phase::Response(_), other) => Err(Failure::protocol_error(DisconnectReason::new(
+                DisconnectCause::Authentication,
+                format!("expected AuthResponse packet, received: {}", name(&other)),
+            ))),
             (Phase::Protocol, Packet::AuthChallenge(_)) => {
                 let reason = "the peer requires authentication, but cram-hmac-alg is not set on this node";
-                Err(Failure::OptionMismatch(DisconnectCause::Authentication.with(reason)))
+                Err(Failure::OptionMismatch(DisconnectReason::new(DisconnectCause::Authentication, reason)))
             }
             (_, other) => Err(Failure::protocol_error(format!("unexpected {} during the handshake", name(&other)))),
         }
@@ -159,7 +161,7 @@ impl Link {
         if version < 100 && context.volumes > 1 {
             let reason =
                 format!("protocol version {version} supports one volume, but this resource has {}", context.volumes);
-            return Err(Failure::Refused(DisconnectCause::ProtocolVersion.with(reason)));
+            return Err(Failure::Refused(DisconnectReason::new(DisconnectCause::ProtocolVersion, reason)));
         }
         if context.digests.authentication.is_none() {
             return Ok(Outcome::Authenticated);
@@ -171,7 +173,10 @@ impl Link {
 
     fn on_challenge(&mut self, context: &mut Context<'_>, own: [u8; 64], theirs: &Bytes) -> Result<Outcome, Failure> {
         if equal(&own, theirs) {
-            return Err(Failure::Refused(DisconnectCause::Authentication.with("Peer presented the same challenge!")));
+            return Err(Failure::Refused(DisconnectReason::new(
+                DisconnectCause::Authentication,
+                "Peer presented the same challenge!",
+            )));
         }
         let (algorithm, secret) = context.digests.authentication.as_ref().expect("or no challenge is expected");
         self.send_connection(context.out, Stream::Data, &Packet::AuthResponse(algorithm.hmac(secret, theirs).into()));
@@ -180,16 +185,16 @@ impl Link {
     }
 
     /// Sends the local connection options to an authenticated peer.
-    pub(in crate::replica) fn send_options(&mut self, out: &mut Output, own: Protocol) {
+    pub(crate) fn send_options(&mut self, out: &mut Output, own: Protocol) {
         self.phase = Phase::Protocol;
         self.send_connection(out, Stream::Data, &Packet::Protocol(own));
     }
 
     /// Compares the peer's options with the local ones. The link is then up, unless a cluster handshake follows.
-    pub(in crate::replica) fn accept_options(&mut self, own: &Protocol, theirs: Protocol) -> Result<(), Failure> {
+    pub(crate) fn accept_options(&mut self, own: &Protocol, theirs: Protocol) -> Result<(), Failure> {
         if let Some(option) = differing_option(own, &theirs, self.version) {
             let reason = format!("incompatible {option} settings: make `{option}` the same on both nodes");
-            return Err(Failure::OptionMismatch(DisconnectCause::OptionMismatch.with(reason)));
+            return Err(Failure::OptionMismatch(DisconnectReason::new(DisconnectCause::OptionMismatch, reason)));
         }
         self.store_options(theirs);
         self.phase = if self.has_feature(Features::GRANTS) { Phase::Cluster } else { Phase::Up };
@@ -197,20 +202,20 @@ impl Link {
     }
 
     /// Stores the peer's options without comparing them. They apply to everything that it sends from here on.
-    pub(in crate::replica) fn store_options(&mut self, theirs: Protocol) {
+    pub(crate) fn store_options(&mut self, theirs: Protocol) {
         self.data_reader.set_digest_bytes(Hash::from_name(&theirs.integrity_alg).map_or(0, Hash::bytes));
         self.peer_protocol = Some(theirs);
     }
 
     /// Completes the handshake with a cluster member whose daemon has this incarnation.
-    pub(in crate::replica) fn accept_cluster_handshake(&mut self, incarnation: Incarnation) {
+    pub(crate) fn accept_cluster_handshake(&mut self, incarnation: Incarnation) {
         (self.phase, self.incarnation) = (Phase::Up, Some(incarnation));
     }
 }
 
 impl Connection {
     /// Handles P_PROTOCOL_UPDATE.
-    pub(in crate::replica) fn on_protocol_update(&mut self, theirs: Protocol) {
+    pub(crate) fn on_protocol_update(&mut self, theirs: Protocol) {
         self.has_new_options = true;
         let Some(link) = self.link_mut() else { return };
         // Fields that only matter during the handshake keep their original values.
@@ -230,13 +235,13 @@ fn check_response(digests: &Digests, own: &[u8; 64], theirs: &Bytes) -> Result<O
     let expected = algorithm.hmac(secret, own);
     if theirs.len() != expected.len() {
         let reason = "expected AuthResponse payload of wrong size: is cram-hmac-alg the same on both nodes?";
-        return Err(Failure::protocol_error(DisconnectCause::Authentication.with(reason)));
+        return Err(Failure::protocol_error(DisconnectReason::new(DisconnectCause::Authentication, reason)));
     }
     if !equal(&expected, theirs) {
-        return Err(Failure::Refused(
-            DisconnectCause::Authentication
-                .with("Authentication of peer failed: is shared-secret the same on both nodes?"),
-        ));
+        return Err(Failure::Refused(DisconnectReason::new(
+            DisconnectCause::Authentication,
+            "Authentication of peer failed: is shared-secret the same on both nodes?",
+        )));
     }
     Ok(Outcome::Authenticated)
 }

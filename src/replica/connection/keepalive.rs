@@ -10,16 +10,17 @@
 
 use std::time::Duration;
 
+use shimai_model::state::ConnectionState;
+use shimai_model::time::{Instant, earlier};
+use shimai_wire::framing::{PROTOCOL_MIN, Stream};
+use shimai_wire::packet::Packet;
+
 use super::Failure;
 use super::link::Link;
-use crate::model::state::ConnectionState;
-use crate::model::time::{Instant, earlier};
-use crate::replica::index::ReadPieceKey;
-use crate::replica::output::Output;
-use crate::replica::progress::meter::Peak;
-use crate::replica::settings::PeerSettings;
-use crate::wire::framing::{PROTOCOL_MIN, Stream};
-use crate::wire::packet::Packet;
+use crate::index::ReadPieceKey;
+use crate::output::Output;
+use crate::progress::meter::Peak;
+use crate::settings::PeerSettings;
 
 /// The automatic `ping-timeout`. It outlasts a deep queue, and delays no write: `progress` watches a link that has work.
 const AUTOMATIC_PING_TIMEOUT: Duration = Duration::from_secs(3);
@@ -60,14 +61,14 @@ impl Keepalive {
 impl Link {
     /// Sends a ping and returns its number. Once it is acknowledged, the peer has read all earlier packets on the meta
     /// stream, and this node has read all that the peer sent there before the ack.
-    pub(in crate::replica) fn numbered_ping(&mut self, out: &mut Output) -> u64 {
+    pub(crate) fn numbered_ping(&mut self, out: &mut Output) -> u64 {
         self.keepalive.pings += 1;
         self.send_connection(out, Stream::Meta, &Packet::Ping);
         self.keepalive.pings
     }
 
     /// Sends a keepalive ping and starts its timeout.
-    pub(in crate::replica) fn ping(&mut self, out: &mut Output) {
+    pub(crate) fn ping(&mut self, out: &mut Output) {
         let timeout = AUTOMATIC_PING_TIMEOUT + 3 * self.keepalive.round_trip.at(out.now);
         self.keepalive.automatic_timeout = (out.automatic.ping && self.has_progress()).then_some(timeout);
         self.keepalive.ping_sent = Some(out.now);
@@ -82,7 +83,7 @@ impl Link {
         }
     }
 
-    pub(in crate::replica) fn on_ping_ack(&mut self, now: Instant) {
+    pub(crate) fn on_ping_ack(&mut self, now: Instant) {
         let keepalive = &mut self.keepalive;
         keepalive.ping_sent = None;
         // An unsolicited PingAck does not count.
@@ -93,7 +94,7 @@ impl Link {
     }
 
     /// The number of the last acknowledged ping.
-    pub(in crate::replica) fn pings_acked(&self) -> u64 {
+    pub(crate) fn pings_acked(&self) -> u64 {
         self.keepalive.pings_acked
     }
 }
@@ -101,12 +102,12 @@ impl Link {
 /// Timeouts. `awaited_since` is the start of the oldest wait for the peer that the link does not track itself.
 impl Link {
     /// Starts the `ko-count` timer of a read piece that is requested from the peer.
-    pub(in crate::replica) fn begin_read(&mut self, since: Instant, piece: ReadPieceKey) {
+    pub(crate) fn begin_read(&mut self, since: Instant, piece: ReadPieceKey) {
         self.open_reads.insert((since, piece));
     }
 
     /// Stops the `ko-count` timer of a read piece that was requested from the peer at `since`.
-    pub(in crate::replica) fn end_read(&mut self, since: Instant, piece: ReadPieceKey) {
+    pub(crate) fn end_read(&mut self, since: Instant, piece: ReadPieceKey) {
         self.open_reads.remove(&(since, piece));
     }
 
@@ -116,7 +117,7 @@ impl Link {
         self.keepalive.opened + 4 * settings.ping_timeout + Duration::from_secs(2)
     }
 
-    pub(in crate::replica) fn ping_deadline(&self, settings: &PeerSettings) -> Instant {
+    pub(crate) fn ping_deadline(&self, settings: &PeerSettings) -> Instant {
         let keepalive = &self.keepalive;
         match keepalive.ping_sent {
             Some(sent) => sent + keepalive.automatic_timeout.unwrap_or(settings.ping_timeout),
@@ -144,7 +145,7 @@ impl Link {
     }
 
     /// The link's next deadline. `lacks_volume` is true if the peer has not announced every volume.
-    pub(in crate::replica) fn next_deadline(
+    pub(crate) fn next_deadline(
         &self,
         now: Instant,
         settings: &PeerSettings,
@@ -162,7 +163,7 @@ impl Link {
     }
 
     /// Checks the timeouts, and sends a ping if one is due.
-    pub(in crate::replica) fn on_timer(
+    pub(crate) fn on_timer(
         &mut self,
         out: &mut Output,
         settings: &PeerSettings,
@@ -187,11 +188,7 @@ impl Link {
     }
 
     /// Sends a ping if one is due, and fails if the last one has timed out.
-    pub(in crate::replica) fn on_ping_timer(
-        &mut self,
-        out: &mut Output,
-        settings: &PeerSettings,
-    ) -> Result<(), Failure> {
+    pub(crate) fn on_ping_timer(&mut self, out: &mut Output, settings: &PeerSettings) -> Result<(), Failure> {
         if self.ping_deadline(settings) <= out.now {
             match self.keepalive.ping_sent {
                 Some(sent) if self.keepalive.last_received < sent => {

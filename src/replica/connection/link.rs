@@ -2,24 +2,25 @@
 
 use std::collections::BTreeSet;
 
+use shimai_model::ids::SocketId;
+use shimai_model::member::Incarnation;
+use shimai_model::state::ConnectionState;
+use shimai_model::time::Instant;
+use shimai_wire::extension::EXTENSION_VERSION_MIN;
+use shimai_wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, PacketReader};
+use shimai_wire::packet::Protocol;
+
 use super::Failure;
 use super::establish::Pair;
 use super::keepalive::Keepalive;
 use super::reader::DeferredWrite;
 use super::sender::{INITIAL_PACKET_BYTES, SendQueue};
 use super::traffic::Traffic;
-use crate::model::ids::SocketId;
-use crate::model::member::Incarnation;
-use crate::model::state::ConnectionState;
-use crate::model::time::Instant;
-use crate::replica::index::ReadPieceKey;
-use crate::wire::extension::EXTENSION_VERSION_MIN;
-use crate::wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, PacketReader};
-use crate::wire::packet::Protocol;
+use crate::index::ReadPieceKey;
 
 /// The handshake phase: which packet is expected next on the data stream.
 #[derive(Debug)]
-pub(in crate::replica) enum Phase {
+pub(crate) enum Phase {
     Features,
     Challenge([u8; 64]),
     Response([u8; 64]),
@@ -32,7 +33,7 @@ pub(in crate::replica) enum Phase {
 
 /// An established connection: both sockets and the parameters negotiated on them.
 #[derive(Debug)]
-pub(in crate::replica) struct Link {
+pub(crate) struct Link {
     pub(super) data: SocketId,
     pub(super) meta: SocketId,
     pub(super) data_reader: PacketReader,
@@ -84,48 +85,48 @@ impl Link {
     }
 
     /// The data socket, which also identifies the link.
-    pub(in crate::replica) fn data_socket(&self) -> SocketId {
+    pub(crate) fn data_socket(&self) -> SocketId {
         self.data
     }
 
     /// True once the handshake packets are done.
     #[inline]
-    pub(in crate::replica) fn is_up(&self) -> bool {
+    pub(crate) fn is_up(&self) -> bool {
         matches!(self.phase, Phase::Up)
     }
 
     /// True if the peer has authenticated and the local connection options have been sent.
-    pub(in crate::replica) fn is_authenticated(&self) -> bool {
+    pub(crate) fn is_authenticated(&self) -> bool {
         matches!(self.phase, Phase::Protocol | Phase::Cluster | Phase::Up)
     }
 
     /// The negotiated protocol version.
-    pub(in crate::replica) fn version(&self) -> u32 {
+    pub(crate) fn version(&self) -> u32 {
         self.version
     }
 
     /// True if both nodes support `feature`.
-    pub(in crate::replica) fn has_feature(&self, feature: Features) -> bool {
+    pub(crate) fn has_feature(&self, feature: Features) -> bool {
         self.features.contains(feature)
     }
 
     /// True if the peer understands the packet that only shimai nodes exchange (`wire::extension`).
-    pub(in crate::replica) fn has_extension(&self) -> bool {
+    pub(crate) fn has_extension(&self) -> bool {
         self.has_feature(Features::REPAIR) && self.version >= EXTENSION_VERSION_MIN
     }
 
     /// The resolve-conflicts flag: this node accepted the meta socket, and ties are decided against it.
-    pub(in crate::replica) fn resolves_conflicts(&self) -> bool {
+    pub(crate) fn resolves_conflicts(&self) -> bool {
         self.resolves_conflicts
     }
 
     /// The peer's options as it sent them.
-    pub(in crate::replica) fn peer_protocol(&self) -> Option<&Protocol> {
+    pub(crate) fn peer_protocol(&self) -> Option<&Protocol> {
         self.peer_protocol.as_ref()
     }
 
     /// The incarnation of the peer's daemon, if it sent a cluster handshake.
-    pub(in crate::replica) fn incarnation(&self) -> Option<Incarnation> {
+    pub(crate) fn incarnation(&self) -> Option<Incarnation> {
         self.incarnation
     }
 }
@@ -133,31 +134,31 @@ impl Link {
 /// The end of a link.
 impl Link {
     /// Records that the peer has announced a disconnect and will close the streams.
-    pub(in crate::replica) fn note_peer_disconnecting(&mut self) {
+    pub(crate) fn note_peer_disconnecting(&mut self) {
         self.is_peer_disconnecting = true;
     }
 
-    pub(in crate::replica) fn is_peer_disconnecting(&self) -> bool {
+    pub(crate) fn is_peer_disconnecting(&self) -> bool {
         self.is_peer_disconnecting
     }
 
     /// Records whether the peer has agreed to outdate its disks on disconnect.
-    pub(in crate::replica) fn set_peer_outdated(&mut self, is_outdated: bool) {
+    pub(crate) fn set_peer_outdated(&mut self, is_outdated: bool) {
         self.peer_is_outdated = is_outdated;
     }
 
     /// Records that a split brain was found, and that the peer must act on the local operator's decision by ending the
     /// connection.
-    pub(in crate::replica) fn await_resolution(&mut self) {
+    pub(crate) fn await_resolution(&mut self) {
         self.awaits_resolution = true;
     }
 
-    pub(in crate::replica) fn awaits_resolution(&self) -> bool {
+    pub(crate) fn awaits_resolution(&self) -> bool {
         self.awaits_resolution
     }
 
     /// The failure that a closed socket means, if it belongs to this link.
-    pub(in crate::replica) fn on_closed(&self, socket: SocketId, reason: &str) -> Option<Failure> {
+    pub(crate) fn on_closed(&self, socket: SocketId, reason: &str) -> Option<Failure> {
         if self.data != socket && self.meta != socket {
             return None;
         }
@@ -171,19 +172,19 @@ impl Link {
 /// Lets tests set up a link that the scripted peer does not negotiate.
 #[cfg(test)]
 impl Link {
-    pub(in crate::replica) fn set_version(&mut self, version: u32) {
+    pub(crate) fn set_version(&mut self, version: u32) {
         self.version = version;
     }
 
-    pub(in crate::replica) fn set_features(&mut self, features: Features) {
+    pub(crate) fn set_features(&mut self, features: Features) {
         self.features = features;
     }
 
-    pub(in crate::replica) fn set_resolves_conflicts(&mut self, flag: bool) {
+    pub(crate) fn set_resolves_conflicts(&mut self, flag: bool) {
         self.resolves_conflicts = flag;
     }
 
-    pub(in crate::replica) fn is_throttled(&self) -> bool {
+    pub(crate) fn is_throttled(&self) -> bool {
         self.is_throttled
     }
 }

@@ -15,7 +15,8 @@
 //! queues packets, `reader` decodes and throttles them, and `keepalive` has the timeouts. `rejoin` tracks a deliberate
 //! reconnect. `traffic` counts what arrives, for the progress checks. `reason` says why a connection ends.
 
-pub(crate) mod digests;
+#[doc(hidden)]
+pub mod digests;
 pub(super) mod establish;
 pub(super) mod handshake;
 mod keepalive;
@@ -33,8 +34,9 @@ mod traffic;
 
 use std::time::Duration;
 
-use crate::model::state::ConnectionState;
-use crate::replica::connection::reason::DisconnectReason;
+use shimai_model::state::ConnectionState;
+
+use crate::connection::reason::DisconnectReason;
 
 /// Pause before the first attempt after a connection was lost, so that the peer has noticed too.
 pub(super) const RECONNECT_PAUSE: Duration = Duration::from_millis(100);

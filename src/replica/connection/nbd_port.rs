@@ -4,8 +4,8 @@
 //! from their first ports, because two daemons on one machine need different first ports.
 
 use super::state::SharedConnectionState;
-use crate::replica::admin::why::Explanation;
-use crate::replica::index::PeerIndex;
+use crate::admin::why::Explanation;
+use crate::index::PeerIndex;
 
 /// The offsets of both nodes. `None`: that node gives the resource no port of its own, or has not sent its offset.
 #[derive(Debug, Default)]
@@ -17,26 +17,23 @@ pub(super) struct NbdPort {
 
 impl SharedConnectionState {
     /// Sets the offset that the handshake sends.
-    pub(in crate::replica) fn set_own_nbd_port(&mut self, offset: Option<u32>) {
+    pub(crate) fn set_own_nbd_port(&mut self, offset: Option<u32>) {
         self.nbd_port.own = offset;
     }
 
     /// Forgets the peer's offset at the start of a handshake, and returns the one to send.
-    pub(in crate::replica) fn begin_nbd_port_exchange(&mut self) -> Option<u32> {
+    pub(crate) fn begin_nbd_port_exchange(&mut self) -> Option<u32> {
         self.nbd_port.peer = None;
         self.nbd_port.own
     }
 
     /// Stores the offset that the peer sent.
-    pub(in crate::replica) fn on_peer_nbd_port(&mut self, peer: PeerIndex, offset: u32) {
+    pub(crate) fn on_peer_nbd_port(&mut self, peer: PeerIndex, offset: u32) {
         self.nbd_port.peer = Some((peer, offset));
     }
 
     /// The warning if the nodes serve this resource on different ports.
-    pub(in crate::replica) fn nbd_port_mismatch<'a>(
-        &self,
-        name_of: impl FnOnce(PeerIndex) -> &'a str,
-    ) -> Option<Explanation> {
+    pub(crate) fn nbd_port_mismatch<'a>(&self, name_of: impl FnOnce(PeerIndex) -> &'a str) -> Option<Explanation> {
         let (own, (peer, theirs)) = self.nbd_port.own.zip(self.nbd_port.peer).filter(|(own, peer)| *own != peer.1)?;
         let name = name_of(peer);
         Some(Explanation {

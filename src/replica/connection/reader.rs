@@ -1,18 +1,18 @@
 //! Decodes the packets that a link receives, and protects this node from a peer that sends faster than it can work.
 
 use bytes::Bytes;
+use shimai_model::ids::{SocketId, VolumeNumber};
+use shimai_model::mutants::Mutant;
+use shimai_model::time::Instant;
+use shimai_model::units::BLOCK_BYTES;
+use shimai_wire::extension::Extension;
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::Packet;
 
 use super::Failure;
 use super::link::Link;
-use crate::model::ids::{SocketId, VolumeNumber};
-use crate::model::mutants::Mutant;
-use crate::model::time::Instant;
-use crate::model::units::BLOCK_BYTES;
-use crate::replica::action::Action;
-use crate::replica::output::Output;
-use crate::wire::extension::Extension;
-use crate::wire::framing::Stream;
-use crate::wire::packet::Packet;
+use crate::action::Action;
+use crate::output::Output;
 
 /// The lower bound, regardless of `max-buffers`, for received write bytes that may wait for the disk. Enough to keep a
 /// disk busy.
@@ -24,31 +24,31 @@ const QUEUED_READS_MAX: u64 = 1 << 16;
 const QUEUED_WRITES_MAX: u64 = 1 << 16;
 /// The hard limit on each of those two packet counts, above which the connection is dropped. It matters when the stream
 /// cannot be throttled because it may carry the packet that ends the wait.
-pub(in crate::replica) const FLOOD_PACKETS: u64 = 1 << 20;
+pub(crate) const FLOOD_PACKETS: u64 = 1 << 20;
 /// The hard limit on received write bytes: twice the largest `max-buffers`, and twice what applications can have in
 /// flight with protocol C.
-pub(in crate::replica) const FLOOD_BYTES: u64 = 1 << 30;
+pub(crate) const FLOOD_BYTES: u64 = 1 << 30;
 
 /// The most bytes queued on the meta stream: 400,000 acknowledgements, far more than a peer has requests open.
-pub(in crate::replica) const META_BACKLOG_MAX: u64 = 16 << 20;
+pub(crate) const META_BACKLOG_MAX: u64 = 16 << 20;
 /// Unsent replies above which a peer that keeps asking is disconnected. Far more than reads and a resync can queue.
 const UNSENT_REPLY_BYTES_MAX: u64 = 256 << 20;
 
 /// The work that was received from a peer and waits for the local disks.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct ReceiveLoad {
+pub(crate) struct ReceiveLoad {
     /// The payload of the writes.
-    pub(in crate::replica) bytes: u64,
+    pub(crate) bytes: u64,
     /// The number of writes and barriers.
-    pub(in crate::replica) writes: u64,
+    pub(crate) writes: u64,
     /// The number of read requests.
-    pub(in crate::replica) reads: u64,
+    pub(crate) reads: u64,
 }
 
 impl ReceiveLoad {
     /// Fails if the load exceeds a hard limit.
     #[inline]
-    pub(in crate::replica) fn check(self) -> Result<(), Failure> {
+    pub(crate) fn check(self) -> Result<(), Failure> {
         if self.bytes > FLOOD_BYTES || self.writes > FLOOD_PACKETS || self.reads > FLOOD_PACKETS {
             return Err(Failure::protocol_error("it sends on and on, and what it has sent cannot be done yet"));
         }
@@ -58,17 +58,17 @@ impl ReceiveLoad {
 
 /// A write that overtook an earlier packet of the meta stream. The data stream behind it waits too.
 #[derive(Debug)]
-pub(in crate::replica) struct DeferredWrite {
+pub(crate) struct DeferredWrite {
     /// When the write arrived from the peer.
-    pub(in crate::replica) since: Instant,
-    pub(in crate::replica) number: VolumeNumber,
-    pub(in crate::replica) packet: Packet,
+    pub(crate) since: Instant,
+    pub(crate) number: VolumeNumber,
+    pub(crate) packet: Packet,
 }
 
 impl Link {
     /// The stream whose bytes arrive on this socket, if it belongs to the link.
     #[inline]
-    pub(in crate::replica) fn stream_of(&self, socket: SocketId) -> Option<Stream> {
+    pub(crate) fn stream_of(&self, socket: SocketId) -> Option<Stream> {
         if self.data == socket || Mutant::AcceptOldConnectionBytes.active() && self.meta != socket {
             return Some(Stream::Data);
         }
@@ -77,7 +77,7 @@ impl Link {
 
     /// Buffers received bytes, which also show that the peer is alive.
     #[inline]
-    pub(in crate::replica) fn on_received(&mut self, now: Instant, stream: Stream, bytes: Bytes) {
+    pub(crate) fn on_received(&mut self, now: Instant, stream: Stream, bytes: Bytes) {
         self.keepalive.last_received = now;
         self.traffic.on_received(stream, bytes.len());
         if stream == Stream::Data { self.data_reader.push(bytes) } else { self.meta_reader.push(bytes) }
@@ -85,10 +85,7 @@ impl Link {
 
     /// The next buffered packet of a stream, unless it is incomplete or behind a deferred write.
     #[inline]
-    pub(in crate::replica) fn next_packet(
-        &mut self,
-        stream: Stream,
-    ) -> Result<Option<(VolumeNumber, Packet)>, Failure> {
+    pub(crate) fn next_packet(&mut self, stream: Stream) -> Result<Option<(VolumeNumber, Packet)>, Failure> {
         if stream == Stream::Data && self.deferred.is_some() {
             return Ok(None);
         }
@@ -103,7 +100,7 @@ impl Link {
 
     /// Decodes the extension packet whose body the data stream's reader has just retained. It is dropped if it was not
     /// negotiated, or if its volume is not configured.
-    pub(in crate::replica) fn take_extension(&mut self, is_volume_known: bool) -> Result<Option<Extension>, Failure> {
+    pub(crate) fn take_extension(&mut self, is_volume_known: bool) -> Result<Option<Extension>, Failure> {
         let Some(body) = self.data_reader.take_extension().filter(|_| self.has_extension()) else {
             return Ok(None);
         };
@@ -119,13 +116,13 @@ impl Link {
     }
 
     /// Holds a write back, and with it the data stream.
-    pub(in crate::replica) fn defer(&mut self, write: DeferredWrite) {
+    pub(crate) fn defer(&mut self, write: DeferredWrite) {
         self.deferred = Some(write);
     }
 
     /// Removes the deferred write, to try it again.
     #[inline]
-    pub(in crate::replica) fn take_deferred(&mut self) -> Option<DeferredWrite> {
+    pub(crate) fn take_deferred(&mut self) -> Option<DeferredWrite> {
         self.deferred.take()
     }
 
@@ -133,7 +130,7 @@ impl Link {
     /// resumes at half the limit. The load drains through the local disks alone, so two throttled nodes cannot deadlock,
     /// unless `needs_more_packets` says otherwise.
     #[inline]
-    pub(in crate::replica) fn must_throttle(
+    pub(crate) fn must_throttle(
         &self,
         load: ReceiveLoad,
         buffers_max: u32,
@@ -147,7 +144,7 @@ impl Link {
     }
 
     /// Stops or resumes reading the data stream.
-    pub(in crate::replica) fn set_throttled(&mut self, out: &mut Output, stop: bool) {
+    pub(crate) fn set_throttled(&mut self, out: &mut Output, stop: bool) {
         if stop != self.is_throttled {
             self.is_throttled = stop;
             out.actions.push(Action::Throttle { socket: self.data, stop });

@@ -2,37 +2,35 @@
 
 use std::fmt;
 
-use crate::control::causes::DisconnectCause;
-use crate::generation::RefuseReason;
-use crate::model::copies::CopyFault;
-use crate::wire::WireError;
+use shimai_control::causes::DisconnectCause;
+use shimai_generation::RefuseReason;
+use shimai_model::copies::CopyFault;
+use shimai_wire::WireError;
 
 /// Why a connection ends. A plain sentence converts to a reason that has no advice of its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::replica) struct DisconnectReason {
+pub(crate) struct DisconnectReason {
     cause: DisconnectCause,
     sentence: String,
 }
 
-impl DisconnectCause {
-    /// This cause, with a sentence that gives the details.
-    pub(in crate::replica) fn with(self, sentence: impl Into<String>) -> DisconnectReason {
-        DisconnectReason { cause: self, sentence: sentence.into() }
-    }
-}
-
 impl DisconnectReason {
+    /// A cause, with a sentence that gives the details.
+    pub(crate) fn new(cause: DisconnectCause, sentence: impl Into<String>) -> Self {
+        Self { cause, sentence: sentence.into() }
+    }
+
     /// This Primary continues without the peer's copy.
-    pub(in crate::replica) fn peer_left_behind(fault: CopyFault) -> Self {
-        DisconnectCause::PeerLeftBehind(fault).with(fault.text())
+    pub(crate) fn peer_left_behind(fault: CopyFault) -> Self {
+        Self::new(DisconnectCause::PeerLeftBehind(fault), fault.text())
     }
 
     /// The Primary continues without this node's copy.
-    pub(in crate::replica) fn left_behind(fault: CopyFault) -> Self {
-        DisconnectCause::LeftBehind(fault).with(fault.own_text())
+    pub(crate) fn left_behind(fault: CopyFault) -> Self {
+        Self::new(DisconnectCause::LeftBehind(fault), fault.own_text())
     }
 
-    pub(in crate::replica) fn cause(&self) -> DisconnectCause {
+    pub(crate) fn cause(&self) -> DisconnectCause {
         self.cause
     }
 }
@@ -45,20 +43,20 @@ impl fmt::Display for DisconnectReason {
 
 impl From<String> for DisconnectReason {
     fn from(sentence: String) -> Self {
-        DisconnectCause::Other.with(sentence)
+        Self::new(DisconnectCause::Other, sentence)
     }
 }
 
 impl From<&str> for DisconnectReason {
     fn from(sentence: &str) -> Self {
-        DisconnectCause::Other.with(sentence)
+        Self::new(DisconnectCause::Other, sentence)
     }
 }
 
 impl From<WireError> for DisconnectReason {
     fn from(error: WireError) -> Self {
         match error {
-            WireError::IncompatibleDialects { .. } => DisconnectCause::ProtocolVersion.with(error.to_string()),
+            WireError::IncompatibleDialects { .. } => Self::new(DisconnectCause::ProtocolVersion, error.to_string()),
             _ => error.to_string().into(),
         }
     }
@@ -76,6 +74,6 @@ impl From<RefuseReason> for DisconnectReason {
             }
             RefuseReason::NeedsProtocol(_) | RefuseReason::DryRun => DisconnectCause::Other,
         };
-        cause.with(reason.to_string())
+        Self::new(cause, reason.to_string())
     }
 }

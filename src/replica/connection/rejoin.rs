@@ -10,10 +10,11 @@
 
 use std::time::Duration;
 
+use shimai_model::generation_id::GenerationId;
+use shimai_model::time::Instant;
+use shimai_wire::packet::Uuids;
+
 use super::state::SharedConnectionState;
-use crate::model::generation_id::GenerationId;
-use crate::model::time::Instant;
-use crate::wire::packet::Uuids;
 
 /// The timeout for the new connection and its handshake.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,36 +30,36 @@ pub(super) struct Rejoin {
 
 impl SharedConnectionState {
     /// Records that this Primary disconnects in order to reconnect.
-    pub(in crate::replica) fn begin_rejoin(&mut self, now: Instant, peer_is_primary: bool) {
+    pub(crate) fn begin_rejoin(&mut self, now: Instant, peer_is_primary: bool) {
         // If several disks fail at once, the first has already ended the connection.
         let peer_was_primary = peer_is_primary || self.rejoin.is_some_and(|rejoin| rejoin.peer_was_primary);
         self.rejoin = Some(Rejoin { deadline: Some(now + REJOIN_TIMEOUT), peer_was_primary });
     }
 
     /// True from `begin_rejoin` until `end_rejoin`, even after the deadline.
-    pub(in crate::replica) fn is_rejoining(&self) -> bool {
+    pub(crate) fn is_rejoining(&self) -> bool {
         self.rejoin.is_some()
     }
 
     /// Ends the rejoin, because the data is reachable again or this node is no longer Primary.
-    pub(in crate::replica) fn end_rejoin(&mut self) {
+    pub(crate) fn end_rejoin(&mut self) {
         self.rejoin = None;
     }
 
     /// True if the reconnecting peer was Primary too, and its generation directly succeeds the `exposed` one.
-    pub(in crate::replica) fn peer_continued_from(&self, exposed: GenerationId, theirs: &Uuids) -> bool {
+    pub(crate) fn peer_continued_from(&self, exposed: GenerationId, theirs: &Uuids) -> bool {
         // A source's bitmap UUID is the resync UUID, so its previous generation is in the history.
         let is_parent = exposed.same_as(theirs.bitmap) || exposed.same_as(theirs.history[0]);
         self.rejoin.is_some_and(|rejoin| rejoin.peer_was_primary) && is_parent
     }
 
     /// The time at which applications stop waiting for the reconnect.
-    pub(in crate::replica) fn rejoin_deadline(&self) -> Option<Instant> {
+    pub(crate) fn rejoin_deadline(&self) -> Option<Instant> {
         self.rejoin.and_then(|rejoin| rejoin.deadline)
     }
 
     /// Stops the wait if its deadline has passed. Returns true if it has just done so.
-    pub(in crate::replica) fn expire_rejoin(&mut self, now: Instant) -> bool {
+    pub(crate) fn expire_rejoin(&mut self, now: Instant) -> bool {
         self.rejoin.as_mut().and_then(|rejoin| rejoin.deadline.take_if(|deadline| *deadline <= now)).is_some()
     }
 }

@@ -3,18 +3,18 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use shimai_model::ids::{SocketId, VolumeNumber};
+use shimai_model::time::Instant;
+use shimai_model::units::SectorRange;
+use shimai_wire::extension::Extension;
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::{BlockAck, BlockId, Packet};
 
 use super::link::Link;
 use super::state::PeerVolumeConnection;
-use crate::model::ids::{SocketId, VolumeNumber};
-use crate::model::time::Instant;
-use crate::model::units::SectorRange;
-use crate::replica::action::Action;
-use crate::replica::index::WriteKey;
-use crate::replica::output::Output;
-use crate::wire::extension::Extension;
-use crate::wire::framing::Stream;
-use crate::wire::packet::{BlockAck, BlockId, Packet};
+use crate::action::Action;
+use crate::index::WriteKey;
+use crate::output::Output;
 
 /// The size of the "initial data" packet: one header in the oldest format.
 pub(super) const INITIAL_PACKET_BYTES: u64 = 8;
@@ -99,23 +99,23 @@ impl SendQueue {
 
 impl Link {
     /// Bytes queued on the data stream that the socket has not accepted yet.
-    pub(in crate::replica) fn backlog(&self) -> u64 {
+    pub(crate) fn backlog(&self) -> u64 {
         self.queue.data_queued - self.queue.data_sent
     }
 
     /// The part of the backlog that consists of replies to the peer's requests.
-    pub(in crate::replica) fn reply_bytes(&self) -> u64 {
+    pub(crate) fn reply_bytes(&self) -> u64 {
         self.queue.reply_bytes
     }
 
     /// Makes `on_sent` report this write once the socket has accepted everything queued so far (protocol A).
-    pub(in crate::replica) fn track_until_sent(&mut self, write: WriteKey) {
+    pub(crate) fn track_until_sent(&mut self, write: WriteKey) {
         self.queue.unsent_writes.push_back((self.queue.data_queued, write));
     }
 
     /// Records that a socket has accepted `total` bytes. For the data socket, returns the tracked writes that are now
     /// sent; for any other, `None`.
-    pub(in crate::replica) fn on_sent(&mut self, now: Instant, socket: SocketId, total: u64) -> Option<Vec<WriteKey>> {
+    pub(crate) fn on_sent(&mut self, now: Instant, socket: SocketId, total: u64) -> Option<Vec<WriteKey>> {
         if socket == self.meta {
             self.queue.meta_sent = total;
             return None;
@@ -125,13 +125,13 @@ impl Link {
 
     /// Simulates a socket that lags behind.
     #[cfg(test)]
-    pub(in crate::replica) fn add_backlog(&mut self, bytes: u64) {
+    pub(crate) fn add_backlog(&mut self, bytes: u64) {
         self.queue.data_queued += bytes;
     }
 
     /// Queues a packet for a volume. The caller then updates the receive throttle.
     #[inline]
-    pub(in crate::replica) fn send(&mut self, out: &mut Output, stream: Stream, number: VolumeNumber, packet: &Packet) {
+    pub(crate) fn send(&mut self, out: &mut Output, stream: Stream, number: VolumeNumber, packet: &Packet) {
         let number = if self.version < 100 { VolumeNumber(0) } else { number };
         let payload = packet.encode(self.version, self.features, number, &mut out.header_buffer);
         let is_reply = matches!(
@@ -145,13 +145,13 @@ impl Link {
     }
 
     /// Queues a packet that belongs to the connection rather than to a volume.
-    pub(in crate::replica) fn send_connection(&mut self, out: &mut Output, stream: Stream, packet: &Packet) {
+    pub(crate) fn send_connection(&mut self, out: &mut Output, stream: Stream, packet: &Packet) {
         packet.encode(self.version, self.features, VolumeNumber(0), &mut out.header_buffer);
         self.enqueue(out, stream, None, false);
     }
 
     /// Queues a packet that only shimai nodes understand, on the data stream.
-    pub(in crate::replica) fn send_extension(&mut self, out: &mut Output, number: VolumeNumber, message: &Extension) {
+    pub(crate) fn send_extension(&mut self, out: &mut Output, number: VolumeNumber, message: &Extension) {
         let payload = message.encode(self.version, number, &mut out.header_buffer);
         self.enqueue(out, Stream::Data, payload, matches!(message, Extension::Repair(..) | Extension::Healing(_)));
     }
@@ -168,25 +168,25 @@ impl Link {
 
 impl PeerVolumeConnection {
     /// Builds an acknowledgement with the next sequence number.
-    pub(in crate::replica) fn block_ack(&mut self, range: SectorRange, block_id: BlockId) -> BlockAck {
+    pub(crate) fn block_ack(&mut self, range: SectorRange, block_id: BlockId) -> BlockAck {
         BlockAck { sector: range.start, block_id, bytes: range.bytes() as u32, sequence: self.next_sequence() }
     }
 }
 
 /// The service that sends one volume's packets to one peer. Without a link, it drops them.
 #[derive(Debug)]
-pub(in crate::replica) struct Sender<'a> {
-    pub(in crate::replica) link: Option<&'a mut Link>,
-    pub(in crate::replica) number: VolumeNumber,
-    pub(in crate::replica) connection: &'a mut PeerVolumeConnection,
+pub(crate) struct Sender<'a> {
+    pub(crate) link: Option<&'a mut Link>,
+    pub(crate) number: VolumeNumber,
+    pub(crate) connection: &'a mut PeerVolumeConnection,
     /// Whether the data stream must be throttled, which `send` applies after each packet. It was computed when the
     /// service was borrowed, so code that changes the amount of waiting peer I/O before it sends must update it.
-    pub(in crate::replica) must_throttle: bool,
+    pub(crate) must_throttle: bool,
 }
 
 impl Sender<'_> {
     /// Queues a packet for the volume.
-    pub(in crate::replica) fn send(&mut self, out: &mut Output, stream: Stream, packet: &Packet) {
+    pub(crate) fn send(&mut self, out: &mut Output, stream: Stream, packet: &Packet) {
         if let Some(link) = &mut self.link {
             link.send(out, stream, self.number, packet);
             link.set_throttled(out, self.must_throttle);
@@ -195,31 +195,31 @@ impl Sender<'_> {
 
     /// Stops or resumes reading the data stream, as `send` does after each packet.
     #[inline]
-    pub(in crate::replica) fn apply_throttle(&mut self, out: &mut Output) {
+    pub(crate) fn apply_throttle(&mut self, out: &mut Output) {
         if let Some(link) = &mut self.link {
             link.set_throttled(out, self.must_throttle);
         }
     }
 
     /// Bytes queued on the data stream that the socket has not accepted yet.
-    pub(in crate::replica) fn backlog(&self) -> u64 {
+    pub(crate) fn backlog(&self) -> u64 {
         self.link.as_ref().map_or(0, |link| link.backlog())
     }
 
     /// Queues a packet that only shimai nodes understand.
-    pub(in crate::replica) fn send_extension(&mut self, out: &mut Output, message: &Extension) {
+    pub(crate) fn send_extension(&mut self, out: &mut Output, message: &Extension) {
         if let Some(link) = &mut self.link {
             link.send_extension(out, self.number, message);
         }
     }
 
     /// Builds an acknowledgement with the next sequence number.
-    pub(in crate::replica) fn block_ack(&mut self, range: SectorRange, block_id: BlockId) -> BlockAck {
+    pub(crate) fn block_ack(&mut self, range: SectorRange, block_id: BlockId) -> BlockAck {
         self.connection.block_ack(range, block_id)
     }
 
     /// See [`Link::numbered_ping`]. Returns 0 without a link.
-    pub(in crate::replica) fn numbered_ping(&mut self, out: &mut Output) -> u64 {
+    pub(crate) fn numbered_ping(&mut self, out: &mut Output) -> u64 {
         self.link.as_mut().map_or(0, |link| link.numbered_ping(out))
     }
 }

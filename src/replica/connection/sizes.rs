@@ -1,14 +1,15 @@
 //! Exchanges P_SIZES: the nodes agree on the size of a volume, and on the largest request.
 
+use shimai_model::state::DiskState;
+use shimai_model::time::Instant;
+use shimai_wire::packet::{QueueLimits, Sizes};
+
 use super::link::Link;
 use super::state::PeerVolumeConnection;
-use crate::model::state::DiskState;
-use crate::model::time::Instant;
-use crate::replica::action::LogLevel;
-use crate::replica::disk::resize::min_not_zero;
-use crate::replica::output::Output;
-use crate::replica::settings::PeerSettings;
-use crate::wire::packet::{QueueLimits, Sizes};
+use crate::action::LogLevel;
+use crate::disk::resize::min_not_zero;
+use crate::output::Output;
+use crate::settings::PeerSettings;
 
 /// The largest request sent or accepted with protocol version 100 and later.
 const REQUEST_BYTES_MAX: u32 = 1 << 20;
@@ -24,26 +25,26 @@ const fn request_bytes_max(version: u32) -> u32 {
 
 /// The local sizes of a volume in sectors, and the other facts on which the exchange depends.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct LocalSizes {
+pub(crate) struct LocalSizes {
     /// The room for data on the local disk. `None` without a usable disk.
-    pub(in crate::replica) capacity: Option<u64>,
+    pub(crate) capacity: Option<u64>,
     /// The size that the operator has set, or 0.
-    pub(in crate::replica) user: u64,
+    pub(crate) user: u64,
     /// The current size of the replicated device.
-    pub(in crate::replica) device: u64,
+    pub(crate) device: u64,
     /// The size of a shrink that the local operator requested and the peer has not confirmed.
-    pub(in crate::replica) requested_shrink: Option<u64>,
-    pub(in crate::replica) disk_state: DiskState,
+    pub(crate) requested_shrink: Option<u64>,
+    pub(crate) disk_state: DiskState,
     /// True if the volume grows only by a resize command, which zeroes the added space.
-    pub(in crate::replica) grows_by_command: bool,
+    pub(crate) grows_by_command: bool,
     /// The negotiated protocol version.
-    pub(in crate::replica) version: u32,
+    pub(crate) version: u32,
 }
 
 /// What the resource must do after the peer's P_SIZES.
 #[derive(Debug)]
 #[must_use]
-pub(in crate::replica) enum Outcome {
+pub(crate) enum Outcome {
     /// The caller has nothing more to do.
     Continue,
     /// Set the size of a device that has no local disk, and send the local sizes if `must_reply`.
@@ -58,28 +59,28 @@ pub(in crate::replica) enum Outcome {
 
 impl PeerVolumeConnection {
     /// The sizes that the peer last sent on this connection. `None` until it has announced the volume.
-    pub(in crate::replica) fn sizes(&self) -> Option<&Sizes> {
+    pub(crate) fn sizes(&self) -> Option<&Sizes> {
         self.sizes.as_ref()
     }
 
     /// The largest request to send, in bytes.
     #[inline]
-    pub(in crate::replica) fn max_request_bytes(&self) -> u32 {
+    pub(crate) fn max_request_bytes(&self) -> u32 {
         self.max_request_bytes
     }
 
     /// Allows the largest request that the protocol has. Multi-copy peers exchange no P_SIZES, and all accept it.
-    pub(in crate::replica) fn allow_largest_requests(&mut self) {
-        self.max_request_bytes = crate::wire::packet::REQUEST_BYTES_MAX;
+    pub(crate) fn allow_largest_requests(&mut self) {
+        self.max_request_bytes = shimai_wire::packet::REQUEST_BYTES_MAX;
     }
 
     /// True if the peer has not announced this volume by the handshake deadline, so it is not configured there.
-    pub(in crate::replica) fn is_unknown_to_peer(&self, now: Instant, link: &Link, settings: &PeerSettings) -> bool {
+    pub(crate) fn is_unknown_to_peer(&self, now: Instant, link: &Link, settings: &PeerSettings) -> bool {
         self.sizes.is_none() && link.is_up() && link.handshake_deadline(settings) <= now
     }
 
     /// Builds the local P_SIZES, and records the capacity in it. A `c_size` of 0 asks the peer for its own.
-    pub(in crate::replica) fn announce_sizes(
+    pub(crate) fn announce_sizes(
         &mut self,
         local: LocalSizes,
         has_limits: bool,
@@ -110,7 +111,7 @@ impl PeerVolumeConnection {
     }
 
     /// Handles P_SIZES: finds the largest size that both nodes can hold.
-    pub(in crate::replica) fn on_sizes(
+    pub(crate) fn on_sizes(
         &mut self,
         out: &mut Output,
         local: LocalSizes,

@@ -1,23 +1,24 @@
 //! The state of connections, as the resource, its peers and their volumes hold it.
 
+use shimai_model::time::Instant;
+use shimai_wire::packet::Sizes;
+
 use super::establish::Establish;
 use super::link::Link;
 use super::nbd_port::NbdPort;
 use super::reason::DisconnectReason;
 use super::rejoin::Rejoin;
-use crate::model::time::Instant;
-use crate::replica::progress::ProgressState;
-use crate::replica::progress::probation::Probation;
-use crate::replica::settings::ResyncSettings;
-use crate::wire::packet::Sizes;
+use crate::progress::ProgressState;
+use crate::progress::probation::Probation;
+use crate::settings::ResyncSettings;
 
 /// The connection state that belongs to no single peer.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct SharedConnectionState {
+pub(crate) struct SharedConnectionState {
     /// Set after this Primary has disconnected from a peer with the data, and expects to reconnect soon.
     pub(super) rejoin: Option<Rejoin>,
     pub(super) nbd_port: NbdPort,
-    pub(in crate::replica) progress: ProgressState,
+    pub(crate) progress: ProgressState,
 }
 
 /// The sockets to a peer.
@@ -36,7 +37,7 @@ pub(super) enum Sockets {
 
 /// The connection to a peer, and how the earlier connections and attempts ended.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct Connection {
+pub(crate) struct Connection {
     pub(super) sockets: Sockets,
     /// Why this node is StandAlone, or why the last connection attempt failed.
     pub(super) reason: Option<DisconnectReason>,
@@ -48,12 +49,12 @@ pub(in crate::replica) struct Connection {
     pub(super) last_seen: Option<Instant>,
     /// True if either node has changed an option that the handshake compares, and no handshake has succeeded since.
     pub(super) has_new_options: bool,
-    pub(in crate::replica) probation: Probation,
+    pub(crate) probation: Probation,
 }
 
 impl Connection {
     #[inline]
-    pub(in crate::replica) fn link(&self) -> Option<&Link> {
+    pub(crate) fn link(&self) -> Option<&Link> {
         match &self.sockets {
             Sockets::Linked(link) => Some(link),
             Sockets::Off | Sockets::Establishing(_) | Sockets::Parked(_) => None,
@@ -61,89 +62,89 @@ impl Connection {
     }
 
     #[inline]
-    pub(in crate::replica) fn link_mut(&mut self) -> Option<&mut Link> {
+    pub(crate) fn link_mut(&mut self) -> Option<&mut Link> {
         match &mut self.sockets {
             Sockets::Linked(link) => Some(link),
             Sockets::Off | Sockets::Establishing(_) | Sockets::Parked(_) => None,
         }
     }
 
-    pub(in crate::replica) fn parked(&self) -> Option<&Link> {
+    pub(crate) fn parked(&self) -> Option<&Link> {
         if let Sockets::Parked(link) = &self.sockets { Some(link) } else { None }
     }
 
-    pub(in crate::replica) fn parked_mut(&mut self) -> Option<&mut Link> {
+    pub(crate) fn parked_mut(&mut self) -> Option<&mut Link> {
         if let Sockets::Parked(link) = &mut self.sockets { Some(link) } else { None }
     }
 
     /// The link, even if it is parked.
-    pub(in crate::replica) fn any_link_mut(&mut self) -> Option<&mut Link> {
+    pub(crate) fn any_link_mut(&mut self) -> Option<&mut Link> {
         if let Sockets::Linked(link) | Sockets::Parked(link) = &mut self.sockets { Some(link) } else { None }
     }
 
     /// True if the peer is connected, and takes part in the progress checks.
     #[inline]
-    pub(in crate::replica) fn has_progress_checks(&self) -> bool {
+    pub(crate) fn has_progress_checks(&self) -> bool {
         self.link().is_some_and(Link::has_progress)
     }
 
     /// True if this node is neither connected nor trying to connect.
-    pub(in crate::replica) fn is_off(&self) -> bool {
+    pub(crate) fn is_off(&self) -> bool {
         matches!(self.sockets, Sockets::Off)
     }
 
     /// True while the sockets are being dialled and accepted.
-    pub(in crate::replica) fn is_establishing(&self) -> bool {
+    pub(crate) fn is_establishing(&self) -> bool {
         matches!(self.sockets, Sockets::Establishing(_))
     }
 
     /// Why this node is StandAlone, or why the last connection attempt failed.
-    pub(in crate::replica) fn reason(&self) -> Option<&DisconnectReason> {
+    pub(crate) fn reason(&self) -> Option<&DisconnectReason> {
         self.reason.as_ref()
     }
 
     /// Sets or clears the reason that the status shows.
-    pub(in crate::replica) fn set_reason(&mut self, reason: Option<DisconnectReason>) {
+    pub(crate) fn set_reason(&mut self, reason: Option<DisconnectReason>) {
         self.reason = reason;
     }
 
     /// Records why the connection ended.
-    pub(in crate::replica) fn record_loss(&mut self, reason: DisconnectReason) {
+    pub(crate) fn record_loss(&mut self, reason: DisconnectReason) {
         // The handshakes that fail during a probation are only a consequence of its fault.
         let reason = self.probation.fault().map_or(reason, DisconnectReason::peer_left_behind);
         (self.reason, self.last_loss) = (Some(reason.clone()), Some(reason));
     }
 
     /// Forgets why the last connection ended, because the operator connects again.
-    pub(in crate::replica) fn forget_loss(&mut self) {
+    pub(crate) fn forget_loss(&mut self) {
         (self.reason, self.last_loss) = (None, None);
         self.probation = Probation::default();
     }
 
     /// Records why a remote end was refused before it had authenticated.
-    pub(in crate::replica) fn record_refusal(&mut self, reason: DisconnectReason) {
+    pub(crate) fn record_refusal(&mut self, reason: DisconnectReason) {
         self.last_refusal = Some(reason);
     }
 
     /// When data was last received from a peer that is now disconnected.
-    pub(in crate::replica) fn away_since(&self) -> Option<Instant> {
+    pub(crate) fn away_since(&self) -> Option<Instant> {
         self.last_seen.filter(|_| self.link().is_none())
     }
 
     /// True if either node has changed an option that the handshake compares, and no handshake has succeeded since.
-    pub(in crate::replica) fn has_new_options(&self) -> bool {
+    pub(crate) fn has_new_options(&self) -> bool {
         self.has_new_options
     }
 
     /// Records a change of such an option (`true`), or a successful handshake (`false`).
-    pub(in crate::replica) fn set_new_options(&mut self, has_new_options: bool) {
+    pub(crate) fn set_new_options(&mut self, has_new_options: bool) {
         self.has_new_options = has_new_options;
     }
 }
 
 /// The parameters and sequence numbers exchanged with a peer for one volume.
 #[derive(Debug)]
-pub(in crate::replica) struct PeerVolumeConnection {
+pub(crate) struct PeerVolumeConnection {
     pub(super) sizes: Option<Sizes>,
     /// The resync controller parameters that the peer last sent.
     pub(super) peer_resync_settings: Option<ResyncSettings>,
@@ -158,7 +159,7 @@ pub(in crate::replica) struct PeerVolumeConnection {
 }
 
 impl PeerVolumeConnection {
-    pub(in crate::replica) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             sizes: None,
             peer_resync_settings: None,
@@ -170,7 +171,7 @@ impl PeerVolumeConnection {
     }
 
     /// Resets the state that belongs to one connection.
-    pub(in crate::replica) fn forget_connection(&mut self) {
+    pub(crate) fn forget_connection(&mut self) {
         self.sizes = None;
         self.sent_capacity = 0;
         self.sequence = 0;
@@ -180,14 +181,14 @@ impl PeerVolumeConnection {
 
     /// The sequence number for the next outgoing write or acknowledgement.
     #[inline]
-    pub(in crate::replica) fn next_sequence(&mut self) -> u32 {
+    pub(crate) fn next_sequence(&mut self) -> u32 {
         self.sequence = self.sequence.wrapping_add(1);
         self.sequence
     }
 
     /// Records the highest sequence number received from the peer.
     #[inline]
-    pub(in crate::replica) fn note_peer_sequence(&mut self, sequence: u32) {
+    pub(crate) fn note_peer_sequence(&mut self, sequence: u32) {
         if is_after(sequence, self.peer_sequence) {
             self.peer_sequence = sequence;
         }
@@ -195,7 +196,7 @@ impl PeerVolumeConnection {
 
     /// True if the packet with this sequence number has overtaken an earlier one on the other stream.
     #[inline]
-    pub(in crate::replica) fn has_overtaken(&self, sequence: u32) -> bool {
+    pub(crate) fn has_overtaken(&self, sequence: u32) -> bool {
         is_after(sequence.wrapping_sub(1), self.peer_sequence)
     }
 }

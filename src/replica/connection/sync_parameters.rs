@@ -8,14 +8,16 @@
 //! `verify-alg` and `csums-alg` must match during the handshake. A later change by the peer is adopted into the local
 //! settings, so that the next handshake matches too.
 
+use shimai_control::causes::DisconnectCause;
+use shimai_wire::packet::SyncParam;
+
 use super::Failure;
 use super::digests::{Digests, NamedHash};
 use super::state::PeerVolumeConnection;
-use crate::control::causes::DisconnectCause;
-use crate::replica::action::LogLevel;
-use crate::replica::output::Output;
-use crate::replica::settings::{PeerSettings, ResyncSettings, VolumeSettings};
-use crate::wire::packet::SyncParam;
+use crate::action::LogLevel;
+use crate::connection::reason::DisconnectReason;
+use crate::output::Output;
+use crate::settings::{PeerSettings, ResyncSettings, VolumeSettings};
 
 /// The upper limits of the options, also enforced on the peer's values: the plan allocates one slot per step of
 /// `c-plan-ahead`.
@@ -41,11 +43,7 @@ fn overridden_by(own: ResyncSettings, theirs: &SyncParam, version: u32) -> Resyn
 }
 
 /// The parameters that this node sends.
-pub(in crate::replica) fn own_parameters(
-    resync: &ResyncSettings,
-    settings: &PeerSettings,
-    digests: &Digests,
-) -> SyncParam {
+pub(crate) fn own_parameters(resync: &ResyncSettings, settings: &PeerSettings, digests: &Digests) -> SyncParam {
     SyncParam {
         resync_rate: resync.rate_kib,
         verify_alg: settings.verify_alg.clone(),
@@ -60,7 +58,7 @@ pub(in crate::replica) fn own_parameters(
 
 /// Checks the peer's `verify-alg` and `csums-alg` during the handshake, and adopts a change once connected. An empty name
 /// then changes nothing.
-pub(in crate::replica) fn on_peer_algorithms(
+pub(crate) fn on_peer_algorithms(
     out: &mut Output,
     (settings, digests): (&mut PeerSettings, &mut Digests),
     theirs: &SyncParam,
@@ -77,7 +75,7 @@ pub(in crate::replica) fn on_peer_algorithms(
         }
         if !is_connected {
             let reason = format!("Different {option} settings. me=\"{own}\" peer=\"{theirs}\"");
-            return Err(Failure::OptionMismatch(DisconnectCause::OptionMismatch.with(reason)));
+            return Err(Failure::OptionMismatch(DisconnectReason::new(DisconnectCause::OptionMismatch, reason)));
         }
         if theirs.is_empty() {
             continue;
@@ -98,17 +96,17 @@ pub(in crate::replica) fn on_peer_algorithms(
 
 impl PeerVolumeConnection {
     /// The resync controller parameters in effect: the peer's if it sent some, otherwise the configured ones.
-    pub(in crate::replica) fn resync_settings(&self, volume: &VolumeSettings) -> ResyncSettings {
+    pub(crate) fn resync_settings(&self, volume: &VolumeSettings) -> ResyncSettings {
         self.peer_resync_settings.unwrap_or(volume.resync)
     }
 
     /// Returns to the configured parameters, because they have changed.
-    pub(in crate::replica) fn forget_peer_rate(&mut self) {
+    pub(crate) fn forget_peer_rate(&mut self) {
         self.peer_resync_settings = None;
     }
 
     /// Adopts the rate parameters of the peer `name`. Returns them if they differ from those in effect.
-    pub(in crate::replica) fn on_peer_rate(
+    pub(crate) fn on_peer_rate(
         &mut self,
         out: &mut Output,
         volume: &VolumeSettings,

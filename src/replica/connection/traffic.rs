@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use shimai_model::ids::VolumeNumber;
+use shimai_model::time::Instant;
+use shimai_wire::extension::Extension;
+use shimai_wire::framing::{Features, Stream};
+use shimai_wire::progress::{DiskTimes, ProgressMessage, Report};
+
 use super::link::Link;
-use crate::model::ids::VolumeNumber;
-use crate::model::time::Instant;
-use crate::replica::output::Output;
-use crate::replica::progress::monitor::{LinkSample, Sample};
-use crate::replica::progress::probation::Probes;
-use crate::wire::extension::Extension;
-use crate::wire::framing::{Features, Stream};
-use crate::wire::progress::{DiskTimes, ProgressMessage, Report};
+use crate::output::Output;
+use crate::progress::monitor::{LinkSample, Sample};
+use crate::progress::probation::Probes;
 
 /// The receive counters of a link, and the peer's last report.
 #[derive(Debug, Default)]
@@ -43,21 +44,21 @@ impl Traffic {
 
 impl Link {
     /// True if both nodes exchange reports and probes.
-    pub(in crate::replica) fn has_progress(&self) -> bool {
+    pub(crate) fn has_progress(&self) -> bool {
         self.has_extension() && self.has_feature(Features::PROGRESS)
     }
 
-    pub(in crate::replica) fn send_progress(&mut self, out: &mut Output, message: ProgressMessage) {
+    pub(crate) fn send_progress(&mut self, out: &mut Output, message: ProgressMessage) {
         self.send_extension(out, VolumeNumber(0), &Extension::Progress(message));
     }
 
-    pub(in crate::replica) fn send_report(&mut self, out: &mut Output, disk: DiskTimes) {
+    pub(crate) fn send_report(&mut self, out: &mut Output, disk: DiskTimes) {
         let Traffic { data_bytes: delivered_bytes, data_receives: receives, .. } = self.traffic;
         let report = Report { delivered_bytes, receives, is_throttled: self.is_throttled, disk };
         self.send_progress(out, ProgressMessage::Report(report));
     }
 
-    pub(in crate::replica) fn on_progress(&mut self, now: Instant, message: ProgressMessage) {
+    pub(crate) fn on_progress(&mut self, now: Instant, message: ProgressMessage) {
         match message {
             ProgressMessage::Report(report) => self.traffic.report = Some(report),
             ProgressMessage::Probe => self.traffic.is_probe_requested = true,
@@ -66,12 +67,12 @@ impl Link {
         }
     }
 
-    pub(in crate::replica) fn probes(&self) -> Probes {
+    pub(crate) fn probes(&self) -> Probes {
         self.traffic.probes
     }
 
     /// Sends a probe, and returns true, if one is due.
-    pub(in crate::replica) fn probe(&mut self, out: &mut Output) -> bool {
+    pub(crate) fn probe(&mut self, out: &mut Output) -> bool {
         let is_due = self.has_progress() && self.traffic.probes.is_due(out.now);
         if is_due {
             self.traffic.probes.begin(out.now);
@@ -81,7 +82,7 @@ impl Link {
     }
 
     /// Sends the result of a probe of the local disks, if the peer has asked for one.
-    pub(in crate::replica) fn reply_to_probe(&mut self, out: &mut Output, time: Option<Duration>) {
+    pub(crate) fn reply_to_probe(&mut self, out: &mut Output, time: Option<Duration>) {
         if std::mem::take(&mut self.traffic.is_probe_requested) {
             self.send_progress(out, ProgressMessage::Probed(time));
         }
@@ -89,7 +90,7 @@ impl Link {
 
     /// The peer's copy as this link shows it. While anything is outstanding, this also sends a ping, which the peer answers
     /// on the meta stream, and with a report on the data stream.
-    pub(in crate::replica) fn sample(&mut self, out: &mut Output, is_in_sync: bool, has_writes: bool) -> Sample {
+    pub(crate) fn sample(&mut self, out: &mut Output, is_in_sync: bool, has_writes: bool) -> Sample {
         let Traffic { data_receives, meta_receives, report, probes, .. } = self.traffic;
         let (theirs, is_awaited) = (report.unwrap_or_default(), has_writes || !self.open_reads.is_empty());
         let is_undelivered = theirs.delivered_bytes < self.queue.data_queued;

@@ -1,36 +1,37 @@
 //! An attached backing device with its metadata in memory.
 
+use shimai_activity_log::ActivityLog;
+use shimai_bitmap::Bitmap;
+use shimai_metadata::layout::{Format, Layout};
+use shimai_metadata::superblock::Superblock;
+use shimai_model::units::{BlockIndex, EXTENT_BLOCKS, ExtentIndex, SECTOR_BYTES};
+
 use super::checksums::DiskChecksums;
 use super::detach::Closing;
 use super::metadata_move::Move;
 use super::metadata_writer::MetadataWriter;
 use super::slots::SlotMap;
-use crate::activity_log::ActivityLog;
-use crate::bitmap::Bitmap;
-use crate::metadata::layout::{Format, Layout};
-use crate::metadata::superblock::Superblock;
-use crate::model::units::{BlockIndex, EXTENT_BLOCKS, ExtentIndex, SECTOR_BYTES};
-use crate::replica::event::DeviceFacts;
+use crate::event::DeviceFacts;
 
 /// An attached (or failing) backing device.
 ///
 /// The metadata in memory is shared data: the coordinating code and the other state machines change it, and then ask
 /// `writer` to make the change durable. Its location on the device is private to this folder.
 #[derive(Debug)]
-pub(in crate::replica) struct Disk {
-    pub(in crate::replica) superblock: Superblock,
-    pub(in crate::replica) bitmap: Bitmap,
+pub(crate) struct Disk {
+    pub(crate) superblock: Superblock,
+    pub(crate) bitmap: Bitmap,
     /// The owners of the bitmap's slots under multi-copy rules. Under two-copy rules the superblock alone names the slot.
-    pub(in crate::replica) slot_map: Option<SlotMap>,
-    pub(in crate::replica) log: ActivityLog,
-    pub(in crate::replica) writer: MetadataWriter,
-    pub(in crate::replica) checksums: DiskChecksums,
+    pub(crate) slot_map: Option<SlotMap>,
+    pub(crate) log: ActivityLog,
+    pub(crate) writer: MetadataWriter,
+    pub(crate) checksums: DiskChecksums,
     /// True if the node crashed as Primary and the disks have not been resynced since.
-    pub(in crate::replica) crashed_primary: bool,
+    pub(crate) crashed_primary: bool,
     /// Grows with every attach: a pin in the activity log belongs to one incarnation of the disk.
-    pub(in crate::replica) incarnation: u64,
+    pub(crate) incarnation: u64,
     /// The blocks that were out of sync before an `invalidate` set all bits.
-    pub(in crate::replica) before_invalidation: Option<Bitmap>,
+    pub(crate) before_invalidation: Option<Bitmap>,
     pub(super) facts: DeviceFacts,
     pub(super) layout: Layout,
     /// The stage of a clean close in progress, if any.
@@ -44,7 +45,7 @@ pub(super) fn capacity(layout: &Layout, facts: &DeviceFacts) -> u64 {
 
 impl Disk {
     /// The largest device that this disk can hold now, in sectors. Added space counts only after a metadata move ends.
-    pub(in crate::replica) fn capacity(&self) -> u64 {
+    pub(crate) fn capacity(&self) -> u64 {
         let before_metadata =
             self.writer.moving.as_deref().map_or_else(|| capacity(&self.layout, &self.facts), Move::capacity);
         before_metadata.min(self.checksums.capacity())
@@ -52,17 +53,17 @@ impl Disk {
 
     /// The number of activity log extents of the volume.
     #[inline]
-    pub(in crate::replica) fn extents(&self) -> u32 {
+    pub(crate) fn extents(&self) -> u32 {
         self.bitmap.blocks().div_ceil(EXTENT_BLOCKS) as u32
     }
 
     /// True from the start of a clean close until the disk fails or is released.
-    pub(in crate::replica) fn is_closing(&self) -> bool {
+    pub(crate) fn is_closing(&self) -> bool {
         self.closing.is_some()
     }
 
     /// Saves the currently out-of-sync blocks before an `invalidate`, because they hold data that only this disk has.
-    pub(in crate::replica) fn invalidate(&mut self, slot: usize) {
+    pub(crate) fn invalidate(&mut self, slot: usize) {
         let mut before = Bitmap::new(self.bitmap.blocks(), 1);
         let mut from = BlockIndex(0);
         while let Some(first) = self.bitmap.next_set(slot, from) {
@@ -84,7 +85,7 @@ impl Disk {
     }
 
     /// The index of a peer's entry in the generation set and the peer table, which also names its bitmap slot.
-    pub(in crate::replica) fn peer_index(&self, node_id: usize) -> usize {
+    pub(crate) fn peer_index(&self, node_id: usize) -> usize {
         match self.superblock.format {
             Format::V08 => 0,
             Format::V09 => node_id,
@@ -92,7 +93,7 @@ impl Disk {
     }
 
     /// The bitmap slot of a node. Under multi-copy rules it may have none.
-    pub(in crate::replica) fn try_slot(&self, node_id: usize) -> Option<usize> {
+    pub(crate) fn try_slot(&self, node_id: usize) -> Option<usize> {
         match &self.slot_map {
             Some(map) => map.get(node_id),
             None => Some(self.slot(node_id)),
@@ -100,7 +101,7 @@ impl Disk {
     }
 
     /// The bitmap slot of a peer that is known to have one.
-    pub(in crate::replica) fn slot(&self, node_id: usize) -> usize {
+    pub(crate) fn slot(&self, node_id: usize) -> usize {
         if let Some(map) = &self.slot_map {
             return map.get(node_id).unwrap_or(0);
         }

@@ -5,9 +5,9 @@
 //!
 //! Invariant: a closing disk writes no page while a sealed superblock may be on it, so a crash never looks like damage.
 
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::metadata::superblock::{BitmapChecksum, SuperblockCopy};
-use crate::model::mutants::Mutant;
+use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_metadata::superblock::{BitmapChecksum, SuperblockCopy};
+use shimai_model::mutants::Mutant;
 
 type Block = [u8; METADATA_BLOCK_BYTES];
 

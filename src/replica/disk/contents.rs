@@ -7,21 +7,22 @@
 //! the `size` option at attach, and the first handshake of a new disk with a smaller peer. The last one is allowed, since
 //! the disk may be about to receive the peer's data; its promotion is refused instead.
 
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_control::split_brain::size;
+use shimai_metadata::flags::DeviceFlags;
+use shimai_metadata::probe::{self, Extent};
+use shimai_metadata::superblock::Superblock;
+use shimai_model::ids::{CommandId, VolumeNumber};
+use shimai_model::state::DiskState;
+use shimai_model::units::SECTOR_BYTES;
+use shimai_wire::packet::Sizes;
+
 use super::context::{Context, Facts, PeerFacts};
 use super::store::Store;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::control::split_brain::size;
-use crate::metadata::flags::DeviceFlags;
-use crate::metadata::probe::{self, Extent};
-use crate::metadata::superblock::Superblock;
-use crate::model::ids::{CommandId, VolumeNumber};
-use crate::model::state::DiskState;
-use crate::model::units::SECTOR_BYTES;
-use crate::replica::action::DiskOperation;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::index::PeerIndex;
-use crate::replica::settings::{Settings, VolumeSettings};
-use crate::wire::packet::Sizes;
+use crate::action::DiskOperation;
+use crate::admin::refusal::Refusal;
+use crate::index::PeerIndex;
+use crate::settings::{Settings, VolumeSettings};
 
 /// A flag of P_SIZES between two shimai nodes: the sender has checked the contents, or its operator gave `--force`.
 const CONTENTS_CHECKED: u16 = 0x8000;
@@ -180,17 +181,17 @@ impl Contents {
 /// What the rest of the resource reports and asks about the contents.
 impl Store {
     /// Notes that the coming resize command with this id was given with `--force`.
-    pub(in crate::replica) fn force_resize(&mut self, command: CommandId) {
+    pub(crate) fn force_resize(&mut self, command: CommandId) {
         self.contents.forced_resize = Some(command);
     }
 
     /// Notes that a resync is replacing the contents, so that they no longer prevent a promotion.
-    pub(in crate::replica) fn on_resync_started(&mut self) {
+    pub(crate) fn on_resync_started(&mut self) {
         self.contents.accept_size();
     }
 
     /// Describes contents that reach past the end of a volume with so many sectors.
-    pub(in crate::replica) fn contents_past_end(&self, facts: &Facts, sectors: u64) -> Option<String> {
+    pub(crate) fn contents_past_end(&self, facts: &Facts, sectors: u64) -> Option<String> {
         if !facts.has_disk || peer_with_newer_contents(facts).is_some() {
             return None;
         }
@@ -199,7 +200,7 @@ impl Store {
     }
 
     /// Refuses the first promotion of a disk whose contents do not fit into the size that was agreed on.
-    pub(in crate::replica) fn check_contents_for_promotion(
+    pub(crate) fn check_contents_for_promotion(
         &self,
         resource: &str,
         facts: &Facts,

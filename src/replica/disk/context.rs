@@ -2,29 +2,30 @@
 //!
 //! Data I/O, activity log records and bitmap pages need only [`LocalDisk`], so a write builds no context.
 
+use shimai_model::ids::{CommandId, NodeId, VolumeNumber};
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
 use super::attach::LoadedMetadata;
 use super::io::LocalDisk;
-use crate::model::ids::{CommandId, NodeId, VolumeNumber};
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::event::DiskError;
-use crate::replica::index::{PEER_SLOTS, PeerIndex};
-use crate::replica::output::Output;
-use crate::replica::random::Random;
-use crate::replica::settings::Settings;
-use crate::replica::state::View;
+use crate::admin::refusal::Refusal;
+use crate::event::DiskError;
+use crate::index::{PEER_SLOTS, PeerIndex};
+use crate::output::Output;
+use crate::random::Random;
+use crate::settings::Settings;
+use crate::state::View;
 
 /// The services and facts for one volume.
 #[derive(Debug)]
-pub(in crate::replica) struct Context<'a> {
-    pub(in crate::replica) out: &'a mut Output,
-    pub(in crate::replica) disk: LocalDisk<'a>,
+pub(crate) struct Context<'a> {
+    pub(crate) out: &'a mut Output,
+    pub(crate) disk: LocalDisk<'a>,
     /// The size of the replicated device, of which `disk.sectors` is a copy. `set_sectors` changes both.
-    pub(in crate::replica) device_sectors: &'a mut u64,
-    pub(in crate::replica) random: &'a mut Random,
-    pub(in crate::replica) resource: &'a Settings,
-    pub(in crate::replica) peer_names: [&'a str; PEER_SLOTS],
-    pub(in crate::replica) facts: Facts,
+    pub(crate) device_sectors: &'a mut u64,
+    pub(crate) random: &'a mut Random,
+    pub(crate) resource: &'a Settings,
+    pub(crate) peer_names: [&'a str; PEER_SLOTS],
+    pub(crate) facts: Facts,
 }
 
 impl Context<'_> {
@@ -37,25 +38,25 @@ impl Context<'_> {
 
 /// A copy of the volume's replication state.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct Facts {
-    pub(in crate::replica) number: VolumeNumber,
-    pub(in crate::replica) role: Role,
-    pub(in crate::replica) disk_state: DiskState,
+pub(crate) struct Facts {
+    pub(crate) number: VolumeNumber,
+    pub(crate) role: Role,
+    pub(crate) disk_state: DiskState,
     /// True if a usable disk is attached.
-    pub(in crate::replica) has_disk: bool,
+    pub(crate) has_disk: bool,
     /// True if the bitmap slots are assigned after the attach, and the superblock has no entries per peer.
-    pub(in crate::replica) has_slot_map: bool,
+    pub(crate) has_slot_map: bool,
     /// True if only the Primary decides the size, so that an attach keeps the one in the superblock.
-    pub(in crate::replica) takes_size_from_primary: bool,
+    pub(crate) takes_size_from_primary: bool,
     /// Whether this node has accepted a Primary, or is being promoted. `None` if the states of the peers show that.
-    pub(in crate::replica) expects_writes: Option<bool>,
+    pub(crate) expects_writes: Option<bool>,
     /// The configured peers, by index.
-    pub(in crate::replica) peers: [Option<PeerFacts>; PEER_SLOTS],
+    pub(crate) peers: [Option<PeerFacts>; PEER_SLOTS],
 }
 
 impl Facts {
     /// The same facts as if no peer were configured.
-    pub(in crate::replica) fn without_peers(self) -> Self {
+    pub(crate) fn without_peers(self) -> Self {
         Self { peers: [None; PEER_SLOTS], ..self }
     }
 
@@ -70,35 +71,35 @@ impl Facts {
 
 /// A copy of the volume's state with one peer.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct PeerFacts {
-    pub(in crate::replica) index: PeerIndex,
-    pub(in crate::replica) node_id: NodeId,
-    pub(in crate::replica) view: View,
-    pub(in crate::replica) is_linked: bool,
+pub(crate) struct PeerFacts {
+    pub(crate) index: PeerIndex,
+    pub(crate) node_id: NodeId,
+    pub(crate) view: View,
+    pub(crate) is_linked: bool,
     /// The negotiated protocol version.
-    pub(in crate::replica) version: u32,
+    pub(crate) version: u32,
     /// True if the peer is a shimai node (`Features::WORDS`).
-    pub(in crate::replica) is_shimai: bool,
+    pub(crate) is_shimai: bool,
     /// True if the peer confirms a shrink, and expects the same (`Features::LAST_DISK`).
-    pub(in crate::replica) confirms_shrink: bool,
+    pub(crate) confirms_shrink: bool,
     /// True if the peer zeroes added space when it is asked to (`Features::ZEROED_GROWTH`).
-    pub(in crate::replica) zeroes_added_space: bool,
+    pub(crate) zeroes_added_space: bool,
     /// True if this node has DRBD's `RESOLVE_CONFLICTS` flag on the connection.
-    pub(in crate::replica) resolves_conflicts: bool,
+    pub(crate) resolves_conflicts: bool,
     /// True while the handshake of any volume is running.
-    pub(in crate::replica) is_in_handshake: bool,
-    pub(in crate::replica) is_exchanging_bitmap: bool,
+    pub(crate) is_in_handshake: bool,
+    pub(crate) is_exchanging_bitmap: bool,
     /// True if the in-sync set has only the Secondary's replica.
-    pub(in crate::replica) only_secondary_is_in_sync: bool,
+    pub(crate) only_secondary_is_in_sync: bool,
     /// The disk capacity and the size limit in the peer's last P_SIZES, in sectors. Both are 0 without one.
-    pub(in crate::replica) capacity: u64,
-    pub(in crate::replica) size_limit: u64,
+    pub(crate) capacity: u64,
+    pub(crate) size_limit: u64,
 }
 
 /// What the resource must do after a call.
 #[derive(Debug)]
 #[must_use]
-pub(in crate::replica) enum Outcome {
+pub(crate) enum Outcome {
     /// The caller has nothing more to do.
     Continue,
     /// The attach has read the superblock: let the other state machines examine it, then call `Backing::read_bitmap`.

@@ -1,11 +1,12 @@
 //! The work that waits for a metadata write.
 
-use crate::model::ids::CommandId;
-use crate::replica::index::PeerIndex;
+use shimai_model::ids::CommandId;
+
+use crate::index::PeerIndex;
 
 /// A continuation that runs once the superblock or the dirty bitmap pages have been written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Then {
+pub(crate) enum Then {
     /// Reply to this admin command.
     Answer(CommandId),
     /// The bitmap of an invalidate is written: write the superblock, then reply.

@@ -7,17 +7,18 @@
 //! The disk state is Failed throughout; `state::detach` sets it. Kernel DRBD can attach a cleanly closed disk without
 //! `apply-al`.
 
+use shimai_control::refusal::StateRefusal;
+use shimai_metadata::activity_record::initialised_block;
+use shimai_metadata::flags::{DeviceFlags, PeerFlags};
+use shimai_model::state::{DiskState, Role};
+
 use super::attached::Disk;
 use super::context::{Context, Outcome};
 use super::io::Pending;
 use super::metadata_writer::Then;
 use super::state::Backing;
-use crate::control::refusal::StateRefusal;
-use crate::metadata::activity_record::initialised_block;
-use crate::metadata::flags::{DeviceFlags, PeerFlags};
-use crate::model::state::{DiskState, Role};
-use crate::replica::action::{Area, DiskOperation};
-use crate::replica::admin::refusal::Refusal;
+use crate::action::{Area, DiskOperation};
+use crate::admin::refusal::Refusal;
 
 /// The stage of a clean close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +33,7 @@ pub(super) enum Closing {
 /// What to do next with a Failed disk that has no operation in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
-pub(in crate::replica) enum DetachStep {
+pub(crate) enum DetachStep {
     /// Nothing: a metadata move or the close is still running.
     Wait,
     /// Close the regions of the checksum table.
@@ -44,7 +45,7 @@ pub(in crate::replica) enum DetachStep {
 
 impl Backing {
     /// Starts a clean close of a healthy disk, so that shimai or kernel DRBD can attach it again.
-    pub(in crate::replica) fn begin_close(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn begin_close(&mut self, cx: &mut Context<'_>) {
         // A disk that is still attaching or has failed is released as is. Its log may name extents that are not in the
         // bitmap yet, and failed metadata writes cannot be waited for.
         if let Some(disk) = cx.disk.attached.as_mut().filter(|_| cx.disk.state > DiskState::Failed) {
@@ -58,7 +59,7 @@ impl Backing {
     }
 
     /// Releases the disk. Returns the continuations that still waited for its metadata.
-    pub(in crate::replica) fn release(&mut self, cx: &mut Context<'_>) -> Vec<Then> {
+    pub(crate) fn release(&mut self, cx: &mut Context<'_>) -> Vec<Then> {
         let mut waiters = Vec::new();
         if let Some(mut disk) = cx.disk.attached.take() {
             waiters = disk.writer.take_waiters();
@@ -76,7 +77,7 @@ impl Backing {
 
 impl Disk {
     /// Advances the detach of a Failed disk that has no operation in flight.
-    pub(in crate::replica) fn on_drained(&mut self) -> DetachStep {
+    pub(crate) fn on_drained(&mut self) -> DetachStep {
         match self.closing {
             Some(Closing::Draining) => {
                 self.cancel_unstarted_move();
@@ -96,13 +97,13 @@ impl Disk {
 
     /// Starts the metadata writes of a clean close. If the peer lacks writes of this Primary, and its disk fails before it
     /// starts a new generation, both disks later have the same generation. So this one is flagged as a crashed Primary.
-    pub(in crate::replica) fn write_final_metadata(&mut self, is_primary_ahead_of_peer: bool) {
+    pub(crate) fn write_final_metadata(&mut self, is_primary_ahead_of_peer: bool) {
         self.crashed_primary |= is_primary_ahead_of_peer;
         self.after_pages(Then::BitmapWritten);
     }
 
     /// Gives up a clean close because the disk has failed. True if one was in progress.
-    pub(in crate::replica) fn abort_close(&mut self) -> bool {
+    pub(crate) fn abort_close(&mut self) -> bool {
         self.closing.take().is_some()
     }
 
@@ -134,7 +135,7 @@ impl Context<'_> {
     }
 
     /// Writes the clean superblock, now that the activity log of the closing disk is empty.
-    pub(in crate::replica) fn on_log_emptied(&mut self) {
+    pub(crate) fn on_log_emptied(&mut self) {
         let Some(disk) = self.disk.attached.as_mut() else { return };
         self.disk.checkpoints.seal(disk, self.random);
         let superblock = &mut disk.superblock;
@@ -154,7 +155,7 @@ impl Context<'_> {
 
     /// Finishes the close after the clean superblock is written. A newer one may be in flight, because a disconnect
     /// reverts a resync completion that the source may not have processed.
-    pub(in crate::replica) fn finish_close(&mut self) -> Outcome {
+    pub(crate) fn finish_close(&mut self) -> Outcome {
         if let Some(disk) = self.disk.attached.as_mut() {
             if disk.rewrites_dirty_pages() {
                 return Outcome::Continue;

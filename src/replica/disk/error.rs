@@ -1,11 +1,11 @@
 //! Decides what a failed data operation means for the disk (`on-io-error`). `state::detach` applies the decision.
 
 use super::attached::Disk;
-use crate::replica::settings::OnIoError;
+use crate::settings::OnIoError;
 
 /// The kind of local disk operation that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Attempt {
+pub(crate) enum Attempt {
     Read,
     Write,
     /// Making completed writes durable.
@@ -14,7 +14,7 @@ pub(in crate::replica) enum Attempt {
 
 impl Attempt {
     /// Classifies a failed write. A FUA write (`stable`) ends in a flush, so it may fail because of other writes.
-    pub(in crate::replica) const fn write(stable: bool) -> Self {
+    pub(crate) const fn write(stable: bool) -> Self {
         if stable { Self::Flush } else { Self::Write }
     }
 }
@@ -22,21 +22,21 @@ impl Attempt {
 /// The state that decides whether a disk may stay attached after an error under `pass_on`.
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
-pub(in crate::replica) struct ErrorFacts {
-    pub(in crate::replica) is_up_to_date: bool,
+pub(crate) struct ErrorFacts {
+    pub(crate) is_up_to_date: bool,
     /// True if this disk is, or is about to become, the source of a resync.
-    pub(in crate::replica) is_resync_source: bool,
+    pub(crate) is_resync_source: bool,
     /// True if a peer has an UpToDate disk that it has not been asked to give up.
-    pub(in crate::replica) has_good_peer: bool,
+    pub(crate) has_good_peer: bool,
     /// True if the peer lacks writes that this node has acknowledged.
-    pub(in crate::replica) peer_lacks_writes: bool,
+    pub(crate) peer_lacks_writes: bool,
     /// True if the cluster manager controls the resource.
-    pub(in crate::replica) is_managed: bool,
+    pub(crate) is_managed: bool,
 }
 
 /// What happens to a disk after an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum ErrorAction {
+pub(crate) enum ErrorAction {
     Detach,
     MarkInconsistent,
     /// The disk keeps its state.
@@ -44,7 +44,7 @@ pub(in crate::replica) enum ErrorAction {
 }
 
 /// Applies the `on-io-error` policy to a failed operation.
-pub(in crate::replica) fn error_action(policy: OnIoError, attempt: Attempt, facts: ErrorFacts) -> ErrorAction {
+pub(crate) fn error_action(policy: OnIoError, attempt: Attempt, facts: ErrorFacts) -> ErrorAction {
     match policy {
         OnIoError::Detach | OnIoError::CallHandler => ErrorAction::Detach,
         // A resync source must not miss a write.
@@ -61,7 +61,7 @@ pub(in crate::replica) fn error_action(policy: OnIoError, attempt: Attempt, fact
 impl Disk {
     /// Marks everything that may have been written since the last flush as out of sync, and has the bitmap rewritten.
     /// Linux reports a writeback error once, and the next flush succeeds without the data.
-    pub(in crate::replica) fn on_flush_failed(&mut self) {
+    pub(crate) fn on_flush_failed(&mut self) {
         let extents: Vec<_> = self.log.named_extents().collect();
         self.mark_extents(extents);
         self.writer.may_have_lost_pages = true;

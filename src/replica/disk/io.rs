@@ -15,33 +15,34 @@
 
 use std::ops::Range;
 
+use shimai_activity_log::{Begin, Mode};
+use shimai_model::ids::Ticket;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::DiskState;
+use shimai_model::time::Instant;
+use shimai_model::units::{BLOCK_SECTORS, SectorRange};
+
 use super::attached::Disk;
 use super::checkpoints::Checkpoints;
 use super::checksums::ChecksumTask;
 use super::error::Attempt;
 use super::slots::MemoryMarks;
 use super::store::Store;
-use crate::activity_log::{Begin, Mode};
-use crate::model::ids::Ticket;
-use crate::model::mutants::Mutant;
-use crate::model::state::DiskState;
-use crate::model::time::Instant;
-use crate::model::units::{BLOCK_SECTORS, SectorRange};
-use crate::replica::action::{Action, Area, DiskOperation};
-use crate::replica::index::{FlushKey, KeyedSlab, PeerIndex, PeerWriteKey, ReadPieceKey, VolumeIndex, WriteKey};
-use crate::replica::output::Output;
-use crate::replica::receiver::PeerReadKey;
-use crate::replica::resync::{SourceReadKey, TargetWriteKey};
-use crate::replica::rules::pair::verify::{ComparisonKey, RunKey};
-use crate::replica::settings::VolumeSettings;
-use crate::replica::state::disk_record::RecordState;
-use crate::replica::undo::read::UndoReadKey;
-use crate::replica::undo::snapshot::Snapshots;
-use crate::replica::volume::Counters;
+use crate::action::{Action, Area, DiskOperation};
+use crate::index::{FlushKey, KeyedSlab, PeerIndex, PeerWriteKey, ReadPieceKey, VolumeIndex, WriteKey};
+use crate::output::Output;
+use crate::receiver::PeerReadKey;
+use crate::resync::{SourceReadKey, TargetWriteKey};
+use crate::rules::pair::verify::{ComparisonKey, RunKey};
+use crate::settings::VolumeSettings;
+use crate::state::disk_record::RecordState;
+use crate::undo::read::UndoReadKey;
+use crate::undo::snapshot::Snapshots;
+use crate::volume::Counters;
 
 /// The purpose of a disk operation in flight, which determines how its completion is handled.
 #[derive(Debug)]
-pub(in crate::replica) enum Pending {
+pub(crate) enum Pending {
     Attach(VolumeIndex),
     Superblock(VolumeIndex),
     BitmapPages(VolumeIndex, Vec<usize>),
@@ -98,34 +99,34 @@ pub(in crate::replica) enum Pending {
 
 /// A disk operation in flight: its purpose and start time.
 #[derive(Debug)]
-pub(in crate::replica) struct Ticketed {
-    pub(in crate::replica) pending: Pending,
+pub(crate) struct Ticketed {
+    pub(crate) pending: Pending,
     /// The start time for `disk-timeout`. `None` while the wait is not for the disk, but for a snapshot's store or for
     /// recording a size.
-    pub(in crate::replica) since: Option<Instant>,
+    pub(crate) since: Option<Instant>,
 }
 
 /// The service for one volume's local disk: its I/O, its bitmap (`marks`) and its disk record (`state::disk_record`).
 ///
 /// It is borrowed from the volume by `Volume::parts`. `state` and `sectors` are copies from that moment.
 #[derive(Debug)]
-pub(in crate::replica) struct LocalDisk<'a> {
-    pub(in crate::replica) volume: VolumeIndex,
-    pub(in crate::replica) settings: &'a VolumeSettings,
-    pub(in crate::replica) state: DiskState,
+pub(crate) struct LocalDisk<'a> {
+    pub(crate) volume: VolumeIndex,
+    pub(crate) settings: &'a VolumeSettings,
+    pub(crate) state: DiskState,
     /// The size of the replicated device.
-    pub(in crate::replica) sectors: u64,
+    pub(crate) sectors: u64,
     /// The attached disk, which may be failing.
-    pub(in crate::replica) attached: &'a mut Option<Disk>,
-    pub(in crate::replica) memory_marks: &'a mut Option<MemoryMarks>,
-    pub(in crate::replica) counters: &'a mut Counters,
-    pub(in crate::replica) record: &'a mut RecordState,
-    pub(in crate::replica) checkpoints: &'a mut Checkpoints,
-    pub(in crate::replica) store: &'a mut Store,
+    pub(crate) attached: &'a mut Option<Disk>,
+    pub(crate) memory_marks: &'a mut Option<MemoryMarks>,
+    pub(crate) counters: &'a mut Counters,
+    pub(crate) record: &'a mut RecordState,
+    pub(crate) checkpoints: &'a mut Checkpoints,
+    pub(crate) store: &'a mut Store,
     /// The number of this volume's operations in flight.
-    pub(in crate::replica) in_flight: &'a mut usize,
+    pub(crate) in_flight: &'a mut usize,
     /// The operations in flight on all volumes, by ticket.
-    pub(in crate::replica) pending: &'a mut KeyedSlab<Ticket, Ticketed>,
+    pub(crate) pending: &'a mut KeyedSlab<Ticket, Ticketed>,
 }
 
 /// Step 1: the activity log.
@@ -133,7 +134,7 @@ impl Disk {
     /// Pins the range's extents and returns true if all are in the activity log. Otherwise
     /// [`Self::on_log_record_written`] returns `token` once they are.
     #[inline]
-    pub(in crate::replica) fn pin_extents(&mut self, token: u64, range: SectorRange) -> bool {
+    pub(crate) fn pin_extents(&mut self, token: u64, range: SectorRange) -> bool {
         let (first, last) = range.extents();
         if Mutant::WriteWithoutActivityRecord.active() {
             self.log.set_mode(Mode::Disabled);
@@ -147,7 +148,7 @@ impl Disk {
 impl LocalDisk<'_> {
     /// Submits an operation. One that would overwrite data that the undo snapshot has not saved yet is held back.
     #[inline]
-    pub(in crate::replica) fn submit(
+    pub(crate) fn submit(
         &mut self,
         out: &mut Output,
         snapshots: &mut Snapshots,
@@ -183,7 +184,7 @@ impl LocalDisk<'_> {
 
     /// Issues an operation that has its ticket. Every operation that changes data must go through here.
     #[inline]
-    pub(in crate::replica) fn issue(&mut self, out: &mut Output, ticket: Ticket, operation: DiskOperation) {
+    pub(crate) fn issue(&mut self, out: &mut Output, ticket: Ticket, operation: DiskOperation) {
         if self.has_checksums() {
             self.issue_checked(out, ticket, operation)
         } else {
@@ -204,7 +205,7 @@ impl LocalDisk<'_> {
 
     /// Accounts for a completed operation, before its result is passed to the code that submitted it.
     #[inline]
-    pub(in crate::replica) fn complete(&mut self, has_failed: bool) {
+    pub(crate) fn complete(&mut self, has_failed: bool) {
         *self.in_flight -= 1;
         if has_failed && !Mutant::CheckpointsSurviveFailedFlush.active() {
             self.checkpoints.lose();
@@ -220,7 +221,7 @@ impl LocalDisk<'_> {
 impl Disk {
     /// Releases one pin on each extent of the range. Pins from an earlier `incarnation` of the disk no longer exist.
     #[inline]
-    pub(in crate::replica) fn unpin_extents(&mut self, incarnation: u64, range: SectorRange) {
+    pub(crate) fn unpin_extents(&mut self, incarnation: u64, range: SectorRange) {
         if self.incarnation == incarnation {
             let (first, last) = range.extents();
             self.log.complete(first, last);
@@ -231,25 +232,25 @@ impl Disk {
 /// Other operations, and queries.
 impl LocalDisk<'_> {
     /// Submits an operation that no snapshot can hold back: a read, a flush or a metadata write.
-    pub(in crate::replica) fn submit_direct(&mut self, out: &mut Output, pending: Pending, operation: DiskOperation) {
+    pub(crate) fn submit_direct(&mut self, out: &mut Output, pending: Pending, operation: DiskOperation) {
         let ticket = self.ticket(out.now, pending);
         self.issue(out, ticket, operation);
     }
 
     /// Submits a read of the data area, and counts its sectors.
-    pub(in crate::replica) fn read(&mut self, out: &mut Output, pending: Pending, range: SectorRange) {
+    pub(crate) fn read(&mut self, out: &mut Output, pending: Pending, range: SectorRange) {
         self.counters.sectors_read += range.sectors;
         let operation = DiskOperation::Read { area: Area::Data, offset: range.start.byte(), bytes: range.bytes() };
         self.submit_direct(out, pending, operation);
     }
 
     /// The disk, if it may be used: attached and not failed.
-    pub(in crate::replica) fn usable(&mut self) -> Option<&mut Disk> {
+    pub(crate) fn usable(&mut self) -> Option<&mut Disk> {
         self.attached.as_mut().filter(|_| self.state >= DiskState::Negotiating)
     }
 
     /// The number of blocks of the volume, the last of which may be shorter.
-    pub(in crate::replica) fn blocks(&self) -> u64 {
+    pub(crate) fn blocks(&self) -> u64 {
         self.sectors.div_ceil(BLOCK_SECTORS)
     }
 }

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use shimai_activity_log::{ActivityLog, SLOTS_MAX, SLOTS_MIN, TICK};
+use shimai_metadata::activity_record::slots_limit;
+use shimai_model::mutants::Mutant;
+use shimai_model::time::Instant;
+
 use super::context::Context;
-use crate::activity_log::{ActivityLog, SLOTS_MAX, SLOTS_MIN, TICK};
-use crate::metadata::activity_record::slots_limit;
-use crate::model::mutants::Mutant;
-use crate::model::time::Instant;
 
 /// The limits and the timer of a volume's automatic activity log.
 #[derive(Debug)]
-pub(in crate::replica) struct LogTuning {
+pub(crate) struct LogTuning {
     tick: Duration,
     slots_max: u16,
     tick_at: Option<Instant>,
@@ -23,7 +24,7 @@ impl Default for LogTuning {
 }
 
 impl LogTuning {
-    pub(in crate::replica) fn new(tick: Duration, slots_max: u16) -> Self {
+    pub(crate) fn new(tick: Duration, slots_max: u16) -> Self {
         Self { tick, slots_max, tick_at: None }
     }
 
@@ -42,7 +43,7 @@ impl LogTuning {
     }
 
     /// Runs the tick that is due, and schedules the next one while the log needs it. Called after each record and timer.
-    pub(in crate::replica) fn advance(&mut self, now: Instant, log: Option<&mut ActivityLog>) {
+    pub(crate) fn advance(&mut self, now: Instant, log: Option<&mut ActivityLog>) {
         let Some(log) = log.filter(|log| log.needs_ticks()) else {
             self.tick_at = None;
             return;

@@ -3,15 +3,16 @@
 
 use std::ops::Range;
 
+use shimai_bitmap::Bitmap;
+use shimai_model::ids::NodeId;
+use shimai_model::units::{BlockIndex, SECTOR_BYTES, SectorRange};
+
 use super::attached::Disk;
 use super::io::LocalDisk;
 use super::slots::MemoryMarks;
-use crate::bitmap::Bitmap;
-use crate::model::ids::NodeId;
-use crate::model::units::{BlockIndex, SECTOR_BYTES, SectorRange};
 
 /// The bitmap that has a slot for `node`, and that slot.
-pub(in crate::replica) fn find_slot<'a>(
+pub(crate) fn find_slot<'a>(
     disk: Option<&'a Disk>,
     memory: Option<&'a MemoryMarks>,
     node: NodeId,
@@ -25,12 +26,12 @@ pub(in crate::replica) fn find_slot<'a>(
 
 impl Disk {
     /// The number of blocks out of sync with a peer.
-    pub(in crate::replica) fn bits_left(&self, peer: NodeId) -> u64 {
+    pub(crate) fn bits_left(&self, peer: NodeId) -> u64 {
         self.bitmap.count(self.slot(peer.index()))
     }
 
     /// The runs of blocks that are out of sync with a peer, from block `from` on.
-    pub(in crate::replica) fn marked_ranges(&self, peer: NodeId, mut from: u64) -> impl Iterator<Item = Range<u64>> {
+    pub(crate) fn marked_ranges(&self, peer: NodeId, mut from: u64) -> impl Iterator<Item = Range<u64>> {
         let (slot, blocks) = (self.slot(peer.index()), self.bitmap.blocks());
         std::iter::from_fn(move || {
             let first = (from < blocks).then(|| self.bitmap.next_set(slot, BlockIndex(from)))??;
@@ -42,7 +43,7 @@ impl Disk {
 
 impl LocalDisk<'_> {
     /// The bitmap that has a slot for `node`, and that slot.
-    pub(in crate::replica) fn slot_mut(&mut self, node: NodeId) -> Option<(&mut Bitmap, usize)> {
+    pub(crate) fn slot_mut(&mut self, node: NodeId) -> Option<(&mut Bitmap, usize)> {
         match (self.attached.as_mut(), self.memory_marks.as_mut()) {
             (Some(disk), None) => disk.try_slot(node.index()).map(|slot| (&mut disk.bitmap, slot)),
             (_, Some(marks)) => marks.slot_map.get(node.index()).map(|slot| (&mut marks.bitmap, slot)),
@@ -51,18 +52,18 @@ impl LocalDisk<'_> {
     }
 
     /// The number of blocks out of sync with a peer.
-    pub(in crate::replica) fn bits_left(&self, peer: NodeId) -> u64 {
+    pub(crate) fn bits_left(&self, peer: NodeId) -> u64 {
         find_slot(self.attached.as_ref(), self.memory_marks.as_ref(), peer)
             .map_or(0, |(bitmap, slot)| bitmap.count(slot))
     }
 
     /// The runs of blocks that are out of sync with a peer, from block `from` on.
-    pub(in crate::replica) fn marked_ranges(&self, peer: NodeId, from: u64) -> impl Iterator<Item = Range<u64>> {
+    pub(crate) fn marked_ranges(&self, peer: NodeId, from: u64) -> impl Iterator<Item = Range<u64>> {
         self.attached.iter().flat_map(move |disk| disk.marked_ranges(peer, from))
     }
 
     /// Marks every block that the range touches as out of sync with one peer.
-    pub(in crate::replica) fn set_bits(&mut self, peer: NodeId, range: SectorRange) {
+    pub(crate) fn set_bits(&mut self, peer: NodeId, range: SectorRange) {
         if let Some((bitmap, slot)) = self.slot_mut(peer) {
             let (first, end) = range.blocks_touched();
             bitmap.set_range(slot, first, end);
@@ -70,7 +71,7 @@ impl LocalDisk<'_> {
     }
 
     /// Marks the whole volume out of sync, for a full resync without a bitmap exchange.
-    pub(in crate::replica) fn set_all_bits(&mut self, peer: NodeId) {
+    pub(crate) fn set_all_bits(&mut self, peer: NodeId) {
         self.mark_in_checkpoints(None);
         if let Some((bitmap, slot)) = self.slot_mut(peer) {
             bitmap.set_all(slot);
@@ -78,7 +79,7 @@ impl LocalDisk<'_> {
     }
 
     /// Marks a range out of sync in every bitmap slot, including unassigned ones. Returns the number of newly set bits.
-    pub(in crate::replica) fn set_bits_in_all_slots(&mut self, range: SectorRange) -> u64 {
+    pub(crate) fn set_bits_in_all_slots(&mut self, range: SectorRange) -> u64 {
         let Some(disk) = self.attached else { return 0 };
         let total = |disk: &Disk| (0..disk.bitmap.slots()).map(|slot| disk.bitmap.count(slot)).sum::<u64>();
         let (before, (first, end)) = (total(disk), range.blocks_touched());
@@ -89,7 +90,7 @@ impl LocalDisk<'_> {
     /// Clears the bits of all blocks that an in-sync range covers completely. Returns the number of bits left, which a
     /// running resync must record as its progress.
     #[must_use]
-    pub(in crate::replica) fn clear_bits(&mut self, peer: NodeId, range: SectorRange) -> Option<u64> {
+    pub(crate) fn clear_bits(&mut self, peer: NodeId, range: SectorRange) -> Option<u64> {
         let (first, end) = range.blocks_covered(self.sectors);
         let (bitmap, slot) = self.slot_mut(peer)?;
         bitmap.clear_range(slot, first, end);
@@ -98,7 +99,7 @@ impl LocalDisk<'_> {
 
     /// Marks a range (`None`: everything) as changed in all checkpoints. The disks may differ there without any write,
     /// and the last backup may be from the bad disk.
-    pub(in crate::replica) fn mark_in_checkpoints(&mut self, range: Option<SectorRange>) {
+    pub(crate) fn mark_in_checkpoints(&mut self, range: Option<SectorRange>) {
         let all = 0..self.sectors * SECTOR_BYTES;
         self.checkpoints.mark(&range.map_or(all, |range| range.start.byte()..range.end().byte()));
     }

@@ -23,21 +23,21 @@
 //! `resize` grows the volume, and `attach` chooses between the locations.
 
 use bytes::Bytes;
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_metadata::layout::{Layout, Placement};
+use shimai_metadata::superblock::MAGIC;
+use shimai_model::state::DiskState;
+use shimai_model::units::SECTOR_BYTES;
 
 use super::attached::Disk;
 use super::context::{Context, Outcome};
 use super::io::Pending;
 use super::metadata_writer::{PAGES_PER_WRITE, Then};
 use super::state::Backing;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::metadata::layout::{Layout, Placement};
-use crate::metadata::superblock::MAGIC;
-use crate::model::state::DiskState;
-use crate::model::units::SECTOR_BYTES;
-use crate::replica::action::{Action, Area, DiskOperation, LogLevel};
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::event::{DeviceFacts, DiskError, RememberedSizes};
+use crate::action::{Action, Area, DiskOperation, LogLevel};
+use crate::admin::refusal::Refusal;
+use crate::event::{DeviceFacts, DiskError, RememberedSizes};
 
 const BLOCK: u64 = METADATA_BLOCK_BYTES as u64;
 
@@ -149,12 +149,12 @@ pub(super) fn place(disk: &Disk, facts: DeviceFacts) -> Result<Place, Refusal> {
 }
 
 impl Disk {
-    pub(in crate::replica) fn is_moving_metadata(&self) -> bool {
+    pub(crate) fn is_moving_metadata(&self) -> bool {
         self.writer.moving.is_some()
     }
 
     /// Makes the next superblock wait for the bits that are set now, also if a move has copied their pages already.
-    pub(in crate::replica) fn write_bits_before_superblock(&mut self) {
+    pub(crate) fn write_bits_before_superblock(&mut self) {
         self.after_pages(Then::BitsBeforeSuperblock);
         if let Some(moving) = &mut self.writer.moving {
             moving.has_new_bits = true;
@@ -174,7 +174,7 @@ impl Disk {
 
 impl Backing {
     /// Continues the move after the disk operation of one step.
-    pub(in crate::replica) fn on_move_io(&mut self, cx: &mut Context<'_>, result: Result<Bytes, DiskError>) -> Outcome {
+    pub(crate) fn on_move_io(&mut self, cx: &mut Context<'_>, result: Result<Bytes, DiskError>) -> Outcome {
         let Some(disk) = cx.disk.attached.as_mut() else { return Outcome::Continue };
         if cx.disk.state == DiskState::Failed && !disk.is_closing() {
             // Leave the move pending: the in-memory superblock may describe the new location, and must not be written
@@ -263,7 +263,7 @@ impl Context<'_> {
     }
 
     /// Advances a move that waits for other metadata writes or for the undo snapshot.
-    pub(in crate::replica) fn advance_move(&mut self) -> Outcome {
+    pub(crate) fn advance_move(&mut self) -> Outcome {
         let Some(disk) = self.disk.attached.as_mut() else { return Outcome::Continue };
         let is_idle = disk.writer.is_idle();
         let Some(moving) = disk.writer.moving.as_mut() else { return Outcome::Continue };
@@ -346,7 +346,7 @@ impl Context<'_> {
     }
 
     /// Starts step 5, unless the copy must be repeated or the undo snapshot has not recorded the superblock yet.
-    pub(in crate::replica) fn write_moved_superblock(&mut self, snapshot_is_ready: bool) -> Outcome {
+    pub(crate) fn write_moved_superblock(&mut self, snapshot_is_ready: bool) -> Outcome {
         let Some(disk) = self.disk.attached.as_mut() else { return Outcome::Continue };
         let version = disk.writer.version();
         let Some(moving) = disk.writer.moving.as_mut() else { return Outcome::Continue };

@@ -25,24 +25,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai_activity_log::Plan;
+use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_metadata::activity_record::{ActivityRecord, RecordKind};
+use shimai_model::mutants::Mutant;
+use shimai_model::time::Instant;
+use shimai_model::units::{BlockIndex, EXTENT_BLOCKS};
 
 use super::attached::Disk;
 use super::bitmap_check::BitmapCheck;
 use super::context::Context;
-pub(in crate::replica) use super::continuation::Then;
+pub(crate) use super::continuation::Then;
 use super::io::{LocalDisk, Pending};
 use super::metadata_move::Move;
 use super::state::Backing;
 use super::superblock::PrimaryInd;
-use crate::activity_log::Plan;
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::metadata::activity_record::{ActivityRecord, RecordKind};
-use crate::model::mutants::Mutant;
-use crate::model::time::Instant;
-use crate::model::units::{BlockIndex, EXTENT_BLOCKS};
-use crate::replica::action::{Area, DiskOperation};
-use crate::replica::index::PeerIndex;
-use crate::replica::output::Output;
+use crate::action::{Area, DiskOperation};
+use crate::index::PeerIndex;
+use crate::output::Output;
 
 /// The most adjacent bitmap pages in one write: 256 KiB, which every disk accepts as one request.
 pub(super) const PAGES_PER_WRITE: usize = 64;
@@ -66,7 +66,7 @@ struct RecordInFlight {
 
 /// Tracks and orders the metadata writes of one disk.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct MetadataWriter {
+pub(crate) struct MetadataWriter {
     /// Version of the superblock in memory that must reach the disk.
     version: u64,
     /// The version that is being written.
@@ -102,7 +102,7 @@ pub(in crate::replica) struct MetadataWriter {
 impl Disk {
     /// True if any metadata write or continuation is pending. Checked after each event, and usually false.
     #[inline]
-    pub(in crate::replica) fn has_metadata_work(&self) -> bool {
+    pub(crate) fn has_metadata_work(&self) -> bool {
         let writer = &self.writer;
         writer.moving.is_some()
             || writer.version != writer.durable
@@ -164,7 +164,7 @@ fn encode_record(plan: &Plan, retiring_slots: &[u16]) -> Bytes {
 /// Step 2: bitmap pages.
 impl LocalDisk<'_> {
     /// Writes the queued bitmap pages that are not in flight already, adjacent ones together.
-    pub(in crate::replica) fn write_bitmap_pages(&mut self, out: &mut Output) {
+    pub(crate) fn write_bitmap_pages(&mut self, out: &mut Output) {
         while let Some(disk) = self.attached.as_mut() {
             // Skip pages beyond the end of a device that has shrunk.
             disk.writer.forget_pages_from(disk.bitmap.page_count());
@@ -237,7 +237,7 @@ impl Disk {
     }
 
     /// Ends the waits of the log record and of the continuations for these pages.
-    pub(in crate::replica) fn on_pages_written(&mut self, pages: &[usize]) {
+    pub(crate) fn on_pages_written(&mut self, pages: &[usize]) {
         let writer = &mut self.writer;
         writer.page_writes -= 1;
         for page in pages {
@@ -255,7 +255,7 @@ impl Disk {
 /// Step 3: the log record.
 impl LocalDisk<'_> {
     /// Plans a log record if none is pending, and writes the pending one once its bitmap pages are written.
-    pub(in crate::replica) fn write_log_record(&mut self, out: &mut Output) {
+    pub(crate) fn write_log_record(&mut self, out: &mut Output) {
         let flushes = self.store.flushes_metadata(self.settings) && !Mutant::ActivityRecordNotFlushed.active();
         let Some(disk) = self.usable() else { return };
         if disk.writer.record.is_none() {
@@ -295,7 +295,7 @@ impl LocalDisk<'_> {
 /// Step 4: admitting the writes.
 impl Disk {
     /// Returns the tokens of the writes that waited for the record. Their extents are now in the log, and pinned.
-    pub(in crate::replica) fn on_log_record_written(&mut self) -> Vec<u64> {
+    pub(crate) fn on_log_record_written(&mut self) -> Vec<u64> {
         self.writer.record = None;
         let mut admitted = Vec::new();
         self.log.record_written(&mut admitted);
@@ -306,7 +306,7 @@ impl Disk {
 /// Superblock writes.
 impl Disk {
     /// True if the superblock has changed, and no metadata write must precede it any more.
-    pub(in crate::replica) fn is_superblock_due(&mut self) -> bool {
+    pub(crate) fn is_superblock_due(&mut self) -> bool {
         let writer = &self.writer;
         if writer.writing.is_some() || writer.version == writer.durable || writer.is_held() {
             return false;
@@ -325,7 +325,7 @@ impl Disk {
 
 impl Context<'_> {
     /// Writes the superblock, which must be due.
-    pub(in crate::replica) fn write_superblock(&mut self) {
+    pub(crate) fn write_superblock(&mut self) {
         let flushes = self.disk.store.flushes_metadata(self.disk.settings);
         let (Some(mut block), Some(disk)) = (self.encode_superblock(), self.disk.attached.as_mut()) else { return };
         let final_pages = disk.final_pages();
@@ -337,20 +337,20 @@ impl Context<'_> {
 }
 
 impl MetadataWriter {
-    pub(in crate::replica) fn on_superblock_written(&mut self) {
+    pub(crate) fn on_superblock_written(&mut self) {
         self.durable = self.writing.take().expect("one superblock write is in flight");
         self.bitmap_check.on_superblock_written();
     }
 
     /// The superblock in memory has changed. Returns the version that will be durable when it has been written.
-    pub(in crate::replica) fn superblock_changed(&mut self) -> u64 {
+    pub(crate) fn superblock_changed(&mut self) -> u64 {
         self.version += 1;
         self.last_change = self.version;
         self.version
     }
 
     /// As `superblock_changed`, for a change of the disk record alone. No handshake and no report to the manager waits for that.
-    pub(in crate::replica) fn record_changed(&mut self) -> u64 {
+    pub(crate) fn record_changed(&mut self) -> u64 {
         self.version += 1;
         self.version
     }
@@ -361,7 +361,7 @@ impl MetadataWriter {
     }
 
     /// True if every superblock change is durable, ignoring changes of the disk record alone.
-    pub(in crate::replica) fn superblock_is_durable(&self) -> bool {
+    pub(crate) fn superblock_is_durable(&self) -> bool {
         self.durable >= self.last_change
     }
 
@@ -386,13 +386,13 @@ impl MetadataWriter {
         self.durable = self.durable.max(version);
     }
 
-    pub(in crate::replica) fn is_durable(&self, version: u64) -> bool {
+    pub(crate) fn is_durable(&self, version: u64) -> bool {
         self.durable >= version
     }
 
     /// True while PRIMARY_IND is not yet durable for a local or diskless remote Primary, so that the activity log would
     /// be ignored after a crash.
-    pub(in crate::replica) fn awaits_primary_ind(&self) -> bool {
+    pub(crate) fn awaits_primary_ind(&self) -> bool {
         !self.is_durable(self.primary_ind_version)
     }
 }
@@ -400,7 +400,7 @@ impl MetadataWriter {
 /// Work that waits until a metadata write is durable.
 impl MetadataWriter {
     /// Runs `then` once the current in-memory superblock is durable.
-    pub(in crate::replica) fn after_superblock(&mut self, then: Then) {
+    pub(crate) fn after_superblock(&mut self, then: Then) {
         self.superblock_waiters.push((self.version, then));
     }
 
@@ -409,7 +409,7 @@ impl MetadataWriter {
     }
 
     /// Removes and returns the first continuation whose bitmap pages have been written.
-    pub(in crate::replica) fn take_after_pages(&mut self) -> Option<Then> {
+    pub(crate) fn take_after_pages(&mut self) -> Option<Then> {
         if self.is_held() {
             // Pages written to the new location count only once that location is valid.
             return None;
@@ -419,14 +419,14 @@ impl MetadataWriter {
     }
 
     /// Removes and returns the first continuation whose superblock is durable.
-    pub(in crate::replica) fn take_after_superblock(&mut self) -> Option<Then> {
+    pub(crate) fn take_after_superblock(&mut self) -> Option<Then> {
         let index = self.superblock_waiters.iter().position(|(version, _)| *version <= self.durable)?;
         Some(self.superblock_waiters.remove(index).1)
     }
 
     /// Drops the continuations of an aborted resync with this peer. They must not start the next one, which has another
     /// UUID and must merge bitmaps first.
-    pub(in crate::replica) fn forget_resync(&mut self, peer: PeerIndex) {
+    pub(crate) fn forget_resync(&mut self, peer: PeerIndex) {
         let stale =
             [Then::SourcePages(peer), Then::SourceReady(peer), Then::TargetPages(peer), Then::TargetReady(peer)];
         self.page_waiters.retain(|(_, then)| !stale.contains(then));
@@ -434,7 +434,7 @@ impl MetadataWriter {
     }
 
     /// Drops an earlier promotion's `Then::Forced`, so that it does not count for the next promotion.
-    pub(in crate::replica) fn forget_forced(&mut self) {
+    pub(crate) fn forget_forced(&mut self) {
         self.superblock_waiters.retain(|(_, then)| *then != Then::Forced);
     }
 
@@ -447,14 +447,14 @@ impl MetadataWriter {
 
 impl Disk {
     /// Runs `then` once every bitmap page that is dirty now has been written.
-    pub(in crate::replica) fn after_pages(&mut self, then: Then) {
+    pub(crate) fn after_pages(&mut self, then: Then) {
         let dirty: Vec<usize> = self.bitmap.dirty_pages().collect();
         let needed = self.need_pages(dirty.into_iter(), true);
         self.writer.page_waiters.push((needed, then));
     }
 
     /// Queues every dirty bitmap page. Nothing waits for these writes.
-    pub(in crate::replica) fn write_back_pages(&mut self) {
+    pub(crate) fn write_back_pages(&mut self) {
         self.writer.pages_queued.extend(self.bitmap.dirty_pages());
     }
 
@@ -484,7 +484,7 @@ impl Disk {
 
 impl Backing {
     /// Queues dirty bitmap pages periodically, so that a crash loses little of a resync's progress.
-    pub(in crate::replica) fn on_write_back_timer(&mut self, now: Instant, disk: &mut LocalDisk<'_>) {
+    pub(crate) fn on_write_back_timer(&mut self, now: Instant, disk: &mut LocalDisk<'_>) {
         if self.write_back_at.is_none_or(|at| at > now) {
             return;
         }

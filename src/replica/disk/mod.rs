@@ -47,6 +47,7 @@ pub(super) mod resize;
 pub(super) mod slots;
 pub(super) mod stall;
 pub(super) mod state;
-pub(crate) mod store;
+#[doc(hidden)]
+pub mod store;
 mod superblock;
 pub(super) mod timeout;

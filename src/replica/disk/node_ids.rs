@@ -4,19 +4,20 @@
 //! drbdadm. New addresses can reverse that. The owner permits the swap only for a volume that this node last attached
 //! under the other id, so a disk that belongs to the peer is still refused.
 
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_metadata::flags::PeerFlags;
+use shimai_metadata::layout::Format;
+use shimai_metadata::superblock::Superblock;
+use shimai_model::ids::NodeId;
+
 use super::context::Context;
 use super::state::Backing;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::metadata::flags::PeerFlags;
-use crate::metadata::layout::Format;
-use crate::metadata::superblock::Superblock;
-use crate::model::ids::NodeId;
-use crate::replica::action::LogLevel;
-use crate::replica::admin::refusal::Refusal;
+use crate::action::LogLevel;
+use crate::admin::refusal::Refusal;
 
 impl Backing {
     /// Lets the next attach take over a disk that carries the peer's node id.
-    pub(in crate::replica) fn permit_node_id_swap(&mut self) {
+    pub(crate) fn permit_node_id_swap(&mut self) {
         self.may_swap_node_ids = true;
     }
 
@@ -62,7 +63,7 @@ pub(super) fn assign(cx: &Context<'_>, superblock: &mut Superblock) {
 }
 
 /// The refusal of a disk that carries another node id, with both possible causes.
-pub(in crate::replica) fn refusal(configured: NodeId, found: NodeId) -> Refusal {
+pub(crate) fn refusal(configured: NodeId, found: NodeId) -> Refusal {
     let message = format!(
         "node id: configured {configured}, found {found}; either this disk belongs to another node, or the addresses or \
          node ids were changed. If it is this node's disk, write `node-id {found};` for this host and `node-id \

@@ -13,29 +13,31 @@
 //!
 //! `attach --force` accepts any label.
 
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_generation::Tuple;
+use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_metadata::flags::DeviceFlags;
+use shimai_metadata::label::{Label, Owner};
+use shimai_metadata::superblock::Superblock;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
 use super::context::{Facts, PeerFacts};
 use super::store::Store;
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::generation::Tuple;
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::metadata::flags::DeviceFlags;
-use crate::metadata::label::{Label, Owner};
-use crate::metadata::superblock::Superblock;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::action::LogLevel;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::output::Output;
-use crate::replica::settings::VolumeSettings;
+use crate::action::LogLevel;
+use crate::admin::refusal::Refusal;
+use crate::output::Output;
+use crate::settings::VolumeSettings;
 
 /// What the disk that is being attached should be.
 #[derive(Clone, Debug)]
-pub(crate) struct ExpectedOwner {
+#[doc(hidden)]
+pub struct ExpectedOwner {
     /// The label for a disk that is new here; its id is random.
-    pub(crate) label: Label,
+    pub label: Label,
     /// The owner of the disk that was last attached under this minor.
-    pub(crate) recorded: Option<Owner>,
+    pub recorded: Option<Owner>,
     /// The operator gave `attach --force`.
-    pub(crate) force: bool,
+    pub force: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -172,7 +174,7 @@ impl Store {
     }
 
     /// The owner to record for the volume's minor, once, if an attach has changed it.
-    pub(in crate::replica) fn take_owner_to_record(&mut self) -> Option<Owner> {
+    pub(crate) fn take_owner_to_record(&mut self) -> Option<Owner> {
         let expected = &mut self.ownership.as_mut()?.expected;
         let owner = Some(expected.label.owner.clone());
         (std::mem::replace(&mut expected.recorded, owner.clone()) != owner).then_some(owner)?
@@ -180,7 +182,7 @@ impl Store {
 
     /// Notes after a refused handshake if the two disks share no generation. DRBD's rules call that a split brain when both
     /// histories have an empty entry.
-    pub(in crate::replica) fn note_if_unrelated(&mut self, own: Tuple, theirs: Tuple) {
+    pub(crate) fn note_if_unrelated(&mut self, own: Tuple, theirs: Tuple) {
         let [own, theirs] = [own, theirs].map(|it| [it.current, it.bitmap, it.history[0], it.history[1]]);
         let is_unrelated = !own.iter().any(|id| !id.is_none() && theirs.iter().any(|other| other.same_as(*id)));
         if is_unrelated {
@@ -189,19 +191,14 @@ impl Store {
     }
 
     /// Notes that the disk does not fit the peer's, which makes it suspect as long as it has no label.
-    pub(in crate::replica) fn note_mismatch_with_peer(&mut self) {
+    pub(crate) fn note_mismatch_with_peer(&mut self) {
         if let Some(ownership) = self.ownership.as_mut() {
             ownership.mismatches_peer = true;
         }
     }
 
     /// Refuses to promote an unlabelled disk that does not fit the peer's: it may be another volume's.
-    pub(in crate::replica) fn check_owner_for_promotion(
-        &self,
-        name: &str,
-        facts: &Facts,
-        force: bool,
-    ) -> Result<(), Refusal> {
+    pub(crate) fn check_owner_for_promotion(&self, name: &str, facts: &Facts, force: bool) -> Result<(), Refusal> {
         let is_suspect = |ownership: &Ownership| ownership.mismatches_peer && !ownership.is_confirmed;
         if force || !facts.has_disk || !self.ownership.as_ref().is_some_and(is_suspect) {
             return Ok(());
@@ -218,8 +215,9 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
+    use shimai_metadata::label::StoreId;
+
     use super::*;
-    use crate::metadata::label::StoreId;
 
     const RANDOM: u64 = 99;
 

@@ -6,23 +6,24 @@
 //! Invariants: an owner never moves to another slot on disk. A copy without a slot begins with the union of all slots.
 //! Both make a crash safe at any point of a reassignment.
 
+use shimai_bitmap::Bitmap;
+use shimai_metadata::flags::PeerFlags;
+use shimai_metadata::layout::Format;
+use shimai_metadata::superblock::{PEER_ENTRIES, Superblock};
+use shimai_model::ids::NodeId;
+
 use super::attached::Disk;
-use crate::bitmap::Bitmap;
-use crate::metadata::flags::PeerFlags;
-use crate::metadata::layout::Format;
-use crate::metadata::superblock::{PEER_ENTRIES, Superblock};
-use crate::model::ids::NodeId;
-use crate::replica::node_set::NodeSet;
+use crate::node_set::NodeSet;
 
 /// The slot in memory of each node id that has one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::replica) struct SlotMap([Option<u8>; PEER_ENTRIES]);
+pub(crate) struct SlotMap([Option<u8>; PEER_ENTRIES]);
 
 /// The out-of-sync bits of a diskless Primary.
 #[derive(Debug)]
-pub(in crate::replica) struct MemoryMarks {
-    pub(in crate::replica) bitmap: Bitmap,
-    pub(in crate::replica) slot_map: SlotMap,
+pub(crate) struct MemoryMarks {
+    pub(crate) bitmap: Bitmap,
+    pub(crate) slot_map: SlotMap,
 }
 
 impl SlotMap {
@@ -34,12 +35,12 @@ impl SlotMap {
         }
     }
 
-    pub(in crate::replica) fn get(&self, node_id: usize) -> Option<usize> {
+    pub(crate) fn get(&self, node_id: usize) -> Option<usize> {
         self.0[node_id].map(usize::from)
     }
 
     /// The node ids that have a slot.
-    pub(in crate::replica) fn owners(&self) -> NodeSet {
+    pub(crate) fn owners(&self) -> NodeSet {
         NodeSet(u32::MAX).iter().filter(|node| self.get(node.index()).is_some()).collect()
     }
 
@@ -106,7 +107,7 @@ impl SlotMap {
 impl Disk {
     /// Gives each of the other `copies` a slot, and takes the slots of all other nodes away. The caller then has the
     /// superblock written.
-    pub(in crate::replica) fn assign_slots(&mut self, copies: NodeSet) {
+    pub(crate) fn assign_slots(&mut self, copies: NodeSet) {
         let before = self.superblock.peers;
         self.slot_map.get_or_insert_default().assign(&mut self.bitmap, &mut self.superblock, copies);
         if self.superblock.peers != before {
@@ -117,22 +118,23 @@ impl Disk {
 
 impl MemoryMarks {
     /// Creates clear slots for `copies`.
-    pub(in crate::replica) fn new(blocks: u64, copies: NodeSet) -> Self {
+    pub(crate) fn new(blocks: u64, copies: NodeSet) -> Self {
         let mut marks = Self { bitmap: Bitmap::new(blocks, 1), slot_map: SlotMap::default() };
         marks.assign_slots(copies);
         marks
     }
 
-    pub(in crate::replica) fn assign_slots(&mut self, copies: NodeSet) {
+    pub(crate) fn assign_slots(&mut self, copies: NodeSet) {
         self.slot_map.assign_shared(&mut self.bitmap, copies);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use shimai_metadata::layout::{Layout, Placement, Striping};
+    use shimai_model::units::BlockIndex;
+
     use super::*;
-    use crate::metadata::layout::{Layout, Placement, Striping};
-    use crate::model::units::BlockIndex;
 
     struct Metadata {
         superblock: Superblock,

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use crate::model::mutants::Mutant;
-use crate::model::time::Instant;
+use shimai_model::mutants::Mutant;
+use shimai_model::time::Instant;
 
 /// The stall after which a disk is detached that the volume does not need.
 const STALL_LIMIT: Duration = Duration::from_secs(10);
@@ -18,7 +18,7 @@ const CHECK_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// What waits for a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum DiskUse {
+pub(crate) enum DiskUse {
     /// The disk is in the in-sync set, or may be.
     Serving,
     /// An attach, a promotion, or the return to the in-sync set.
@@ -29,7 +29,7 @@ pub(in crate::replica) enum DiskUse {
 
 impl DiskUse {
     /// The stall after which the disk is detached. `is_needed` is true if the other copies do not reach the minimum.
-    pub(in crate::replica) fn stall_limit(self, is_needed: bool) -> Option<Duration> {
+    pub(crate) fn stall_limit(self, is_needed: bool) -> Option<Duration> {
         match (self, is_needed) {
             (Self::Serving, _) | (Self::Joining, true) => Mutant::DetachNeededDisk.active().then_some(STALL_LIMIT),
             (Self::Leaving, true) => Some(NEEDED_STALL_LIMIT),
@@ -42,7 +42,7 @@ impl DiskUse {
 ///
 /// A request sets no timer. The periodic bitmap write-back causes the first check, and more follow while the disk is busy.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct StallClock {
+pub(crate) struct StallClock {
     progress_at: Instant,
     checked_at: Instant,
     is_busy: bool,
@@ -50,24 +50,24 @@ pub(in crate::replica) struct StallClock {
 
 impl StallClock {
     #[inline]
-    pub(in crate::replica) fn on_completion(&mut self, now: Instant) {
+    pub(crate) fn on_completion(&mut self, now: Instant) {
         self.progress_at = now;
     }
 
     /// Records a check, and whether operations are in flight.
-    pub(in crate::replica) fn on_check(&mut self, now: Instant, is_busy: bool) {
+    pub(crate) fn on_check(&mut self, now: Instant, is_busy: bool) {
         if now.since(self.checked_at) > CHECK_INTERVAL + CHECK_DELAY_MAX {
             self.progress_at = now;
         }
         (self.checked_at, self.is_busy) = (now, is_busy);
     }
 
-    pub(in crate::replica) fn next_check(&self) -> Option<Instant> {
+    pub(crate) fn next_check(&self) -> Option<Instant> {
         self.is_busy.then(|| self.checked_at + CHECK_INTERVAL)
     }
 
     /// How long the disk has completed nothing, if its oldest operation in flight began at `oldest`.
-    pub(in crate::replica) fn stall(&self, now: Instant, oldest: Option<Instant>) -> Duration {
+    pub(crate) fn stall(&self, now: Instant, oldest: Option<Instant>) -> Duration {
         oldest.map_or(Duration::ZERO, |oldest| now.since(oldest.max(self.progress_at)))
     }
 }

@@ -1,33 +1,34 @@
 //! The state of a volume's backing device that outlives the attached disk.
 
+use shimai_control::causes::DetachCause;
+use shimai_model::state::DiskState;
+use shimai_model::time::{Instant, earlier};
+
 use super::attach::Attach;
 use super::checksums::VolumeChecksums;
 use super::log_tuning::LogTuning;
 use super::resize::ResizeState;
 use super::stall::StallClock;
-use crate::control::causes::DetachCause;
-use crate::model::state::DiskState;
-use crate::model::time::{Instant, earlier};
-use crate::replica::event::DeviceFacts;
+use crate::event::DeviceFacts;
 
 /// The attach and resize state of a volume's backing device.
 #[derive(Debug)]
-pub(in crate::replica) struct Backing {
+pub(crate) struct Backing {
     /// The attach in progress.
     pub(super) attach: Option<Attach>,
     pub(super) resize: ResizeState,
-    pub(in crate::replica) checksums: VolumeChecksums,
+    pub(crate) checksums: VolumeChecksums,
     /// The device sizes and capabilities that the engine found when it opened the disk.
     pub(super) measured: Option<DeviceFacts>,
     pub(super) metadata_disk_state: DiskState,
     pub(super) write_back_at: Option<Instant>,
-    pub(in crate::replica) log_tuning: LogTuning,
+    pub(crate) log_tuning: LogTuning,
     /// The number of attaches that have read their metadata.
     pub(super) incarnations: u64,
     /// The next attach may take over a disk that carries the peer's node id (`node_ids`).
     pub(super) may_swap_node_ids: bool,
     pub(super) detach_reason: Option<(DetachCause, String)>,
-    pub(in crate::replica) stall: StallClock,
+    pub(crate) stall: StallClock,
     /// The operations that are still in flight on a disk that the volume has given up.
     pub(super) abandoned: usize,
     /// True from the detach of a hung or slow disk until the engine has scheduled its attach.
@@ -36,7 +37,7 @@ pub(in crate::replica) struct Backing {
 
 impl Backing {
     /// Creates the state of a diskless volume with this `size` option.
-    pub(in crate::replica) fn new(size_limit: u64) -> Self {
+    pub(crate) fn new(size_limit: u64) -> Self {
         Self {
             attach: None,
             resize: ResizeState::new(size_limit),
@@ -54,27 +55,27 @@ impl Backing {
         }
     }
 
-    pub(in crate::replica) fn is_attaching(&self) -> bool {
+    pub(crate) fn is_attaching(&self) -> bool {
         self.attach.is_some()
     }
 
     /// The disk state that the metadata had at attach. It stands in for the disk state while that is Negotiating.
-    pub(in crate::replica) fn metadata_disk_state(&self) -> DiskState {
+    pub(crate) fn metadata_disk_state(&self) -> DiskState {
         self.metadata_disk_state
     }
 
     /// The time of the next periodic write of dirty bitmap pages, tick of the activity log, or check for a stall.
-    pub(in crate::replica) fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         earlier(earlier(self.write_back_at, self.log_tuning.next_deadline()), self.stall.next_check())
     }
 
     /// Why the state machine itself dropped the last disk. The engine knows only of I/O errors and commands.
-    pub(in crate::replica) fn detach_reason(&self) -> Option<&(DetachCause, String)> {
+    pub(crate) fn detach_reason(&self) -> Option<&(DetachCause, String)> {
         self.detach_reason.as_ref()
     }
 
     /// Records, for status output, why the disk is about to be dropped.
-    pub(in crate::replica) fn set_detach_reason(&mut self, cause: DetachCause, reason: String) {
+    pub(crate) fn set_detach_reason(&mut self, cause: DetachCause, reason: String) {
         self.detach_reason = Some((cause, reason));
     }
 }

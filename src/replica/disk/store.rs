@@ -4,21 +4,24 @@
 //!
 //! Not here: the owner check (`owner`) and the protection of a volume's contents (`contents`).
 
+use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_metadata::flags::DeviceFlags;
+use shimai_metadata::layout::Placement;
+use shimai_model::ids::CommandId;
+use shimai_model::units::SECTOR_BYTES;
+
 use super::attached::Disk;
 use super::contents::Contents;
 use super::io::LocalDisk;
-pub(crate) use super::owner::ExpectedOwner;
+#[doc(hidden)]
+pub use super::owner::ExpectedOwner;
 use super::owner::Ownership;
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::metadata::flags::DeviceFlags;
-use crate::metadata::layout::Placement;
-use crate::model::ids::CommandId;
-use crate::model::units::SECTOR_BYTES;
-use crate::replica::settings::VolumeSettings;
+use crate::settings::VolumeSettings;
 
 /// An event about a volume's backing stores.
 #[derive(Debug)]
-pub(crate) enum StoreEvent {
+#[doc(hidden)]
+pub enum StoreEvent {
     /// The stores are open, and `Command::Attach` follows.
     Opened(Box<OpenedStore>),
     /// Another program has truncated or overwritten a store.
@@ -29,53 +32,56 @@ pub(crate) enum StoreEvent {
 
 /// What the engine found when it opened the stores.
 #[derive(Debug)]
-pub(crate) struct OpenedStore {
-    pub(crate) expected: ExpectedOwner,
+#[doc(hidden)]
+pub struct OpenedStore {
+    pub expected: ExpectedOwner,
     /// The first `HEAD_BYTES` of the data; `None` if they cannot be read.
-    pub(crate) head: Option<Vec<u8>>,
+    pub head: Option<Vec<u8>>,
     /// A completed write to the data store may exist only in memory until it is flushed.
-    pub(crate) data_needs_flushes: bool,
+    pub data_needs_flushes: bool,
     /// A completed write to the external metadata store may exist only in memory until it is flushed.
-    pub(crate) metadata_needs_flushes: bool,
+    pub metadata_needs_flushes: bool,
     /// The data is read through the page cache.
-    pub(crate) is_cached: bool,
+    pub is_cached: bool,
 }
 
 /// Describes a store that has lost contents while it was attached.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Damage {
+#[doc(hidden)]
+pub struct Damage {
     /// The cause of the damage, including the store's path.
-    pub(crate) reason: String,
+    pub reason: String,
     /// The metadata is on another store, which is intact.
-    pub(crate) metadata_is_intact: bool,
+    pub metadata_is_intact: bool,
 }
 
 /// The parts of its stores that an attached volume uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct StoreUse {
+#[doc(hidden)]
+pub struct StoreUse {
     /// The least size of the data store, including internal metadata.
-    pub(crate) data_bytes: u64,
+    pub data_bytes: u64,
     /// The least size of the store with the metadata.
-    pub(crate) metadata_bytes: u64,
+    pub metadata_bytes: u64,
     /// The offset of the superblock in that store.
-    pub(crate) superblock: u64,
+    pub superblock: u64,
 }
 
 /// The state that belongs to the stores that were opened last.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct Store {
+pub(crate) struct Store {
     pub(super) ownership: Option<Ownership>,
     pub(super) contents: Contents,
     data_needs_flushes: bool,
     metadata_needs_flushes: bool,
     /// The data is read through the page cache.
-    pub(in crate::replica) is_cached: bool,
+    pub(crate) is_cached: bool,
     /// The disk has failed, and its superblock must record the loss of data before it is released.
     records_damage: bool,
 }
 
 impl Store {
-    pub(in crate::replica) fn new(opened: OpenedStore) -> Self {
+    pub(crate) fn new(opened: OpenedStore) -> Self {
         let OpenedStore { expected, head, data_needs_flushes, metadata_needs_flushes, is_cached } = opened;
         Self {
             ownership: Some(Ownership::new(expected)),
@@ -89,7 +95,7 @@ impl Store {
 
     /// Whether the peer's writes are flushed at the end of an epoch. `disk-flushes no` declares the device's cache
     /// non-volatile; it says nothing about the page cache or a file system's journal.
-    pub(in crate::replica) fn flushes_data(&self, settings: &VolumeSettings) -> bool {
+    pub(crate) fn flushes_data(&self, settings: &VolumeSettings) -> bool {
         settings.disk_flushes || self.data_needs_flushes
     }
 
@@ -99,14 +105,14 @@ impl Store {
     }
 
     /// True if the failed disk must write its superblock before it is released.
-    pub(in crate::replica) fn records_damage(&self) -> bool {
+    pub(crate) fn records_damage(&self) -> bool {
         self.records_damage
     }
 }
 
 impl Disk {
     /// The parts of its stores that this disk uses.
-    pub(in crate::replica) fn store_use(&self) -> StoreUse {
+    pub(crate) fn store_use(&self) -> StoreUse {
         let (layout, sectors) = (&self.layout, self.superblock.effective_size_sectors);
         let (data_bytes, metadata_bytes) = match layout.placement {
             Placement::Internal => {
@@ -124,7 +130,7 @@ impl Disk {
 impl LocalDisk<'_> {
     /// Marks the data as inconsistent in the superblock. Otherwise a truncated disk could be attached again as
     /// consistent once the file has its old length.
-    pub(in crate::replica) fn record_damage(&mut self) {
+    pub(crate) fn record_damage(&mut self) {
         if let Some(disk) = self.attached {
             disk.superblock.flags.remove(DeviceFlags::CONSISTENT);
             disk.superblock.flags.remove(DeviceFlags::WAS_UP_TO_DATE);

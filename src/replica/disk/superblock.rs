@@ -3,16 +3,17 @@
 //! Invariant: PRIMARY_IND is cleared only after the bitmap is on disk, because the activity log is replayed only with
 //! that flag.
 
+use shimai_checksums::Anchor;
+use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_metadata::flags::{DeviceFlags, PeerFlags};
+use shimai_metadata::layout::Format;
+use shimai_metadata::superblock::SuperblockCopy;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
 use super::attached::Disk;
 use super::context::{Context, Facts, PeerFacts};
 use super::detach::Closing;
 use super::metadata_writer::Then;
-use crate::checksums::Anchor;
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::metadata::flags::{DeviceFlags, PeerFlags};
-use crate::metadata::layout::Format;
-use crate::metadata::superblock::SuperblockCopy;
-use crate::model::state::{ConnectionState, DiskState, Role};
 
 /// The progress towards clearing PRIMARY_IND, which must wait until the bits that the activity log covered are on disk.
 #[derive(Debug, Default)]
@@ -34,7 +35,7 @@ enum Clearing {
 impl Context<'_> {
     /// Updates the superblock's flags from the state and schedules its write. Returns its version, or `None` without a
     /// disk.
-    pub(in crate::replica) fn superblock_changed(&mut self) -> Option<u64> {
+    pub(crate) fn superblock_changed(&mut self) -> Option<u64> {
         self.out.needs_another_pass = true;
         let disk = self.disk.attached.as_mut()?;
         let sets_primary_ind = disk.refresh_flags(&self.facts);
@@ -46,7 +47,7 @@ impl Context<'_> {
     }
 
     /// Clears PRIMARY_IND now that the bitmap is written, unless a Primary has written here since this attempt began.
-    pub(in crate::replica) fn clear_primary_ind(&mut self, attempt: u64) {
+    pub(crate) fn clear_primary_ind(&mut self, attempt: u64) {
         let Some(disk) = self.disk.attached.as_mut() else { return };
         let flag = &mut disk.writer.primary_ind;
         if flag.clearing == Clearing::WritingBitmap && flag.attempt == attempt {

@@ -10,48 +10,49 @@
 
 use std::time::Duration;
 
+use shimai_control::causes::DetachCause;
+use shimai_model::mutants::Mutant;
+use shimai_model::time::Instant;
+
 use super::context::Context;
 use super::io::{Pending, Ticketed};
 use super::state::Backing;
-use crate::control::causes::DetachCause;
-use crate::model::mutants::Mutant;
-use crate::model::time::Instant;
-use crate::replica::action::{Action, LogLevel};
-use crate::replica::event::DiskError;
-use crate::replica::index::VolumeIndex;
+use crate::action::{Action, LogLevel};
+use crate::event::DiskError;
+use crate::index::VolumeIndex;
 
 impl Ticketed {
     /// The time at which the operation exceeds `disk_timeout`, if that applies to it. A zero timeout is none.
-    pub(in crate::replica) fn deadline(&self, disk_timeout: impl FnOnce(&Pending) -> Duration) -> Option<Instant> {
+    pub(crate) fn deadline(&self, disk_timeout: impl FnOnce(&Pending) -> Duration) -> Option<Instant> {
         let (since, limit) = (self.since?, disk_timeout(&self.pending));
         (!limit.is_zero() && !self.is_abandoned()).then(|| since + limit)
     }
 
-    pub(in crate::replica) fn is_abandoned(&self) -> bool {
+    pub(crate) fn is_abandoned(&self) -> bool {
         matches!(self.pending, Pending::Abandoned(_))
     }
 
     /// Has the operation's completion ignored, and returns its former purpose, which the caller must fail.
-    pub(in crate::replica) fn abandon(&mut self, volume: VolumeIndex) -> Pending {
+    pub(crate) fn abandon(&mut self, volume: VolumeIndex) -> Pending {
         std::mem::replace(&mut self.pending, Pending::Abandoned(volume))
     }
 }
 
 /// The error with which an abandoned operation fails.
-pub(in crate::replica) fn abandoned(reason: &str) -> DiskError {
+pub(crate) fn abandoned(reason: &str) -> DiskError {
     DiskError { operation: "operation", offset: 0, bytes: 0, reason: reason.to_owned() }
 }
 
 /// Why a disk is detached although it has reported no error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum DiskFault {
+pub(crate) enum DiskFault {
     Hung,
     Slow,
 }
 
 impl Backing {
     /// Logs the fault, and records it as the reason for the detach.
-    pub(in crate::replica) fn report_fault(&mut self, cx: &mut Context<'_>, fault: DiskFault, may_return: bool) {
+    pub(crate) fn report_fault(&mut self, cx: &mut Context<'_>, fault: DiskFault, may_return: bool) {
         let number = cx.facts.number;
         let reason = match fault {
             DiskFault::Hung => "the disk does not complete its requests",
@@ -61,25 +62,25 @@ impl Backing {
         (self.detach_reason, self.may_return) = (Some((DetachCause::Faulty, reason.to_owned())), may_return);
     }
 
-    pub(in crate::replica) fn may_return(&self) -> bool {
+    pub(crate) fn may_return(&self) -> bool {
         self.may_return
     }
 
-    pub(in crate::replica) fn take_may_return(&mut self) -> bool {
+    pub(crate) fn take_may_return(&mut self) -> bool {
         std::mem::take(&mut self.may_return)
     }
 
     /// Takes over the volume's operations in flight, which must all be abandoned, so that it can become Diskless.
-    pub(in crate::replica) fn keep_abandoned_requests(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn keep_abandoned_requests(&mut self, cx: &mut Context<'_>) {
         self.abandoned += std::mem::take(cx.disk.in_flight);
     }
 
     #[inline]
-    pub(in crate::replica) fn has_abandoned_requests(&self) -> bool {
+    pub(crate) fn has_abandoned_requests(&self) -> bool {
         self.abandoned > 0
     }
 
-    pub(in crate::replica) fn on_abandoned_request_ended(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn on_abandoned_request_ended(&mut self, cx: &mut Context<'_>) {
         self.abandoned -= 1;
         self.close_if_unused(cx);
     }
@@ -92,7 +93,7 @@ impl Backing {
     }
 
     /// Logs that the disk has exceeded `disk-timeout`, and records that as the reason for the detach.
-    pub(in crate::replica) fn report_timeout(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn report_timeout(&mut self, cx: &mut Context<'_>) {
         let (number, limit) = (cx.facts.number, cx.disk.settings.disk_timeout);
         let message =
             format!("volume {number}: the disk has not responded for {} s (disk-timeout)", limit.as_secs_f32());

@@ -11,22 +11,22 @@
 //! | Undo snapshot | no: a held write has the lock | is unreadable in the snapshot |
 
 use bytes::Bytes;
+use shimai_checksums::Finding;
+use shimai_model::mutants::Mutant;
+use shimai_model::units::{BlockIndex, Sector, SectorRange};
+use shimai_wire::framing::Features;
 
 use super::healing::with_healing;
-use crate::checksums::Finding;
-use crate::model::mutants::Mutant;
-use crate::model::units::{BlockIndex, Sector, SectorRange};
-use crate::replica::Resource;
-use crate::replica::action::RequestError;
-use crate::replica::disk::io::Pending;
-use crate::replica::healing::context::Route;
-use crate::replica::healing::placeholder::replace_damaged;
-use crate::replica::healing::{Origin, Place, Reader, Usage, bad_blocks, is_damaged};
-use crate::replica::index::VolumeIndex;
-use crate::replica::receiver::PeerReadKey;
-use crate::replica::request::read::split_key;
-use crate::replica::rules::copy_reads;
-use crate::wire::framing::Features;
+use crate::Resource;
+use crate::action::RequestError;
+use crate::disk::io::Pending;
+use crate::healing::context::Route;
+use crate::healing::placeholder::replace_damaged;
+use crate::healing::{Origin, Place, Reader, Usage, bad_blocks, is_damaged};
+use crate::index::VolumeIndex;
+use crate::receiver::PeerReadKey;
+use crate::request::read::split_key;
+use crate::rules::copy_reads;
 
 /// Handles a local read that has findings.
 #[cold]

@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use shimai_control::refusal::StateRefusal;
+use shimai_model::ids::CheckpointId;
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_wire::framing::Features;
+use shimai_wire::packet::CheckpointMessage;
 
-use crate::control::refusal::StateRefusal;
-use crate::model::ids::CheckpointId;
-use crate::model::state::{ConnectionState, DiskState};
-use crate::replica::Resource;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::disk::checkpoints::exchange::{Context, Outcome};
-use crate::replica::disk::checkpoints::{Changes, Checkpoints};
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::request::Local;
-use crate::wire::framing::Features;
-use crate::wire::packet::CheckpointMessage;
+use crate::Resource;
+use crate::admin::refusal::Refusal;
+use crate::disk::checkpoints::exchange::{Context, Outcome};
+use crate::disk::checkpoints::{Changes, Checkpoints};
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::request::Local;
 
 impl Resource {
     /// The checkpoints of a volume, the oldest first, each with what may have changed since.
@@ -83,7 +83,7 @@ impl Resource {
     }
 
     /// Creates a checkpoint on all volumes, which must be UpToDate.
-    pub(in crate::replica) fn create_checkpoint(&mut self, id: CheckpointId) -> Result<(), Refusal> {
+    pub(crate) fn create_checkpoint(&mut self, id: CheckpointId) -> Result<(), Refusal> {
         if let Some(state) = self.volumes.iter().find(|state| state.disk_state != DiskState::UpToDate) {
             let message = format!("the disk of volume {} is {} here", state.settings.number, state.disk_state);
             let next = format!("wait-sync {}    (or use the other node)", self.settings.name);
@@ -95,14 +95,14 @@ impl Resource {
         Ok(())
     }
 
-    pub(in crate::replica) fn delete_checkpoint(&mut self, id: CheckpointId) {
+    pub(crate) fn delete_checkpoint(&mut self, id: CheckpointId) {
         for volume in self.volumes.indices() {
             self.with_checkpoints(volume, self.sole_peer(), |checkpoints, cx| checkpoints.delete(cx, id));
         }
     }
 
     #[inline]
-    pub(in crate::replica) fn settle_checkpoints(&mut self, volume: VolumeIndex) {
+    pub(crate) fn settle_checkpoints(&mut self, volume: VolumeIndex) {
         for peer in self.peers.indices() {
             if self.volumes[volume].checkpoints.has_work(peer, || self.shares_checkpoints(volume, peer)) {
                 self.with_checkpoints(volume, Some(peer), |checkpoints, cx| checkpoints.settle(cx, peer));
@@ -110,12 +110,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_checkpoint_message(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        message: CheckpointMessage,
-    ) {
+    pub(crate) fn on_checkpoint_message(&mut self, volume: VolumeIndex, peer: PeerIndex, message: CheckpointMessage) {
         if self.peers[peer].has_feature(Features::WORDS) {
             // The previous packet may have changed a state.
             self.settle_checkpoints(volume);

@@ -1,20 +1,20 @@
 //! Delivers the completions of a volume's checksum layer, and gives the engine access to its table.
 
 use bytes::Bytes;
+use shimai_checksums::{ChecksumOptions, IoId, Outcome, Request};
+use shimai_model::ids::Ticket;
+use shimai_model::time::Instant;
+use shimai_model::units::SectorRange;
 
 use super::healing::with_healing;
-use crate::checksums::{ChecksumOptions, IoId, Outcome, Request};
-use crate::model::ids::Ticket;
-use crate::model::time::Instant;
-use crate::model::units::SectorRange;
-use crate::replica::Resource;
-use crate::replica::action::{Action, Area, DiskOperation};
-use crate::replica::disk::checksums::{ChecksumTask, DiskChecksums};
-use crate::replica::disk::io::Pending;
-use crate::replica::disk::state::Backing;
-use crate::replica::disk::timeout;
-use crate::replica::event::DiskError;
-use crate::replica::index::VolumeIndex;
+use crate::Resource;
+use crate::action::{Action, Area, DiskOperation};
+use crate::disk::checksums::{ChecksumTask, DiskChecksums};
+use crate::disk::io::Pending;
+use crate::disk::state::Backing;
+use crate::disk::timeout;
+use crate::event::DiskError;
+use crate::index::VolumeIndex;
 
 /// The result of a hole query for a range that must be read.
 const ALLOCATED: &[u8] = &[1];
@@ -37,7 +37,8 @@ impl Resource {
 }
 
 /// Connects the checksum layer of one volume with the rest of the resource.
-pub(crate) struct ChecksumDriver<'a> {
+#[doc(hidden)]
+pub struct ChecksumDriver<'a> {
     resource: &'a mut Resource,
     volume: VolumeIndex,
 }
@@ -45,23 +46,23 @@ pub(crate) struct ChecksumDriver<'a> {
 /// For the engine.
 impl<'a> ChecksumDriver<'a> {
     #[inline]
-    pub(crate) fn new(resource: &'a mut Resource, volume: usize) -> Self {
+    pub fn new(resource: &'a mut Resource, volume: usize) -> Self {
         Self { resource, volume: VolumeIndex(volume) }
     }
 
     /// The size of the table's cache. `None` without a table.
-    pub(crate) fn cached_bytes(&self) -> Option<u64> {
+    pub fn cached_bytes(&self) -> Option<u64> {
         self.resource.volumes[self.volume].checksums().map(|layer| layer.cached_bytes())
     }
 
     /// True if the operation heals damaged blocks. An image must not hold it back, because its thread may wait for that.
-    pub(crate) fn is_healing(&self, ticket: Ticket) -> bool {
+    pub fn is_healing(&self, ticket: Ticket) -> bool {
         let pending = self.resource.pending.get(ticket).map(|it| &it.pending);
         matches!(pending, Some(Pending::Checksums(_, ChecksumTask::Io(IoId::Healing(_)))))
     }
 
     /// Starts a request that changes no data. Without a table, its reply is [`Outcome::Done`].
-    pub(crate) fn query(&mut self, now: Instant, id: u64, request: Request, actions: &mut Vec<Action>) {
+    pub fn query(&mut self, now: Instant, id: u64, request: Request, actions: &mut Vec<Action>) {
         self.enter(now, actions, |resource, volume| {
             let state = &mut resource.volumes[volume];
             if !state.has_disk() {
@@ -75,7 +76,7 @@ impl<'a> ChecksumDriver<'a> {
         });
     }
 
-    pub(crate) fn take_reply(&mut self) -> Option<(u64, Result<Outcome, DiskError>)> {
+    pub fn take_reply(&mut self) -> Option<(u64, Result<Outcome, DiskError>)> {
         let local = &mut self.resource.volumes[self.volume];
         local
             .backing
@@ -86,7 +87,7 @@ impl<'a> ChecksumDriver<'a> {
     }
 
     /// Tries to heal a range of the local disk. The reply is [`Outcome::Done`], whatever the result.
-    pub(crate) fn heal(&mut self, now: Instant, id: u64, range: SectorRange, actions: &mut Vec<Action>) {
+    pub fn heal(&mut self, now: Instant, id: u64, range: SectorRange, actions: &mut Vec<Action>) {
         self.enter(now, actions, |resource, volume| {
             with_healing(resource, volume, |healing, cx| healing.resolve_for_engine(cx, id, range));
         });
@@ -111,7 +112,7 @@ impl ChecksumDriver<'_> {
 
     /// Called at the end of each event.
     #[inline]
-    pub(in crate::replica) fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         let Some(state) = self.state().filter(|state| state.has_work()) else { return };
         state.settle();
         if state.is_changing() {
@@ -121,7 +122,7 @@ impl ChecksumDriver<'_> {
     }
 
     /// Fails every request that the layer holds. Its operations on the disk stay in flight.
-    pub(in crate::replica) fn abort(&mut self, reason: &str) {
+    pub(crate) fn abort(&mut self, reason: &str) {
         if let Some(state) = self.state() {
             state.abort(timeout::abandoned(reason));
         }
@@ -129,7 +130,7 @@ impl ChecksumDriver<'_> {
     }
 
     #[inline]
-    pub(in crate::replica) fn on_completed(&mut self, task: ChecksumTask, result: Result<Bytes, DiskError>) {
+    pub(crate) fn on_completed(&mut self, task: ChecksumTask, result: Result<Bytes, DiskError>) {
         let (now, volume) = (self.resource.out.now, self.volume);
         match task {
             ChecksumTask::Io(id) => {

@@ -1,27 +1,27 @@
 //! Passes socket events and timers to the connections, and gives them the load and the waits of the other folders.
 
 use bytes::Bytes;
+use shimai_model::ids::SocketId;
+use shimai_model::time::{Instant, earlier};
+use shimai_wire::framing::{Features, PROTOCOL_MAX, Stream};
 
-use crate::model::ids::SocketId;
-use crate::model::time::{Instant, earlier};
-use crate::replica::Resource;
-use crate::replica::connection::link::Link;
-use crate::replica::connection::reader::ReceiveLoad;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::output::Output;
-use crate::replica::peer::Peer;
-use crate::replica::receiver::state::ReceiverState;
-use crate::replica::volume::Owner;
-use crate::wire::framing::{Features, PROTOCOL_MAX, Stream};
+use crate::Resource;
+use crate::connection::link::Link;
+use crate::connection::reader::ReceiveLoad;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::output::Output;
+use crate::peer::Peer;
+use crate::receiver::state::ReceiverState;
+use crate::volume::Owner;
 
 /// Socket events.
 impl Resource {
-    pub(in crate::replica) fn on_dialled(&mut self, peer: PeerIndex, socket: SocketId) {
+    pub(crate) fn on_dialled(&mut self, peer: PeerIndex, socket: SocketId) {
         self.peers[peer].connection.on_dialled(&mut self.out, peer, socket);
         self.link_if_ready(peer);
     }
 
-    pub(in crate::replica) fn on_dial_failed(&mut self, peer: PeerIndex, reason: &str) {
+    pub(crate) fn on_dial_failed(&mut self, peer: PeerIndex, reason: &str) {
         let state = &mut self.peers[peer];
         state.connection.on_dial_failed(self.out.now, &mut self.random, &state.settings, reason);
         if self.out.automatic.ping {
@@ -30,7 +30,7 @@ impl Resource {
         self.link_if_ready(peer);
     }
 
-    pub(in crate::replica) fn on_accepted(&mut self, peer: PeerIndex, socket: SocketId) {
+    pub(crate) fn on_accepted(&mut self, peer: PeerIndex, socket: SocketId) {
         let state = &mut self.peers[peer];
         if state.split_brain.is_listening() {
             return state.split_brain.on_accepted(&mut self.out, peer, &state.settings, socket);
@@ -39,7 +39,7 @@ impl Resource {
         self.link_if_ready(peer);
     }
 
-    pub(in crate::replica) fn on_received(&mut self, socket: SocketId, bytes: Bytes) {
+    pub(crate) fn on_received(&mut self, socket: SocketId, bytes: Bytes) {
         for peer in self.peers.indices() {
             let connection = &mut self.peers[peer].connection;
             if let Some(link) = connection.link_mut() {
@@ -59,7 +59,7 @@ impl Resource {
     }
 
     /// Processes all complete packets buffered for a stream. This may end the link.
-    pub(in crate::replica) fn read_packets(&mut self, peer: PeerIndex, stream: Stream) {
+    pub(crate) fn read_packets(&mut self, peer: PeerIndex, stream: Stream) {
         loop {
             let load =
                 if stream == Stream::Data { self.peers[peer].receive_load(&self.receiver).check() } else { Ok(()) };
@@ -79,7 +79,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_sent(&mut self, socket: SocketId, total: u64) {
+    pub(crate) fn on_sent(&mut self, socket: SocketId, total: u64) {
         let now = self.out.now;
         let mut peers = self.peers.indices();
         let sent = |peer: PeerIndex| Some((peer, self.peers[peer].connection.on_sent(now, socket, total)?));
@@ -96,7 +96,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_closed(&mut self, socket: SocketId, reason: &str) {
+    pub(crate) fn on_closed(&mut self, socket: SocketId, reason: &str) {
         for peer in self.peers.indices() {
             let state = &mut self.peers[peer];
             if let Some(failure) = state.link().and_then(|link| link.on_closed(socket, reason)) {
@@ -115,7 +115,7 @@ impl Resource {
 /// Flow control.
 impl Resource {
     /// Pauses or resumes reading the data stream; see [`Link::must_throttle`].
-    pub(in crate::replica) fn update_throttle(&mut self, peer: PeerIndex) {
+    pub(crate) fn update_throttle(&mut self, peer: PeerIndex) {
         let stop = self.must_throttle(peer);
         if let Some(link) = self.peers[peer].link_mut() {
             link.set_throttled(&mut self.out, stop);
@@ -123,7 +123,7 @@ impl Resource {
     }
 
     /// True if the data stream must not be read now.
-    pub(in crate::replica) fn must_throttle(&self, peer: PeerIndex) -> bool {
+    pub(crate) fn must_throttle(&self, peer: PeerIndex) -> bool {
         let Some(link) = self.peers[peer].link() else { return false };
         let (load, buffers_max) =
             (self.peers[peer].receive_load(&self.receiver), self.peers[peer].settings.buffers_max);
@@ -145,7 +145,7 @@ impl Resource {
 
 /// Timers.
 impl Resource {
-    pub(in crate::replica) fn peer_deadline(&self, peer: PeerIndex) -> Option<Instant> {
+    pub(crate) fn peer_deadline(&self, peer: PeerIndex) -> Option<Instant> {
         let state = &self.peers[peer];
         if state.connection.is_off() {
             return state.split_brain.resolution_deadline();
@@ -195,7 +195,7 @@ impl Resource {
         awaited.filter_map(|(owner, waited)| Some(since(owner)?.max(waited))).min()
     }
 
-    pub(in crate::replica) fn on_peer_timer(&mut self, peer: PeerIndex) {
+    pub(crate) fn on_peer_timer(&mut self, peer: PeerIndex) {
         let state = &mut self.peers[peer];
         if state.connection.is_off() {
             state.split_brain.on_timer(&mut self.out, peer, &state.settings.name);
@@ -245,7 +245,7 @@ impl Peer {
     }
 
     /// Sends a keepalive ping and starts its timeout.
-    pub(in crate::replica) fn ping(&mut self, out: &mut Output) {
+    pub(crate) fn ping(&mut self, out: &mut Output) {
         if let Some(link) = self.link_mut() {
             link.ping(out);
         }
@@ -257,27 +257,27 @@ impl Peer {
     }
 
     /// Bytes queued on the data stream that the socket has not accepted yet.
-    pub(in crate::replica) fn backlog(&self) -> u64 {
+    pub(crate) fn backlog(&self) -> u64 {
         self.link().map_or(0, Link::backlog)
     }
 
     /// The negotiated protocol version, or the highest supported one without a link.
-    pub(in crate::replica) fn version(&self) -> u32 {
+    pub(crate) fn version(&self) -> u32 {
         self.link().map_or(PROTOCOL_MAX, Link::version)
     }
 
     /// True if the link to the peer has negotiated `feature`.
-    pub(in crate::replica) fn has_feature(&self, feature: Features) -> bool {
+    pub(crate) fn has_feature(&self, feature: Features) -> bool {
         self.link().is_some_and(|link| link.has_feature(feature))
     }
 
     /// True if the peer understands the packet that only shimai nodes exchange.
-    pub(in crate::replica) fn has_extension(&self) -> bool {
+    pub(crate) fn has_extension(&self) -> bool {
         self.link().is_some_and(Link::has_extension)
     }
 
     /// True if the peer has not announced this volume by the handshake deadline, so it is not configured there.
-    pub(in crate::replica) fn is_unknown_to_peer(&self, now: Instant, volume: VolumeIndex) -> bool {
+    pub(crate) fn is_unknown_to_peer(&self, now: Instant, volume: VolumeIndex) -> bool {
         self.link().is_some_and(|link| self.volumes[volume].connection.is_unknown_to_peer(now, link, &self.settings))
     }
 }

@@ -1,37 +1,38 @@
 //! Calls attach, resize and the metadata writer, and routes their outcomes and continuations.
 
 use bytes::Bytes;
+use shimai_control::causes::DisconnectCause;
+use shimai_control::refusal::StateRefusal;
+use shimai_metadata::flags::DeviceFlags;
+use shimai_metadata::label::Owner;
+use shimai_model::ids::CommandId;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_model::time::Instant;
+use shimai_model::units::SectorRange;
+use shimai_wire::framing::Features;
+use shimai_wire::packet::Sizes;
 
-use crate::control::causes::DisconnectCause;
-use crate::control::refusal::StateRefusal;
-use crate::metadata::flags::DeviceFlags;
-use crate::metadata::label::Owner;
-use crate::model::ids::CommandId;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::model::time::Instant;
-use crate::model::units::SectorRange;
-use crate::replica::Resource;
-use crate::replica::action::Action;
-use crate::replica::admin::command::Commands;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::disk::attached::Disk;
-use crate::replica::disk::context::{Context, Facts, Outcome, PeerFacts};
-use crate::replica::disk::metadata_writer::{MetadataWriter, Then};
-use crate::replica::disk::resize::{FollowUp, ResizeOptions};
-use crate::replica::disk::state::Backing;
-use crate::replica::disk::store::{Store, StoreEvent, StoreUse};
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::output::Output;
-use crate::replica::peer::{Peer, PeerVolume};
-use crate::replica::state::View;
-use crate::replica::volume::{Volume, Volumes};
-use crate::wire::framing::Features;
-use crate::wire::packet::Sizes;
+use crate::Resource;
+use crate::action::Action;
+use crate::admin::command::Commands;
+use crate::admin::refusal::Refusal;
+use crate::connection::reason::DisconnectReason;
+use crate::disk::attached::Disk;
+use crate::disk::context::{Context, Facts, Outcome, PeerFacts};
+use crate::disk::metadata_writer::{MetadataWriter, Then};
+use crate::disk::resize::{FollowUp, ResizeOptions};
+use crate::disk::state::Backing;
+use crate::disk::store::{Store, StoreEvent, StoreUse};
+use crate::event::DiskError;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::output::Output;
+use crate::peer::{Peer, PeerVolume};
+use crate::state::View;
+use crate::volume::{Volume, Volumes};
 
 /// The context and the outcomes.
 impl Resource {
-    pub(in crate::replica) fn disk_facts(&self, volume: VolumeIndex) -> Facts {
+    pub(crate) fn disk_facts(&self, volume: VolumeIndex) -> Facts {
         let peer_facts = |peer: PeerIndex| {
             let state = self.peers.get(peer)?;
             let sizes = state.volumes[volume].connection.sizes();
@@ -65,7 +66,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn with_backing<T>(
+    pub(crate) fn with_backing<T>(
         &mut self,
         volume: VolumeIndex,
         call: impl FnOnce(&mut Backing, &mut Context<'_>) -> T,
@@ -85,7 +86,7 @@ impl Resource {
     }
 
     /// Calls the backing device's state machine and routes its outcome.
-    pub(in crate::replica) fn run_backing(
+    pub(crate) fn run_backing(
         &mut self,
         volume: VolumeIndex,
         call: impl FnOnce(&mut Backing, &mut Context<'_>) -> Outcome,
@@ -132,7 +133,9 @@ impl Resource {
                 self.force_change(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..self.view(volume, peer) });
             }
             Outcome::Disconnect(peer, conn, reason) => self.lose_connection(peer, conn, reason),
-            Outcome::StandAlone(peer, reason) => self.stand_alone(peer, DisconnectCause::PeerTooSmall.with(reason)),
+            Outcome::StandAlone(peer, reason) => {
+                self.stand_alone(peer, DisconnectReason::new(DisconnectCause::PeerTooSmall, reason))
+            }
         }
     }
 }
@@ -141,7 +144,7 @@ impl Resource {
 impl Resource {
     /// Starts every metadata write that may start, and runs the continuations that are due.
     #[inline]
-    pub(in crate::replica) fn settle_disk(&mut self, volume: VolumeIndex) {
+    pub(crate) fn settle_disk(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].disk.as_ref().is_some_and(Disk::has_metadata_work) {
             self.advance_metadata(volume);
         }
@@ -208,7 +211,7 @@ impl Resource {
         self.run_backing(volume, |backing, cx| backing.on_move_io(cx, result));
     }
 
-    pub(in crate::replica) fn on_write_back_timer(&mut self, volume: VolumeIndex) {
+    pub(crate) fn on_write_back_timer(&mut self, volume: VolumeIndex) {
         let mut local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
         local.backing.on_write_back_timer(self.out.now, &mut local.disk);
         self.volumes[volume].advance_log_timer(self.out.now);
@@ -216,7 +219,7 @@ impl Resource {
 
     /// Schedules a write of the volume's superblock. Returns its version, or `None` without a disk. See
     /// [`Context::superblock_changed`].
-    pub(in crate::replica) fn superblock_changed(&mut self, volume: VolumeIndex) -> Option<u64> {
+    pub(crate) fn superblock_changed(&mut self, volume: VolumeIndex) -> Option<u64> {
         self.with_backing(volume, |_, cx| cx.superblock_changed())
     }
 
@@ -262,17 +265,17 @@ impl Resource {
 
 /// Resizing a volume.
 impl Resource {
-    pub(in crate::replica) fn resize(&mut self, id: CommandId, volume: VolumeIndex, options: ResizeOptions) {
+    pub(crate) fn resize(&mut self, id: CommandId, volume: VolumeIndex, options: ResizeOptions) {
         self.with_backing(volume, |backing, cx| backing.begin_resize(cx, id, options));
     }
 
-    pub(in crate::replica) fn on_measured(&mut self, volume: VolumeIndex, data_bytes: u64, metadata_bytes: u64) {
+    pub(crate) fn on_measured(&mut self, volume: VolumeIndex, data_bytes: u64, metadata_bytes: u64) {
         self.run_backing(volume, |backing, cx| backing.on_measured(cx, data_bytes, metadata_bytes));
     }
 
     /// Sets the volume's size and starts making it durable. If `differs`, added space is marked out of sync. See
     /// [`Backing::set_size`].
-    pub(in crate::replica) fn set_size(&mut self, volume: VolumeIndex, sectors: u64, differs: bool) {
+    pub(crate) fn set_size(&mut self, volume: VolumeIndex, sectors: u64, differs: bool) {
         self.with_backing(volume, |backing, cx| backing.set_size(cx, sectors, differs));
     }
 
@@ -285,7 +288,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn reply_to_capacity_requests(&mut self, volume: VolumeIndex) {
+    pub(crate) fn reply_to_capacity_requests(&mut self, volume: VolumeIndex) {
         for (peer, flags) in self.volumes[volume].backing.take_capacity_requests() {
             if self.view(volume, peer).conn >= ConnectionState::Connected {
                 self.run_backing(volume, |backing, cx| backing.follow_peer(cx, peer, flags, u64::MAX));
@@ -311,13 +314,13 @@ impl Resource {
         self.with_backing(volume, Backing::reply_with_size);
     }
 
-    pub(in crate::replica) fn fail_resize_without_peer_disk(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn fail_resize_without_peer_disk(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.with_backing(volume, |backing, cx| backing.on_peer_disk_lost(cx, peer));
     }
 
     /// Reconnects after a promotion if a volume waits for the resync of added space. A peer that sees the new role
     /// before it grows would expect this node to be the source.
-    pub(in crate::replica) fn reconnect_if_awaiting_added_space(&mut self, peer: PeerIndex) {
+    pub(crate) fn reconnect_if_awaiting_added_space(&mut self, peer: PeerIndex) {
         if self.peers[peer].awaits_added_space_resync() {
             self.force_reconnect(peer, "this node's role changed while a volume was growing");
         }
@@ -327,7 +330,8 @@ impl Resource {
 /// The backing stores, their owner and their contents.
 impl Resource {
     /// The entry point for a [`StoreEvent`]; otherwise like [`Resource::handle`].
-    pub(crate) fn handle_store(&mut self, now: Instant, volume: usize, event: StoreEvent, actions: &mut Vec<Action>) {
+    #[doc(hidden)]
+    pub fn handle_store(&mut self, now: Instant, volume: usize, event: StoreEvent, actions: &mut Vec<Action>) {
         let volume = VolumeIndex(volume);
         self.out.now = now;
         std::mem::swap(&mut self.out.actions, actions);
@@ -341,41 +345,41 @@ impl Resource {
     }
 
     /// The parts of its stores that the volume uses; `None` without a disk. Every change is followed by a metadata write.
-    pub(crate) fn store_use(&self, volume: usize) -> Option<StoreUse> {
+    #[doc(hidden)]
+    pub fn store_use(&self, volume: usize) -> Option<StoreUse> {
         self.volumes[VolumeIndex(volume)].disk.as_ref().map(Disk::store_use)
     }
 
     /// Lets the next attach of this volume take over a disk that carries the peer's node id.
-    pub(crate) fn permit_node_id_swap(&mut self, volume: usize) {
+    #[doc(hidden)]
+    pub fn permit_node_id_swap(&mut self, volume: usize) {
         self.volumes[VolumeIndex(volume)].backing.permit_node_id_swap();
     }
 
     /// The owner to record for the volume's minor, once, if an attach has changed it.
-    pub(crate) fn take_owner_to_record(&mut self, volume: usize) -> Option<Owner> {
+    #[doc(hidden)]
+    pub fn take_owner_to_record(&mut self, volume: usize) -> Option<Owner> {
         let state = &mut self.volumes[VolumeIndex(volume)];
         if state.has_disk() { state.store.take_owner_to_record() } else { None }
     }
 
     /// Describes contents that reach past the end of the volume.
-    pub(crate) fn contents_past_end(&self, volume: usize) -> Option<String> {
+    #[doc(hidden)]
+    pub fn contents_past_end(&self, volume: usize) -> Option<String> {
         let volume = VolumeIndex(volume);
         self.volumes[volume].store.contents_past_end(&self.disk_facts(volume), self.volumes[volume].device_sectors)
     }
 
-    pub(in crate::replica) fn check_contents_for_promotion(&self, volume: VolumeIndex) -> Result<(), Refusal> {
+    pub(crate) fn check_contents_for_promotion(&self, volume: VolumeIndex) -> Result<(), Refusal> {
         let state = &self.volumes[volume];
         state.store.check_contents_for_promotion(&self.settings.name, &self.disk_facts(volume), state.device_sectors)
     }
 
-    pub(in crate::replica) fn check_owner_for_promotion(
-        &self,
-        volume: VolumeIndex,
-        force: bool,
-    ) -> Result<(), Refusal> {
+    pub(crate) fn check_owner_for_promotion(&self, volume: VolumeIndex, force: bool) -> Result<(), Refusal> {
         self.volumes[volume].store.check_owner_for_promotion(&self.settings.name, &self.disk_facts(volume), force)
     }
 
-    pub(in crate::replica) fn note_if_unrelated(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn note_if_unrelated(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if let Some((own, theirs)) = self.own_tuple(volume, peer).zip(self.peers[peer].volumes[volume].peer_tuple()) {
             self.volumes[volume].store.note_if_unrelated(own, theirs);
         }
@@ -384,21 +388,21 @@ impl Resource {
 
 impl Peer {
     /// True if a volume waits for the peer to start the resync of added space.
-    pub(in crate::replica) fn awaits_added_space_resync(&self) -> bool {
+    pub(crate) fn awaits_added_space_resync(&self) -> bool {
         self.volumes.iter().any(|at| at.resync.is_due_after_grow() && at.conn == ConnectionState::WfSyncUuid)
     }
 }
 
 impl Volumes {
     /// Aborts the resizes in progress after the connection to `peer` has ended. See [`Backing::on_disconnected`].
-    pub(in crate::replica) fn abort_resizes(&mut self, out: &mut Output, role: Role, peer: PeerIndex) {
+    pub(crate) fn abort_resizes(&mut self, out: &mut Output, role: Role, peer: PeerIndex) {
         self.iter_mut().for_each(|volume| volume.backing.on_disconnected(out, role, peer));
     }
 }
 
 impl Commands {
     /// Handles a continuation whose disk is gone: any command that waits for it gets a reply.
-    pub(in crate::replica) fn continue_without_disk(&mut self, out: &mut Output, then: Then) {
+    pub(crate) fn continue_without_disk(&mut self, out: &mut Output, then: Then) {
         match then {
             Then::Answer(id) | Then::Invalidated(id) => out.reply_to_command(id, Err(StateRefusal::IsDiskless.into())),
             Then::DemotedPages | Then::Demoted => self.on_secondary_role_durable(out),
@@ -423,18 +427,18 @@ impl Volume {
     }
 
     /// True if a resync of added space is about to start, although the state is still Connected.
-    pub(in crate::replica) fn will_resync_added_space(&self, at: &PeerVolume, peer: PeerIndex) -> bool {
+    pub(crate) fn will_resync_added_space(&self, at: &PeerVolume, peer: PeerIndex) -> bool {
         at.resync.is_due_after_grow() || self.backing.will_resync_added_space(peer)
     }
 
     /// True if `range` extends beyond the durable size while a resize is being written. See
     /// [`Backing::is_beyond_durable_end`].
     #[inline]
-    pub(in crate::replica) fn is_beyond_durable_end(&self, range: SectorRange) -> bool {
+    pub(crate) fn is_beyond_durable_end(&self, range: SectorRange) -> bool {
         self.backing.is_beyond_durable_end(range)
     }
 
-    pub(in crate::replica) fn note_mismatch_with_peer(&mut self) {
+    pub(crate) fn note_mismatch_with_peer(&mut self) {
         self.store.note_mismatch_with_peer();
     }
 }

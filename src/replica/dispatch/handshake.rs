@@ -1,29 +1,31 @@
 //! Calls the parts of `connection` that exchange options, sizes and resync parameters, and routes their outcomes.
 
-use crate::control::causes::DisconnectCause;
-use crate::model::mutants::Mutant;
-use crate::model::state::{ConnectionState, DiskState};
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::admin::why::Explanation;
-use crate::replica::connection::handshake::{self, Context, Outcome};
-use crate::replica::connection::sizes::{self, LocalSizes};
-use crate::replica::connection::state::SharedConnectionState;
-use crate::replica::connection::sync_parameters;
-use crate::replica::disk::attached::Disk;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::output::Output;
-use crate::replica::peer::{Peer, PeerVolume, Peers};
-use crate::replica::settings::ResyncSettings;
-use crate::replica::volume::Volume;
-use crate::wire::copy_message::CopyMessage;
-use crate::wire::extension::Extension;
-use crate::wire::framing::{Features, Stream};
-use crate::wire::packet::{ConnectionFeatures, Packet, Protocol, Sizes, SyncParam};
+use shimai_control::causes::DisconnectCause;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_wire::copy_message::CopyMessage;
+use shimai_wire::extension::Extension;
+use shimai_wire::framing::{Features, Stream};
+use shimai_wire::packet::{ConnectionFeatures, Packet, Protocol, Sizes, SyncParam};
+
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::admin::why::Explanation;
+use crate::connection::handshake::{self, Context, Outcome};
+use crate::connection::reason::DisconnectReason;
+use crate::connection::sizes::{self, LocalSizes};
+use crate::connection::state::SharedConnectionState;
+use crate::connection::sync_parameters;
+use crate::disk::attached::Disk;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::output::Output;
+use crate::peer::{Peer, PeerVolume, Peers};
+use crate::settings::ResyncSettings;
+use crate::volume::Volume;
 
 /// Features, authentication and options.
 impl Resource {
-    pub(in crate::replica) fn own_features(&self, peer: PeerIndex) -> ConnectionFeatures {
+    pub(crate) fn own_features(&self, peer: PeerIndex) -> ConnectionFeatures {
         let own = handshake::own_features(&self.peers[peer].settings, self.lease.gate().is_managed());
         let rules = self.rules.features();
         let rules = if self.out.automatic.size { rules.with(Features::ZEROED_GROWTH) } else { rules };
@@ -76,7 +78,7 @@ impl Resource {
             return self.lose_connection(
                 peer,
                 ConnectionState::ProtocolError,
-                DisconnectCause::ProtocolVersion.with(reason),
+                DisconnectReason::new(DisconnectCause::ProtocolVersion, reason),
             );
         }
         let own = self.peers[peer].own_protocol();
@@ -142,7 +144,7 @@ impl Resource {
         self.send(peer, Stream::Data, volume, &Packet::Sizes(sizes));
     }
 
-    pub(in crate::replica) fn on_sizes(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &Sizes) {
+    pub(crate) fn on_sizes(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &Sizes) {
         if self.peers[peer].is_unknown_to_peer(self.out.now, volume) {
             // The role and disk state may have changed since they were sent.
             return self.lose_connection(
@@ -166,7 +168,7 @@ impl Resource {
             sizes::Outcome::Resize => self.on_new_sizes(volume, peer, theirs),
             sizes::Outcome::PeerTooSmall(reason) => {
                 self.volumes[volume].note_mismatch_with_peer();
-                self.stand_alone(peer, DisconnectCause::PeerTooSmall.with(reason));
+                self.stand_alone(peer, DisconnectReason::new(DisconnectCause::PeerTooSmall, reason));
             }
             sizes::Outcome::Agreed { sectors, .. }
                 if sectors > local.device && self.volumes[volume].backing.is_zeroing() =>
@@ -182,7 +184,7 @@ impl Resource {
     }
 
     /// Sends the sizes, UUIDs and state of a disk that was attached while connected.
-    pub(in crate::replica) fn send_attach_offer(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn send_attach_offer(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.view(volume, peer).conn >= ConnectionState::Connected {
             self.send_sizes(volume, peer, None, 0);
             self.send_uuids(volume, peer);
@@ -194,7 +196,7 @@ impl Resource {
 /// Resync parameters.
 impl Resource {
     /// The resync controller parameters in effect: the peer's if it sent some, otherwise the configured ones.
-    pub(in crate::replica) fn resync_settings(&self, volume: VolumeIndex, peer: PeerIndex) -> ResyncSettings {
+    pub(crate) fn resync_settings(&self, volume: VolumeIndex, peer: PeerIndex) -> ResyncSettings {
         self.peers[peer].volumes[volume].connection.resync_settings(&self.volumes[volume].settings)
     }
 
@@ -205,7 +207,7 @@ impl Resource {
         self.send(peer, Stream::Data, volume, &Packet::SyncParam(own));
     }
 
-    pub(in crate::replica) fn on_sync_parameters(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &SyncParam) {
+    pub(crate) fn on_sync_parameters(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &SyncParam) {
         let (version, is_connected) =
             (self.peers[peer].version(), self.view(volume, peer).conn >= ConnectionState::Connected);
         let (out, state) = (&mut self.out, &mut self.peers[peer]);
@@ -220,7 +222,7 @@ impl Resource {
     }
 
     /// Applies the locally changed resync rate settings, replacing the peer's, and sends them to the peer.
-    pub(in crate::replica) fn apply_local_sync_rate(&mut self, volume: VolumeIndex) {
+    pub(crate) fn apply_local_sync_rate(&mut self, volume: VolumeIndex) {
         for peer in self.peers.indices() {
             if !self.rules.negotiate_changes() {
                 self.peers[peer].volumes[volume].set_sync_rate(self.rules.resync_rate(
@@ -249,19 +251,13 @@ impl PeerVolume {
 
 impl Peers {
     /// The warning if the nodes serve this resource on different ports.
-    pub(in crate::replica) fn nbd_port_mismatch(&self, connection: &SharedConnectionState) -> Option<Explanation> {
+    pub(crate) fn nbd_port_mismatch(&self, connection: &SharedConnectionState) -> Option<Explanation> {
         connection.nbd_port_mismatch(|peer| &self[peer].settings.name)
     }
 }
 
 impl SharedConnectionState {
-    pub(in crate::replica) fn on_nbd_port_offset(
-        &mut self,
-        out: &mut Output,
-        peers: &Peers,
-        peer: PeerIndex,
-        offset: u32,
-    ) {
+    pub(crate) fn on_nbd_port_offset(&mut self, out: &mut Output, peers: &Peers, peer: PeerIndex, offset: u32) {
         self.on_peer_nbd_port(peer, offset);
         if let Some(Explanation { fact, .. }) = peers.nbd_port_mismatch(self) {
             out.log(LogLevel::Error, fact);
@@ -270,7 +266,7 @@ impl SharedConnectionState {
 }
 
 impl Peer {
-    pub(in crate::replica) fn own_protocol(&self) -> Protocol {
+    pub(crate) fn own_protocol(&self) -> Protocol {
         handshake::own_protocol(
             &self.settings,
             &self.digests,

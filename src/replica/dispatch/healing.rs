@@ -3,25 +3,25 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai_checksums::Finding;
+use shimai_control::checksums::ChecksumStatus;
+use shimai_model::ids::CommandId;
+use shimai_model::state::{DiskState, Role};
+use shimai_model::time::Instant;
+use shimai_model::units::BLOCK_SECTORS;
+use shimai_wire::framing::Features;
+use shimai_wire::healing_message::HealingMessage;
+use shimai_wire::packet::Packet;
 
 use super::checked_reads;
-use crate::checksums::Finding;
-use crate::control::checksums::ChecksumStatus;
-use crate::model::ids::CommandId;
-use crate::model::state::{DiskState, Role};
-use crate::model::time::Instant;
-use crate::model::units::BLOCK_SECTORS;
-use crate::replica::Resource;
-use crate::replica::action::Action;
-use crate::replica::disk::error::Attempt;
-use crate::replica::event::DiskError;
-use crate::replica::healing::context::{Context, Facts, Partner, Route};
-use crate::replica::healing::{Healing, Outcome, PLAIN_READ, ScrubOptions};
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::rules::copy_reads;
-use crate::wire::framing::Features;
-use crate::wire::healing_message::HealingMessage;
-use crate::wire::packet::Packet;
+use crate::Resource;
+use crate::action::Action;
+use crate::disk::error::Attempt;
+use crate::event::DiskError;
+use crate::healing::context::{Context, Facts, Partner, Route};
+use crate::healing::{Healing, Outcome, PLAIN_READ, ScrubOptions};
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::rules::copy_reads;
 
 impl Resource {
     /// Makes new connections offer to heal blocks. A node needs that even without a disk or checksums of its own.
@@ -86,7 +86,7 @@ fn facts(resource: &Resource, volume: VolumeIndex) -> Facts {
     }
 }
 
-pub(in crate::replica) fn with_healing<T>(
+pub(crate) fn with_healing<T>(
     resource: &mut Resource,
     volume: VolumeIndex,
     call: impl FnOnce(&mut Healing, &mut Context<'_>) -> T,
@@ -106,7 +106,7 @@ pub(in crate::replica) fn with_healing<T>(
 
 /// Called in each pass.
 #[inline]
-pub(in crate::replica) fn settle_healing(resource: &mut Resource, volume: VolumeIndex) {
+pub(crate) fn settle_healing(resource: &mut Resource, volume: VolumeIndex) {
     let disk = resource.volumes[volume].checksums().and_then(|_| own_disk(resource, volume));
     let local = &mut resource.volumes[volume];
     let notices: Vec<_> = std::iter::from_fn(|| disk.and_then(|_| local.take_checksum_notice())).collect();
@@ -121,7 +121,7 @@ pub(in crate::replica) fn settle_healing(resource: &mut Resource, volume: Volume
     }
 }
 
-pub(in crate::replica) fn accept_bad_blocks(resource: &mut Resource, volume: VolumeIndex, id: CommandId) {
+pub(crate) fn accept_bad_blocks(resource: &mut Resource, volume: VolumeIndex, id: CommandId) {
     let bad = resource.volumes[volume].checksums().map(|layer| layer.bad_blocks().clone()).unwrap_or_default();
     with_healing(resource, volume, |healing, cx| healing.accept(cx, id, &bad));
 }
@@ -140,12 +140,7 @@ pub(super) fn on_disk(
     }
 }
 
-pub(in crate::replica) fn on_message(
-    resource: &mut Resource,
-    volume: VolumeIndex,
-    peer: PeerIndex,
-    message: HealingMessage,
-) {
+pub(crate) fn on_message(resource: &mut Resource, volume: VolumeIndex, peer: PeerIndex, message: HealingMessage) {
     let route = route_to(resource, peer).filter(|_| resource.peers[peer].has_feature(Features::HEALING));
     let accepted = route.and_then(|route| {
         match message {

@@ -1,21 +1,22 @@
 //! Passes the cluster manager's events and the peer's cluster handshake to the lease, and acts on the results.
 
-use crate::model::member::Introduction;
-use crate::model::state::{DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::index::PeerIndex;
-use crate::replica::lease::cluster_handshake::Expectation;
-use crate::replica::lease::in_sync_set::Roles;
-use crate::replica::lease::reply_gate::Grant;
-use crate::replica::lease::state::LeaseState;
-use crate::replica::output::Output;
-use crate::replica::peer::{Peer, Peers};
-use crate::wire::framing::{Features, Stream};
-use crate::wire::packet::Packet;
+use shimai_model::member::Introduction;
+use shimai_model::state::{DiskState, Role};
+use shimai_wire::framing::{Features, Stream};
+use shimai_wire::packet::Packet;
+
+use crate::Resource;
+use crate::index::PeerIndex;
+use crate::lease::cluster_handshake::Expectation;
+use crate::lease::in_sync_set::Roles;
+use crate::lease::reply_gate::Grant;
+use crate::lease::state::LeaseState;
+use crate::output::Output;
+use crate::peer::{Peer, Peers};
 
 impl Resource {
     /// Applies a new grant or lease from the cluster manager, and releases the replies that it allows.
-    pub(in crate::replica) fn on_grant(&mut self, grant: Option<Grant>) {
+    pub(crate) fn on_grant(&mut self, grant: Option<Grant>) {
         let before = self.lease.replace_grant(grant);
         if self.rules.follow_view() {
             // The in-sync set arrives in the view.
@@ -49,7 +50,7 @@ impl Resource {
     }
 
     /// True if only the Secondary's replica is in the in-sync set while the other node is Primary.
-    pub(in crate::replica) fn is_only_secondary_in_sync(&self, peer: PeerIndex) -> bool {
+    pub(crate) fn is_only_secondary_in_sync(&self, peer: PeerIndex) -> bool {
         self.lease.is_only_secondary_in_sync(peer, Roles { own: self.role, peer: self.peers[peer].role })
     }
 }
@@ -65,12 +66,7 @@ impl Peer {
 
 impl Peers {
     /// Stores the manager's new data for the cluster handshake, and resends this node's part if it changed.
-    pub(in crate::replica) fn on_expectations(
-        &mut self,
-        out: &mut Output,
-        lease: &mut LeaseState,
-        expected: Vec<Expectation>,
-    ) {
+    pub(crate) fn on_expectations(&mut self, out: &mut Output, lease: &mut LeaseState, expected: Vec<Expectation>) {
         for peer in lease.replace_expectations(expected) {
             if self[peer].link().is_some_and(|link| link.is_authenticated()) {
                 self[peer].send_cluster_handshake(out, lease, peer);

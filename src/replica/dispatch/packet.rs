@@ -1,25 +1,20 @@
 //! Dispatches each packet from the peer to its handler.
 
+use shimai_model::ids::VolumeNumber;
+use shimai_model::state::ConnectionState;
+use shimai_wire::extension::EXTENSION;
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::Packet;
+
 use super::healing::take_plain_reply;
-use crate::model::ids::VolumeNumber;
-use crate::model::state::ConnectionState;
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::peer::Peer;
-use crate::replica::volume::Volumes;
-use crate::wire::extension::EXTENSION;
-use crate::wire::framing::Stream;
-use crate::wire::packet::Packet;
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::peer::Peer;
+use crate::volume::Volumes;
 
 impl Resource {
-    pub(in crate::replica) fn on_packet(
-        &mut self,
-        peer: PeerIndex,
-        stream: Stream,
-        number: VolumeNumber,
-        packet: Packet,
-    ) {
+    pub(crate) fn on_packet(&mut self, peer: PeerIndex, stream: Stream, number: VolumeNumber, packet: Packet) {
         if matches!(packet, Packet::InitialData | Packet::InitialMeta) {
             return;
         }
@@ -104,11 +99,11 @@ impl Resource {
     }
 
     /// Closes the connection because of a packet that the rules do not allow now.
-    pub(in crate::replica) fn refuse_packet(&mut self, peer: PeerIndex, packet: &Packet) {
+    pub(crate) fn refuse_packet(&mut self, peer: PeerIndex, packet: &Packet) {
         self.refuse_named_packet(peer, &self.peers[peer].packet_name(packet));
     }
 
-    pub(in crate::replica) fn refuse_named_packet(&mut self, peer: PeerIndex, name: &str) {
+    pub(crate) fn refuse_named_packet(&mut self, peer: PeerIndex, name: &str) {
         self.lose_connection(
             peer,
             ConnectionState::ProtocolError,
@@ -127,7 +122,7 @@ impl Resource {
 }
 
 impl Peer {
-    pub(in crate::replica) fn packet_name(&self, packet: &Packet) -> String {
+    pub(crate) fn packet_name(&self, packet: &Packet) -> String {
         packet.command(self.version()).map_or_else(|| "unknown".to_owned(), |command| command.to_string())
     }
 }

@@ -9,19 +9,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai_model::ids::SocketId;
+use shimai_model::state::{ConnectionState, Role};
+use shimai_wire::extension::{EXTENSION, Extension};
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::Packet;
+use shimai_wire::progress::ProgressMessage;
 
-use crate::model::ids::SocketId;
-use crate::model::state::{ConnectionState, Role};
-use crate::replica::Resource;
-use crate::replica::action::{Closing, LogLevel};
-use crate::replica::connection::reason::DisconnectReason;
-use crate::replica::connection::{Failure, RECONNECT_PAUSE};
-use crate::replica::index::PeerIndex;
-use crate::replica::progress::probation::Probation;
-use crate::wire::extension::{EXTENSION, Extension};
-use crate::wire::framing::Stream;
-use crate::wire::packet::Packet;
-use crate::wire::progress::ProgressMessage;
+use crate::Resource;
+use crate::action::{Closing, LogLevel};
+use crate::connection::reason::DisconnectReason;
+use crate::connection::{Failure, RECONNECT_PAUSE};
+use crate::index::PeerIndex;
+use crate::progress::probation::Probation;
 
 /// After this time a probe is repeated on a new connection, because TCP retransmits ever more rarely.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(6);

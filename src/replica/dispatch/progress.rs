@@ -2,24 +2,25 @@
 
 use std::time::Duration;
 
-use crate::model::copies::CopyFault;
-use crate::model::mutants::Mutant;
-use crate::model::state::{ConnectionState, Role};
-use crate::model::time::Instant;
-use crate::replica::Resource;
-use crate::replica::action::{Area, Closing, DiskOperation, LogLevel};
-use crate::replica::connection::RECONNECT_PAUSE;
-use crate::replica::connection::reason::DisconnectReason;
-use crate::replica::connection::state::SharedConnectionState;
-use crate::replica::disk::error::Attempt;
-use crate::replica::disk::io::{Pending, Ticketed};
-use crate::replica::event::{DiskError, Event};
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::peer::Peers;
-use crate::replica::progress::meter::{Class, Operation};
-use crate::replica::progress::monitor::{Monitor, STALL_SUSPECT, Sample};
-use crate::replica::volume::Volume;
-use crate::wire::progress::{DiskTimes, ProgressMessage};
+use shimai_model::copies::CopyFault;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{ConnectionState, Role};
+use shimai_model::time::Instant;
+use shimai_wire::progress::{DiskTimes, ProgressMessage};
+
+use crate::Resource;
+use crate::action::{Area, Closing, DiskOperation, LogLevel};
+use crate::connection::RECONNECT_PAUSE;
+use crate::connection::reason::DisconnectReason;
+use crate::connection::state::SharedConnectionState;
+use crate::disk::error::Attempt;
+use crate::disk::io::{Pending, Ticketed};
+use crate::event::{DiskError, Event};
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::peer::Peers;
+use crate::progress::meter::{Class, Operation};
+use crate::progress::monitor::{Monitor, STALL_SUSPECT, Sample};
+use crate::volume::Volume;
 
 /// The position of the local disks among the monitor's copies. The peers follow.
 const OWN: usize = 0;
@@ -28,14 +29,14 @@ const OWN: usize = 0;
 impl Resource {
     /// True if the resource is managed, and any of the timeouts is automatic.
     #[inline]
-    pub(in crate::replica) fn checks_progress(&self) -> bool {
+    pub(crate) fn checks_progress(&self) -> bool {
         let automatic = self.out.automatic;
         (automatic.request_timeout || automatic.ping || automatic.disk_timeout) && self.lease.gate().is_managed()
     }
 
     /// False for timers, completed sends and renewals of a live lease, which would keep an idle resource ticking.
     #[inline]
-    pub(in crate::replica) fn may_start_work(&self, event: &Event) -> bool {
+    pub(crate) fn may_start_work(&self, event: &Event) -> bool {
         match event {
             Event::Timer | Event::Sent { .. } => false,
             Event::Permitted(_) => self.lease.gate().is_lapsed(self.out.now) || self.lease.gate().is_frozen(),
@@ -78,7 +79,7 @@ impl Resource {
         self.connection.progress.meter.times(self.out.now, sectors, in_flight)
     }
 
-    pub(in crate::replica) fn on_progress_message(&mut self, peer: PeerIndex, message: ProgressMessage) {
+    pub(crate) fn on_progress_message(&mut self, peer: PeerIndex, message: ProgressMessage) {
         let Some(link) = self.peers[peer].connection.any_link_mut() else { return };
         link.on_progress(self.out.now, message);
         match message {
@@ -96,7 +97,7 @@ impl Resource {
 /// Probes.
 impl Resource {
     /// Probes the local disks and the connected copies, where that is due.
-    pub(in crate::replica) fn probe_copies(&mut self) {
+    pub(crate) fn probe_copies(&mut self) {
         if self.connection.progress.probes.is_due(self.out.now) {
             self.probe_own_disks();
         }
@@ -160,7 +161,7 @@ impl Resource {
 
 /// Judging.
 impl Resource {
-    pub(in crate::replica) fn on_progress_timer(&mut self) {
+    pub(crate) fn on_progress_timer(&mut self) {
         let now = self.out.now;
         self.connection.progress.own_fault = None;
         if self.connection.progress.next_tick.take_if(|at| *at <= now).is_none() {
@@ -272,7 +273,7 @@ impl Resource {
 impl SharedConnectionState {
     /// Makes sure that a tick follows an event that may have started work.
     #[inline]
-    pub(in crate::replica) fn wake_progress(&mut self, now: Instant, peers: &Peers) {
+    pub(crate) fn wake_progress(&mut self, now: Instant, peers: &Peers) {
         // A peer that has negotiated reports expects them, even if the local options have changed since.
         if self.progress.next_tick.is_none() && peers.iter().any(|peer| peer.connection.has_progress_checks()) {
             self.progress.wake(now);
@@ -287,7 +288,7 @@ impl SharedConnectionState {
     }
 
     /// The verdict on this Primary's own disks. There is one only if the other copies can serve without them.
-    pub(in crate::replica) fn own_disk_fault(&self) -> Option<CopyFault> {
+    pub(crate) fn own_disk_fault(&self) -> Option<CopyFault> {
         self.progress.own_fault
     }
 }

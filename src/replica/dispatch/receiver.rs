@@ -2,33 +2,33 @@
 //! precedes each `BarrierAck`.
 
 use bytes::Bytes;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_wire::framing::{Features, Stream};
+use shimai_wire::packet::{BarrierId, Data, Packet, Pattern, Trim};
 
-use crate::model::mutants::Mutant;
-use crate::model::state::{ConnectionState, DiskState};
-use crate::replica::Resource;
-use crate::replica::action::{Area, DiskOperation};
-use crate::replica::connection::reason::DisconnectReason;
-use crate::replica::disk::error::Attempt;
-use crate::replica::disk::io::Pending;
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex};
-use crate::replica::peer::Peer;
-use crate::replica::receiver::PeerReadKey;
-use crate::replica::receiver::context::{Context, Outcome, SubmitContext};
-use crate::replica::receiver::epochs::Step;
-use crate::replica::receiver::incoming::IncomingWrite;
-use crate::replica::receiver::peer_write::WriteHeader;
-use crate::replica::receiver::read_queue::{QueuedRead, ThrottleContext};
-use crate::replica::receiver::state::{PeerVolumeReceiver, ReceiverState};
-use crate::replica::request::activity::token_of_peer_write;
-use crate::replica::volume::Volume;
-use crate::wire::framing::{Features, Stream};
-use crate::wire::packet::{BarrierId, Data, Packet, Pattern, Trim};
+use crate::Resource;
+use crate::action::{Area, DiskOperation};
+use crate::connection::reason::DisconnectReason;
+use crate::disk::error::Attempt;
+use crate::disk::io::Pending;
+use crate::event::DiskError;
+use crate::index::{PeerIndex, PeerWriteKey, VolumeIndex};
+use crate::peer::Peer;
+use crate::receiver::PeerReadKey;
+use crate::receiver::context::{Context, Outcome, SubmitContext};
+use crate::receiver::epochs::Step;
+use crate::receiver::incoming::IncomingWrite;
+use crate::receiver::peer_write::WriteHeader;
+use crate::receiver::read_queue::{QueuedRead, ThrottleContext};
+use crate::receiver::state::{PeerVolumeReceiver, ReceiverState};
+use crate::request::activity::token_of_peer_write;
+use crate::volume::Volume;
 
 /// The contexts and outcomes.
 impl Resource {
     #[inline]
-    pub(in crate::replica) fn with_receiver<T>(
+    pub(crate) fn with_receiver<T>(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -55,7 +55,7 @@ impl Resource {
 
     /// Runs one step of a peer write towards the disk, and routes its outcome.
     #[inline]
-    pub(in crate::replica) fn advance_peer_write(
+    pub(crate) fn advance_peer_write(
         &mut self,
         key: PeerWriteKey,
         step: impl FnOnce(&mut ReceiverState, &mut SubmitContext<'_>, PeerWriteKey) -> Outcome,
@@ -106,16 +106,16 @@ impl Resource {
 
 /// Writes received from the peer.
 impl Resource {
-    pub(in crate::replica) fn on_data(&mut self, volume: VolumeIndex, peer: PeerIndex, data: Data) {
+    pub(crate) fn on_data(&mut self, volume: VolumeIndex, peer: PeerIndex, data: Data) {
         let is_intact = self.peers[peer].is_digest_valid(&data.digest, &data.payload);
         self.receive_write(volume, peer, IncomingWrite::from_data(data, is_intact));
     }
 
-    pub(in crate::replica) fn on_zeroes(&mut self, volume: VolumeIndex, peer: PeerIndex, zeroes: &Trim, is_trim: bool) {
+    pub(crate) fn on_zeroes(&mut self, volume: VolumeIndex, peer: PeerIndex, zeroes: &Trim, is_trim: bool) {
         self.receive_write(volume, peer, IncomingWrite::from_zeroes(zeroes, is_trim));
     }
 
-    pub(in crate::replica) fn on_write_same(&mut self, volume: VolumeIndex, peer: PeerIndex, pattern: &Pattern) {
+    pub(crate) fn on_write_same(&mut self, volume: VolumeIndex, peer: PeerIndex, pattern: &Pattern) {
         let is_intact = self.peers[peer].is_digest_valid(&pattern.digest, &pattern.block);
         let incoming = IncomingWrite::from_pattern(pattern, is_intact, self.volumes[volume].device_sectors);
         self.receive_write(volume, peer, incoming);
@@ -153,7 +153,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn start_pinned_peer_write(&mut self, key: PeerWriteKey) {
+    pub(crate) fn start_pinned_peer_write(&mut self, key: PeerWriteKey) {
         self.advance_peer_write(key, ReceiverState::on_extents_pinned);
     }
 
@@ -165,7 +165,7 @@ impl Resource {
         self.finish_peer_write(key, result);
     }
 
-    pub(in crate::replica) fn finish_peer_write(&mut self, key: PeerWriteKey, result: Result<(), DiskError>) {
+    pub(crate) fn finish_peer_write(&mut self, key: PeerWriteKey, result: Result<(), DiskError>) {
         let WriteHeader { volume, peer, range, pending, .. } = self.receiver.write(key).header();
         let write = self.receiver.remove_write(&mut self.peers[peer].receiver, key);
         let pin = pending.map_or(write.pin(), |number| self.rules.on_received_write_done(volume, number, write.pin()));
@@ -181,7 +181,7 @@ impl Resource {
     }
 
     /// Fails the peer writes that waited for the activity log of a disk that is gone.
-    pub(in crate::replica) fn fail_waiting_peer_writes(&mut self, volume: VolumeIndex) {
+    pub(crate) fn fail_waiting_peer_writes(&mut self, volume: VolumeIndex) {
         for key in self.receiver.writes_awaiting_extents(volume) {
             let error = DiskError { operation: "write", offset: 0, bytes: 0, reason: "the disk is gone".into() };
             self.finish_peer_write(key, Err(error));
@@ -189,7 +189,7 @@ impl Resource {
     }
 
     /// Lets a lost peer's writes finish without acknowledgements.
-    pub(in crate::replica) fn orphan_peer_writes(&mut self, peer: PeerIndex) {
+    pub(crate) fn orphan_peer_writes(&mut self, peer: PeerIndex) {
         self.receiver.orphan_writes(peer);
         self.drop_conflicts_of_peer(peer);
         for volume in self.volumes.indices() {
@@ -204,14 +204,14 @@ impl Resource {
 /// The gate that holds back the peer's writes.
 impl Resource {
     /// Holds back the source's writes until the superblock has the resync UUID, which is still to arrive.
-    pub(in crate::replica) fn hold_peer_writes(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn hold_peer_writes(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.volumes[volume].receiver.await_uuid();
         self.peers[peer].volumes[volume].resync.await_uuid();
         self.update_throttle(peer);
     }
 
     /// Resumes peer writes that waited for a superblock, if it is durable or no longer needed.
-    pub(in crate::replica) fn open_peer_write_gate(&mut self, volume: VolumeIndex) {
+    pub(crate) fn open_peer_write_gate(&mut self, volume: VolumeIndex) {
         if !self.volumes[volume].gate_holds_peer_writes() {
             for key in self.volumes[volume].receiver.open_gate() {
                 self.advance_peer_write(key, ReceiverState::on_gate_opened);
@@ -220,7 +220,7 @@ impl Resource {
     }
 
     /// Fails the source's held writes when the resync UUID will never arrive.
-    pub(in crate::replica) fn fail_writes_awaiting_uuid(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn fail_writes_awaiting_uuid(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.receiver.cancel_uuid_wait(&mut self.volumes[volume].receiver, volume, peer) {
             self.open_peer_write_gate(volume);
         }
@@ -229,12 +229,12 @@ impl Resource {
 
 /// The peer's write epochs and barriers.
 impl Resource {
-    pub(in crate::replica) fn on_barrier(&mut self, peer: PeerIndex, barrier: BarrierId) {
+    pub(crate) fn on_barrier(&mut self, peer: PeerIndex, barrier: BarrierId) {
         let steps = self.peers[peer].receiver.on_barrier(barrier);
         self.perform_epoch_steps(peer, steps);
     }
 
-    pub(in crate::replica) fn perform_epoch_steps(&mut self, peer: PeerIndex, steps: Vec<Step>) {
+    pub(crate) fn perform_epoch_steps(&mut self, peer: PeerIndex, steps: Vec<Step>) {
         for step in steps {
             match step {
                 Step::Start(key) => self.advance_peer_write(key, ReceiverState::on_epoch_started),
@@ -285,14 +285,14 @@ impl Resource {
 
 /// Reads requested by the peer.
 impl Resource {
-    pub(in crate::replica) fn queue_peer_read(&mut self, volume: VolumeIndex, peer: PeerIndex, read: QueuedRead) {
+    pub(crate) fn queue_peer_read(&mut self, volume: VolumeIndex, peer: PeerIndex, read: QueuedRead) {
         self.peers[peer].receiver.queue_read(volume, read);
         self.start_queued_reads(peer);
         self.update_throttle(peer);
     }
 
     /// Starts queued peer reads as far as the memory limit and the resync throttle allow.
-    pub(in crate::replica) fn start_queued_reads(&mut self, peer: PeerIndex) {
+    pub(crate) fn start_queued_reads(&mut self, peer: PeerIndex) {
         for volume in self.volumes.indices() {
             while self.peers[peer].volumes[volume].receiver.throttled_reads() > 0
                 && self.peers[peer].may_serve()
@@ -327,7 +327,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn start_peer_read(&mut self, key: PeerReadKey) {
+    pub(crate) fn start_peer_read(&mut self, key: PeerReadKey) {
         let (volume, peer) = self.receiver.read_owner(key);
         self.with_receiver(volume, peer, |receiver, context| receiver.start_read(context, key));
     }
@@ -349,19 +349,19 @@ impl Peer {
 }
 
 impl Volume {
-    pub(in crate::replica) fn gate_holds_peer_writes(&self) -> bool {
+    pub(crate) fn gate_holds_peer_writes(&self) -> bool {
         self.receiver.is_gate_closed(self.disk.as_ref().filter(|_| self.has_disk()))
     }
 }
 
 impl ReceiverState {
     /// True if every write received from this peer has been written.
-    pub(in crate::replica) fn is_drained(&self, remote: &Peer, peer: PeerIndex) -> bool {
+    pub(crate) fn is_drained(&self, remote: &Peer, peer: PeerIndex) -> bool {
         remote.receiver.epochs().is_idle() && !self.has_writes_from(peer)
     }
 
     /// The number of the peer's reads on this connection that are queued or running, except running resync and verify reads.
-    pub(in crate::replica) fn peer_reads(&self, remote: &Peer, volume: VolumeIndex, peer: PeerIndex) -> u64 {
+    pub(crate) fn peer_reads(&self, remote: &Peer, volume: VolumeIndex, peer: PeerIndex) -> u64 {
         let queued = remote.receiver.queued_reads_on(volume) + remote.volumes[volume].receiver.throttled_reads();
         self.read_count(volume, peer, remote.link().map(|link| link.data_socket())) + queued as u64
     }

@@ -1,22 +1,22 @@
 //! Calls resync, and routes its outcomes.
 
 use bytes::Bytes;
+use shimai_model::generation_id::GenerationId;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{ConnectionState, StateWord};
+use shimai_model::units::{Sector, SectorRange};
+use shimai_wire::framing::Features;
+use shimai_wire::packet::{BlockAck, Packet, ReadReply};
 
-use crate::model::generation_id::GenerationId;
-use crate::model::mutants::Mutant;
-use crate::model::state::{ConnectionState, StateWord};
-use crate::model::units::{Sector, SectorRange};
-use crate::replica::Resource;
-use crate::replica::disk::error::Attempt;
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::peer::Peer;
-use crate::replica::resync::context::{Context, Facts, Outcome};
-use crate::replica::resync::{self, EmptyReply, SourceReadKey, Syncer, TargetWriteKey};
-use crate::replica::state::View;
-use crate::replica::volume::Volume;
-use crate::wire::framing::Features;
-use crate::wire::packet::{BlockAck, Packet, ReadReply};
+use crate::Resource;
+use crate::disk::error::Attempt;
+use crate::event::DiskError;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::peer::Peer;
+use crate::resync::context::{Context, Facts, Outcome};
+use crate::resync::{self, EmptyReply, SourceReadKey, Syncer, TargetWriteKey};
+use crate::state::View;
+use crate::volume::Volume;
 
 /// The context and the outcomes.
 impl Resource {
@@ -42,7 +42,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn with_syncer<T>(
+    pub(crate) fn with_syncer<T>(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -70,7 +70,7 @@ impl Resource {
     }
 
     /// Calls the syncer and routes its outcome.
-    pub(in crate::replica) fn run_syncer(
+    pub(crate) fn run_syncer(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -110,27 +110,21 @@ impl Resource {
 
 /// Resync work that the source and the target have in common.
 impl Resource {
-    pub(in crate::replica) fn begin_exchange(&mut self, volume: VolumeIndex, peer: PeerIndex, old: ConnectionState) {
+    pub(crate) fn begin_exchange(&mut self, volume: VolumeIndex, peer: PeerIndex, old: ConnectionState) {
         self.run_syncer(volume, peer, |syncer, context| syncer.begin_exchange(context, old));
     }
 
-    pub(in crate::replica) fn send_bitmap_packets(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn send_bitmap_packets(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.peers[peer].volumes[volume].resync.is_sending_bitmap() {
             self.run_syncer(volume, peer, |syncer, context| syncer.send_bitmap_packets(context));
         }
     }
 
-    pub(in crate::replica) fn on_bitmap(&mut self, volume: VolumeIndex, peer: PeerIndex, packet: &Packet) {
+    pub(crate) fn on_bitmap(&mut self, volume: VolumeIndex, peer: PeerIndex, packet: &Packet) {
         self.run_syncer(volume, peer, |syncer, context| syncer.on_bitmap(context, packet));
     }
 
-    pub(in crate::replica) fn on_out_of_sync(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        sector: Sector,
-        bytes: u32,
-    ) {
+    pub(crate) fn on_out_of_sync(&mut self, volume: VolumeIndex, peer: PeerIndex, sector: Sector, bytes: u32) {
         let range = SectorRange::from_bytes(sector, u64::from(bytes));
         match self.with_syncer(volume, peer, |syncer, context| syncer.on_out_of_sync(context, range)) {
             Ok(()) => self.fail_unflushed_resync_writes(volume, range),
@@ -151,28 +145,22 @@ impl Resource {
 
 /// The resync source's work.
 impl Resource {
-    pub(in crate::replica) fn start_source_read(&mut self, key: SourceReadKey) {
+    pub(crate) fn start_source_read(&mut self, key: SourceReadKey) {
         let (volume, peer) = self.resync.source_read_owner(key);
         self.run_syncer(volume, peer, |syncer, context| syncer.start_read(context, key));
     }
 
-    pub(in crate::replica) fn on_source_read(&mut self, key: SourceReadKey, result: Result<Bytes, DiskError>) {
+    pub(crate) fn on_source_read(&mut self, key: SourceReadKey, result: Result<Bytes, DiskError>) {
         let (volume, peer) = self.resync.source_read_owner(key);
         self.run_syncer(volume, peer, |syncer, context| syncer.on_read(context, key, result));
     }
 
-    pub(in crate::replica) fn on_resync_ack(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        ack: &BlockAck,
-        is_positive: bool,
-    ) {
+    pub(crate) fn on_resync_ack(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck, is_positive: bool) {
         self.run_syncer(volume, peer, |syncer, context| syncer.on_ack(context, ack, is_positive));
     }
 
     /// Handles the target's report that it has finished. Returns true if the resync is over.
-    pub(in crate::replica) fn on_target_final_state(
+    pub(crate) fn on_target_final_state(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -186,7 +174,7 @@ impl Resource {
     }
 
     /// Drops a volume's resync reads and queued resync requests.
-    pub(in crate::replica) fn abort_source_reads(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn abort_source_reads(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let state = &mut self.peers[peer];
         state.receiver.drop_resync_requests(volume, &mut state.volumes[volume].receiver);
         self.with_syncer(volume, peer, |syncer, context| syncer.abort_reads(context));
@@ -195,7 +183,7 @@ impl Resource {
 
 /// The resync target's work.
 impl Resource {
-    pub(in crate::replica) fn on_sync_uuid(&mut self, volume: VolumeIndex, peer: PeerIndex, uuid: GenerationId) {
+    pub(crate) fn on_sync_uuid(&mut self, volume: VolumeIndex, peer: PeerIndex, uuid: GenerationId) {
         self.assume_request_accepted(volume, peer);
         self.run_syncer(volume, peer, |syncer, context| syncer.on_sync_uuid(context, uuid));
     }
@@ -206,7 +194,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn send_resync_request(&mut self, volume: VolumeIndex, first: u64) {
+    pub(crate) fn send_resync_request(&mut self, volume: VolumeIndex, first: u64) {
         for peer in self.peers.indices() {
             self.with_syncer(volume, peer, |syncer, context| syncer.send_request(context, first));
         }
@@ -230,12 +218,12 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_resync_data(&mut self, volume: VolumeIndex, peer: PeerIndex, reply: ReadReply) {
+    pub(crate) fn on_resync_data(&mut self, volume: VolumeIndex, peer: PeerIndex, reply: ReadReply) {
         let is_intact = self.peers[peer].is_digest_valid(&reply.digest, &reply.payload);
         self.run_syncer(volume, peer, |syncer, context| syncer.on_data(context, reply, is_intact));
     }
 
-    pub(in crate::replica) fn on_resync_reply(
+    pub(crate) fn on_resync_reply(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -246,7 +234,7 @@ impl Resource {
         self.run_syncer(volume, peer, |syncer, context| syncer.on_empty_reply(context, reply, at.0, bytes));
     }
 
-    pub(in crate::replica) fn start_resync_write(&mut self, key: TargetWriteKey) {
+    pub(crate) fn start_resync_write(&mut self, key: TargetWriteKey) {
         let (volume, peer) = self.resync.target_write_owner(key);
         self.with_syncer(volume, peer, |syncer, context| syncer.start_write(context, key));
     }
@@ -273,7 +261,7 @@ impl Resource {
     }
 
     /// Fails unflushed resync writes that overlap `range`, which is out of sync again. See [`Syncer::fail_unflushed`].
-    pub(in crate::replica) fn fail_unflushed_resync_writes(&mut self, volume: VolumeIndex, range: SectorRange) {
+    pub(crate) fn fail_unflushed_resync_writes(&mut self, volume: VolumeIndex, range: SectorRange) {
         for peer in self.peers.indices() {
             if self.peers[peer].volumes[volume].resync.has_unflushed() {
                 self.with_syncer(volume, peer, |syncer, context| syncer.fail_unflushed(context, range));
@@ -281,7 +269,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn become_behind(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn become_behind(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.with_syncer(volume, peer, |syncer, context| syncer.become_behind(context));
     }
 }
@@ -289,7 +277,7 @@ impl Resource {
 impl Volume {
     /// The next run of blocks that are out of sync with `peer`, at or after block `from` and at most `most` sectors
     /// long. See [`resync::next_range`].
-    pub(in crate::replica) fn next_range(&self, peer: &Peer, from: u64, most: u64) -> Option<SectorRange> {
+    pub(crate) fn next_range(&self, peer: &Peer, from: u64, most: u64) -> Option<SectorRange> {
         let node = peer.settings.node_id;
         resync::next_range(self.disk.as_ref()?, node, self.device_sectors, from, most)
     }

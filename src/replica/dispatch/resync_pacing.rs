@@ -1,26 +1,22 @@
 //! Routes the messages of a paced resync, and gives the engine what it needs to share the node between resyncs.
 
-use crate::model::ids::Ticket;
-use crate::model::state::DiskState;
-use crate::model::units::SectorRange;
-use crate::replica::Resource;
-use crate::replica::disk::io::Pending;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::receiver::read_queue::QueuedRead;
-use crate::replica::resync::sharing::ResyncClaim;
-use crate::replica::resync::{EmptyReply, Wanted, block_request};
-use crate::wire::extension::EXTENSION;
-use crate::wire::framing::Features;
-use crate::wire::packet::Packet;
-use crate::wire::resync_message::ResyncMessage;
+use shimai_model::ids::Ticket;
+use shimai_model::state::DiskState;
+use shimai_model::units::SectorRange;
+use shimai_wire::extension::EXTENSION;
+use shimai_wire::framing::Features;
+use shimai_wire::packet::Packet;
+use shimai_wire::resync_message::ResyncMessage;
+
+use crate::Resource;
+use crate::disk::io::Pending;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::receiver::read_queue::QueuedRead;
+use crate::resync::sharing::ResyncClaim;
+use crate::resync::{EmptyReply, Wanted, block_request};
 
 impl Resource {
-    pub(in crate::replica) fn on_resync_message(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        message: ResyncMessage,
-    ) {
+    pub(crate) fn on_resync_message(&mut self, volume: VolumeIndex, peer: PeerIndex, message: ResyncMessage) {
         let read = |range: SectorRange, wanted: Wanted| QueuedRead::Resync { request: block_request(range), wanted };
         match message {
             _ if !self.peers[peer].has_feature(Features::PACED_RESYNC) => {
@@ -50,24 +46,28 @@ impl Resource {
 
     /// True if the read with this ticket only serves to find out whether its range is all zeroes. The engine may then
     /// complete it without reading: with no bytes if the range is a hole, and otherwise with one byte that is not zero.
-    pub(crate) fn is_hole_query(&self, ticket: Ticket) -> bool {
+    #[doc(hidden)]
+    pub fn is_hole_query(&self, ticket: Ticket) -> bool {
         let pending = self.pending.get(ticket).map(|it| &it.pending);
         matches!(pending, Some(Pending::SourceRead(key)) if self.resync.is_hole_query(*key))
     }
 
     /// The number of requests from applications so far, including the writes that peers have mirrored.
     #[inline]
-    pub(crate) fn application_requests(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn application_requests(&self) -> u64 {
         self.resync.own_requests()
     }
 
     /// Sets the sum of `application_requests` over the node's other resources.
-    pub(crate) fn set_other_application_requests(&mut self, requests: u64) {
+    #[doc(hidden)]
+    pub fn set_other_application_requests(&mut self, requests: u64) {
         self.resync.set_other_requests(requests);
     }
 
     /// The claim of each paced resync, and the place for the number of resyncs that yield if it is one of them.
-    pub(crate) fn paced_resyncs(&mut self) -> impl Iterator<Item = (Option<ResyncClaim>, &mut u32)> {
+    #[doc(hidden)]
+    pub fn paced_resyncs(&mut self) -> impl Iterator<Item = (Option<ResyncClaim>, &mut u32)> {
         let all = self.peers.iter_mut().flat_map(|peer| peer.volumes.iter_mut());
         all.filter_map(|at| at.resync.share_mut()).map(|share| (share.claim, &mut share.yielding))
     }

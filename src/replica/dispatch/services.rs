@@ -1,30 +1,30 @@
 //! The services as methods of the resource, for the coordinating code, and the routing of disk completions.
 
 use bytes::Bytes;
+use shimai_checksums::Finding;
+use shimai_model::ids::{Ticket, VolumeNumber};
+use shimai_model::units::SectorRange;
+use shimai_wire::auth::Hash;
+use shimai_wire::extension::Extension;
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::Packet;
 
 use super::{checked_reads, healing};
-use crate::checksums::Finding;
-use crate::model::ids::{Ticket, VolumeNumber};
-use crate::model::units::SectorRange;
-use crate::replica::ChecksumDriver;
-use crate::replica::Resource;
-use crate::replica::action::DiskOperation;
-use crate::replica::disk::io::{LocalDisk, Pending};
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::output::Output;
-use crate::replica::peer::Peer;
-use crate::replica::range_locks::RangeLocks;
-use crate::replica::request::conflicts::Held;
-use crate::replica::volume::Volume;
-use crate::wire::auth::Hash;
-use crate::wire::extension::Extension;
-use crate::wire::framing::Stream;
-use crate::wire::packet::Packet;
+use crate::ChecksumDriver;
+use crate::Resource;
+use crate::action::DiskOperation;
+use crate::disk::io::{LocalDisk, Pending};
+use crate::event::DiskError;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::output::Output;
+use crate::peer::Peer;
+use crate::range_locks::RangeLocks;
+use crate::request::conflicts::Held;
+use crate::volume::Volume;
 
 impl Resource {
     /// Queues a packet for a volume on the given stream.
-    pub(in crate::replica) fn send(&mut self, peer: PeerIndex, stream: Stream, volume: VolumeIndex, packet: &Packet) {
+    pub(crate) fn send(&mut self, peer: PeerIndex, stream: Stream, volume: VolumeIndex, packet: &Packet) {
         let number = self.volumes.get(volume).map_or(VolumeNumber(0), |volume| volume.settings.number);
         let Some(link) = self.peers[peer].link_mut() else { return };
         link.send(&mut self.out, stream, number, packet);
@@ -36,27 +36,27 @@ impl Resource {
         self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).locks
     }
 
-    pub(in crate::replica) fn release_range_lock(&mut self, volume: VolumeIndex, held: Held) {
+    pub(crate) fn release_range_lock(&mut self, volume: VolumeIndex, held: Held) {
         self.range_locks(volume).release(held);
     }
 
     #[inline]
-    pub(in crate::replica) fn local_disk(&mut self, volume: VolumeIndex) -> LocalDisk<'_> {
+    pub(crate) fn local_disk(&mut self, volume: VolumeIndex) -> LocalDisk<'_> {
         self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).disk
     }
 
     /// The number of blocks out of sync with a peer.
-    pub(in crate::replica) fn bits_left(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
+    pub(crate) fn bits_left(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
         self.volumes[volume].bits_left(self.rules.slot_node(volume, peer, &self.peers[peer]))
     }
 
-    pub(in crate::replica) fn set_all_bits(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn set_all_bits(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let node = self.peers[peer].settings.node_id;
         self.local_disk(volume).set_all_bits(node);
     }
 
     /// Clears the bits of an in-sync range, and records the progress of a running resync.
-    pub(in crate::replica) fn clear_bits(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
+    pub(crate) fn clear_bits(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         let node = self.peers[peer].settings.node_id;
         if let Some(left) = self.local_disk(volume).clear_bits(node, range) {
             self.peers[peer].volumes[volume].resync.note_progress(self.out.now, left);
@@ -64,23 +64,13 @@ impl Resource {
     }
 
     /// Submits a disk operation; see [`LocalDisk::submit`].
-    pub(in crate::replica) fn disk_operation(
-        &mut self,
-        volume: VolumeIndex,
-        pending: Pending,
-        operation: DiskOperation,
-    ) {
+    pub(crate) fn disk_operation(&mut self, volume: VolumeIndex, pending: Pending, operation: DiskOperation) {
         let mut parts = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
         parts.disk.submit(&mut self.out, parts.snapshots, pending, operation);
     }
 
     /// Completes an operation. `findings` has the blocks of a checked read that are not good.
-    pub(in crate::replica) fn on_disk(
-        &mut self,
-        ticket: Ticket,
-        result: Result<Bytes, DiskError>,
-        findings: Vec<Finding>,
-    ) {
+    pub(crate) fn on_disk(&mut self, ticket: Ticket, result: Result<Bytes, DiskError>, findings: Vec<Finding>) {
         let ticketed = self.pending.remove(ticket);
         self.time_disk_operation(&ticketed);
         let pending = ticketed.pending;
@@ -99,7 +89,7 @@ impl Resource {
     }
 
     /// Passes a disk operation's result to the code that issued it.
-    pub(in crate::replica) fn complete_disk_operation(
+    pub(crate) fn complete_disk_operation(
         &mut self,
         pending: Pending,
         result: Result<Bytes, DiskError>,
@@ -154,7 +144,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn volume_of_pending(&self, pending: &Pending) -> VolumeIndex {
+    pub(crate) fn volume_of_pending(&self, pending: &Pending) -> VolumeIndex {
         match pending {
             Pending::Attach(volume)
             | Pending::Superblock(volume)
@@ -190,20 +180,20 @@ impl Resource {
 
 impl Peer {
     /// Queues a packet that belongs to the connection rather than to a volume.
-    pub(in crate::replica) fn send_connection(&mut self, out: &mut Output, stream: Stream, packet: &Packet) {
+    pub(crate) fn send_connection(&mut self, out: &mut Output, stream: Stream, packet: &Packet) {
         if let Some(link) = self.link_mut() {
             link.send_connection(out, stream, packet);
         }
     }
 
-    pub(in crate::replica) fn send_extension(&mut self, out: &mut Output, volume: &Volume, message: &Extension) {
+    pub(crate) fn send_extension(&mut self, out: &mut Output, volume: &Volume, message: &Extension) {
         if let Some(link) = self.link_mut() {
             link.send_extension(out, volume.settings.number, message);
         }
     }
 
     /// True if the payload matches the sender's data integrity digest, or has none.
-    pub(in crate::replica) fn is_digest_valid(&self, digest: &Bytes, payload: &Bytes) -> bool {
+    pub(crate) fn is_digest_valid(&self, digest: &Bytes, payload: &Bytes) -> bool {
         if digest.is_empty() {
             return true;
         }

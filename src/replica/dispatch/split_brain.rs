@@ -1,31 +1,31 @@
 //! Calls the undo snapshots and the split-brain resolution, and routes their outcomes.
 
 use bytes::Bytes;
+use shimai_control::causes::DetachCause;
+use shimai_model::ids::{SocketId, Ticket};
+use shimai_model::state::ConnectionState;
+use shimai_wire::framing::{Features, Stream};
+use shimai_wire::packet::{Divergence, Packet, Protocol, ResolutionField};
 
-use crate::control::causes::DetachCause;
-use crate::model::ids::{SocketId, Ticket};
-use crate::model::state::ConnectionState;
-use crate::replica::Resource;
-use crate::replica::connection::RECONNECT_PAUSE;
-use crate::replica::disk::error::Attempt;
-use crate::replica::disk::io::Pending;
-use crate::replica::disk::metadata_writer::Then;
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::peer::Peer;
-use crate::replica::rules::pair::split_brain::divergence::own_divergence;
-use crate::replica::rules::pair::split_brain::listener;
-use crate::replica::rules::pair::split_brain::resolution::{Disconnect, peer_keeps_its_data};
-use crate::replica::undo::context::{Context, Outcome, Source};
-use crate::replica::undo::create::{Progress, Purpose, Request};
-use crate::replica::undo::snapshot::Snapshots;
-use crate::replica::undo::store::StoreError;
-use crate::wire::framing::{Features, Stream};
-use crate::wire::packet::{Divergence, Packet, Protocol, ResolutionField};
+use crate::Resource;
+use crate::connection::RECONNECT_PAUSE;
+use crate::disk::error::Attempt;
+use crate::disk::io::Pending;
+use crate::disk::metadata_writer::Then;
+use crate::event::DiskError;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::peer::Peer;
+use crate::rules::pair::split_brain::divergence::own_divergence;
+use crate::rules::pair::split_brain::listener;
+use crate::rules::pair::split_brain::resolution::{Disconnect, peer_keeps_its_data};
+use crate::undo::context::{Context, Outcome, Source};
+use crate::undo::create::{Progress, Purpose, Request};
+use crate::undo::snapshot::Snapshots;
+use crate::undo::store::StoreError;
 
 /// Undo snapshots.
 impl Resource {
-    pub(in crate::replica) fn with_snapshots<T>(
+    pub(crate) fn with_snapshots<T>(
         &mut self,
         volume: VolumeIndex,
         call: impl FnOnce(&mut Snapshots, &mut Context<'_>) -> T,
@@ -78,7 +78,7 @@ impl Resource {
     }
 
     /// Starts the undo snapshot of the local data that a resync or repair is about to overwrite.
-    pub(in crate::replica) fn begin_snapshot(&mut self, volume: VolumeIndex, peer: PeerIndex, purpose: Purpose) {
+    pub(crate) fn begin_snapshot(&mut self, volume: VolumeIndex, peer: PeerIndex, purpose: Purpose) {
         let is_for_differences =
             purpose != Purpose::Resync || self.peers[peer].volumes[volume].split_brain.snapshot_is_for_differences();
         let request = Request {
@@ -104,12 +104,12 @@ impl Resource {
     }
 
     /// Deletes the complete snapshot, and returns false if there is none.
-    pub(in crate::replica) fn remove_snapshot(&mut self, volume: VolumeIndex) -> bool {
+    pub(crate) fn remove_snapshot(&mut self, volume: VolumeIndex) -> bool {
         self.with_snapshots(volume, Snapshots::remove)
     }
 
     /// Advances the volume's snapshot creation and copy-on-write as far as possible.
-    pub(in crate::replica) fn settle_snapshot(&mut self, volume: VolumeIndex) {
+    pub(crate) fn settle_snapshot(&mut self, volume: VolumeIndex) {
         let state = &self.volumes[volume];
         if !state.snapshots.has_work() {
             return;
@@ -144,7 +144,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_stored(&mut self, ticket: Ticket, result: Result<Bytes, StoreError>) {
+    pub(crate) fn on_stored(&mut self, ticket: Ticket, result: Result<Bytes, StoreError>) {
         let volume = self.undo.store_volume(ticket);
         self.run_snapshots(volume, |snapshots, context| snapshots.on_stored(context, ticket, result));
     }
@@ -163,7 +163,7 @@ impl Resource {
 
     /// Stores the peer's divergence report. Ignored after the handshake, when its generations have already been
     /// compared.
-    pub(in crate::replica) fn on_divergence(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: Divergence) {
+    pub(crate) fn on_divergence(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: Divergence) {
         let is_compared = self.view(volume, peer).conn >= ConnectionState::Connected;
         if !is_compared && self.peers[peer].has_feature(Features::WORDS) {
             self.peers[peer].volumes[volume].split_brain.on_divergence(theirs);
@@ -171,7 +171,7 @@ impl Resource {
     }
 
     /// Handles the resolution field of the peer's `Protocol` packet. Returns true if it ends the connection.
-    pub(in crate::replica) fn on_resolution_field(&mut self, peer: PeerIndex, theirs: &Protocol) -> bool {
+    pub(crate) fn on_resolution_field(&mut self, peer: PeerIndex, theirs: &Protocol) -> bool {
         if !self.peers[peer].has_feature(Features::WORDS) {
             return false;
         }
@@ -214,12 +214,12 @@ impl Resource {
 
 impl Peer {
     /// The resolution field for the local `Protocol` packet, if the peer supports it.
-    pub(in crate::replica) fn own_resolution_field(&self) -> Option<ResolutionField> {
+    pub(crate) fn own_resolution_field(&self) -> Option<ResolutionField> {
         self.split_brain.resolution_field().filter(|_| self.has_feature(Features::WORDS))
     }
 
     /// True if the peer's operator has chosen to keep the peer's data.
-    pub(in crate::replica) fn peer_keeps_its_data(&self) -> bool {
+    pub(crate) fn peer_keeps_its_data(&self) -> bool {
         let theirs = self.link().and_then(|link| link.peer_protocol());
         self.has_feature(Features::WORDS) && theirs.is_some_and(peer_keeps_its_data)
     }

@@ -1,29 +1,29 @@
 //! Calls online verify and repair, and routes their outcomes.
 
 use bytes::Bytes;
+use shimai_control::refusal::StateRefusal;
+use shimai_metadata::disk_record::DifferenceState;
+use shimai_model::ids::CommandId;
+use shimai_model::state::{ConnectionState, StateWord};
+use shimai_model::units::{Sector, SectorRange};
+use shimai_wire::extension::RepairStep;
+use shimai_wire::packet::{BlockAck, BlockRequest};
 
-use crate::control::refusal::StateRefusal;
-use crate::metadata::disk_record::DifferenceState;
-use crate::model::ids::CommandId;
-use crate::model::state::{ConnectionState, StateWord};
-use crate::model::units::{Sector, SectorRange};
-use crate::replica::Resource;
-use crate::replica::admin::handler::Handler;
-use crate::replica::disk::error::Attempt;
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::peer::Peer;
-use crate::replica::rules::pair::peer_request::RequestedChange;
-use crate::replica::rules::pair::verify::context::{Context, Facts, Outcome};
-use crate::replica::rules::pair::verify::differences::{self, Differences};
-use crate::replica::rules::pair::verify::repair::Repairer;
-use crate::replica::rules::pair::verify::state::{PeerVolumeVerify, VerifyState, VolumeVerify};
-use crate::replica::rules::pair::verify::{ComparisonKey, RunKey, Verifier, VerifyRange};
-use crate::replica::state::{Origin, View};
-use crate::replica::undo::create::Purpose;
-use crate::replica::volume::Volume;
-use crate::wire::extension::RepairStep;
-use crate::wire::packet::{BlockAck, BlockRequest};
+use crate::Resource;
+use crate::admin::handler::Handler;
+use crate::disk::error::Attempt;
+use crate::event::DiskError;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::peer::Peer;
+use crate::rules::pair::peer_request::RequestedChange;
+use crate::rules::pair::verify::context::{Context, Facts, Outcome};
+use crate::rules::pair::verify::differences::{self, Differences};
+use crate::rules::pair::verify::repair::Repairer;
+use crate::rules::pair::verify::state::{PeerVolumeVerify, VerifyState, VolumeVerify};
+use crate::rules::pair::verify::{ComparisonKey, RunKey, Verifier, VerifyRange};
+use crate::state::{Origin, View};
+use crate::undo::create::Purpose;
+use crate::volume::Volume;
 
 /// The contexts and outcomes.
 impl Resource {
@@ -66,7 +66,7 @@ impl Resource {
         call(&mut Verifier::new(all, of_volume, of_peer), &mut context)
     }
 
-    pub(in crate::replica) fn with_repairer<T>(
+    pub(crate) fn with_repairer<T>(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -114,7 +114,7 @@ impl Resource {
 /// Online verify.
 impl Resource {
     /// Handles the `verify` command: starts a verify, or changes the end of the running one.
-    pub(in crate::replica) fn verify(&mut self, id: CommandId, volume: VolumeIndex, range: VerifyRange) {
+    pub(crate) fn verify(&mut self, id: CommandId, volume: VolumeIndex, range: VerifyRange) {
         let Some(peer) = self.sole_peer() else {
             return self.out.reply_to_command(id, Err(StateRefusal::NoNetConfig.into()));
         };
@@ -134,7 +134,7 @@ impl Resource {
     }
 
     /// Starts the verify once the peer has agreed.
-    pub(in crate::replica) fn begin_verify(
+    pub(crate) fn begin_verify(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -157,11 +157,11 @@ impl Resource {
         Ok(())
     }
 
-    pub(in crate::replica) fn become_verify_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn become_verify_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.with_verifier(volume, peer, |verifier, context| verifier.start_target(context));
     }
 
-    pub(in crate::replica) fn leave_verify(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn leave_verify(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.with_verifier(volume, peer, |verifier, context| verifier.abort(context));
     }
 
@@ -175,7 +175,7 @@ impl Resource {
         self.run_verifier(volume, peer, |verifier, context| verifier.on_request(context, request));
     }
 
-    pub(in crate::replica) fn on_verify_reply(
+    pub(crate) fn on_verify_reply(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -186,22 +186,16 @@ impl Resource {
         self.run_verifier(volume, peer, |verifier, context| verifier.on_reply(context, range, Some(digest)));
     }
 
-    pub(in crate::replica) fn on_verify_refused(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        sector: Sector,
-        bytes: u32,
-    ) {
+    pub(crate) fn on_verify_refused(&mut self, volume: VolumeIndex, peer: PeerIndex, sector: Sector, bytes: u32) {
         let range = SectorRange::from_bytes(sector, u64::from(bytes));
         self.run_verifier(volume, peer, |verifier, context| verifier.on_reply(context, range, None));
     }
 
-    pub(in crate::replica) fn on_verify_result(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
+    pub(crate) fn on_verify_result(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         self.run_verifier(volume, peer, |verifier, context| verifier.on_result(context, ack));
     }
 
-    pub(in crate::replica) fn check_end_of_verify(&mut self, volume: VolumeIndex, peer: PeerIndex, state: StateWord) {
+    pub(crate) fn check_end_of_verify(&mut self, volume: VolumeIndex, peer: PeerIndex, state: StateWord) {
         self.with_verifier(volume, peer, |verifier, context| verifier.on_peer_state(context, state));
     }
 
@@ -218,7 +212,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn continue_comparison(&mut self, key: ComparisonKey) {
+    pub(crate) fn continue_comparison(&mut self, key: ComparisonKey) {
         let (volume, peer) =
             (self.rules.pair().verify.comparison_volume(key), self.rules.pair().verify.comparison_peer(key));
         self.with_verifier(volume, peer, |verifier, context| verifier.continue_comparison(context, key));
@@ -236,13 +230,7 @@ impl Resource {
 
 /// Repairing the blocks that online verify found to differ.
 impl Resource {
-    pub(in crate::replica) fn on_repair_step(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        id: u64,
-        step: RepairStep,
-    ) {
+    pub(crate) fn on_repair_step(&mut self, volume: VolumeIndex, peer: PeerIndex, id: u64, step: RepairStep) {
         if step == RepairStep::Finished {
             // The target now has the data of the damaged blocks under good checksums.
             self.volumes[volume].healing.retry();
@@ -257,13 +245,13 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn settle_repair(&mut self, volume: VolumeIndex) {
+    pub(crate) fn settle_repair(&mut self, volume: VolumeIndex) {
         if let Some(peer) = self.volumes[volume].verify.repair_peer() {
             self.with_repairer(volume, peer, |repairer, context| repairer.settle(context));
         }
     }
 
-    pub(in crate::replica) fn continue_repair_run(&mut self, key: RunKey) {
+    pub(crate) fn continue_repair_run(&mut self, key: RunKey) {
         let (volume, peer) = (self.rules.pair().verify.run_volume(key), self.rules.pair().verify.run_peer(key));
         self.with_repairer(volume, peer, |repairer, context| repairer.continue_run(context, key));
     }
@@ -297,7 +285,8 @@ impl Resource {
 
     /// The size of the differences of all volumes. `None` while it is changing or unknown: during a verify, a repair or a
     /// resync, or without the peer.
-    pub(crate) fn settled_difference_bytes(&self) -> Option<u64> {
+    #[doc(hidden)]
+    pub fn settled_difference_bytes(&self) -> Option<u64> {
         let marked =
             self.volumes.indices().filter(|volume| self.volumes[*volume].difference_state() != DifferenceState::None);
         marked
@@ -309,13 +298,13 @@ impl Resource {
             .sum()
     }
 
-    pub(in crate::replica) fn note_differences_kept(&mut self, volume: VolumeIndex) {
+    pub(crate) fn note_differences_kept(&mut self, volume: VolumeIndex) {
         let mut parts = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
         differences::record_kept(&mut self.out, &mut parts.disk);
     }
 
     /// Records the differences of a disk that was attached without a disk record.
-    pub(in crate::replica) fn infer_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn infer_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let found = self.own_tuple(volume, peer).zip(self.superblock(volume.0));
         if found.is_some_and(|(own, superblock)| differences::has_marks_of_verify(&own, superblock)) {
             let mut parts = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
@@ -324,7 +313,7 @@ impl Resource {
     }
 
     /// For a resync that begins without a bitmap exchange: true if it has to wait for a snapshot.
-    pub(in crate::replica) fn awaits_snapshot_of_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(crate) fn awaits_snapshot_of_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         if self.volumes[volume].snapshots.is_creating(Purpose::OnlineResync) {
             return true;
         }
@@ -335,7 +324,7 @@ impl Resource {
         must_keep
     }
 
-    pub(in crate::replica) fn settle_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn settle_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.volumes[volume].difference_state() != DifferenceState::None {
             let (_, of_volume, _, mut context) = self.verify_parts(volume, peer);
             differences::update_record(&mut context, of_volume.repair_peer().is_some());
@@ -363,7 +352,7 @@ impl Peer {
         }
     }
 
-    pub(in crate::replica) fn verify_refusal(
+    pub(crate) fn verify_refusal(
         &self,
         view: View,
         local: &Volume,
@@ -375,12 +364,7 @@ impl Peer {
 
     /// Whether a resync onto this disk has to make a snapshot first. `trusts_peer` is true if the differences that the
     /// peer reported count too: the generations were just compared, and this disk is consistent.
-    pub(in crate::replica) fn must_keep_differences(
-        &self,
-        local: &Volume,
-        volume: VolumeIndex,
-        trusts_peer: bool,
-    ) -> bool {
+    pub(crate) fn must_keep_differences(&self, local: &Volume, volume: VolumeIndex, trusts_peer: bool) -> bool {
         let peer_has_differences = self.volumes[volume].handshake.records.peer_has_differences();
         differences::needs_snapshot(local, trusts_peer && peer_has_differences) && self.split_brain.wants_undo()
     }

@@ -3,82 +3,82 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use shimai_checksums::{Entry, Finding, block_crc};
+use shimai_model::ids::{NodeId, SocketId};
+use shimai_model::units::{BLOCK_BYTES, BlockIndex, SectorRange};
+use shimai_wire::extension::Extension;
+use shimai_wire::healing_message::{BlockReport, HealingMessage, Report};
 
-use crate::checksums::{Entry, Finding, block_crc};
-use crate::model::ids::{NodeId, SocketId};
-use crate::model::units::{BLOCK_BYTES, BlockIndex, SectorRange};
-use crate::replica::disk::error::Attempt;
-use crate::replica::disk::io::{LocalDisk, Pending};
-use crate::replica::disk::marks::find_slot;
-use crate::replica::index::{PEER_SLOTS, PeerIndex};
-use crate::replica::node_set::NodeSet;
-use crate::replica::output::Output;
-use crate::replica::peer::Peers;
-use crate::replica::range_locks::RangeLocks;
-use crate::replica::request::conflicts::Kind;
-use crate::wire::extension::Extension;
-use crate::wire::healing_message::{BlockReport, HealingMessage, Report};
+use crate::disk::error::Attempt;
+use crate::disk::io::{LocalDisk, Pending};
+use crate::disk::marks::find_slot;
+use crate::index::{PEER_SLOTS, PeerIndex};
+use crate::node_set::NodeSet;
+use crate::output::Output;
+use crate::peer::Peers;
+use crate::range_locks::RangeLocks;
+use crate::request::conflicts::Kind;
 
 /// The services and facts for one volume.
 #[derive(Debug)]
-pub(in crate::replica) struct Context<'a> {
-    pub(in crate::replica) out: &'a mut Output,
-    pub(in crate::replica) disk: LocalDisk<'a>,
-    pub(in crate::replica) locks: RangeLocks<'a>,
+pub(crate) struct Context<'a> {
+    pub(crate) out: &'a mut Output,
+    pub(crate) disk: LocalDisk<'a>,
+    pub(crate) locks: RangeLocks<'a>,
     /// Only for sending.
-    pub(in crate::replica) peers: &'a mut Peers,
-    pub(in crate::replica) resource_name: &'a str,
-    pub(in crate::replica) facts: Facts,
+    pub(crate) peers: &'a mut Peers,
+    pub(crate) resource_name: &'a str,
+    pub(crate) facts: Facts,
 }
 
 /// A copy of the volume's replication state.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct Facts {
-    pub(in crate::replica) is_primary: bool,
+pub(crate) struct Facts {
+    pub(crate) is_primary: bool,
     /// The incarnation of the local disk, if it takes part.
-    pub(in crate::replica) disk: Option<u64>,
+    pub(crate) disk: Option<u64>,
     /// The other nodes that have a copy, connected or not. `None` until that is known.
-    pub(in crate::replica) other_copies: Option<NodeSet>,
+    pub(crate) other_copies: Option<NodeSet>,
     /// The peers with which the volume replicates now.
-    pub(in crate::replica) partners: [Option<Partner>; PEER_SLOTS],
-    pub(in crate::replica) bad_blocks: u64,
+    pub(crate) partners: [Option<Partner>; PEER_SLOTS],
+    pub(crate) bad_blocks: u64,
     /// A number that grows with each application request on this node.
-    pub(in crate::replica) requests: u64,
+    pub(crate) requests: u64,
 }
 
 /// One connection to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) struct Route {
-    pub(in crate::replica) peer: PeerIndex,
-    pub(in crate::replica) socket: SocketId,
+pub(crate) struct Route {
+    pub(crate) peer: PeerIndex,
+    pub(crate) socket: SocketId,
 }
 
 /// A peer with which the volume replicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) struct Partner {
-    pub(in crate::replica) route: Route,
-    pub(in crate::replica) is_primary: bool,
+pub(crate) struct Partner {
+    pub(crate) route: Route,
+    pub(crate) is_primary: bool,
     /// False for kernel DRBD and older releases, which only serve plain reads.
-    pub(in crate::replica) has_healing: bool,
-    pub(in crate::replica) relation: Relation,
+    pub(crate) has_healing: bool,
+    pub(crate) relation: Relation,
 }
 
 /// How the rules relate a peer's copy to the data that this node serves or holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) struct Relation {
+pub(crate) struct Relation {
     /// True if this node may ask the peer for blocks.
-    pub(in crate::replica) is_readable: bool,
+    pub(crate) is_readable: bool,
     /// True for an asynchronous copy, which is asked only if the others cannot help.
-    pub(in crate::replica) is_distant: bool,
-    pub(in crate::replica) is_resyncing: bool,
-    pub(in crate::replica) equality: Equality,
+    pub(crate) is_distant: bool,
+    pub(crate) is_resyncing: bool,
+    pub(crate) equality: Equality,
     /// True for a resync target that had every flushed write when the source last crashed.
-    pub(in crate::replica) is_crash_witness: bool,
+    pub(crate) is_crash_witness: bool,
 }
 
 /// The blocks in which replication has made two copies equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Equality {
+pub(crate) enum Equality {
     /// The bitmaps are not merged.
     Unknown,
     /// The blocks that the local bitmap slot of this node does not mark.

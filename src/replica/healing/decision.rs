@@ -1,8 +1,8 @@
 //! Decides from the reports of all copies what becomes of one block on each of them.
 
-use crate::checksums::Entry;
-use crate::model::mutants::Mutant;
-use crate::wire::healing_message::BlockReport;
+use shimai_checksums::Entry;
+use shimai_model::mutants::Mutant;
+use shimai_wire::healing_message::BlockReport;
 
 /// What becomes of a block on one copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use shimai_checksums::{Amendment, Entry};
+use shimai_model::mutants::Mutant;
+use shimai_model::time::Instant;
+use shimai_model::units::{BLOCK_BYTES, SectorRange};
+use shimai_wire::healing_message::{Fix, Remedy};
+
 use super::context::Context;
-use crate::checksums::{Amendment, Entry};
-use crate::model::mutants::Mutant;
-use crate::model::time::Instant;
-use crate::model::units::{BLOCK_BYTES, SectorRange};
-use crate::replica::action::LogLevel;
-use crate::replica::disk::error::Attempt;
-use crate::replica::request::conflicts::{Held, Kind};
-use crate::replica::volume::Owner;
-use crate::wire::healing_message::{Fix, Remedy};
+use crate::action::LogLevel;
+use crate::disk::error::Attempt;
+use crate::request::conflicts::{Held, Kind};
+use crate::volume::Owner;
 
 /// The least time between two log lines about healed blocks. A failing disk can have millions.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);

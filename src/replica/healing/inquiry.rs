@@ -6,17 +6,17 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai_checksums::{Entry, Finding, block_crc};
+use shimai_model::time::Instant;
+use shimai_model::units::SectorRange;
+use shimai_wire::framing::Stream;
+use shimai_wire::healing_message::{BlockReport, Fix, HealingMessage, Remedy, Report};
+use shimai_wire::packet::{BlockId, BlockRequest, Packet};
 
 use super::PLAIN_READ;
 use super::context::{Context, Route, block_of, report_of};
 use super::decision::{Decision, decide};
-use crate::checksums::{Entry, Finding, block_crc};
-use crate::model::time::Instant;
-use crate::model::units::SectorRange;
-use crate::replica::request::conflicts::Kind;
-use crate::wire::framing::Stream;
-use crate::wire::healing_message::{BlockReport, Fix, HealingMessage, Remedy, Report};
-use crate::wire::packet::{BlockId, BlockRequest, Packet};
+use crate::request::conflicts::Kind;
 
 /// After this time, a copy is awaited only if a block cannot be resolved without it.
 pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where a copy is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Place {
+pub(crate) enum Place {
     Local,
     Peer(Route),
 }

@@ -9,17 +9,17 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai_checksums::{Entry, Finding};
+use shimai_model::time::Instant;
+use shimai_model::units::SectorRange;
+use shimai_wire::healing_message::{ASKED_BLOCKS_MAX, Fix, HealingMessage, Remedy};
 
 use super::context::{Context, Route, block_of};
 use super::decision::Decision;
 use super::fixes::{FixLock, LocalFixes};
 use super::inquiry::{Inquiry, Judged, Place, Progress, REPLY_TIMEOUT, SHORT_TIMEOUT, Subject, is_present};
 use super::{Reader, Shared, Usage};
-use crate::checksums::{Entry, Finding};
-use crate::model::time::Instant;
-use crate::model::units::SectorRange;
-use crate::replica::request::conflicts::Kind;
-use crate::wire::healing_message::{ASKED_BLOCKS_MAX, Fix, HealingMessage, Remedy};
+use crate::request::conflicts::Kind;
 
 /// How long the engine waits for a lock or for the Primary. It may itself hold back the write that they wait for.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(2);

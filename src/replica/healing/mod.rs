@@ -31,6 +31,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use shimai_checksums::{Entry, Finding, Notice};
+use shimai_control::checksums::ChecksumStatus;
+use shimai_model::build;
+use shimai_model::ids::CommandId;
+use shimai_model::time::{Instant, earlier};
+use shimai_model::units::{BLOCK_BYTES, SectorRange};
+use shimai_wire::healing_message::{Fix, HealingMessage, Remedy, Report};
 
 use self::context::{Context, Route};
 use self::fixes::{Counters, LocalFixes};
@@ -39,15 +46,9 @@ use self::job::{Job, Resolution, Task};
 pub use self::scrub::ScrubOptions;
 use self::scrub::{Schedule, Scrub, refusal, refuse_scrub};
 use self::served::Served;
-use crate::checksums::{Entry, Finding, Notice};
-use crate::control::checksums::ChecksumStatus;
-use crate::model::ids::CommandId;
-use crate::model::time::{Instant, earlier};
-use crate::model::units::{BLOCK_BYTES, SectorRange};
-use crate::replica::disk::io::Pending;
-use crate::replica::index::ReadPieceKey;
-use crate::replica::node_set::NodeSet;
-use crate::wire::healing_message::{Fix, HealingMessage, Remedy, Report};
+use crate::disk::io::Pending;
+use crate::index::ReadPieceKey;
+use crate::node_set::NodeSet;
 
 /// The bit in the block id of a plain read from a peer without `Features::HEALING`. The rest is the job's id.
 pub(super) const PLAIN_READ: u64 = 1 << 61;
@@ -181,16 +182,17 @@ impl Healing {
     pub(super) fn status(&self, volume: u16, blocks: u64, bad: &BTreeSet<u64>) -> ChecksumStatus {
         let (scrub, counters) = (self.scrub.status(blocks), self.shared.counters);
         let unhealed = bad.iter().filter(|block| !self.scrub.is_untried(**block));
-        ChecksumStatus {
+        let is_busy = scrub.is_busy || self.has_jobs();
+        build!(ChecksumStatus {
             volume,
             healed_blocks: counters.healed,
             corrected_blocks: counters.corrected,
             unverified_blocks: counters.unverified,
             bad_blocks: unhealed.clone().count() as u64,
             bad_offsets: unhealed.take(OFFSETS_MAX).map(|block| block * BLOCK_BYTES).collect(),
-            is_busy: scrub.is_busy || self.has_jobs(),
+            is_busy,
             ..scrub
-        }
+        })
     }
 }
 

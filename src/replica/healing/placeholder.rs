@@ -4,16 +4,16 @@
 //! placeholder that an application has stored elsewhere is ordinary data.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use shimai_checksums::Finding;
+use shimai_model::ids::NodeId;
+use shimai_model::units::{SECTOR_BYTES, Sector};
 
 use super::is_damaged;
-use crate::checksums::Finding;
-use crate::model::ids::NodeId;
-use crate::model::units::{SECTOR_BYTES, Sector};
 
 const MAGIC: &[u8] = b"shimai: this sector was damaged\n";
 
 /// Replaces the damaged blocks of `data`, which begins at `start`.
-pub(in crate::replica) fn replace_damaged(data: Bytes, start: Sector, findings: &[Finding], node: NodeId) -> Bytes {
+pub(crate) fn replace_damaged(data: Bytes, start: Sector, findings: &[Finding], node: NodeId) -> Bytes {
     if !findings.iter().any(is_damaged) {
         return data;
     }
@@ -31,7 +31,7 @@ pub(in crate::replica) fn replace_damaged(data: Bytes, start: Sector, findings: 
 }
 
 /// True if `data`, which begins at `start`, has a sector that `replace_damaged` has replaced.
-pub(in crate::replica) fn is_in(data: &[u8], start: Sector) -> bool {
+pub(crate) fn is_in(data: &[u8], start: Sector) -> bool {
     (start.0..)
         .zip(data.chunks_exact(SECTOR_BYTES as usize))
         .any(|(number, sector)| sector.strip_prefix(MAGIC).is_some_and(|rest| rest.starts_with(&number.to_be_bytes())))
@@ -39,8 +39,9 @@ pub(in crate::replica) fn is_in(data: &[u8], start: Sector) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use shimai_checksums::Entry;
+
     use super::*;
-    use crate::checksums::Entry;
 
     #[test]
     fn only_damaged_blocks_are_replaced_and_only_in_their_own_place_recognized() {

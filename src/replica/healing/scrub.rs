@@ -7,22 +7,24 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
+use shimai_checksums::{Amendment, Finding, Notice};
+use shimai_control::checksums::ChecksumStatus;
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_metadata::scrub_record::{SCRUB_RANGES_MAX, ScrubRecord};
+use shimai_model::build;
+use shimai_model::ids::CommandId;
+use shimai_model::state::DiskState;
+use shimai_model::time::{Instant, earlier};
+use shimai_model::units::BLOCK_BYTES;
+
 use super::block_set::BlockSet;
 use super::context::{Context, Equality, Partner};
 use super::job::{Resolution, Task};
 use super::{Shared, span_of};
-use crate::checksums::{Amendment, Finding, Notice};
-use crate::control::checksums::ChecksumStatus;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::metadata::scrub_record::{SCRUB_RANGES_MAX, ScrubRecord};
-use crate::model::ids::CommandId;
-use crate::model::state::DiskState;
-use crate::model::time::{Instant, earlier};
-use crate::model::units::BLOCK_BYTES;
-use crate::replica::action::LogLevel;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::disk::error::Attempt;
-use crate::replica::index::PEER_SLOTS;
+use crate::action::LogLevel;
+use crate::admin::refusal::Refusal;
+use crate::disk::error::Attempt;
+use crate::index::PEER_SLOTS;
 
 const STEP_BLOCKS: u64 = 256;
 
@@ -158,14 +160,13 @@ impl Scrub {
     }
 
     pub(super) fn status(&self, blocks: u64) -> ChecksumStatus {
-        ChecksumStatus {
+        build!(ChecksumStatus {
             undecided_blocks: self.undecided_blocks(),
             is_table_new: self.record.is_table_new,
             is_busy: self.has_work(),
             scrub_percent: self.record.next_block.map(|next| (100 * next.min(blocks) / blocks.max(1)) as u8),
-            scrubbed_at_s: self.record.ended_at_s,
-            ..ChecksumStatus::default()
-        }
+            scrubbed_at_s: self.record.ended_at_s
+        })
     }
 
     pub(super) fn on_notice(&mut self, now: Instant, notice: Notice) {

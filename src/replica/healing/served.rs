@@ -3,14 +3,14 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use shimai_checksums::{Entry, Finding};
+use shimai_model::units::SectorRange;
+use shimai_wire::healing_message::{Fix, HealingMessage, Report};
 
 use super::context::{Context, Route, block_of, report_of};
 use super::fixes::{Counters, FixLock, LocalFixes, new_data};
-use crate::checksums::{Entry, Finding};
-use crate::model::units::SectorRange;
-use crate::replica::request::conflicts::{Held, Kind};
-use crate::replica::volume::Owner;
-use crate::wire::healing_message::{Fix, HealingMessage, Report};
+use crate::request::conflicts::{Held, Kind};
+use crate::volume::Owner;
 
 /// A peer's request in progress.
 #[derive(Debug)]

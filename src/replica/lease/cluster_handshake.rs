@@ -11,13 +11,14 @@
 
 use std::fmt;
 
+use shimai_model::member::{Charter, Incarnation, Introduction};
+use shimai_model::mutants::Mutant;
+
 use super::state::LeaseState;
-use crate::model::member::{Charter, Incarnation, Introduction};
-use crate::model::mutants::Mutant;
-use crate::replica::action::Action;
-use crate::replica::connection::reason::DisconnectReason;
-use crate::replica::index::PeerIndex;
-use crate::replica::output::Output;
+use crate::action::Action;
+use crate::connection::reason::DisconnectReason;
+use crate::index::PeerIndex;
+use crate::output::Output;
 
 /// What the local cluster manager knows about one peer, against which that peer's cluster handshake is checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -160,31 +161,31 @@ fn name_matches(found: &str, expected: &str) -> bool {
 
 impl LeaseState {
     /// Stores the manager's new data for the cluster handshake. Returns the peers for which this node's part changed.
-    pub(in crate::replica) fn replace_expectations(&mut self, expected: Vec<Expectation>) -> Vec<PeerIndex> {
+    pub(crate) fn replace_expectations(&mut self, expected: Vec<Expectation>) -> Vec<PeerIndex> {
         let former = std::mem::replace(&mut self.expected, expected);
         let has_changed = |peer: &PeerIndex| former.get(peer.0).map(|former| &former.own) != self.own_handshake(*peer);
         self.peer_loss_reported.indices().filter(has_changed).collect()
     }
 
     /// The identity and grant that this node sends to the peer, once the manager has supplied them.
-    pub(in crate::replica) fn own_handshake(&self, peer: PeerIndex) -> Option<&Introduction> {
+    pub(crate) fn own_handshake(&self, peer: PeerIndex) -> Option<&Introduction> {
         self.expected.get(peer.0).map(|expected| &expected.own)
     }
 
     /// The epoch of the grant that this process holds, if any, and the epoch of the latest grant in the log.
-    pub(in crate::replica) fn grant_epochs(&self) -> Option<(Option<u64>, u64)> {
+    pub(crate) fn grant_epochs(&self) -> Option<(Option<u64>, u64)> {
         self.expected.first().map(|expected| (expected.own.epoch, expected.epoch))
     }
 
     /// True if a connection to the peer may start: the tenure is not ending, and under a cluster manager the peer's
     /// `Expectation` is known.
-    pub(in crate::replica) fn allows_connection(&self, peer: PeerIndex) -> bool {
+    pub(crate) fn allows_connection(&self, peer: PeerIndex) -> bool {
         !self.gate.is_over() && (!self.gate.is_managed() || self.expected.get(peer.0).is_some())
     }
 
     /// Checks the peer's cluster handshake (`None` if it sends none), and returns the reason if it is refused. Notifies
     /// the manager if the peer knows that this node's grant has been superseded.
-    pub(in crate::replica) fn check_handshake(
+    pub(crate) fn check_handshake(
         &self,
         out: &mut Output,
         peer: PeerIndex,

@@ -5,9 +5,10 @@
 //! and a lease that is unexpired on this node's clock. In both cases, losing a replica takes the same steps: freeze
 //! replies, ask for permission, make the new generation durable, reply.
 
-use crate::model::mutants::Mutant;
-use crate::model::time::Instant;
-use crate::replica::index::PeerIndex;
+use shimai_model::mutants::Mutant;
+use shimai_model::time::Instant;
+
+use crate::index::PeerIndex;
 
 /// The cluster manager's permission for this node to serve the resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +32,7 @@ impl Grant {
 
 /// The reply gate: decides whether this node may acknowledge requests, and until when.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::replica) struct ReplyGate {
+pub(crate) struct ReplyGate {
     /// True under a cluster manager, where no reply is sent without a grant.
     is_managed: bool,
     grant: Option<Grant>,
@@ -49,12 +50,12 @@ impl ReplyGate {
     }
 
     /// True if a reply may be sent at `now`, which must have been read after the completions were reaped.
-    pub(in crate::replica) fn is_open(self, now: Instant) -> bool {
+    pub(crate) fn is_open(self, now: Instant) -> bool {
         self.is_over || (!self.frozen && !self.is_lapsed(now))
     }
 
     /// True if the lease has expired or not begun. A renewal resumes everything that waits.
-    pub(in crate::replica) fn is_lapsed(self, now: Instant) -> bool {
+    pub(crate) fn is_lapsed(self, now: Instant) -> bool {
         let has_ended = |grant: Grant| {
             grant.lease_end <= now && !(Mutant::LoneReplicaIgnoresLease.active() && grant.counted_peers == 0)
         };
@@ -62,22 +63,22 @@ impl ReplyGate {
     }
 
     /// True if the lease has been expired for so long that another node may be serving. A renewal is still possible.
-    pub(in crate::replica) fn is_withdrawn(self) -> bool {
+    pub(crate) fn is_withdrawn(self) -> bool {
         self.grant.is_some_and(|grant| grant.lease_end == Instant::default())
     }
 
     /// True if a cluster manager, rather than DRBD's rules, decides which node may write.
-    pub(in crate::replica) fn is_managed(self) -> bool {
+    pub(crate) fn is_managed(self) -> bool {
         self.is_managed
     }
 
     /// True if the gate is closed until the peer is fenced.
-    pub(in crate::replica) fn is_frozen(self) -> bool {
+    pub(crate) fn is_frozen(self) -> bool {
         self.frozen
     }
 
     /// True if requests and replies wait for the copies of a multi-copy resource.
-    pub(in crate::replica) fn lacks_copies(self) -> bool {
+    pub(crate) fn lacks_copies(self) -> bool {
         self.lacks_copies && !self.is_over
     }
 
@@ -86,7 +87,7 @@ impl ReplyGate {
     }
 
     /// True if the tenure has ended, so no request succeeds any more.
-    pub(in crate::replica) fn is_over(self) -> bool {
+    pub(crate) fn is_over(self) -> bool {
         self.is_over
     }
 
@@ -96,16 +97,16 @@ impl ReplyGate {
     }
 
     /// True if this peer must have every acknowledged write. Under a manager but without a grant, that is assumed.
-    pub(in crate::replica) fn counts(self, peer: PeerIndex) -> bool {
+    pub(crate) fn counts(self, peer: PeerIndex) -> bool {
         self.is_managed && !self.is_over && self.grant.is_none_or(|grant| grant.counts(peer))
     }
 
     /// Like `counts`, for the local replica.
-    pub(in crate::replica) fn counts_own(self) -> bool {
+    pub(crate) fn counts_own(self) -> bool {
         self.is_managed && !self.is_over && self.grant.is_none_or(|grant| grant.counts_own)
     }
 
-    pub(in crate::replica) fn tenure(self) -> Option<u64> {
+    pub(crate) fn tenure(self) -> Option<u64> {
         self.grant.map(|grant| grant.tenure)
     }
 

@@ -1,14 +1,15 @@
 //! The state of the lease.
 
+use shimai_model::time::Instant;
+
 use super::cluster_handshake::Expectation;
 use super::reply_gate::ReplyGate;
 use super::tenure::Reply;
-use crate::model::time::Instant;
-use crate::replica::index::{IndexVec, PeerIndex};
+use crate::index::{IndexVec, PeerIndex};
 
 /// What the cluster manager has granted and reported, and what this node has reported to it.
 #[derive(Debug)]
-pub(in crate::replica) struct LeaseState {
+pub(crate) struct LeaseState {
     pub(super) gate: ReplyGate,
     /// The end of the latest lease. It stays when the grant is dropped.
     pub(super) last_lease_end: Option<Instant>,
@@ -27,7 +28,7 @@ pub(in crate::replica) struct LeaseState {
 }
 
 impl LeaseState {
-    pub(in crate::replica) fn new(is_managed: bool, peers: usize) -> Self {
+    pub(crate) fn new(is_managed: bool, peers: usize) -> Self {
         Self {
             gate: ReplyGate::new(is_managed),
             last_lease_end: None,
@@ -40,18 +41,18 @@ impl LeaseState {
     }
 
     /// Makes room for one more peer.
-    pub(in crate::replica) fn add_peer(&mut self) {
+    pub(crate) fn add_peer(&mut self) {
         self.peer_loss_reported.push(false);
     }
 
     /// The last time up to `now` at which this node held a lease, so that no other node can have written.
-    pub(in crate::replica) fn held_until(&self, now: Instant) -> Instant {
+    pub(crate) fn held_until(&self, now: Instant) -> Instant {
         self.last_lease_end.map_or(now, |end| end.min(now))
     }
 
     /// The reply gate, for queries.
     #[inline]
-    pub(in crate::replica) fn gate(&self) -> &ReplyGate {
+    pub(crate) fn gate(&self) -> &ReplyGate {
         &self.gate
     }
 }

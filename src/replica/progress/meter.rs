@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use shimai_model::time::Instant;
+use shimai_wire::progress::DiskTimes;
+
 use super::SLOW_REQUEST;
-use crate::model::time::Instant;
-use crate::wire::progress::DiskTimes;
 
 /// The transfer that counts as one more operation: 128 KiB.
 const WORK_SECTORS: u64 = 256;
@@ -13,7 +14,7 @@ const OPERATION_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The longest of the recent durations.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::replica) struct Peak {
+pub(crate) struct Peak {
     longest: Kept,
     /// The greatest value and the latest expiry of the durations since `longest`. It applies when that one has expired.
     later: Kept,
@@ -29,7 +30,7 @@ struct Kept {
 impl Peak {
     /// Adds a duration. A long one is kept for longer than any timeout that is derived from it.
     #[inline]
-    pub(in crate::replica) fn add(&mut self, now: Instant, value: Duration) {
+    pub(crate) fn add(&mut self, now: Instant, value: Duration) {
         if self.longest.until <= now {
             self.longest = std::mem::take(&mut self.later);
         }
@@ -42,7 +43,7 @@ impl Peak {
     }
 
     #[inline]
-    pub(in crate::replica) fn at(self, now: Instant) -> Duration {
+    pub(crate) fn at(self, now: Instant) -> Duration {
         let kept = if now < self.longest.until { self.longest } else { self.later };
         if now < kept.until { kept.value } else { Duration::ZERO }
     }
@@ -65,7 +66,7 @@ impl Coverage {
 
 /// What a disk operation does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Class {
+pub(crate) enum Class {
     /// A read that a local application waits for.
     ApplicationRead,
     /// Any other read.
@@ -80,10 +81,10 @@ pub(in crate::replica) enum Class {
 
 /// A disk operation.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct Operation {
-    pub(in crate::replica) volume: usize,
-    pub(in crate::replica) class: Class,
-    pub(in crate::replica) since: Instant,
+pub(crate) struct Operation {
+    pub(crate) volume: usize,
+    pub(crate) class: Class,
+    pub(crate) since: Instant,
 }
 
 impl Operation {
@@ -100,7 +101,7 @@ impl Operation {
 
 /// The timings of the local disks.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct DiskMeter {
+pub(crate) struct DiskMeter {
     completed: u64,
     busy: Coverage,
     slow: Coverage,
@@ -111,7 +112,7 @@ pub(in crate::replica) struct DiskMeter {
 
 impl DiskMeter {
     #[inline]
-    pub(in crate::replica) fn on_completed(&mut self, now: Instant, operation: Operation) {
+    pub(crate) fn on_completed(&mut self, now: Instant, operation: Operation) {
         let time = now.since(operation.since);
         self.completed += 1;
         self.busy.add(operation.since, now);
@@ -126,17 +127,12 @@ impl DiskMeter {
     }
 
     /// Forgets the longest operation. The hang for which this copy was left behind must not excuse another copy's.
-    pub(in crate::replica) fn forget_peak(&mut self) {
+    pub(crate) fn forget_peak(&mut self) {
         self.peak = Peak::default();
     }
 
     /// The timings at `now`, when the disks have transferred `sectors` in all.
-    pub(in crate::replica) fn times(
-        &self,
-        now: Instant,
-        sectors: u64,
-        in_flight: impl Iterator<Item = Operation>,
-    ) -> DiskTimes {
+    pub(crate) fn times(&self, now: Instant, sectors: u64, in_flight: impl Iterator<Item = Operation>) -> DiskTimes {
         let stall = |it: Operation| {
             now.since(
                 self.progress

@@ -14,8 +14,8 @@ pub(super) mod probation;
 
 use std::time::Duration;
 
-use crate::model::copies::CopyFault;
-use crate::model::time::Instant;
+use shimai_model::copies::CopyFault;
+use shimai_model::time::Instant;
 
 /// How often a node with work in flight reports or judges. An idle resource has no timer.
 pub(super) const TICK: Duration = Duration::from_millis(200);

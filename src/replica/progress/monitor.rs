@@ -10,11 +10,12 @@
 
 use std::time::Duration;
 
+use shimai_model::copies::CopyFault;
+use shimai_model::mutants::Mutant;
+use shimai_model::time::Instant;
+use shimai_wire::progress::DiskTimes;
+
 use super::{SLOW_REQUEST, TICK};
-use crate::model::copies::CopyFault;
-use crate::model::mutants::Mutant;
-use crate::model::time::Instant;
-use crate::wire::progress::DiskTimes;
 
 /// How long a link may deliver nothing. With the default lease, a node that is cut off from everything stops judging first.
 const SILENCE_MAX: Duration = Duration::from_millis(1600);
@@ -23,7 +24,7 @@ const STALL_MAX: Duration = Duration::from_secs(3);
 /// The same for the Primary's disk, whose loss may cost a failover.
 const OWN_STALL_MAX: Duration = Duration::from_secs(6);
 /// The stall from which the copies are probed, and for how long the ticks must then see it last.
-pub(in crate::replica) const STALL_SUSPECT: Duration = Duration::from_secs(1);
+pub(crate) const STALL_SUSPECT: Duration = Duration::from_secs(1);
 /// The round trips that are added to the limits of a link.
 const ROUND_TRIPS: u32 = 3;
 /// How many times longer than any recent operation of a witness a stall must be.
@@ -38,29 +39,29 @@ const WINDOW: Duration = Duration::from_secs(5);
 
 /// One copy at one tick.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::replica) struct Sample {
+pub(crate) struct Sample {
     /// Identifies the connection. What was seen on another is forgotten.
-    pub(in crate::replica) connection: u64,
+    pub(crate) connection: u64,
     /// True if the copy is in the in-sync set, and has every write.
-    pub(in crate::replica) is_in_sync: bool,
+    pub(crate) is_in_sync: bool,
     /// True if an application's request waits for the copy.
-    pub(in crate::replica) is_awaited: bool,
+    pub(crate) is_awaited: bool,
     /// The time that the disks took for a probe that has just ended.
-    pub(in crate::replica) probe: Option<Duration>,
+    pub(crate) probe: Option<Duration>,
     /// `None` until the peer has reported.
-    pub(in crate::replica) disk: Option<DiskTimes>,
+    pub(crate) disk: Option<DiskTimes>,
     /// `None` for the Primary's own disk.
-    pub(in crate::replica) link: Option<LinkSample>,
+    pub(crate) link: Option<LinkSample>,
 }
 
 /// The link to a copy at one tick.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::replica) struct LinkSample {
+pub(crate) struct LinkSample {
     /// Each is a counter that must grow, or `None` while nothing is expected: the local receives on both streams, those on
     /// the data stream, and the peer's on the data stream.
-    pub(in crate::replica) receives: [Option<u64>; 3],
+    pub(crate) receives: [Option<u64>; 3],
     /// The longest recent round trip.
-    pub(in crate::replica) round_trip: Duration,
+    pub(crate) round_trip: Duration,
 }
 
 /// What a disk has done in one window.
@@ -124,7 +125,7 @@ impl History {
 
 /// The Primary's comparison of its copies, which it identifies by their positions among the samples.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct Monitor {
+pub(crate) struct Monitor {
     copies: Vec<Option<History>>,
     /// The number of in-sync copies that must remain.
     minimum: usize,
@@ -133,7 +134,7 @@ pub(in crate::replica) struct Monitor {
 
 impl Monitor {
     /// Takes the samples of one tick. A copy that takes no part has none.
-    pub(in crate::replica) fn observe(&mut self, now: Instant, samples: &[Option<Sample>], minimum: usize) {
+    pub(crate) fn observe(&mut self, now: Instant, samples: &[Option<Sample>], minimum: usize) {
         self.minimum = minimum.max(1);
         self.copies.resize(samples.len(), None);
         for (known, sample) in self.copies.iter_mut().zip(samples) {
@@ -186,17 +187,17 @@ impl Monitor {
     }
 
     /// True if a disk may be faulty, so that all copies must be probed.
-    pub(in crate::replica) fn wants_probes(&self) -> bool {
+    pub(crate) fn wants_probes(&self) -> bool {
         self.copies.iter().flatten().any(|it| !it.suspect_for.is_zero() || it.slow_windows > 0)
     }
 
     /// True if a copy's disk has made no progress for too long, even if the copy cannot be left behind.
-    pub(in crate::replica) fn is_stalled(&self, copy: usize) -> bool {
+    pub(crate) fn is_stalled(&self, copy: usize) -> bool {
         self.copies.get(copy).and_then(Option::as_ref).is_some_and(|it| it.suspect_for >= STALL_MAX)
     }
 
     /// The verdict on a copy. It assumes that all others stay, so the caller acts on one verdict about a disk per tick.
-    pub(in crate::replica) fn fault(&self, copy: usize) -> Option<CopyFault> {
+    pub(crate) fn fault(&self, copy: usize) -> Option<CopyFault> {
         let history = self.copies.get(copy)?.as_ref()?;
         history.link_fault().or_else(|| self.disk_fault(copy, history))
     }

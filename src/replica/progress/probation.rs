@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use shimai_model::copies::CopyFault;
+use shimai_model::time::Instant;
+
 use super::SLOW_REQUEST;
-use crate::model::copies::CopyFault;
-use crate::model::time::Instant;
 
 /// The pause between two probes of one copy.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -19,38 +20,38 @@ const PASSES: u32 = 2;
 
 /// The probes of one copy. At most one is running.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::replica) struct Probes {
+pub(crate) struct Probes {
     running_since: Option<Instant>,
     /// When the last probe ended, and the time that the disks took, if there were any.
     last: Option<(Instant, Option<Duration>)>,
 }
 
 impl Probes {
-    pub(in crate::replica) fn is_due(&self, now: Instant) -> bool {
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
         self.running_since.is_none() && self.last.is_none_or(|(at, _)| now.since(at) >= PROBE_INTERVAL)
     }
 
-    pub(in crate::replica) fn begin(&mut self, now: Instant) {
+    pub(crate) fn begin(&mut self, now: Instant) {
         self.running_since = Some(now);
     }
 
-    pub(in crate::replica) fn running_for(&self, now: Instant) -> Option<Duration> {
+    pub(crate) fn running_for(&self, now: Instant) -> Option<Duration> {
         self.running_since.map(|since| now.since(since))
     }
 
-    pub(in crate::replica) fn end(&mut self, now: Instant, time: Option<Duration>) {
+    pub(crate) fn end(&mut self, now: Instant, time: Option<Duration>) {
         *self = Self { running_since: None, last: Some((now, time)) };
     }
 
     /// The time that the disks took for a probe that has just ended.
-    pub(in crate::replica) fn result(&self, now: Instant) -> Option<Duration> {
+    pub(crate) fn result(&self, now: Instant) -> Option<Duration> {
         self.last.filter(|(at, _)| now.since(*at) <= PROBE_VALIDITY)?.1
     }
 }
 
 /// What a Primary remembers of one peer's faults.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct Probation {
+pub(crate) struct Probation {
     /// The fault for which the copy is kept away.
     fault: Option<CopyFault>,
     not_before: Instant,
@@ -61,11 +62,11 @@ pub(in crate::replica) struct Probation {
 }
 
 impl Probation {
-    pub(in crate::replica) fn fault(&self) -> Option<CopyFault> {
+    pub(crate) fn fault(&self) -> Option<CopyFault> {
         self.fault
     }
 
-    pub(in crate::replica) fn on_fault(&mut self, now: Instant, fault: CopyFault) {
+    pub(crate) fn on_fault(&mut self, now: Instant, fault: CopyFault) {
         let earlier = if now.since(self.returned_at) < RELAPSE_PERIOD { self.faults } else { 0 };
         (self.faults, self.passes, self.returned_at) = (earlier + 1, 0, now);
         // A new connection proves that a silent link works again. Only a link that keeps failing must wait.
@@ -76,19 +77,19 @@ impl Probation {
     }
 
     /// True if probes count by now. `is_needed` means that the other copies do not reach the minimum.
-    pub(in crate::replica) fn wants_probe(&self, now: Instant, is_needed: bool) -> bool {
+    pub(crate) fn wants_probe(&self, now: Instant, is_needed: bool) -> bool {
         self.fault.is_some() && (is_needed || now >= self.not_before)
     }
 
     /// Takes the time of the copy's probe, and the longest one among the copies in service.
-    pub(in crate::replica) fn on_probed(&mut self, time: Option<Duration>, reference: Duration) {
+    pub(crate) fn on_probed(&mut self, time: Option<Duration>, reference: Duration) {
         let is_fast = time.is_some_and(|time| time < SLOW_REQUEST.max(2 * reference));
         self.passes = if is_fast || self.fault.is_some_and(CopyFault::is_of_link) { self.passes + 1 } else { 0 };
     }
 
     /// Ends the probation, and returns true, if the copy has recovered or is needed. A link that carries no data is of no
     /// use even then.
-    pub(in crate::replica) fn try_end(&mut self, now: Instant, is_needed: bool) -> bool {
+    pub(crate) fn try_end(&mut self, now: Instant, is_needed: bool) -> bool {
         let passes = if is_needed { u32::from(self.fault == Some(CopyFault::LinkStalled)) } else { PASSES };
         let has_ended = self.passes >= passes && self.fault.take().is_some();
         if has_ended {

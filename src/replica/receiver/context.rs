@@ -1,34 +1,35 @@
 //! What the receiving side borrows from the resource for one call, and what it asks the resource to do afterwards.
 
+use shimai_model::ids::SocketId;
+use shimai_model::units::SectorRange;
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::{BlockAck, BlockId, Packet};
+
 use super::state::{PeerReceiver, VolumeReceiver};
-use crate::model::ids::SocketId;
-use crate::model::units::SectorRange;
-use crate::replica::connection::digests::Digests;
-use crate::replica::connection::sender::Sender;
-use crate::replica::disk::io::LocalDisk;
-use crate::replica::index::PeerIndex;
-use crate::replica::output::Output;
-use crate::replica::peer::PeerCounters;
-use crate::replica::range_locks::RangeLocks;
-use crate::replica::undo::snapshot::Snapshots;
-use crate::wire::framing::Stream;
-use crate::wire::packet::{BlockAck, BlockId, Packet};
+use crate::connection::digests::Digests;
+use crate::connection::sender::Sender;
+use crate::disk::io::LocalDisk;
+use crate::index::PeerIndex;
+use crate::output::Output;
+use crate::peer::PeerCounters;
+use crate::range_locks::RangeLocks;
+use crate::undo::snapshot::Snapshots;
 
 /// The services for a step that may reply to the peer.
 #[derive(Debug)]
-pub(in crate::replica) struct Context<'a> {
-    pub(in crate::replica) out: &'a mut Output,
-    pub(in crate::replica) disk: LocalDisk<'a>,
-    pub(in crate::replica) locks: RangeLocks<'a>,
-    pub(in crate::replica) sender: Sender<'a>,
-    pub(in crate::replica) counters: &'a mut PeerCounters,
-    pub(in crate::replica) digests: &'a Digests,
-    pub(in crate::replica) peer: PeerIndex,
-    pub(in crate::replica) of_peer: &'a mut PeerReceiver,
+pub(crate) struct Context<'a> {
+    pub(crate) out: &'a mut Output,
+    pub(crate) disk: LocalDisk<'a>,
+    pub(crate) locks: RangeLocks<'a>,
+    pub(crate) sender: Sender<'a>,
+    pub(crate) counters: &'a mut PeerCounters,
+    pub(crate) digests: &'a Digests,
+    pub(crate) peer: PeerIndex,
+    pub(crate) of_peer: &'a mut PeerReceiver,
     /// The negotiated protocol version.
-    pub(in crate::replica) version: u32,
+    pub(crate) version: u32,
     /// The data socket of the current connection.
-    pub(in crate::replica) socket: Option<SocketId>,
+    pub(crate) socket: Option<SocketId>,
 }
 
 impl Context<'_> {
@@ -42,21 +43,21 @@ impl Context<'_> {
 
 /// The services for a step that takes a peer write towards the disk. Such a step sends nothing.
 #[derive(Debug)]
-pub(in crate::replica) struct SubmitContext<'a> {
-    pub(in crate::replica) out: &'a mut Output,
-    pub(in crate::replica) disk: LocalDisk<'a>,
-    pub(in crate::replica) locks: RangeLocks<'a>,
+pub(crate) struct SubmitContext<'a> {
+    pub(crate) out: &'a mut Output,
+    pub(crate) disk: LocalDisk<'a>,
+    pub(crate) locks: RangeLocks<'a>,
     /// Saves the blocks that the write overwrites.
-    pub(in crate::replica) snapshots: &'a mut Snapshots,
-    pub(in crate::replica) of_volume: &'a mut VolumeReceiver,
+    pub(crate) snapshots: &'a mut Snapshots,
+    pub(crate) of_volume: &'a mut VolumeReceiver,
     /// True if the write extends beyond the durable size while a resize is being written.
-    pub(in crate::replica) is_beyond_durable_end: bool,
+    pub(crate) is_beyond_durable_end: bool,
 }
 
 /// What the resource must do for a peer write after a call with a [`SubmitContext`].
 #[derive(Clone, Copy, Debug)]
 #[must_use]
-pub(in crate::replica) enum Outcome {
+pub(crate) enum Outcome {
     /// Nothing: the write is on the disk, or waits.
     Continue,
     /// The write waits for its range lock: let it pass local writes that are not submitted yet.

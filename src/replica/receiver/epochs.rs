@@ -17,9 +17,10 @@
 
 use std::collections::VecDeque;
 
-use crate::model::mutants::Mutant;
-use crate::replica::index::PeerWriteKey;
-use crate::wire::packet::BarrierId;
+use shimai_model::mutants::Mutant;
+use shimai_wire::packet::BarrierId;
+
+use crate::index::PeerWriteKey;
 
 #[derive(Debug, Default)]
 struct Epoch {
@@ -43,7 +44,7 @@ impl Epoch {
 
 /// An action that `ReceiveEpochs` asks its caller to perform.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Step {
+pub(crate) enum Step {
     /// Begin this write.
     Start(PeerWriteKey),
     /// Flush every disk of the resource, then report the flushes to `PeerReceiver`.
@@ -54,7 +55,7 @@ pub(in crate::replica) enum Step {
 
 /// Epochs received and not yet acknowledged, oldest first; the last one is open.
 #[derive(Debug)]
-pub(in crate::replica) struct ReceiveEpochs {
+pub(crate) struct ReceiveEpochs {
     epochs: VecDeque<Epoch>,
     /// Number of the front epoch; epochs are numbered from 0 in order of arrival.
     front: u64,
@@ -148,17 +149,17 @@ impl ReceiveEpochs {
     }
 
     /// The number of closed epochs that are not finished, including empty ones.
-    pub(in crate::replica) fn barriers(&self) -> usize {
+    pub(crate) fn barriers(&self) -> usize {
         self.epochs.len() - 1
     }
 
     /// Epochs that are not acknowledged and have writes; for status.
-    pub(in crate::replica) fn open_epochs(&self) -> usize {
+    pub(crate) fn open_epochs(&self) -> usize {
         self.epochs.iter().filter(|epoch| epoch.writes > 0).count()
     }
 
     /// True if no received write awaits its epoch's acknowledgement.
-    pub(in crate::replica) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.epochs.iter().all(|epoch| epoch.writes == 0)
     }
 

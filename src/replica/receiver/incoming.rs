@@ -1,20 +1,21 @@
 //! Turns the peer's write packets into one form, and validates them. Each error is the reason for dropping the
 //! connection.
 
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::model::units::SectorRange;
-use crate::replica::connection::reason::DisconnectReason;
-use crate::replica::request::Content;
-use crate::replica::settings::PeerSettings;
-use crate::replica::state::View;
-use crate::wire::packet::{BlockId, Data, DataFlags, Pattern, ReplicationProtocol, TRIM_BYTES_MAX, Trim};
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_model::units::SectorRange;
+use shimai_wire::packet::{BlockId, Data, DataFlags, Pattern, ReplicationProtocol, TRIM_BYTES_MAX, Trim};
+
+use crate::connection::reason::DisconnectReason;
+use crate::request::Content;
+use crate::settings::PeerSettings;
+use crate::state::View;
 
 /// The first protocol version in which each write states the acknowledgements that it needs.
 const VERSION_OF_ACK_FLAGS: u32 = 100;
 
 /// A write from the peer that has not been accepted yet.
 #[derive(Debug)]
-pub(in crate::replica) struct IncomingWrite {
+pub(crate) struct IncomingWrite {
     pub(super) range: SectorRange,
     pub(super) content: Content,
     pub(super) flags: DataFlags,
@@ -24,7 +25,7 @@ pub(in crate::replica) struct IncomingWrite {
 impl IncomingWrite {
     /// The write in a P_DATA packet. `is_intact` is the result of the data integrity check.
     #[inline]
-    pub(in crate::replica) fn from_data(data: Data, is_intact: bool) -> Result<Self, DisconnectReason> {
+    pub(crate) fn from_data(data: Data, is_intact: bool) -> Result<Self, DisconnectReason> {
         if !is_intact {
             return Err(format!("Digest integrity check FAILED: {} +{}", data.sector, data.payload.len()).into());
         }
@@ -33,7 +34,7 @@ impl IncomingWrite {
     }
 
     /// The write in a P_ZEROES packet or, if `is_trim`, in a P_TRIM packet.
-    pub(in crate::replica) fn from_zeroes(zeroes: &Trim, is_trim: bool) -> Result<Self, DisconnectReason> {
+    pub(crate) fn from_zeroes(zeroes: &Trim, is_trim: bool) -> Result<Self, DisconnectReason> {
         if zeroes.bytes > TRIM_BYTES_MAX {
             return Err(format!("{} bytes of zeroes in one packet", zeroes.bytes).into());
         }
@@ -44,7 +45,7 @@ impl IncomingWrite {
 
     /// The write in a WRITE_SAME packet. The block is expanded over the range, unless it is all zeroes; disks have no such
     /// command. `Sizes` tells peers not to send it.
-    pub(in crate::replica) fn from_pattern(
+    pub(crate) fn from_pattern(
         pattern: &Pattern,
         is_intact: bool,
         device_sectors: u64,
@@ -63,20 +64,20 @@ impl IncomingWrite {
         Ok(Self { range, content, flags, block_id })
     }
 
-    pub(in crate::replica) fn range(&self) -> SectorRange {
+    pub(crate) fn range(&self) -> SectorRange {
         self.range
     }
 
     /// Drops the flag that lets the write pass earlier epochs, unless the link has negotiated it.
     #[inline]
-    pub(in crate::replica) fn ordered_unless(self, is_negotiated: bool) -> Self {
+    pub(crate) fn ordered_unless(self, is_negotiated: bool) -> Self {
         if is_negotiated { self } else { Self { flags: self.flags.without(DataFlags::UNORDERED), ..self } }
     }
 
     /// Checks the write against the device's size and the roles. In old protocol versions, it also adds the ack flags that
     /// the connection's replication protocol implies.
     #[inline]
-    pub(in crate::replica) fn validate(
+    pub(crate) fn validate(
         mut self,
         capacity: u64,
         view: View,

@@ -4,22 +4,22 @@
 //! them. A read waits for those that it overlaps, so that it returns every acknowledged write.
 
 use bytes::Bytes;
+use shimai_model::ids::SocketId;
+use shimai_model::state::DiskState;
+use shimai_model::units::SectorRange;
+use shimai_wire::extension::Extension;
+use shimai_wire::framing::Stream;
+use shimai_wire::healing_message::HealingMessage;
+use shimai_wire::packet::{BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX, ReadReply};
 
 use super::PeerReadKey;
 use super::context::Context;
 use super::state::ReceiverState;
-use crate::model::ids::SocketId;
-use crate::model::state::DiskState;
-use crate::model::units::SectorRange;
-use crate::replica::connection::reason::DisconnectReason;
-use crate::replica::disk::io::Pending;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::request::conflicts::{Held, Kind};
-use crate::replica::volume::Owner;
-use crate::wire::extension::Extension;
-use crate::wire::framing::Stream;
-use crate::wire::healing_message::HealingMessage;
-use crate::wire::packet::{BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX, ReadReply};
+use crate::connection::reason::DisconnectReason;
+use crate::disk::io::Pending;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::request::conflicts::{Held, Kind};
+use crate::volume::Owner;
 
 /// A read for the peer, from its arrival until the local disk completes it.
 #[derive(Clone, Copy, Debug)]
@@ -35,18 +35,18 @@ pub(super) struct PeerRead {
 
 impl ReceiverState {
     /// The volume and the peer of a read.
-    pub(in crate::replica) fn read_owner(&self, key: PeerReadKey) -> (VolumeIndex, PeerIndex) {
+    pub(crate) fn read_owner(&self, key: PeerReadKey) -> (VolumeIndex, PeerIndex) {
         (self.reads[key].volume, self.reads[key].peer)
     }
 
     /// The number of a volume's reads in progress that came from the connection with this data socket.
-    pub(in crate::replica) fn read_count(&self, volume: VolumeIndex, peer: PeerIndex, socket: Option<SocketId>) -> u64 {
+    pub(crate) fn read_count(&self, volume: VolumeIndex, peer: PeerIndex, socket: Option<SocketId>) -> u64 {
         let is_counted = |read: &PeerRead| (read.volume, read.peer, Some(read.socket)) == (volume, peer, socket);
         self.reads.iter().filter(|(_, read)| is_counted(read)).count() as u64
     }
 
     /// Handles P_DATA_REQUEST. The error is the reason for dropping the connection.
-    pub(in crate::replica) fn on_read_request(
+    pub(crate) fn on_read_request(
         &mut self,
         context: &mut Context<'_>,
         request: BlockRequest,
@@ -67,7 +67,7 @@ impl ReceiverState {
     }
 
     /// Starts a read once its range is free, unless its connection has ended.
-    pub(in crate::replica) fn start_read(&mut self, context: &mut Context<'_>, key: PeerReadKey) {
+    pub(crate) fn start_read(&mut self, context: &mut Context<'_>, key: PeerReadKey) {
         let read = self.reads[key];
         if context.socket == Some(read.socket) && context.disk.state == DiskState::UpToDate {
             context.disk.read(context.out, Pending::PeerRead(key), read.range);
@@ -78,7 +78,7 @@ impl ReceiverState {
 
     /// Removes a read and replies with its data, or refuses it if there is none. After its connection has ended, there is
     /// no reply.
-    pub(in crate::replica) fn finish_read(&mut self, context: &mut Context<'_>, key: PeerReadKey, data: Option<Bytes>) {
+    pub(crate) fn finish_read(&mut self, context: &mut Context<'_>, key: PeerReadKey, data: Option<Bytes>) {
         let Some(PeerRead { range, block_id, .. }) = self.remove_read(context, key) else { return };
         let Some(payload) = data else { return context.send_ack(Packet::NegDataReply, range, block_id) };
         context.counters.sectors_sent += range.sectors;
@@ -88,7 +88,7 @@ impl ReceiverState {
     }
 
     /// Removes a read in which some blocks are not good, and has the peer resolve them.
-    pub(in crate::replica) fn report_not_good(&mut self, context: &mut Context<'_>, key: PeerReadKey) {
+    pub(crate) fn report_not_good(&mut self, context: &mut Context<'_>, key: PeerReadKey) {
         if let Some(read) = self.remove_read(context, key) {
             let message = HealingMessage::NotGood { id: read.block_id.to_u64() };
             context.sender.send_extension(context.out, &Extension::Healing(message));

@@ -8,28 +8,29 @@
 //! Every received write is completed even if the connection ends, because its receipt may have been acknowledged. Only
 //! then may a new connection begin, or this node be promoted.
 
+use shimai_model::mutants::Mutant;
+use shimai_model::state::DiskState;
+use shimai_model::units::SectorRange;
+use shimai_wire::packet::{BlockId, DataFlags, Packet};
+
 use super::conflict::Conflict;
 use super::context::{Context, Outcome, SubmitContext};
 use super::epochs::Step;
 use super::incoming::{IncomingWrite, has_stale_view};
 use super::state::{PeerReceiver, PeerVolumeReceiver, ReceiverState, VolumeReceiver};
 use super::write_gate::WriteGate;
-use crate::model::mutants::Mutant;
-use crate::model::state::DiskState;
-use crate::model::units::SectorRange;
-use crate::replica::action::{Area, DiskOperation};
-use crate::replica::disk::io::Pending;
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex};
-use crate::replica::request::Content;
-use crate::replica::request::conflicts::{Held, Kind};
-use crate::replica::state::View;
-use crate::replica::volume::Owner;
-use crate::wire::packet::{BlockId, DataFlags, Packet};
+use crate::action::{Area, DiskOperation};
+use crate::disk::io::Pending;
+use crate::event::DiskError;
+use crate::index::{PeerIndex, PeerWriteKey, VolumeIndex};
+use crate::request::Content;
+use crate::request::conflicts::{Held, Kind};
+use crate::state::View;
+use crate::volume::Owner;
 
 /// A write received from the peer.
 #[derive(Debug)]
-pub(in crate::replica) struct PeerWrite {
+pub(crate) struct PeerWrite {
     header: WriteHeader,
     pub(super) content: Content,
     flags: DataFlags,
@@ -54,15 +55,15 @@ pub(in crate::replica) struct PeerWrite {
 
 /// Where a peer write comes from and where it goes.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct WriteHeader {
-    pub(in crate::replica) volume: VolumeIndex,
-    pub(in crate::replica) peer: PeerIndex,
-    pub(in crate::replica) range: SectorRange,
+pub(crate) struct WriteHeader {
+    pub(crate) volume: VolumeIndex,
+    pub(crate) peer: PeerIndex,
+    pub(crate) range: SectorRange,
     /// True if the sender had no usable disk. Its own replica misses the write, so the range was marked out of sync on
     /// receipt, before any bitmap exchange, and the local activity log covers it.
-    pub(in crate::replica) for_diskless: bool,
+    pub(crate) for_diskless: bool,
     /// Under multi-copy rules, the write's number among the volume's pending writes. The activity log covers it.
-    pub(in crate::replica) pending: Option<u64>,
+    pub(crate) pending: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,28 +77,23 @@ enum Stage {
 }
 
 impl PeerWrite {
-    pub(in crate::replica) fn header(&self) -> WriteHeader {
+    pub(crate) fn header(&self) -> WriteHeader {
         self.header
     }
 
     /// The incarnation of the disk in whose activity log the write is pinned.
-    pub(in crate::replica) fn pin(&self) -> Option<u64> {
+    pub(crate) fn pin(&self) -> Option<u64> {
         self.pin
     }
 
     /// True if the write includes a flush or must be durable on completion.
-    pub(in crate::replica) fn is_stable(&self) -> bool {
+    pub(crate) fn is_stable(&self) -> bool {
         self.flags.contains(DataFlags::FUA) || self.flags.contains(DataFlags::FLUSH)
     }
 
     /// Records that the disk cannot accept the write, and returns the error with which it fails. `tracks_last_disk` is
     /// true if the peers exchange the records of their last disks.
-    pub(in crate::replica) fn refuse(
-        &self,
-        of_volume: &mut VolumeReceiver,
-        reason: &str,
-        tracks_last_disk: bool,
-    ) -> DiskError {
+    pub(crate) fn refuse(&self, of_volume: &mut VolumeReceiver, reason: &str, tracks_last_disk: bool) -> DiskError {
         // A sender without a disk has stored the write nowhere, so this disk is not behind because of it.
         of_volume.has_refused_writes |= !(self.from_diskless && tracks_last_disk);
         let range = self.header.range;
@@ -106,7 +102,7 @@ impl PeerWrite {
 
     /// Ends a removed write: applies the receive throttle, releases the range and acknowledges the result.
     #[inline]
-    pub(in crate::replica) fn complete(&self, context: &mut Context<'_>, is_ok: bool) -> Vec<Step> {
+    pub(crate) fn complete(&self, context: &mut Context<'_>, is_ok: bool) -> Vec<Step> {
         context.sender.apply_throttle(context.out);
         if let Some(held) = self.held {
             context.locks.release(held);
@@ -126,38 +122,38 @@ impl PeerWrite {
 /// Read-only queries about the peer's writes.
 impl ReceiverState {
     #[inline]
-    pub(in crate::replica) fn write(&self, key: PeerWriteKey) -> &PeerWrite {
+    pub(crate) fn write(&self, key: PeerWriteKey) -> &PeerWrite {
         &self.writes[key]
     }
 
     /// The number of peer writes in progress, on all volumes.
     #[inline]
-    pub(in crate::replica) fn write_count(&self) -> usize {
+    pub(crate) fn write_count(&self) -> usize {
         self.writes.len()
     }
 
     /// The ranges of a volume's peer writes. It stops at the last entry, because iteration otherwise runs to the slab's
     /// largest size ever.
-    pub(in crate::replica) fn write_ranges(&self, volume: VolumeIndex) -> impl Iterator<Item = SectorRange> {
+    pub(crate) fn write_ranges(&self, volume: VolumeIndex) -> impl Iterator<Item = SectorRange> {
         let headers = self.writes.iter().take(self.writes.len()).map(|(_, write)| write.header);
         headers.filter(move |header| header.volume == volume).map(|header| header.range)
     }
 
-    pub(in crate::replica) fn has_writes_on(&self, volume: VolumeIndex) -> bool {
+    pub(crate) fn has_writes_on(&self, volume: VolumeIndex) -> bool {
         self.write_ranges(volume).next().is_some()
     }
 
-    pub(in crate::replica) fn has_writes_from(&self, peer: PeerIndex) -> bool {
+    pub(crate) fn has_writes_from(&self, peer: PeerIndex) -> bool {
         self.writes.iter().any(|(_, write)| write.header.peer == peer)
     }
 
     /// True if a peer write pins extents in the activity log of this incarnation of a disk.
-    pub(in crate::replica) fn has_pin(&self, incarnation: u64) -> bool {
+    pub(crate) fn has_pin(&self, incarnation: u64) -> bool {
         self.writes.iter().any(|(_, write)| write.pin == Some(incarnation))
     }
 
     /// The writes that wait for a volume's activity log.
-    pub(in crate::replica) fn writes_awaiting_extents(&self, volume: VolumeIndex) -> Vec<PeerWriteKey> {
+    pub(crate) fn writes_awaiting_extents(&self, volume: VolumeIndex) -> Vec<PeerWriteKey> {
         let is_waiting = |write: &PeerWrite| write.header.volume == volume && write.stage == Stage::AwaitingExtents;
         self.writes.iter().filter(|(_, write)| is_waiting(write)).map(|(key, _)| key).collect()
     }
@@ -167,7 +163,7 @@ impl ReceiverState {
 impl ReceiverState {
     /// Adds a validated write to the peer's open epoch.
     #[inline]
-    pub(in crate::replica) fn accept_write(
+    pub(crate) fn accept_write(
         &mut self,
         of_peer: &mut PeerReceiver,
         of_peer_volume: &mut PeerVolumeReceiver,
@@ -201,7 +197,7 @@ impl ReceiverState {
     /// Counts an accepted write, applies the receive throttle, and acknowledges the receipt for protocol B.
     /// Protocol C acknowledges only after the disk write.
     #[inline]
-    pub(in crate::replica) fn on_write_received(&self, context: &mut Context<'_>, key: PeerWriteKey) {
+    pub(crate) fn on_write_received(&self, context: &mut Context<'_>, key: PeerWriteKey) {
         let PeerWrite { header: WriteHeader { range, .. }, flags, block_id, .. } = self.writes[key];
         context.counters.sectors_received += range.sectors;
         context.counters.application_sectors += range.sectors;
@@ -217,7 +213,7 @@ impl ReceiverState {
 
     /// Requests the write's range lock, and continues if it is granted at once.
     #[inline]
-    pub(in crate::replica) fn lock_range(&mut self, context: &mut SubmitContext<'_>, key: PeerWriteKey) -> Outcome {
+    pub(crate) fn lock_range(&mut self, context: &mut SubmitContext<'_>, key: PeerWriteKey) -> Outcome {
         let write = &mut self.writes[key];
         let (held, is_granted) = context.locks.hold(write.header.range, Kind::PeerWrite, Owner::PeerWrite(key));
         write.held = Some(held);
@@ -226,27 +222,19 @@ impl ReceiverState {
 
     /// Continues a write whose range lock has been granted.
     #[inline]
-    pub(in crate::replica) fn on_lock_granted(
-        &mut self,
-        context: &mut SubmitContext<'_>,
-        key: PeerWriteKey,
-    ) -> Outcome {
+    pub(crate) fn on_lock_granted(&mut self, context: &mut SubmitContext<'_>, key: PeerWriteKey) -> Outcome {
         self.writes[key].has_lock = true;
         self.try_start(context, key)
     }
 
     /// Continues a write that no longer waits for earlier epochs.
-    pub(in crate::replica) fn on_epoch_started(
-        &mut self,
-        context: &mut SubmitContext<'_>,
-        key: PeerWriteKey,
-    ) -> Outcome {
+    pub(crate) fn on_epoch_started(&mut self, context: &mut SubmitContext<'_>, key: PeerWriteKey) -> Outcome {
         self.writes[key].has_epoch_started = true;
         self.try_start(context, key)
     }
 
     /// Continues a write that waited at the write gate.
-    pub(in crate::replica) fn on_gate_opened(&mut self, context: &mut SubmitContext<'_>, key: PeerWriteKey) -> Outcome {
+    pub(crate) fn on_gate_opened(&mut self, context: &mut SubmitContext<'_>, key: PeerWriteKey) -> Outcome {
         match self.writes[key].stage {
             Stage::Queued => self.try_start(context, key),
             Stage::AwaitingExtents | Stage::Started => self.submit(context, key),
@@ -273,11 +261,7 @@ impl ReceiverState {
     }
 
     /// Continues a write whose activity log extents are hot and pinned.
-    pub(in crate::replica) fn on_extents_pinned(
-        &mut self,
-        context: &mut SubmitContext<'_>,
-        key: PeerWriteKey,
-    ) -> Outcome {
+    pub(crate) fn on_extents_pinned(&mut self, context: &mut SubmitContext<'_>, key: PeerWriteKey) -> Outcome {
         self.writes[key].pin = context.disk.attached.as_ref().map(|disk| disk.incarnation);
         self.submit(context, key)
     }
@@ -317,7 +301,7 @@ impl ReceiverState {
 
     /// Removes a write that has been written or has failed. The caller then calls [`PeerWrite::complete`].
     #[inline]
-    pub(in crate::replica) fn remove_write(&mut self, of_peer: &mut PeerReceiver, key: PeerWriteKey) -> PeerWrite {
+    pub(crate) fn remove_write(&mut self, of_peer: &mut PeerReceiver, key: PeerWriteKey) -> PeerWrite {
         let write = self.writes.remove(key);
         of_peer.received_bytes = of_peer.received_bytes.saturating_sub(write.content.bytes());
         write
@@ -327,7 +311,7 @@ impl ReceiverState {
 /// The end of a connection or a resync.
 impl ReceiverState {
     /// Orphans a lost peer's writes: they are still written, in order, but not acknowledged.
-    pub(in crate::replica) fn orphan_writes(&mut self, peer: PeerIndex) {
+    pub(crate) fn orphan_writes(&mut self, peer: PeerIndex) {
         for (_, write) in self.writes.iter_mut().filter(|(_, write)| write.header.peer == peer) {
             write.orphaned = true;
         }
@@ -335,7 +319,7 @@ impl ReceiverState {
 
     /// Makes the source's held writes fail, because the resync UUID will never arrive. A disk that claims to be consistent
     /// under its old generation must not get them. Returns false if the gate did not wait for that UUID.
-    pub(in crate::replica) fn cancel_uuid_wait(
+    pub(crate) fn cancel_uuid_wait(
         &mut self,
         of_volume: &mut VolumeReceiver,
         volume: VolumeIndex,

@@ -9,24 +9,25 @@
 
 use std::collections::VecDeque;
 
+use shimai_model::state::{ConnectionState, Role};
+use shimai_model::time::Instant;
+use shimai_wire::packet::BlockRequest;
+
 use super::state::{PeerReceiver, PeerVolumeReceiver};
-use crate::model::state::{ConnectionState, Role};
-use crate::model::time::Instant;
-use crate::replica::index::VolumeIndex;
-use crate::replica::peer::PeerCounters;
-use crate::replica::resync::Wanted;
-use crate::replica::resync::rate::TICK;
-use crate::replica::resync::state::PeerVolumeResync;
-use crate::replica::settings::ResyncSettings;
-use crate::replica::state::View;
-use crate::wire::packet::BlockRequest;
+use crate::index::VolumeIndex;
+use crate::peer::PeerCounters;
+use crate::resync::Wanted;
+use crate::resync::rate::TICK;
+use crate::resync::state::PeerVolumeResync;
+use crate::settings::ResyncSettings;
+use crate::state::View;
 
 /// The limit on bytes that are being read for a peer, or wait to be sent or confirmed.
-pub(in crate::replica) const SERVING_BYTES_MAX: u64 = 128 << 20;
+pub(crate) const SERVING_BYTES_MAX: u64 = 128 << 20;
 
 /// A queued peer read that has not started.
 #[derive(Debug)]
-pub(in crate::replica) enum QueuedRead {
+pub(crate) enum QueuedRead {
     /// A read for the peer's applications.
     Data(BlockRequest),
     /// A resync request.
@@ -56,16 +57,16 @@ pub(super) struct ResyncThrottle {
 
 /// What the resync throttle needs to check whether applications keep the disk busy.
 #[derive(Debug)]
-pub(in crate::replica) struct ThrottleContext<'a> {
-    pub(in crate::replica) now: Instant,
-    pub(in crate::replica) view: View,
+pub(crate) struct ThrottleContext<'a> {
+    pub(crate) now: Instant,
+    pub(crate) view: View,
     /// True if the local options leave the rate to the automatic controller.
-    pub(in crate::replica) is_automatic: bool,
+    pub(crate) is_automatic: bool,
     /// The number of blocks out of sync.
-    pub(in crate::replica) left: u64,
-    pub(in crate::replica) settings: &'a ResyncSettings,
-    pub(in crate::replica) resync: &'a PeerVolumeResync,
-    pub(in crate::replica) counters: &'a mut PeerCounters,
+    pub(crate) left: u64,
+    pub(crate) settings: &'a ResyncSettings,
+    pub(crate) resync: &'a PeerVolumeResync,
+    pub(crate) counters: &'a mut PeerCounters,
 }
 
 impl ResyncThrottle {
@@ -92,27 +93,23 @@ impl ResyncThrottle {
 impl PeerVolumeReceiver {
     /// The number of resync requests that the throttle holds back.
     #[inline]
-    pub(in crate::replica) fn throttled_reads(&self) -> usize {
+    pub(crate) fn throttled_reads(&self) -> usize {
         self.throttle.held.len()
     }
 
     /// When the next held resync request may start.
-    pub(in crate::replica) fn throttle_deadline(&self) -> Option<Instant> {
+    pub(crate) fn throttle_deadline(&self) -> Option<Instant> {
         let ResyncThrottle { last_check, held } = &self.throttle;
         last_check.filter(|_| !held.is_empty()).map(|(at, _)| at + TICK)
     }
 
     /// Removes the oldest held resync request, if the throttle lets it start.
-    pub(in crate::replica) fn release_throttled(&mut self, context: &mut ThrottleContext<'_>) -> Option<QueuedRead> {
+    pub(crate) fn release_throttled(&mut self, context: &mut ThrottleContext<'_>) -> Option<QueuedRead> {
         if self.throttle.must_wait(context) { None } else { self.throttle.held.pop_front() }
     }
 
     /// Returns a read that may start now. A resync request that may not is held back.
-    pub(in crate::replica) fn pass_throttle(
-        &mut self,
-        context: &mut ThrottleContext<'_>,
-        read: QueuedRead,
-    ) -> Option<QueuedRead> {
+    pub(crate) fn pass_throttle(&mut self, context: &mut ThrottleContext<'_>, read: QueuedRead) -> Option<QueuedRead> {
         if read.is_for_resync() && (!self.throttle.held.is_empty() || self.throttle.must_wait(context)) {
             self.throttle.held.push_back(read);
             return None;
@@ -122,48 +119,48 @@ impl PeerVolumeReceiver {
 }
 
 impl PeerReceiver {
-    pub(in crate::replica) fn queue_read(&mut self, volume: VolumeIndex, read: QueuedRead) {
+    pub(crate) fn queue_read(&mut self, volume: VolumeIndex, read: QueuedRead) {
         self.read_queue.push_back((volume, read));
     }
 
     /// Removes the oldest queued read.
-    pub(in crate::replica) fn pop_read(&mut self) -> Option<(VolumeIndex, QueuedRead)> {
+    pub(crate) fn pop_read(&mut self) -> Option<(VolumeIndex, QueuedRead)> {
         self.read_queue.pop_front()
     }
 
     /// The number of queued reads of all volumes.
     #[inline]
-    pub(in crate::replica) fn queued_reads(&self) -> usize {
+    pub(crate) fn queued_reads(&self) -> usize {
         self.read_queue.len()
     }
 
     /// The number of one volume's queued reads.
-    pub(in crate::replica) fn queued_reads_on(&self, volume: VolumeIndex) -> usize {
+    pub(crate) fn queued_reads_on(&self, volume: VolumeIndex) -> usize {
         self.read_queue.iter().filter(|(of, _)| *of == volume).count()
     }
 
     /// True if the memory limit allows another read, while replies of `reply_bytes` wait for the socket.
-    pub(in crate::replica) fn may_serve(&self, reply_bytes: u64) -> bool {
+    pub(crate) fn may_serve(&self, reply_bytes: u64) -> bool {
         self.serving_bytes + reply_bytes < SERVING_BYTES_MAX
     }
 
     /// Adds a read that starts to `serving_bytes`.
-    pub(in crate::replica) fn begin_serving(&mut self, bytes: u64) {
+    pub(crate) fn begin_serving(&mut self, bytes: u64) {
         self.serving_bytes += bytes;
     }
 
     /// Subtracts a finished read from `serving_bytes`.
-    pub(in crate::replica) fn count_served(&mut self, bytes: u64) {
+    pub(crate) fn count_served(&mut self, bytes: u64) {
         self.serving_bytes = self.serving_bytes.saturating_sub(bytes);
     }
 
     /// Drops a volume's queued verify requests.
-    pub(in crate::replica) fn drop_verify_requests(&mut self, volume: VolumeIndex) {
+    pub(crate) fn drop_verify_requests(&mut self, volume: VolumeIndex) {
         self.read_queue.retain(|(of, read)| *of != volume || !read.is_for_verify());
     }
 
     /// Drops a volume's queued and held resync requests after the resync, the connection or the disk has ended.
-    pub(in crate::replica) fn drop_resync_requests(&mut self, volume: VolumeIndex, of_volume: &mut PeerVolumeReceiver) {
+    pub(crate) fn drop_resync_requests(&mut self, volume: VolumeIndex, of_volume: &mut PeerVolumeReceiver) {
         self.read_queue.retain(|(of, read)| *of != volume || !read.is_for_resync());
         of_volume.throttle = ResyncThrottle::default();
     }

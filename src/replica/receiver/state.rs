@@ -2,27 +2,28 @@
 
 use std::collections::VecDeque;
 
+use shimai_model::units::{Sector, SectorRange};
+use shimai_wire::packet::{AfterSplitBrain, BarrierId};
+
 use super::PeerReadKey;
 use super::epochs::{ReceiveEpochs, Step};
 use super::peer_read::PeerRead;
 use super::peer_write::PeerWrite;
 use super::read_queue::{QueuedRead, ResyncThrottle};
 use super::write_gate::WriteGate;
-use crate::model::units::{Sector, SectorRange};
-use crate::replica::index::{KeyedSlab, PeerWriteKey, VolumeIndex};
-use crate::replica::settings::PeerSettings;
-use crate::wire::packet::{AfterSplitBrain, BarrierId};
+use crate::index::{KeyedSlab, PeerWriteKey, VolumeIndex};
+use crate::settings::PeerSettings;
 
 /// The peers' writes and reads in progress.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct ReceiverState {
+pub(crate) struct ReceiverState {
     pub(super) writes: KeyedSlab<PeerWriteKey, PeerWrite>,
     pub(super) reads: KeyedSlab<PeerReadKey, PeerRead>,
 }
 
 /// Whether one volume accepts peer writes.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct VolumeReceiver {
+pub(crate) struct VolumeReceiver {
     pub(super) gate: WriteGate,
     pub(super) gated_writes: Vec<PeerWriteKey>,
     pub(super) has_refused_writes: bool,
@@ -30,19 +31,19 @@ pub(in crate::replica) struct VolumeReceiver {
 
 impl VolumeReceiver {
     /// True if a peer write was refused because no local disk could accept it, and no disk has been compared since.
-    pub(in crate::replica) fn has_refused_writes(&self) -> bool {
+    pub(crate) fn has_refused_writes(&self) -> bool {
         self.has_refused_writes
     }
 
     /// Records that a handshake has compared the disk, which accounts for the refused writes.
-    pub(in crate::replica) fn on_disk_compared(&mut self) {
+    pub(crate) fn on_disk_compared(&mut self) {
         self.has_refused_writes = false;
     }
 }
 
 /// The work received from one peer.
 #[derive(Debug)]
-pub(in crate::replica) struct PeerReceiver {
+pub(crate) struct PeerReceiver {
     pub(super) epochs: ReceiveEpochs,
     pub(super) received_bytes: u64,
     /// The peer's queued reads that have not started, each with its volume.
@@ -54,7 +55,7 @@ pub(in crate::replica) struct PeerReceiver {
 }
 
 impl PeerReceiver {
-    pub(in crate::replica) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             epochs: ReceiveEpochs::new(),
             received_bytes: 0,
@@ -65,42 +66,42 @@ impl PeerReceiver {
     }
 
     /// Resets the state for a new connection.
-    pub(in crate::replica) fn forget_connection(&mut self) {
+    pub(crate) fn forget_connection(&mut self) {
         *self = Self::new();
     }
 
     /// Bytes of peer writes received and not yet written to disk.
-    pub(in crate::replica) fn received_bytes(&self) -> u64 {
+    pub(crate) fn received_bytes(&self) -> u64 {
         self.received_bytes
     }
 
-    pub(in crate::replica) fn epochs(&self) -> &ReceiveEpochs {
+    pub(crate) fn epochs(&self) -> &ReceiveEpochs {
         &self.epochs
     }
 
     /// Stops or resumes acknowledging epochs.
-    pub(in crate::replica) fn withhold_acks(&mut self, withholds: bool) {
+    pub(crate) fn withhold_acks(&mut self, withholds: bool) {
         self.epochs.withhold_acks(withholds);
     }
 
     /// Handles P_BARRIER, which closes the open epoch.
-    pub(in crate::replica) fn on_barrier(&mut self, barrier: BarrierId) -> Vec<Step> {
+    pub(crate) fn on_barrier(&mut self, barrier: BarrierId) -> Vec<Step> {
         self.collect_steps(|epochs, steps| epochs.barrier(barrier, steps))
     }
 
     /// Closes the open epoch after the connection has ended.
-    pub(in crate::replica) fn on_end_of_stream(&mut self) -> Vec<Step> {
+    pub(crate) fn on_end_of_stream(&mut self) -> Vec<Step> {
         self.collect_steps(ReceiveEpochs::end_of_stream)
     }
 
     /// Records that the oldest epochs wait for a flush of this many disks. Returns the next steps if there are none.
-    pub(in crate::replica) fn await_flushes(&mut self, disks: usize) -> Option<Vec<Step>> {
+    pub(crate) fn await_flushes(&mut self, disks: usize) -> Option<Vec<Step>> {
         self.flushes_pending = disks;
         (disks == 0).then(|| self.collect_steps(ReceiveEpochs::flushed))
     }
 
     /// Records that one disk is flushed. Returns the next steps if it was the last.
-    pub(in crate::replica) fn on_flushed(&mut self) -> Option<Vec<Step>> {
+    pub(crate) fn on_flushed(&mut self) -> Option<Vec<Step>> {
         self.await_flushes(self.flushes_pending - 1)
     }
 
@@ -114,7 +115,7 @@ impl PeerReceiver {
 
 /// The work received from one peer for one volume.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct PeerVolumeReceiver {
+pub(crate) struct PeerVolumeReceiver {
     /// The first sector of the peer's last write.
     pub(super) last_write: Option<Sector>,
     pub(super) throttle: ResyncThrottle,
@@ -123,18 +124,14 @@ pub(in crate::replica) struct PeerVolumeReceiver {
 impl PeerVolumeReceiver {
     /// The sector to mark when the peer loses its disk: the start of its last write. `None` unless `after-sb-0pri` may
     /// resolve a split brain.
-    pub(in crate::replica) fn take_last_write(
-        &mut self,
-        settings: &PeerSettings,
-        device_sectors: u64,
-    ) -> Option<SectorRange> {
+    pub(crate) fn take_last_write(&mut self, settings: &PeerSettings, device_sectors: u64) -> Option<SectorRange> {
         let has_policy = settings.after_split_brain[0] != AfterSplitBrain::Disconnect;
         let start = self.last_write.take().filter(|start| has_policy && start.0 < device_sectors)?;
         Some(SectorRange { start, sectors: 1 })
     }
 
     /// Resets the state that belongs to one connection.
-    pub(in crate::replica) fn forget_connection(&mut self) {
+    pub(crate) fn forget_connection(&mut self) {
         self.throttle = ResyncThrottle::default();
     }
 }

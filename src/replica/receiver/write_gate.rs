@@ -3,8 +3,8 @@
 //! A resync target must be durably Inconsistent, under the resync UUID, before it writes anything from its source.
 
 use super::state::VolumeReceiver;
-use crate::replica::disk::attached::Disk;
-use crate::replica::index::PeerWriteKey;
+use crate::disk::attached::Disk;
+use crate::index::PeerWriteKey;
 
 /// What a volume's peer writes wait for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,7 +21,7 @@ impl VolumeReceiver {
     /// True if peer writes must wait. `usable` is the disk unless it has been dropped: a dropped disk may never finish its
     /// superblock write, and accepts no writes anyway.
     #[inline]
-    pub(in crate::replica) fn is_gate_closed(&self, usable: Option<&Disk>) -> bool {
+    pub(crate) fn is_gate_closed(&self, usable: Option<&Disk>) -> bool {
         let Some(disk) = usable else { return false };
         disk.writer.awaits_primary_ind()
             || match self.gate {
@@ -32,23 +32,23 @@ impl VolumeReceiver {
     }
 
     /// Closes the gate until the superblock has the resync UUID.
-    pub(in crate::replica) fn await_uuid(&mut self) {
+    pub(crate) fn await_uuid(&mut self) {
         self.gate = WriteGate::AwaitingUuid;
     }
 
     /// Closes the gate until this superblock version is durable. With `None`, new writes wait for nothing.
-    pub(in crate::replica) fn await_superblock(&mut self, version: Option<u64>) {
+    pub(crate) fn await_superblock(&mut self, version: Option<u64>) {
         self.gate = version.map_or(WriteGate::Open, WriteGate::AwaitingSuperblock);
     }
 
     /// True if writes are being held back until the superblock has the resync UUID.
     #[inline]
-    pub(in crate::replica) fn has_writes_awaiting_uuid(&self) -> bool {
+    pub(crate) fn has_writes_awaiting_uuid(&self) -> bool {
         self.gate == WriteGate::AwaitingUuid && !self.gated_writes.is_empty()
     }
 
     /// Opens the gate and returns the writes that waited, in order.
-    pub(in crate::replica) fn open_gate(&mut self) -> Vec<PeerWriteKey> {
+    pub(crate) fn open_gate(&mut self) -> Vec<PeerWriteKey> {
         self.gate = WriteGate::Open;
         std::mem::take(&mut self.gated_writes)
     }

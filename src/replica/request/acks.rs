@@ -1,14 +1,15 @@
 //! Matches the peer's acknowledgements to the application writes that they name.
 
+use shimai_model::state::ConnectionState;
+use shimai_wire::packet::BlockAck;
+
 use super::{Local, Net};
-use crate::model::state::ConnectionState;
-use crate::replica::Resource;
-use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
-use crate::wire::packet::BlockAck;
+use crate::Resource;
+use crate::index::{PeerIndex, VolumeIndex, WriteKey};
 
 impl Resource {
     /// Handles the peer's positive or negative acknowledgement of a local write.
-    pub(in crate::replica) fn on_write_ack(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck, net: Net) {
+    pub(crate) fn on_write_ack(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck, net: Net) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
             self.on_peer_result(write, peer, net);
             self.requests.retire(&self.rules, &mut self.volumes, &self.peers, write);
@@ -16,7 +17,7 @@ impl Resource {
     }
 
     /// Handles the ack of an application write during a resync, which also makes its blocks in sync.
-    pub(in crate::replica) fn on_resync_write_ack(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
+    pub(crate) fn on_resync_write_ack(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
             let range = self.requests.writes[write].range;
             match self.requests.writes[write].local {
@@ -32,7 +33,7 @@ impl Resource {
     }
 
     /// The write that an acknowledgement names. Ends the connection if there is none.
-    pub(in crate::replica) fn acknowledged_write(
+    pub(crate) fn acknowledged_write(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,

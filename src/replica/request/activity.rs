@@ -5,13 +5,14 @@
 
 use std::time::Duration;
 
+use shimai_model::time::Instant;
+use shimai_model::units::SectorRange;
+
 use super::write::{Local, Write};
-use crate::model::time::Instant;
-use crate::model::units::SectorRange;
-use crate::replica::Resource;
-use crate::replica::disk::log_tuning::LogTuning;
-use crate::replica::index::{PeerWriteKey, VolumeIndex, WriteKey};
-use crate::replica::volume::{Volume, Volumes};
+use crate::Resource;
+use crate::disk::log_tuning::LogTuning;
+use crate::index::{PeerWriteKey, VolumeIndex, WriteKey};
+use crate::volume::{Volume, Volumes};
 
 const PEER_WRITE: u64 = 1 << 63;
 
@@ -21,13 +22,13 @@ const fn token_of_write(write: WriteKey) -> u64 {
 }
 
 /// The token of a peer's write.
-pub(in crate::replica) const fn token_of_peer_write(write: PeerWriteKey) -> u64 {
+pub(crate) const fn token_of_peer_write(write: PeerWriteKey) -> u64 {
     write.0 as u64 | PEER_WRITE
 }
 
 impl Resource {
     /// Continues a write whose range lock is granted: pins its extents and submits it, or waits for the activity log.
-    pub(in crate::replica) fn on_write_locked(&mut self, write: WriteKey) {
+    pub(crate) fn on_write_locked(&mut self, write: WriteKey) {
         let Some(state) = self.requests.writes.get(write) else { return };
         let (volume, range, pin) = (state.volume, state.range, state.pin);
         let waits_elsewhere = state.waiting_for_log || self.volumes[volume].requests.postponed.contains(&write);
@@ -54,7 +55,7 @@ impl Resource {
     }
 
     /// Resumes the `admitted` writes after an activity log record is durable. Their extents are now hot and pinned.
-    pub(in crate::replica) fn on_extents_hot(&mut self, volume: VolumeIndex, admitted: &[u64]) {
+    pub(crate) fn on_extents_hot(&mut self, volume: VolumeIndex, admitted: &[u64]) {
         let incarnation = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
         for token in admitted {
             let key = (token & !PEER_WRITE) as usize;
@@ -82,7 +83,7 @@ impl Resource {
 
     /// Handles writes that waited for the activity log of a disk that is gone. Application writes continue without it;
     /// peer writes fail.
-    pub(in crate::replica) fn abort_activity_log_waits(&mut self, volume: VolumeIndex) {
+    pub(crate) fn abort_activity_log_waits(&mut self, volume: VolumeIndex) {
         let waiting: Vec<WriteKey> = self
             .requests
             .writes
@@ -111,7 +112,7 @@ impl Resource {
 
 impl Write {
     /// Releases a write's extents while it waits for its range again, since other writes may need the log slots.
-    pub(in crate::replica) fn unpin(&mut self, volumes: &mut Volumes) {
+    pub(crate) fn unpin(&mut self, volumes: &mut Volumes) {
         let (volume, range) = (self.volume, self.range);
         if let Some(incarnation) = self.pin.take() {
             volumes[volume].unpin_extents(incarnation, range);
@@ -121,7 +122,7 @@ impl Write {
 
 impl Volume {
     /// Pins the range's extents and returns true if all are hot. Otherwise the write resumes later in `on_extents_hot`.
-    pub(in crate::replica) fn pin_extents(&mut self, now: Instant, token: u64, range: SectorRange) -> bool {
+    pub(crate) fn pin_extents(&mut self, now: Instant, token: u64, range: SectorRange) -> bool {
         let disk = self.disk.as_mut().expect("only a volume with a disk has a log");
         let is_hot = disk.pin_extents(token, range);
         if !is_hot {
@@ -131,14 +132,14 @@ impl Volume {
     }
 
     /// Releases one pin on each activity log extent of the range.
-    pub(in crate::replica) fn unpin_extents(&mut self, incarnation: u64, range: SectorRange) {
+    pub(crate) fn unpin_extents(&mut self, incarnation: u64, range: SectorRange) {
         if let Some(disk) = self.disk.as_mut() {
             disk.unpin_extents(incarnation, range);
         }
     }
 
     /// Lets a volume's log age its idle extents.
-    pub(in crate::replica) fn advance_log_timer(&mut self, now: Instant) {
+    pub(crate) fn advance_log_timer(&mut self, now: Instant) {
         let has_disk = self.has_disk();
         let log = self.disk.as_mut().filter(|_| has_disk).map(|disk| &mut disk.log);
         self.backing.log_tuning.advance(now, log);

@@ -2,15 +2,16 @@
 //!
 //! Reads and flushes are admitted here too. A piece is at most the peer's maximum request size.
 
+use shimai_model::ids::RequestId;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_model::units::{SECTOR_BYTES, Sector, SectorRange};
+
 use super::write::{Content, WriteRequest};
-use crate::model::ids::RequestId;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
-use crate::replica::Resource;
-use crate::replica::action::RequestError;
-use crate::replica::event::{Request, RequestKind};
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::peer::Peer;
+use crate::Resource;
+use crate::action::RequestError;
+use crate::event::{Request, RequestKind};
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::peer::Peer;
 
 /// The largest data piece unless a peer has a lower limit: the maximum of protocol 100.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -20,7 +21,7 @@ const ZERO_PIECE_BYTES: u64 = 64 << 20;
 pub(super) const ZERO_PIECE_BYTES_OLD: u64 = 4 << 20;
 
 impl Resource {
-    pub(in crate::replica) fn on_request(&mut self, request: Request) {
+    pub(crate) fn on_request(&mut self, request: Request) {
         if self.going_down {
             return self.reply(request.id, Err(RequestError::GoingDown));
         }
@@ -36,14 +37,14 @@ impl Resource {
     }
 
     /// Whether a request may not begin now.
-    pub(in crate::replica) fn must_wait(&self, request: &Request) -> bool {
+    pub(crate) fn must_wait(&self, request: &Request) -> bool {
         let range = request.kind.range();
         let volume = VolumeIndex(request.volume);
         self.is_blocked(volume) || range.is_some_and(|range| self.volumes[volume].is_beyond_durable_end(range))
     }
 
     /// Whether no request may begin now.
-    pub(in crate::replica) fn is_blocked(&self, volume: VolumeIndex) -> bool {
+    pub(crate) fn is_blocked(&self, volume: VolumeIndex) -> bool {
         self.suspended
             || self.suspended_no_data
             || self.lease.gate().is_frozen()
@@ -55,7 +56,7 @@ impl Resource {
 
     /// True if writes must wait while it is decided, or made durable, which node's data is current. This also applies
     /// to admitted writes that waited for their range or the log.
-    pub(in crate::replica) fn must_postpone_writes(&self, volume: VolumeIndex) -> bool {
+    pub(crate) fn must_postpone_writes(&self, volume: VolumeIndex) -> bool {
         use ConnectionState as C;
         if !self.rules.compare_generations() {
             return false;
@@ -73,7 +74,7 @@ impl Resource {
         target_is_pending || undecided || exchanging || self.peers.keeps_writes()
     }
 
-    pub(in crate::replica) fn settle_blocked(&mut self, volume: VolumeIndex) {
+    pub(crate) fn settle_blocked(&mut self, volume: VolumeIndex) {
         self.retransmit_writes(volume);
         self.peers.close_epochs_for_log_slots(&mut self.out, &self.volumes[volume]);
         if !self.volumes[volume].requests.postponed.is_empty() && !self.must_postpone_writes(volume) {
@@ -146,7 +147,7 @@ impl Resource {
 
 impl Peer {
     /// The most bytes of this kind of content that the peer accepts in one packet.
-    pub(in crate::replica) fn piece_limit(&self, volume: VolumeIndex, content: &Content) -> u64 {
+    pub(crate) fn piece_limit(&self, volume: VolumeIndex, content: &Content) -> u64 {
         match content {
             Content::Data(_) => u64::from(self.volumes[volume].connection.max_request_bytes()),
             Content::Zeroes { unmap } => self.zero_piece_bytes(volume, *unmap),

@@ -6,12 +6,13 @@
 //!
 //! `engine` finds the holes. This module does not change any state.
 
+use shimai_model::state::{DiskState, Role};
+use shimai_model::time::Instant;
+use shimai_model::units::{BlockIndex, Sector, SectorRange};
+
 use super::conflicts::Kind;
-use crate::model::state::{DiskState, Role};
-use crate::model::time::Instant;
-use crate::model::units::{BlockIndex, Sector, SectorRange};
-use crate::replica::Resource;
-use crate::replica::index::VolumeIndex;
+use crate::Resource;
+use crate::index::VolumeIndex;
 
 /// Identifies a period in which the local disk holds the volume's current data. It changes after a reattach, a resync
 /// or a new tenure.

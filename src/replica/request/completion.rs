@@ -5,24 +5,25 @@
 //! protocol waits until the peer has written it. It succeeds if at least one up-to-date replica has it. `acks` finds
 //! the write that an acknowledgement names.
 
+use shimai_model::mutants::Mutant;
+use shimai_model::state::DiskState;
+use shimai_model::units::BLOCK_BYTES;
+use shimai_wire::packet::ReplicationProtocol;
+
 use super::Write;
 use super::reply::Frozen;
 use super::write::{Local, Net, Stage};
-use crate::model::mutants::Mutant;
-use crate::model::state::DiskState;
-use crate::model::units::BLOCK_BYTES;
-use crate::replica::Resource;
-use crate::replica::action::RequestError;
-use crate::replica::disk::error::Attempt;
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, WriteKey};
-use crate::replica::peer::Peer;
-use crate::replica::volume::{Volume, Volumes};
-use crate::wire::packet::ReplicationProtocol;
+use crate::Resource;
+use crate::action::RequestError;
+use crate::disk::error::Attempt;
+use crate::event::DiskError;
+use crate::index::{PeerIndex, WriteKey};
+use crate::peer::Peer;
+use crate::volume::{Volume, Volumes};
 
 impl Resource {
     /// Handles the local disk's completion of a piece of a write.
-    pub(in crate::replica) fn on_local_write(&mut self, write: WriteKey, result: Result<(), DiskError>) {
+    pub(crate) fn on_local_write(&mut self, write: WriteKey, result: Result<(), DiskError>) {
         let volume = self.requests.writes[write].volume;
         let failed = result.is_err();
         self.volumes[volume].requests.writes_cached += u64::from(!failed && !self.requests.writes[write].fua);
@@ -46,7 +47,7 @@ impl Resource {
     }
 
     /// Records a write's new replication state for one peer, and completes the write if possible.
-    pub(in crate::replica) fn on_peer_result(&mut self, write: WriteKey, peer: PeerIndex, net: Net) {
+    pub(crate) fn on_peer_result(&mut self, write: WriteKey, peer: PeerIndex, net: Net) {
         let (volume, range) = (self.requests.writes[write].volume, self.requests.writes[write].range);
         let old = self.requests.writes[write].net[peer];
         if old == Net::Written && net == Net::Accepted {
@@ -73,7 +74,7 @@ impl Resource {
         self.try_complete(write);
     }
 
-    pub(in crate::replica) fn try_complete(&mut self, write: WriteKey) {
+    pub(crate) fn try_complete(&mut self, write: WriteKey) {
         let state = &self.requests.writes[write];
         if state.stage != Stage::Active || matches!(state.local, Local::Waiting | Local::Running) {
             return;
@@ -158,7 +159,7 @@ impl Volume {
     }
 
     /// True if no application write or flush is in flight on the volume.
-    pub(in crate::replica) fn has_no_requests_in_flight(&self) -> bool {
+    pub(crate) fn has_no_requests_in_flight(&self) -> bool {
         self.requests.writes_running == 0 && self.requests.flushes.is_empty()
     }
 }
@@ -174,7 +175,7 @@ impl Write {
     }
 
     /// True if the local disk is UpToDate and has completed the write, which need not be durable yet.
-    pub(in crate::replica) fn is_on_current_disk(&self, volumes: &Volumes) -> bool {
+    pub(crate) fn is_on_current_disk(&self, volumes: &Volumes) -> bool {
         self.local == Local::Done && volumes[self.volume].disk_state == DiskState::UpToDate
     }
 }

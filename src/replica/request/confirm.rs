@@ -3,21 +3,22 @@
 //! A completed piece is then *retired*, which unpins its activity log extents. If the peer is lost first, the piece is
 //! marked out of sync, or kept to be sent again (`kept_writes` or `retransmit`). `transfer_log` holds the epochs.
 
+use shimai_model::member::Incarnation;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::ConnectionState;
+use shimai_wire::framing::{Features, Stream};
+use shimai_wire::packet::{BarrierId, Packet, ReplicationProtocol};
+
 use super::Write;
 use super::state::RequestState;
 use super::write::{Local, Net};
-use crate::model::member::Incarnation;
-use crate::model::mutants::Mutant;
-use crate::model::state::ConnectionState;
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
-use crate::replica::output::Output;
-use crate::replica::peer::{Peer, Peers};
-use crate::replica::rules::Rules;
-use crate::replica::volume::Volumes;
-use crate::wire::framing::{Features, Stream};
-use crate::wire::packet::{BarrierId, Packet, ReplicationProtocol};
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::output::Output;
+use crate::peer::{Peer, Peers};
+use crate::rules::Rules;
+use crate::volume::Volumes;
 
 impl Resource {
     /// Closes the write epoch, so that writes issued after this write's reply fall into a later one. If both disks have
@@ -42,7 +43,7 @@ impl Resource {
     }
 
     /// Handles P_BARRIER_ACK, which confirms one of this node's write epochs.
-    pub(in crate::replica) fn on_barrier_ack(&mut self, peer: PeerIndex, barrier: BarrierId, writes: u32) {
+    pub(crate) fn on_barrier_ack(&mut self, peer: PeerIndex, barrier: BarrierId, writes: u32) {
         match self.peers[peer].log.confirm(barrier, writes) {
             Ok(writes) => self.on_epoch_confirmed(peer, writes),
             Err(error) => self.lose_connection(peer, ConnectionState::ProtocolError, error.to_string()),
@@ -50,7 +51,7 @@ impl Resource {
     }
 
     /// Handles the peer's confirmation of a write epoch that contained `writes`.
-    pub(in crate::replica) fn on_epoch_confirmed(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
+    pub(crate) fn on_epoch_confirmed(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
         for write in writes {
             self.requests.writes[write].remove_from_epoch(&mut self.peers[peer], peer);
             let state = &mut self.requests.writes[write];
@@ -66,7 +67,7 @@ impl Resource {
     }
 
     /// Handles the writes that a lost peer has not confirmed, and may therefore lack.
-    pub(in crate::replica) fn on_unconfirmed_writes_lost(&mut self, peer: PeerIndex, start: Option<Incarnation>) {
+    pub(crate) fn on_unconfirmed_writes_lost(&mut self, peer: PeerIndex, start: Option<Incarnation>) {
         for (_, write) in self.requests.writes.iter_mut().filter(|(_, write)| write.in_sync_with == Some(peer)) {
             write.in_sync_with = None;
         }
@@ -86,7 +87,7 @@ impl Resource {
     }
 
     /// Handles writes that the peer will never confirm: keeps them for retransmission or marks them out of sync.
-    pub(in crate::replica) fn abandon_writes(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
+    pub(crate) fn abandon_writes(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
         if !writes.is_empty() {
             let name = self.peers[peer].settings.name.clone();
             self.out.log(LogLevel::Debug, format!("{} unconfirmed writes to {name} marked out of sync", writes.len()));
@@ -115,7 +116,7 @@ impl Resource {
 
     /// Marks unacknowledged writes out of sync when the peer loses its disk. Its negative acks might arrive only after
     /// its next disk has received the bitmap.
-    pub(in crate::replica) fn mark_unacknowledged(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn mark_unacknowledged(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         for (_, write) in
             self.requests.writes.iter_mut().filter(|(_, write)| write.volume == volume && !write.is_completed())
         {
@@ -134,7 +135,7 @@ impl Resource {
 
 impl RequestState {
     /// Frees a completed write and unpins its extents, once every peer has confirmed it or been given up on.
-    pub(in crate::replica) fn retire(&mut self, rules: &Rules, volumes: &mut Volumes, peers: &Peers, write: WriteKey) {
+    pub(crate) fn retire(&mut self, rules: &Rules, volumes: &mut Volumes, peers: &Peers, write: WriteKey) {
         let Some(state) = self.writes.get(write) else { return };
 
         if !state.may_retire(peers.len()) || rules.retire_in_order() {
@@ -150,7 +151,7 @@ impl RequestState {
 impl Write {
     /// Detaches a write from its epoch, which was confirmed or abandoned, or no longer contains it. Returns the epoch's
     /// number.
-    pub(in crate::replica) fn remove_from_epoch(&mut self, remote: &mut Peer, peer: PeerIndex) -> Option<u64> {
+    pub(crate) fn remove_from_epoch(&mut self, remote: &mut Peer, peer: PeerIndex) -> Option<u64> {
         let (volume, sectors) = (self.volume, self.range.sectors);
         let epoch = self.epoch[peer].take()?;
         let in_flight = &mut remote.volumes[volume].requests.in_flight_sectors;
@@ -161,7 +162,7 @@ impl Write {
 
 impl Peer {
     /// Closes the open write epoch with a barrier, if it has writes. Later writes are ordered after them.
-    pub(in crate::replica) fn close_epoch(&mut self, out: &mut Output) {
+    pub(crate) fn close_epoch(&mut self, out: &mut Output) {
         if self.link().is_none() {
             return;
         }

@@ -34,13 +34,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::mutants::Mutant;
-use crate::model::time::Instant;
-use crate::model::units::SectorRange;
+use shimai_model::mutants::Mutant;
+use shimai_model::time::Instant;
+use shimai_model::units::SectorRange;
 
 /// Why an interval is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Kind {
+pub(crate) enum Kind {
     LocalWrite,
     PeerWrite,
     ResyncWrite,
@@ -69,7 +69,7 @@ impl Kind {
 
 /// The key of a held interval: its first sector and an increasing sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::replica) struct Held {
+pub(crate) struct Held {
     start: u64,
     number: u64,
 }
@@ -97,7 +97,7 @@ impl<T> Entry<T> {
 
 /// The held intervals of one volume. `T` identifies an interval's owner, and is returned when the owner may start.
 #[derive(Debug)]
-pub(in crate::replica) struct Conflicts<T> {
+pub(crate) struct Conflicts<T> {
     entries: BTreeMap<Held, Entry<T>>,
     next_number: u64,
     /// The longest interval since the set was last empty; bounds the search to the left.
@@ -109,17 +109,17 @@ pub(in crate::replica) struct Conflicts<T> {
 }
 
 impl<T: Copy + PartialEq> Conflicts<T> {
-    pub(in crate::replica) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { entries: BTreeMap::new(), next_number: 0, longest: 0, waiting: 0, awaited: BTreeMap::new() }
     }
 
     #[cfg(test)]
-    pub(in crate::replica) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
     /// Holds `range`. True: begin now. False: `owner` is returned by a later [`Conflicts::release`].
-    pub(in crate::replica) fn hold(&mut self, range: SectorRange, kind: Kind, owner: T) -> (Held, bool) {
+    pub(crate) fn hold(&mut self, range: SectorRange, kind: Kind, owner: T) -> (Held, bool) {
         assert!(range.sectors > 0, "an empty interval conflicts with nothing");
         let blockers = self.overlapping(range).filter(|(_, entry)| kind.waits_for(entry.kind)).count() as u32;
         let held = Held { start: range.start.0, number: self.next_number };
@@ -131,7 +131,7 @@ impl<T: Copy + PartialEq> Conflicts<T> {
     }
 
     /// Converts a [`Kind::ResyncPending`] interval into a resync write. Returns true if the write may start now.
-    pub(in crate::replica) fn convert_to_write(&mut self, held: Held, owner: T) -> bool {
+    pub(crate) fn convert_to_write(&mut self, held: Held, owner: T) -> bool {
         let since = self.next_number;
         self.next_number += 1;
         let converted = self.entries.get_mut(&held).expect("an interval turns while it is held");
@@ -151,7 +151,7 @@ impl<T: Copy + PartialEq> Conflicts<T> {
     }
 
     /// Gives an interval up; owners that waited only for it are appended to `ready`, in order of arrival.
-    pub(in crate::replica) fn release(&mut self, held: Held, ready: &mut Vec<T>) {
+    pub(crate) fn release(&mut self, held: Held, ready: &mut Vec<T>) {
         let gone = self.entries.remove(&held).expect("an interval is released once");
         self.awaited.remove(&held);
         self.waiting -= usize::from(gone.blockers > 0);
@@ -177,7 +177,7 @@ impl<T: Copy + PartialEq> Conflicts<T> {
 
     /// Requeues the listed intervals, none of which is running, behind all others in the order given. Returns their new
     /// keys. Owners that waited only for them are appended to `ready`.
-    pub(in crate::replica) fn defer(&mut self, list: &[(Held, SectorRange, Kind, T)], ready: &mut Vec<T>) -> Vec<Held> {
+    pub(crate) fn defer(&mut self, list: &[(Held, SectorRange, Kind, T)], ready: &mut Vec<T>) -> Vec<Held> {
         let mut freed = Vec::new();
         list.iter().for_each(|(held, ..)| self.release(*held, &mut freed));
         ready.extend(freed.into_iter().filter(|owner| !list.iter().any(|(.., deferred)| deferred == owner)));
@@ -185,7 +185,7 @@ impl<T: Copy + PartialEq> Conflicts<T> {
     }
 
     /// The owners of the intervals of `kind` that overlap `range`, in arrival order.
-    pub(in crate::replica) fn holders(&self, range: SectorRange, kind: Kind) -> Vec<T> {
+    pub(crate) fn holders(&self, range: SectorRange, kind: Kind) -> Vec<T> {
         let mut found: Vec<_> = self
             .overlapping(range)
             .filter(|(_, entry)| entry.kind == kind)
@@ -197,7 +197,7 @@ impl<T: Copy + PartialEq> Conflicts<T> {
 
     /// Records that a local write starts waiting, on each earlier resync or verify interval whose release may depend on
     /// the peer.
-    pub(in crate::replica) fn note_wait(&mut self, held: Held, now: Instant) {
+    pub(crate) fn note_wait(&mut self, held: Held, now: Instant) {
         let range = gone_range(held, self.entries[&held].sectors);
         let may_depend_on_peer = |entry: &Entry<T>| matches!(entry.kind, Kind::ResyncRead | Kind::ResyncPending);
         let overlapping_locks: Vec<Held> = self
@@ -211,12 +211,12 @@ impl<T: Copy + PartialEq> Conflicts<T> {
     }
 
     /// The owner of each interval recorded by `note_wait`, and the time since which a local write has waited for it.
-    pub(in crate::replica) fn awaited(&self) -> impl Iterator<Item = (T, Instant)> {
+    pub(crate) fn awaited(&self) -> impl Iterator<Item = (T, Instant)> {
         self.awaited.iter().map(|(held, since)| (self.entries[held].owner, *since))
     }
 
     /// True if a held interval has no blockers, so its I/O may be running.
-    pub(in crate::replica) fn is_running(&self, held: Held) -> bool {
+    pub(crate) fn is_running(&self, held: Held) -> bool {
         self.waiting == 0 || self.entries[&held].blockers == 0
     }
 
@@ -229,15 +229,15 @@ impl<T: Copy + PartialEq> Conflicts<T> {
 }
 
 fn gone_range(held: Held, sectors: u64) -> SectorRange {
-    SectorRange { start: crate::model::units::Sector(held.start), sectors }
+    SectorRange { start: shimai_model::units::Sector(held.start), sectors }
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use shimai_model::units::Sector;
 
     use super::*;
-    use crate::model::units::Sector;
 
     fn range(start: u64, sectors: u64) -> SectorRange {
         SectorRange { start: Sector(start), sectors }

@@ -19,17 +19,18 @@
 
 use std::time::Duration;
 
-use crate::model::state::{ConnectionState, DiskState};
-use crate::model::time::Instant;
-use crate::model::units::SectorRange;
-use crate::replica::Resource;
-use crate::replica::disk::metadata_writer::Then;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::peer::{Peer, PeerVolume};
-use crate::replica::resync::state::ResyncState;
-use crate::replica::settings::OnCongestion;
-use crate::replica::state::View;
-use crate::replica::volume::Volume;
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_model::time::Instant;
+use shimai_model::units::SectorRange;
+
+use crate::Resource;
+use crate::disk::metadata_writer::Then;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::peer::{Peer, PeerVolume};
+use crate::resync::state::ResyncState;
+use crate::settings::OnCongestion;
+use crate::state::View;
+use crate::volume::Volume;
 
 /// The first protocol version with the Ahead and Behind states.
 const VERSION_MIN: u32 = 96;
@@ -38,7 +39,7 @@ const DRAIN_DELAY: Duration = Duration::from_secs(1);
 
 /// The progress of an Ahead source towards starting the resync.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::replica) enum CatchUp {
+pub(crate) enum CatchUp {
     /// Some writes are not confirmed yet.
     #[default]
     Draining,
@@ -50,7 +51,7 @@ pub(in crate::replica) enum CatchUp {
 
 impl Resource {
     /// Applies `on-congestion` before a write is sent: goes Ahead or disconnects if too much is in flight.
-    pub(in crate::replica) fn relieve_congestion(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn relieve_congestion(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let policy = self.peers[peer].settings.congestion.policy;
         if policy == OnCongestion::Block
             || !self.peers[peer].may_pull_ahead(self.view(volume, peer))
@@ -108,7 +109,7 @@ impl Resource {
     }
 
     /// Starts the resync of an Ahead volume, `DRAIN_DELAY` after everything sent earlier is confirmed.
-    pub(in crate::replica) fn settle_ahead(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn settle_ahead(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.view(volume, peer).conn != ConnectionState::Ahead {
             return;
         }
@@ -128,7 +129,7 @@ impl Resource {
 }
 
 impl PeerVolume {
-    pub(in crate::replica) fn ahead_deadline(&self, view: View) -> Option<Instant> {
+    pub(crate) fn ahead_deadline(&self, view: View) -> Option<Instant> {
         match self.requests.catch_up {
             CatchUp::At(due) if view.conn == ConnectionState::Ahead => Some(due),
             _ => None,

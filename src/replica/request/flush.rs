@@ -4,23 +4,23 @@
 //! peer has flushed and confirmed every epoch up to that one. With A and B the barrier is only sent. If the local disk
 //! is not UpToDate or its flush fails, every protocol waits for the peer.
 
+use shimai_model::ids::RequestId;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::DiskState;
+use shimai_wire::packet::ReplicationProtocol;
+
 use super::Local;
 use super::reply::Frozen;
-use crate::model::ids::RequestId;
-use crate::model::mutants::Mutant;
-use crate::model::state::DiskState;
-use crate::replica::Resource;
-use crate::replica::action::{Area, DiskOperation, RequestError};
-use crate::replica::disk::error::Attempt;
-use crate::replica::disk::io::Pending;
-use crate::replica::event::{Request, RequestKind};
-use crate::replica::index::{FlushKey, PEER_SLOTS, PeerIndex, VolumeIndex};
-
-use crate::wire::packet::ReplicationProtocol;
+use crate::Resource;
+use crate::action::{Area, DiskOperation, RequestError};
+use crate::disk::error::Attempt;
+use crate::disk::io::Pending;
+use crate::event::{Request, RequestKind};
+use crate::index::{FlushKey, PEER_SLOTS, PeerIndex, VolumeIndex};
 
 /// A client flush in progress.
 #[derive(Debug)]
-pub(in crate::replica) struct Flush {
+pub(crate) struct Flush {
     id: RequestId,
     /// The state of the local disk's flush.
     local: Local,
@@ -43,7 +43,7 @@ impl Flush {
         self.epochs[peer] = epoch;
     }
 
-    pub(in crate::replica) fn fail(&mut self) {
+    pub(crate) fn fail(&mut self) {
         (self.fails, self.clears_write_error) = (true, false);
     }
 }
@@ -75,11 +75,11 @@ impl Resource {
         self.try_complete_flush_now(volume, flush);
     }
 
-    pub(in crate::replica) fn on_local_flush(
+    pub(crate) fn on_local_flush(
         &mut self,
         volume: VolumeIndex,
         flush: FlushKey,
-        result: Result<(), crate::replica::event::DiskError>,
+        result: Result<(), crate::event::DiskError>,
     ) {
         let state = &mut self.volumes[volume];
         if let Some(flush) = state.requests.flushes.get_mut(flush) {
@@ -94,7 +94,7 @@ impl Resource {
     }
 
     /// Tries to complete all flushes, after an epoch confirmation or a lost connection.
-    pub(in crate::replica) fn settle_flushes(&mut self) {
+    pub(crate) fn settle_flushes(&mut self) {
         for volume in self.volumes.indices() {
             let flushes: Vec<FlushKey> = self.volumes[volume].requests.flushes.iter().map(|(flush, _)| flush).collect();
             for flush in flushes {

@@ -2,13 +2,14 @@
 //!
 //! `conflicts` holds the locks. `concurrent_writes` orders the writes of two Primaries.
 
+use shimai_model::ids::RequestId;
+use shimai_model::units::SectorRange;
+
 use super::conflicts::{Held, Kind};
 use super::write::{Content, Stage, Write, WriteRequest};
-use crate::model::ids::RequestId;
-use crate::model::units::SectorRange;
-use crate::replica::Resource;
-use crate::replica::index::{VolumeIndex, WriteKey, WriteRequestKey};
-use crate::replica::volume::{Owner, Volumes};
+use crate::Resource;
+use crate::index::{VolumeIndex, WriteKey, WriteRequestKey};
+use crate::volume::{Owner, Volumes};
 
 impl Resource {
     /// Creates a piece and requests its range lock. If the piece must wait, `Resource::run_owner` continues it.
@@ -32,7 +33,7 @@ impl Resource {
 
     /// Starts the FUA write of a multi-copy repair under the lock that it took before it read the data. It ends in
     /// `on_repair_written`.
-    pub(in crate::replica) fn begin_repair_write(
+    pub(crate) fn begin_repair_write(
         &mut self,
         id: u64,
         volume: VolumeIndex,

@@ -7,13 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use shimai_model::mutants::Mutant;
+use shimai_model::units::SECTOR_BYTES;
+use shimai_wire::packet::REQUEST_BYTES_MAX;
+
 use super::state::RequestState;
 use super::{Content, Net};
-use crate::model::mutants::Mutant;
-use crate::model::units::SECTOR_BYTES;
-use crate::replica::Resource;
-use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
-use crate::wire::packet::REQUEST_BYTES_MAX;
+use crate::Resource;
+use crate::index::{PeerIndex, VolumeIndex, WriteKey};
 
 static ZERO_SECTOR: [u8; SECTOR_BYTES as usize] = [0; SECTOR_BYTES as usize];
 
@@ -32,7 +33,7 @@ impl Resource {
 
 impl RequestState {
     /// The acknowledged writes in the list that overlap another acknowledged one, in the list's order.
-    pub(in crate::replica) fn overlapping_acknowledged(&self, writes: &[WriteKey]) -> Vec<WriteKey> {
+    pub(crate) fn overlapping_acknowledged(&self, writes: &[WriteKey]) -> Vec<WriteKey> {
         let place = |key: &WriteKey| {
             let write = &self.writes[*key];
             write.is_completed().then(|| ((write.volume, write.range.start), (write.volume, write.range.end()), *key))
@@ -53,11 +54,7 @@ impl RequestState {
     /// Gives each of the `overlapping` writes, oldest first, the data of the newest one in every sector. Returns the
     /// writes of zeroes that are too long for that, and so must not be sent again. Returns `None` and changes nothing
     /// if the peer has not written them all, as in protocols A and B, where it needs them in their order.
-    pub(in crate::replica) fn update_overwritten(
-        &mut self,
-        peer: PeerIndex,
-        overlapping: &[WriteKey],
-    ) -> Option<Vec<WriteKey>> {
+    pub(crate) fn update_overwritten(&mut self, peer: PeerIndex, overlapping: &[WriteKey]) -> Option<Vec<WriteKey>> {
         if overlapping.iter().any(|key| self.writes[*key].net[peer] != Net::Written) {
             return None;
         }

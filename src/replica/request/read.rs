@@ -8,27 +8,27 @@
 //! disappears.
 
 use bytes::Bytes;
+use shimai_model::ids::RequestId;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_model::time::Instant;
+use shimai_model::units::{SECTOR_BYTES, Sector, SectorRange};
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::{BlockAck, BlockId, BlockRequest, Packet, ReadReply};
 
 use super::conflicts::Kind;
 use super::reply::Frozen;
 use super::state::RequestState;
 use super::{Local, Net, Write};
-use crate::model::ids::RequestId;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::model::time::Instant;
-use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
-use crate::replica::Resource;
-use crate::replica::action::{Area, DiskOperation, RequestError};
-use crate::replica::disk::error::Attempt;
-use crate::replica::disk::io::Pending;
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, ReadKey, ReadPieceKey, VolumeIndex, WriteKey};
-use crate::replica::peer::{Peer, Peers};
-use crate::replica::settings::ReadBalancing;
-use crate::replica::state::View;
-use crate::replica::volume::{Owner, Volume};
-use crate::wire::framing::Stream;
-use crate::wire::packet::{BlockAck, BlockId, BlockRequest, Packet, ReadReply};
+use crate::Resource;
+use crate::action::{Area, DiskOperation, RequestError};
+use crate::disk::error::Attempt;
+use crate::disk::io::Pending;
+use crate::event::DiskError;
+use crate::index::{PeerIndex, ReadKey, ReadPieceKey, VolumeIndex, WriteKey};
+use crate::peer::{Peer, Peers};
+use crate::settings::ReadBalancing;
+use crate::state::View;
+use crate::volume::{Owner, Volume};
 
 /// The largest piece that a read is split into.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -64,7 +64,7 @@ struct Piece {
 
 /// An application read in progress.
 #[derive(Debug)]
-pub(in crate::replica) struct Read {
+pub(crate) struct Read {
     id: RequestId,
     volume: VolumeIndex,
     pieces: Vec<Piece>,
@@ -74,7 +74,7 @@ pub(in crate::replica) struct Read {
 
 /// A finished read whose reply waits for unacknowledged writes that it may have seen.
 #[derive(Debug)]
-pub(in crate::replica) struct DeferredRead {
+pub(crate) struct DeferredRead {
     id: RequestId,
     volume: VolumeIndex,
     bytes: Vec<Bytes>,
@@ -88,12 +88,12 @@ const fn key(read: ReadKey, piece: usize) -> ReadPieceKey {
 }
 
 /// The inverse of [`key`].
-pub(in crate::replica) const fn split_key(key: ReadPieceKey) -> (ReadKey, usize) {
+pub(crate) const fn split_key(key: ReadPieceKey) -> (ReadKey, usize) {
     (ReadKey(key.0 >> 12), key.0 & 0xfff)
 }
 
 impl Resource {
-    pub(in crate::replica) fn begin_read(&mut self, id: RequestId, volume: VolumeIndex, range: SectorRange) {
+    pub(crate) fn begin_read(&mut self, id: RequestId, volume: VolumeIndex, range: SectorRange) {
         let most = PIECE_BYTES.min(self.remote_read_bytes(volume)) / SECTOR_BYTES;
         let count = range.sectors.div_ceil(most);
         let pieces: Vec<_> = (0..count)
@@ -123,7 +123,7 @@ impl Resource {
     }
 
     /// True if the local disk has current data for the whole range.
-    pub(in crate::replica) fn may_read_locally(&self, volume: VolumeIndex, range: SectorRange) -> bool {
+    pub(crate) fn may_read_locally(&self, volume: VolumeIndex, range: SectorRange) -> bool {
         let state = &self.volumes[volume];
         let Some(disk) = state.disk.as_ref().filter(|_| state.has_disk()) else { return false };
         if state.disk_state == DiskState::UpToDate {
@@ -171,7 +171,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn start_piece(&mut self, read: ReadKey, piece: usize) {
+    pub(crate) fn start_piece(&mut self, read: ReadKey, piece: usize) {
         let Some(state) = self.requests.reads.get(read) else { return };
         if self.role != Role::Primary {
             // A demotion does not wait for reads, and a Secondary's disk may be stale although it says UpToDate.
@@ -222,7 +222,7 @@ impl Resource {
         self.start_piece(read, piece);
     }
 
-    pub(in crate::replica) fn on_local_read(&mut self, key: ReadPieceKey, result: Result<Bytes, DiskError>) {
+    pub(crate) fn on_local_read(&mut self, key: ReadPieceKey, result: Result<Bytes, DiskError>) {
         let (read, piece) = split_key(key);
         let (volume, range) = (self.requests.reads[read].volume, self.requests.reads[read].pieces[piece].range);
         match result {
@@ -247,7 +247,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_data_reply(&mut self, volume: VolumeIndex, peer: PeerIndex, reply: ReadReply) {
+    pub(crate) fn on_data_reply(&mut self, volume: VolumeIndex, peer: PeerIndex, reply: ReadReply) {
         let Some((read, piece)) = self.requests.remote_piece(peer, reply.block_id, reply.sector) else {
             let reason = format!("unexpected reply to a read of {}", reply.sector);
             return self.lose_connection(peer, ConnectionState::ProtocolError, reason);
@@ -264,7 +264,7 @@ impl Resource {
         self.end_piece(read, piece, Ok(reply.payload));
     }
 
-    pub(in crate::replica) fn on_data_refused(&mut self, _volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
+    pub(crate) fn on_data_refused(&mut self, _volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         if let Some((read, piece)) = self.requests.remote_piece(peer, ack.block_id, ack.sector) {
             self.requests.end_remote_read(&mut self.peers, read, piece);
             self.requests.reads[read].pieces[piece].remote_failed = true;
@@ -273,7 +273,7 @@ impl Resource {
     }
 
     /// Restarts the read pieces that were outstanding at a lost peer.
-    pub(in crate::replica) fn restart_remote_reads(&mut self, peer: PeerIndex) {
+    pub(crate) fn restart_remote_reads(&mut self, peer: PeerIndex) {
         let lost: Vec<(ReadKey, usize)> = self
             .requests
             .reads
@@ -289,7 +289,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn end_piece(&mut self, read: ReadKey, piece: usize, result: Result<Bytes, RequestError>) {
+    pub(crate) fn end_piece(&mut self, read: ReadKey, piece: usize, result: Result<Bytes, RequestError>) {
         let state = &mut self.requests.reads[read];
         match result {
             Ok(bytes) => state.pieces[piece].state = PieceState::Done(bytes),
@@ -342,7 +342,7 @@ impl Resource {
     }
 
     /// Fails all reads in progress, because the tenure has ended.
-    pub(in crate::replica) fn fail_reads(&mut self) {
+    pub(crate) fn fail_reads(&mut self) {
         // A disk read may not complete until the next tenure.
         self.requests.reads.iter_mut().for_each(|(_, read)| read.failed = Some(RequestError::NotPrimary));
         for read in std::mem::take(&mut self.requests.deferred_reads) {
@@ -352,13 +352,13 @@ impl Resource {
 }
 
 impl RequestState {
-    pub(in crate::replica) fn piece_range(&self, key: ReadPieceKey) -> SectorRange {
+    pub(crate) fn piece_range(&self, key: ReadPieceKey) -> SectorRange {
         let (read, piece) = split_key(key);
         self.reads[read].pieces[piece].range
     }
 
     /// Hands the piece with this block id over to healing. `None` if it is not outstanding at the peer.
-    pub(in crate::replica) fn take_remote_piece(
+    pub(crate) fn take_remote_piece(
         &mut self,
         peers: &mut Peers,
         volume: VolumeIndex,
@@ -377,18 +377,18 @@ impl RequestState {
         Some(key(read, piece))
     }
 
-    pub(in crate::replica) fn read_volume(&self, key: ReadPieceKey) -> VolumeIndex {
+    pub(crate) fn read_volume(&self, key: ReadPieceKey) -> VolumeIndex {
         self.reads[split_key(key).0].volume
     }
 
     /// The number of application reads without a reply.
-    pub(in crate::replica) fn reads_pending(&self, volume: VolumeIndex) -> usize {
+    pub(crate) fn reads_pending(&self, volume: VolumeIndex) -> usize {
         let late = self.deferred_reads.iter().filter(|read| read.volume == volume).count();
         late + self.reads.iter().filter(|(_, read)| read.volume == volume).count()
     }
 
     /// The number of read pieces requested from the peer and still outstanding.
-    pub(in crate::replica) fn remote_pieces(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
+    pub(crate) fn remote_pieces(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
         let reads = self.reads.iter().filter(|(_, read)| read.volume == volume);
         reads.flat_map(|(_, read)| &read.pieces).filter(|piece| piece.state.is_requested_from(peer)).count() as u64
     }
@@ -445,7 +445,7 @@ impl RequestState {
     }
 
     /// Makes reads that saw, or may still see, the first attempt of a restarted write wait for the new attempt.
-    pub(in crate::replica) fn transfer_deferred_reads(&mut self, old: WriteKey, new: WriteKey) {
+    pub(crate) fn transfer_deferred_reads(&mut self, old: WriteKey, new: WriteKey) {
         self.writes[new].is_retry = true;
         let seen = self.deferred_reads.iter_mut().flat_map(|read| &mut read.seen);
         seen.filter(|seen| **seen == old).for_each(|seen| *seen = new);

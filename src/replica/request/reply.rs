@@ -4,17 +4,17 @@
 //! order. They are not completed yet, so they keep their range locks.
 
 use bytes::Bytes;
+use shimai_model::ids::RequestId;
+use shimai_model::mutants::Mutant;
 
-use crate::model::ids::RequestId;
-use crate::model::mutants::Mutant;
-use crate::replica::Resource;
-use crate::replica::action::RequestError;
-use crate::replica::index::{FlushKey, ReadPieceKey, VolumeIndex, WriteKey, WriteRequestKey};
-use crate::replica::volume::Volume;
+use crate::Resource;
+use crate::action::RequestError;
+use crate::index::{FlushKey, ReadPieceKey, VolumeIndex, WriteKey, WriteRequestKey};
+use crate::volume::Volume;
 
 /// A request whose reply is held back until the reply gate opens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Frozen {
+pub(crate) enum Frozen {
     Write(WriteKey),
     Flush(FlushKey),
     /// A piece of a read that no replica could serve.
@@ -32,7 +32,7 @@ impl Resource {
     }
 
     /// Resumes the replies and peer writes that waited for a superblock to become durable.
-    pub(in crate::replica) fn open_gates(&mut self, volume: VolumeIndex) {
+    pub(crate) fn open_gates(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].requests.awaited_superblock.is_some() && self.may_send_replies(volume) {
             self.volumes[volume].requests.awaited_superblock = None;
             self.release_frozen(volume);
@@ -41,7 +41,7 @@ impl Resource {
     }
 
     /// Sends writes awaiting retransmission, then retries every request whose reply was held back.
-    pub(in crate::replica) fn release_frozen(&mut self, volume: VolumeIndex) {
+    pub(crate) fn release_frozen(&mut self, volume: VolumeIndex) {
         self.retransmit_writes(volume);
         for frozen in std::mem::take(&mut self.volumes[volume].requests.frozen) {
             match frozen {
@@ -72,7 +72,7 @@ impl Resource {
 
     /// Replies to an application. A successful reply is held while the lease is expired, and becomes an error after the
     /// tenure.
-    pub(in crate::replica) fn reply(&mut self, id: RequestId, result: Result<Vec<Bytes>, RequestError>) {
+    pub(crate) fn reply(&mut self, id: RequestId, result: Result<Vec<Bytes>, RequestError>) {
         if matches!(result, Err(RequestError::Disk | RequestError::NoData))
             && self.rules.awaits_end_of_tenure(&self.lease)
         {
@@ -84,7 +84,7 @@ impl Resource {
 
 impl Volume {
     /// True if replies wait for a superblock write that is not durable yet.
-    pub(in crate::replica) fn replies_await_superblock(&self) -> bool {
+    pub(crate) fn replies_await_superblock(&self) -> bool {
         self.requests
             .awaited_superblock
             .zip(self.disk.as_ref())

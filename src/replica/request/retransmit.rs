@@ -11,14 +11,15 @@
 //!
 //! `completion` handles unacknowledged writes, which wait for data or fail.
 
+use shimai_model::state::DiskState;
+use shimai_wire::packet::DataFlags;
+
 use super::{Local, Net, Write};
-use crate::model::state::DiskState;
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
-use crate::replica::output::Output;
-use crate::replica::volume::{Volume, Volumes};
-use crate::wire::packet::DataFlags;
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::output::Output;
+use crate::volume::{Volume, Volumes};
 
 impl Resource {
     /// Keeps a write for retransmission if only the lost peer had it, and returns true if so. It keeps its epoch
@@ -36,7 +37,7 @@ impl Resource {
     }
 
     /// Retransmits the kept writes to an UpToDate peer, before any other read, write or resync I/O goes there.
-    pub(in crate::replica) fn retransmit_writes(&mut self, volume: VolumeIndex) {
+    pub(crate) fn retransmit_writes(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].requests.to_retransmit.is_empty() || self.must_postpone_writes(volume) {
             return;
         }
@@ -62,7 +63,7 @@ impl Resource {
     }
 
     /// Resends writes from a previous connection, keeping their epoch boundaries. Pending flushes wait for them.
-    pub(in crate::replica) fn send_in_order(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
+    pub(crate) fn send_in_order(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
         let mut last = None;
         for write in writes {
             let epoch = self.requests.writes[write].remove_from_epoch(&mut self.peers[peer], peer);
@@ -90,7 +91,7 @@ impl Resource {
     }
 
     /// Drops the writes awaiting retransmission, and records that acknowledged writes may be lost.
-    pub(in crate::replica) fn fail_retransmissions(&mut self, volume: VolumeIndex) {
+    pub(crate) fn fail_retransmissions(&mut self, volume: VolumeIndex) {
         if !self.volumes[volume].requests.to_retransmit.is_empty() {
             self.volumes[volume].note_lost_write(&mut self.out);
             self.drop_retransmissions(volume);
@@ -99,7 +100,7 @@ impl Resource {
 
     /// Drops the writes awaiting retransmission without reporting a loss, and resumes the reads and flushes that waited
     /// for them.
-    pub(in crate::replica) fn drop_retransmissions(&mut self, volume: VolumeIndex) {
+    pub(crate) fn drop_retransmissions(&mut self, volume: VolumeIndex) {
         let writes = std::mem::take(&mut self.volumes[volume].requests.to_retransmit);
         if writes.is_empty() {
             return;
@@ -117,7 +118,7 @@ impl Resource {
 
 impl Volume {
     /// Records that an acknowledged write may be on no disk. Every flush in progress fails, and so does the next one.
-    pub(in crate::replica) fn note_lost_write(&mut self, out: &mut Output) {
+    pub(crate) fn note_lost_write(&mut self, out: &mut Output) {
         self.requests.is_missing_writes = true;
         self.requests.flushes.iter_mut().for_each(|(_, flush)| flush.fail());
         let number = self.settings.number;

@@ -1,24 +1,25 @@
 //! Sends a write to the peer: builds its packet and flags, and assigns its epoch.
 
 use bytes::Bytes;
+use shimai_model::state::DiskState;
+use shimai_model::units::SectorRange;
+use shimai_wire::framing::{Features, Stream};
+use shimai_wire::packet::{BlockId, Data, DataFlags, Packet, ReplicationProtocol, Trim};
 
 use super::admit::ZERO_PIECE_BYTES_OLD;
 use super::{Content, Net};
-use crate::model::state::DiskState;
-use crate::model::units::SectorRange;
-use crate::replica::Resource;
-use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
-use crate::replica::peer::Peer;
-use crate::replica::rules::Rules;
-use crate::wire::framing::{Features, Stream};
-use crate::wire::packet::{BlockId, Data, DataFlags, Packet, ReplicationProtocol, Trim};
+use crate::Resource;
+use crate::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::peer::Peer;
+use crate::rules::Rules;
 
 /// The buffer that is sliced when zeroes must be sent as data.
 static ZEROES: [u8; 1 << 20] = [0; 1 << 20];
 
 impl Resource {
     /// Whether no connected peer would write a trimmed range to a thin volume as data.
-    pub(crate) fn peers_stay_thin(&self) -> bool {
+    #[doc(hidden)]
+    pub fn peers_stay_thin(&self) -> bool {
         self.peers.indices().all(|peer| {
             // A link has no features until its handshake has agreed on them.
             let is_negotiated = self.peers[peer].has_feature(Features::TRIM);
@@ -28,13 +29,7 @@ impl Resource {
     }
 
     /// Sends a write in the open epoch. `order` is `DataFlags::UNORDERED` or `DataFlags::NONE`.
-    pub(in crate::replica) fn send_write(
-        &mut self,
-        write: WriteKey,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        order: DataFlags,
-    ) {
+    pub(crate) fn send_write(&mut self, write: WriteKey, volume: VolumeIndex, peer: PeerIndex, order: DataFlags) {
         if self.peers[peer].log.open_writes() >= self.peers[peer].epoch_writes_max(&self.lease) {
             self.peers[peer].close_epoch(&mut self.out);
         }
@@ -86,14 +81,14 @@ impl Resource {
         flags.in_version(version)
     }
 
-    pub(in crate::replica) fn on_write_sent(&mut self, write: WriteKey, peer: PeerIndex) {
+    pub(crate) fn on_write_sent(&mut self, write: WriteKey, peer: PeerIndex) {
         if self.requests.writes[write].net[peer] == Net::Sent {
             self.on_peer_result(write, peer, Net::Accepted);
         }
     }
 
     /// Sends P_OUT_OF_SYNC for a range that was written only locally.
-    pub(in crate::replica) fn send_out_of_sync(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
+    pub(crate) fn send_out_of_sync(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         let packet = Packet::OutOfSync { sector: range.start, bytes: range.bytes() as u32 };
         self.send(peer, Stream::Data, volume, &packet);
     }

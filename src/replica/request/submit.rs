@@ -3,14 +3,15 @@
 //! A write that is not sent to the peer is marked out of sync *before* it is written anywhere, so that no block ever
 //! differs unrecorded. `send_write` builds the packet.
 
+use shimai_model::units::SectorRange;
+
 use super::write::{Content, Local, Write};
-use crate::model::units::SectorRange;
-use crate::replica::Resource;
-use crate::replica::action::{Area, DiskOperation};
-use crate::replica::disk::io::Pending;
-use crate::replica::index::{VolumeIndex, WriteKey};
-use crate::replica::peer::Peer;
-use crate::replica::volume::Volume;
+use crate::Resource;
+use crate::action::{Area, DiskOperation};
+use crate::disk::io::Pending;
+use crate::index::{VolumeIndex, WriteKey};
+use crate::peer::Peer;
+use crate::volume::Volume;
 
 impl Resource {
     /// Submits a write to the local disk and the peers, once it has its range and extents.
@@ -24,7 +25,7 @@ impl Resource {
         self.replicate_write(write, volume, range);
     }
 
-    pub(in crate::replica) fn submit_to_disk(&mut self, write: WriteKey, volume: VolumeIndex, range: SectorRange) {
+    pub(crate) fn submit_to_disk(&mut self, write: WriteKey, volume: VolumeIndex, range: SectorRange) {
         let fua = self.requests.writes[write].fua;
         let offset = range.start.byte();
         let operation = match &self.requests.writes[write].content {
@@ -41,7 +42,7 @@ impl Resource {
     }
 
     /// Marks a range out of sync in every bitmap slot, including unassigned ones. Returns the number of newly set bits.
-    pub(in crate::replica) fn mark_out_of_sync(&mut self, volume: VolumeIndex, range: SectorRange) -> u64 {
+    pub(crate) fn mark_out_of_sync(&mut self, volume: VolumeIndex, range: SectorRange) -> u64 {
         self.fail_unflushed_resync_writes(volume, range);
         self.local_disk(volume).set_bits_in_all_slots(range)
     }
@@ -49,7 +50,7 @@ impl Resource {
 
 impl Volume {
     /// Marks a replicated write in the other bitmap slots, which no peer owns yet.
-    pub(in crate::replica) fn mark_unallocated(&mut self, peer: &Peer, range: SectorRange) {
+    pub(crate) fn mark_unallocated(&mut self, peer: &Peer, range: SectorRange) {
         let node = peer.settings.node_id.index();
         let Some(disk) = self.disk.as_mut().filter(|disk| disk.bitmap.slots() > 1) else { return };
         let slot = disk.slot(node);

@@ -10,9 +10,10 @@
 
 use std::collections::VecDeque;
 
-use crate::model::time::{Instant, earlier};
-use crate::replica::index::WriteKey;
-use crate::wire::packet::BarrierId;
+use shimai_model::time::{Instant, earlier};
+use shimai_wire::packet::BarrierId;
+
+use crate::index::WriteKey;
 
 #[derive(Debug, Default)]
 struct Epoch {
@@ -31,7 +32,7 @@ struct Epoch {
 
 /// Why a BarrierAck does not match the oldest unconfirmed epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(in crate::replica) enum BarrierError {
+pub(crate) enum BarrierError {
     #[error("BAD! BarrierAck #{received} received, expected #{expected}!")]
     Number { received: u32, expected: u32 },
     #[error("BAD! BarrierAck #{number} received with n_writes={received}, expected n_writes={expected}!")]
@@ -42,7 +43,7 @@ pub(in crate::replica) enum BarrierError {
 
 /// Epochs sent and not confirmed, oldest first.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct TransferLog {
+pub(crate) struct TransferLog {
     epochs: VecDeque<Epoch>,
     /// Number of the front epoch.
     front: u64,
@@ -54,7 +55,7 @@ pub(in crate::replica) struct TransferLog {
 
 impl TransferLog {
     /// Adds a write to the open epoch; returns the epoch's number.
-    pub(in crate::replica) fn add(&mut self, write: WriteKey, now: Instant) -> u64 {
+    pub(crate) fn add(&mut self, write: WriteKey, now: Instant) -> u64 {
         if self.epochs.is_empty() {
             self.epochs.push_back(Epoch::default());
         }
@@ -85,7 +86,7 @@ impl TransferLog {
     }
 
     /// The pages that the completed writes of all epochs hold.
-    pub(in crate::replica) fn pages(&self) -> u64 {
+    pub(crate) fn pages(&self) -> u64 {
         self.pages
     }
 
@@ -95,17 +96,17 @@ impl TransferLog {
     }
 
     /// True if a barrier has been sent and is not acknowledged yet.
-    pub(in crate::replica) fn awaits_confirmation(&self) -> bool {
+    pub(crate) fn awaits_confirmation(&self) -> bool {
         self.epochs.len() > 1
     }
 
     /// When the oldest unconfirmed write was sent (to within its epoch).
-    pub(in crate::replica) fn oldest(&self) -> Option<Instant> {
+    pub(crate) fn oldest(&self) -> Option<Instant> {
         self.epochs.iter().find_map(|epoch| epoch.begun)
     }
 
     /// When the first write of the open epoch was sent.
-    pub(in crate::replica) fn open_since(&self) -> Option<Instant> {
+    pub(crate) fn open_since(&self) -> Option<Instant> {
         self.epochs.back().and_then(|epoch| epoch.begun)
     }
 
@@ -120,7 +121,7 @@ impl TransferLog {
         epoch.idle_due = (epoch.running == 0).then_some(due);
     }
 
-    pub(in crate::replica) fn due(&self) -> Option<Instant> {
+    pub(crate) fn due(&self) -> Option<Instant> {
         self.epochs.back().and_then(|epoch| earlier(epoch.due, epoch.idle_due))
     }
 
@@ -135,7 +136,7 @@ impl TransferLog {
     }
 
     /// Closes the open epoch if it has writes, and returns the barrier to send.
-    pub(in crate::replica) fn close(&mut self) -> Option<BarrierId> {
+    pub(crate) fn close(&mut self) -> Option<BarrierId> {
         if self.open_writes() == 0 {
             return None;
         }
@@ -148,7 +149,7 @@ impl TransferLog {
     ///
     /// If it is the open epoch, this closes it and returns the barrier to send. Kernel DRBD still counts the write, and
     /// would confirm no later write of the same epoch.
-    pub(in crate::replica) fn withdraw(&mut self, number: u64, write: WriteKey) -> Option<BarrierId> {
+    pub(crate) fn withdraw(&mut self, number: u64, write: WriteKey) -> Option<BarrierId> {
         let is_open = number == self.open();
         let epoch = number.checked_sub(self.front).and_then(|index| self.epochs.get_mut(index as usize))?;
         epoch.writes.retain(|other| *other != write);
@@ -176,11 +177,7 @@ impl TransferLog {
     }
 
     /// Checks a BarrierAck against the oldest epoch, removes that epoch, and returns its writes.
-    pub(in crate::replica) fn confirm(
-        &mut self,
-        barrier: BarrierId,
-        writes: u32,
-    ) -> Result<Vec<WriteKey>, BarrierError> {
+    pub(crate) fn confirm(&mut self, barrier: BarrierId, writes: u32) -> Result<Vec<WriteKey>, BarrierError> {
         let received = u32::from_ne_bytes(barrier.0);
         if self.epochs.len() < 2 {
             return Err(BarrierError::Nothing { received });
@@ -204,7 +201,7 @@ impl TransferLog {
     }
 
     /// Drops all epochs after the connection is lost, and returns their writes, oldest first.
-    pub(in crate::replica) fn abandon(&mut self) -> Vec<WriteKey> {
+    pub(crate) fn abandon(&mut self) -> Vec<WriteKey> {
         // Epoch numbers keep increasing, so that a flush waiting for an abandoned epoch sees it as ended.
         self.front += (self.epochs.len() as u64).max(1);
         self.pages = 0;
@@ -212,7 +209,7 @@ impl TransferLog {
     }
 
     /// Epochs not confirmed; for status.
-    pub(in crate::replica) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.epochs.iter().filter(|epoch| !epoch.writes.is_empty()).count()
     }
 }

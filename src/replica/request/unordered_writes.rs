@@ -21,14 +21,15 @@
 
 use std::time::Duration;
 
-use crate::model::mutants::Mutant;
-use crate::model::state::{DiskState, Role};
-use crate::replica::output::Output;
-use crate::replica::peer::{Peer, Peers};
-use crate::replica::rules::Rules;
-use crate::replica::volume::Volume;
-use crate::wire::framing::Features;
-use crate::wire::packet::ReplicationProtocol;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{DiskState, Role};
+use shimai_wire::framing::Features;
+use shimai_wire::packet::ReplicationProtocol;
+
+use crate::output::Output;
+use crate::peer::{Peer, Peers};
+use crate::rules::Rules;
+use crate::volume::Volume;
 
 /// The longest time for which a busy resource keeps an epoch open. It bounds the age of the data in the peer's disk
 /// cache, and costs one flush per second.
@@ -66,7 +67,7 @@ impl Peer {
 
     /// True if the volume's next new write is sent as unordered. A write that only the peer gets is not: it is
     /// retransmitted until it is confirmed, so the peer must confirm it before it acknowledges a later one.
-    pub(in crate::replica) fn may_send_unordered(&self, rules: &Rules, volume: &Volume) -> bool {
+    pub(crate) fn may_send_unordered(&self, rules: &Rules, volume: &Volume) -> bool {
         self.allows_unordered_writes()
             && (volume.disk_state == DiskState::UpToDate || rules.hold_replies_for_copies())
             && self.log.pages() < FULL_EPOCHS_MAX * self.epoch_pages_max()

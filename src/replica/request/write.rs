@@ -1,33 +1,33 @@
 //! The state of an application write and its pieces, on the local disk and on each peer.
 
 use bytes::Bytes;
+use shimai_model::ids::RequestId;
+use shimai_model::units::SectorRange;
 
 use super::conflicts::Held;
-use crate::model::ids::RequestId;
-use crate::model::units::SectorRange;
-use crate::replica::action::RequestError;
-use crate::replica::index::{PEER_SLOTS, PeerIndex, PeerWriteKey, VolumeIndex, WriteRequestKey};
+use crate::action::RequestError;
+use crate::index::{PEER_SLOTS, PeerIndex, PeerWriteKey, VolumeIndex, WriteRequestKey};
 
 /// An application write request in progress, which counts its outstanding pieces.
 #[derive(Debug)]
-pub(in crate::replica) struct WriteRequest {
-    pub(in crate::replica) id: RequestId,
+pub(crate) struct WriteRequest {
+    pub(crate) id: RequestId,
     pub(super) pieces: usize,
-    pub(in crate::replica) error: Option<RequestError>,
+    pub(crate) error: Option<RequestError>,
     /// True if a multi-copy repair has issued the write. `id` is then the repair's, and no client gets a reply.
     pub(super) is_repair: bool,
 }
 
 /// The payload of a write: data or zeroes.
 #[derive(Clone, Debug)]
-pub(in crate::replica) enum Content {
+pub(crate) enum Content {
     Data(Bytes),
     Zeroes { unmap: bool },
 }
 
 impl Content {
     /// The bytes of memory that the payload occupies.
-    pub(in crate::replica) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         match self {
             Self::Data(payload) => payload.len() as u64,
             Self::Zeroes { .. } => 0,
@@ -37,7 +37,7 @@ impl Content {
 
 /// The state of a write on the local disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Local {
+pub(crate) enum Local {
     /// The local write has not begun.
     Waiting,
     /// There is no disk.
@@ -49,7 +49,7 @@ pub(in crate::replica) enum Local {
 
 /// The state of a write on one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Net {
+pub(crate) enum Net {
     /// Not sent: its bits are set.
     NotSent,
     Sent,
@@ -67,7 +67,7 @@ pub(in crate::replica) enum Net {
 
 /// How far a piece of a write is from its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Stage {
+pub(crate) enum Stage {
     /// The write waits for its range, the activity log, the local disk or a peer.
     Active,
     /// The write's I/O is done, and it waits in `VolumeRequests::frozen` until replies may be sent.
@@ -78,35 +78,35 @@ pub(in crate::replica) enum Stage {
 
 /// One piece of a write.
 #[derive(Debug)]
-pub(in crate::replica) struct Write {
-    pub(in crate::replica) parent: WriteRequestKey,
-    pub(in crate::replica) volume: VolumeIndex,
-    pub(in crate::replica) range: SectorRange,
-    pub(in crate::replica) content: Content,
-    pub(in crate::replica) fua: bool,
-    pub(in crate::replica) held: Option<Held>,
-    pub(in crate::replica) local: Local,
-    pub(in crate::replica) net: [Net; PEER_SLOTS],
+pub(crate) struct Write {
+    pub(crate) parent: WriteRequestKey,
+    pub(crate) volume: VolumeIndex,
+    pub(crate) range: SectorRange,
+    pub(crate) content: Content,
+    pub(crate) fua: bool,
+    pub(crate) held: Option<Held>,
+    pub(crate) local: Local,
+    pub(crate) net: [Net; PEER_SLOTS],
     /// Per peer: the epoch in which the write was sent, until that is confirmed.
-    pub(in crate::replica) epoch: [Option<u64>; PEER_SLOTS],
+    pub(crate) epoch: [Option<u64>; PEER_SLOTS],
     /// The incarnation of the disk in whose activity log the write is pinned.
-    pub(in crate::replica) pin: Option<u64>,
+    pub(crate) pin: Option<u64>,
     /// True while the write waits for its activity log extents.
     pub(super) waiting_for_log: bool,
-    pub(in crate::replica) stage: Stage,
+    pub(crate) stage: Stage,
     /// True if no up-to-date replica could take the write, or the one that had it was lost. It is restarted unless the
     /// local disk has it.
-    pub(in crate::replica) lacked_replica: bool,
+    pub(crate) lacked_replica: bool,
     /// True if this is a retry, so an earlier attempt may be on a disk.
     pub(super) is_retry: bool,
     /// The resync target that already has this write. Its bits are cleared once the local write is done.
     pub(super) in_sync_with: Option<PeerIndex>,
     /// The conflicting peer writes that this write displaces (see `concurrent_writes`).
-    pub(in crate::replica) conflicting_peer_writes: Vec<PeerWriteKey>,
+    pub(crate) conflicting_peer_writes: Vec<PeerWriteKey>,
 }
 
 impl Write {
-    pub(in crate::replica) fn new(
+    pub(crate) fn new(
         parent: WriteRequestKey,
         volume: VolumeIndex,
         range: SectorRange,
@@ -133,12 +133,12 @@ impl Write {
         }
     }
 
-    pub(in crate::replica) fn is_completed(&self) -> bool {
+    pub(crate) fn is_completed(&self) -> bool {
         self.stage == Stage::Completed
     }
 
     /// True if the write is completed, and neither the local disk nor any of so many peers still works on it.
-    pub(in crate::replica) fn may_retire(&self, peers: usize) -> bool {
+    pub(crate) fn may_retire(&self, peers: usize) -> bool {
         self.is_completed() && self.local != Local::Running && self.epoch.iter().take(peers).all(Option::is_none)
     }
 

@@ -8,22 +8,23 @@
 //! process ends earlier, the nodes choose the source again. If they choose by the number of changes, the target must
 //! not count blocks that it never wrote.
 
+use shimai_bitmap::Bitmap;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::ConnectionState;
+use shimai_model::time::Instant;
+use shimai_model::units::{BlockIndex, SectorRange};
+use shimai_wire::bitmap_rle::BitSource;
+use shimai_wire::bitmap_transfer::{BitSink, BitmapReceiver, BitmapSender, WordSource};
+use shimai_wire::packet::Packet;
+
 use super::Syncer;
 use super::context::{Context, Outcome};
 use super::state::PeerVolumeResync;
-use crate::bitmap::Bitmap;
-use crate::model::mutants::Mutant;
-use crate::model::state::ConnectionState;
-use crate::model::time::Instant;
-use crate::model::units::{BlockIndex, SectorRange};
-use crate::replica::connection::reason::DisconnectReason;
-use crate::replica::disk::metadata_writer::Then;
-use crate::wire::bitmap_rle::BitSource;
-use crate::wire::bitmap_transfer::{BitSink, BitmapReceiver, BitmapSender, WordSource};
-use crate::wire::packet::Packet;
+use crate::connection::reason::DisconnectReason;
+use crate::disk::metadata_writer::Then;
 
 /// The most bytes queued on the socket before sending of bitmap packets pauses.
-pub(in crate::replica) const QUEUED_BYTES_MAX: u64 = 1 << 20;
+pub(crate) const QUEUED_BYTES_MAX: u64 = 1 << 20;
 
 /// A bitmap exchange in progress.
 #[derive(Debug)]
@@ -36,9 +37,9 @@ pub(super) struct Exchange {
 }
 
 /// A bitmap slot as the source of an outgoing bitmap.
-pub(in crate::replica) struct Slot<'a> {
-    pub(in crate::replica) bitmap: &'a Bitmap,
-    pub(in crate::replica) slot: usize,
+pub(crate) struct Slot<'a> {
+    pub(crate) bitmap: &'a Bitmap,
+    pub(crate) slot: usize,
 }
 
 impl BitSource for Slot<'_> {
@@ -62,9 +63,9 @@ impl WordSource for Slot<'_> {
 }
 
 /// A bitmap slot into which received bits are merged.
-pub(in crate::replica) struct Merge<'a> {
-    pub(in crate::replica) bitmap: &'a mut Bitmap,
-    pub(in crate::replica) slot: usize,
+pub(crate) struct Merge<'a> {
+    pub(crate) bitmap: &'a mut Bitmap,
+    pub(crate) slot: usize,
 }
 
 impl BitSink for Merge<'_> {
@@ -82,30 +83,30 @@ impl BitSink for Merge<'_> {
 }
 
 impl PeerVolumeResync {
-    pub(in crate::replica) fn is_exchanging_bitmaps(&self) -> bool {
+    pub(crate) fn is_exchanging_bitmaps(&self) -> bool {
         self.exchange.is_some()
     }
 
-    pub(in crate::replica) fn is_sending_bitmap(&self) -> bool {
+    pub(crate) fn is_sending_bitmap(&self) -> bool {
         self.exchange.as_ref().is_some_and(|exchange| exchange.sender.is_some())
     }
 
     /// The bits received from the source of the next resync, in slot 0, while they are kept separate.
-    pub(in crate::replica) fn source_bitmap(&self) -> Option<&Bitmap> {
+    pub(crate) fn source_bitmap(&self) -> Option<&Bitmap> {
         self.source_bitmap.as_deref()
     }
 
     /// When the start of a resync last made progress.
-    pub(in crate::replica) fn exchange_progress(&self) -> Instant {
+    pub(crate) fn exchange_progress(&self) -> Instant {
         self.exchange_progress
     }
 
-    pub(in crate::replica) fn note_exchange_progress(&mut self, now: Instant) {
+    pub(crate) fn note_exchange_progress(&mut self, now: Instant) {
         self.exchange_progress = now;
     }
 
     /// Allows the target's bitmap reply, because its undo snapshot is complete or not needed.
-    pub(in crate::replica) fn allow_bitmap_reply(&mut self) {
+    pub(crate) fn allow_bitmap_reply(&mut self) {
         if let Some(exchange) = &mut self.exchange {
             exchange.may_reply = true;
         }
@@ -114,7 +115,7 @@ impl PeerVolumeResync {
 
 impl Syncer<'_> {
     /// Starts the bitmap exchange on entering `WfBitMapS` or `WfBitMapT` from the state `old`.
-    pub(in crate::replica) fn begin_exchange(&mut self, context: &mut Context<'_>, old: ConnectionState) -> Outcome {
+    pub(crate) fn begin_exchange(&mut self, context: &mut Context<'_>, old: ConnectionState) -> Outcome {
         use ConnectionState as C;
         let conn = context.facts.view.conn;
         if conn >= C::Connected && !matches!(conn, C::WfBitMapT | C::WfSyncUuid) {
@@ -142,7 +143,7 @@ impl Syncer<'_> {
     }
 
     /// Sends the target's bitmap, if that has been allowed and has not begun.
-    pub(in crate::replica) fn send_bitmap_reply(&mut self, context: &mut Context<'_>) -> Outcome {
+    pub(crate) fn send_bitmap_reply(&mut self, context: &mut Context<'_>) -> Outcome {
         let may_reply = self.state.exchange.as_mut().is_some_and(|exchange| std::mem::take(&mut exchange.may_reply));
         if may_reply { self.send_bitmap(context) } else { Outcome::Continue }
     }
@@ -157,7 +158,7 @@ impl Syncer<'_> {
     }
 
     /// Sends bitmap packets until the bitmap ends or the socket's queue is full.
-    pub(in crate::replica) fn send_bitmap_packets(&mut self, context: &mut Context<'_>) -> Outcome {
+    pub(crate) fn send_bitmap_packets(&mut self, context: &mut Context<'_>) -> Outcome {
         let most = if context.facts.peer_is_shimai { QUEUED_BYTES_MAX } else { u64::MAX };
         while context.sender.backlog() < most
             && let Some(exchange) = &mut self.state.exchange
@@ -184,7 +185,7 @@ impl Syncer<'_> {
     }
 
     /// Merges one packet of the peer's bitmap.
-    pub(in crate::replica) fn on_bitmap(&mut self, context: &mut Context<'_>, packet: &Packet) -> Outcome {
+    pub(crate) fn on_bitmap(&mut self, context: &mut Context<'_>, packet: &Packet) -> Outcome {
         self.state.exchange_progress = context.out.now;
         let Some(exchange) = &mut self.state.exchange else {
             // A peer whose attach has no reply yet decided from an older state packet, and would not send the bitmap
@@ -228,7 +229,7 @@ impl Syncer<'_> {
     }
 
     /// Handles P_OUT_OF_SYNC: the peer wrote a range that it will not replicate. The error is a protocol violation.
-    pub(in crate::replica) fn on_out_of_sync(
+    pub(crate) fn on_out_of_sync(
         &mut self,
         context: &mut Context<'_>,
         range: SectorRange,

@@ -8,11 +8,11 @@
 
 use bytes::Bytes;
 use sha2::{Digest as _, Sha512};
+use shimai_model::mutants::Mutant;
+use shimai_model::units::BLOCK_BYTES;
+use shimai_model::zeroes::is_zero;
 
 use super::context::Context;
-use crate::model::mutants::Mutant;
-use crate::model::units::BLOCK_BYTES;
-use crate::model::zeroes::is_zero;
 
 /// After this many differences in a row, only one range in this many is compared.
 const SAMPLE: u32 = 16;

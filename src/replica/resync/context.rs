@@ -1,78 +1,79 @@
 //! What a resync borrows from the resource for one call, and what it asks the resource to do afterwards.
 
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::NodeId;
+use shimai_model::units::SectorRange;
+use shimai_wire::extension::Extension;
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::{BlockAck, BlockId, Packet};
+use shimai_wire::resync_message::ResyncMessage;
+
 use super::SourceReadKey;
-use crate::model::generation_id::GenerationId;
-use crate::model::ids::NodeId;
-use crate::model::units::SectorRange;
-use crate::replica::connection::digests::Digests;
-use crate::replica::connection::sender::Sender;
-use crate::replica::disk::error::Attempt;
-use crate::replica::disk::io::LocalDisk;
-use crate::replica::event::DiskError;
-use crate::replica::index::PeerIndex;
-use crate::replica::output::Output;
-use crate::replica::peer::PeerCounters;
-use crate::replica::range_locks::RangeLocks;
-use crate::replica::receiver::state::{PeerReceiver, ReceiverState};
-use crate::replica::settings::{PeerSettings, VolumeSettings};
-use crate::replica::state::View;
-use crate::replica::state::tracking::PeerVolumeHandshake;
-use crate::replica::undo::snapshot::Snapshots;
-use crate::wire::extension::Extension;
-use crate::wire::framing::Stream;
-use crate::wire::packet::{BlockAck, BlockId, Packet};
-use crate::wire::resync_message::ResyncMessage;
+use crate::connection::digests::Digests;
+use crate::connection::sender::Sender;
+use crate::disk::error::Attempt;
+use crate::disk::io::LocalDisk;
+use crate::event::DiskError;
+use crate::index::PeerIndex;
+use crate::output::Output;
+use crate::peer::PeerCounters;
+use crate::range_locks::RangeLocks;
+use crate::receiver::state::{PeerReceiver, ReceiverState};
+use crate::settings::{PeerSettings, VolumeSettings};
+use crate::state::View;
+use crate::state::tracking::PeerVolumeHandshake;
+use crate::undo::snapshot::Snapshots;
 
 /// The services and facts for one volume with one peer.
 #[derive(Debug)]
-pub(in crate::replica) struct Context<'a> {
-    pub(in crate::replica) out: &'a mut Output,
-    pub(in crate::replica) disk: LocalDisk<'a>,
-    pub(in crate::replica) locks: RangeLocks<'a>,
-    pub(in crate::replica) sender: Sender<'a>,
+pub(crate) struct Context<'a> {
+    pub(crate) out: &'a mut Output,
+    pub(crate) disk: LocalDisk<'a>,
+    pub(crate) locks: RangeLocks<'a>,
+    pub(crate) sender: Sender<'a>,
     /// Saves the blocks that the target overwrites.
-    pub(in crate::replica) snapshots: &'a mut Snapshots,
+    pub(crate) snapshots: &'a mut Snapshots,
     /// Limits the bytes that are being read for the peer, which include the source's reads.
-    pub(in crate::replica) receiver: &'a mut PeerReceiver,
+    pub(crate) receiver: &'a mut PeerReceiver,
     /// The peer writes in progress, whose ranges the target must not compare by checksum.
-    pub(in crate::replica) peer_writes: &'a ReceiverState,
+    pub(crate) peer_writes: &'a ReceiverState,
     /// Records what the target's packets prove about its generation.
-    pub(in crate::replica) handshake: &'a mut PeerVolumeHandshake,
-    pub(in crate::replica) counters: &'a mut PeerCounters,
-    pub(in crate::replica) peer: PeerIndex,
-    pub(in crate::replica) peer_settings: &'a PeerSettings,
-    pub(in crate::replica) digests: &'a Digests,
-    pub(in crate::replica) facts: Facts,
+    pub(crate) handshake: &'a mut PeerVolumeHandshake,
+    pub(crate) counters: &'a mut PeerCounters,
+    pub(crate) peer: PeerIndex,
+    pub(crate) peer_settings: &'a PeerSettings,
+    pub(crate) digests: &'a Digests,
+    pub(crate) facts: Facts,
 }
 
 /// A copy of the state that a resync depends on.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct Facts {
-    pub(in crate::replica) view: View,
+pub(crate) struct Facts {
+    pub(crate) view: View,
     /// The negotiated protocol version.
-    pub(in crate::replica) version: u32,
+    pub(crate) version: u32,
     /// True if the peer runs shimai, and false for kernel DRBD.
-    pub(in crate::replica) peer_is_shimai: bool,
-    pub(in crate::replica) has_thin_resync: bool,
-    pub(in crate::replica) has_lz4: bool,
-    pub(in crate::replica) has_paced_resync: bool,
-    pub(in crate::replica) max_request_bytes: u32,
+    pub(crate) peer_is_shimai: bool,
+    pub(crate) has_thin_resync: bool,
+    pub(crate) has_lz4: bool,
+    pub(crate) has_paced_resync: bool,
+    pub(crate) max_request_bytes: u32,
     /// The number of pings that the peer has acknowledged. `None` without a link.
-    pub(in crate::replica) acked_pings: Option<u64>,
+    pub(crate) acked_pings: Option<u64>,
     /// True if either node crashed as Primary or, under multi-copy rules, this copy has crashed.
-    pub(in crate::replica) has_crashed_primary: bool,
+    pub(crate) has_crashed_primary: bool,
     /// True if this node has asked the peer to agree to a detach of the volume.
-    pub(in crate::replica) is_detaching: bool,
+    pub(crate) is_detaching: bool,
     /// The node whose bitmap slot the resync uses: the peer, or the source copy of a diskless Primary.
-    pub(in crate::replica) slot_node: NodeId,
+    pub(crate) slot_node: NodeId,
     /// False if `csums-alg` has no effect.
-    pub(in crate::replica) may_compare_checksums: bool,
+    pub(crate) may_compare_checksums: bool,
     /// True if a source releases a range when its data is sent, and not when that is acknowledged.
-    pub(in crate::replica) unlocks_when_sent: bool,
+    pub(crate) unlocks_when_sent: bool,
     /// True if the target is a required copy. Replies wait for it, so the resync does not yield to applications.
-    pub(in crate::replica) is_catch_up: bool,
+    pub(crate) is_catch_up: bool,
     /// True if this node is a diskless Primary, which reads resync data from its source copy.
-    pub(in crate::replica) reads_remotely: bool,
+    pub(crate) reads_remotely: bool,
 }
 
 impl Context<'_> {
@@ -121,7 +122,7 @@ impl Context<'_> {
 /// What the resource must do after a call.
 #[derive(Debug)]
 #[must_use]
-pub(in crate::replica) enum Outcome {
+pub(crate) enum Outcome {
     /// The caller has nothing more to do.
     Continue,
     /// Hold back the source's writes: it may send some before Inconsistent is durable here.

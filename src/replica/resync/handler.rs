@@ -1,11 +1,12 @@
 //! The `before-resync-source` and `before-resync-target` handlers, which run once before each resync and may veto it.
 
+use shimai_model::ids::HandlerId;
+
 use super::state::PeerVolumeResync;
-use crate::model::ids::HandlerId;
-use crate::replica::action::LogLevel;
-use crate::replica::admin::handler::{Handler, describe_exit};
-use crate::replica::connection::reason::DisconnectReason;
-use crate::replica::output::Output;
+use crate::action::LogLevel;
+use crate::admin::handler::{Handler, describe_exit};
+use crate::connection::reason::DisconnectReason;
+use crate::output::Output;
 
 /// The state of the before-resync handler for the next resync.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,17 +20,17 @@ pub(super) enum HandlerState {
 
 impl PeerVolumeResync {
     /// True if the handler has not been started for the next resync.
-    pub(in crate::replica) fn needs_handler(&self) -> bool {
+    pub(crate) fn needs_handler(&self) -> bool {
         self.before_handler == HandlerState::NotRun
     }
 
     /// Records the start of the handler. One that is not configured has no `run`, and passes.
-    pub(in crate::replica) fn on_handler_started(&mut self, handler: Handler, run: Option<HandlerId>) {
+    pub(crate) fn on_handler_started(&mut self, handler: Handler, run: Option<HandlerId>) {
         self.before_handler = run.map_or(HandlerState::Passed, |id| HandlerState::Running(id, handler));
     }
 
     /// The handler run that the next resync waits for.
-    pub(in crate::replica) fn running_handler(&self) -> Option<(HandlerId, Handler)> {
+    pub(crate) fn running_handler(&self) -> Option<(HandlerId, Handler)> {
         match self.before_handler {
             HandlerState::Running(id, handler) => Some((id, handler)),
             HandlerState::NotRun | HandlerState::Passed => None,
@@ -37,7 +38,7 @@ impl PeerVolumeResync {
     }
 
     /// Records the handler's exit code. The error is the reason for dropping the connection.
-    pub(in crate::replica) fn on_handler_exit(
+    pub(crate) fn on_handler_exit(
         &mut self,
         out: &mut Output,
         handler: Handler,
@@ -55,12 +56,12 @@ impl PeerVolumeResync {
     }
 
     /// True if the handler allows the next resync.
-    pub(in crate::replica) fn has_handler_passed(&self) -> bool {
+    pub(crate) fn has_handler_passed(&self) -> bool {
         self.before_handler == HandlerState::Passed
     }
 
     /// Like `has_handler_passed`, but consumes the permission, so that the next resync runs the handler again.
-    pub(in crate::replica) fn take_handler_permission(&mut self) -> bool {
+    pub(crate) fn take_handler_permission(&mut self) -> bool {
         let has_passed = self.has_handler_passed();
         if has_passed {
             self.before_handler = HandlerState::NotRun;

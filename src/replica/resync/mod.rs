@@ -38,16 +38,12 @@ mod target_write;
 
 use std::time::Duration;
 
-use super::action::LogLevel;
-use super::disk::attached::Disk;
-use super::index::key;
-use super::output::Output;
-use crate::control::status::SyncStatus;
-use crate::model::ids::{NodeId, VolumeNumber};
-use crate::model::time::Instant;
-use crate::model::units::{BLOCK_SECTORS, BlockIndex, SectorRange};
 use context::Context;
 use progress::{BLOCK_KIB, Marks, STALLED_AFTER, rate_kib};
+use shimai_control::status::SyncStatus;
+use shimai_model::ids::{NodeId, VolumeNumber};
+use shimai_model::time::Instant;
+use shimai_model::units::{BLOCK_SECTORS, BlockIndex, SectorRange};
 use source::FinalState;
 pub(super) use source::is_source;
 pub(super) use source_read::Wanted;
@@ -55,6 +51,11 @@ use state::{PeerVolumeResync, ResyncState};
 use target::Target;
 pub(super) use target::expects_uuid;
 pub(super) use target_request::{EmptyReply, block_request};
+
+use super::action::LogLevel;
+use super::disk::attached::Disk;
+use super::index::key;
+use super::output::Output;
 
 key! {
     /// A resync request that the source serves.

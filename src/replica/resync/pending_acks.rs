@@ -8,12 +8,13 @@
 //! that gets its reply. The kernel serves no request once Ahead, and on the data stream the reply precedes the Ahead
 //! state. The ping alone is not enough, since the two streams have no common order.
 
+use shimai_model::state::ConnectionState;
+use shimai_model::time::Instant;
+use shimai_model::units::SectorRange;
+use shimai_wire::packet::ReplicationProtocol;
+
 use super::Syncer;
 use super::context::Context;
-use crate::model::state::ConnectionState;
-use crate::model::time::Instant;
-use crate::model::units::SectorRange;
-use crate::wire::packet::ReplicationProtocol;
 
 /// The acknowledged resync ranges of one volume whose acks the source may not have processed.
 #[derive(Debug, Default)]

@@ -5,19 +5,20 @@
 
 use std::time::Duration;
 
-use crate::model::time::Instant;
-use crate::replica::peer::PeerCounters;
-use crate::replica::settings::ResyncSettings;
+use shimai_model::time::Instant;
+
+use crate::peer::PeerCounters;
+use crate::settings::ResyncSettings;
 
 /// The interval between two runs of the controller.
-pub(in crate::replica) const TICK: Duration = Duration::from_millis(100);
+pub(crate) const TICK: Duration = Duration::from_millis(100);
 
 /// The application I/O per tick, in sectors, above which the resync is throttled to its minimum rate.
 const BUSY_SECTORS: u64 = 64;
 
 /// True if background I/O must be throttled: applications keep the disk busy, and it runs above `c-min-rate`. Call it
 /// once per tick. The rate is computed from the blocks `left` now and at `mark`.
-pub(in crate::replica) fn must_throttle(
+pub(crate) fn must_throttle(
     settings: &ResyncSettings,
     counters: &mut PeerCounters,
     now: Instant,
@@ -44,7 +45,7 @@ fn ceiling(settings: &ResyncSettings) -> i64 {
 
 /// The state of the resync rate controller.
 #[derive(Debug)]
-pub(in crate::replica) struct Controller {
+pub(crate) struct Controller {
     settings: ResyncSettings,
     /// A ring with one correction in sectors per future tick.
     plan: Vec<i64>,
@@ -59,13 +60,13 @@ pub(in crate::replica) struct Controller {
 }
 
 impl Controller {
-    pub(in crate::replica) fn new(settings: ResyncSettings) -> Self {
+    pub(crate) fn new(settings: ResyncSettings) -> Self {
         let steps = settings.plan_ahead.max(1) as usize;
         Self { settings, plan: vec![0; steps], head: 0, plan_total: 0, in_flight: 0, arrived: 0, budget: 0 }
     }
 
     /// Switches to new settings, and discards the plan made under the old ones.
-    pub(in crate::replica) fn adopt(&mut self, settings: ResyncSettings) {
+    pub(crate) fn adopt(&mut self, settings: ResyncSettings) {
         let Self { in_flight, arrived, budget, .. } = *self;
         *self = Self { in_flight, arrived, budget, ..Self::new(settings) };
     }
@@ -75,32 +76,32 @@ impl Controller {
     }
 
     /// Records that sectors were requested.
-    pub(in crate::replica) fn requested(&mut self, sectors: u64) {
+    pub(crate) fn requested(&mut self, sectors: u64) {
         self.in_flight += sectors as i64;
     }
 
     /// Records that requested sectors arrived or were refused.
-    pub(in crate::replica) fn arrived(&mut self, sectors: u64) {
+    pub(crate) fn arrived(&mut self, sectors: u64) {
         self.arrived += sectors as i64;
     }
 
     /// The most that may be requested in one tick, in sectors.
-    pub(in crate::replica) fn ceiling_sectors(&self) -> u64 {
+    pub(crate) fn ceiling_sectors(&self) -> u64 {
         ceiling(&self.settings).max(8) as u64
     }
 
     /// The sectors to keep in flight by requesting more as soon as data arrives. 0 means that only ticks send requests.
-    pub(in crate::replica) fn fill_sectors(&self) -> u64 {
+    pub(crate) fn fill_sectors(&self) -> u64 {
         if self.settings.plan_ahead == 0 { 0 } else { u64::from(self.settings.fill_target) }
     }
 
     /// The last tick's budget as a rate in KiB/s.
-    pub(in crate::replica) fn want_kib_per_s(&self) -> u64 {
+    pub(crate) fn want_kib_per_s(&self) -> u64 {
         self.budget * 10 / 2
     }
 
     /// How many sectors to request now. Called once a tick.
-    pub(in crate::replica) fn budget_sectors(&mut self) -> u64 {
+    pub(crate) fn budget_sectors(&mut self) -> u64 {
         self.budget = self.next_budget();
         self.budget
     }

@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
+use shimai_model::time::Instant;
+use shimai_wire::resync_message::{ResyncMessage, SourceLoad};
+
 use super::Syncer;
 use super::context::{Context, Outcome};
 use super::state::{PeerVolumeResync, ResyncState};
-use crate::model::time::Instant;
-use crate::wire::resync_message::{ResyncMessage, SourceLoad};
 
 /// How long a claim holds unless it is renewed. A resync that is paused or cut off thus makes no other yield.
 const CLAIM_DURATION: Duration = Duration::from_secs(2);
@@ -19,29 +20,30 @@ const BACKLOG_MAX: u64 = 4 << 30;
 
 /// A resync's claim to run at full speed on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ResyncClaim {
+#[doc(hidden)]
+pub struct ResyncClaim {
     /// The volume's UpToDate copies, and the binary logarithm of the blocks left. The lowest goes first.
-    pub(crate) urgency: (u8, u8),
-    pub(crate) until: Instant,
+    pub urgency: (u8, u8),
+    pub until: Instant,
 }
 
 /// One paced resync's part in its node.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::replica) struct Share {
-    pub(in crate::replica) claim: Option<ResyncClaim>,
+pub(crate) struct Share {
+    pub(crate) claim: Option<ResyncClaim>,
     /// The number of this node's resyncs that yield, if this is one of them, and otherwise 0.
-    pub(in crate::replica) yielding: u32,
+    pub(crate) yielding: u32,
 }
 
 impl PeerVolumeResync {
     /// The share of the running resync, if its target paces it.
     #[inline]
-    pub(in crate::replica) fn share_mut(&mut self) -> Option<&mut Share> {
+    pub(crate) fn share_mut(&mut self) -> Option<&mut Share> {
         self.running.as_mut()?.share.as_mut()
     }
 
     /// True if the target paces the running resync by this node's load, so that the source need not throttle it.
-    pub(in crate::replica) fn is_paced(&self) -> bool {
+    pub(crate) fn is_paced(&self) -> bool {
         self.running.as_ref().is_some_and(|resync| resync.share.is_some())
     }
 
@@ -58,27 +60,22 @@ impl PeerVolumeResync {
 impl ResyncState {
     /// Counts a request of an application, or a write that a peer has mirrored.
     #[inline]
-    pub(in crate::replica) fn count_request(&mut self, is_read: bool) {
+    pub(crate) fn count_request(&mut self, is_read: bool) {
         self.requests[usize::from(!is_read)] += 1;
     }
 
-    pub(in crate::replica) fn own_requests(&self) -> u64 {
+    pub(crate) fn own_requests(&self) -> u64 {
         self.requests[0] + self.requests[1]
     }
 
-    pub(in crate::replica) fn set_other_requests(&mut self, requests: u64) {
+    pub(crate) fn set_other_requests(&mut self, requests: u64) {
         self.requests[2] = requests;
     }
 }
 
 impl Syncer<'_> {
     /// Replies to the target's poll.
-    pub(in crate::replica) fn on_poll(
-        &mut self,
-        context: &mut Context<'_>,
-        good_copies: u8,
-        size_class: u8,
-    ) -> Outcome {
+    pub(crate) fn on_poll(&mut self, context: &mut Context<'_>, good_copies: u8, size_class: u8) -> Outcome {
         if context.sender.backlog() > BACKLOG_MAX {
             return Outcome::ProtocolError("the peer sends resync requests and does not read the replies".into());
         }

@@ -3,12 +3,13 @@
 //! The target ends the resync with a P_STATE on the data stream, while its acknowledgements arrive on the meta stream. If
 //! bits are left when that state arrives, a ping reveals whether acknowledgements are still to come.
 
+use shimai_model::generation_id::GenerationId;
+use shimai_model::state::{ConnectionState, DiskState, StateWord};
+
 use super::context::{Context, Outcome};
 use super::state::PeerVolumeResync;
 use super::{Resync, Side, Syncer};
-use crate::model::generation_id::GenerationId;
-use crate::model::state::{ConnectionState, DiskState, StateWord};
-use crate::replica::state::View;
+use crate::state::View;
 
 /// The first protocol version in which the source waits for the target to report the end of the resync.
 const VERSION_OF_FINAL_STATE: u32 = 95;
@@ -25,21 +26,21 @@ pub(super) struct FinalState {
 
 /// A resync that has started on the source.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct SourceStart {
+pub(crate) struct SourceStart {
     /// The resync UUID to send to the target.
-    pub(in crate::replica) uuid: GenerationId,
+    pub(crate) uuid: GenerationId,
     /// True if there is nothing to copy, and the target is too old to report the end.
-    pub(in crate::replica) is_finished: bool,
+    pub(crate) is_finished: bool,
 }
 
 /// True for SyncSource and PausedSyncS. Earlier requests still arrive during a pause.
-pub(in crate::replica) fn is_source(conn: ConnectionState) -> bool {
+pub(crate) fn is_source(conn: ConnectionState) -> bool {
     matches!(conn, ConnectionState::SyncSource | ConnectionState::PausedSyncS)
 }
 
 impl PeerVolumeResync {
     /// True if this node was chosen as resync source, and the state still allows the resync to start.
-    pub(in crate::replica) fn is_about_to_be_source(&self, view: View) -> bool {
+    pub(crate) fn is_about_to_be_source(&self, view: View) -> bool {
         match view.conn {
             ConnectionState::WfBitMapS | ConnectionState::StartingSyncS | ConnectionState::Ahead => true,
             ConnectionState::Connected => {
@@ -50,12 +51,12 @@ impl PeerVolumeResync {
     }
 
     /// The ping whose ack the source awaits before it starts.
-    pub(in crate::replica) fn source_start_ping(&self) -> Option<u64> {
+    pub(crate) fn source_start_ping(&self) -> Option<u64> {
         self.start_after_ping
     }
 
     /// Drops the target's saved final state, because a newer P_STATE supersedes it.
-    pub(in crate::replica) fn discard_final_state(&mut self) {
+    pub(crate) fn discard_final_state(&mut self) {
         if let Some(resync) = &mut self.running {
             resync.final_state = None;
         }
@@ -63,7 +64,7 @@ impl PeerVolumeResync {
 
     /// Ends the running resync because this source goes Ahead. The target still writes and confirms data already sent.
     /// Its other requests are cancelled.
-    pub(in crate::replica) fn pull_ahead(&mut self) {
+    pub(crate) fn pull_ahead(&mut self) {
         self.running = None;
     }
 
@@ -74,7 +75,7 @@ impl PeerVolumeResync {
 
 impl Syncer<'_> {
     /// Starts the resync, whose UUID is durable. `None` without a disk, or while packets of an aborted resync may arrive.
-    pub(in crate::replica) fn start_source(&mut self, context: &mut Context<'_>) -> Option<SourceStart> {
+    pub(crate) fn start_source(&mut self, context: &mut Context<'_>) -> Option<SourceStart> {
         if self.state.was_aborted {
             // Acknowledgements from the previous resync must not be attributed to this one.
             (self.state.was_aborted, self.state.start_after_ping) = (false, Some(context.send_ping()));
@@ -93,14 +94,14 @@ impl Syncer<'_> {
     }
 
     /// Starts the resync of a multi-copy session, which has no UUID.
-    pub(in crate::replica) fn start_session_source(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn start_session_source(&mut self, context: &mut Context<'_>) {
         let number = self.shared.next_number();
         self.state.running = Some(Resync::new(number, context.out.now, context.bits_left(), Side::Source));
     }
 
     /// Handles the target's report that it has finished, successfully or not. Unless that ends the resync, the report is
     /// saved until a ping is acknowledged.
-    pub(in crate::replica) fn on_final_state(
+    pub(crate) fn on_final_state(
         &mut self,
         context: &mut Context<'_>,
         state: StateWord,
@@ -117,7 +118,7 @@ impl Syncer<'_> {
     }
 
     /// Checks again whether a target that reported completion is done, after an acknowledgement or a ping ack.
-    pub(in crate::replica) fn recheck_final_state(&mut self, context: &mut Context<'_>) -> Outcome {
+    pub(crate) fn recheck_final_state(&mut self, context: &mut Context<'_>) -> Outcome {
         let Some(FinalState { ping, is_up_to_date, .. }) = self.state.final_state() else { return Outcome::Continue };
         if is_up_to_date && let Some(finished) = self.finish_if_complete(context) {
             return finished;
@@ -135,7 +136,7 @@ impl Syncer<'_> {
     }
 
     /// Ends the resync after the last acknowledgement, if the target is too old to report the end.
-    pub(in crate::replica) fn finish_without_final_state(&mut self, context: &mut Context<'_>) -> Outcome {
+    pub(crate) fn finish_without_final_state(&mut self, context: &mut Context<'_>) -> Outcome {
         let (facts, failed) = (context.facts, self.state.failed());
         let is_old = facts.view.conn == ConnectionState::SyncSource && facts.version < VERSION_OF_FINAL_STATE;
         if is_old && context.bits_left() <= failed {

@@ -5,34 +5,34 @@
 //! a slow link delays no write: every later write follows the data on the same stream.
 
 use bytes::Bytes;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_model::time::Instant;
+use shimai_model::units::{BLOCK_BYTES, SectorRange};
+use shimai_model::zeroes::is_zero;
+use shimai_wire::extension::Extension;
+use shimai_wire::framing::Features;
+use shimai_wire::healing_message::HealingMessage;
+use shimai_wire::packet::{BlockAck, BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX, ReadReply};
+use shimai_wire::resync_message::ResyncMessage;
 
 use super::context::{Context, Outcome};
 use super::state::{PeerVolumeResync, ResyncState};
 use super::{InFlight, SourceReadKey, Syncer, comparison, is_source};
-use crate::model::mutants::Mutant;
-use crate::model::state::{ConnectionState, DiskState};
-use crate::model::time::Instant;
-use crate::model::units::{BLOCK_BYTES, SectorRange};
-use crate::model::zeroes::is_zero;
-use crate::replica::action::LogLevel;
-use crate::replica::disk::error::Attempt;
-use crate::replica::disk::io::Pending;
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::request::conflicts::{Held, Kind};
-use crate::replica::volume::Owner;
-use crate::wire::extension::Extension;
-use crate::wire::framing::Features;
-use crate::wire::healing_message::HealingMessage;
-use crate::wire::packet::{BlockAck, BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX, ReadReply};
-use crate::wire::resync_message::ResyncMessage;
+use crate::action::LogLevel;
+use crate::disk::error::Attempt;
+use crate::disk::io::Pending;
+use crate::event::DiskError;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::request::conflicts::{Held, Kind};
+use crate::volume::Owner;
 
 /// The first protocol version that can cancel a resync request.
 const VERSION_OF_CANCEL: u32 = 97;
 
 /// What the target wants to receive for a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Wanted {
+pub(crate) enum Wanted {
     Data,
     /// The data, or a report that it is all zeroes.
     Thin,
@@ -71,27 +71,27 @@ enum Stage {
 
 impl ResyncState {
     /// Notes the bad blocks of a read that is about to complete.
-    pub(in crate::replica) fn set_bad_blocks(&mut self, key: SourceReadKey, bad: Vec<(u64, u32)>) {
+    pub(crate) fn set_bad_blocks(&mut self, key: SourceReadKey, bad: Vec<(u64, u32)>) {
         if !Mutant::ResyncSkipsBadBlock.active() {
             self.source_reads[key].bad = bad;
         }
     }
 
     /// The volume and the peer of a source read.
-    pub(in crate::replica) fn source_read_owner(&self, key: SourceReadKey) -> (VolumeIndex, PeerIndex) {
+    pub(crate) fn source_read_owner(&self, key: SourceReadKey) -> (VolumeIndex, PeerIndex) {
         (self.source_reads[key].volume, self.source_reads[key].peer)
     }
 
-    pub(in crate::replica) fn source_read_range(&self, key: SourceReadKey) -> SectorRange {
+    pub(crate) fn source_read_range(&self, key: SourceReadKey) -> SectorRange {
         self.source_reads[key].range
     }
 
-    pub(in crate::replica) fn is_hole_query(&self, key: SourceReadKey) -> bool {
+    pub(crate) fn is_hole_query(&self, key: SourceReadKey) -> bool {
         self.source_reads[key].wanted == Wanted::Hole
     }
 
     /// When this read's data was sent to `peer`, if it is still unconfirmed.
-    pub(in crate::replica) fn unconfirmed_since(&self, key: SourceReadKey, peer: PeerIndex) -> Option<Instant> {
+    pub(crate) fn unconfirmed_since(&self, key: SourceReadKey, peer: PeerIndex) -> Option<Instant> {
         match self.source_reads[key] {
             SourceRead { stage: Stage::Sent(at), peer: of, abandoned: false, .. } if of == peer => Some(at),
             _ => None,
@@ -99,12 +99,12 @@ impl ResyncState {
     }
 
     /// The ranges of one resync that were sent to the target and are not yet confirmed.
-    pub(in crate::replica) fn unconfirmed(&self, of: &PeerVolumeResync) -> InFlight {
+    pub(crate) fn unconfirmed(&self, of: &PeerVolumeResync) -> InFlight {
         of.unconfirmed.values().map(|key| self.source_reads[*key].range).collect()
     }
 
     /// The reads that serve this volume and peer, and are not abandoned.
-    pub(in crate::replica) fn active_source_reads(
+    pub(crate) fn active_source_reads(
         &self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -129,12 +129,7 @@ impl Context<'_> {
 
 impl Syncer<'_> {
     /// Handles the target's request for a range.
-    pub(in crate::replica) fn on_request(
-        &mut self,
-        context: &mut Context<'_>,
-        request: BlockRequest,
-        wanted: Wanted,
-    ) -> Outcome {
+    pub(crate) fn on_request(&mut self, context: &mut Context<'_>, request: BlockRequest, wanted: Wanted) -> Outcome {
         let (range, block_id) = (SectorRange::from_bytes(request.sector, u64::from(request.bytes)), request.block_id);
         if range.end().0 > context.disk.sectors || request.bytes > REQUEST_BYTES_MAX && wanted != Wanted::Hole {
             return Outcome::ProtocolError(format!("a resync request for {range}, beyond the device or above 1 MiB"));
@@ -181,7 +176,7 @@ impl Syncer<'_> {
     }
 
     /// Reads a requested range, whose lock has been granted.
-    pub(in crate::replica) fn start_read(&mut self, context: &mut Context<'_>, key: SourceReadKey) -> Outcome {
+    pub(crate) fn start_read(&mut self, context: &mut Context<'_>, key: SourceReadKey) -> Outcome {
         if self.cancel_if_ahead(context, key) {
             return Outcome::Continue;
         }
@@ -203,7 +198,7 @@ impl Syncer<'_> {
     }
 
     /// Handles the completion of a read: replies to the target, or refuses its request.
-    pub(in crate::replica) fn on_read(
+    pub(crate) fn on_read(
         &mut self,
         context: &mut Context<'_>,
         key: SourceReadKey,
@@ -303,12 +298,7 @@ impl Syncer<'_> {
     }
 
     /// Handles the target's positive or negative acknowledgement of a resync range.
-    pub(in crate::replica) fn on_ack(
-        &mut self,
-        context: &mut Context<'_>,
-        ack: &BlockAck,
-        is_positive: bool,
-    ) -> Outcome {
+    pub(crate) fn on_ack(&mut self, context: &mut Context<'_>, ack: &BlockAck, is_positive: bool) -> Outcome {
         if !context.is_serving() {
             // A late ack from a resync that has ended. The bits stay set.
             return Outcome::Continue;
@@ -342,7 +332,7 @@ impl Syncer<'_> {
 
     /// Drops all reads after the resync, the connection or the disk has ended. One that is running or in the ready queue
     /// is only marked, so that its result is dropped.
-    pub(in crate::replica) fn abort_reads(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn abort_reads(&mut self, context: &mut Context<'_>) {
         self.state.unconfirmed.clear();
         let keys: Vec<_> = self.shared.active_source_reads(context.disk.volume, context.peer).collect();
         for key in keys {

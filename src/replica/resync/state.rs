@@ -2,6 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use shimai_bitmap::Bitmap;
+use shimai_control::status::SyncStatus;
+use shimai_model::generation_id::GenerationId;
+use shimai_model::state::{ConnectionState, StateWord};
+use shimai_model::time::Instant;
+
 use super::bitmap_exchange::Exchange;
 use super::handler::HandlerState;
 use super::pending_acks::PendingAcks;
@@ -9,18 +15,13 @@ use super::source_read::SourceRead;
 use super::target::Target;
 use super::target_write::TargetWrite;
 use super::{Resync, Side, SourceReadKey, Summary, TargetWriteKey, rate};
-use crate::bitmap::Bitmap;
-use crate::control::status::SyncStatus;
-use crate::model::generation_id::GenerationId;
-use crate::model::state::{ConnectionState, StateWord};
-use crate::model::time::Instant;
-use crate::replica::index::{KeyedSlab, PeerIndex, VolumeIndex};
-use crate::replica::peer::PeerCounters;
-use crate::replica::settings::ResyncSettings;
+use crate::index::{KeyedSlab, PeerIndex, VolumeIndex};
+use crate::peer::PeerCounters;
+use crate::settings::ResyncSettings;
 
 /// The resync I/O of all volumes.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct ResyncState {
+pub(crate) struct ResyncState {
     pub(super) source_reads: KeyedSlab<SourceReadKey, SourceRead>,
     pub(super) target_writes: KeyedSlab<TargetWriteKey, TargetWrite>,
     started: u64,
@@ -28,19 +29,19 @@ pub(in crate::replica) struct ResyncState {
     pub(super) requests: [u64; 3],
     /// The volumes whose copy has crashed and is not synchronized yet. Only multi-copy rules need this, because they clear
     /// the disk's flag before the resync.
-    pub(in crate::replica) crashed_copies: BTreeSet<VolumeIndex>,
+    pub(crate) crashed_copies: BTreeSet<VolumeIndex>,
     /// Deferred peer states from aborted resyncs, still to be applied.
     pub(super) deferred_states: VecDeque<(VolumeIndex, PeerIndex, StateWord)>,
 }
 
 impl ResyncState {
     /// The number of resyncs started so far.
-    pub(in crate::replica) fn started(&self) -> u64 {
+    pub(crate) fn started(&self) -> u64 {
         self.started
     }
 
     /// The application requests of all resources on this node so far.
-    pub(in crate::replica) fn node_requests(&self) -> u64 {
+    pub(crate) fn node_requests(&self) -> u64 {
         self.requests.iter().sum()
     }
 
@@ -51,14 +52,14 @@ impl ResyncState {
     }
 
     /// Removes the oldest state that a target reported for a resync that was then aborted.
-    pub(in crate::replica) fn pop_deferred_state(&mut self) -> Option<(VolumeIndex, PeerIndex, StateWord)> {
+    pub(crate) fn pop_deferred_state(&mut self) -> Option<(VolumeIndex, PeerIndex, StateWord)> {
         self.deferred_states.pop_front()
     }
 }
 
 /// The resync of one volume with one peer, and the steps before and after it.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct PeerVolumeResync {
+pub(crate) struct PeerVolumeResync {
     pub(super) running: Option<Resync>,
     /// The bits from the source of the next resync, kept separate until that resync has its UUID.
     pub(super) source_bitmap: Option<Box<Bitmap>>,
@@ -109,31 +110,31 @@ impl PeerVolumeResync {
     }
 
     /// Notes the bad blocks of the resync data that comes next.
-    pub(in crate::replica) fn expect_bad_blocks(&mut self, bad: Vec<(u64, u32)>) {
+    pub(crate) fn expect_bad_blocks(&mut self, bad: Vec<(u64, u32)>) {
         if let Some(target) = self.target_mut() {
             target.announced_bad = bad;
         }
     }
 
     /// True if this node is the target of a running resync.
-    pub(in crate::replica) fn is_target(&self) -> bool {
+    pub(crate) fn is_target(&self) -> bool {
         self.target().is_some()
     }
 
     /// The progress of the running resync, which has `left` blocks to do.
-    pub(in crate::replica) fn status(&self, now: Instant, left: u64) -> Option<SyncStatus> {
+    pub(crate) fn status(&self, now: Instant, left: u64) -> Option<SyncStatus> {
         self.running.as_ref().map(|resync| resync.status(now, left))
     }
 
     /// Records the number of blocks left, if a resync is running.
-    pub(in crate::replica) fn note_progress(&mut self, now: Instant, left: u64) {
+    pub(crate) fn note_progress(&mut self, now: Instant, left: u64) {
         if let Some(resync) = &mut self.running {
             resync.marks.note(now, left);
         }
     }
 
     /// True if the resync must be throttled: applications keep the disk busy, and it runs above `c-min-rate`.
-    pub(in crate::replica) fn must_yield_to_applications(
+    pub(crate) fn must_yield_to_applications(
         &self,
         settings: &ResyncSettings,
         counters: &mut PeerCounters,
@@ -145,20 +146,14 @@ impl PeerVolumeResync {
     }
 
     /// Applies new rate settings to a running resync, if this node is its target.
-    pub(in crate::replica) fn set_rate(&mut self, settings: ResyncSettings) {
+    pub(crate) fn set_rate(&mut self, settings: ResyncSettings) {
         if let Some(target) = self.target_mut() {
             target.controller.adopt(settings);
         }
     }
 
     /// Updates the pause accounting after a state change, and restarts the ticks of a resumed target.
-    pub(in crate::replica) fn on_state_change(
-        &mut self,
-        now: Instant,
-        old: ConnectionState,
-        new: ConnectionState,
-        left: u64,
-    ) {
+    pub(crate) fn on_state_change(&mut self, now: Instant, old: ConnectionState, new: ConnectionState, left: u64) {
         use ConnectionState as C;
         if let Some(resync) = &mut self.running {
             resync.set_paused(now, matches!(new, C::PausedSyncS | C::PausedSyncT), left);
@@ -173,17 +168,17 @@ impl PeerVolumeResync {
     }
 
     /// True if the space that a resize has added awaits its resync.
-    pub(in crate::replica) fn is_due_after_grow(&self) -> bool {
+    pub(crate) fn is_due_after_grow(&self) -> bool {
         self.after_grow
     }
 
     /// Schedules or cancels the resync of the space that a resize has added.
-    pub(in crate::replica) fn set_due_after_grow(&mut self, is_due: bool) {
+    pub(crate) fn set_due_after_grow(&mut self, is_due: bool) {
         self.after_grow = is_due;
     }
 
     /// Removes the running resync and returns its totals.
-    pub(in crate::replica) fn finish(&mut self, now: Instant) -> Summary {
+    pub(crate) fn finish(&mut self, now: Instant) -> Summary {
         self.running.take().map_or_else(Summary::default, |Resync { started, total, failed, .. }| Summary {
             seconds: now.since(started).as_secs(),
             total,
@@ -192,12 +187,12 @@ impl PeerVolumeResync {
     }
 
     /// Records that a resync was aborted, so that its late packets are not protocol errors.
-    pub(in crate::replica) fn expect_late_packets(&mut self) {
+    pub(crate) fn expect_late_packets(&mut self) {
         self.was_aborted = true;
     }
 
     /// Cancels the steps that precede a resync.
-    pub(in crate::replica) fn cancel_start(&mut self) {
+    pub(crate) fn cancel_start(&mut self) {
         self.exchange = None;
         // The source keeps these bits and resends them before the next resync.
         self.source_bitmap = None;
@@ -207,7 +202,7 @@ impl PeerVolumeResync {
     }
 
     /// Resets the state that belongs to one connection.
-    pub(in crate::replica) fn forget_connection(&mut self) {
+    pub(crate) fn forget_connection(&mut self) {
         self.cancel_start();
         self.was_aborted = false;
         self.uuid_is_obsolete = false;

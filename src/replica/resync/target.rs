@@ -5,6 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use shimai_model::generation_id::GenerationId;
+use shimai_model::state::ConnectionState;
+use shimai_model::time::Instant;
+
 use super::comparison::Comparisons;
 use super::context::{Context, Outcome};
 use super::rate::Controller;
@@ -13,13 +17,10 @@ use super::target_paced::Paced;
 use super::target_request::Request;
 use super::target_write::Written;
 use super::{Resync, Side, Syncer};
-use crate::model::generation_id::GenerationId;
-use crate::model::state::ConnectionState;
-use crate::model::time::Instant;
-use crate::replica::action::LogLevel;
-use crate::replica::disk::metadata_writer::Then;
-use crate::replica::output::Output;
-use crate::replica::settings::ResyncSettings;
+use crate::action::LogLevel;
+use crate::disk::metadata_writer::Then;
+use crate::output::Output;
+use crate::settings::ResyncSettings;
 
 /// The cursor after a pass has reached the end of the bitmap.
 pub(super) const END_OF_PASS: u64 = u64::MAX / 2;
@@ -83,44 +84,44 @@ impl Target {
 
 /// A resync that has started on the target.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct TargetStart {
+pub(crate) struct TargetStart {
     /// The connection state to enter. A source that has since gone Ahead still sends earlier mirrored writes, but serves
     /// no request until it sends the next resync UUID.
-    pub(in crate::replica) conn: ConnectionState,
+    pub(crate) conn: ConnectionState,
     total: u64,
 }
 
 impl TargetStart {
-    pub(in crate::replica) fn log(self, out: &mut Output) {
+    pub(crate) fn log(self, out: &mut Output) {
         let total = self.total;
         out.log(LogLevel::Info, format!("began resync as target (will sync {} KiB [{total} bits set])", total * 4));
     }
 }
 
 /// True in the states in which the source may send a resync UUID.
-pub(in crate::replica) fn expects_uuid(conn: ConnectionState) -> bool {
+pub(crate) fn expects_uuid(conn: ConnectionState) -> bool {
     matches!(conn, ConnectionState::WfSyncUuid | ConnectionState::Behind)
 }
 
 impl PeerVolumeResync {
     /// The UUID of the resync that is about to begin here, once the source has sent it.
-    pub(in crate::replica) fn uuid(&self) -> Option<GenerationId> {
+    pub(crate) fn uuid(&self) -> Option<GenerationId> {
         self.uuid
     }
 
     /// Drops the UUID of an earlier resync, because that of the next one is still to arrive.
-    pub(in crate::replica) fn await_uuid(&mut self) {
+    pub(crate) fn await_uuid(&mut self) {
         self.uuid = None;
     }
 
-    pub(in crate::replica) fn accept_uuid(&mut self, uuid: GenerationId) {
+    pub(crate) fn accept_uuid(&mut self, uuid: GenerationId) {
         (self.uuid, self.uuid_is_obsolete) = (Some(uuid), false);
     }
 }
 
 impl Syncer<'_> {
     /// Handles P_SYNC_UUID: has the local bitmap written, after which the UUID is adopted.
-    pub(in crate::replica) fn on_sync_uuid(&mut self, context: &mut Context<'_>, uuid: GenerationId) -> Outcome {
+    pub(crate) fn on_sync_uuid(&mut self, context: &mut Context<'_>, uuid: GenerationId) -> Outcome {
         let conn = context.facts.view.conn;
         if !expects_uuid(conn) {
             if self.state.was_aborted || !context.has_disk() {
@@ -136,11 +137,7 @@ impl Syncer<'_> {
 
     /// Starts a resync, or restarts the one that fell Behind. It requests nothing before `on_uuid_durable`. `None` without
     /// a disk.
-    pub(in crate::replica) fn start_target(
-        &mut self,
-        context: &mut Context<'_>,
-        rate: ResyncSettings,
-    ) -> Option<TargetStart> {
+    pub(crate) fn start_target(&mut self, context: &mut Context<'_>, rate: ResyncSettings) -> Option<TargetStart> {
         self.merge_source_bitmap(context);
         let (total, controller) = (context.bits_left(), Controller::new(rate));
         let is_behind = context.facts.view.conn == ConnectionState::Behind;
@@ -158,7 +155,7 @@ impl Syncer<'_> {
     }
 
     /// Starts requesting ranges once the superblock with the resync UUID is durable.
-    pub(in crate::replica) fn on_uuid_durable(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn on_uuid_durable(&mut self, context: &mut Context<'_>) {
         let ping = self.state.was_aborted.then(|| context.send_ping());
         if let Some(target) = self.state.target_mut() {
             (target.is_uuid_durable, target.start_after_ping) = (true, ping);
@@ -169,7 +166,7 @@ impl Syncer<'_> {
 
     /// Handles the source going Ahead. Resync data already sent is still written and confirmed, but the resync does not
     /// finish, and the source's next resync UUID replaces the current one.
-    pub(in crate::replica) fn become_behind(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn become_behind(&mut self, context: &mut Context<'_>) {
         self.state.uuid_is_obsolete = true;
         if let Some(target) = self.state.target_mut() {
             target.final_ping = None;
@@ -199,7 +196,7 @@ impl Syncer<'_> {
 
     /// Continues the steps that wait for a ping ack. A target finishes, or starts requesting now that an aborted resync's
     /// replies are drained. A source learns that no more acknowledgements will come.
-    pub(in crate::replica) fn on_ping_ack(&mut self, context: &mut Context<'_>) -> Outcome {
+    pub(crate) fn on_ping_ack(&mut self, context: &mut Context<'_>) -> Outcome {
         self.state.pending_acks.on_ping_ack(context);
         let (now, failed) = (context.out.now, self.state.failed());
         let Some(target) = self.state.target_mut() else { return self.recheck_final_state(context) };
@@ -220,7 +217,7 @@ impl Syncer<'_> {
     }
 
     /// Drops the running resync. A target releases its outstanding requests and abandons its writes.
-    pub(in crate::replica) fn abort(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn abort(&mut self, context: &mut Context<'_>) {
         let Some(resync) = self.state.running.take() else { return };
         self.state.was_aborted = true;
         if let Some(saved) = resync.final_state {

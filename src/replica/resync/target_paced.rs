@@ -6,16 +6,17 @@
 
 use std::collections::BTreeSet;
 
+use shimai_model::state::ConnectionState;
+use shimai_model::time::Instant;
+use shimai_model::units::{BLOCK_BYTES, BLOCK_SECTORS, SECTOR_BYTES, Sector, SectorRange};
+use shimai_wire::resync_message::{HOLE_BYTES_MAX, ResyncMessage, SourceLoad};
+
 use super::context::Context;
 use super::pacer::{Completion, HOLE_QUERIES_MAX, Load, PROBE_SECTORS, Pacer};
 use super::target::END_OF_PASS;
 use super::target_request::Form;
 use super::{Syncer, next_range};
-use crate::model::state::ConnectionState;
-use crate::model::time::Instant;
-use crate::model::units::{BLOCK_BYTES, BLOCK_SECTORS, SECTOR_BYTES, Sector, SectorRange};
-use crate::replica::settings::ResyncSettings;
-use crate::wire::resync_message::{HOLE_BYTES_MAX, ResyncMessage, SourceLoad};
+use crate::settings::ResyncSettings;
 
 /// The blocks of the longest hole query. There is at most one query in each aligned range of this size.
 const HOLE_BLOCKS: u64 = HOLE_BYTES_MAX as u64 / BLOCK_BYTES;
@@ -141,7 +142,7 @@ impl Syncer<'_> {
     }
 
     /// Handles the source's reply to a poll.
-    pub(in crate::replica) fn on_load(&mut self, context: &mut Context<'_>, load: SourceLoad) {
+    pub(crate) fn on_load(&mut self, context: &mut Context<'_>, load: SourceLoad) {
         self.apply_load(context.out.now, load);
         self.request_paced(context);
     }

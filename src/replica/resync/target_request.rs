@@ -3,6 +3,13 @@
 //! A range is locked against local writes from before its request until the reply is written.
 
 use bytes::Bytes;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::ConnectionState;
+use shimai_model::time::Instant;
+use shimai_model::units::{BLOCK_SECTORS, SECTOR_BYTES, SectorRange};
+use shimai_model::zeroes::is_zero;
+use shimai_wire::packet::{BlockId, BlockRequest, Packet, ReadReply};
+use shimai_wire::resync_message::ResyncMessage;
 
 use super::context::{Context, Outcome};
 use super::pacer::Completion;
@@ -11,18 +18,11 @@ use super::state::PeerVolumeResync;
 use super::target::{END_OF_PASS, Target};
 use super::target_write::Written;
 use super::{InFlight, Syncer, comparison, next_range};
-use crate::model::mutants::Mutant;
-use crate::model::state::ConnectionState;
-use crate::model::time::Instant;
-use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES, SectorRange};
-use crate::model::zeroes::is_zero;
-use crate::replica::disk::io::Pending;
-use crate::replica::request::Content;
-use crate::replica::request::conflicts::{Held, Kind};
-use crate::replica::settings::VolumeSettings;
-use crate::replica::volume::Owner;
-use crate::wire::packet::{BlockId, BlockRequest, Packet, ReadReply};
-use crate::wire::resync_message::ResyncMessage;
+use crate::disk::io::Pending;
+use crate::request::Content;
+use crate::request::conflicts::{Held, Kind};
+use crate::settings::VolumeSettings;
+use crate::volume::Owner;
 
 /// The largest resync request, in sectors: what kernel DRBD reads in one piece.
 const REQUEST_SECTORS_MAX: u64 = 256;
@@ -61,7 +61,7 @@ impl Form {
 
 /// A reply from the source that carries no data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum EmptyReply {
+pub(crate) enum EmptyReply {
     /// The range is all zeroes.
     Deallocated,
     /// The checksums are equal.
@@ -96,17 +96,17 @@ impl Target {
 
 impl PeerVolumeResync {
     /// The time of the target's next tick.
-    pub(in crate::replica) fn next_tick(&self) -> Option<Instant> {
+    pub(crate) fn next_tick(&self) -> Option<Instant> {
         self.target()?.tick_at
     }
 
     /// When the outstanding request for the range at sector `first` was sent.
-    pub(in crate::replica) fn requested_since(&self, first: u64) -> Option<Instant> {
+    pub(crate) fn requested_since(&self, first: u64) -> Option<Instant> {
         self.target()?.requests.get(&first)?.sent
     }
 
     /// The ranges that this target has requested and not received.
-    pub(in crate::replica) fn requested(&self) -> InFlight {
+    pub(crate) fn requested(&self) -> InFlight {
         let requests = self.target().into_iter().flat_map(|target| target.requests.values());
         requests.filter(|request| request.sent.is_some()).map(|request| request.range).collect()
     }
@@ -161,7 +161,7 @@ impl Context<'_> {
 /// The resync target's requests to the source.
 impl Syncer<'_> {
     /// Runs the target's 100 ms tick if it is due: requests as much as the rate controller allows.
-    pub(in crate::replica) fn on_tick(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn on_tick(&mut self, context: &mut Context<'_>) {
         let now = context.out.now;
         if self.state.next_tick().is_none_or(|at| at > now) {
             return;
@@ -239,7 +239,7 @@ impl Syncer<'_> {
 
     /// Sends the request for the range at sector `first` once no local write overlaps it, with the local checksum if that
     /// is configured.
-    pub(in crate::replica) fn send_request(&mut self, context: &mut Context<'_>, first: u64) {
+    pub(crate) fn send_request(&mut self, context: &mut Context<'_>, first: u64) {
         let Some(number) = self.state.number() else { return };
         let Some(target) = self.state.target_mut() else { return };
         let Some(request) = target.requests.get_mut(&first) else { return };
@@ -260,13 +260,7 @@ impl Syncer<'_> {
 
     /// Sends a request with a checksum or digest for resync `number` after the local read. If that failed, it requests the
     /// data.
-    pub(in crate::replica) fn on_checksum_read(
-        &mut self,
-        context: &mut Context<'_>,
-        number: u64,
-        first: u64,
-        own: Option<&Bytes>,
-    ) {
+    pub(crate) fn on_checksum_read(&mut self, context: &mut Context<'_>, number: u64, first: u64, own: Option<&Bytes>) {
         if self.state.number() != Some(number) {
             return;
         }
@@ -303,12 +297,7 @@ impl Syncer<'_> {
 /// The source's replies to resync requests.
 impl Syncer<'_> {
     /// Handles resync data from the source. `is_intact` is the result of the data integrity check.
-    pub(in crate::replica) fn on_data(
-        &mut self,
-        context: &mut Context<'_>,
-        reply: ReadReply,
-        is_intact: bool,
-    ) -> Outcome {
+    pub(crate) fn on_data(&mut self, context: &mut Context<'_>, reply: ReadReply, is_intact: bool) -> Outcome {
         let ReadReply { sector, payload, .. } = reply;
         if !is_intact {
             return Outcome::ProtocolError(format!("Digest integrity check FAILED: {} +{}", sector, payload.len()));
@@ -326,7 +315,7 @@ impl Syncer<'_> {
     }
 
     /// Handles a reply without data for the range at `sector`.
-    pub(in crate::replica) fn on_empty_reply(
+    pub(crate) fn on_empty_reply(
         &mut self,
         context: &mut Context<'_>,
         reply: EmptyReply,
@@ -427,6 +416,6 @@ impl Syncer<'_> {
     }
 }
 
-pub(in crate::replica) fn block_request(range: SectorRange) -> BlockRequest {
+pub(crate) fn block_request(range: SectorRange) -> BlockRequest {
     BlockRequest { sector: range.start, block_id: BlockId::RESYNC, bytes: range.bytes() as u32 }
 }

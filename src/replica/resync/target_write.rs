@@ -2,23 +2,24 @@
 //!
 //! Written ranges are flushed in batches, and only then are their bits cleared and acknowledged.
 
+use shimai_model::mutants::Mutant;
+use shimai_model::units::SectorRange;
+use shimai_wire::packet::{BlockId, Packet};
+
 use super::context::{Context, Outcome};
 use super::pacer::Completion;
 use super::state::{PeerVolumeResync, ResyncState};
 use super::target::Target;
 use super::target_request::Request;
 use super::{Syncer, TargetWriteKey};
-use crate::model::mutants::Mutant;
-use crate::model::units::SectorRange;
-use crate::replica::action::{Area, DiskOperation};
-use crate::replica::disk::error::Attempt;
-use crate::replica::disk::io::Pending;
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::request::Content;
-use crate::replica::request::conflicts::Held;
-use crate::replica::volume::Owner;
-use crate::wire::packet::{BlockId, Packet};
+use crate::action::{Area, DiskOperation};
+use crate::disk::error::Attempt;
+use crate::disk::io::Pending;
+use crate::event::DiskError;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::request::Content;
+use crate::request::conflicts::Held;
+use crate::volume::Owner;
 
 /// A write of resync data on the target.
 #[derive(Debug)]
@@ -58,25 +59,20 @@ impl Target {
 
 impl PeerVolumeResync {
     /// True if this target has resync data that is written and not durable yet.
-    pub(in crate::replica) fn has_unflushed(&self) -> bool {
+    pub(crate) fn has_unflushed(&self) -> bool {
         self.target().is_some_and(Target::has_unflushed)
     }
 }
 
 impl ResyncState {
     /// The volume and the peer of a target write.
-    pub(in crate::replica) fn target_write_owner(&self, key: TargetWriteKey) -> (VolumeIndex, PeerIndex) {
+    pub(crate) fn target_write_owner(&self, key: TargetWriteKey) -> (VolumeIndex, PeerIndex) {
         (self.target_writes[key].volume, self.target_writes[key].peer)
     }
 
     /// The number of ranges that the peer has sent or requested in the resync `of`, and that this node has started on
     /// but neither acknowledged nor replied to.
-    pub(in crate::replica) fn unacknowledged(
-        &self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        of: &PeerVolumeResync,
-    ) -> u64 {
+    pub(crate) fn unacknowledged(&self, volume: VolumeIndex, peer: PeerIndex, of: &PeerVolumeResync) -> u64 {
         let reads = self.active_source_reads(volume, peer).count().saturating_sub(of.unconfirmed.len());
         let is_active = |write: &TargetWrite| write.volume == volume && write.peer == peer && !write.abandoned;
         let writes = self.target_writes.iter().filter(|(_, write)| is_active(write)).count();
@@ -85,7 +81,7 @@ impl ResyncState {
     }
 
     /// True while resync data may still reach the disk, also that of an aborted resync.
-    pub(in crate::replica) fn may_write(&self, volume: VolumeIndex) -> bool {
+    pub(crate) fn may_write(&self, volume: VolumeIndex) -> bool {
         self.target_writes.iter().any(|(_, write)| write.volume == volume)
     }
 
@@ -131,7 +127,7 @@ impl Syncer<'_> {
     }
 
     /// Submits a write whose range lock has been granted.
-    pub(in crate::replica) fn start_write(&mut self, context: &mut Context<'_>, key: TargetWriteKey) {
+    pub(crate) fn start_write(&mut self, context: &mut Context<'_>, key: TargetWriteKey) {
         let write = &self.shared.target_writes[key];
         if write.abandoned || !context.has_disk() {
             return context.locks.release(self.shared.target_writes.remove(key).held);
@@ -167,7 +163,7 @@ impl Syncer<'_> {
     }
 
     /// Handles the completion of a write.
-    pub(in crate::replica) fn on_written(
+    pub(crate) fn on_written(
         &mut self,
         context: &mut Context<'_>,
         key: TargetWriteKey,
@@ -187,7 +183,7 @@ impl Syncer<'_> {
     }
 
     /// Fails unflushed writes that overlap a range which is out of sync again, so that they are not confirmed.
-    pub(in crate::replica) fn fail_unflushed(&mut self, context: &mut Context<'_>, range: SectorRange) {
+    pub(crate) fn fail_unflushed(&mut self, context: &mut Context<'_>, range: SectorRange) {
         let Some(target) = self.state.target_mut() else { return };
         let mut overlapping = Vec::new();
         for list in [&mut target.written, &mut target.flushing] {
@@ -239,7 +235,7 @@ impl Syncer<'_> {
     }
 
     /// Clears and acknowledges the ranges that a successful flush of resync `number` has made durable.
-    pub(in crate::replica) fn on_flushed(&mut self, context: &mut Context<'_>, number: u64) {
+    pub(crate) fn on_flushed(&mut self, context: &mut Context<'_>, number: u64) {
         if self.state.number() != Some(number) {
             return;
         }

@@ -1,15 +1,16 @@
 //! Which copies are current and in sync, under either set of rules.
 
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_wire::framing::Features;
+use shimai_wire::packet::ReplicationProtocol;
+
 use super::Rules;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
-use crate::replica::request::write::Net;
-use crate::wire::framing::Features;
-use crate::wire::packet::ReplicationProtocol;
+use crate::Resource;
+use crate::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::request::write::Net;
 
 impl Resource {
-    pub(in crate::replica) fn up_to_date_peer(&self, volume: VolumeIndex) -> Option<PeerIndex> {
+    pub(crate) fn up_to_date_peer(&self, volume: VolumeIndex) -> Option<PeerIndex> {
         match self.rules {
             Rules::Pair(_) => self.peers.indices().find(|peer| {
                 let view = self.view(volume, *peer);
@@ -22,7 +23,7 @@ impl Resource {
     /// True if an up-to-date replica has the write. A resync target does not count, because it cannot serve reads.
     /// Neither does an unreachable peer, whose data the local disk may overwrite on reconnect. The write need not
     /// be durable yet.
-    pub(in crate::replica) fn is_on_current_replica(&self, write: WriteKey) -> bool {
+    pub(crate) fn is_on_current_replica(&self, write: WriteKey) -> bool {
         let state = &self.requests.writes[write];
         match self.rules {
             Rules::Pair(_) => {
@@ -37,7 +38,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn is_peer_in_sync(&self, peer: PeerIndex) -> bool {
+    pub(crate) fn is_peer_in_sync(&self, peer: PeerIndex) -> bool {
         match self.rules {
             Rules::Pair(_) => {
                 self.lease.gate().counts(peer)
@@ -52,7 +53,8 @@ impl Resource {
     }
 
     /// True if the volume is known to be unable to serve without the local copy.
-    pub(crate) fn is_own_copy_needed(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_own_copy_needed(&self) -> bool {
         match self.rules {
             Rules::Pair(_) => {
                 let has_other = self.sole_peer().is_some_and(|peer| match self.role {
@@ -66,7 +68,7 @@ impl Resource {
     }
 
     /// Whether the local copy is in the in-sync set. `None` until the cluster manager has reported that.
-    pub(in crate::replica) fn own_membership(&self) -> Option<bool> {
+    pub(crate) fn own_membership(&self) -> Option<bool> {
         let gate = self.lease.gate();
         match self.rules {
             Rules::MultiCopy(ref copies) => copies.is_listed_in_sync(),
@@ -76,7 +78,7 @@ impl Resource {
     }
 
     /// True if the peer is connected, and writes on this node would wait for its disk.
-    pub(in crate::replica) fn is_synchronous_copy(&self, peer: PeerIndex) -> bool {
+    pub(crate) fn is_synchronous_copy(&self, peer: PeerIndex) -> bool {
         let state = &self.peers[peer];
         let is_synchronous = match self.rules {
             Rules::MultiCopy(ref copies) => copies.is_awaited_copy(peer),
@@ -86,7 +88,7 @@ impl Resource {
     }
 
     /// True if the peer supports checkpoints, and its data equals this node's except for writes in flight.
-    pub(in crate::replica) fn shares_checkpoints(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(crate) fn shares_checkpoints(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         match self.rules {
             Rules::Pair(_) => {
                 let view = self.view(volume, peer);
@@ -100,7 +102,7 @@ impl Resource {
     }
 
     /// True if `wait-sync` has nothing left to wait for.
-    pub(in crate::replica) fn is_sync_over(&self, volume: VolumeIndex) -> bool {
+    pub(crate) fn is_sync_over(&self, volume: VolumeIndex) -> bool {
         match self.rules {
             Rules::Pair(_) => self.peers.indices().all(|peer| {
                 self.volumes[volume].is_in_sync(self.view(volume, peer), &self.peers[peer].volumes[volume], peer)

@@ -18,7 +18,6 @@ mod route;
 mod witnesses;
 
 pub(super) use self::multi_copy::copy_reads;
-
 use self::multi_copy::state::MultiCopyState;
 use self::pair::PairState;
 

@@ -1,28 +1,29 @@
 //! Passes each command, packet and step that the two sets of rules handle differently to the set of this resource.
 
+use shimai_control::refusal::StateRefusal;
+use shimai_model::ids::{CommandId, HandlerId};
+use shimai_model::member::Incarnation;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_model::time::Instant;
+use shimai_model::units::SectorRange;
+use shimai_wire::extension::{EXTENSION, Extension};
+use shimai_wire::packet::Packet;
+
 use super::Rules;
 use super::multi_copy::commands::needs_serving_primary;
 use super::pair::verify::differences::DifferenceRequest;
-use crate::control::refusal::StateRefusal;
-use crate::model::ids::{CommandId, HandlerId};
-use crate::model::member::Incarnation;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::model::time::Instant;
-use crate::model::units::SectorRange;
-use crate::replica::Resource;
-use crate::replica::action::{Action, LogLevel};
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::disk::error::Attempt;
-use crate::replica::dispatch::healing;
-use crate::replica::event::{Command, DiskError};
-use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
-use crate::replica::state::{Origin, View};
-use crate::wire::extension::{EXTENSION, Extension};
-use crate::wire::packet::Packet;
+use crate::Resource;
+use crate::action::{Action, LogLevel};
+use crate::admin::refusal::Refusal;
+use crate::disk::error::Attempt;
+use crate::dispatch::healing;
+use crate::event::{Command, DiskError};
+use crate::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::state::{Origin, View};
 
 impl Resource {
     /// Starts all work that has become possible, and repeats until nothing changes. Never blocks.
-    pub(in crate::replica) fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         match self.rules {
             Rules::Pair(_) => self.settle_pair(),
             Rules::MultiCopy(_) => self.settle_multi_copy(),
@@ -30,14 +31,14 @@ impl Resource {
     }
 
     /// Passes a handler's exit code to the fencing or resync that waits for it. Other results are ignored.
-    pub(in crate::replica) fn on_handler_ended(&mut self, id: HandlerId, exit: Option<u8>) {
+    pub(crate) fn on_handler_ended(&mut self, id: HandlerId, exit: Option<u8>) {
         match self.rules {
             Rules::Pair(_) => self.on_pair_handler_ended(id, exit),
             Rules::MultiCopy(_) => self.on_session_handler_ended(id, exit),
         }
     }
 
-    pub(in crate::replica) fn on_added_space_zeroed(&mut self, volume: VolumeIndex, result: Result<(), DiskError>) {
+    pub(crate) fn on_added_space_zeroed(&mut self, volume: VolumeIndex, result: Result<(), DiskError>) {
         match self.rules {
             Rules::Pair(_) => self.on_space_of_pair_zeroed(volume, result),
             Rules::MultiCopy(_) => self.on_space_of_copy_zeroed(volume, result),
@@ -45,7 +46,7 @@ impl Resource {
     }
 
     /// Changes a volume's state for one peer, if the state rules allow it.
-    pub(in crate::replica) fn change(
+    pub(crate) fn change(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -62,7 +63,7 @@ impl Resource {
     }
 
     /// Sets the local disk state, for every peer, or directly if there is none.
-    pub(in crate::replica) fn set_disk_state(&mut self, volume: VolumeIndex, disk: DiskState) {
+    pub(crate) fn set_disk_state(&mut self, volume: VolumeIndex, disk: DiskState) {
         match self.rules {
             Rules::Pair(_) => self.set_pair_disk_state(volume, disk),
             Rules::MultiCopy(_) => self.assign_disk_state(volume, disk),
@@ -70,12 +71,7 @@ impl Resource {
     }
 
     /// Like `set_connection`. `outdates_peer_disk` also outdates the peer's disks, as agreed when it disconnected.
-    pub(in crate::replica) fn set_connection_with(
-        &mut self,
-        peer: PeerIndex,
-        conn: ConnectionState,
-        outdates_peer_disk: bool,
-    ) {
+    pub(crate) fn set_connection_with(&mut self, peer: PeerIndex, conn: ConnectionState, outdates_peer_disk: bool) {
         match self.rules {
             Rules::Pair(_) => self.set_pair_connection(peer, conn, outdates_peer_disk),
             Rules::MultiCopy(_) => self.assign_connection(peer, conn),
@@ -84,12 +80,7 @@ impl Resource {
 
     /// Abandons all work in flight on an ended link, after the new state and any I/O freeze are in effect. `incarnation` is
     /// the peer's incarnation, if it was in sync.
-    pub(in crate::replica) fn on_link_ended(
-        &mut self,
-        peer: PeerIndex,
-        was_connected: bool,
-        incarnation: Option<Incarnation>,
-    ) {
+    pub(crate) fn on_link_ended(&mut self, peer: PeerIndex, was_connected: bool, incarnation: Option<Incarnation>) {
         self.peers[peer].role = Role::Unknown;
         match self.rules {
             Rules::Pair(_) => self.on_pair_link_ended(peer, was_connected, incarnation),
@@ -97,7 +88,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn apply_error_policy(&mut self, volume: VolumeIndex, error: &DiskError, attempt: Attempt) {
+    pub(crate) fn apply_error_policy(&mut self, volume: VolumeIndex, error: &DiskError, attempt: Attempt) {
         let number = self.volumes[volume].settings.number;
         if !self.volumes[volume].backing.may_return() {
             self.out.log(LogLevel::Error, format!("volume {number}: local {error}"));
@@ -109,7 +100,7 @@ impl Resource {
     }
 
     /// Abandons a command whose caller no longer waits for the reply.
-    pub(in crate::replica) fn on_command_given_up(&mut self, id: CommandId) {
+    pub(crate) fn on_command_given_up(&mut self, id: CommandId) {
         match self.rules {
             Rules::Pair(_) => self.cancel_command(id),
             Rules::MultiCopy(_) => self.cancel_multi_copy_command(id),
@@ -117,7 +108,7 @@ impl Resource {
     }
 
     /// Ends a resync whose blocks this target has all received.
-    pub(in crate::replica) fn on_target_finished(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn on_target_finished(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         match self.rules {
             Rules::Pair(_) => self.finish_target(volume, peer),
             Rules::MultiCopy(_) => self.on_copy_resynced(volume),
@@ -125,7 +116,7 @@ impl Resource {
     }
 
     /// Continues a resize after the local device has been measured.
-    pub(in crate::replica) fn on_disk_measured(&mut self, volume: VolumeIndex, placed: Result<(), Refusal>) {
+    pub(crate) fn on_disk_measured(&mut self, volume: VolumeIndex, placed: Result<(), Refusal>) {
         match self.rules {
             Rules::Pair(_) => self.on_pair_capacity_known(volume, placed),
             Rules::MultiCopy(ref mut copies) => {
@@ -136,7 +127,7 @@ impl Resource {
 
     /// Starts a write on the local disk and on the peers.
     #[inline]
-    pub(in crate::replica) fn replicate_write(&mut self, write: WriteKey, volume: VolumeIndex, range: SectorRange) {
+    pub(crate) fn replicate_write(&mut self, write: WriteKey, volume: VolumeIndex, range: SectorRange) {
         match self.rules {
             Rules::Pair(_) => self.submit_to_pair(write, volume, range),
             Rules::MultiCopy(_) => self.submit_to_copies(write),
@@ -144,7 +135,7 @@ impl Resource {
     }
 
     /// Continues after the peer's cluster handshake has been accepted.
-    pub(in crate::replica) fn on_member_link_up(&mut self, peer: PeerIndex) {
+    pub(crate) fn on_member_link_up(&mut self, peer: PeerIndex) {
         match self.rules {
             Rules::Pair(_) => self.settle_kept_writes(peer),
             Rules::MultiCopy(_) => self.on_copy_link_up(peer),
@@ -152,7 +143,7 @@ impl Resource {
     }
 
     /// Prepares a demotion. Returns true while held replies can still succeed.
-    pub(in crate::replica) fn prepare_demotion(&mut self) -> bool {
+    pub(crate) fn prepare_demotion(&mut self) -> bool {
         match self.rules {
             Rules::Pair(_) => false,
             Rules::MultiCopy(_) => self.prepare_multi_copy_demotion(),
@@ -160,7 +151,7 @@ impl Resource {
     }
 
     /// Continues after this node has become Secondary.
-    pub(in crate::replica) fn on_demoted(&mut self) {
+    pub(crate) fn on_demoted(&mut self) {
         match self.rules {
             Rules::Pair(_) => {}
             Rules::MultiCopy(_) => self.end_period(),
@@ -168,14 +159,14 @@ impl Resource {
     }
 
     /// Gives a disk whose metadata is ready its state, and replies to the attach command.
-    pub(in crate::replica) fn use_attached_disk(&mut self, command: CommandId, volume: VolumeIndex) {
+    pub(crate) fn use_attached_disk(&mut self, command: CommandId, volume: VolumeIndex) {
         match self.rules {
             Rules::Pair(_) => self.finish_pair_attach(command, volume),
             Rules::MultiCopy(_) => self.finish_copy_attach(command, volume),
         }
     }
 
-    pub(in crate::replica) fn on_command(&mut self, id: CommandId, command: Command) {
+    pub(crate) fn on_command(&mut self, id: CommandId, command: Command) {
         self.commands.end_wait_for_command(&mut self.out, self.role, &self.volumes, &command);
         match self.rules {
             Rules::Pair(_) => self.on_pair_command(id, command),
@@ -184,12 +175,7 @@ impl Resource {
     }
 
     /// Handles a message that only shimai nodes exchange.
-    pub(in crate::replica) fn on_extension_message(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        message: Extension,
-    ) {
+    pub(crate) fn on_extension_message(&mut self, volume: VolumeIndex, peer: PeerIndex, message: Extension) {
         match (&self.rules, message) {
             (_, Extension::Progress(message)) => self.on_progress_message(peer, message),
             (_, Extension::NbdPortOffset(offset)) => {
@@ -209,7 +195,7 @@ impl Resource {
 
     /// Handles or refuses a packet of a volume on the data stream.
     #[inline]
-    pub(in crate::replica) fn on_volume_data_packet(&mut self, volume: VolumeIndex, peer: PeerIndex, packet: Packet) {
+    pub(crate) fn on_volume_data_packet(&mut self, volume: VolumeIndex, peer: PeerIndex, packet: Packet) {
         match self.rules {
             Rules::Pair(_) => self.on_pair_data_packet(volume, peer, packet),
             Rules::MultiCopy(_) => self.on_multi_copy_data_packet(volume, peer, packet),
@@ -218,7 +204,7 @@ impl Resource {
 
     /// Handles or refuses a packet of a volume on the meta stream.
     #[inline]
-    pub(in crate::replica) fn on_volume_meta_packet(&mut self, volume: VolumeIndex, peer: PeerIndex, packet: Packet) {
+    pub(crate) fn on_volume_meta_packet(&mut self, volume: VolumeIndex, peer: PeerIndex, packet: Packet) {
         match self.rules {
             Rules::Pair(_) => self.on_pair_meta_packet(volume, peer, packet),
             Rules::MultiCopy(_) => self.on_multi_copy_meta_packet(volume, peer, packet),
@@ -226,12 +212,12 @@ impl Resource {
     }
 
     /// The only peer of a two-copy resource. Code that would be wrong with several peers calls this.
-    pub(in crate::replica) fn sole_peer(&self) -> Option<PeerIndex> {
+    pub(crate) fn sole_peer(&self) -> Option<PeerIndex> {
         self.peers.indices().next().filter(|_| !self.is_multi_copy())
     }
 
     /// Asserts the invariants that only one set of rules has.
-    pub(in crate::replica) fn check_rules(&self) {
+    pub(crate) fn check_rules(&self) {
         match self.rules {
             Rules::Pair(_) => {}
             Rules::MultiCopy(ref copies) => copies.check(self.role, &self.lease, &self.volumes, &self.peers),
@@ -240,7 +226,7 @@ impl Resource {
 
     /// Returns the number under which a peer's write is pending until the Primary retires it, if the rules keep one.
     #[inline]
-    pub(in crate::replica) fn note_received_write(&mut self, volume: VolumeIndex, range: SectorRange) -> Option<u64> {
+    pub(crate) fn note_received_write(&mut self, volume: VolumeIndex, range: SectorRange) -> Option<u64> {
         match self.rules {
             Rules::Pair(_) => None,
             Rules::MultiCopy(_) => Some(self.with_copies(|copies, cx| copies.add_received_write(cx, volume, range))),
@@ -248,7 +234,7 @@ impl Resource {
     }
 
     /// Notes that a write waits for the local activity log.
-    pub(in crate::replica) fn on_cold_write(&mut self, volume: VolumeIndex, range: SectorRange) {
+    pub(crate) fn on_cold_write(&mut self, volume: VolumeIndex, range: SectorRange) {
         match self.rules {
             Rules::Pair(_) => {}
             Rules::MultiCopy(_) => self.with_copies(|copies, cx| copies.announce_cold_write(cx, volume, range)),

@@ -1,19 +1,20 @@
 //! How each set of rules relates the other copies to the local one, for healing.
 
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_wire::framing::Features;
+use shimai_wire::packet::ReplicationProtocol;
+
 use super::Rules;
-use crate::model::state::{ConnectionState, DiskState};
-use crate::replica::healing::context::{Equality, Relation};
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::node_set::NodeSet;
-use crate::replica::peer::{Peer, Peers};
-use crate::replica::state::View;
-use crate::replica::volume::Volume;
-use crate::wire::framing::Features;
-use crate::wire::packet::ReplicationProtocol;
+use crate::healing::context::{Equality, Relation};
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::node_set::NodeSet;
+use crate::peer::{Peer, Peers};
+use crate::state::View;
+use crate::volume::Volume;
 
 impl Rules {
     /// `None` unless the volume replicates with the peer.
-    pub(in crate::replica) fn relation(
+    pub(crate) fn relation(
         &self,
         (local, volume): (&Volume, VolumeIndex),
         (remote, peer): (&Peer, PeerIndex),
@@ -26,7 +27,7 @@ impl Rules {
     }
 
     /// The other nodes that have a copy. `None` until the cluster manager has reported them.
-    pub(in crate::replica) fn other_copies(&self, peers: &Peers) -> Option<NodeSet> {
+    pub(crate) fn other_copies(&self, peers: &Peers) -> Option<NodeSet> {
         match self {
             Self::Pair(_) => Some(peers.iter().map(|peer| peer.settings.node_id).collect()),
             Self::MultiCopy(copies) => copies.other_copies(),
@@ -35,7 +36,7 @@ impl Rules {
 
     /// True if this Primary's own disks must not be read.
     #[inline]
-    pub(in crate::replica) fn is_own_copy_behind(&self) -> bool {
+    pub(crate) fn is_own_copy_behind(&self) -> bool {
         matches!(self, Self::MultiCopy(copies) if copies.is_own_copy_behind())
     }
 }

@@ -3,20 +3,21 @@
 //!
 //! Invariant: a Primary never serves an attached disk that is older than the data that its applications have seen.
 
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::generation;
-use crate::metadata::flags::DeviceFlags;
-use crate::model::ids::CommandId;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::disk::attach::SizeConflict;
-use crate::replica::event::DeviceFacts;
-use crate::replica::index::VolumeIndex;
-use crate::replica::volume::Volume;
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_generation as generation;
+use shimai_metadata::flags::DeviceFlags;
+use shimai_model::ids::CommandId;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
+use crate::Resource;
+use crate::admin::refusal::Refusal;
+use crate::disk::attach::SizeConflict;
+use crate::event::DeviceFacts;
+use crate::index::VolumeIndex;
+use crate::volume::Volume;
 
 impl Resource {
-    pub(in crate::replica) fn begin_attach(&mut self, command: CommandId, volume: VolumeIndex, facts: DeviceFacts) {
+    pub(crate) fn begin_attach(&mut self, command: CommandId, volume: VolumeIndex, facts: DeviceFacts) {
         if self.with_backing(volume, |backing, cx| backing.admit_attach(cx, command, facts)) {
             self.set_disk_state(volume, DiskState::Attaching);
             self.with_backing(volume, |backing, cx| backing.begin_attach(cx, command, facts));
@@ -25,14 +26,14 @@ impl Resource {
 
     /// Retries a deferred attach. Called at the end of each event.
     #[inline]
-    pub(in crate::replica) fn settle_attach(&mut self, volume: VolumeIndex) {
+    pub(crate) fn settle_attach(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].backing.is_attach_deferred() {
             self.finish_attach(volume);
         }
     }
 
     /// Takes a disk whose metadata is ready into use and replies to the attach command, or defers that.
-    pub(in crate::replica) fn finish_attach(&mut self, volume: VolumeIndex) {
+    pub(crate) fn finish_attach(&mut self, volume: VolumeIndex) {
         // The attach may have failed while the superblock was being written.
         let Some(command) = self.volumes[volume].backing.take_attach() else { return };
         // Refuse writes for the previous disk first: the peer must mark them out of sync before the disks are compared.
@@ -48,7 +49,7 @@ impl Resource {
     }
 
     /// The best disk state that the superblock's flags and this node's knowledge of the peer justify.
-    pub(in crate::replica) fn disk_state_from_metadata(&mut self, volume: VolumeIndex) -> DiskState {
+    pub(crate) fn disk_state_from_metadata(&mut self, volume: VolumeIndex) -> DiskState {
         let flags = self.volumes[volume].disk.as_ref().expect("attached").superblock.flags;
         match (flags.contains(DeviceFlags::CONSISTENT), flags.contains(DeviceFlags::WAS_UP_TO_DATE)) {
             (false, _) => DiskState::Inconsistent,
@@ -71,11 +72,7 @@ impl Resource {
     }
 
     /// Refuses a disk that is too old or too small, and otherwise gives it the size of the replicated device.
-    pub(in crate::replica) fn check_attached_disk(
-        &mut self,
-        volume: VolumeIndex,
-        from_metadata: DiskState,
-    ) -> Result<(), Refusal> {
+    pub(crate) fn check_attached_disk(&mut self, volume: VolumeIndex, from_metadata: DiskState) -> Result<(), Refusal> {
         let reachable = self.peers.indices().any(|peer| self.view(volume, peer).pdsk == DiskState::UpToDate);
         // The peer's disk, or its record of that disk, decides whether a Consistent one is current.
         let is_asked = from_metadata == DiskState::Consistent && self.is_connected_with_records(volume);
@@ -97,7 +94,7 @@ impl Resource {
     }
 
     /// Sets the state of the attached disk, and offers it to connected peers for comparison.
-    pub(in crate::replica) fn announce_attached_disk(&mut self, volume: VolumeIndex, from_metadata: DiskState) {
+    pub(crate) fn announce_attached_disk(&mut self, volume: VolumeIndex, from_metadata: DiskState) {
         for peer in self.peers.indices() {
             let index = self.volumes[volume].generation_index(&self.peers[peer]);
             let disk = self.volumes[volume].disk.as_ref().expect("attached");
@@ -122,14 +119,14 @@ impl Resource {
     }
 
     /// Drops the disk of a failed attach, and refuses the command.
-    pub(in crate::replica) fn on_attach_failed(&mut self, volume: VolumeIndex, command: CommandId, refusal: Refusal) {
+    pub(crate) fn on_attach_failed(&mut self, volume: VolumeIndex, command: CommandId, refusal: Refusal) {
         self.set_disk_state(volume, DiskState::Failed);
         self.release_if_drained(volume);
         self.out.reply_to_command(command, Err(refusal));
     }
 
     /// Refuses to attach a disk on a diskless Primary if it is older than the data that applications have seen.
-    pub(in crate::replica) fn check_data_is_current(&self, volume: VolumeIndex) -> Result<(), Refusal> {
+    pub(crate) fn check_data_is_current(&self, volume: VolumeIndex) -> Result<(), Refusal> {
         let connected = self.peers.indices().any(|peer| self.view(volume, peer).pdsk == DiskState::UpToDate);
         if connected || !self.may_lack_exposed_data(volume) || self.may_compare_with_stale_peer(volume) {
             return Ok(());
@@ -147,7 +144,7 @@ impl Resource {
 
     /// True if this Primary's applications may have seen data that the reattached disk lacks. The disk must not serve
     /// I/O until it is compared with a disk that has that data.
-    pub(in crate::replica) fn may_lack_exposed_data(&self, volume: VolumeIndex) -> bool {
+    pub(crate) fn may_lack_exposed_data(&self, volume: VolumeIndex) -> bool {
         let state = &self.volumes[volume];
         let own = state.disk.as_ref().expect("attached").superblock.generations.current;
         let other = !state.generations.exposed.is_none() && !state.generations.exposed.same_as(own);
@@ -159,7 +156,7 @@ impl Resource {
 
 impl Volume {
     /// Refuses with `IsDiskless` if the volume has no disk.
-    pub(in crate::replica) fn refuse_without_disk(&self) -> Result<(), Refusal> {
+    pub(crate) fn refuse_without_disk(&self) -> Result<(), Refusal> {
         if self.disk.is_none() {
             return Err(StateRefusal::IsDiskless.into());
         }

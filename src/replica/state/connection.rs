@@ -4,24 +4,25 @@
 
 use std::time::Duration;
 
+use shimai_model::ids::Ticket;
+use shimai_model::state::{ConnectionState, Role};
+use shimai_wire::framing::{Features, Stream};
+
 use super::promotion::Promotion;
-use crate::model::ids::Ticket;
-use crate::model::state::{ConnectionState, Role};
-use crate::replica::Resource;
-use crate::replica::action::{Closing, LogLevel};
-use crate::replica::connection::reason::DisconnectReason;
-use crate::replica::connection::{Failure, RECONNECT_PAUSE};
-use crate::replica::disk::io::{Pending, Ticketed};
-use crate::replica::index::{KeyedSlab, PeerIndex};
-use crate::replica::output::Output;
-use crate::replica::peer::{Peer, PeerVolume};
-use crate::replica::volume::Volume;
-use crate::wire::framing::{Features, Stream};
+use crate::Resource;
+use crate::action::{Closing, LogLevel};
+use crate::connection::reason::DisconnectReason;
+use crate::connection::{Failure, RECONNECT_PAUSE};
+use crate::disk::io::{Pending, Ticketed};
+use crate::index::{KeyedSlab, PeerIndex};
+use crate::output::Output;
+use crate::peer::{Peer, PeerVolume};
+use crate::volume::Volume;
 
 /// Connecting.
 impl Resource {
     /// Starts connecting to the peer, with the first dial after `pause`.
-    pub(in crate::replica) fn start_connecting(&mut self, peer: PeerIndex, pause: Duration) {
+    pub(crate) fn start_connecting(&mut self, peer: PeerIndex, pause: Duration) {
         self.peers[peer].stop_listening(&mut self.out, peer);
         let state = &mut self.peers[peer];
         if state.connection.parked().is_some() {
@@ -35,7 +36,7 @@ impl Resource {
     }
 
     /// Starts connecting again after `pause`, or goes StandAlone if the resource is going down.
-    pub(in crate::replica) fn reconnect(&mut self, peer: PeerIndex, pause: Duration) {
+    pub(crate) fn reconnect(&mut self, peer: PeerIndex, pause: Duration) {
         if self.going_down {
             self.set_connection(peer, ConnectionState::StandAlone);
         } else {
@@ -45,7 +46,7 @@ impl Resource {
 
     /// Opens the link if the connection attempt has both sockets and nothing delays the handshake.
     #[inline]
-    pub(in crate::replica) fn link_if_ready(&mut self, peer: PeerIndex) {
+    pub(crate) fn link_if_ready(&mut self, peer: PeerIndex) {
         if self.peers[peer].connection.has_socket_pair() && self.may_open_link(peer) {
             self.open_link(peer);
         }
@@ -80,7 +81,7 @@ impl Resource {
     }
 
     /// True while the handshake compares the nodes' states. No request may change the role or a disk meanwhile.
-    pub(in crate::replica) fn is_in_handshake(&self, peer: PeerIndex) -> bool {
+    pub(crate) fn is_in_handshake(&self, peer: PeerIndex) -> bool {
         self.rules.compare_generations()
             && self.volumes.indices().any(|volume| {
                 self.view(volume, peer).conn == ConnectionState::WfReportParams
@@ -92,7 +93,7 @@ impl Resource {
 /// Disconnecting.
 impl Resource {
     /// Ends the link for a failure that `connection` has found.
-    pub(in crate::replica) fn fail_link(&mut self, peer: PeerIndex, failure: Failure) {
+    pub(crate) fn fail_link(&mut self, peer: PeerIndex, failure: Failure) {
         match failure {
             Failure::Transient(state, reason) => self.lose_connection(peer, state, reason),
             Failure::Refused(reason) => self.refuse_remote(peer, reason),
@@ -104,7 +105,7 @@ impl Resource {
     }
 
     /// Ends the connection after a failure that may be transient, and starts reconnecting.
-    pub(in crate::replica) fn lose_connection(
+    pub(crate) fn lose_connection(
         &mut self,
         peer: PeerIndex,
         state: ConnectionState,
@@ -129,7 +130,7 @@ impl Resource {
     /// Goes StandAlone until an operator reconnects. The sockets linger so that the peer can reach the same result from
     /// the packets already sent: kernel DRBD treats a closed meta stream as a network failure and ignores the rest of
     /// the data stream.
-    pub(in crate::replica) fn stand_alone(&mut self, peer: PeerIndex, reason: impl Into<DisconnectReason>) {
+    pub(crate) fn stand_alone(&mut self, peer: PeerIndex, reason: impl Into<DisconnectReason>) {
         let (name, reason) = (&self.peers[peer].settings.name, reason.into());
         self.out.log(LogLevel::Error, format!("connection to {name}: {reason}"));
         self.close_link(peer, ConnectionState::Disconnecting, Closing::Lingering);
@@ -139,7 +140,7 @@ impl Resource {
 
     /// Goes StandAlone, but accepts resolution connections so that an operator on either node can resolve the split
     /// brain.
-    pub(in crate::replica) fn stand_alone_and_listen(&mut self, peer: PeerIndex, reason: impl Into<DisconnectReason>) {
+    pub(crate) fn stand_alone_and_listen(&mut self, peer: PeerIndex, reason: impl Into<DisconnectReason>) {
         let supports_resolution = self.peers[peer].has_feature(Features::WORDS);
         self.stand_alone(peer, reason);
         if supports_resolution && !self.going_down {
@@ -175,14 +176,14 @@ impl Resource {
     }
 
     /// Ends the connection or connection attempt. `state` gives the cause; Disconnecting ends in StandAlone.
-    pub(in crate::replica) fn end_link(&mut self, peer: PeerIndex, state: ConnectionState) {
+    pub(crate) fn end_link(&mut self, peer: PeerIndex, state: ConnectionState) {
         // The node that asked to disconnect closes the sockets. If this node closed right after its reply, kernel DRBD
         // might see the close first, treat it as a failure, and fence this node.
         let how = if state == ConnectionState::TearDown { Closing::Lingering } else { Closing::Drained };
         self.close_link(peer, state, how);
     }
 
-    pub(in crate::replica) fn close_link(&mut self, peer: PeerIndex, state: ConnectionState, how: Closing) {
+    pub(crate) fn close_link(&mut self, peer: PeerIndex, state: ConnectionState, how: Closing) {
         self.peers[peer].stop_listening(&mut self.out, peer);
         if self.peers[peer].link().is_some_and(|link| link.is_up()) {
             let is_dual_primary = self.peers[peer].may_write_concurrently(&self.lease);
@@ -204,7 +205,7 @@ impl Resource {
     }
 
     /// Changes the states as if the link that the caller has taken had failed in its handshake.
-    pub(in crate::replica) fn abandon_handshake(&mut self, peer: PeerIndex) {
+    pub(crate) fn abandon_handshake(&mut self, peer: PeerIndex) {
         self.set_connection(peer, ConnectionState::NetworkFailure);
         self.on_link_ended(peer, true, None);
         self.set_connection(peer, ConnectionState::Unconnected);
@@ -212,7 +213,7 @@ impl Resource {
     }
 
     /// Forces a reconnect, for example because the disk lost cached peer writes. On a Primary, I/O waits for it.
-    pub(in crate::replica) fn force_reconnect(&mut self, peer: PeerIndex, reason: &str) {
+    pub(crate) fn force_reconnect(&mut self, peer: PeerIndex, reason: &str) {
         if self.role == Role::Primary {
             self.connection.begin_rejoin(self.out.now, self.peers[peer].may_write_concurrently(&self.lease));
         }
@@ -220,7 +221,7 @@ impl Resource {
     }
 
     /// Applies `on-no-data-accessible` to waiting I/O if the peer has not reconnected in time.
-    pub(in crate::replica) fn settle_rejoin(&mut self) {
+    pub(crate) fn settle_rejoin(&mut self) {
         if !self.connection.expire_rejoin(self.out.now) {
             return;
         }
@@ -234,7 +235,7 @@ impl Resource {
 
 impl Peer {
     /// Accepts no more resolution connections from the peer.
-    pub(in crate::replica) fn stop_listening(&mut self, out: &mut Output, peer: PeerIndex) {
+    pub(crate) fn stop_listening(&mut self, out: &mut Output, peer: PeerIndex) {
         self.split_brain.stop_listening(out, peer);
     }
 }

@@ -3,40 +3,41 @@
 //! Everything that waited for the disk is aborted, or continues without it. `disk::detach` writes the metadata of a
 //! clean close, and `disk::error` has the `on-io-error` policy.
 
-use crate::checksums::Amendment;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::model::mutants::Mutant;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::model::time::Instant;
-use crate::replica::ChecksumDriver;
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::admin::handler::Handler;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::disk::attached::Disk;
-use crate::replica::disk::checksums::ChecksumTask;
-use crate::replica::disk::detach::DetachStep;
-use crate::replica::disk::error::Attempt;
-use crate::replica::disk::io::{Pending, Ticketed};
-use crate::replica::disk::state::Backing;
-use crate::replica::disk::store::Damage;
-use crate::replica::disk::timeout;
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::request::Local;
-use crate::replica::settings::OnIoError;
+use shimai_checksums::Amendment;
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_model::time::Instant;
+
+use crate::ChecksumDriver;
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::admin::handler::Handler;
+use crate::admin::refusal::Refusal;
+use crate::disk::attached::Disk;
+use crate::disk::checksums::ChecksumTask;
+use crate::disk::detach::DetachStep;
+use crate::disk::error::Attempt;
+use crate::disk::io::{Pending, Ticketed};
+use crate::disk::state::Backing;
+use crate::disk::store::Damage;
+use crate::disk::timeout;
+use crate::event::DiskError;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::request::Local;
+use crate::settings::OnIoError;
 
 /// Disk errors.
 impl Resource {
     /// Fails the disk after a failed metadata operation, regardless of `on-io-error`.
-    pub(in crate::replica) fn on_metadata_error(&mut self, volume: VolumeIndex, error: &DiskError) {
+    pub(crate) fn on_metadata_error(&mut self, volume: VolumeIndex, error: &DiskError) {
         self.out.log(LogLevel::Error, format!("metadata: {error}"));
         // Metadata writes include a flush of the data, so data may be lost too.
         self.fail_disk_with_lost_writes(volume);
     }
 
     /// Fails the disk whatever `on-io-error` says: a truncated file that grows again reads as zeroes without an error.
-    pub(in crate::replica) fn on_store_damaged(&mut self, volume: VolumeIndex, damage: &Damage) {
+    pub(crate) fn on_store_damaged(&mut self, volume: VolumeIndex, damage: &Damage) {
         let number = self.volumes[volume].settings.number;
         self.out.log(LogLevel::Error, format!("volume {number}: {}", damage.reason));
         if damage.metadata_is_intact {
@@ -54,7 +55,7 @@ impl Resource {
     }
 
     /// Handles a failed data operation on the local disk.
-    pub(in crate::replica) fn on_data_error(&mut self, volume: VolumeIndex, error: &DiskError, attempt: Attempt) {
+    pub(crate) fn on_data_error(&mut self, volume: VolumeIndex, error: &DiskError, attempt: Attempt) {
         let mut to_reconnect = Vec::new();
         if attempt == Attempt::Flush {
             self.record_lost_cached_writes(volume);
@@ -113,7 +114,7 @@ impl Resource {
 impl Resource {
     /// The earliest time at which a disk operation in flight exceeds `disk-timeout`. Skips the search if no volume sets
     /// one.
-    pub(in crate::replica) fn disk_deadline(&self) -> Option<Instant> {
+    pub(crate) fn disk_deadline(&self) -> Option<Instant> {
         if self.volumes.iter().all(|volume| volume.settings.disk_timeout.is_zero()) {
             return None;
         }
@@ -125,7 +126,7 @@ impl Resource {
     }
 
     /// Fails every disk with an operation that has exceeded `disk-timeout`, or that is hung or slow without that option.
-    pub(in crate::replica) fn fail_timed_out_disks(&mut self) {
+    pub(crate) fn fail_timed_out_disks(&mut self) {
         self.detach_faulty_disks();
         if self.disk_deadline().is_none_or(|at| at > self.out.now) {
             return;
@@ -143,7 +144,7 @@ impl Resource {
     }
 
     /// Fails the disk and every operation in flight on it, without waiting for their completions.
-    pub(in crate::replica) fn abandon_operations(&mut self, volume: VolumeIndex, reason: &str) {
+    pub(crate) fn abandon_operations(&mut self, volume: VolumeIndex, reason: &str) {
         self.fail_disk(volume);
         self.fail_operations(volume, reason);
         if !self.lease.gate().is_managed() || Mutant::WaitForHungDisk.active() {
@@ -178,7 +179,7 @@ impl Resource {
 /// From attached to Failed, and from Failed to Diskless.
 impl Resource {
     /// Starts a clean close of a healthy disk.
-    pub(in crate::replica) fn begin_close(&mut self, volume: VolumeIndex) {
+    pub(crate) fn begin_close(&mut self, volume: VolumeIndex) {
         self.with_backing(volume, Backing::begin_close);
         self.set_disk_state(volume, DiskState::Failed);
         self.on_disk_failed(volume);
@@ -186,7 +187,7 @@ impl Resource {
     }
 
     /// Fails the disk immediately. Operations in flight on it still complete normally.
-    pub(in crate::replica) fn fail_disk(&mut self, volume: VolumeIndex) {
+    pub(crate) fn fail_disk(&mut self, volume: VolumeIndex) {
         if let Some(command) = self.volumes[volume].backing.take_attach() {
             let refusal = Refusal::configuration(
                 ConfigurationRefusal::MetadataUnreadable,
@@ -238,7 +239,7 @@ impl Resource {
 
     /// Advances the close or release of a Failed disk once no I/O is in flight. Called after each disk completion.
     #[inline]
-    pub(in crate::replica) fn release_if_drained(&mut self, volume: VolumeIndex) {
+    pub(crate) fn release_if_drained(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].disk_state == DiskState::Failed && self.volumes[volume].in_flight == 0 {
             self.continue_detach(volume);
         }

@@ -8,26 +8,26 @@
 use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
+use shimai_generation::{Outcome, Strategy, Tuple, Verdict};
+use shimai_metadata::disk_record::{DifferenceState, DiskRecord, DiskVersion};
+use shimai_metadata::scrub_record::ScrubRecord;
+use shimai_model::generation_id::GenerationId;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_model::time::Instant;
+use shimai_wire::extension::{Extension, RecordMessage};
 
 use super::View;
-use crate::generation::{Outcome, Strategy, Tuple, Verdict};
-use crate::metadata::disk_record::{DifferenceState, DiskRecord, DiskVersion};
-use crate::metadata::scrub_record::ScrubRecord;
-use crate::model::generation_id::GenerationId;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::model::time::Instant;
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::disk::io::LocalDisk;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::lease::state::LeaseState;
-use crate::replica::output::Output;
-use crate::replica::peer::Peer;
-use crate::replica::rules::pair::stale_disk::{self, DiskSide, Staleness};
-use crate::replica::rules::pair::verify::is_verify;
-use crate::replica::settings::Settings;
-use crate::replica::volume::{Volume, Volumes};
-use crate::wire::extension::{Extension, RecordMessage};
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::disk::io::LocalDisk;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::lease::state::LeaseState;
+use crate::output::Output;
+use crate::peer::Peer;
+use crate::rules::pair::stale_disk::{self, DiskSide, Staleness};
+use crate::rules::pair::verify::is_verify;
+use crate::settings::Settings;
+use crate::volume::{Volume, Volumes};
 
 /// The least time between two raises of the counter. The bitmap write-back timer wakes the machine every 2 s, so the counter
 /// covers a write within 6 s.
@@ -35,12 +35,12 @@ const RAISE_INTERVAL: Duration = Duration::from_secs(4);
 
 /// The record of the attached disk, and the progress of its counter.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct RecordState {
+pub(crate) struct RecordState {
     record: DiskRecord,
     /// Records found while attaching, by the device size that locates their superblock.
     candidates: Vec<(u64, DiskRecord, Option<ScrubRecord>)>,
     /// The scrub record that was found, and that goes into the next superblock of a disk with checksums.
-    pub(in crate::replica) scrub: Option<ScrubRecord>,
+    pub(crate) scrub: Option<ScrubRecord>,
     /// The disk had no record, and its bitmap has not been examined yet.
     is_new: bool,
     durable_counter: u64,
@@ -57,12 +57,12 @@ pub(in crate::replica) struct RecordState {
 
 impl RecordState {
     /// What goes into the next superblock.
-    pub(in crate::replica) fn record(&self) -> DiskRecord {
+    pub(crate) fn record(&self) -> DiskRecord {
         self.record
     }
 
     /// Notes the record of a superblock that the attach may choose.
-    pub(in crate::replica) fn add_candidate(&mut self, device_bytes: u64, superblock: &[u8]) {
+    pub(crate) fn add_candidate(&mut self, device_bytes: u64, superblock: &[u8]) {
         self.candidates.retain(|(size, ..)| *size != device_bytes);
         self.candidates.extend(
             DiskRecord::decode(superblock).map(|record| (device_bytes, record, ScrubRecord::decode(superblock))),
@@ -70,14 +70,14 @@ impl RecordState {
     }
 
     /// Notes that data is being written.
-    pub(in crate::replica) fn note_write(&mut self) {
+    pub(crate) fn note_write(&mut self) {
         self.needs_raise = true;
     }
 }
 
 /// The records as exchanged on the current connection.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct RecordExchange {
+pub(crate) struct RecordExchange {
     sent: Option<RecordMessage>,
     received: Option<RecordMessage>,
     /// What the last comparison found about the peer's disk.
@@ -86,14 +86,14 @@ pub(in crate::replica) struct RecordExchange {
 
 impl RecordExchange {
     /// Whether the peer reported unrepaired differences.
-    pub(in crate::replica) fn peer_has_differences(&self) -> bool {
+    pub(crate) fn peer_has_differences(&self) -> bool {
         self.received.is_some_and(|theirs| theirs.has_differences)
     }
 }
 
 impl LocalDisk<'_> {
     /// Changes the disk record, and has the superblock written if that made a difference.
-    pub(in crate::replica) fn update_record(&mut self, out: &mut Output, change: impl FnOnce(&mut DiskRecord)) {
+    pub(crate) fn update_record(&mut self, out: &mut Output, change: impl FnOnce(&mut DiskRecord)) {
         let before = self.record.record;
         change(&mut self.record.record);
         if self.record.record != before {
@@ -102,7 +102,7 @@ impl LocalDisk<'_> {
     }
 
     /// Has the superblock written for the sake of the disk record.
-    pub(in crate::replica) fn write_record(&mut self, out: &mut Output) {
+    pub(crate) fn write_record(&mut self, out: &mut Output) {
         if let Some(version) = self.usable().map(|disk| disk.writer.record_changed()) {
             self.record.version = version;
             out.needs_another_pass = true;
@@ -110,7 +110,7 @@ impl LocalDisk<'_> {
     }
 
     /// False while a change of the disk record is on its way to the disk.
-    pub(in crate::replica) fn is_record_durable(&self) -> bool {
+    pub(crate) fn is_record_durable(&self) -> bool {
         let usable = self.attached.as_ref().filter(|_| self.state >= DiskState::Negotiating);
         usable.is_none_or(|disk| disk.writer.is_durable(self.record.version))
     }
@@ -118,13 +118,7 @@ impl LocalDisk<'_> {
 
 impl RecordState {
     /// The attach has chosen a superblock: takes its record, or creates one. `attaches` counts the volume's earlier ones.
-    pub(in crate::replica) fn load(
-        &mut self,
-        settings: &Settings,
-        volume: VolumeIndex,
-        attaches: u64,
-        device_bytes: u64,
-    ) {
+    pub(crate) fn load(&mut self, settings: &Settings, volume: VolumeIndex, attaches: u64, device_bytes: u64) {
         let node = settings.node_id.index() as u64;
         let found = self.candidates.iter().find(|(size, ..)| *size == device_bytes);
         let (found, scrub) = found.map_or((None, None), |(_, record, scrub)| (Some(*record), scrub.clone()));
@@ -148,7 +142,7 @@ impl Resource {
     }
 
     /// Sends the record for the peer to compare. Precedes every P_UUIDS.
-    pub(in crate::replica) fn send_record_for_comparison(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn send_record_for_comparison(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.send_record_message(volume, peer, false);
     }
 
@@ -180,12 +174,7 @@ impl Resource {
         );
     }
 
-    pub(in crate::replica) fn on_record_message(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        theirs: RecordMessage,
-    ) {
+    pub(crate) fn on_record_message(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: RecordMessage) {
         self.peers[peer].volumes[volume].handshake.records.received = Some(theirs);
         let view = self.view(volume, peer);
         if view.disk <= DiskState::Negotiating {
@@ -207,7 +196,7 @@ impl Resource {
     }
 
     /// The handshake has accepted the peer's disk: the bitmap refers to that disk from here on.
-    pub(in crate::replica) fn accept_peer_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, outcome: Outcome) {
+    pub(crate) fn accept_peer_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, outcome: Outcome) {
         let RecordExchange { received, peer_staleness, .. } = self.peers[peer].volumes[volume].handshake.records;
         let Some(theirs) = received else {
             // DRBD or an older shimai: its disk cannot be recognized later.
@@ -229,7 +218,7 @@ impl Resource {
     }
 
     /// Called after each event.
-    pub(in crate::replica) fn settle_disk_record(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn settle_disk_record(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if !self.volumes[volume].has_disk() {
             return;
         }
@@ -303,7 +292,7 @@ impl View {
 
 impl Volume {
     /// Corrects what the generations say if a disk was reverted or replaced. `peer_disk` is the state that the peer reported.
-    pub(in crate::replica) fn check_disk_records(
+    pub(crate) fn check_disk_records(
         &self,
         out: &mut Output,
         peer: &mut Peer,
@@ -347,7 +336,7 @@ impl Volume {
     }
 
     /// Any disk is accepted as the peer's at the next handshake.
-    pub(in crate::replica) fn forget_peer_disk(&mut self) {
+    pub(crate) fn forget_peer_disk(&mut self) {
         // No write of its own: the record goes out with the superblock that the handshake or the command writes.
         self.record.record.peer = None;
     }
@@ -356,7 +345,7 @@ impl Volume {
 impl LeaseState {
     /// The handshake has compared the records of all volumes. After a start, the cluster manager leaves a disk Consistent and does
     /// not promote it until this has happened.
-    pub(in crate::replica) fn note_records_compared(&mut self, volumes: &Volumes, peer: PeerIndex) {
+    pub(crate) fn note_records_compared(&mut self, volumes: &Volumes, peer: PeerIndex) {
         if volumes.iter().all(|volume| !volume.record.is_stale) {
             self.confirm_membership(peer);
         }

@@ -1,21 +1,22 @@
 //! Reads, logs and sends DRBD's states, and requests changes of them. The rules commit each change.
 
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::Packet;
+
 use super::{Constraints, Origin, View};
-use crate::model::state::{ConnectionState, DiskState};
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::disk::metadata_writer::Then;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::output::Output;
-use crate::replica::peer::Peer;
-use crate::replica::volume::Volume;
-use crate::wire::framing::Stream;
-use crate::wire::packet::Packet;
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::disk::metadata_writer::Then;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::output::Output;
+use crate::peer::Peer;
+use crate::volume::Volume;
 
 impl Resource {
     /// The combined local and peer state of a volume, for one peer.
     #[inline]
-    pub(in crate::replica) fn view(&self, volume: VolumeIndex, peer: PeerIndex) -> View {
+    pub(crate) fn view(&self, volume: VolumeIndex, peer: PeerIndex) -> View {
         let towards = &self.peers[peer];
         let at = &towards.volumes[volume];
         let conn = if towards.conn < ConnectionState::WfReportParams { towards.conn } else { at.conn };
@@ -34,7 +35,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn constraints(&self, volume: VolumeIndex) -> Constraints {
+    pub(crate) fn constraints(&self, volume: VolumeIndex) -> Constraints {
         let may_wait = self.settings.suspend_without_data || self.connection.rejoin_deadline().is_some();
         Constraints {
             allow_two_primaries: self.peers.indices().all(|peer| self.peers[peer].allows_two_primaries(&self.lease)),
@@ -50,14 +51,14 @@ impl Resource {
 
     /// Applies a state change that has already happened, as opposed to a requested one. An invalid state is logged and
     /// ignored.
-    pub(in crate::replica) fn force_change(&mut self, volume: VolumeIndex, peer: PeerIndex, new: View) {
+    pub(crate) fn force_change(&mut self, volume: VolumeIndex, peer: PeerIndex, new: View) {
         if let Err(refusal) = self.change(volume, peer, new, Origin::Forced) {
             self.out.log(LogLevel::Debug, format!("ignored an invalid state: {refusal}"));
         }
     }
 
     /// True if every volume has an UpToDate disk, locally or on a connected peer.
-    pub(in crate::replica) fn reaches_all_data(&self) -> bool {
+    pub(crate) fn reaches_all_data(&self) -> bool {
         self.volumes.indices().all(|volume| {
             self.peers.indices().any(|peer| {
                 let view = self.view(volume, peer);
@@ -80,7 +81,7 @@ impl Resource {
     }
 
     /// Sends the current state as P_STATE.
-    pub(in crate::replica) fn send_state(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn send_state(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if !self.rules.negotiate_changes() {
             return;
         }
@@ -96,7 +97,7 @@ impl Resource {
 
     /// Requests a superblock write and runs `then` once it is durable. Without a disk nothing is written, and a waiting
     /// command gets a reply saying so.
-    pub(in crate::replica) fn after_superblock(&mut self, volume: VolumeIndex, then: Then) {
+    pub(crate) fn after_superblock(&mut self, volume: VolumeIndex, then: Then) {
         self.superblock_changed(volume);
         match self.volumes[volume].disk.is_some() {
             true => self.volumes[volume].after_superblock(then),
@@ -106,7 +107,7 @@ impl Resource {
 }
 
 impl Volume {
-    pub(in crate::replica) fn log_change(&self, out: &mut Output, peer: &Peer, old: View, new: View) {
+    pub(crate) fn log_change(&self, out: &mut Output, peer: &Peer, old: View, new: View) {
         let states = [
             ("role", old.role.name(), new.role.name()),
             ("peer role", old.peer.name(), new.peer.name()),

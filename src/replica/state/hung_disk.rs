@@ -5,15 +5,16 @@
 
 use std::time::Duration;
 
-use crate::model::copies::CopyFault;
-use crate::model::mutants::Mutant;
-use crate::model::state::DiskState;
-use crate::model::time::Instant;
-use crate::replica::Resource;
-use crate::replica::admin::why::Explanation;
-use crate::replica::disk::stall::DiskUse;
-use crate::replica::disk::timeout::DiskFault;
-use crate::replica::index::VolumeIndex;
+use shimai_model::copies::CopyFault;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::DiskState;
+use shimai_model::time::Instant;
+
+use crate::Resource;
+use crate::admin::why::Explanation;
+use crate::disk::stall::DiskUse;
+use crate::disk::timeout::DiskFault;
+use crate::index::VolumeIndex;
 
 /// The stall from which `status` and `why` mention it.
 const REPORTED_STALL: Duration = Duration::from_secs(3);
@@ -76,22 +77,25 @@ impl Resource {
     }
 
     /// True if a hung or slow disk is detached, and attached again, without an operator.
-    pub(crate) fn detects_faulty_disks(&self) -> bool {
+    #[doc(hidden)]
+    pub fn detects_faulty_disks(&self) -> bool {
         self.out.automatic.disk_timeout
     }
 
     /// Returns true, once, after a disk was detached that is to be attached again when it recovers.
-    pub(crate) fn take_disk_to_reattach(&mut self, volume: usize) -> bool {
+    #[doc(hidden)]
+    pub fn take_disk_to_reattach(&mut self, volume: usize) -> bool {
         self.volumes[VolumeIndex(volume)].backing.take_may_return()
     }
 
     /// True if a volume is Diskless while its former disk still has requests.
-    pub(crate) fn has_abandoned_requests(&self, volume: usize) -> bool {
+    #[doc(hidden)]
+    pub fn has_abandoned_requests(&self, volume: usize) -> bool {
         self.volumes[VolumeIndex(volume)].backing.has_abandoned_requests()
     }
 
     /// The warning about an attached disk that completes no requests.
-    pub(in crate::replica) fn stalled_disk(&self, now: Instant, volume: VolumeIndex) -> Option<Explanation> {
+    pub(crate) fn stalled_disk(&self, now: Instant, volume: VolumeIndex) -> Option<Explanation> {
         let stall = Some(self.disk_stall(now, volume)).filter(|stall| *stall >= REPORTED_STALL)?;
         let (number, seconds) = (self.volumes[volume].settings.number, stall.as_secs());
         let rule = if !self.detects_faulty_disks() {

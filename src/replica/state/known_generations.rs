@@ -12,10 +12,11 @@
 
 use std::fmt;
 
-use crate::generation::{LastDisk, Tuple};
-use crate::model::generation_id::GenerationId;
-use crate::replica::Resource;
-use crate::replica::index::VolumeIndex;
+use shimai_generation::{LastDisk, Tuple};
+use shimai_model::generation_id::GenerationId;
+
+use crate::Resource;
+use crate::index::VolumeIndex;
 
 /// The generations that a node has last seen on its own disk and on the peer's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -85,7 +86,7 @@ impl Resource {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::random::Random;
+    use crate::random::Random;
 
     #[test]
     fn text_round_trips_and_a_truncated_identifier_is_rejected() {

@@ -18,9 +18,10 @@ pub(super) mod resume;
 pub(super) mod tenure;
 pub(super) mod tracking;
 
+use shimai_control::refusal::StateRefusal;
+use shimai_model::state::{ConnectionState, DiskState, Role, StateWord};
+
 use super::settings::Fencing;
-use crate::control::refusal::StateRefusal;
-use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
 
 /// DRBD's state of one volume towards one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,22 +5,23 @@
 //! demote:  no client has it open ─▶ no I/O in flight, every epoch confirmed ─▶ role ─▶ pages, superblock ─▶ done
 //! ```
 
+use shimai_control::refusal::StateRefusal;
+use shimai_generation as generation;
+use shimai_model::ids::CommandId;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
 use super::{Origin, View, transition};
-use crate::control::refusal::StateRefusal;
-use crate::generation;
-use crate::model::ids::CommandId;
-use crate::model::mutants::Mutant;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::admin::command::Commands;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::disk::metadata_writer::Then;
-use crate::replica::index::{IndexVec, PeerIndex, VolumeIndex};
-use crate::replica::output::Output;
-use crate::replica::peer::{Peer, Peers};
-use crate::replica::settings::{Fencing, Settings};
-use crate::replica::volume::{Volume, Volumes};
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::admin::command::Commands;
+use crate::admin::refusal::Refusal;
+use crate::disk::metadata_writer::Then;
+use crate::index::{IndexVec, PeerIndex, VolumeIndex};
+use crate::output::Output;
+use crate::peer::{Peer, Peers};
+use crate::settings::{Fencing, Settings};
+use crate::volume::{Volume, Volumes};
 
 /// The progress of the `fence-peer` run for an absent peer during a promotion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +41,7 @@ enum PromotionCheck {
 
 /// A promotion in progress.
 #[derive(Clone, Debug)]
-pub(in crate::replica) struct Promotion {
+pub(crate) struct Promotion {
     id: CommandId,
     force: bool,
     /// Per volume: true if `--force` declares its data UpToDate.
@@ -63,7 +64,7 @@ pub(in crate::replica) struct Promotion {
 
 impl Promotion {
     /// The command that requested the promotion.
-    pub(in crate::replica) fn id(&self) -> CommandId {
+    pub(crate) fn id(&self) -> CommandId {
         self.id
     }
 
@@ -85,13 +86,13 @@ impl Promotion {
 
     /// Marks the promotion as abandoned by its caller. Completing it anyway would leave the caller wrong about which
     /// node is Primary.
-    pub(in crate::replica) fn cancel(&mut self) {
+    pub(crate) fn cancel(&mut self) {
         self.is_cancelled = true;
     }
 }
 
 impl Resource {
-    pub(in crate::replica) fn begin_promotion(&mut self, id: CommandId, force: bool) {
+    pub(crate) fn begin_promotion(&mut self, id: CommandId, force: bool) {
         if self.role == Role::Primary {
             if force && !self.volumes.indices().all(|volume| self.reaches_data(volume)) {
                 let name = &self.settings.name;
@@ -286,7 +287,7 @@ impl Resource {
         self.promote();
     }
 
-    pub(in crate::replica) fn on_promotion_accepted(&mut self, volume: VolumeIndex, id: CommandId) {
+    pub(crate) fn on_promotion_accepted(&mut self, volume: VolumeIndex, id: CommandId) {
         if self.commands.promotion.as_ref().is_some_and(|promotion| promotion.id == id) {
             return self.request_promotion_from_peers(VolumeIndex(volume.0 + 1));
         }
@@ -316,7 +317,7 @@ impl Resource {
     }
 
     /// Fails the pending promotion, and notifies peers that may have agreed to it.
-    pub(in crate::replica) fn fail_promotion(&mut self, refusal: Refusal) {
+    pub(crate) fn fail_promotion(&mut self, refusal: Refusal) {
         if let Some(promotion) = self.commands.promotion.take() {
             self.resend_role();
             self.out.reply_to_command(promotion.id, Err(refusal));
@@ -324,7 +325,7 @@ impl Resource {
     }
 
     /// Advances or finishes the pending promotion. Called at the end of each event.
-    pub(in crate::replica) fn settle_promotion(&mut self) {
+    pub(crate) fn settle_promotion(&mut self) {
         if self.commands.promotion.is_none() && !self.commands.recheck_promotion {
             return;
         }
@@ -409,14 +410,14 @@ impl Resource {
     }
 
     /// True if the local disk or a connected peer's disk is UpToDate.
-    pub(in crate::replica) fn reaches_data(&self, volume: VolumeIndex) -> bool {
+    pub(crate) fn reaches_data(&self, volume: VolumeIndex) -> bool {
         let remote = self.peers.indices().map(|peer| self.view(volume, peer));
         self.volumes[volume].disk_state == DiskState::UpToDate
             || remote.into_iter().any(|it| it.conn >= ConnectionState::Connected && it.pdsk == DiskState::UpToDate)
     }
 
     /// Continues once a forced generation is durable. The peer must receive it before the new role.
-    pub(in crate::replica) fn on_forced_generation_durable(&mut self, volume: VolumeIndex) {
+    pub(crate) fn on_forced_generation_durable(&mut self, volume: VolumeIndex) {
         self.send_new_generation(volume);
         let Some(promotion) = self.commands.promotion.as_mut() else { return };
         promotion.superblocks_left -= 1;
@@ -475,13 +476,13 @@ impl Resource {
         self.volumes[volume].after_superblock(Then::Promoted);
     }
 
-    pub(in crate::replica) fn on_primary_role_durable(&mut self, volume: VolumeIndex) {
+    pub(crate) fn on_primary_role_durable(&mut self, volume: VolumeIndex) {
         self.volumes[volume].generations.promotion_gate = None;
         self.settle_blocked(volume);
     }
 
     /// Performs the pending demotion once no I/O is in flight. Called at the end of each event.
-    pub(in crate::replica) fn settle_demotion(&mut self) {
+    pub(crate) fn settle_demotion(&mut self) {
         let is_stuck = self.lease.has_lost_every_copy();
         let has_successor =
             self.lease.gate().is_managed() && !self.lease.gate().is_over() && (is_stuck || !self.reaches_all_data());
@@ -554,26 +555,26 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_demotion_bitmap_written(&mut self, volume: VolumeIndex) {
+    pub(crate) fn on_demotion_bitmap_written(&mut self, volume: VolumeIndex) {
         self.after_superblock(volume, Then::Demoted);
     }
 }
 
 impl Commands {
     /// Checks the promotion again, because the connection ended while the peer's agreement was pending.
-    pub(in crate::replica) fn restart_promotion(&mut self) {
+    pub(crate) fn restart_promotion(&mut self) {
         self.recheck_promotion = true;
     }
 
     /// Retries a refused promotion once the ping that it waited for has a result.
-    pub(in crate::replica) fn retry_promotion(&mut self) {
+    pub(crate) fn retry_promotion(&mut self) {
         if self.promotion.as_ref().is_some_and(|promotion| promotion.waiting_for_ping) {
             self.recheck_promotion = true;
         }
     }
 
     /// True if a forced promotion is about to make this volume UpToDate.
-    pub(in crate::replica) fn is_being_forced(&self, role: Role, volume: VolumeIndex) -> bool {
+    pub(crate) fn is_being_forced(&self, role: Role, volume: VolumeIndex) -> bool {
         let promotion = self.promotion.as_ref();
         role != Role::Primary && promotion.is_some_and(|it| it.superblocks_left > 0 && it.forced[volume])
     }
@@ -604,13 +605,7 @@ impl Commands {
         }
     }
 
-    pub(in crate::replica) fn begin_demotion(
-        &mut self,
-        out: &mut Output,
-        role: Role,
-        volumes: &Volumes,
-        id: CommandId,
-    ) {
+    pub(crate) fn begin_demotion(&mut self, out: &mut Output, role: Role, volumes: &Volumes, id: CommandId) {
         if role == Role::Secondary && self.promotion.is_none() {
             return out.reply_to_command(id, Ok(()));
         }
@@ -625,7 +620,7 @@ impl Commands {
         self.demotion = Some(id);
     }
 
-    pub(in crate::replica) fn on_secondary_role_durable(&mut self, out: &mut Output) {
+    pub(crate) fn on_secondary_role_durable(&mut self, out: &mut Output) {
         let Some((_, left)) = self.demoted.first_mut() else { return };
         *left -= 1;
         if *left == 0 {
@@ -647,7 +642,7 @@ impl Volume {
     }
 
     /// True if no request may start, because the Primary role is not durable yet or a demotion is pending.
-    pub(in crate::replica) fn promotion_is_pending(&self, commands: &Commands) -> bool {
+    pub(crate) fn promotion_is_pending(&self, commands: &Commands) -> bool {
         self.role_is_pending() || commands.demotion.is_some()
     }
 
@@ -659,7 +654,7 @@ impl Volume {
 
 impl Peers {
     fn may_retry(&self, refusal: &Refusal, promotion: &Promotion) -> bool {
-        let two = refusal.code == crate::replica::admin::refusal::Code::State(StateRefusal::TwoPrimaries);
+        let two = refusal.code == crate::admin::refusal::Code::State(StateRefusal::TwoPrimaries);
         two && !promotion.retried && self.iter().any(|peer| peer.link().is_some())
     }
 

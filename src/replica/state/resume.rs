@@ -14,24 +14,24 @@
 use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
+use shimai_model::ids::CommandId;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_model::time::{Instant, earlier};
 
-use crate::model::ids::CommandId;
-use crate::model::mutants::Mutant;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::model::time::{Instant, earlier};
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::admin::command::Commands;
-use crate::replica::event::Command;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::lease::state::LeaseState;
-use crate::replica::output::Output;
-use crate::replica::peer::Peers;
-use crate::replica::resume::{ResumeRecord, ResumeRefusal, check_view, is_peer_accounted_for};
-use crate::replica::rules::Rules;
-use crate::replica::settings::{Fencing, Settings};
-use crate::replica::state::View;
-use crate::replica::volume::{Volume, Volumes};
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::admin::command::Commands;
+use crate::event::Command;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::lease::state::LeaseState;
+use crate::output::Output;
+use crate::peer::Peers;
+use crate::resume::{ResumeRecord, ResumeRefusal, check_view, is_peer_accounted_for};
+use crate::rules::Rules;
+use crate::settings::{Fencing, Settings};
+use crate::state::View;
+use crate::volume::{Volume, Volumes};
 
 /// The least time between two attempts of a waiting resource to promote itself.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -41,7 +41,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The resume record, and what this daemon does about it.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct ResumeState {
+pub(crate) struct ResumeState {
     stage: Stage,
     record: Option<ResumeRecord>,
     /// Whether the caller has yet to store `record`.
@@ -84,11 +84,11 @@ struct Waiting {
 
 impl ResumeState {
     /// True if this process has started with the record of a previous daemon.
-    pub(in crate::replica) fn has_inherited_promotion(&self) -> bool {
+    pub(crate) fn has_inherited_promotion(&self) -> bool {
         self.has_inherited_promotion
     }
 
-    pub(in crate::replica) fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let Stage::Waiting(waiting) = &self.stage else { return None };
         let connect_timeout =
             waiting.connecting.filter(|(_, is_over)| !is_over).map(|(since, _)| since + CONNECT_TIMEOUT);
@@ -187,7 +187,7 @@ impl Resource {
 impl Resource {
     /// Updates the record, and advances the wait. Called in each pass, before a pending promotion proceeds.
     #[inline]
-    pub(in crate::replica) fn settle_resume(&mut self) {
+    pub(crate) fn settle_resume(&mut self) {
         if matches!(self.commands.resume.stage, Stage::Waiting(_)) {
             self.settle_wait();
         }
@@ -353,13 +353,7 @@ impl LeaseState {
 
 impl Commands {
     /// Ends the wait if a command wants this node to be Secondary.
-    pub(in crate::replica) fn end_wait_for_command(
-        &mut self,
-        out: &mut Output,
-        role: Role,
-        volumes: &Volumes,
-        command: &Command,
-    ) {
+    pub(crate) fn end_wait_for_command(&mut self, out: &mut Output, role: Role, volumes: &Volumes, command: &Command) {
         if matches!(command, Command::Secondary | Command::StepDown | Command::Abdicate | Command::Down) {
             self.end_wait(out, role, volumes, Err(ResumeRefusal::Demoted));
         }

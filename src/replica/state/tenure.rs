@@ -4,32 +4,33 @@
 
 use std::time::Duration;
 
-use crate::control::refusal::StateRefusal;
-use crate::model::generation_id::GenerationId;
-use crate::model::ids::CommandId;
-use crate::model::mutants::Mutant;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::action::RequestError;
-use crate::replica::admin::command::Commands;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::connection::reason::DisconnectReason;
-use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
-use crate::replica::lease::in_sync_set::{disk_state_from_membership, is_diskless_secondary};
-use crate::replica::lease::state::LeaseState;
-use crate::replica::output::Output;
-use crate::replica::peer::Peers;
-use crate::replica::random::Random;
-use crate::replica::receiver::state::ReceiverState;
-use crate::replica::request::{Local, Net, Write};
-use crate::replica::volume::{Volume, Volumes};
+use shimai_control::refusal::StateRefusal;
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::CommandId;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
+use crate::Resource;
+use crate::action::RequestError;
+use crate::admin::command::Commands;
+use crate::admin::refusal::Refusal;
+use crate::connection::reason::DisconnectReason;
+use crate::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::lease::in_sync_set::{disk_state_from_membership, is_diskless_secondary};
+use crate::lease::state::LeaseState;
+use crate::output::Output;
+use crate::peer::Peers;
+use crate::random::Random;
+use crate::receiver::state::ReceiverState;
+use crate::request::{Local, Net, Write};
+use crate::volume::{Volume, Volumes};
 
 /// The delay before reconnecting to a refused peer, whose manager may start or catch up with the log meanwhile.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether this node may continue alone after losing a peer's replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum OnLoss {
+pub(crate) enum OnLoss {
     /// Make the new generation durable, then continue alone.
     Continue,
     /// Wait. The new generation starts when the reply gate reopens.
@@ -38,7 +39,7 @@ pub(in crate::replica) enum OnLoss {
 
 impl Resource {
     /// Starts the generations that the cluster log has assigned to the volumes.
-    pub(in crate::replica) fn on_generations_assigned(&mut self, generations: Vec<GenerationId>) {
+    pub(crate) fn on_generations_assigned(&mut self, generations: Vec<GenerationId>) {
         self.peers.indices().for_each(|peer| self.give_up_kept_writes(peer));
         for (volume, generation) in self.volumes.indices().zip(generations) {
             // After a crash, only some volumes may lack their generation. The peer may have the others' from a resync,
@@ -64,7 +65,7 @@ impl Resource {
 
     /// Makes a Secondary's disk UpToDate or Outdated according to the in-sync set, if no peer disk can be compared.
     /// Called after each event.
-    pub(in crate::replica) fn apply_in_sync_set(&mut self) {
+    pub(crate) fn apply_in_sync_set(&mut self) {
         let Some(is_in_sync) = self.lease.is_in_sync_set().filter(|_| self.role == Role::Secondary) else { return };
         for volume in self.volumes.indices() {
             let has_no_disk_to_compare = |peer: PeerIndex| {
@@ -80,7 +81,7 @@ impl Resource {
 
     /// Handles the loss of a peer's replica: freezes I/O and reports it if the peer is in the in-sync set. Returns
     /// whether this node may continue alone now.
-    pub(in crate::replica) fn on_replica_lost(&mut self, peer: PeerIndex) -> OnLoss {
+    pub(crate) fn on_replica_lost(&mut self, peer: PeerIndex) -> OnLoss {
         if self.lease.gate().is_over() {
             // The tenure has ended: a local generation beside the successor's would be a split brain.
             return OnLoss::Wait;
@@ -94,7 +95,7 @@ impl Resource {
 
     /// Reports every in-sync replica that lacks a write about to be acknowledged, even if its disk state does not show
     /// that yet.
-    pub(in crate::replica) fn report_replicas_without(&mut self, write: WriteKey) {
+    pub(crate) fn report_replicas_without(&mut self, write: WriteKey) {
         for peer in self.peers.indices() {
             if self.lease.gate().counts(peer)
                 && matches!(self.requests.writes[write].net[peer], Net::NotSent | Net::Refused | Net::Lost)
@@ -108,7 +109,7 @@ impl Resource {
     }
 
     /// Confirms to the manager that the local replica (`is_own`) or every peer's has all acknowledged writes.
-    pub(in crate::replica) fn confirm_in_sync(&self, is_own: bool) -> Result<(), Refusal> {
+    pub(crate) fn confirm_in_sync(&self, is_own: bool) -> Result<(), Refusal> {
         let mut views = self.peers.indices().flat_map(|peer| self.volumes.indices().map(move |it| self.view(it, peer)));
         let has_all_writes = if is_own {
             // Only a Primary reports the loss of its disk.
@@ -124,7 +125,7 @@ impl Resource {
     }
 
     /// Ends the tenure: pending requests fail, and this node becomes Secondary once its disk I/O has drained.
-    pub(in crate::replica) fn revoke_tenure(&mut self, id: CommandId) {
+    pub(crate) fn revoke_tenure(&mut self, id: CommandId) {
         if !self.lease.gate().is_managed() {
             let refusal = Refusal::state(StateRefusal::InTransientState, "this resource has no manager");
             return self.out.reply_to_command(id, Err(refusal));
@@ -168,7 +169,7 @@ impl Resource {
 
     /// Resets the reply gate once this node is Secondary. The next tenure needs a new grant, and executes no request
     /// from this one.
-    pub(in crate::replica) fn end_tenure(&mut self) {
+    pub(crate) fn end_tenure(&mut self) {
         if !self.lease.gate().is_managed() {
             return;
         }
@@ -198,7 +199,7 @@ impl Resource {
 
     /// Performs the promotion step `Close`, which arrives as `Command::Part`: ends the connection to the previous grant
     /// holder. Replies when all writes received on it are on disk.
-    pub(in crate::replica) fn close_previous_holder(&mut self, id: CommandId, keeps_secondary: bool) {
+    pub(crate) fn close_previous_holder(&mut self, id: CommandId, keeps_secondary: bool) {
         let reason = match self.role {
             Role::Primary if !keeps_secondary => "the cluster has declared the peer lost",
             _ => "this node takes over from the previous Primary",
@@ -212,11 +213,7 @@ impl Resource {
 
     /// Disconnects because the two nodes' states are incompatible. Retries under a cluster manager; otherwise goes
     /// StandAlone until an operator intervenes.
-    pub(in crate::replica) fn refuse_incompatible_state(
-        &mut self,
-        peer: PeerIndex,
-        reason: impl Into<DisconnectReason>,
-    ) {
+    pub(crate) fn refuse_incompatible_state(&mut self, peer: PeerIndex, reason: impl Into<DisconnectReason>) {
         if self.lease.gate().is_managed() {
             self.disconnect_and_retry(peer, reason)
         } else {
@@ -225,7 +222,7 @@ impl Resource {
     }
 
     /// Ends a connection that the cluster log currently forbids, and retries after `RETRY_DELAY` because the log may change.
-    pub(in crate::replica) fn disconnect_and_retry(&mut self, peer: PeerIndex, reason: impl Into<DisconnectReason>) {
+    pub(crate) fn disconnect_and_retry(&mut self, peer: PeerIndex, reason: impl Into<DisconnectReason>) {
         self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
         if !self.going_down {
             self.start_connecting(peer, RETRY_DELAY);
@@ -248,7 +245,7 @@ impl Peers {
 }
 
 impl Volumes {
-    pub(in crate::replica) fn are_disks_up_to_date(&self) -> bool {
+    pub(crate) fn are_disks_up_to_date(&self) -> bool {
         self.iter().all(|volume| volume.disk_state == DiskState::UpToDate)
     }
 }
@@ -256,7 +253,7 @@ impl Volumes {
 impl Commands {
     /// Under a cluster manager, the UUID for a generation that DRBD's own rules require. The cluster log may learn of
     /// it late, or never.
-    pub(in crate::replica) fn interim_generation(
+    pub(crate) fn interim_generation(
         &self,
         role: Role,
         lease: &LeaseState,
@@ -270,7 +267,7 @@ impl Commands {
     }
 
     /// Replies to `Part` commands once all peer writes are on disk. Called after each event.
-    pub(in crate::replica) fn settle_close(&mut self, out: &mut Output, receiver: &ReceiverState, peers: &Peers) {
+    pub(crate) fn settle_close(&mut self, out: &mut Output, receiver: &ReceiverState, peers: &Peers) {
         if !self.awaiting_drain.is_empty() && peers.indices().all(|peer| receiver.is_drained(&peers[peer], peer)) {
             for id in std::mem::take(&mut self.awaiting_drain) {
                 out.reply_to_command(id, Ok(()));

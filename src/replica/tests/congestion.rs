@@ -1,11 +1,12 @@
 //! Tests of `on-congestion pull-ahead`: which packets are sent, what must be durable first, and how stale packets are
 //! handled.
 
+use shimai_wire::framing::Features;
+use shimai_wire::packet::{BarrierId, Data, DataFlags, ReplicationProtocol};
+
 use super::*;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::settings::{Congestion, OnCongestion};
-use crate::wire::framing::Features;
-use crate::wire::packet::{BarrierId, Data, DataFlags, ReplicationProtocol};
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::settings::{Congestion, OnCongestion};
 
 const RESYNC_UUID: GenerationId = GenerationId(0x3000);
 const NEXT_RESYNC_UUID: GenerationId = GenerationId(0x4000);
@@ -100,7 +101,7 @@ fn first_reply_when_ahead_waits_for_a_new_generation() {
 #[test]
 fn ahead_source_announces_blocks_marked_for_other_reasons() {
     let mut settings = congested_settings();
-    settings.volumes[0].on_io_error = crate::replica::settings::OnIoError::PassOn;
+    settings.volumes[0].on_io_error = crate::settings::OnIoError::PassOn;
     let mut fixture = Fixture::with_settings(settings);
     fixture.complete_handshake(&EQUAL);
     fixture.promote();
@@ -393,7 +394,7 @@ fn unacknowledged_resync_uuid_is_kept_after_a_new_generation() {
 #[test]
 fn failed_flush_while_ahead_forces_a_new_handshake() {
     let mut settings = congested_settings();
-    settings.volumes[0].on_io_error = crate::replica::settings::OnIoError::PassOn;
+    settings.volumes[0].on_io_error = crate::settings::OnIoError::PassOn;
     let mut fixture = Fixture::with_settings(settings);
     fixture.complete_handshake(&EQUAL);
     fixture.promote();

@@ -1,9 +1,10 @@
 //! Tests of the divergence report: it is sent in time, kept as long as the split brain lasts, and never sent to kernel
 //! DRBD.
 
+use shimai_wire::packet::Divergence;
+
 use super::*;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::wire::packet::Divergence;
+use crate::index::{PeerIndex, VolumeIndex};
 
 const DIVERGED: PeerHandshake = PeerHandshake { current: PEER_GENERATION, bitmap: COMMON, changed_blocks: 2, ..EQUAL };
 

@@ -1,10 +1,11 @@
 //! Tests of fencing an absent peer: each policy, each exit code, and the peer's return.
 
+use shimai_control::status::Parting;
+use shimai_wire::packet::StateChange;
+
 use super::*;
-use crate::control::status::Parting;
-use crate::replica::index::VolumeIndex;
-use crate::replica::settings::Fencing;
-use crate::wire::packet::StateChange;
+use crate::index::VolumeIndex;
+use crate::settings::Fencing;
 
 fn fencing(policy: Fencing) -> Settings {
     let mut settings = settings();

@@ -1,8 +1,9 @@
 //! Tests of flush results for writes that are on the local disk, on the peer's, or possibly on neither.
 
+use shimai_wire::packet::DataFlags;
+
 use super::*;
-use crate::replica::settings::OnIoError;
-use crate::wire::packet::DataFlags;
+use crate::settings::OnIoError;
 
 /// A Primary with a connected, in-sync peer.
 fn serving(protocol: ReplicationProtocol, on_io_error: OnIoError) -> Fixture {

@@ -1,10 +1,11 @@
 //! Tests of when handlers run, and whose exit codes matter.
 
+use shimai_wire::packet::{Data, DataFlags, ReplicationProtocol};
+
 use super::*;
-use crate::replica::event::DiskError;
-use crate::replica::index::PeerIndex;
-use crate::replica::settings::OnIoError;
-use crate::wire::packet::{Data, DataFlags, ReplicationProtocol};
+use crate::event::DiskError;
+use crate::index::PeerIndex;
+use crate::settings::OnIoError;
 
 pub(super) fn with(handlers: &[Handler]) -> Settings {
     let handlers = handlers.iter().map(|handler| (*handler, "true".to_owned())).collect();

@@ -1,10 +1,11 @@
 //! Tests of handshake decisions, split-brain policies and role changes.
 
+use shimai_generation::RoleConflict;
+use shimai_wire::packet::StateChange;
+
 use super::handlers::with;
 use super::*;
-use crate::generation::RoleConflict;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::wire::packet::StateChange;
+use crate::index::{PeerIndex, VolumeIndex};
 
 /// Pages of the bitmap are the only metadata that is written without a flush and without FUA.
 fn is_bitmap_write(operation: &DiskOperation) -> bool {

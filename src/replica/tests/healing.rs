@@ -1,8 +1,10 @@
 //! Block checksums on a pair whose peer has none, as kernel DRBD.
 
+use shimai_checksums::ChecksumOptions;
+use shimai_model::build;
+
 use super::*;
-use crate::checksums::ChecksumOptions;
-use crate::replica::ScrubOptions;
+use crate::ScrubOptions;
 
 /// A node with a new table, on a volume of 3 MiB.
 fn checked(mut settings: Settings) -> Fixture {
@@ -22,7 +24,7 @@ fn checked(mut settings: Settings) -> Fixture {
 
 fn restart(fixture: &mut Fixture) {
     fixture.resource = Resource::new(fixture.settings.clone());
-    let options = ChecksumOptions { is_enabled: true, ..ChecksumOptions::default() };
+    let options = build!(ChecksumOptions { is_enabled: true });
     fixture.resource.set_checksum_options(fixture.now, 0, options, &mut Vec::new());
     let options = ScrubOptions { rate: Some(10 << 10), ..ScrubOptions::default() };
     fixture.resource.set_scrub_options(fixture.now, 0, options, Duration::from_secs(START_TIME), &mut Vec::new());

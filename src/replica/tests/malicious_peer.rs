@@ -1,8 +1,9 @@
 //! Tests against a malicious peer, before and after authentication.
 
+use shimai_wire::auth::{HmacAlgorithm, hmac};
+
 use super::*;
-use crate::replica::connection::reader::{FLOOD_BYTES, FLOOD_PACKETS, META_BACKLOG_MAX};
-use crate::wire::auth::{HmacAlgorithm, hmac};
+use crate::connection::reader::{FLOOD_BYTES, FLOOD_PACKETS, META_BACKLOG_MAX};
 
 const SECRET: &[u8] = b"sesame";
 

@@ -34,6 +34,24 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use shimai_bitmap::Bitmap;
+use shimai_metadata::activity_record::initialised_block;
+use shimai_metadata::flags::DeviceFlags;
+use shimai_metadata::layout::{Format, Layout, Placement, Striping};
+use shimai_metadata::superblock::Superblock;
+use shimai_model::generation_id::{GenerationId, GenerationSet};
+use shimai_model::ids::{CommandId, HandlerId, NodeId, RequestId, SocketId, Ticket, VolumeNumber};
+use shimai_model::member::{Charter, Incarnation, Introduction};
+use shimai_model::state::{ConnectionState, DiskState, Role, StateWord};
+use shimai_model::time::Instant;
+use shimai_model::units::{BLOCK_SECTORS, BlockIndex, Sector, SectorRange};
+use shimai_wire::bitmap_rle::BitSource;
+use shimai_wire::bitmap_transfer::{BitmapSender, WordSource};
+use shimai_wire::framing::{Features, PacketReader, Stream};
+use shimai_wire::packet::{
+    AfterSplitBrain, BarrierId, BlockAck, BlockId, BlockRequest, ConnectionFeatures, Data, DataFlags, Packet, Protocol,
+    ReadReply, ReplicationProtocol, Sizes, SyncParam, UuidFlags, Uuids,
+};
 
 use super::Resource;
 use super::action::{Action, Area, DiskOperation};
@@ -45,25 +63,7 @@ use super::lease::in_sync_set::LostCopy;
 use super::settings::{PeerSettings, ResyncSettings, Settings, VolumeSettings};
 use super::state::View;
 use super::undo::snapshot::StoreOperation;
-use crate::bitmap::Bitmap;
-use crate::metadata::activity_record::initialised_block;
-use crate::metadata::flags::DeviceFlags;
-use crate::metadata::layout::{Format, Layout, Placement, Striping};
-use crate::metadata::superblock::Superblock;
-use crate::model::generation_id::{GenerationId, GenerationSet};
-use crate::model::ids::{CommandId, HandlerId, NodeId, RequestId, SocketId, Ticket, VolumeNumber};
-use crate::model::member::{Charter, Incarnation, Introduction};
-use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
-use crate::model::time::Instant;
-use crate::model::units::{BLOCK_SECTORS, BlockIndex, Sector, SectorRange};
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::wire::bitmap_rle::BitSource;
-use crate::wire::bitmap_transfer::{BitmapSender, WordSource};
-use crate::wire::framing::{Features, PacketReader, Stream};
-use crate::wire::packet::{
-    AfterSplitBrain, BarrierId, BlockAck, BlockId, BlockRequest, ConnectionFeatures, Data, DataFlags, Packet, Protocol,
-    ReadReply, ReplicationProtocol, Sizes, SyncParam, UuidFlags, Uuids,
-};
+use crate::index::{PeerIndex, VolumeIndex};
 
 const DEVICE_BYTES: usize = 4 << 20;
 const VERSION: u32 = 101;
@@ -624,7 +624,7 @@ impl Fixture {
     /// Sends the peer's request to become Primary.
     fn peer_requests_promotion(&mut self) {
         let [mask, value] = [3, Role::Primary.number()].map(|role| StateWord::default().with_role(role));
-        self.peer_sends(Stream::Data, &Packet::StateChangeRequest(crate::wire::packet::StateChange { mask, value }));
+        self.peer_sends(Stream::Data, &Packet::StateChangeRequest(shimai_wire::packet::StateChange { mask, value }));
     }
 
     /// Sends a one-block write from the peer as Primary.

@@ -1,13 +1,14 @@
 //! Tests of disk, resync and net options, and of changing them at run time.
 
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_wire::auth::DigestAlgorithm;
+use shimai_wire::packet::{AfterSplitBrain, ReplicationProtocol};
+
 use super::*;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::replica::admin::refusal::Code;
-use crate::replica::event::DiskError;
-use crate::replica::index::PeerIndex;
-use crate::replica::settings::ReadBalancing;
-use crate::wire::auth::DigestAlgorithm;
-use crate::wire::packet::{AfterSplitBrain, ReplicationProtocol};
+use crate::admin::refusal::Code;
+use crate::event::DiskError;
+use crate::index::PeerIndex;
+use crate::settings::ReadBalancing;
 
 const RESYNC_UUID: GenerationId = GenerationId(0x3000);
 
@@ -341,12 +342,12 @@ fn peers_new_integrity_digest_applies_to_its_following_packets() {
     let protocol = Protocol { integrity_alg: "crc32c".into(), ..fixture.last_sent(protocol_of) };
     fixture.peer_sends(Stream::Data, &Packet::ProtocolUpdate(protocol));
     let payload = Bytes::from(vec![7; 4096]);
-    let digest = crate::wire::auth::digest(DigestAlgorithm::Crc32c, &payload);
-    let data = crate::wire::packet::Data {
+    let digest = shimai_wire::auth::digest(DigestAlgorithm::Crc32c, &payload);
+    let data = shimai_wire::packet::Data {
         sector: BlockIndex(9).sector(),
         block_id: BlockId::from_u64(9),
         sequence: 1,
-        flags: crate::wire::packet::DataFlags::SEND_WRITE_ACK,
+        flags: shimai_wire::packet::DataFlags::SEND_WRITE_ACK,
         digest,
         payload,
     };

@@ -1,11 +1,12 @@
 //! Tests of which requests and packets the node accepts from a peer, and which it rejects.
 
+use shimai_control::refusal::StateRefusal;
+use shimai_model::units::DEVICE_SECTORS_MAX;
+use shimai_wire::packet::{Data, DataFlags, Pattern, StateChange, Trim};
+
 use super::*;
-use crate::control::refusal::StateRefusal;
-use crate::model::units::DEVICE_SECTORS_MAX;
-use crate::replica::admin::refusal::Code;
-use crate::replica::index::PeerIndex;
-use crate::wire::packet::{Data, DataFlags, Pattern, StateChange, Trim};
+use crate::admin::refusal::Code;
+use crate::index::PeerIndex;
 
 fn code_of(packet: &Packet) -> Option<i32> {
     if let Packet::StateChangeReply(code) = packet { Some(*code) } else { None }

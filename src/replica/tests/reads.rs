@@ -1,7 +1,7 @@
 //! Tests that no read returns stale data, or data that may later disappear.
 
 use super::*;
-use crate::replica::settings::OnIoError;
+use crate::settings::OnIoError;
 
 fn primary(settings: Settings) -> Fixture {
     let mut fixture = Fixture::with_settings(settings);

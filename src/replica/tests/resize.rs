@@ -1,12 +1,13 @@
 //! Tests of growing a disk and its volume, and of shrinking a volume.
 
+use shimai_control::refusal::StateRefusal;
+use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_metadata::superblock::UnverifiedSuperblock;
+
 use super::writes::peer_write;
 use super::*;
-use crate::control::refusal::StateRefusal;
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::metadata::superblock::UnverifiedSuperblock;
-use crate::replica::admin::refusal::Code;
-use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::admin::refusal::Code;
+use crate::index::{PeerIndex, VolumeIndex};
 
 const GROWN: usize = 12 << 20;
 /// A resync UUID.
@@ -561,7 +562,7 @@ fn disk_can_be_attached_after_an_error_at_any_step_of_a_metadata_move() {
 #[test]
 fn metadata_move_restarts_its_copy_after_a_failed_flush() {
     let mut settings = settings();
-    settings.volumes[0].on_io_error = crate::replica::settings::OnIoError::PassOn;
+    settings.volumes[0].on_io_error = crate::settings::OnIoError::PassOn;
     let mut fixture = Fixture::with_settings(settings);
     fixture.promote();
     fixture.grow_disk(GROWN);

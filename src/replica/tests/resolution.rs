@@ -1,9 +1,10 @@
 //! Tests of split-brain resolution requested on one node: what a peer may send to a StandAlone node, and its effects.
 
+use shimai_wire::auth::{HmacAlgorithm, hmac};
+use shimai_wire::packet::ResolutionField;
+
 use super::*;
-use crate::replica::index::PeerIndex;
-use crate::wire::auth::{HmacAlgorithm, hmac};
-use crate::wire::packet::ResolutionField;
+use crate::index::PeerIndex;
 
 const DIVERGED: PeerHandshake = PeerHandshake { current: PEER_GENERATION, bitmap: COMMON, changed_blocks: 2, ..EQUAL };
 const SECRET: &[u8] = b"between us";
@@ -17,7 +18,7 @@ fn challenge_of(packet: &Packet) -> Option<Bytes> {
 }
 
 fn protocol_options(word: Option<ResolutionField>, discard_my_data: bool) -> Protocol {
-    use crate::wire::packet::{AfterSplitBrain::Disconnect, ReplicationProtocol};
+    use shimai_wire::packet::{AfterSplitBrain::Disconnect, ReplicationProtocol};
     Protocol {
         protocol: ReplicationProtocol::C,
         after_sb_0pri: Disconnect,

@@ -1,9 +1,10 @@
 //! Tests of resyncs that finish, abort and restart, with packets in awkward orders.
 
+use shimai_wire::auth::DigestAlgorithm;
+use shimai_wire::packet::{BlockRequest, ReadReply};
+
 use super::*;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::wire::auth::DigestAlgorithm;
-use crate::wire::packet::{BlockRequest, ReadReply};
+use crate::index::{PeerIndex, VolumeIndex};
 
 /// Resync UUIDs.
 const UUID: GenerationId = GenerationId(0x3000);
@@ -317,7 +318,7 @@ fn block_with_a_pending_peer_write_is_not_compared_by_checksum() {
     sender.promote();
     sender.write(3, 1);
     let mut settings = settings();
-    settings.peers[0].csums = crate::wire::auth::DigestAlgorithm::from_name("crc32c");
+    settings.peers[0].csums = shimai_wire::auth::DigestAlgorithm::from_name("crc32c");
     let mut fixture = Fixture::with_settings(settings);
     fixture.complete_handshake(&NEWER);
     fixture.peer_sends_bitmap(&[3, 9]);
@@ -356,7 +357,7 @@ fn full_resync_gets_one_sync_uuid_despite_other_peer_requests() {
     let uuid = fixture.generations().bitmap[0];
     fixture.peer_requests_promotion();
     let [mask, value] = [31, ConnectionState::StartingSyncT.number()].map(|conn| StateWord::default().with_conn(conn));
-    fixture.peer_sends(Stream::Data, &Packet::StateChangeRequest(crate::wire::packet::StateChange { mask, value }));
+    fixture.peer_sends(Stream::Data, &Packet::StateChangeRequest(shimai_wire::packet::StateChange { mask, value }));
     fixture.release_disk_operations();
     assert_eq!(fixture.all_sent(sync_uuid_of), [uuid]);
 }

@@ -1,8 +1,9 @@
 //! Tests that data discarded by a resync is saved before the source may start, and stays unchanged afterwards.
 
+use shimai_model::units::SectorRange;
+
 use super::*;
-use crate::model::units::SectorRange;
-use crate::replica::undo::snapshot::{DiskMark, FoundSnapshot};
+use crate::undo::snapshot::{DiskMark, FoundSnapshot};
 
 /// The handshake values of the peer in a split brain.
 const DIVERGED: PeerHandshake = PeerHandshake { current: PEER_GENERATION, bitmap: COMMON, changed_blocks: 2, ..EQUAL };
@@ -305,7 +306,7 @@ fn snapshot_read_error_detaches_the_disk_under_a_manager() {
         fixture.write_alone();
         fixture.hold_filter = |operation| matches!(operation, DiskOperation::Read { area: Area::Data, .. });
         fixture.reconnect_as_loser(false);
-        fixture.resource.lease = crate::replica::lease::state::LeaseState::new(is_managed, 1);
+        fixture.resource.lease = crate::lease::state::LeaseState::new(is_managed, 1);
         fixture.fail_held();
         let state = fixture.state();
         assert_eq!(

@@ -1,10 +1,11 @@
 //! Tests of state changes that need both nodes' agreement, when requests cross or a reply is lost.
 
+use shimai_control::refusal::StateRefusal;
+use shimai_wire::packet::StateChange;
+
 use super::*;
-use crate::control::refusal::StateRefusal;
-use crate::replica::index::PeerIndex;
-use crate::replica::settings::Fencing;
-use crate::wire::packet::StateChange;
+use crate::index::PeerIndex;
+use crate::settings::Fencing;
 
 fn connected() -> Fixture {
     let mut settings = settings();

@@ -1,9 +1,10 @@
 //! What the machine does with the engine's reports about a backing store.
 
+use shimai_metadata::label::{Label, Owner, StoreId};
+use shimai_metadata::probe::HEAD_BYTES;
+
 use super::*;
-use crate::metadata::label::{Label, Owner, StoreId};
-use crate::metadata::probe::HEAD_BYTES;
-use crate::replica::disk::store::{Damage, ExpectedOwner, OpenedStore, StoreEvent};
+use crate::disk::store::{Damage, ExpectedOwner, OpenedStore, StoreEvent};
 
 /// The sectors of the XFS file system in [`xfs_head`].
 const XFS_SECTORS: u64 = 4096;

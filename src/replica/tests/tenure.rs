@@ -1,9 +1,9 @@
 //! Tests under a cluster manager: lease expiry and renewal, replicas leaving the in-sync set, and the end of a tenure.
 
 use super::*;
-use crate::replica::Grant;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::settings::Fencing;
+use crate::Grant;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::settings::Fencing;
 
 const LEASE: Duration = Duration::from_secs(2);
 const NEXT: GenerationId = GenerationId(0x7770 << 40);
@@ -567,7 +567,7 @@ fn peer_is_no_resync_target_while_leaving_the_in_sync_set() {
 #[test]
 fn managed_disk_is_detached_on_a_write_error_despite_pass_on() {
     let mut fixture = primary();
-    fixture.resource.volumes[VolumeIndex(0)].settings.on_io_error = crate::replica::settings::OnIoError::PassOn;
+    fixture.resource.volumes[VolumeIndex(0)].settings.on_io_error = crate::settings::OnIoError::PassOn;
     fixture.hold_filter = is_data_write;
     fixture.write(3, 1);
     fixture.fail_held();
@@ -631,7 +631,7 @@ fn secondarys_interim_generation_yields_unless_only_it_is_in_sync() {
         );
         let generations =
             &mut fixture.resource.volumes[VolumeIndex(0)].disk.as_mut().expect("attached").superblock.generations;
-        crate::generation::resync_started_source(generations, 0, COMMON, crate::generation::HistoryRules::V08);
+        shimai_generation::resync_started_source(generations, 0, COMMON, shimai_generation::HistoryRules::V08);
         assert_eq!(
             fixture.resource.own_tuple(VolumeIndex(0), PeerIndex(0)).map(|own| own.discard_my_data),
             Some(yields),

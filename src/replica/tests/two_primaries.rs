@@ -1,9 +1,10 @@
 //! Tests of two Primaries that write the same sectors, from the deciding node's side and from the other.
 
+use shimai_wire::packet::{DataFlags, Trim};
+
 use super::*;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::settings::OnIoError;
-use crate::wire::packet::{DataFlags, Trim};
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::settings::OnIoError;
 
 /// The node's reply to a peer write, with the write's block ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,9 +77,9 @@ fn ack_of_last_write(fixture: &Fixture, sequence: u32) -> BlockAck {
 #[test]
 fn a_second_primary_is_refused_where_it_is_not_allowed_everywhere() {
     for (allow, protocol, version) in [
-        (false, crate::wire::packet::ReplicationProtocol::C, 101),
-        (true, crate::wire::packet::ReplicationProtocol::B, 101),
-        (true, crate::wire::packet::ReplicationProtocol::C, 99),
+        (false, shimai_wire::packet::ReplicationProtocol::C, 101),
+        (true, shimai_wire::packet::ReplicationProtocol::B, 101),
+        (true, shimai_wire::packet::ReplicationProtocol::C, 99),
     ] {
         let mut fixture = Fixture::with_settings(settings_for_two());
         fixture.complete_handshake(&EQUAL);
@@ -316,7 +317,7 @@ fn resync_reply_and_two_writers_do_not_deadlock() {
     assert_eq!(fixture.all_sent(requested_sector_of), [block(5)]);
     let id = fixture.write(5, 1);
     fixture.peer_sends(Stream::Data, &write_from_peer(1, 77, block(5), 4096));
-    let reply = crate::wire::packet::ReadReply {
+    let reply = shimai_wire::packet::ReadReply {
         sector: block(5),
         block_id: BlockId::RESYNC,
         digest: Bytes::new(),
@@ -330,7 +331,7 @@ fn resync_reply_and_two_writers_do_not_deadlock() {
 
 fn promote_peer(fixture: &mut Fixture) {
     let value = StateWord::default().with_role(Role::Primary.number());
-    let change = crate::wire::packet::StateChange { mask: StateWord::default().with_role(3), value };
+    let change = shimai_wire::packet::StateChange { mask: StateWord::default().with_role(3), value };
     fixture.peer_sends(Stream::Data, &Packet::StateChangeRequest(change));
 }
 

@@ -1,10 +1,11 @@
 //! Tests of online verify: what source and target send, what they mark, and how concurrent writes are ordered.
 
+use shimai_control::refusal::StateRefusal;
+use shimai_wire::auth::{self, DigestAlgorithm};
+use shimai_wire::packet::{BlockRequest, Data, DataFlags, StateChange};
+
 use super::handlers::with;
 use super::*;
-use crate::control::refusal::StateRefusal;
-use crate::wire::auth::{self, DigestAlgorithm};
-use crate::wire::packet::{BlockRequest, Data, DataFlags, StateChange};
 
 fn verifying_settings() -> Settings {
     let mut settings = settings();

@@ -1,7 +1,7 @@
 //! Tests of application writes, and of events that happen while they are in flight.
 
 use super::*;
-use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::index::{PeerIndex, VolumeIndex};
 
 /// A copy of the disk taken after the reply may read these blocks before they are written.
 #[test]
@@ -140,7 +140,7 @@ fn detach_with_an_unconfirmed_write_sets_crashed_primary() {
 #[test]
 fn write_error_during_invalidate_remote_detaches_the_disk() {
     let mut settings = settings();
-    settings.volumes[0].on_io_error = crate::replica::settings::OnIoError::PassOn;
+    settings.volumes[0].on_io_error = crate::settings::OnIoError::PassOn;
     let mut fixture = Fixture::with_settings(settings);
     fixture.complete_handshake(&EQUAL);
     fixture.promote();
@@ -186,7 +186,7 @@ pub(super) fn peer_write(block: u64) -> Packet {
         sector: BlockIndex(block).sector(),
         block_id: BlockId::from_u64(block),
         sequence: 1,
-        flags: crate::wire::packet::DataFlags::SEND_WRITE_ACK,
+        flags: shimai_wire::packet::DataFlags::SEND_WRITE_ACK,
         digest: Bytes::new(),
         payload: Bytes::from(vec![0xdd; 4096]),
     })

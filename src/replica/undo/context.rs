@@ -1,38 +1,39 @@
 //! What the undo snapshots borrow from the resource for one call, and what they ask it to do afterwards.
 
+use shimai_bitmap::Bitmap;
+use shimai_model::ids::{NodeId, Ticket};
+
 use super::create::Purpose;
-use crate::bitmap::Bitmap;
-use crate::model::ids::{NodeId, Ticket};
-use crate::replica::disk::io::LocalDisk;
-use crate::replica::event::DiskError;
-use crate::replica::index::PeerIndex;
-use crate::replica::output::Output;
-use crate::replica::undo::state::UndoState;
+use crate::disk::io::LocalDisk;
+use crate::event::DiskError;
+use crate::index::PeerIndex;
+use crate::output::Output;
+use crate::undo::state::UndoState;
 
 /// The services and facts for the snapshots of one volume.
 #[derive(Debug)]
-pub(in crate::replica) struct Context<'a> {
-    pub(in crate::replica) out: &'a mut Output,
-    pub(in crate::replica) disk: LocalDisk<'a>,
-    pub(in crate::replica) io: &'a mut UndoState,
-    pub(in crate::replica) resource_name: &'a str,
-    pub(in crate::replica) is_managed: bool,
+pub(crate) struct Context<'a> {
+    pub(crate) out: &'a mut Output,
+    pub(crate) disk: LocalDisk<'a>,
+    pub(crate) io: &'a mut UndoState,
+    pub(crate) resource_name: &'a str,
+    pub(crate) is_managed: bool,
     /// Present if a snapshot was in creation when the call began.
-    pub(in crate::replica) source: Option<Source<'a>>,
+    pub(crate) source: Option<Source<'a>>,
 }
 
 /// The peer whose data replaces the local data that a new snapshot saves.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct Source<'a> {
-    pub(in crate::replica) node_id: NodeId,
+pub(crate) struct Source<'a> {
+    pub(crate) node_id: NodeId,
     /// The bitmap that the peer sent for the coming resync.
-    pub(in crate::replica) bitmap: Option<&'a Bitmap>,
+    pub(crate) bitmap: Option<&'a Bitmap>,
 }
 
 /// What the resource must do after a call.
 #[derive(Debug)]
 #[must_use]
-pub(in crate::replica) enum Outcome {
+pub(crate) enum Outcome {
     /// The caller has nothing more to do.
     Continue,
     /// Start the resync or repair: its snapshot is complete, or it proceeds without one.

@@ -18,19 +18,19 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
+use shimai_bitmap::Bitmap;
+use shimai_model::ids::Ticket;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::DiskState;
+use shimai_model::units::{BLOCK_BYTES, BLOCK_SECTORS, BlockIndex, SECTOR_BYTES, Sector, SectorRange};
+use shimai_model::zeroes::is_zero;
 
 use super::context::{Context, Outcome};
 use super::snapshot::{Snapshots, StoreOperation};
 use super::store::{StoreError, StoreStep};
-use crate::bitmap::Bitmap;
-use crate::model::ids::Ticket;
-use crate::model::mutants::Mutant;
-use crate::model::state::DiskState;
-use crate::model::units::{BLOCK_BYTES, BLOCK_SECTORS, BlockIndex, SECTOR_BYTES, Sector, SectorRange};
-use crate::model::zeroes::is_zero;
-use crate::replica::action::{Area, DiskOperation, LogLevel};
-use crate::replica::disk::io::Pending;
-use crate::replica::event::DiskError;
+use crate::action::{Area, DiskOperation, LogLevel};
+use crate::disk::io::Pending;
+use crate::event::DiskError;
 
 /// The most blocks read and saved in one operation: 256 KiB.
 pub(super) const RUN_BLOCKS_MAX: u64 = 64;
@@ -191,11 +191,7 @@ fn issue_held(context: &mut Context<'_>, ticket: Ticket, operation: DiskOperatio
 
 impl Snapshots {
     /// Holds back an operation that would overwrite unsaved snapshot data. Returns the operation if it may start now.
-    pub(in crate::replica) fn hold_for_snapshot(
-        &mut self,
-        ticket: Ticket,
-        operation: DiskOperation,
-    ) -> Option<DiskOperation> {
+    pub(crate) fn hold_for_snapshot(&mut self, ticket: Ticket, operation: DiskOperation) -> Option<DiskOperation> {
         let Some((first, end)) = overwritten(&operation) else { return Some(operation) };
         if let Some(draft) = self.draft.as_mut()
             && draft.must_hold(first, end)
@@ -219,7 +215,7 @@ impl Snapshots {
     }
 
     /// Saves blocks in the complete snapshot ahead of the write that will change them. `None` until that has ended.
-    pub(in crate::replica) fn poll_save(
+    pub(crate) fn poll_save(
         &mut self,
         context: &mut Context<'_>,
         blocks: Range<u64>,
@@ -235,7 +231,7 @@ impl Snapshots {
     }
 
     /// True if the complete snapshot's image has the present contents of these blocks.
-    pub(in crate::replica) fn is_unchanged(&self, blocks: &Range<u64>) -> bool {
+    pub(crate) fn is_unchanged(&self, blocks: &Range<u64>) -> bool {
         self.live.as_ref().map(|live| &live.copies.bits).is_some_and(|bits| {
             blocks.end <= bits.blocks()
                 && bits.next_set(REQUESTED, BlockIndex(blocks.start)).is_none_or(|it| it.0 >= blocks.end)
@@ -263,12 +259,12 @@ impl Snapshots {
 
     /// True if a snapshot is in creation, or the complete one has blocks to read.
     #[inline]
-    pub(in crate::replica) fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         self.draft.is_some() || self.live.as_ref().is_some_and(|live| !live.copies.waiting.is_empty())
     }
 
     /// Starts queued reads of old block contents, up to the in-flight limit.
-    pub(in crate::replica) fn start_copies(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn start_copies(&mut self, context: &mut Context<'_>) {
         let live = self.live.as_mut().map(|live| (live.number, &mut live.copies));
         let draft = self.draft.as_mut().map(|draft| (draft.number, &mut draft.copies));
         for (number, copies) in live.into_iter().chain(draft) {
@@ -282,7 +278,7 @@ impl Snapshots {
     }
 
     /// Handles the read of the old contents of blocks `first..end`: saves those that are about to change.
-    pub(in crate::replica) fn on_blocks_read(
+    pub(crate) fn on_blocks_read(
         &mut self,
         context: &mut Context<'_>,
         number: u64,

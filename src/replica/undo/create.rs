@@ -1,18 +1,19 @@
 //! Creates an undo snapshot: opens its store, copies the differing blocks, and seals it. `snapshot` shows the stages.
 
+use shimai_generation::{Strategy, Tuple};
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::NodeId;
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_model::units::BlockIndex;
+
 use super::context::{Context, Outcome};
 use super::copy::{Copies, RUN_BLOCKS_MAX};
 use super::snapshot::{DiskMark, Live, SnapshotFacts, Snapshots, StoreOperation, WriteQueue};
 use super::store::{StoreError, StoreStep};
-use crate::generation::{Strategy, Tuple};
-use crate::model::generation_id::GenerationId;
-use crate::model::ids::NodeId;
-use crate::model::state::{ConnectionState, DiskState};
-use crate::model::units::BlockIndex;
-use crate::replica::action::{Area, DiskOperation, LogLevel};
-use crate::replica::disk::io::Pending;
-use crate::replica::event::DiskError;
-use crate::replica::index::PeerIndex;
+use crate::action::{Area, DiskOperation, LogLevel};
+use crate::disk::io::Pending;
+use crate::event::DiskError;
+use crate::index::PeerIndex;
 
 /// The progress of a new snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +32,7 @@ enum Stage {
 
 /// The operation that waits for a new snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Purpose {
+pub(crate) enum Purpose {
     /// A resync with a bitmap exchange. No writes arrive until the local bitmap is sent.
     Resync,
     /// A resync without a bitmap exchange. Applications wait for it, so blocks are copied only as they are overwritten.
@@ -45,26 +46,26 @@ pub(in crate::replica) enum Purpose {
 
 /// The description of a snapshot to create.
 #[derive(Debug)]
-pub(in crate::replica) struct Request {
-    pub(in crate::replica) purpose: Purpose,
+pub(crate) struct Request {
+    pub(crate) purpose: Purpose,
     /// True if the snapshot is only for blocks that a verify found to differ, and not for writes of this node.
-    pub(in crate::replica) is_for_differences: bool,
-    pub(in crate::replica) peer: PeerIndex,
-    pub(in crate::replica) peer_name: String,
-    pub(in crate::replica) own: Tuple,
-    pub(in crate::replica) peer_generation: GenerationId,
+    pub(crate) is_for_differences: bool,
+    pub(crate) peer: PeerIndex,
+    pub(crate) peer_name: String,
+    pub(crate) own: Tuple,
+    pub(crate) peer_generation: GenerationId,
     /// The number of changed blocks that this node sent in the handshake.
-    pub(in crate::replica) sent_changed_blocks: Option<u64>,
+    pub(crate) sent_changed_blocks: Option<u64>,
 }
 
 /// The state of the resource on which a new snapshot's next stage depends.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct Progress {
+pub(crate) struct Progress {
     /// The connection state with the snapshot's peer.
-    pub(in crate::replica) conn: ConnectionState,
-    pub(in crate::replica) repair_waits: bool,
+    pub(crate) conn: ConnectionState,
+    pub(crate) repair_waits: bool,
     /// The number of data writes in flight or held. Needed only if [`Snapshots::is_draining`].
-    pub(in crate::replica) data_writes: usize,
+    pub(crate) data_writes: usize,
 }
 
 /// An undo snapshot in creation.
@@ -87,7 +88,7 @@ pub(super) struct Draft {
 /// True if the resync target loses writes of its own: in a split brain, or if it has the newer data and was
 /// invalidated. Where the bitmaps prove nothing, it is assumed to have some. A target with the older generation has
 /// none; its bits remain from an earlier resync as source.
-pub(in crate::replica) fn discards(strategy: Strategy, own: &Tuple) -> bool {
+pub(crate) fn discards(strategy: Strategy, own: &Tuple) -> bool {
     match strategy {
         Strategy::SplitBrain => true,
         Strategy::SplitBrainRecoverable => own.changed_blocks > 0,
@@ -179,22 +180,22 @@ impl Draft {
 
 impl Snapshots {
     /// The peer for whose resync or repair a snapshot is in creation.
-    pub(in crate::replica) fn draft_peer(&self) -> Option<PeerIndex> {
+    pub(crate) fn draft_peer(&self) -> Option<PeerIndex> {
         self.draft.as_ref().map(|draft| draft.peer)
     }
 
     /// True if a snapshot with this purpose is in creation.
-    pub(in crate::replica) fn is_creating(&self, purpose: Purpose) -> bool {
+    pub(crate) fn is_creating(&self, purpose: Purpose) -> bool {
         self.draft.as_ref().is_some_and(|draft| draft.purpose == purpose)
     }
 
     /// True if the snapshot in creation may be waiting for data writes to end.
-    pub(in crate::replica) fn is_draining(&self) -> bool {
+    pub(crate) fn is_draining(&self) -> bool {
         self.draft.as_ref().is_some_and(|draft| draft.stage == Stage::Draining)
     }
 
     /// Starts a new snapshot, in place of any that is in creation.
-    pub(in crate::replica) fn create(&mut self, context: &mut Context<'_>, request: Request) {
+    pub(crate) fn create(&mut self, context: &mut Context<'_>, request: Request) {
         let Request { purpose, is_for_differences, peer, own, .. } = request;
         let Some(disk) = context.disk.attached.as_ref() else { return };
         let (sectors, mark) = (context.disk.sectors, DiskMark::of(&disk.superblock));
@@ -240,7 +241,7 @@ impl Snapshots {
     }
 
     /// The result of the last [`Self::create`]. `None` until there is one.
-    pub(in crate::replica) fn poll_creation(&mut self) -> Option<Result<(), StoreError>> {
+    pub(crate) fn poll_creation(&mut self) -> Option<Result<(), StoreError>> {
         if self.draft.is_some() {
             return None;
         }
@@ -254,7 +255,7 @@ impl Snapshots {
     }
 
     /// Advances the snapshot in creation as far as possible, or drops it if nothing waits for it any more.
-    pub(in crate::replica) fn advance(&mut self, context: &mut Context<'_>, progress: Progress) {
+    pub(crate) fn advance(&mut self, context: &mut Context<'_>, progress: Progress) {
         let Some(draft) = self.draft.as_mut() else { return };
         if context.disk.usable().is_some() && draft.is_awaited(progress) {
             return draft.advance(context, progress.data_writes);
@@ -267,7 +268,7 @@ impl Snapshots {
     }
 
     /// Seals the snapshot after its disk flush. The caller then handles an error as that of any flush.
-    pub(in crate::replica) fn on_flushed(
+    pub(crate) fn on_flushed(
         &mut self,
         context: &mut Context<'_>,
         number: u64,
@@ -354,7 +355,7 @@ impl Snapshots {
         Outcome::Proceed(peer, purpose)
     }
 
-    pub(in crate::replica) fn drop_draft(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn drop_draft(&mut self, context: &mut Context<'_>) {
         if let Some(draft) = self.draft.take() {
             context.remove_store(draft.number);
             self.resubmit(context, draft.held);

@@ -6,19 +6,19 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use shimai_model::ids::RequestId;
+use shimai_model::units::{BLOCK_SECTORS, SECTOR_BYTES, Sector, SectorRange};
 
 use super::context::Context;
 use super::snapshot::{Snapshots, StoreOperation};
 use super::store::{StoreError, StoreStep};
-use crate::model::ids::RequestId;
-use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES, Sector, SectorRange};
-use crate::replica::action::{Action, Area, DiskOperation, LogLevel, RequestError};
-use crate::replica::disk::io::Pending;
-use crate::replica::event::DiskError;
-use crate::replica::healing::placeholder;
-use crate::replica::index::{VolumeIndex, key};
-use crate::replica::output::Output;
-use crate::replica::undo::state::UndoState;
+use crate::action::{Action, Area, DiskOperation, LogLevel, RequestError};
+use crate::disk::io::Pending;
+use crate::event::DiskError;
+use crate::healing::placeholder;
+use crate::index::{VolumeIndex, key};
+use crate::output::Output;
+use crate::undo::state::UndoState;
 
 /// The largest piece of a snapshot read, in sectors.
 const PIECE_SECTORS: u64 = 2048;
@@ -44,7 +44,7 @@ pub(super) struct UndoRead {
 
 impl Snapshots {
     /// Starts a client's read of the undo snapshot: the data that this node had before it was discarded.
-    pub(in crate::replica) fn read_image(&self, context: &mut Context<'_>, id: RequestId, range: SectorRange) {
+    pub(crate) fn read_image(&self, context: &mut Context<'_>, id: RequestId, range: SectorRange) {
         let Some(live) = self.live.as_ref().filter(|live| range.end().0 <= live.sectors) else {
             return context.out.actions.push(Action::Reply { id, result: Err(RequestError::NoData) });
         };
@@ -98,7 +98,7 @@ impl Snapshots {
     }
 
     /// Handles the disk read of a part of the image. Blocks that were saved meanwhile are read from the store instead.
-    pub(in crate::replica) fn on_image_read(
+    pub(crate) fn on_image_read(
         &self,
         context: &mut Context<'_>,
         read: UndoReadKey,
@@ -115,7 +115,7 @@ impl Snapshots {
 
 impl UndoState {
     /// The volume whose snapshot is being read.
-    pub(in crate::replica) fn undo_read_volume(&self, read: UndoReadKey) -> VolumeIndex {
+    pub(crate) fn undo_read_volume(&self, read: UndoReadKey) -> VolumeIndex {
         self.undo_reads[read].volume
     }
 

@@ -27,16 +27,16 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use shimai_metadata::superblock::Superblock;
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::Ticket;
+use shimai_model::units::{BlockIndex, Sector};
 
 use super::context::Context;
 use super::copy::{Copies, HeldWrite};
 use super::create::Draft;
 use super::store::{StoreError, StoreStep};
-use crate::metadata::superblock::Superblock;
-use crate::model::generation_id::GenerationId;
-use crate::model::ids::Ticket;
-use crate::model::units::{BlockIndex, Sector};
-use crate::replica::action::{DiskOperation, LogLevel};
+use crate::action::{DiskOperation, LogLevel};
 
 /// An operation on the store of an undo snapshot.
 #[derive(Clone, Debug)]
@@ -170,7 +170,7 @@ pub(super) struct Removal {
 
 /// The undo snapshots of a volume: at most one complete, and one in creation.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct Snapshots {
+pub(crate) struct Snapshots {
     /// The highest snapshot number in use.
     pub(super) last_number: u64,
     pub(super) draft: Option<Draft>,
@@ -182,7 +182,7 @@ pub(in crate::replica) struct Snapshots {
 
 impl Snapshots {
     /// True if a finished snapshot saves each block before its first change.
-    pub(in crate::replica) fn has_live(&self) -> bool {
+    pub(crate) fn has_live(&self) -> bool {
         self.live.is_some()
     }
 
@@ -191,7 +191,7 @@ impl Snapshots {
     }
 
     /// Makes new snapshots get numbers above `number`.
-    pub(in crate::replica) fn skip_to(&mut self, number: u64) {
+    pub(crate) fn skip_to(&mut self, number: u64) {
         self.last_number = self.last_number.max(number);
     }
 
@@ -204,7 +204,7 @@ impl Snapshots {
     }
 
     /// The status of the complete snapshot, or else of the one in creation.
-    pub(in crate::replica) fn view(&self) -> Option<SnapshotView> {
+    pub(crate) fn view(&self) -> Option<SnapshotView> {
         let draft = self.draft.as_ref().map(|draft| (draft.number, draft.sectors, &draft.copies, false));
         let live = self.live.as_ref().map(|live| (live.number, live.sectors, &live.copies, true));
         let (number, sectors, copies, is_whole) = live.or(draft)?;
@@ -212,7 +212,7 @@ impl Snapshots {
     }
 
     /// Removes all disk operations that snapshots hold back, and returns their tickets.
-    pub(in crate::replica) fn take_held(&mut self) -> Vec<Ticket> {
+    pub(crate) fn take_held(&mut self) -> Vec<Ticket> {
         let live = self.live.iter_mut().flat_map(|live| live.held.drain(..)).map(|held| held.ticket);
         let removal = self.removal.iter_mut().flat_map(|removal| removal.held.drain(..));
         let draft = self.draft.iter_mut().flat_map(|draft| draft.held.drain(..));
@@ -220,7 +220,7 @@ impl Snapshots {
     }
 
     /// Registers a complete snapshot found at startup, before the disk is attached.
-    pub(in crate::replica) fn on_found(&mut self, found: FoundSnapshot) {
+    pub(crate) fn on_found(&mut self, found: FoundSnapshot) {
         let mut copies = Copies::new(found.sectors);
         for (first, blocks) in found.saved {
             copies.restore(first, first + blocks);
@@ -231,7 +231,7 @@ impl Snapshots {
     }
 
     /// Checks on attach that the disk is as this node left it, and abandons the undo snapshot if not.
-    pub(in crate::replica) fn check_attached_disk(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn check_attached_disk(&mut self, context: &mut Context<'_>) {
         let (Some(disk), Some(live)) = (context.disk.attached.as_ref(), self.live.as_mut()) else { return };
         let found = DiskMark::of(&disk.superblock);
         if live.marks.contains(&found) {
@@ -249,7 +249,7 @@ impl Snapshots {
 
     /// True if the current superblock may be written. A snapshot's store must record its mark first, which this starts
     /// if necessary.
-    pub(in crate::replica) fn prepare_superblock_write(&mut self, context: &mut Context<'_>) -> bool {
+    pub(crate) fn prepare_superblock_write(&mut self, context: &mut Context<'_>) -> bool {
         let Some(disk) = context.disk.attached.as_ref() else { return true };
         let mark = DiskMark::of(&disk.superblock);
         if self.draft.as_ref().is_some_and(|draft| draft.mark != mark) {
@@ -275,7 +275,7 @@ impl Snapshots {
     }
 
     /// Updates the snapshot's record of the on-disk mark after a superblock write.
-    pub(in crate::replica) fn on_superblock_written(&mut self) {
+    pub(crate) fn on_superblock_written(&mut self) {
         if let Some(live) = self.live.as_mut()
             && let Some(written) = live.writing.take()
         {
@@ -298,7 +298,7 @@ impl Snapshots {
     }
 
     /// Deletes an undo snapshot whose retention time has expired.
-    pub(in crate::replica) fn on_expired(&mut self, context: &mut Context<'_>, number: u64) {
+    pub(crate) fn on_expired(&mut self, context: &mut Context<'_>, number: u64) {
         if self.live_mut(number).is_some() {
             let volume_number = context.disk.settings.number;
             context
@@ -310,7 +310,7 @@ impl Snapshots {
 
     /// Deletes the live snapshot, and returns false if there is none. Held and new writes proceed once no process can
     /// find the store and mistake it for complete.
-    pub(in crate::replica) fn remove(&mut self, context: &mut Context<'_>) -> bool {
+    pub(crate) fn remove(&mut self, context: &mut Context<'_>) -> bool {
         let Some(live) = self.live.take() else { return false };
         let mut held = self.removal.take().map(|earlier| earlier.held).unwrap_or_default();
         held.extend(live.held.into_iter().map(|write| (write.ticket, write.operation)));

@@ -1,23 +1,23 @@
 //! Submits operations to the store of an undo snapshot, and routes their completions.
 
 use bytes::Bytes;
+use shimai_model::ids::Ticket;
 
 use super::context::{Context, Outcome};
 use super::read::UndoReadKey;
 use super::snapshot::{DiskMark, Snapshots, StoreOperation};
-use crate::model::ids::Ticket;
-use crate::replica::action::Action;
-use crate::replica::index::VolumeIndex;
-use crate::replica::undo::state::UndoState;
+use crate::action::Action;
+use crate::index::VolumeIndex;
+use crate::undo::state::UndoState;
 
 /// A failed operation on the snapshot store, as the engine describes it.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(in crate::replica) struct StoreError(pub(in crate::replica) String);
+pub(crate) struct StoreError(pub(crate) String);
 
 /// A store operation in flight.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct StorePending {
+pub(crate) struct StorePending {
     volume: VolumeIndex,
     /// The snapshot's number.
     number: u64,
@@ -45,7 +45,7 @@ pub(super) enum StoreStep {
 
 impl UndoState {
     /// The volume of a store operation in flight.
-    pub(in crate::replica) fn store_volume(&self, ticket: Ticket) -> VolumeIndex {
+    pub(crate) fn store_volume(&self, ticket: Ticket) -> VolumeIndex {
         self.store_operations[ticket].volume
     }
 }
@@ -65,7 +65,7 @@ impl Context<'_> {
 
 impl Snapshots {
     /// Handles the completion of a store operation.
-    pub(in crate::replica) fn on_stored(
+    pub(crate) fn on_stored(
         &mut self,
         context: &mut Context<'_>,
         ticket: Ticket,

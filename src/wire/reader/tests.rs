@@ -1,11 +1,10 @@
 //! Chunks, copies, agreement and refusals of the reader.
 
 use proptest::prelude::*;
-
-use crate::model::units::{BlockIndex, Sector};
-use crate::wire::packet::{BlockAck, BlockId, ConnectionFeatures, Data, DataFlags, Divergence};
+use shimai_model::units::{BlockIndex, Sector};
 
 use super::*;
+use crate::packet::{BlockAck, BlockId, ConnectionFeatures, Data, DataFlags, Divergence};
 
 const VOLUME: VolumeNumber = VolumeNumber(1);
 
@@ -102,7 +101,7 @@ fn a_digest_belongs_to_data_but_not_to_trim() {
     reader.set_digest_bytes(4);
     let Packet::Data(data) = write(512) else { unreachable!() };
     let data = Packet::Data(Data { digest: Bytes::from_static(b"abcd"), ..data });
-    let trim = Packet::Trim(crate::wire::packet::Trim {
+    let trim = Packet::Trim(crate::packet::Trim {
         sector: Sector(0),
         block_id: BlockId::default(),
         sequence: 2,

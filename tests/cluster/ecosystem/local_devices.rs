@@ -200,7 +200,7 @@ fn damaged_block_is_healed_in_a_thin_snapshot_and_between_two_layers_of_luks() {
     ["damaged_snapshot", "encrypted"].iter().for_each(|step| guest.step(step));
 }
 
-/// The tests that `cargo xtask test` always runs.
+/// The tests that `cargo xtask ci` always runs.
 mod smoke {
     use super::{Guest, on_thin_pool};
 

@@ -2,9 +2,9 @@
 //! keeps a power loss from looking like one of them.
 
 use bytes::Bytes;
-use shimai::checksums::{Anchor, TableReader};
-use shimai::model::units::BLOCK_BYTES;
-use shimai::replica::action::DiskOperation;
+use shimai_checksums::{Anchor, TableReader};
+use shimai_model::units::BLOCK_BYTES;
+use shimai_replica::action::DiskOperation;
 
 use crate::contents::{BLOCK, SECTOR};
 use crate::disk::{Disk, Span};

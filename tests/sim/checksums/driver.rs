@@ -3,13 +3,13 @@
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use shimai::checksums::{Anchor, Entry, TableReader, ZERO_CRC, block_crc};
-use shimai::control::checksums::ChecksumStatus;
-use shimai::metadata::layout::{Placement, superblock_offset};
-use shimai::model::time::Instant;
-use shimai::replica::Resource;
-use shimai::replica::action::Action;
-use shimai::replica::event::Event;
+use shimai_checksums::{Anchor, Entry, TableReader, ZERO_CRC, block_crc};
+use shimai_control::checksums::ChecksumStatus;
+use shimai_metadata::layout::{Placement, superblock_offset};
+use shimai_model::time::Instant;
+use shimai_replica::Resource;
+use shimai_replica::action::Action;
+use shimai_replica::event::Event;
 
 use super::damage::span_of_block;
 use super::watch::{Access, Tolerance, WATCHED, Watch};

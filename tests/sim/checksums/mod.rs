@@ -23,10 +23,10 @@ pub(crate) mod watch;
 
 use std::time::Duration;
 
-use shimai::checksums::{Anchor, ChecksumOptions, Geometry};
-use shimai::model::time::Instant;
-use shimai::model::units::BLOCK_BYTES;
-use shimai::replica::Resource;
+use shimai_checksums::{Anchor, ChecksumOptions, Geometry};
+use shimai_model::time::Instant;
+use shimai_model::units::BLOCK_BYTES;
+use shimai_replica::Resource;
 
 use self::rounds::Round;
 use crate::disk::Disk;

@@ -1,11 +1,11 @@
 //! The profiles of a pair with checksums, and the driver's access to its simulator.
 
-use shimai::metadata::layout::Placement;
-use shimai::model::state::DiskState;
-use shimai::model::time::Instant;
-use shimai::replica::action::Action;
-use shimai::replica::event::Command;
-use shimai::replica::{DifferenceRequest, Resource};
+use shimai_metadata::layout::Placement;
+use shimai_model::state::DiskState;
+use shimai_model::time::Instant;
+use shimai_replica::action::Action;
+use shimai_replica::event::Command;
+use shimai_replica::{DifferenceRequest, Resource};
 
 use super::driver::{Checked, Copies};
 use super::rounds::Round;

@@ -2,9 +2,9 @@
 //!
 //! A *round* begins and ends with healthy copies, and no other fault happens during it, so it can tolerate very little.
 
-use shimai::checksums::{Entry, block_crc};
-use shimai::model::state::DiskState;
-use shimai::model::units::BLOCK_BYTES;
+use shimai_checksums::{Entry, block_crc};
+use shimai_model::state::DiskState;
+use shimai_model::units::BLOCK_BYTES;
 
 use super::damage::{LostWrite, span_of_block};
 use super::driver::{Checked, Copies, Driver, require, stored_entries};

@@ -6,15 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use shimai::checksums::Anchor;
-use shimai::metadata::superblock::UnverifiedSuperblock;
-use shimai::model::ids::RequestId;
-use shimai::model::mutants::Mutant;
-use shimai::model::time::Instant;
-use shimai::model::units::{BLOCK_BYTES, Sector, SectorRange};
-use shimai::replica::Resource;
-use shimai::replica::action::{Action, Area, DiskOperation, LogLevel, RequestError};
-use shimai::replica::event::{Request, RequestKind};
+use shimai_checksums::Anchor;
+use shimai_metadata::superblock::UnverifiedSuperblock;
+use shimai_model::ids::RequestId;
+use shimai_model::mutants::Mutant;
+use shimai_model::time::Instant;
+use shimai_model::units::{BLOCK_BYTES, Sector, SectorRange};
+use shimai_replica::Resource;
+use shimai_replica::action::{Action, Area, DiskOperation, LogLevel, RequestError};
+use shimai_replica::event::{Request, RequestKind};
 
 use super::Checksums;
 use super::driver::require;

@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
-use shimai::cluster::address::holder::{self, Action, AddressHolder};
-use shimai::cluster::address::{Lease, LinkState};
-use shimai::cluster::agent::{AgentCall, AgentResult};
-use shimai::cluster::controller::Event;
-use shimai::cluster::status::code;
-use shimai::model::time::Instant;
+use shimai_cluster::address::holder::{self, Action, AddressHolder};
+use shimai_cluster::address::{Lease, LinkState};
+use shimai_cluster::agent::{AgentCall, AgentResult};
+use shimai_cluster::controller::Event;
+use shimai_cluster::status::code;
+use shimai_model::time::Instant;
 
 use super::process::{Input, Process};
 use super::simulation::{ClusterSimulation, NAMES};

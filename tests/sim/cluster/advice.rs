@@ -1,8 +1,8 @@
 //! Invariant W1 under the cluster manager: if no node is going to serve the volume, `why` suggests a remedy that the
 //! cluster accepts.
 
-use shimai::cluster::configuration::Role;
-use shimai::cluster::{effective, schedule, why};
+use shimai_cluster::configuration::Role;
+use shimai_cluster::{effective, schedule, why};
 
 use super::simulation::{ClusterSimulation, DATA, NAMES};
 

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use shimai::cluster::catalog::{self, Edit, NodeOffers, Volume, VolumeCopy};
-use shimai::cluster::controller::Controller;
-use shimai::cluster::state::{ClusterState, Entry};
-use shimai::cluster::status::Timestamp;
-use shimai::model::time::Instant;
+use shimai_cluster::catalog::{self, Edit, NodeOffers, Volume, VolumeCopy};
+use shimai_cluster::controller::Controller;
+use shimai_cluster::state::{ClusterState, Entry};
+use shimai_cluster::status::Timestamp;
+use shimai_model::time::Instant;
 
 use super::process::Input;
 use super::replica::RESOURCE;

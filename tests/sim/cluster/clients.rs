@@ -3,8 +3,8 @@
 //! outcome of its write is unknown.
 
 use bytes::Bytes;
-use shimai::model::ids::RequestId;
-use shimai::model::state::Role;
+use shimai_model::ids::RequestId;
+use shimai_model::state::Role;
 
 use super::history::Kind;
 use super::simulation::{ClusterSimulation, DATA, HostId, NAMES, ScheduledEvent};

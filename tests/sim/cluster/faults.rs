@@ -1,8 +1,8 @@
 //! The faults of a cluster simulation: their kinds, frequencies and repairs.
 
-use shimai::cluster::grants::FailoverMethod;
-use shimai::replica::settings::{Congestion, Fencing, ReadBalancing};
-use shimai::wire::packet::ReplicationProtocol;
+use shimai_cluster::grants::FailoverMethod;
+use shimai_replica::settings::{Congestion, Fencing, ReadBalancing};
+use shimai_wire::packet::ReplicationProtocol;
 
 use super::process::Input;
 use super::raft::Store;
@@ -273,7 +273,7 @@ impl Profile {
         pair.peer.barrier_delay = std::time::Duration::from_millis(self.seed % 2 * 10);
         if self.seed % 10 == 9 {
             // Like release 0.1.0, which delays barriers but has no unordered writes.
-            pair.features &= !shimai::wire::framing::Features::UNORDERED_WRITES.0;
+            pair.features &= !shimai_wire::framing::Features::UNORDERED_WRITES.0;
         }
         if self.has_faulty_disks {
             // The bounds of the scenarios assume that reads use the faulty disk, and that the other disk is always fast.

@@ -4,8 +4,8 @@
 //! - A2: no disk is detached while both are equally bad, or while it is the last good copy.
 //! - A3: a node stops the volume although its disk hangs.
 
-use shimai::model::state::DiskState;
-use shimai::replica::AutomaticOptions;
+use shimai_model::state::DiskState;
+use shimai_replica::AutomaticOptions;
 
 use super::operator;
 use super::runner::run_until_stable;

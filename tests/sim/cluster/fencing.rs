@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use shimai::cluster::execution::OperationId;
-use shimai::cluster::fencing::call::{FenceCall, FenceResult};
-use shimai::cluster::fencing::device::FenceVerb;
-use shimai::cluster::fencing::machine::Event;
-use shimai::cluster::fencing::report::Confirmation;
-use shimai::cluster::history;
-use shimai::cluster::state::Entry;
+use shimai_cluster::execution::OperationId;
+use shimai_cluster::fencing::call::{FenceCall, FenceResult};
+use shimai_cluster::fencing::device::FenceVerb;
+use shimai_cluster::fencing::machine::Event;
+use shimai_cluster::fencing::report::Confirmation;
+use shimai_cluster::history;
+use shimai_cluster::state::Entry;
 
 use super::power::PowerAction;
 use super::process::{Input, Process};

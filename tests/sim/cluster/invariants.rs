@@ -8,11 +8,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shimai::cluster::grants::{self, Record};
-use shimai::cluster::history::Report;
-use shimai::cluster::state::{Charter, ClusterState, Entry, LeaderId, Member, MemberKind};
-use shimai::cluster::voting::VotingChange;
-use shimai::model::state::{ConnectionState, Role};
+use shimai_cluster::grants::{self, Record};
+use shimai_cluster::history::Report;
+use shimai_cluster::state::{Charter, ClusterState, Entry, LeaderId, Member, MemberKind};
+use shimai_cluster::voting::VotingChange;
+use shimai_model::state::{ConnectionState, Role};
 
 use super::learners;
 use super::operator::DesiredSettings;

@@ -1,15 +1,15 @@
 //! The simulated operator. It never promotes, cleans up or resolves a split brain that it did not cause: a cluster that
 //! needs such help after a fault has failed the test.
 
-use shimai::cluster::commands;
-use shimai::cluster::commands::ConfigurationChange;
-use shimai::cluster::controller::FORCE_TIMEOUT;
-use shimai::cluster::effective;
-use shimai::cluster::state::{ClusterState, Entry, Revision};
-use shimai::cluster::status::Timestamp;
-use shimai::model::state::{ConnectionState, DiskState, Role};
-use shimai::replica::event::Command;
-use shimai::replica::settings::OnIoError;
+use shimai_cluster::commands;
+use shimai_cluster::commands::ConfigurationChange;
+use shimai_cluster::controller::FORCE_TIMEOUT;
+use shimai_cluster::effective;
+use shimai_cluster::state::{ClusterState, Entry, Revision};
+use shimai_cluster::status::Timestamp;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_replica::event::Command;
+use shimai_replica::settings::OnIoError;
 
 use super::process::Input;
 use super::replica::NextStep;

@@ -1,7 +1,7 @@
 //! Outages of a healthy cluster without other faults, so that their outcome is known (C13 and C14).
 
-use shimai::model::state::Role;
-use shimai::replica::Resource;
+use shimai_model::state::Role;
+use shimai_replica::Resource;
 
 use super::faults::{Fault, cut_network};
 use super::runner::run_until_stable;

@@ -4,16 +4,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shimai::cluster::controller::{self, DeclinedStep};
-use shimai::cluster::execution::OperationId;
-use shimai::cluster::fencing::call::FenceCall;
-use shimai::cluster::fencing::device::FenceDevice;
-use shimai::cluster::fencing::machine::{Action, Event, FenceRequest, Fencer, FencingSettings};
-use shimai::cluster::fencing::metadata::{FenceMetadata, SupportedAction};
-use shimai::cluster::fencing::report::{Confirmation, FenceReport};
-use shimai::cluster::fencing::steps::FenceAction;
-use shimai::cluster::state::Incarnation;
-use shimai::model::time::Instant;
+use shimai_cluster::controller::{self, DeclinedStep};
+use shimai_cluster::execution::OperationId;
+use shimai_cluster::fencing::call::FenceCall;
+use shimai_cluster::fencing::device::FenceDevice;
+use shimai_cluster::fencing::machine::{Action, Event, FenceRequest, Fencer, FencingSettings};
+use shimai_cluster::fencing::metadata::{FenceMetadata, SupportedAction};
+use shimai_cluster::fencing::report::{Confirmation, FenceReport};
+use shimai_cluster::fencing::steps::FenceAction;
+use shimai_cluster::state::Incarnation;
+use shimai_model::time::Instant;
 
 /// A daemon's fencing state.
 pub(crate) struct Power {

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use shimai::cluster::controller::{Action, Contact, Controller, Event, LeaderTerm, MembershipView};
-use shimai::cluster::fencing::machine;
-use shimai::cluster::grants::{FailoverMethod, LeaseTiming, QuorumMark, TwoNodeEvent, TwoNodeFailover};
-use shimai::cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId};
-use shimai::model::time::Instant;
+use shimai_cluster::controller::{Action, Contact, Controller, Event, LeaderTerm, MembershipView};
+use shimai_cluster::fencing::machine;
+use shimai_cluster::grants::{FailoverMethod, LeaseTiming, QuorumMark, TwoNodeEvent, TwoNodeFailover};
+use shimai_cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId};
+use shimai_model::time::Instant;
 
 use super::address::AddressLease;
 use super::power::Power;

@@ -9,9 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use shimai::cluster::state::{Charter, Entry, Incarnation, LeaderId};
-use shimai::manager::consensus::RaftTiming;
-use shimai::model::mutants::Mutant;
+use shimai_cluster::state::{Charter, Entry, Incarnation, LeaderId};
+use shimai_manager::consensus::RaftTiming;
+use shimai_model::mutants::Mutant;
 
 use super::simulation::HostId;
 use crate::profile::MILLISECOND;

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use shimai::cluster::controller::{CRASH_RESUME_TIMEOUT, REPLACEMENT_TIMEOUT, ReplacementStep, Resumption};
-use shimai::cluster::grants::Permit;
-use shimai::cluster::history::Report;
-use shimai::cluster::state::Entry;
-use shimai::model::time::Instant;
+use shimai_cluster::controller::{CRASH_RESUME_TIMEOUT, REPLACEMENT_TIMEOUT, ReplacementStep, Resumption};
+use shimai_cluster::grants::Permit;
+use shimai_cluster::history::Report;
+use shimai_cluster::state::Entry;
+use shimai_model::time::Instant;
 
 use super::faults::Profile;
 use super::process::Process;

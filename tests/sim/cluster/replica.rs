@@ -3,15 +3,15 @@
 
 use std::collections::BTreeMap;
 
-use shimai::cluster::controller::Event;
-use shimai::cluster::controller::volumes::{Order, ReplicaEvent};
-use shimai::cluster::grants::{LeaseTiming, Permit};
-use shimai::daemon::indices::{Indices, VolumeAction};
-use shimai::model::ids::{CommandId, Ticket};
-use shimai::model::state::{ConnectionState, DiskState};
-use shimai::replica::action::Action;
-use shimai::replica::event::Command;
-use shimai::replica::{LostCopy, TenureFacts};
+use shimai_cluster::controller::Event;
+use shimai_cluster::controller::volumes::{Order, ReplicaEvent};
+use shimai_cluster::grants::{LeaseTiming, Permit};
+use shimai_model::ids::{CommandId, Ticket};
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_orders::{Indices, VolumeAction};
+use shimai_replica::action::Action;
+use shimai_replica::event::Command;
+use shimai_replica::{LostCopy, TenureFacts};
 
 use super::process::{Input, Process};
 use super::simulation::{ClusterSimulation, DATA, HostId, NAMES};

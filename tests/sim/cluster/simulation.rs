@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::LazyLock;
 
-use shimai::cluster::fencing::call::FenceCall;
-use shimai::cluster::grants::QuorumMark;
-use shimai::cluster::state::{Charter, Incarnation};
-use shimai::cluster::status::Timestamp;
-use shimai::model::time::Instant;
+use shimai_cluster::fencing::call::FenceCall;
+use shimai_cluster::grants::QuorumMark;
+use shimai_cluster::state::{Charter, Incarnation};
+use shimai_cluster::status::Timestamp;
+use shimai_model::time::Instant;
 
 use super::clients::{self, Client};
 use super::faults::{self, Fault, Profile};

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use shimai::cluster::grants::{
+use shimai_cluster::grants::{
     FailoverMethod, LeaseTiming, TwoNodeAction, TwoNodeEvent, TwoNodeFailover, TwoNodeView, missing_incarnation,
 };
-use shimai::cluster::state::{Charter, Entry, Incarnation};
-use shimai::model::mutants::Mutant;
-use shimai::model::time::Instant;
+use shimai_cluster::state::{Charter, Entry, Incarnation};
+use shimai_model::mutants::Mutant;
+use shimai_model::time::Instant;
 
 use super::process::{ControlMessage, Process};
 use super::raft::Raft;

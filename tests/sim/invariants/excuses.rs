@@ -18,10 +18,10 @@
 //! - That the operator knows which copy is newer, or attaches every disk at once. In `advised` runs the operator knows only `why`.
 //! - That only one node has a bad disk. See `Profile::both_disks_fail`.
 
-use shimai::model::state::{DiskState, Role};
-use shimai::replica::action::DiskOperation;
-use shimai::replica::settings::OnIoError;
-use shimai::wire::framing::Features;
+use shimai_model::state::{DiskState, Role};
+use shimai_replica::action::DiskOperation;
+use shimai_replica::settings::OnIoError;
+use shimai_wire::framing::Features;
 
 use crate::client::{Expectation, Outstanding};
 use crate::contents::SECTOR;

@@ -4,8 +4,8 @@
 //!   acknowledged before its submission is stable there. In protocol C, D1 and D2 cover what a client can rely on.
 //! - D11: under the cluster manager, no write replaces an acknowledged one there with older data.
 
-use shimai::model::state::Role;
-use shimai::replica::action::DiskOperation;
+use shimai_model::state::Role;
+use shimai_replica::action::DiskOperation;
 
 use crate::contents::SECTOR;
 use crate::oracle::{SectorValue, decode_sector};

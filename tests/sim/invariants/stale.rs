@@ -7,9 +7,9 @@
 //! A node has had that chance when it has completed a handshake after those writes, or has received all that its peer has sent since.
 //! If the peer has no disk and has lost its state directory, G7 applies when the disk and the connection come together.
 
-use shimai::metadata::layout::Format;
-use shimai::model::state::{ConnectionState, DiskState, Role};
-use shimai::replica::KnownGenerations;
+use shimai_metadata::layout::Format;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_replica::KnownGenerations;
 
 use crate::inspect::VolumeState;
 use crate::profile::name;

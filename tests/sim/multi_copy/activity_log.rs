@@ -9,8 +9,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use shimai::metadata::activity_record::{ActivityRecord, RecordKind, Replay, replay};
-use shimai::replica::action::DiskOperation;
+use shimai_metadata::activity_record::{ActivityRecord, RecordKind, Replay, replay};
+use shimai_replica::action::DiskOperation;
 
 use super::clients::Chosen;
 use super::profile::{EXTENT_BLOCKS, Features, Profile};

@@ -4,9 +4,9 @@
 //! - P1: until the operator has decided, the cluster does not overwrite the copy.
 //! - R1 also requires that the cluster does not serve the copy until then, and that `primary --force` keeps its writes.
 
-use shimai::model::copies::DiskFitness;
-use shimai::model::state::{DiskState, Role};
-use shimai::replica::event::Command;
+use shimai_model::copies::DiskFitness;
+use shimai_model::state::{DiskState, Role};
+use shimai_replica::event::Command;
 
 use super::ledger::Stamp;
 use super::replica::AfterReply;

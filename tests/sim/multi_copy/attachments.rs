@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use shimai::cluster::state::{ClusterState, Entry};
+use shimai_cluster::state::{ClusterState, Entry};
 
 use super::daemon::DaemonInput;
 use super::profile::{Fault, Profile};

@@ -1,9 +1,9 @@
 //! Changes of the copy set, in the steps that the catalog takes: add, remove, replace, a change of site, and the
 //! conversion of a pair.
 
-use shimai::cluster::catalog::GrantChange;
-use shimai::cluster::grants::CopyRecord;
-use shimai::model::copies::{CopyHost, CopySet};
+use shimai_cluster::catalog::GrantChange;
+use shimai_cluster::grants::CopyRecord;
+use shimai_model::copies::{CopyHost, CopySet};
 
 use super::disks::Storage;
 use super::log::grant_changes;

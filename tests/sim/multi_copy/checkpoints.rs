@@ -1,8 +1,8 @@
 //! Creates checkpoints on any copy while writes are running, and checks B1 of `crate::checkpoints`.
 
-use shimai::model::ids::CheckpointId;
-use shimai::model::state::DiskState;
-use shimai::replica::event::Command;
+use shimai_model::ids::CheckpointId;
+use shimai_model::state::DiskState;
+use shimai_replica::event::Command;
 
 use super::simulation::{HostId, NAMES, Simulation, host_of};
 

@@ -1,13 +1,13 @@
 //! The profiles of several copies with checksums, and the driver's access to their simulator.
 
-use shimai::metadata::layout::Placement;
-use shimai::model::copies::DiskFitness;
-use shimai::model::state::Role;
-use shimai::model::time::Instant;
-use shimai::model::units::BLOCK_BYTES;
-use shimai::replica::action::Action;
-use shimai::replica::event::Command;
-use shimai::replica::{DifferenceRequest, Resource};
+use shimai_metadata::layout::Placement;
+use shimai_model::copies::DiskFitness;
+use shimai_model::state::Role;
+use shimai_model::time::Instant;
+use shimai_model::units::BLOCK_BYTES;
+use shimai_replica::action::Action;
+use shimai_replica::event::Command;
+use shimai_replica::{DifferenceRequest, Resource};
 
 use super::profile::{Fault, Features, Origin, Profile, set_minimums};
 use super::replica::AfterReply;

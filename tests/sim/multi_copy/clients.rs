@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use shimai::model::ids::RequestId;
-use shimai::model::state::Role;
-use shimai::model::units::{Sector, SectorRange};
-use shimai::replica::action::RequestError;
-use shimai::replica::event::{Event, Request, RequestKind};
+use shimai_model::ids::RequestId;
+use shimai_model::state::Role;
+use shimai_model::units::{Sector, SectorRange};
+use shimai_replica::action::RequestError;
+use shimai_replica::event::{Event, Request, RequestKind};
 
 use super::ledger::{CELL_SECTORS, Stamp, stamp_in, stamped};
 use super::simulation::{HostId, NAMES, Scheduled, Simulation};

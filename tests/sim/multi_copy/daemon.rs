@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use shimai::cluster::controller::{Action, Contact, Controller, Event, LeaderTerm, MembershipView};
-use shimai::cluster::fencing::machine;
-use shimai::cluster::grants::{FailoverMethod, LeaseTiming, TwoNodeEvent};
-use shimai::cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId};
-use shimai::model::copies::{CopyReport, GrantView};
-use shimai::model::time::Instant;
+use shimai_cluster::controller::{Action, Contact, Controller, Event, LeaderTerm, MembershipView};
+use shimai_cluster::fencing::machine;
+use shimai_cluster::grants::{FailoverMethod, LeaseTiming, TwoNodeEvent};
+use shimai_cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId};
+use shimai_model::copies::{CopyReport, GrantView};
+use shimai_model::time::Instant;
 
 use super::replica::ReplicaInput;
 use super::simulation::{HostId, Input, NAMES, RESOURCE, Scheduled, Simulation, host_of};

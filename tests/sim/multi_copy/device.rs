@@ -7,10 +7,10 @@
 
 use std::time::Duration;
 
-use shimai::cluster::controller::{CRASH_RESUME_TIMEOUT, Resumption};
-use shimai::model::state::Role;
-use shimai::model::time::Instant;
-use shimai::replica::{Resource, ResumeRecord};
+use shimai_cluster::controller::{CRASH_RESUME_TIMEOUT, Resumption};
+use shimai_model::state::Role;
+use shimai_model::time::Instant;
+use shimai_replica::{Resource, ResumeRecord};
 
 use super::simulation::{HostId, NAMES, RESOURCE, Simulation, host_of};
 

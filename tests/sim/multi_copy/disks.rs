@@ -1,14 +1,14 @@
 //! The backing devices of a host, and the simulation of the engine's disk I/O.
 
 use bytes::Bytes;
-use shimai::metadata::activity_record::{ActivityRecord, initialised_block};
-use shimai::metadata::layout::{Format, Layout, Placement, Striping};
-use shimai::metadata::superblock::{DeviceFlags, Superblock};
-use shimai::model::generation_id::GenerationId;
-use shimai::model::ids::{NodeId, Ticket};
-use shimai::model::state::Role;
-use shimai::replica::action::{Area, DiskOperation};
-use shimai::replica::event::{DeviceFacts, Event, RememberedSizes};
+use shimai_metadata::activity_record::{ActivityRecord, initialised_block};
+use shimai_metadata::layout::{Format, Layout, Placement, Striping};
+use shimai_metadata::superblock::{DeviceFlags, Superblock};
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::{NodeId, Ticket};
+use shimai_model::state::Role;
+use shimai_replica::action::{Area, DiskOperation};
+use shimai_replica::event::{DeviceFacts, Event, RememberedSizes};
 
 use super::lasting::SLOW_OPERATION;
 use super::ledger::{Stamp, stamp_in};

@@ -1,8 +1,8 @@
 //! Fault injection. A fault is first *armed*, at a random time or by a change of state. Clients then send a burst, and
 //! the fault strikes a few events later, so that it meets writes and protocol steps in flight.
 
-use shimai::model::state::{DiskState, Role};
-use shimai::replica::event::Command;
+use shimai_model::state::{DiskState, Role};
+use shimai_replica::event::Command;
 
 use super::alone::QUORUM_LOSS_TIME;
 use super::clients::Chosen;

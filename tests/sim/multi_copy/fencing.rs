@@ -1,11 +1,11 @@
 //! Fence devices: the plans of the leader reboot lost nodes through a power switch that sometimes fails.
 
-use shimai::cluster::fencing::call::{FenceCall, FenceResult};
-use shimai::cluster::fencing::device::FenceVerb;
-use shimai::cluster::fencing::machine::Event;
-use shimai::cluster::fencing::report::Confirmation;
-use shimai::cluster::history::Report;
-use shimai::cluster::state::Entry;
+use shimai_cluster::fencing::call::{FenceCall, FenceResult};
+use shimai_cluster::fencing::device::FenceVerb;
+use shimai_cluster::fencing::machine::Event;
+use shimai_cluster::fencing::report::Confirmation;
+use shimai_cluster::history::Report;
+use shimai_cluster::state::Entry;
 
 use super::daemon::{Daemon, DaemonInput};
 use super::faults::Repair;

@@ -3,9 +3,9 @@
 
 use std::ops::Range;
 
-use shimai::model::copies::{CopyReport, CopyState, DiskFitness, DiskMatch};
-use shimai::model::state::{DiskState, Role};
-use shimai::replica::action::LogLevel;
+use shimai_model::copies::{CopyReport, CopyState, DiskFitness, DiskMatch};
+use shimai_model::state::{DiskState, Role};
+use shimai_replica::action::LogLevel;
 
 use super::ledger::{Stamp, stamp_in};
 use super::profile::EXTENT_BLOCKS;

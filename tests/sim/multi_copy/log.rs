@@ -5,12 +5,12 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use shimai::cluster::catalog::{Edit, GrantChange};
-use shimai::cluster::grants::{CopyRecord, GrantEntry, Record};
-use shimai::cluster::history::Report;
-use shimai::cluster::state::{Charter, ClusterState, Entry, LeaderId, Member, MemberKind};
-use shimai::cluster::status::Timestamp;
-use shimai::model::copies::CopyGenerations;
+use shimai_cluster::catalog::{Edit, GrantChange};
+use shimai_cluster::grants::{CopyRecord, GrantEntry, Record};
+use shimai_cluster::history::Report;
+use shimai_cluster::state::{Charter, ClusterState, Entry, LeaderId, Member, MemberKind};
+use shimai_cluster::status::Timestamp;
+use shimai_model::copies::CopyGenerations;
 
 use super::disks::base_generation;
 use super::operator::Desired;

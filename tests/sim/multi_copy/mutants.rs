@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use shimai::metadata::layout::Format;
-use shimai::model::mutants::Mutant;
-use shimai::replica::settings::{ResyncSettings, VolumeSettings};
+use shimai_metadata::layout::Format;
+use shimai_model::mutants::Mutant;
+use shimai_replica::settings::{ResyncSettings, VolumeSettings};
 
 use super::activity_log::sequential_writer;
 use super::lasting::{Lasting, with_lasting_fault};

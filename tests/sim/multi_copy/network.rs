@@ -6,9 +6,9 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use shimai::model::ids::SocketId;
-use shimai::replica::action::Closing;
-use shimai::replica::event::Event;
+use shimai_model::ids::SocketId;
+use shimai_replica::action::Closing;
+use shimai_replica::event::Event;
 
 use super::simulation::{HostId, NAMES, Scheduled, Simulation};
 use crate::profile::{MILLISECOND, SECOND};
@@ -362,5 +362,5 @@ fn describe_packet(head: &[u8]) -> String {
     let (at, header_bytes) = if head.starts_with(&[0x86]) { (6, 16) } else { (4, 8) };
     let number = head.get(at..at + 2).map_or(0, |bytes| u16::from_be_bytes([bytes[0], bytes[1]]));
     let body: String = head.iter().skip(header_bytes).take(28).map(|byte| format!("{byte:02x}")).collect();
-    format!("{:?} {body}", shimai::wire::command::Command::from_number(number))
+    format!("{:?} {body}", shimai_wire::command::Command::from_number(number))
 }

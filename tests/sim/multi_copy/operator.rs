@@ -5,15 +5,15 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use shimai::cluster::configuration::Configuration;
-use shimai::cluster::grants::Grantee;
-use shimai::cluster::state::{ClusterState, Entry, MemberKind, Revision};
-use shimai::cluster::status::Timestamp;
-use shimai::cluster::{commands, effective};
-use shimai::model::copies::CopySet;
-use shimai::model::ids::NodeId;
-use shimai::replica::DifferenceRequest;
-use shimai::replica::event::Command;
+use shimai_cluster::configuration::Configuration;
+use shimai_cluster::grants::Grantee;
+use shimai_cluster::state::{ClusterState, Entry, MemberKind, Revision};
+use shimai_cluster::status::Timestamp;
+use shimai_cluster::{commands, effective};
+use shimai_model::copies::CopySet;
+use shimai_model::ids::NodeId;
+use shimai_replica::DifferenceRequest;
+use shimai_replica::event::Command;
 
 use super::changes::Change;
 use super::daemon::DaemonInput;

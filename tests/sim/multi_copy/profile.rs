@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use shimai::cluster::grants::FailoverMethod;
-use shimai::metadata::layout::Format;
-use shimai::model::copies::{CopyHost, CopySet};
-use shimai::model::ids::{NodeId, VolumeNumber};
-use shimai::replica::settings::{Congestion, OnIoError, PeerSettings, ResyncSettings, VolumeSettings};
+use shimai_cluster::grants::FailoverMethod;
+use shimai_metadata::layout::Format;
+use shimai_model::copies::{CopyHost, CopySet};
+use shimai_model::ids::{NodeId, VolumeNumber};
+use shimai_replica::settings::{Congestion, OnIoError, PeerSettings, ResyncSettings, VolumeSettings};
 
 use super::lasting::Lasting;
 use super::simulation::NAMES;
@@ -525,7 +525,7 @@ fn draw_metadata(origin: Origin, rng: &mut Rng) -> Metadata {
 fn draw_volume(has_external_metadata: bool, rng: &mut Rng) -> VolumeSettings {
     let mut volume = VolumeSettings::with_defaults(VolumeNumber(0));
     if has_external_metadata {
-        volume.placement = shimai::metadata::layout::Placement::FlexibleExternal;
+        volume.placement = shimai_metadata::layout::Placement::FlexibleExternal;
     }
     volume.al_extents = LOG_SLOTS;
     volume.on_io_error = *rng.pick(&[OnIoError::Detach, OnIoError::Detach, OnIoError::PassOn]);

@@ -3,20 +3,20 @@
 
 use std::collections::BTreeMap;
 
-use shimai::cluster::controller::Event as ManagerEvent;
-use shimai::cluster::controller::volumes::{Order, ReplicaEvent};
-use shimai::cluster::grants::Permit;
-use shimai::daemon::indices::{Indices, VolumeAction};
-use shimai::model::copies::{CopyReport, CopySet, GrantView};
-use shimai::model::ids::{CommandId, NodeId, Ticket, VolumeNumber};
-use shimai::model::state::{DiskState, Role};
-use shimai::model::time::Instant;
-use shimai::replica::action::Action;
-use shimai::replica::event::{Command, DeviceFacts, Event};
-use shimai::replica::handler::Handler;
-use shimai::replica::settings::{PeerSettings, Settings, VolumeSettings};
-use shimai::replica::{LostCopy, MultiCopyOptions, Resource, TenureFacts};
-use shimai::wire::packet::ReplicationProtocol;
+use shimai_cluster::controller::Event as ManagerEvent;
+use shimai_cluster::controller::volumes::{Order, ReplicaEvent};
+use shimai_cluster::grants::Permit;
+use shimai_model::copies::{CopyReport, CopySet, GrantView};
+use shimai_model::ids::{CommandId, NodeId, Ticket, VolumeNumber};
+use shimai_model::state::{DiskState, Role};
+use shimai_model::time::Instant;
+use shimai_orders::{Indices, VolumeAction};
+use shimai_replica::action::Action;
+use shimai_replica::event::{Command, DeviceFacts, Event};
+use shimai_replica::handler::Handler;
+use shimai_replica::settings::{PeerSettings, Settings, VolumeSettings};
+use shimai_replica::{LostCopy, MultiCopyOptions, Resource, TenureFacts};
+use shimai_wire::packet::ReplicationProtocol;
 
 use super::daemon::{DaemonInput, Queue, queue_delay};
 use super::simulation::{HostId, Input, NAMES, RESOURCE, Simulation, host_of};

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use shimai::cluster::catalog::GrantChange;
-use shimai::cluster::controller::{REPLACEMENT_TIMEOUT, ReplacementStep, RestartStep};
-use shimai::model::state::Role;
-use shimai::replica::event::Command;
+use shimai_cluster::catalog::GrantChange;
+use shimai_cluster::controller::{REPLACEMENT_TIMEOUT, ReplacementStep, RestartStep};
+use shimai_model::state::Role;
+use shimai_replica::event::Command;
 
 use super::log::grant_changes;
 use super::profile::{Fault, Features, Origin, Profile};

@@ -4,12 +4,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::fmt::Display;
 
-use super::undo::Undo;
-use shimai::cluster::fencing::call::FenceCall;
-use shimai::cluster::state::Incarnation;
-use shimai::cluster::status::Timestamp;
-use shimai::model::copies::CopySet;
-use shimai::model::time::Instant;
+use shimai_cluster::fencing::call::FenceCall;
+use shimai_cluster::state::Incarnation;
+use shimai_cluster::status::Timestamp;
+use shimai_model::copies::CopySet;
+use shimai_model::time::Instant;
 
 use super::alone::Alone;
 use super::clients::Clients;
@@ -26,6 +25,7 @@ use super::profile::{Profile, Step};
 use super::replica::{Replica, ReplicaInput};
 use super::restarts::Wait;
 use super::two_node::{QuorumBlock, TwoNodeOperation};
+use super::undo::Undo;
 use crate::checksums::watch::Watch;
 use crate::clock::Clock;
 use crate::cluster::raft::Store;

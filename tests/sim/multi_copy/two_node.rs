@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use shimai::cluster::grants::{
+use shimai_cluster::grants::{
     FailoverMethod, LeaseTiming, QuorumMark, TwoNodeAction, TwoNodeEvent, TwoNodeFailover, TwoNodeView,
 };
-use shimai::cluster::state::{Charter, Entry, Incarnation};
-use shimai::model::time::Instant;
+use shimai_cluster::state::{Charter, Entry, Incarnation};
+use shimai_model::time::Instant;
 
 use super::daemon::{ControlMessage, Daemon, DaemonInput};
 use super::fencing::SWITCH_LATENCY;

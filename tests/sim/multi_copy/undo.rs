@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use shimai::model::ids::Ticket;
-use shimai::model::state::{DiskState, Role};
-use shimai::replica::event::Event;
-use shimai::replica::snapshot::StoreOperation;
+use shimai_model::ids::Ticket;
+use shimai_model::state::{DiskState, Role};
+use shimai_replica::event::Event;
+use shimai_replica::snapshot::StoreOperation;
 
 use super::ledger::{Stamp, stamp_in};
 use super::simulation::{HostId, NAMES, Simulation};

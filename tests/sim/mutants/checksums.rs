@@ -3,7 +3,7 @@
 //! The layer's unit tests find the others: 310 needs two faults and a crash, 319 and 322 need the engine, and 318, 323 and 324 a
 //! fault at one exact operation. A scrub repairs what 321 loses.
 
-use shimai::model::mutants::Mutant;
+use shimai_model::mutants::Mutant;
 
 use super::MutantCase;
 use crate::checksums::Mode;

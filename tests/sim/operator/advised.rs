@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use shimai::replica::event::Command;
+use shimai_replica::event::Command;
 
 use crate::profile::name;
 use crate::simulation::Simulation;

@@ -1,11 +1,11 @@
 //! Scenarios with resyncs that abort while the connection stays up, and with cancelled ranges. Their late packets must
 //! not affect the next resync.
 
-use shimai::model::state::{ConnectionState, DiskState};
-use shimai::model::units::Sector;
-use shimai::wire::auth::DigestAlgorithm;
-use shimai::wire::command::Command;
-use shimai::wire::packet::{BlockAck, BlockId, Packet};
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_model::units::Sector;
+use shimai_wire::auth::DigestAlgorithm;
+use shimai_wire::command::Command;
+use shimai_wire::packet::{BlockAck, BlockId, Packet};
 
 use super::Scenario;
 use crate::profile::{MILLISECOND, Profile};

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use shimai::model::state::{ConnectionState, DiskState};
-use shimai::replica::event::Command;
-use shimai::replica::settings::{Congestion, OnCongestion};
-use shimai::wire::command::Command as PacketType;
-use shimai::wire::packet::ReplicationProtocol;
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_replica::event::Command;
+use shimai_replica::settings::{Congestion, OnCongestion};
+use shimai_wire::command::Command as PacketType;
+use shimai_wire::packet::ReplicationProtocol;
 
 use super::Scenario;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};

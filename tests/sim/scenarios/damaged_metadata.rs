@@ -1,8 +1,8 @@
 //! The superblock or the bitmap of a detached disk rots.
 
 use bytes::Bytes;
-use shimai::model::state::DiskState;
-use shimai::replica::event::Command;
+use shimai_model::state::DiskState;
+use shimai_replica::event::Command;
 
 use super::Scenario;
 use crate::contents::SECTOR;

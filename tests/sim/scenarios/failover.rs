@@ -1,7 +1,7 @@
 //! Scenarios for promotion, failover and the resync afterwards.
 
-use shimai::model::state::{ConnectionState, DiskState, Role};
-use shimai::replica::event::{Command, Event};
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_replica::event::{Command, Event};
 
 use super::Scenario;
 use crate::profile::{MILLISECOND, Profile, SECOND};

@@ -1,8 +1,8 @@
 //! Two-node scenarios based on reports of DRBD failures in production.
 
-use shimai::model::state::{ConnectionState, DiskState};
-use shimai::replica::event::{Command, Event};
-use shimai::wire::command::Command as PacketType;
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_replica::event::{Command, Event};
+use shimai_wire::command::Command as PacketType;
 
 use super::Scenario;
 use crate::profile::{Fault, Profile, SECOND};

@@ -1,9 +1,9 @@
 //! Scenarios for the handshake between nodes with different histories.
 
-use shimai::model::state::{ConnectionState, DiskState};
-use shimai::replica::event::Command;
-use shimai::wire::command as packet;
-use shimai::wire::packet::AfterSplitBrain;
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_replica::event::Command;
+use shimai_wire::command as packet;
+use shimai_wire::packet::AfterSplitBrain;
 
 use super::Scenario;
 use crate::profile::{Fault, MICROSECOND, MILLISECOND, Profile, SECOND};

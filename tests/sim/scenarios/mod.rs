@@ -20,8 +20,8 @@ mod two_primaries;
 mod verify;
 mod writes;
 
-use shimai::model::state::{ConnectionState, DiskState, Role};
-use shimai::replica::event::Command;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_replica::event::Command;
 
 use crate::inspect::VolumeState;
 use crate::profile::{Profile, SECOND};

@@ -1,8 +1,8 @@
 //! Scenarios for operator commands, and the guarantees that hold when they return.
 
-use shimai::model::state::{ConnectionState, DiskState, Role, StateWord};
-use shimai::replica::event::Command;
-use shimai::wire::packet::{Packet, StateChange};
+use shimai_model::state::{ConnectionState, DiskState, Role, StateWord};
+use shimai_replica::event::Command;
+use shimai_wire::packet::{Packet, StateChange};
 
 use super::Scenario;
 use crate::profile::{MILLISECOND, Profile, SECOND};

@@ -1,10 +1,10 @@
 //! Scenarios in which the peers differ in maximum packet size or disk size.
 
-use shimai::metadata::layout::Placement;
-use shimai::model::state::{ConnectionState, DiskState};
-use shimai::replica::event::Command;
-use shimai::wire::command as packet;
-use shimai::wire::framing::Features;
+use shimai_metadata::layout::Placement;
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_replica::event::Command;
+use shimai_wire::command as packet;
+use shimai_wire::framing::Features;
 
 use super::Scenario;
 use crate::profile::{ExternalMetadata, MILLISECOND, Profile, SECOND};
@@ -94,7 +94,7 @@ fn assert_same_size(scenario: &Scenario) {
     for node in 0..2 {
         let process = scenario.sim.nodes[node].process.as_ref().expect("it is up");
         let facts = process.resource.volume_facts(0);
-        let blocks = facts.bitmap.map(shimai::bitmap::Bitmap::blocks);
+        let blocks = facts.bitmap.map(shimai_bitmap::Bitmap::blocks);
         let sizes = (facts.device_sectors, blocks);
         scenario.expect(sizes == (sectors, Some(sectors.div_ceil(8))), &format!("node {node} has one size: {sizes:?}"));
         let disk = scenario.sim.nodes[node].metadata(&scenario.sim.profile, 0);

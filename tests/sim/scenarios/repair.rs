@@ -1,10 +1,10 @@
 //! Online repair of the blocks that a verify found to differ, and disks that go back in time.
 
 use bytes::Bytes;
-use shimai::model::state::{ConnectionState, Role};
-use shimai::replica::DifferenceRequest;
-use shimai::replica::event::Command;
-use shimai::wire::packet::ReplicationProtocol;
+use shimai_model::state::{ConnectionState, Role};
+use shimai_replica::DifferenceRequest;
+use shimai_replica::event::Command;
+use shimai_wire::packet::ReplicationProtocol;
 
 use super::Scenario;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};
@@ -130,7 +130,7 @@ fn snapshot_of_a_repair_under_writes_is_the_disk_at_one_instant() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask test sim` runs it")]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci sim` runs it")]
 fn writes_complete_while_a_large_repair_saves_its_blocks() {
     for target in 0..2 {
         // More blocks than are copied at once.

@@ -1,8 +1,8 @@
 //! Scenarios in which a volume grows, also while nodes die, or shrinks.
 
-use shimai::metadata::layout::Layout;
-use shimai::model::state::ConnectionState;
-use shimai::replica::event::Command;
+use shimai_metadata::layout::Layout;
+use shimai_model::state::ConnectionState;
+use shimai_replica::event::Command;
 
 use super::Scenario;
 use crate::profile::{MICROSECOND, MILLISECOND, Profile, SECOND};
@@ -103,7 +103,7 @@ fn crash_during_resize_loses_nothing_and_ends_with_one_size() {
         scenario.until("whole", Simulation::is_recovered);
         sizes.insert([0, 1].map(|node| scenario.facts(node).device_sectors == sectors));
         let is_primary =
-            |sim: &Simulation| sim.facts(0, 0).is_some_and(|it| it.role == shimai::model::state::Role::Primary);
+            |sim: &Simulation| sim.facts(0, 0).is_some_and(|it| it.role == shimai_model::state::Role::Primary);
         if !is_primary(&scenario.sim) {
             scenario.promote(0, false);
         }

@@ -1,8 +1,8 @@
 //! Scenarios in which one command on either node resolves a split brain, and the discarded data stays recoverable.
 
-use shimai::model::ids::CommandId;
-use shimai::model::state::{ConnectionState, DiskState, Role};
-use shimai::replica::event::{Command, Event};
+use shimai_model::ids::CommandId;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_replica::event::{Command, Event};
 
 use super::Scenario;
 use super::split_brain::{B, assert_undo_image, diverged};

@@ -1,9 +1,9 @@
 //! Scenarios for a running resync: interruptions, late packets and the rate.
 
-use shimai::model::state::{ConnectionState, DiskState};
-use shimai::replica::settings::ResyncSettings;
-use shimai::wire::auth::DigestAlgorithm;
-use shimai::wire::command::Command;
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_replica::settings::ResyncSettings;
+use shimai_wire::auth::DigestAlgorithm;
+use shimai_wire::command::Command;
 
 use super::Scenario;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};

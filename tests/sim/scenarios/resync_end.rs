@@ -1,10 +1,10 @@
 //! Scenarios for the end of a resync with a kernel DRBD target. It sends its state and its block acknowledgements on
 //! different streams, so either may overtake the other.
 
-use shimai::model::state::{ConnectionState, DiskState};
-use shimai::replica::event;
-use shimai::replica::settings::OnIoError;
-use shimai::wire::command::Command;
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_replica::event;
+use shimai_replica::settings::OnIoError;
+use shimai_wire::command::Command;
 
 use super::Scenario;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};

@@ -1,10 +1,10 @@
 //! Scenarios in which a split brain is resolved and an undo snapshot preserves the discarded data.
 
-use shimai::model::ids::RequestId;
-use shimai::model::state::{ConnectionState, DiskState};
-use shimai::model::units::{Sector, SectorRange};
-use shimai::replica::event::{Command, Event};
-use shimai::wire::packet::AfterSplitBrain;
+use shimai_model::ids::RequestId;
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_model::units::{Sector, SectorRange};
+use shimai_replica::event::{Command, Event};
+use shimai_wire::packet::AfterSplitBrain;
 
 use super::Scenario;
 use crate::contents::Contents;

@@ -1,9 +1,9 @@
 //! A stale disk does not become UpToDate, and the current one comes back, in every order of events.
 
-use shimai::model::state::{ConnectionState, DiskState, Role};
-use shimai::replica::event::Command;
-use shimai::replica::handler::Handler;
-use shimai::replica::settings::{Fencing, OnIoError};
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_replica::event::Command;
+use shimai_replica::handler::Handler;
+use shimai_replica::settings::{Fencing, OnIoError};
 
 use super::Scenario;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};
@@ -238,7 +238,7 @@ fn a_kept_disk_with_the_only_copy_of_a_write_is_detached_instead_of_becoming_inc
     let mut scenario = Scenario::serving(profile);
     scenario.write_and_flush(0, 0);
     // The Primary receives the peer's refusal of a write, but not its new disk state.
-    scenario.sim.filter.hold_rules.push((1, shimai::wire::command::Command::State));
+    scenario.sim.filter.hold_rules.push((1, shimai_wire::command::Command::State));
     scenario.sim.nodes[1].full = (FOREVER, false);
     let id = scenario.write(0, 64, 8);
     scenario.until_requests_done();
@@ -282,7 +282,7 @@ fn a_primary_keeps_its_good_disk_if_an_inconsistent_peer_is_lost_during_the_atta
         scenario.force_detach(0);
         scenario.run_for(SECOND);
         // The peer's generations arrive, and its state does not.
-        scenario.sim.filter.hold_rules.push((1, shimai::wire::command::Command::State));
+        scenario.sim.filter.hold_rules.push((1, shimai_wire::command::Command::State));
         scenario.attach_and_wait(0);
         scenario.expect(scenario.facts(0).disk == DiskState::Negotiating, "the disks are not compared yet");
         scenario.sim.drop_held();

@@ -1,10 +1,10 @@
 //! Scenarios for how long application I/O waits for a paused resync, a peer's handler or a peer's hung disk.
 
-use shimai::model::state::ConnectionState;
-use shimai::replica::event::Command;
-use shimai::replica::handler::Handler;
-use shimai::replica::settings::Fencing;
-use shimai::wire::command::Command as PacketType;
+use shimai_model::state::ConnectionState;
+use shimai_replica::event::Command;
+use shimai_replica::handler::Handler;
+use shimai_replica::settings::Fencing;
+use shimai_wire::command::Command as PacketType;
 
 use super::Scenario;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use shimai::model::state::{ConnectionState, DiskState, Role};
-use shimai::replica::event::Command as Order;
-use shimai::wire::command::Command;
-use shimai::wire::packet::ReplicationProtocol;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_replica::event::Command as Order;
+use shimai_wire::command::Command;
+use shimai_wire::packet::ReplicationProtocol;
 
 use super::Scenario;
 use crate::oracle::{SectorValue, decode_sector};

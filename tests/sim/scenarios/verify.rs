@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use shimai::model::state::ConnectionState;
-use shimai::replica::event::Command;
-use shimai::wire::command::Command as PacketType;
-use shimai::wire::packet::ReplicationProtocol;
+use shimai_model::state::ConnectionState;
+use shimai_replica::event::Command;
+use shimai_wire::command::Command as PacketType;
+use shimai_wire::packet::ReplicationProtocol;
 
 use super::Scenario;
 use crate::profile::{MILLISECOND, Profile, SECOND};
@@ -76,7 +76,7 @@ fn verify_finds_silent_corruption_and_resync_repairs_it() {
 
 /// Applications write at, ahead of and behind the verify position. None of those writes may count as a difference.
 #[test]
-#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask test sim` runs it")]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci sim` runs it")]
 fn verify_does_not_mark_writes_in_flight() {
     let protocols = [ReplicationProtocol::A, ReplicationProtocol::B, ReplicationProtocol::C];
     for seed in 310..328 {
@@ -105,7 +105,7 @@ fn verify_does_not_mark_writes_in_flight() {
 
 /// The connection is cut halfway, and the next verify resumes from there.
 #[test]
-#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask test sim` runs it")]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci sim` runs it")]
 fn interrupted_verify_resumes_where_it_stopped() {
     for seed in 330..334 {
         let mut scenario = Scenario::serving(with_a_digest(seed));

@@ -1,8 +1,8 @@
 //! Scenarios in which detaches, stalls and power losses hit requests in flight.
 
-use shimai::model::state::DiskState;
-use shimai::replica::event::Command;
-use shimai::wire::packet::ReplicationProtocol;
+use shimai_model::state::DiskState;
+use shimai_replica::event::Command;
+use shimai_wire::packet::ReplicationProtocol;
 
 use super::Scenario;
 use crate::profile::{MILLISECOND, Profile, SECOND};
@@ -35,7 +35,7 @@ fn an_epoch_of_a_disk_that_is_being_detached_is_flushed_before_it_is_confirmed()
 
 /// A node with a stalled disk must not buffer the whole replication stream in memory.
 #[test]
-#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask test sim` runs it")]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci sim` runs it")]
 fn secondary_with_a_stalled_disk_throttles_the_link_and_recovers() {
     let mut stopped = 0;
     for seed in 100..110 {
@@ -84,7 +84,7 @@ fn a_peer_that_does_not_answer_a_read_is_knocked_out() {
 
 /// Both nodes have full send queues, and each must keep reading anyway.
 #[test]
-#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask test sim` runs it")]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci sim` runs it")]
 fn two_nodes_with_much_to_send_do_not_wait_for_each_other() {
     let mut scenario = Scenario::serving(Profile::plain(370, 200));
     scenario.command(0, Command::Detach { volume: 0, force: false });

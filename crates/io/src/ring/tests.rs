@@ -1,6 +1,5 @@
 //! The conformance suite: rings against real files and sockets, on every back end.
 
-#[cfg(feature = "system-tests")]
 mod block_devices;
 mod readiness;
 mod zeroing;

@@ -38,6 +38,7 @@ mod mount_users;
 mod processes;
 mod remnants;
 mod script;
+#[cfg_attr(not(feature = "full"), path = "demo_build/systemd.rs")]
 mod systemd;
 mod volume_device;
 mod volume_mounts;
@@ -181,6 +182,11 @@ pub enum DescribeError {
 }
 
 impl AgentHost {
+    /// Whether systemd is running on this machine.
+    fn has_systemd(&self) -> bool {
+        self.systemd.is_dir()
+    }
+
     /// Links the names of Pacemaker's tools to `program`, in the directory where agents look for them. Call it once,
     /// when the daemon starts.
     ///

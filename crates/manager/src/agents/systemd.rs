@@ -43,11 +43,6 @@ const ORDERING: &str = "[Unit]\nBefore=shimaid.service\n";
 const NO_RESTART: &str = "[Service]\nRestart=no\n";
 
 impl AgentHost {
-    /// Whether systemd is running on this machine.
-    pub(super) fn has_systemd(&self) -> bool {
-        self.systemd.is_dir()
-    }
-
     pub(super) async fn run_unit(&self, unit: &str, call: &AgentCall) -> AgentResult {
         let unit = full_unit_name(unit);
         let work = async {

@@ -4,12 +4,12 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 use anyhow::{Context, ensure};
+use shimai_nbd::client::ClientEvent;
 
 use super::{COMMAND_TIMEOUT, DemoLog, RESOURCE, VOLUME_BYTES};
-use crate::cli::drill::MemberSocket;
-use crate::cli::nbd::{Connection, ExportAddress, ServerAddress};
-use crate::cli::storage;
-use crate::nbd::client::ClientEvent;
+use crate::drill::MemberSocket;
+use crate::nbd::{Connection, ExportAddress, ServerAddress};
+use crate::storage;
 
 const DATA: [u8; 4096] = [0x5a; 4096];
 

@@ -7,7 +7,7 @@
 mod damage;
 mod network;
 mod nodes;
-pub(in crate::cli) mod page;
+pub(crate) mod page;
 mod scripts;
 
 use std::sync::atomic::AtomicBool;
@@ -15,15 +15,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use clap::ValueEnum;
+use nodes::{DemoCluster, NODES};
+use shimai_api::action::{CreateSnapshot, CreateVolume};
+use shimai_api::{Action, ChangeOptions, Request, build};
 
 use super::log::DemoLog;
 use super::node::RESOURCE;
 use super::pause;
-use crate::api::action::{CreateSnapshot, CreateVolume};
-use crate::api::{Action, ChangeOptions, Request, build};
-use crate::cli::drill::{self, AdminClient, DrillContext, SharedOptions, run_on_member};
-use crate::cli::storage;
-use nodes::{DemoCluster, NODES};
+use crate::drill::{self, AdminClient, DrillContext, SharedOptions, run_on_member};
+use crate::storage;
 
 /// How long the cluster may take to come up.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);

@@ -8,11 +8,11 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::Context;
+use shimai_io::namespace::Namespace;
+use shimai_io::netlink::{Address, Netlink};
+use shimai_io::veth::NewInterface;
 
 use super::nodes::NODES;
-use crate::io::namespace::Namespace;
-use crate::io::netlink::{Address, Netlink};
-use crate::io::veth::NewInterface;
 
 /// Nodes have the addresses 10.77.0.1 to 10.77.0.3.
 const NET: [u8; 3] = [10, 77, 0];

@@ -13,15 +13,15 @@ use anyhow::{Context, bail};
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use shimai_control::{Request, Response, Verb};
+use shimai_io::random::random_u64;
 
 use super::network::{Network, address, address_of};
 use super::{Flaw, page, scripts};
-use crate::cli::demo::cleanup::Cleanup;
-use crate::cli::demo::node::{DemoNode, RESOURCE, configuration_path};
-use crate::cli::demo::pair::check_free_space;
-use crate::cli::drill::{ClientSpec, Fault, FaultInjector, MemberSocket};
-use crate::control::{Request, Response, Verb};
-use crate::io::random::random_u64;
+use crate::demo::cleanup::Cleanup;
+use crate::demo::node::{DemoNode, RESOURCE, configuration_path};
+use crate::demo::pair::check_free_space;
+use crate::drill::{ClientSpec, Fault, FaultInjector, MemberSocket};
 
 /// The members' names by index.
 pub(super) const NODES: [&str; 3] = ["alice", "bob", "carol"];

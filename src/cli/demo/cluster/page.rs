@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nix::fcntl::{Flock, FlockArg};
+use shimai_nbd::client::ClientEvent;
 
 use super::RESOURCE;
-use crate::cli::arguments::Common;
-use crate::cli::nbd::{Connection, ExportAddress, ServerAddress};
-use crate::nbd::client::ClientEvent;
+use crate::arguments::Common;
+use crate::nbd::{Connection, ExportAddress, ServerAddress};
 
 /// The I/O timeout for the HTTP client and for the volume.
 const IO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,7 +26,7 @@ pub(super) const LOCK_FILE: &str = "page.life";
 pub(super) const PID_FILE: &str = "page.process";
 
 /// Serves the page until the demonstration ends.
-pub(in crate::cli) fn serve(common: &Common) -> anyhow::Result<u8> {
+pub(crate) fn serve(common: &Common) -> anyhow::Result<u8> {
     let dir = &common.run_dir;
     let read = |name: &str| fs::read_to_string(dir.join(name)).with_context(|| format!("{name} is not set"));
     let listener = TcpListener::bind(read(LISTEN_FILE)?.trim()).context("the page has no address")?;

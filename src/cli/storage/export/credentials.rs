@@ -5,9 +5,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::api::{ApiError, ErrorKind};
-use crate::client::nbd::tls::{AUTHORITIES, CERTIFICATE, KEY};
-use crate::manager::export_tls::ClientCredentials;
+use shimai_api::{ApiError, ErrorKind};
+use shimai_client::nbd::tls::{AUTHORITIES, CERTIFICATE, KEY};
+use shimai_manager::export_tls::ClientCredentials;
 
 pub(super) struct Credentials {
     directory: PathBuf,

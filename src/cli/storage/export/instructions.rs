@@ -3,9 +3,8 @@
 use std::fmt;
 
 use serde::Serialize;
-
-use crate::api::view::ExportView;
-use crate::nbd::uri;
+use shimai_api::view::ExportView;
+use shimai_nbd::uri;
 
 /// How long a guest's requests wait for a connection before they fail. `shimai map` has the same default.
 const RECONNECT_SECONDS: u32 = 300;
@@ -63,8 +62,9 @@ impl fmt::Display for Instructions {
 
 #[cfg(test)]
 mod tests {
+    use shimai_api::build;
+
     use super::*;
-    use crate::api::build;
 
     #[test]
     fn directory_and_ipv6_address_are_escaped_for_each_program() {

@@ -3,17 +3,18 @@
 //! `cluster::agent::tools` parses the command line and formats the output. The daemon supplies the data.
 
 mod status_file;
+#[cfg_attr(not(feature = "full"), path = "demo_build/xpath.rs")]
 mod xpath;
 
 use std::io::Write;
 
 use anyhow::{anyhow, bail};
 use serde::Serialize;
+use shimai_cluster::agent::tools::{BasicInvocation, Invocation, OutputStyle, ToolOutput, ToolReply, ToolRequest};
+use shimai_control::{self as control, Response, Verb};
 
 use super::arguments;
-use crate::cli::client::send_request;
-use crate::cluster::agent::tools::{BasicInvocation, Invocation, OutputStyle, ToolOutput, ToolReply, ToolRequest};
-use crate::control::{self, Response, Verb};
+use crate::client::send_request;
 
 /// Pacemaker's exit code for a generic error.
 const EXIT_FAILED: u8 = 1;
@@ -36,7 +37,7 @@ pub(super) fn run(program: &str, arguments: &[String]) -> u8 {
         Ok(other) => failure(format!("not supported: {other:?}"), EXIT_FAILED),
         Err(output) => output,
     };
-    let _ = std::io::stdout().write_all(crate::cli::administer::escaped_on_terminal(&output.text).as_bytes());
+    let _ = std::io::stdout().write_all(crate::administer::escaped_on_terminal(&output.text).as_bytes());
     if !output.complaint.is_empty() {
         remark!("{}", output.complaint);
     }

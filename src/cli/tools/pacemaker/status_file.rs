@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use quick_xml::escape::escape;
+use shimai_cluster::agent::tools::{OutputStyle, StatusFile, ToolOutput, ToolRequest};
+use shimai_io::{clock, files};
 
 use super::{EXIT_FAILED, call, failure, success};
-use crate::cluster::agent::tools::{OutputStyle, StatusFile, ToolOutput, ToolRequest};
-use crate::io::{clock, files};
 
 /// Set in the environment of the background process, so that it does not start another one.
 const IS_BACKGROUND: &str = "SHIMAI_STATUS_FILE_WRITER";

@@ -1,10 +1,10 @@
 //! `cibadmin --query --xpath`: selects elements of the CIB.
 
+use shimai_cluster::agent::tools::ToolOutput;
 use uppsala::XPathEvaluator;
 use uppsala::xpath::XPathValue;
 
 use super::{failure, success};
-use crate::cluster::agent::tools::ToolOutput;
 
 /// Pacemaker's exit code for an expression that is invalid or matches nothing.
 const EXIT_NO_SUCH: u8 = 105;

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use shimai_cluster::report::health::HealthWarning;
+use shimai_io::clock;
+use shimai_watch::{checksums, storage_text};
 use tokio::time::{Instant, timeout};
 
-use crate::cluster::report::health::HealthWarning;
-use crate::daemon::monitoring::node::Node;
-use crate::daemon::monitoring::storage_status;
-use crate::daemon::storage::{export_port, restores, snapshots, volumes};
-use crate::io::clock;
-use crate::watch::{checksums, storage_text};
+use crate::monitoring::node::Node;
+use crate::monitoring::storage_status;
+use crate::storage::{export_port, restores, snapshots, volumes};
 
 /// The time without any completed request after which a volume counts as not serving.
 const STALL_LIMIT: Duration = Duration::from_secs(5);
@@ -18,7 +18,7 @@ const POOL_TIMEOUT: Duration = Duration::from_millis(500);
 const POOL_WAIT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Finds stalled requests, damaged blocks, failing steps, certificate problems and, with `includes_pools`, full pools.
-pub(in crate::daemon) async fn warnings(node: &Node, includes_pools: bool) -> Vec<HealthWarning> {
+pub(crate) async fn warnings(node: &Node, includes_pools: bool) -> Vec<HealthWarning> {
     let mut found: Vec<HealthWarning> = node.names().iter().filter_map(|name| stall(node, name)).collect();
     found.extend(node.storage_reports.checksum_warnings(node.name()));
     found.extend(node.certificates.expiries.warnings(node.name(), clock::time_of_day().as_secs()));
@@ -66,7 +66,7 @@ impl PoolWarnings {
             (limit, self.waited_at) = (POOL_TIMEOUT, Some(Instant::now()));
         }
         if let Ok(view) = timeout(limit, storage_status::local_view(node)).await {
-            self.known = crate::watch::storage_view::pool_warnings(&view.pools);
+            self.known = shimai_watch::storage_view::pool_warnings(&view.pools);
         }
         self.known.clone()
     }

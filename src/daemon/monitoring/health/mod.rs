@@ -11,33 +11,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use shimai_cluster::report::health::{self, Health, HealthWarning};
+use shimai_control::{LINE_BYTES_MAX, Response, encode};
+use shimai_io::task::{boxed, spawn, spawn_blocking};
+use shimai_manager::Manager;
+use shimai_watch::view::NodeView;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-pub(in crate::daemon) use self::local::warnings as local_warnings;
-pub(in crate::daemon) use self::preview::preview;
+pub(crate) use self::local::warnings as local_warnings;
+pub(crate) use self::preview::preview;
 use super::collector::{self, REPORT_CACHE_TIME};
 use super::node::Node;
 use super::storage_status;
-use crate::cluster::report::health::{self, Health, HealthWarning};
-use crate::control::{LINE_BYTES_MAX, Response, encode};
-use crate::daemon::host::member_calls::{self, AskError};
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::host::reply_sink::send_json;
-use crate::io::task::{boxed, spawn, spawn_blocking};
-use crate::manager::Manager;
-use crate::watch::view::NodeView;
+use crate::host::member_calls::{self, AskError};
+use crate::host::reply_sink::ReplySink;
+use crate::host::reply_sink::send_json;
 
 /// The topic of the member call that asks for a member's own warnings. The question says whether to include its pools.
-pub(in crate::daemon) const TOPIC: &str = "member-warnings";
+pub(crate) const TOPIC: &str = "member-warnings";
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long network clients get the same warnings about the cluster.
 const CACHE_TIME: Duration = Duration::from_secs(1);
 
 /// What the health keeps between requests.
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct HealthCache {
+pub(crate) struct HealthCache {
     cluster: Mutex<Option<(Instant, Vec<HealthWarning>)>>,
     pools: Mutex<local::PoolWarnings>,
 }
@@ -45,17 +45,17 @@ pub(in crate::daemon) struct HealthCache {
 /// A member's reply to [`TOPIC`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::daemon) struct MemberHealth {
+pub(crate) struct MemberHealth {
     warnings: Vec<HealthWarning>,
     nbd_options: nbd_options::NbdOptions,
 }
 
-pub(in crate::daemon) async fn local_reply(node: &Node, includes_pools: bool) -> MemberHealth {
+pub(crate) async fn local_reply(node: &Node, includes_pools: bool) -> MemberHealth {
     MemberHealth { warnings: local_warnings(node, includes_pools).await, nbd_options: nbd_options::local(node) }
 }
 
 /// The health for `status` and `why`. `pools` measures the pools afresh, which also covers members of older releases.
-pub(in crate::daemon) async fn with_pools(
+pub(crate) async fn with_pools(
     manager: &Arc<Manager>,
     pools: impl Future<Output = Vec<HealthWarning>>,
     focus: Option<&str>,
@@ -65,7 +65,7 @@ pub(in crate::daemon) async fn with_pools(
 }
 
 /// The health with all pools measured afresh.
-pub(in crate::daemon) async fn current(manager: &Arc<Manager>) -> Health {
+pub(crate) async fn current(manager: &Arc<Manager>) -> Health {
     with_pools(manager, storage_status::pool_warnings(manager), None).await
 }
 
@@ -121,7 +121,7 @@ async fn cluster_warnings(node: &Arc<Node>, age_max: Duration) -> Option<Vec<Hea
 }
 
 /// The warnings about the cluster, or about this node if no manager runs.
-pub(in crate::daemon) async fn warnings(node: &Arc<Node>) -> Vec<HealthWarning> {
+pub(crate) async fn warnings(node: &Arc<Node>) -> Vec<HealthWarning> {
     match cluster_warnings(node, CACHE_TIME).await {
         Some(warnings) => warnings,
         None => local_warnings(node, false).await,
@@ -129,23 +129,23 @@ pub(in crate::daemon) async fn warnings(node: &Arc<Node>) -> Vec<HealthWarning> 
 }
 
 /// The report with all warnings, for network clients.
-pub(in crate::daemon) async fn report(node: &Arc<Node>) -> NodeView {
+pub(crate) async fn report(node: &Arc<Node>) -> NodeView {
     let of_cluster = cluster_warnings(node, CACHE_TIME).await;
     let report = collector::report(node, REPORT_CACHE_TIME).await;
     complete(node, NodeView::clone(&report), of_cluster).await
 }
 
 /// The whole view, for the metrics: with the storage and the certificates too.
-pub(in crate::daemon) async fn whole_view(node: &Arc<Node>) -> NodeView {
+pub(crate) async fn whole_view(node: &Arc<Node>) -> NodeView {
     let mut view = report(node).await;
     if let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) {
-        view.damaged_snapshots = crate::daemon::storage::snapshots::damaged_snapshots(node, &state);
+        view.damaged_snapshots = crate::storage::snapshots::damaged_snapshots(node, &state);
     }
     NodeView { storage: storage_status::local_view(node).await, certificates: node.certificates.expiries.all(), ..view }
 }
 
 /// Sends a current report to an admin client. One for `shimai check` does not wait for the cluster's warnings.
-pub(in crate::daemon) async fn send_report(node: &Arc<Node>, is_for_check: bool, out: &ReplySink) {
+pub(crate) async fn send_report(node: &Arc<Node>, is_for_check: bool, out: &ReplySink) {
     let report = if is_for_check {
         collector::report_for_admin(node).await.with_warnings(Vec::new())
     } else {

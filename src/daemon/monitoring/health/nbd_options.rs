@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use clap::ValueEnum;
+use shimai_cluster::report::health::HealthWarning;
 
-use crate::cluster::report::health::HealthWarning;
-use crate::daemon::host::arguments::{Arguments, TlsMode};
-use crate::daemon::monitoring::node::Node;
+use crate::host::arguments::{Arguments, TlsMode};
+use crate::monitoring::node::Node;
 
 /// The options that decide about network access to each resource that the cluster runs on one node. Members compare the texts, so
 /// their spelling must stay.

@@ -1,13 +1,14 @@
 //! Tells a client which volumes its command would stop, before the client sends that command.
 
-use crate::cluster::report::forecast::PlannedChange;
-use crate::control::Response;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::monitoring::cluster_advice::run_blocking;
-use crate::daemon::monitoring::node::Node;
+use shimai_cluster::report::forecast::PlannedChange;
+use shimai_control::Response;
+
+use crate::host::reply_sink::ReplySink;
+use crate::monitoring::cluster_advice::run_blocking;
+use crate::monitoring::node::Node;
 
 /// Sends the warnings for `shutdown`, `detach [RESOURCE]` or a cluster command. It changes nothing.
-pub(in crate::daemon) async fn preview(node: &Node, command: &[String], out: &ReplySink) {
+pub(crate) async fn preview(node: &Node, command: &[String], out: &ReplySink) {
     let command = command.to_vec();
     let found = run_blocking(node, move |manager| {
         let (node, resource) = (manager.consensus().node(), command.get(1).map(String::as_str));

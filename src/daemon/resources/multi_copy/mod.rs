@@ -13,27 +13,29 @@ mod views;
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-pub(in crate::daemon) use self::status::{TOPIC as STATUS_TOPIC, copy_status_on, local_copy_status, status_lines};
-pub(in crate::daemon) use self::verify::run_subcommand;
-pub(in crate::daemon) use self::views::forward_views;
+use shimai_config::{Config, OnNoData, Resource};
+use shimai_engine::{MultiCopySpec, PeerSpec};
+use shimai_manager::Manager;
+use shimai_model::build;
+use shimai_model::copies::CopySet;
+use shimai_replica::MultiCopyOptions;
+
+pub(crate) use self::status::{TOPIC as STATUS_TOPIC, copy_status_on, local_copy_status, status_lines};
+pub(crate) use self::verify::run_subcommand;
+pub(crate) use self::views::forward_views;
 use super::node::Node;
 use super::running::RunningResource;
-use crate::config::{Config, OnNoData, Resource};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::membership::MemberFile;
-use crate::daemon::host::volume_files;
-use crate::daemon::settings::{connections, digests, extended_settings};
-use crate::engine::{MultiCopySpec, PeerSpec};
-use crate::manager::Manager;
-use crate::model::copies::CopySet;
-use crate::replica::MultiCopyOptions;
+use crate::host::error::RequestError;
+use crate::host::membership::MemberFile;
+use crate::host::volume_files;
+use crate::settings::{connections, digests, extended_settings};
 
 /// The manager that starts this node's resources. Unlike `Node::manager`, it is set before that manager's first order.
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct ManagerSlot(Mutex<Weak<Manager>>);
+pub(crate) struct ManagerSlot(Mutex<Weak<Manager>>);
 
 impl ManagerSlot {
-    pub(in crate::daemon) fn set(&self, manager: &Arc<Manager>) {
+    pub(crate) fn set(&self, manager: &Arc<Manager>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(manager);
     }
 
@@ -43,16 +45,12 @@ impl ManagerSlot {
 }
 
 /// Returns the copy set that a configuration describes, or the reason why it cannot run.
-pub(in crate::daemon) fn copy_set(config: &Config, name: &str) -> Result<CopySet, RequestError> {
+pub(crate) fn copy_set(config: &Config, name: &str) -> Result<CopySet, RequestError> {
     config.copy_set(name).map_err(RequestError::from)
 }
 
 /// Refuses a multi-copy resource whose configuration cannot run. The cluster has checked that of a catalog volume.
-pub(in crate::daemon) fn check_configuration(
-    node: &Node,
-    config: &Config,
-    resource: &Resource,
-) -> Result<(), RequestError> {
+pub(crate) fn check_configuration(node: &Node, config: &Config, resource: &Resource) -> Result<(), RequestError> {
     if resource.is_multi_copy() && volume_files::definition_path(node, &resource.name).is_none() {
         copy_set(config, &resource.name)?;
     }
@@ -60,7 +58,7 @@ pub(in crate::daemon) fn check_configuration(
 }
 
 /// Refuses a multi-copy resource that no grants would protect. Returns whether it was promoted outside the cluster.
-pub(in crate::daemon) fn check_management(node: &Node, name: &str) -> Result<bool, RequestError> {
+pub(crate) fn check_management(node: &Node, name: &str) -> Result<bool, RequestError> {
     let refuse = |message, next: String| Err(RequestError::Cluster { message, is_usage: false, next: Some(next) });
     match node.has_grants(name) {
         Some(true) => Ok(false),
@@ -72,7 +70,7 @@ pub(in crate::daemon) fn check_management(node: &Node, name: &str) -> Result<boo
             "config show".into(),
         ),
         None if MemberFile::read(node).is_ok_and(|file| file.alone.iter().any(|alone| alone == name)) => Ok(true),
-        None if crate::daemon::host::membership::is_member(node) => refuse(
+        None if crate::host::membership::is_member(node) => refuse(
             format!(
                 "{name} has more than two hosts or a quorum, so only the cluster can run it; add it to the cluster"
             ),
@@ -89,7 +87,7 @@ pub(in crate::daemon) fn check_management(node: &Node, name: &str) -> Result<boo
 }
 
 /// Checks that a resource may start, and returns what its thread needs for the multi-copy rules, if it follows them.
-pub(in crate::daemon) fn prepare_start(
+pub(crate) fn prepare_start(
     node: &Node,
     config: &Config,
     resource: &Resource,
@@ -105,7 +103,7 @@ pub(in crate::daemon) fn prepare_start(
             manager.report_copies(&name, report);
         }
     };
-    let options = MultiCopyOptions { fails_without_quorum: fails_without_quorum(resource), is_alone };
+    let options = build!(MultiCopyOptions { fails_without_quorum: fails_without_quorum(resource), is_alone });
     Ok(Some(MultiCopySpec { options, resync_hook: node.resync_hook.get().cloned(), on_report: Arc::new(on_report) }))
 }
 
@@ -116,7 +114,7 @@ fn fails_without_quorum(resource: &Resource) -> bool {
 /// Gives a running multi-copy resource the peers of `wanted`, with their options and addresses.
 ///
 /// It fails while a peer that has left still uses a new peer's node id, so the caller should retry.
-pub(in crate::daemon) async fn apply_peers(running: &RunningResource, wanted: &Resource) -> Result<(), RequestError> {
+pub(crate) async fn apply_peers(running: &RunningResource, wanted: &Resource) -> Result<(), RequestError> {
     wanted.check_multi_copy()?;
     let parts = extended_settings(wanted, [0; 32])?.peers.into_iter().zip(digests(wanted)?).zip(connections(wanted)?);
     let peers: Vec<_> =

@@ -2,20 +2,21 @@
 
 use std::time::Duration;
 
-use crate::control::copies::CopyStatus;
-use crate::control::status::ResourceStatus;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::member_calls;
-use crate::daemon::resources::node::Node;
-use crate::manager::Manager;
-use crate::watch::copies;
+use shimai_control::copies::CopyStatus;
+use shimai_control::status::ResourceStatus;
+use shimai_manager::Manager;
+use shimai_watch::copies;
 
-pub(in crate::daemon) const TOPIC: &str = "copy-status";
+use crate::host::error::RequestError;
+use crate::host::member_calls;
+use crate::resources::node::Node;
+
+pub(crate) const TOPIC: &str = "copy-status";
 /// The timeout for another member's reply.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks a member for its status of a resource's copies. `None` if it does not run that resource with multi-copy rules.
-pub(in crate::daemon) async fn copy_status_on(
+pub(crate) async fn copy_status_on(
     manager: &Manager,
     node: &str,
     resource: &str,
@@ -24,7 +25,7 @@ pub(in crate::daemon) async fn copy_status_on(
 }
 
 /// This node's reply to [`copy_status_on`].
-pub(in crate::daemon) async fn local_copy_status(node: &Node, name: &str) -> Result<Option<CopyStatus>, RequestError> {
+pub(crate) async fn local_copy_status(node: &Node, name: &str) -> Result<Option<CopyStatus>, RequestError> {
     match node.find(name) {
         Some(running) => running.copy_status().await,
         None => Ok(None),
@@ -32,7 +33,7 @@ pub(in crate::daemon) async fn local_copy_status(node: &Node, name: &str) -> Res
 }
 
 /// The lines that `status` prints about the copies of multi-copy resources.
-pub(in crate::daemon) async fn status_lines(node: &Node, statuses: &[ResourceStatus]) -> Vec<String> {
+pub(crate) async fn status_lines(node: &Node, statuses: &[ResourceStatus]) -> Vec<String> {
     let mut lines = Vec::new();
     for running in statuses.iter().filter_map(|status| node.find(&status.name)) {
         if let Ok(Some(status)) = running.copy_status().await {

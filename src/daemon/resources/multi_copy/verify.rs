@@ -6,25 +6,25 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use shimai_control::copies::{CopyStatus, VerifyStatus};
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_control::split_brain::size;
+use shimai_control::{Request, Response};
+use shimai_model::ids::NodeId;
+use shimai_replica::event::Command;
+use shimai_replica::refusal::Refusal;
+use shimai_replica::{DifferenceRequest, Differences};
+use shimai_watch::copies::findings;
 
-use crate::control::copies::{CopyStatus, VerifyStatus};
-use crate::control::refusal::ConfigurationRefusal;
-use crate::control::split_brain::size;
-use crate::control::{Request, Response};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::resources::differences::{Subcommand, ranges_json, ranges_max, ranges_text, undo_hint};
-use crate::daemon::resources::running::RunningResource;
-use crate::model::ids::NodeId;
-use crate::replica::event::Command;
-use crate::replica::refusal::Refusal;
-use crate::replica::{DifferenceRequest, Differences};
-use crate::watch::copies::findings;
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
+use crate::resources::differences::{Subcommand, ranges_json, ranges_max, ranges_text, undo_hint};
+use crate::resources::running::RunningResource;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs a subcommand on each volume that is meant, and fails with the first problem. `listed` collects JSON output.
-pub(in crate::daemon) async fn run_subcommand(
+pub(crate) async fn run_subcommand(
     running: &RunningResource,
     subcommand: Subcommand,
     request: &Request,

@@ -7,20 +7,20 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use shimai_engine::CopyRequest;
+use shimai_io::task::spawn;
+use shimai_io::watched::Watched;
+use shimai_model::copies::GrantView;
 use tokio::sync::watch;
 
-use crate::daemon::resources::node::Node;
-use crate::daemon::resources::running::RunningResource;
-use crate::engine::CopyRequest;
-use crate::io::task::spawn;
-use crate::io::watched::Watched;
-use crate::model::copies::GrantView;
+use crate::resources::node::Node;
+use crate::resources::running::RunningResource;
 
 /// The delay before a view is sent again to a full mailbox.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Starts the task for a resource that the manager has just started. It ends with the resource or the manager.
-pub(in crate::daemon) fn forward_views(node: &Node, running: &Arc<RunningResource>, alive: watch::Receiver<()>) {
+pub(crate) fn forward_views(node: &Node, running: &Arc<RunningResource>, alive: watch::Receiver<()>) {
     let is_managed = running.is_multi_copy() && node.has_grants(running.name()).is_some();
     if let Some(manager) = node.copy_manager.get().upgrade().filter(|_| is_managed) {
         spawn(forward(manager.grant_views(), Arc::downgrade(running), node.name().to_owned(), alive));

@@ -7,20 +7,20 @@ use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
 
+use shimai_io::task::boxed;
+use shimai_io::watched::Watched;
+use shimai_manager::consensus::CallError;
+use shimai_manager::{Manager, ROLLOUT};
 use tokio::task::JoinSet;
 
 use super::{PortTable, REQUEST_TIMEOUT, TABLE_REQUEST, update};
-use crate::daemon::resources::node::Node;
-use crate::io::task::boxed;
-use crate::io::watched::Watched;
-use crate::manager::consensus::CallError;
-use crate::manager::{Manager, ROLLOUT};
+use crate::resources::node::Node;
 
 /// The pause before a member that has not replied is called again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs until the manager ends.
-pub(in crate::daemon) async fn share(node: Weak<Node>, manager: Weak<Manager>) {
+pub(crate) async fn share(node: Weak<Node>, manager: Weak<Manager>) {
     let Some(mut changed) = node.upgrade().map(|node| node.nbd_ports.changed.subscribe()) else { return };
     let Some(mut state) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
     let mut delivered = BTreeMap::new();

@@ -2,18 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use shimai_cluster::report::timeline::StorageKind as Kind;
+use shimai_cluster::status::Timestamp;
+use shimai_cluster::storage::{StorageCondition, StorageEvent, StorageProblem};
+use shimai_control::causes::{Causes, DisconnectCause};
+use shimai_control::checksums::ChecksumStatus;
+use shimai_control::copies::VerifyStatus;
+use shimai_control::split_brain::size;
+use shimai_control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, VolumeStatus};
+use shimai_engine::{Observation, ObservedVolume};
+use shimai_model::copies::CopyFault;
+use shimai_model::state::{ConnectionState as C, DiskState};
+
 use super::checksums::ChecksumTracker;
-use crate::cluster::report::timeline::StorageKind as Kind;
-use crate::cluster::status::Timestamp;
-use crate::cluster::storage::{StorageCondition, StorageEvent, StorageProblem};
-use crate::control::causes::{Causes, DisconnectCause};
-use crate::control::checksums::ChecksumStatus;
-use crate::control::copies::VerifyStatus;
-use crate::control::split_brain::size;
-use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, VolumeStatus};
-use crate::engine::{Observation, ObservedVolume};
-use crate::model::copies::CopyFault;
-use crate::model::state::{ConnectionState as C, DiskState};
 
 /// An event, and which node reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -296,9 +297,10 @@ pub(super) fn condition(Observation { status, volumes, .. }: &Observation) -> St
 
 #[cfg(test)]
 mod tests {
+    use shimai_control::status::samples;
+    use shimai_model::state::DiskState as D;
+
     use super::*;
-    use crate::control::status::samples;
-    use crate::model::state::DiskState as D;
 
     fn observation(disk: D, replication: C, peer_disk: D) -> Observation {
         let mut status = samples::pair();

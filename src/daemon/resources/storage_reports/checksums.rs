@@ -3,9 +3,9 @@
 //! A failing disk can damage thousands of blocks, and the timeline keeps 300 events. So a rising counter is reported
 //! only when it has grown tenfold, or after a quiet period.
 
-use crate::cluster::report::timeline::StorageKind;
-use crate::cluster::status::Timestamp;
-use crate::control::checksums::ChecksumStatus;
+use shimai_cluster::report::timeline::StorageKind;
+use shimai_cluster::status::Timestamp;
+use shimai_control::checksums::ChecksumStatus;
 
 /// The seconds after which any rise of a counter is reported again.
 const QUIET_SECONDS: u64 = 600;
@@ -67,6 +67,8 @@ impl ChecksumTracker {
 
 #[cfg(test)]
 mod tests {
+    use shimai_model::build;
+
     use super::*;
 
     #[test]
@@ -91,7 +93,7 @@ mod tests {
 
     #[test]
     fn scrub_from_before_the_attach_is_no_event() {
-        let status = ChecksumStatus { scrubbed_at_s: Some(1), ..ChecksumStatus::default() };
+        let status = build!(ChecksumStatus { scrubbed_at_s: Some(1) });
         assert!(ChecksumTracker::default().observe(Some(&status), Timestamp(5)).is_empty());
     }
 }

@@ -10,22 +10,22 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use shimai_cluster::agent::tools::{AttributeScope, ToolReply, ToolRequest};
+use shimai_cluster::report::health::HealthWarning;
+use shimai_cluster::report::timeline::StorageKind;
+use shimai_cluster::state::ClusterState;
+use shimai_cluster::status::Timestamp;
+use shimai_cluster::storage::{self, StorageCondition, StorageEvent, StorageReport};
+use shimai_control::checksums::ChecksumStatus;
+use shimai_engine::ObserverCallback;
+use shimai_io::clock;
+use shimai_io::watched::Watched;
+use shimai_manager::Manager;
 use tokio::sync::Notify;
 
 use self::changes::{StorageChange, Tracker};
 use super::node::Node;
-use crate::cluster::agent::tools::{AttributeScope, ToolReply, ToolRequest};
-use crate::cluster::report::health::HealthWarning;
-use crate::cluster::report::timeline::StorageKind;
-use crate::cluster::state::ClusterState;
-use crate::cluster::status::Timestamp;
-use crate::cluster::storage::{self, StorageCondition, StorageEvent, StorageReport};
-use crate::control::checksums::ChecksumStatus;
-use crate::daemon::host::membership;
-use crate::engine::ObserverCallback;
-use crate::io::clock;
-use crate::io::watched::Watched;
-use crate::manager::Manager;
+use crate::host::membership;
 
 /// Events of one resource that wait for quorum. Beyond this the oldest are dropped; the timeline keeps 300 in all.
 const QUEUE_MAX: usize = 64;
@@ -33,7 +33,7 @@ const QUEUE_MAX: usize = 64;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct StorageReports {
+pub(crate) struct StorageReports {
     resources: Mutex<BTreeMap<String, Queue>>,
     changed: Notify,
 }
@@ -124,7 +124,7 @@ impl StorageReports {
     }
 
     /// The observer for a resource that is starting.
-    pub(in crate::daemon) fn observer(self: &Arc<Self>, resource: &str) -> ObserverCallback {
+    pub(crate) fn observer(self: &Arc<Self>, resource: &str) -> ObserverCallback {
         let (registration, mut tracker) = (Registration(Arc::clone(self), resource.to_owned()), Tracker::default());
         Box::new(move |observation| {
             let Registration(reports, resource) = &registration;
@@ -137,16 +137,16 @@ impl StorageReports {
     }
 
     /// The warnings about the damaged blocks of this node's copies.
-    pub(in crate::daemon) fn checksum_warnings(&self, node: &str) -> Vec<HealthWarning> {
+    pub(crate) fn checksum_warnings(&self, node: &str) -> Vec<HealthWarning> {
         let resources = self.resources();
         let volumes = resources.iter().flat_map(|(name, queue)| queue.checksums.iter().map(move |it| (name, it)));
         volumes
-            .flat_map(|(name, (status, healed))| crate::watch::checksums::warnings(name, node, status, *healed))
+            .flat_map(|(name, (status, healed))| shimai_watch::checksums::warnings(name, node, status, *healed))
             .collect()
     }
 
     /// Adds an event that the resource's thread cannot see, such as a restore.
-    pub(in crate::daemon) fn add(&self, kind: StorageKind, resource: &str, node: &str, detail: &str) {
+    pub(crate) fn add(&self, kind: StorageKind, resource: &str, node: &str, detail: &str) {
         let event = StorageEvent::new(kind, now(), resource, node, detail);
         self.update(resource, |queue| queue.push(StorageChange { event, peer: String::new(), is_left_to_peer: false }));
     }
@@ -181,7 +181,7 @@ impl StorageReports {
 }
 
 /// Runs for the life of the daemon.
-pub(in crate::daemon) async fn publish(node: Arc<Node>) {
+pub(crate) async fn publish(node: Arc<Node>) {
     let reports = &node.storage_reports;
     loop {
         let _ = tokio::time::timeout(CHECK_INTERVAL, reports.changed.notified()).await;

@@ -1,16 +1,16 @@
 //! The commands that choose the Primary of a volume: `volume attach`, `volume detach` and `volume move`.
 
+use shimai_api::action::{AttachVolume, DetachVolume, MoveVolume};
+use shimai_api::{Note, build};
+use shimai_cluster::catalog::{self, Edit, Goal, NewCopy, NodeOffers};
+use shimai_cluster::status::Timestamp;
+use shimai_manager::Manager;
 use tokio::time::Instant;
 
 use super::copies::check_new_host;
 use super::volume::{Outcome, Run};
-use crate::api::action::{AttachVolume, DetachVolume, MoveVolume};
-use crate::api::{Note, build};
-use crate::cluster::catalog::{self, Edit, Goal, NewCopy, NodeOffers};
-use crate::cluster::status::Timestamp;
-use crate::daemon::storage::probe::{self, Needs};
-use crate::daemon::storage::users;
-use crate::manager::Manager;
+use crate::storage::probe::{self, Needs};
+use crate::storage::users;
 
 impl Run<'_> {
     pub(super) async fn attach(&self, request: &AttachVolume) -> Outcome {

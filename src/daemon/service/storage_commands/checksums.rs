@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use shimai_api::{Note, Warning};
+use shimai_cluster::catalog;
 use tokio::time::{Instant, sleep};
 
 use super::volume::Run;
-use crate::api::{Note, Warning};
-use crate::cluster::catalog;
-use crate::daemon::storage::probe::probe;
+use crate::storage::probe::probe;
 
 /// How long the command waits for all copies, and how long for one whose node reports a problem.
 const CONVERSION_TIMEOUT: Duration = Duration::from_secs(60);

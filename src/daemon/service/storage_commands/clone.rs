@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
+use shimai_api::action::{CreateVolume, SnapshotName};
+use shimai_api::{Action, build};
+use shimai_api_conversion as api_conversion;
+use shimai_cluster::catalog::{self, CatalogError, Edit, Origin};
+use shimai_cluster::state::ClusterState;
+use shimai_cluster::status::Timestamp;
+
 use super::context::Context;
 use super::volume::{self, Outcome};
-use crate::api::action::{CreateVolume, SnapshotName};
-use crate::api::{Action, build};
-use crate::cluster::catalog::{self, CatalogError, Edit, Origin};
-use crate::cluster::state::ClusterState;
-use crate::cluster::status::Timestamp;
-use crate::daemon::storage::probe;
-use crate::daemon::storage::snapshots::wait_until_finished;
-use crate::released;
+use crate::storage::probe;
+use crate::storage::snapshots::wait_until_finished;
 
 /// Takes the snapshot, clones it and deletes it. The caller must run this to its end.
 pub(super) async fn of_volume(context: Arc<Context>, state: Arc<ClusterState>, mut request: CreateVolume) -> Outcome {
@@ -38,7 +39,7 @@ async fn check_fits(context: &Context, state: &ClusterState, source: &str, reque
         return Err(CatalogError::usage("a clone has either a snapshot or a volume as its source, not both"));
     }
     catalog::check_unused_name(state.catalog(), &request.name)?;
-    let (original, mut new) = (state.catalog().volume(source)?, released::new_volume(request));
+    let (original, mut new) = (state.catalog().volume(source)?, api_conversion::new_volume(request));
     let pool = new.pool.get_or_insert_with(|| original.pool.clone()).clone();
     let origin = Origin::Blank { size: request.size.unwrap_or(original.size) };
     let offers = probe::offers(&context.manager().await?, state, None, |_| Some(pool.clone())).await;

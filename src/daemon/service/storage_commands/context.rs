@@ -2,16 +2,16 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use shimai_api::{Action, ApiError, Change, ChangeOptions, ErrorKind, Id, Note, Warning};
+use shimai_cluster::catalog::{CatalogError, Edit, Goal, Submission};
+use shimai_cluster::state::ClusterState;
+use shimai_manager::{Manager, export_tls};
+use shimai_watch::storage_view::{self, api_error, operation_view, volume_view};
 use tokio::sync::Notify;
 
-use crate::api::{Action, ApiError, Change, ChangeOptions, ErrorKind, Id, Note, Warning};
-use crate::cluster::catalog::{CatalogError, Edit, Goal, Submission};
-use crate::cluster::state::ClusterState;
-use crate::daemon::host::membership;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
-use crate::manager::{Manager, export_tls};
-use crate::watch::storage_view::{self, api_error, operation_view, volume_view};
+use crate::host::membership;
+use crate::host::reply_sink::ReplySink;
+use crate::node::Node;
 
 /// What every handler of a change gets.
 pub(super) struct Context {

@@ -1,13 +1,14 @@
 //! The commands that change the hosts of a volume: `volume add-copy`, `replace-copy`, `remove-copy`, `move-site`,
 //! and `convert`.
 
+use shimai_api::{Note, Warning};
+use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, NewCopy, NodeOffers, OperationKind};
+use shimai_cluster::state::ClusterState;
+
 use super::volume::{Outcome, Run};
 use super::wait::pending_removal;
-use crate::api::{Note, Warning};
-use crate::cluster::catalog::{self, CatalogError, Edit, Goal, NewCopy, NodeOffers, OperationKind};
-use crate::cluster::state::ClusterState;
-use crate::daemon::storage::probe::{self, Needs};
-use crate::daemon::storage::volumes::definition;
+use crate::storage::probe::{self, Needs};
+use crate::storage::volumes::definition;
 
 impl Run<'_> {
     /// Runs `add-copy` or `replace-copy`. For a replacement that is in progress already, it only waits.

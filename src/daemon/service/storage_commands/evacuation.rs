@@ -7,24 +7,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_api::{ChangeOptions, ErrorKind, Id, Note, Warning};
+use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, NewCopy, RequestRecord, Submission};
+use shimai_cluster::effective;
+use shimai_cluster::state::ClusterState;
+use shimai_cluster::status::Timestamp;
+use shimai_cluster::storage::StorageReport;
+use shimai_io::watched::Watched;
+use shimai_manager::Manager;
 use tokio::time::{Instant, sleep};
 
 use super::context::Context;
 use super::copies::{plan_add, replacement_of};
 use super::repetition;
 use super::volume::{Outcome, Run};
-use crate::api::{ChangeOptions, ErrorKind, Id, Note, Warning};
-use crate::cluster::catalog::{self, CatalogError, Edit, Goal, NewCopy, RequestRecord, Submission};
-use crate::cluster::effective;
-use crate::cluster::state::ClusterState;
-use crate::cluster::status::Timestamp;
-use crate::cluster::storage::StorageReport;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
-use crate::daemon::service::views::request_record;
-use crate::daemon::storage::probe::replacement_offers;
-use crate::io::watched::Watched;
-use crate::manager::Manager;
+use crate::host::reply_sink::ReplySink;
+use crate::node::Node;
+use crate::service::views::request_record;
+use crate::storage::probe::replacement_offers;
 
 /// How often a member checks that a running evacuation still has its daemon.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,7 +84,7 @@ pub(super) async fn cancel(context: &Context, id: Id) -> Outcome {
 }
 
 /// Continues the evacuations that were interrupted here, and on the leader those whose daemon is lost. Runs until the daemon exits.
-pub(in crate::daemon) async fn continue_evacuations(node: Arc<Node>) {
+pub(crate) async fn continue_evacuations(node: Arc<Node>) {
     loop {
         let Some(mut states) = node.try_manager().map(|manager| manager.consensus().state()) else {
             sleep(MANAGER_POLL_INTERVAL).await;

@@ -6,19 +6,19 @@ use std::time::Duration;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::server::ParsedCertificate;
+use shimai_api::action::{ExportVolume, UnexportVolume};
+use shimai_api::{ErrorKind, Note, Warning, build};
+use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, NewExport};
+use shimai_cluster::state::ClusterState;
+use shimai_cluster::status::Timestamp;
+use shimai_engine::fingerprint;
+use shimai_manager::Manager;
 use tokio::time::{Instant, sleep};
 
 use super::context::Context;
-use crate::api::action::{ExportVolume, UnexportVolume};
-use crate::api::{ErrorKind, Note, Warning, build};
-use crate::cluster::catalog::{self, CatalogError, Edit, Goal, NewExport};
-use crate::cluster::state::ClusterState;
-use crate::cluster::status::Timestamp;
-use crate::daemon::host::member_calls;
-use crate::daemon::storage::export_port::{self, APPLY_TIMEOUT, ExportState};
-use crate::daemon::storage::users;
-use crate::engine::fingerprint;
-use crate::manager::Manager;
+use crate::host::member_calls;
+use crate::storage::export_port::{self, APPLY_TIMEOUT, ExportState};
+use crate::storage::users;
 
 /// How long a command waits for the Primary. It is several leases, so a Primary that is offline by then has stopped serving.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(15);

@@ -3,17 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_api::action::ImportVolume;
+use shimai_api::{ErrorKind, Note, Warning};
+use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, Import, NodeOffers};
+use shimai_cluster::status::Timestamp;
+use shimai_io::task::spawn_blocking;
+use shimai_pool_disks::Condition;
+
 use super::volume::{Outcome, Run, check_not_nested};
-use crate::api::action::ImportVolume;
-use crate::api::{ErrorKind, Note, Warning};
-use crate::cluster::catalog::{self, CatalogError, Edit, Goal, Import, NodeOffers};
-use crate::cluster::status::Timestamp;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::storage::import;
-use crate::daemon::storage::probe::{self, Needs};
-use crate::daemon::storage::volumes::definition;
-use crate::io::task::spawn_blocking;
-use crate::pool_disks::Condition;
+use crate::host::error::RequestError;
+use crate::storage::import;
+use crate::storage::probe::{self, Needs};
+use crate::storage::volumes::definition;
 
 /// The time after which the search in this node's pools counts as hung.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(60);

@@ -28,19 +28,20 @@ mod warnings;
 
 use std::sync::Arc;
 
+use shimai_api::{Action, ApiError, Change, ChangeOptions, Id, Note, PrepareRestore, build};
+use shimai_cluster::catalog::{self, CatalogError};
+use shimai_cluster::state::ClusterState;
+use shimai_io::task::spawn;
+use shimai_watch::storage_view::api_error;
+
 use self::context::Context;
-pub(in crate::daemon) use self::evacuation::continue_evacuations;
+pub(crate) use self::evacuation::continue_evacuations;
 pub(super) use self::wait::wait_for_request;
 use super::Caller;
-use crate::api::{Action, ApiError, Change, ChangeOptions, Id, Note, PrepareRestore, build};
-use crate::cluster::catalog::{self, CatalogError};
-use crate::cluster::state::ClusterState;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
-use crate::daemon::storage::users;
-use crate::io::task::spawn;
-use crate::watch::storage_view::api_error;
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
+use crate::node::Node;
+use crate::storage::users;
 
 /// Performs a change, and returns the objects as they are afterwards.
 pub(super) async fn perform(
@@ -98,11 +99,7 @@ pub(super) async fn prepare_restore(node: &Arc<Node>, check: &PrepareRestore) ->
 
 /// Refuses an unforced `cluster leave` of a node that has the only in-sync copy of a volume, or the only part of a snapshot.
 /// Otherwise returns a note for each loss.
-pub(in crate::daemon) fn check_departure(
-    state: &ClusterState,
-    node: &str,
-    is_forced: bool,
-) -> Result<Vec<String>, CatalogError> {
+pub(crate) fn check_departure(state: &ClusterState, node: &str, is_forced: bool) -> Result<Vec<String>, CatalogError> {
     for name in state.catalog().volumes.keys().filter(|_| !is_forced) {
         catalog::check_not_attached(state, name, |attached| attached == node)?;
     }

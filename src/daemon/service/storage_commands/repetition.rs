@@ -6,19 +6,19 @@
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
+use shimai_api::action::{CreateVolume, DeleteSnapshot, Rollback, SnapshotName};
+use shimai_api::{Action, ChangeOptions, ErrorKind, Note, Warning, build};
+use shimai_cluster::catalog::{
+    self, CatalogError, Goal, OperationKind, RequestKey, RequestRecord, SnapshotState, Submission, Target, Volume,
+};
+use shimai_cluster::state::ClusterState;
 
 use super::context::Context;
 use super::{dispatch, wait_for_request};
-use crate::api::action::{CreateVolume, DeleteSnapshot, Rollback, SnapshotName};
-use crate::api::{Action, ChangeOptions, ErrorKind, Note, Warning, build};
-use crate::cluster::catalog::{
-    self, CatalogError, Goal, OperationKind, RequestKey, RequestRecord, SnapshotState, Submission, Target, Volume,
-};
-use crate::cluster::state::ClusterState;
-use crate::daemon::node::Node;
-use crate::daemon::service::Caller;
-use crate::daemon::service::views::request_record;
-use crate::daemon::storage::volumes::definition;
+use crate::node::Node;
+use crate::service::Caller;
+use crate::service::views::request_record;
+use crate::storage::volumes::definition;
 
 /// Describes a request for the catalog.
 pub(super) fn submission(

@@ -1,17 +1,18 @@
 //! The commands `schedule create` and `schedule delete`.
 
+use shimai_api::action::{DeleteSchedule, SetSchedule};
+use shimai_api::view::Job;
+use shimai_api::{Note, build};
+use shimai_api_conversion::stored_job;
+use shimai_backup::Location;
+use shimai_backup::encryption::check_recipients;
+use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, ScheduleId, ScheduleSettings};
+use shimai_cluster::state::ClusterState;
+use shimai_cluster::status::Timestamp;
+use shimai_io::date;
+
 use super::context::Context;
-use crate::api::action::{DeleteSchedule, SetSchedule};
-use crate::api::view::Job;
-use crate::api::{Note, build};
-use crate::backup::Location;
-use crate::backup::encryption::check_recipients;
-use crate::cluster::catalog::{self, CatalogError, Edit, Goal, ScheduleId, ScheduleSettings};
-use crate::cluster::state::ClusterState;
-use crate::cluster::status::Timestamp;
-use crate::daemon::storage::schedules::check_directory_on_copies;
-use crate::io::date;
-use crate::released::stored_job;
+use crate::storage::schedules::check_directory_on_copies;
 
 /// Creates a schedule or changes the given settings. With `if-not-exists`, an existing one stays as it is.
 pub(super) async fn set(context: &Context, state: &ClusterState, request: &SetSchedule) -> Result<(), CatalogError> {

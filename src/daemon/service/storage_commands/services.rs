@@ -1,12 +1,13 @@
 //! The part of `volume set` that adds or removes the mount and the virtual IP.
 
+use shimai_api::action::SetVolume;
+use shimai_api::{Note, Warning};
+use shimai_cluster::catalog::{self, CatalogError, Edit, Goal};
+use shimai_cluster::status::Timestamp;
+
 use super::volume::{Outcome, Run, check_not_nested};
-use crate::api::action::SetVolume;
-use crate::api::{Note, Warning};
-use crate::cluster::catalog::{self, CatalogError, Edit, Goal};
-use crate::cluster::status::Timestamp;
-use crate::daemon::storage::probe::{self, Needs};
-use crate::daemon::storage::users;
+use crate::storage::probe::{self, Needs};
+use crate::storage::users;
 
 /// Whether the request concerns the mount or the virtual IP.
 pub(super) fn are_named(request: &SetVolume) -> bool {

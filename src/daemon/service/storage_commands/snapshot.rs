@@ -1,10 +1,11 @@
 //! The commands `snapshot create` and `snapshot delete`.
 
+use shimai_api::Note;
+use shimai_api::action::{CreateSnapshot, DeleteSnapshot};
+use shimai_cluster::catalog::{self, CatalogError, Edit, Goal};
+
 use super::context::Context;
-use crate::api::Note;
-use crate::api::action::{CreateSnapshot, DeleteSnapshot};
-use crate::cluster::catalog::{self, CatalogError, Edit, Goal};
-use crate::daemon::storage::snapshots::{update_exports, wait_until_finished};
+use crate::storage::snapshots::{update_exports, wait_until_finished};
 
 /// Takes a snapshot, and returns when each node that has it exports it.
 pub(super) async fn create(context: &Context, request: &CreateSnapshot) -> Result<(), CatalogError> {

@@ -4,23 +4,24 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use shimai_api::action::{CreateVolume, DeleteVolume, SetVolume};
+use shimai_api::{Action, ErrorKind, Note, Warning};
+use shimai_api_conversion as api_conversion;
+use shimai_cluster::catalog::{
+    self, CatalogError, Edit, Goal, MountState, NewVolume, NodeOffers, OperationKind, Origin, Source, Volume,
+};
+use shimai_cluster::state::ClusterState;
+use shimai_cluster::status::Timestamp;
+use shimai_manager::Manager;
+
 use super::context::Context;
 use super::services;
 use super::wait::{Waiter, pending_removal};
 use super::warnings::{PlacementCheck, warn_of_absent_copies, warn_of_ignored_options, warn_of_shared_zone};
-use crate::api::action::{CreateVolume, DeleteVolume, SetVolume};
-use crate::api::{Action, ErrorKind, Note, Warning};
-use crate::cluster::catalog::{
-    self, CatalogError, Edit, Goal, MountState, NewVolume, NodeOffers, OperationKind, Origin, Source, Volume,
-};
-use crate::cluster::state::ClusterState;
-use crate::cluster::status::Timestamp;
-use crate::daemon::host::crash_point::crash_point;
-use crate::daemon::storage::probe::{self, Needs};
-use crate::daemon::storage::volumes::definition;
-use crate::daemon::storage::{adopt, users};
-use crate::manager::Manager;
-use crate::released;
+use crate::host::crash_point::crash_point;
+use crate::storage::probe::{self, Needs};
+use crate::storage::volumes::definition;
+use crate::storage::{adopt, users};
 
 /// The result of a handler. What it has done is in its context.
 pub(super) type Outcome = Result<(), CatalogError>;
@@ -39,7 +40,7 @@ pub(super) async fn perform(context: &Context, state: Arc<ClusterState>, action:
         Action::DeleteVolume(request) => run.delete(request).await?,
         Action::ReplaceDisk(request) => run.replace_disk(&request.node, request.pool.as_deref()).await?,
         Action::Rollback(request) => run.roll_back(&request.snapshot, request.force).await?,
-        Action::AddCopy(request) => run.add_copy(&released::new_copy(request)).await?,
+        Action::AddCopy(request) => run.add_copy(&api_conversion::new_copy(request)).await?,
         Action::RemoveCopy(request) => run.remove_copy(&request.node).await?,
         Action::MoveSite(request) => run.move_site(&request.node).await?,
         Action::MoveVolume(request) => run.move_primary(request).await?,
@@ -88,7 +89,7 @@ fn check_needs_no_forbidden_program(action: &Action) -> Outcome {
     };
     let sets_handler = options.iter().any(|(name, value)| !value.is_empty() && definition::is_handler(name));
     if sets_handler || mount.as_ref().is_some_and(|directory| !directory.is_empty()) {
-        crate::io::configured_programs::check()
+        shimai_io::configured_programs::check()
             .map_err(|error| CatalogError::of(ErrorKind::Denied, error.to_string()))?;
     }
     Ok(())
@@ -122,7 +123,7 @@ impl<'a> Run<'a> {
             Some(source) => Origin::Snapshot { volume: &source.volume, snapshot: &source.snapshot },
             None => Origin::Blank { size: wanted.size.unwrap_or_default() },
         };
-        let mut request = released::new_volume(wanted);
+        let mut request = api_conversion::new_volume(wanted);
         request.restoring_node = wanted.awaits_restore.then(|| self.waiter.node.name().to_owned());
         request.preferred_node.clone_from(&wanted.preferred_node);
         request.awaits_format = wanted.awaits_format;
@@ -342,7 +343,7 @@ impl<'a> Run<'a> {
         if catalog::snapshot_schedules_of(before.catalog(), name).next().is_some() {
             // A rollback that is refused for its users must not cancel a scheduled snapshot.
             users::check(self.waiter.node, name, users::Action::Rollback, is_forced).await?;
-            crate::daemon::storage::schedules::yield_to_rollback(self.waiter.node, name, snapshot).await?;
+            crate::storage::schedules::yield_to_rollback(self.waiter.node, name, snapshot).await?;
         }
         let offers = self.offers_for_copies(true).await?;
         // The operator should not stop the users for a rollback that cannot work.

@@ -3,23 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
-
-use crate::api::{ErrorKind, Id, Note};
-use crate::cluster::catalog::{
+use shimai_api::{ErrorKind, Id, Note};
+use shimai_cluster::catalog::{
     self, CatalogError, MountState, Operation, OperationKind, Source, Stage, Volume, enabled_services, has_reached,
 };
-use crate::cluster::effective;
-use crate::cluster::report::timeline::StorageKind;
-use crate::cluster::state::ClusterState;
-use crate::control::Response;
-use crate::daemon::host::membership;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
-use crate::daemon::service::views::request_record;
-use crate::daemon::storage::probe::probe;
-use crate::io::watched::WatchReceiver;
-use crate::manager::Manager;
+use shimai_cluster::effective;
+use shimai_cluster::report::timeline::StorageKind;
+use shimai_cluster::state::ClusterState;
+use shimai_control::Response;
+use shimai_io::watched::WatchReceiver;
+use shimai_manager::Manager;
+use tokio::time::{Instant, timeout};
+
+use crate::host::membership;
+use crate::host::reply_sink::ReplySink;
+use crate::node::Node;
+use crate::service::views::request_record;
+use crate::storage::probe::probe;
 
 /// How often the nodes are asked for their progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,7 +44,7 @@ pub(super) fn pending_removal(state: &ClusterState, node: &str) -> Note {
 }
 
 /// Waits until a recorded request has succeeded or failed, and returns the state that shows it.
-pub(in crate::daemon) async fn wait_for_request(
+pub(crate) async fn wait_for_request(
     node: &Arc<Node>,
     id: u64,
     out: &ReplySink,

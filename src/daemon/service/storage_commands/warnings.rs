@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
+use shimai_api::{Action, Warning};
+use shimai_cluster::catalog::{self, Disk};
+use shimai_cluster::commands::Hazard;
+use shimai_cluster::state::{ClusterState, MemberKind};
+use shimai_manager::Manager;
+
 use super::context::Context;
-use crate::api::{Action, Warning};
-use crate::cluster::catalog::{self, Disk};
-use crate::cluster::commands::Hazard;
-use crate::cluster::state::{ClusterState, MemberKind};
-use crate::daemon::storage::pools;
-use crate::daemon::storage::probe;
-use crate::daemon::storage::volumes::definition::ignored_options;
-use crate::manager::Manager;
+use crate::storage::pools;
+use crate::storage::probe;
+use crate::storage::volumes::definition::ignored_options;
 
 /// What was found before a command that gives a volume new disks or hosts.
 pub(super) struct PlacementCheck<'a> {

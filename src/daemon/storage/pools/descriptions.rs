@@ -1,12 +1,13 @@
 //! Stores the descriptions of a pool's disks, and lists the disks that the pool has.
 
+use shimai_cluster::catalog::DiskDescription;
+use shimai_pool_disks::{self as pool_disks, FoundDisk};
+
 use super::{Backend, PoolError, PoolStorage, failed, lvm};
-use crate::cluster::catalog::DiskDescription;
-use crate::pool_disks::{self, FoundDisk};
 
 impl PoolStorage {
     /// Stores the description of a finished disk.
-    pub(in crate::daemon) fn describe(&self, description: &DiskDescription) -> Result<(), PoolError> {
+    pub(crate) fn describe(&self, description: &DiskDescription) -> Result<(), PoolError> {
         let disk = &description.disk;
         match self.backend_owning(disk)? {
             Backend::Directory(pool) => {
@@ -22,7 +23,7 @@ impl PoolStorage {
     }
 
     /// Lists the finished disks, including those that the catalog does not have.
-    pub(in crate::daemon) fn scan(&self) -> Result<Vec<FoundDisk>, PoolError> {
+    pub(crate) fn scan(&self) -> Result<Vec<FoundDisk>, PoolError> {
         // An unmounted pool must not look empty.
         self.usage()?;
         match self.backend()? {

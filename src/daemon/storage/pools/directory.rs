@@ -14,17 +14,17 @@ use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::statvfs;
 use nix::unistd::{AccessFlags, access, geteuid};
+use shimai_cluster::catalog::{DEFAULT_POOL, Disk, DiskId, PoolUsage};
+use shimai_engine::pool_file::{DEFAULT_DIRECTORY, MARKER, THIN_SEPARATOR, id_in_name};
+use shimai_io::descriptor::Descriptor;
+use shimai_io::file_system_kind::{self, FileSystemId};
+use shimai_io::{clock, holes, reflink};
+use shimai_pool_disks::directory::description_path;
 
 use super::{
     Backend, Contents, MIB, PoolError, PoolStorage, THIN_PERCENT_MAX, check_room, copy, extended_bytes, failed,
     volume_label,
 };
-use crate::cluster::catalog::{DEFAULT_POOL, Disk, DiskId, PoolUsage};
-use crate::engine::pool_file::{DEFAULT_DIRECTORY, MARKER, THIN_SEPARATOR, id_in_name};
-use crate::io::descriptor::Descriptor;
-use crate::io::file_system_kind::{self, FileSystemId};
-use crate::io::{clock, holes, reflink};
-use crate::pool_disks::directory::description_path;
 
 /// How long the start of a volume may spend on allocating holes. The rest stays subtracted from the free space.
 const RESERVATION_TIME_MAX: Duration = Duration::from_secs(5);
@@ -38,7 +38,7 @@ pub(super) fn default_path(state_dir: &Path) -> PathBuf {
 }
 
 /// Fails unless `directory` exists and the daemon can write to it. It blocks.
-pub(in crate::daemon) fn check_writable(directory: &Path) -> Result<(), PoolError> {
+pub(crate) fn check_writable(directory: &Path) -> Result<(), PoolError> {
     if !directory.is_dir() {
         return Err(PoolError::NoDirectory(directory.to_owned()));
     }
@@ -96,7 +96,7 @@ impl DirectoryPool<'_> {
         // Writing the temporary file would follow a link that another user of the directory has left under its name.
         let temporary = marker.with_extension("new");
         remove_if_present(&temporary).map_err(failed("remove", &temporary))?;
-        crate::io::files::replace(&marker, format!("{}\n", self.name).as_bytes()).map_err(failed("write", &marker))
+        shimai_io::files::replace(&marker, format!("{}\n", self.name).as_bytes()).map_err(failed("write", &marker))
     }
 
     /// Removes this pool's marker. It stays while the directory has disks, which may belong to another cluster.

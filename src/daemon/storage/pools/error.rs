@@ -3,16 +3,17 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use shimai_cluster::catalog::CatalogError;
+use shimai_control::split_brain::size;
+use shimai_model::error_kind::ErrorKind;
+use shimai_pool_disks::lvm::LvmError;
+
 use super::HungPool;
 use super::lvm_report::ReportError;
-use crate::cluster::catalog::CatalogError;
-use crate::control::split_brain::size;
-use crate::model::error_kind::ErrorKind;
-use crate::pool_disks::lvm::LvmError;
 
 /// Why a pool cannot do what was asked.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::daemon) enum PoolError {
+pub(crate) enum PoolError {
     #[error("the cluster manager is not running")]
     NoManager,
     #[error("there is no pool {pool}")]
@@ -70,7 +71,7 @@ pub(in crate::daemon) enum PoolError {
 }
 
 impl PoolError {
-    pub(in crate::daemon) fn kind(&self) -> ErrorKind {
+    pub(crate) fn kind(&self) -> ErrorKind {
         match self {
             Self::Unknown { .. } => ErrorKind::NotFound,
             Self::UnknownKind { .. } => ErrorKind::Unsupported,

@@ -7,12 +7,13 @@ use std::io::{Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use shimai_cluster::catalog::{Disk, PoolUsage};
+use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_metadata::superblock::UnverifiedSuperblock;
+use shimai_pool_disks::lvm::{ID_TAG, run};
+
 use super::lvm_report::{self, LogicalVolume};
 use super::{Contents, MIB, PoolError, THIN_PERCENT_MAX, check_room, copy, extended_bytes, failed, volume_label};
-use crate::cluster::catalog::{Disk, PoolUsage};
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::metadata::superblock::UnverifiedSuperblock;
-use crate::pool_disks::lvm::{ID_TAG, run};
 
 /// The number of bytes zeroed at the start of a new volume, so that no old file system is recognized there.
 const HEAD_BYTES: u64 = 4 * MIB;

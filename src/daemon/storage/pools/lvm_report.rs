@@ -33,7 +33,7 @@ pub(super) struct VolumeGroup {
 
 /// What is wrong with a report.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::daemon) enum ReportError {
+pub(crate) enum ReportError {
     #[error("LVM's report is not the expected JSON: {error}")]
     Json {
         #[source]

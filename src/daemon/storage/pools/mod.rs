@@ -28,21 +28,21 @@ use std::io::{Seek, SeekFrom};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use shimai_checksums::usable_bytes_for;
+use shimai_cluster::catalog::{Catalog, DEFAULT_POOL, Disk, DiskId, PoolKind, PoolUsage, Snapshot};
+use shimai_engine::offline::INITIAL_STRIPING;
+use shimai_metadata::layout::Striping;
+use shimai_model::units::BLOCK_BYTES;
+
 use self::directory::DirectoryPool;
+pub(crate) use self::directory::check_writable;
+pub(crate) use self::error::PoolError;
 use self::error::failed;
 use self::lvm::LvmPool;
-use crate::checksums::usable_bytes_for;
-use crate::cluster::catalog::{Catalog, DEFAULT_POOL, Disk, DiskId, PoolKind, PoolUsage, Snapshot};
-use crate::engine::offline::INITIAL_STRIPING;
-use crate::metadata::layout::Striping;
-use crate::model::units::BLOCK_BYTES;
-
-pub(in crate::daemon) use self::directory::check_writable;
-pub(in crate::daemon) use self::error::PoolError;
-pub(in crate::daemon) use self::responsiveness::{HungPool, PoolCalls, RESPONSE_TIMEOUT};
-pub(in crate::daemon) use self::risks::hazards;
-pub(in crate::daemon) use self::setup::{SetupAction, SetupRequest, SetupState, TOPIC as SETUP_TOPIC};
-pub(in crate::daemon) use self::usage::{TOPIC as USAGE_TOPIC, UsageCache, local_usage, measure, usage_on};
+pub(crate) use self::responsiveness::{HungPool, PoolCalls, RESPONSE_TIMEOUT};
+pub(crate) use self::risks::hazards;
+pub(crate) use self::setup::{SetupAction, SetupRequest, SetupState, TOPIC as SETUP_TOPIC};
+pub(crate) use self::usage::{TOPIC as USAGE_TOPIC, UsageCache, local_usage, measure, usage_on};
 
 const MIB: u64 = 1 << 20;
 
@@ -51,7 +51,7 @@ const THIN_PERCENT_MAX: u8 = 95;
 
 /// The storage of one pool on this node. All methods block.
 #[derive(Clone, Debug)]
-pub(in crate::daemon) struct PoolStorage {
+pub(crate) struct PoolStorage {
     name: String,
     state_dir: PathBuf,
     /// All pools, including this one. Pools can share a file system, and a disk can be copied from another pool.
@@ -62,7 +62,7 @@ pub(in crate::daemon) struct PoolStorage {
 
 /// The initial data of a new disk.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::daemon) enum Contents<'a> {
+pub(crate) enum Contents<'a> {
     /// No data. The disk reads as zeroes if [`PoolUsage::reads_zeroes`] is set.
     Blank,
     /// No data, and in a directory no space either: the caller clones ranges of this disk of the same pool into it.
@@ -89,7 +89,7 @@ macro_rules! on_backend {
 
 impl PoolStorage {
     /// Looks up a pool in the catalog. It does not access the storage.
-    pub(in crate::daemon) fn open(state_dir: &Path, catalog: &Catalog, pool: &str) -> Result<Self, PoolError> {
+    pub(crate) fn open(state_dir: &Path, catalog: &Catalog, pool: &str) -> Result<Self, PoolError> {
         let kind = catalog.pool_kind(pool).ok_or_else(|| PoolError::Unknown { pool: pool.to_owned() })?;
         Ok(Self::with_kind(state_dir, catalog, pool, kind))
     }
@@ -131,17 +131,17 @@ impl PoolStorage {
     }
 
     /// Whether the pool's disks are files.
-    pub(in crate::daemon) fn is_directory(&self) -> bool {
+    pub(crate) fn is_directory(&self) -> bool {
         matches!(self.backend(), Ok(Backend::Directory(_)))
     }
 
     /// Whether a new disk with the contents of `source` shares its blocks instead of copying them.
-    pub(in crate::daemon) fn shares_blocks_with(&self, source: &Disk) -> Result<bool, PoolError> {
+    pub(crate) fn shares_blocks_with(&self, source: &Disk) -> Result<bool, PoolError> {
         Ok(source.pool.as_ref() == Some(&self.name) && self.usage()?.has_fast_snapshots)
     }
 
     /// Prepares the pool for use on this node.
-    pub(in crate::daemon) fn set_up(&self) -> Result<(), PoolError> {
+    pub(crate) fn set_up(&self) -> Result<(), PoolError> {
         match self.backend()? {
             Backend::Directory(pool) => pool.set_up(),
             Backend::Lvm(pool) => pool.usage().map(drop),
@@ -149,7 +149,7 @@ impl PoolStorage {
     }
 
     /// Measures the pool's size and free space.
-    pub(in crate::daemon) fn usage(&self) -> Result<PoolUsage, PoolError> {
+    pub(crate) fn usage(&self) -> Result<PoolUsage, PoolError> {
         on_backend!(self.backend()?, pool => pool.usage())
     }
 
@@ -162,7 +162,7 @@ impl PoolStorage {
     }
 
     /// Whether the finished disk exists. Fails if the pool is unreachable.
-    pub(in crate::daemon) fn exists(&self, disk: &Disk) -> Result<bool, PoolError> {
+    pub(crate) fn exists(&self, disk: &Disk) -> Result<bool, PoolError> {
         if disk.pool.is_none() {
             return Path::new(&disk.path).try_exists().map_err(failed("read", Path::new(&disk.path)));
         }
@@ -173,7 +173,7 @@ impl PoolStorage {
     ///
     /// `progress` receives the number of bytes copied, and cancels the build by returning false. `prepare` receives the
     /// path of the partial disk once that has its contents. A failed build frees the partial disk if it can.
-    pub(in crate::daemon) fn build<E: From<PoolError>>(
+    pub(crate) fn build<E: From<PoolError>>(
         &self,
         disk: &Disk,
         bytes: u64,
@@ -198,7 +198,7 @@ impl PoolStorage {
     }
 
     /// Makes the range after the `contents` of a partial disk read as zeroes, so that it is equal on all nodes.
-    pub(in crate::daemon) fn zero_rest(
+    pub(crate) fn zero_rest(
         &self,
         partial: &Path,
         contents: Contents<'_>,
@@ -222,18 +222,18 @@ impl PoolStorage {
 
     /// Takes an immediate snapshot of the disk `of`, and returns its path. The pool must have fast snapshots. Call
     /// [`PoolStorage::activate`] before opening the snapshot. In a directory, writes to `of` can wait for seconds.
-    pub(in crate::daemon) fn snapshot(&self, of: &Disk, new: &Disk) -> Result<String, PoolError> {
+    pub(crate) fn snapshot(&self, of: &Disk, new: &Disk) -> Result<String, PoolError> {
         self.backend_owning(of)?;
         on_backend!(self.backend_owning(new)?, pool => pool.snapshot(of, new))
     }
 
     /// Grows a disk to at least `bytes`.
-    pub(in crate::daemon) fn extend(&self, disk: &Disk, bytes: u64) -> Result<(), PoolError> {
+    pub(crate) fn extend(&self, disk: &Disk, bytes: u64) -> Result<(), PoolError> {
         on_backend!(self.backend_owning(disk)?, pool => pool.extend(disk, bytes))
     }
 
     /// Prepares a disk in any pool for use: activates a logical volume, or restores the reservation of a file.
-    pub(in crate::daemon) fn activate(&self, disk: &Disk) -> Result<(), PoolError> {
+    pub(crate) fn activate(&self, disk: &Disk) -> Result<(), PoolError> {
         match disk.pool.as_deref().map(|pool| self.backend_of(pool)).transpose()? {
             Some(Backend::Lvm(pool)) => pool.activate(disk),
             Some(Backend::Directory(pool)) => {
@@ -247,24 +247,24 @@ impl PoolStorage {
     }
 
     /// Deletes a disk, whether finished or partial.
-    pub(in crate::daemon) fn remove(&self, disk: &Disk) -> Result<(), PoolError> {
+    pub(crate) fn remove(&self, disk: &Disk) -> Result<(), PoolError> {
         on_backend!(self.backend_owning(disk)?, pool => pool.remove(disk))
     }
 }
 
 /// The size of a disk for `size` bytes of data: that, any checksum table, and internal v09 metadata for four peers.
-pub(in crate::daemon) fn disk_bytes(size: u64, has_table: bool) -> u64 {
+pub(crate) fn disk_bytes(size: u64, has_table: bool) -> u64 {
     with_metadata(with_table(size, has_table), INITIAL_STRIPING)
 }
 
 /// Like [`disk_bytes`], for an adopted disk with external metadata or with the activity log of `create-md`.
-pub(in crate::daemon) fn adopted_disk_bytes(disk: &Disk, size: u64, has_table: bool) -> u64 {
+pub(crate) fn adopted_disk_bytes(disk: &Disk, size: u64, has_table: bool) -> u64 {
     let usable = with_table(size, has_table);
     if disk.meta_disk.is_some() { usable } else { with_metadata(usable, Striping::default()) }
 }
 
 /// Like [`disk_bytes`], for a copied part of a snapshot. In place of the metadata, it has one block for the table's anchor.
-pub(in crate::daemon) fn part_bytes(size: u64, has_table: bool) -> u64 {
+pub(crate) fn part_bytes(size: u64, has_table: bool) -> u64 {
     (with_table(size, has_table) + if has_table { BLOCK_BYTES } else { 0 }).next_multiple_of(MIB)
 }
 
@@ -281,7 +281,7 @@ fn with_metadata(size: u64, log: Striping) -> u64 {
 ///
 /// The metadata and a checksum table can move to the new end only if they do not overlap their old places, so a disk grows
 /// by at least their size.
-pub(in crate::daemon) fn extended_bytes(current: u64, wanted: u64) -> Option<u64> {
+pub(crate) fn extended_bytes(current: u64, wanted: u64) -> Option<u64> {
     (current < wanted).then(|| wanted.max(current + (disk_bytes(wanted, true) - wanted)).next_multiple_of(MIB))
 }
 

@@ -4,27 +4,28 @@ use std::fs::File;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
+use shimai_io::clock;
+use shimai_model::time::Instant;
+
 use super::{Backend, PoolStorage};
-use crate::io::clock;
-use crate::model::time::Instant;
 
 /// A pool counts as hung while a short call has been running for this long. LVM waits for its lock while another command runs.
-pub(in crate::daemon) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A pool that does not complete a short call.
 #[derive(Debug, thiserror::Error)]
 #[error("the storage of pool {pool} does not respond")]
-pub(in crate::daemon) struct HungPool {
-    pub(in crate::daemon) pool: String,
+pub(crate) struct HungPool {
+    pub(crate) pool: String,
 }
 
 /// The short calls that are running, each with its pool and start time.
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct PoolCalls(Mutex<Vec<(String, Instant)>>);
+pub(crate) struct PoolCalls(Mutex<Vec<(String, Instant)>>);
 
 impl PoolCalls {
     /// Runs a blocking call that a working pool completes quickly, unless an earlier one is overdue.
-    pub(in crate::daemon) fn run<T>(&self, pool: &str, now: Instant, call: impl FnOnce() -> T) -> Result<T, HungPool> {
+    pub(crate) fn run<T>(&self, pool: &str, now: Instant, call: impl FnOnce() -> T) -> Result<T, HungPool> {
         if self.running().iter().any(|(other, since)| other == pool && now.since(*since) >= RESPONSE_TIMEOUT) {
             return Err(HungPool { pool: pool.to_owned() });
         }
@@ -42,7 +43,7 @@ impl PoolCalls {
 
 impl PoolStorage {
     /// Blocks until a directory pool has completed a write. The commands of an LVM pool have their own timeouts.
-    pub(in crate::daemon) fn await_test_write(&self) {
+    pub(crate) fn await_test_write(&self) {
         if let Ok(Backend::Directory(pool)) = self.backend()
             && let Ok(directory) = File::open(&pool.path)
         {

@@ -5,19 +5,19 @@ use std::fs::File;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use shimai_cluster::catalog::{self, Catalog, DEFAULT_POOL, Disk};
+use shimai_cluster::commands::Hazard;
+use shimai_cluster::state::MemberKind;
+use shimai_io::file_system_kind;
+use shimai_io::task::boxed;
+use shimai_manager::Manager;
 use tokio::task::JoinSet;
 
 use super::{Backend, PoolStorage, lvm, setup};
-use crate::cluster::catalog::{self, Catalog, DEFAULT_POOL, Disk};
-use crate::cluster::commands::Hazard;
-use crate::cluster::state::MemberKind;
-use crate::io::file_system_kind;
-use crate::io::task::boxed;
-use crate::manager::Manager;
 
 /// A property of a pool on one node that the operator should change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::daemon) enum Risk {
+pub(crate) enum Risk {
     InMemory,
     /// Another node uses the same directory or volume group.
     SharedWith {
@@ -124,10 +124,7 @@ impl PoolStorage {
 
 /// Asks the online nodes for the hazards of the pools for which `is_selected(pool, node)` holds. A node that does not
 /// reply, or runs release 0.2.0, adds none.
-pub(in crate::daemon) async fn hazards(
-    manager: &Arc<Manager>,
-    is_selected: impl Fn(&str, &str) -> bool,
-) -> Vec<Hazard> {
+pub(crate) async fn hazards(manager: &Arc<Manager>, is_selected: impl Fn(&str, &str) -> bool) -> Vec<Hazard> {
     let (state, mut calls) = (manager.consensus().latest(), JoinSet::new());
     for pool in state.catalog().pools.keys().map(String::as_str).chain([DEFAULT_POOL]) {
         let Some(kind) = state.catalog().pool_kind(pool) else { continue };

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use shimai_cluster::catalog::{self, CatalogError, PoolKind};
+use shimai_cluster::commands::Hazard;
+use shimai_io::device_stack;
+use shimai_manager::Manager;
 
 use super::risks::Risk;
 use super::{Backend, PoolError, PoolStorage};
-use crate::cluster::catalog::{self, CatalogError, PoolKind};
-use crate::cluster::commands::Hazard;
-use crate::daemon::host::member_calls;
-use crate::daemon::storage::node::Node;
-use crate::io::device_stack;
-use crate::manager::Manager;
+use crate::host::member_calls;
+use crate::storage::node::Node;
 
 /// The topic of the member call that carries a [`SetupRequest`].
-pub(in crate::daemon) const TOPIC: &str = "pool-setup";
+pub(crate) const TOPIC: &str = "pool-setup";
 /// The timeout of that call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Its timeout if the reply only adds warnings.
@@ -24,14 +24,14 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request to one node about a pool that may not be in the catalog. The reply is a [`SetupState`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::daemon) struct SetupRequest {
+pub(crate) struct SetupRequest {
     pool: String,
     kind: PoolKind,
     action: SetupAction,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(in crate::daemon) enum SetupAction {
+pub(crate) enum SetupAction {
     Check,
     SetUp,
     /// Removes a directory's marker.
@@ -42,19 +42,19 @@ pub(in crate::daemon) enum SetupAction {
 
 /// Whether a pool was ready for use on a node before the request, or what an inspection has found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::daemon) enum SetupState {
+pub(crate) enum SetupState {
     Ready,
     NotSetUp,
     Inspected(Vec<Risk>),
 }
 
 impl SetupRequest {
-    pub(in crate::daemon) fn new(pool: &str, kind: PoolKind) -> Self {
+    pub(crate) fn new(pool: &str, kind: PoolKind) -> Self {
         Self { pool: pool.into(), kind, action: SetupAction::Check }
     }
 
     /// Performs the request on this node. It blocks.
-    pub(in crate::daemon) fn carry_out(self, node: &Node) -> Result<SetupState, PoolError> {
+    pub(crate) fn carry_out(self, node: &Node) -> Result<SetupState, PoolError> {
         let state = node.try_manager().ok_or(PoolError::NoManager)?.consensus().latest();
         let storage = PoolStorage::with_kind(node.state_dir(), state.catalog(), &self.pool, self.kind);
         let is_ready = match (storage.backend()?, self.action) {
@@ -70,7 +70,7 @@ impl SetupRequest {
         Ok(if is_ready { SetupState::Ready } else { SetupState::NotSetUp })
     }
 
-    pub(in crate::daemon) async fn send(
+    pub(crate) async fn send(
         &self,
         manager: &Manager,
         node: &str,
@@ -83,7 +83,7 @@ impl SetupRequest {
     }
 
     /// Removes the pool's markers where that is possible. One that stays does not prevent a later `pool create`.
-    pub(in crate::daemon) async fn release(&self, manager: &Manager, nodes: &[String]) {
+    pub(crate) async fn release(&self, manager: &Manager, nodes: &[String]) {
         let state = manager.consensus().latest();
         for node in nodes.iter().filter(|node| catalog::is_online(&state, node)) {
             let _ = self.send(manager, node, SetupAction::Release).await;

@@ -4,13 +4,13 @@ use std::cell::Cell;
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 
+use shimai_checksums::{Anchor, Geometry};
+use shimai_engine::pool_file::MARKER;
+use shimai_metadata::layout::{Format, Layout, Placement};
 use tempfile::TempDir;
 
 use super::directory::reserve;
 use super::*;
-use crate::checksums::{Anchor, Geometry};
-use crate::engine::pool_file::MARKER;
-use crate::metadata::layout::{Format, Layout, Placement};
 
 /// A pool `files` in a temporary directory, beside the state directory.
 struct Fixture {

@@ -5,20 +5,20 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use shimai_cluster::catalog::{Catalog, DEFAULT_POOL, PoolUsage};
+use shimai_io::clock;
+use shimai_io::task::spawn_blocking;
+use shimai_manager::Manager;
+use shimai_model::time::Instant;
 use tokio::sync::watch;
 
 use super::{HungPool, PoolError, PoolStorage};
-use crate::cluster::catalog::{Catalog, DEFAULT_POOL, PoolUsage};
-use crate::daemon::host::member_calls;
-use crate::daemon::host::member_calls::AskError;
-use crate::daemon::storage::node::Node;
-use crate::io::clock;
-use crate::io::task::spawn_blocking;
-use crate::manager::Manager;
-use crate::model::time::Instant;
+use crate::host::member_calls;
+use crate::host::member_calls::AskError;
+use crate::storage::node::Node;
 
 /// The topic of the member call that asks for a pool's usage.
-pub(in crate::daemon) const TOPIC: &str = "pool-usage";
+pub(crate) const TOPIC: &str = "pool-usage";
 /// The timeout of that call. LVM waits for its lock while another command runs.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long [`local_usage`] reuses a measurement.
@@ -31,7 +31,7 @@ type Measurement = watch::Receiver<Option<Result<PoolUsage, Arc<PoolError>>>>;
 
 /// The latest measurement of each local pool, with its start time.
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct UsageCache(Mutex<BTreeMap<String, (Instant, Measurement)>>);
+pub(crate) struct UsageCache(Mutex<BTreeMap<String, (Instant, Measurement)>>);
 
 impl UsageCache {
     /// Returns a measurement of each pool. A new one starts only if the last one has ended and is too old.
@@ -56,12 +56,12 @@ impl UsageCache {
 }
 
 /// Asks a member, which may be this one, for the current usage of a pool there.
-pub(in crate::daemon) async fn usage_on(manager: &Manager, node: &str, pool: &str) -> Result<PoolUsage, AskError> {
+pub(crate) async fn usage_on(manager: &Manager, node: &str, pool: &str) -> Result<PoolUsage, AskError> {
     member_calls::ask(manager, node, TOPIC, &pool, CALL_TIMEOUT).await
 }
 
 /// Measures a pool on this node. It blocks.
-pub(in crate::daemon) fn measure(node: &Node, pool: &str) -> Result<PoolUsage, PoolError> {
+pub(crate) fn measure(node: &Node, pool: &str) -> Result<PoolUsage, PoolError> {
     let manager = node.try_manager().ok_or(PoolError::NoManager)?;
     let storage = PoolStorage::open(node.state_dir(), manager.consensus().latest().catalog(), pool)?;
     drop(manager);
@@ -69,7 +69,7 @@ pub(in crate::daemon) fn measure(node: &Node, pool: &str) -> Result<PoolUsage, P
 }
 
 /// Returns the usage of this node's pools, at most ten seconds old. It is empty on an arbiter and outside a cluster.
-pub(in crate::daemon) async fn local_usage(node: &Node) -> BTreeMap<String, Result<PoolUsage, Arc<PoolError>>> {
+pub(crate) async fn local_usage(node: &Node) -> BTreeMap<String, Result<PoolUsage, Arc<PoolError>>> {
     let mut all = BTreeMap::new();
     let Some(manager) = node.try_manager().filter(|_| !node.arguments().arbiter) else { return all };
     let (state, name) = (manager.consensus().latest(), manager.consensus().node());

@@ -1,17 +1,18 @@
 //! Tells `backup` which volume it reads, and how that is defined.
 
-use crate::cluster::catalog::{self, Volume};
-use crate::cluster::state::ClusterState;
-use crate::control::Response;
-use crate::control::identity::Description;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::resources::checkpoints;
-use crate::daemon::storage::node::Node;
-use crate::daemon::storage::volumes::definition;
+use shimai_cluster::catalog::{self, Volume};
+use shimai_cluster::state::ClusterState;
+use shimai_control::Response;
+use shimai_control::identity::Description;
+
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
+use crate::resources::checkpoints;
+use crate::storage::node::Node;
+use crate::storage::volumes::definition;
 
 /// Sends what distinguishes a running resource from others of the same name, with its description.
-pub(in crate::daemon) async fn send_identity(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {
+pub(crate) async fn send_identity(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {
     let mut identity = checkpoints::identity(node, name).await?;
     identity.is_being_restored = super::marker::warning(node, name).is_some();
     if let Some(state) = node.try_manager().map(|manager| manager.consensus().latest())

@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 use std::{fs, io};
 
-use crate::cluster::report::health::HealthWarning;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::storage::node::Node;
-use crate::io::files;
-use crate::io::task::spawn_blocking;
-use crate::model::text::single_line;
+use shimai_cluster::report::health::HealthWarning;
+use shimai_io::files;
+use shimai_io::task::spawn_blocking;
+use shimai_model::text::single_line;
+
+use crate::host::error::RequestError;
+use crate::storage::node::Node;
 
 fn path(node: &Node, name: &str) -> PathBuf {
     node.state_dir().join(format!("{name}.restoring"))
@@ -32,7 +33,7 @@ pub(super) async fn set(node: &Node, name: &str, backup: Option<String>) -> Resu
 }
 
 /// The warning about a resource that has a marker.
-pub(in crate::daemon) fn warning(node: &Node, name: &str) -> Option<HealthWarning> {
+pub(crate) fn warning(node: &Node, name: &str) -> Option<HealthWarning> {
     let (own, path) = (node.name(), path(node, name));
     let backup = single_line(&fs::read_to_string(&path).ok()?);
     Some(HealthWarning::new(

@@ -3,32 +3,28 @@
 //! Not here: the decisions (`cluster::catalog`).
 
 mod description;
-pub(in crate::daemon) mod marker;
-pub(in crate::daemon) mod undo;
+pub(crate) mod marker;
+pub(crate) mod undo;
 
 use std::sync::Arc;
 
-pub(in crate::daemon) use self::description::send_identity;
-use crate::cluster::catalog::{self, CatalogError, Edit};
-use crate::control::Response;
-use crate::control::backup_record::{BackupSummary, Step, StepReply};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::membership;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::resources::clients;
-use crate::daemon::storage::node::Node;
-use crate::daemon::storage::{probe, snapshots};
-use crate::io::date::date;
-use crate::manager::Manager;
-use crate::model::ids::CheckpointId;
+use shimai_cluster::catalog::{self, CatalogError, Edit};
+use shimai_control::Response;
+use shimai_control::backup_record::{BackupSummary, Step, StepReply};
+use shimai_io::date::date;
+use shimai_manager::Manager;
+use shimai_model::ids::CheckpointId;
+
+pub(crate) use self::description::send_identity;
+use crate::host::error::RequestError;
+use crate::host::membership;
+use crate::host::reply_sink::ReplySink;
+use crate::resources::clients;
+use crate::storage::node::Node;
+use crate::storage::{probe, snapshots};
 
 /// Performs the [`Step`] in `json` for the resource `name`.
-pub(in crate::daemon) async fn perform(
-    node: &Node,
-    name: &str,
-    json: &str,
-    out: &ReplySink,
-) -> Result<(), RequestError> {
+pub(crate) async fn perform(node: &Node, name: &str, json: &str, out: &ReplySink) -> Result<(), RequestError> {
     let mut reply = StepReply { node: node.name().into(), ..StepReply::default() };
     match serde_json::from_str(json).map_err(|error| CatalogError::usage(error.to_string()))? {
         Step::Taken(backup) => record_backup(node, &backup).await?,

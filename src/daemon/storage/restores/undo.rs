@@ -5,22 +5,22 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use anyhow::Context;
+use shimai_backup::restore::Target;
+use shimai_cluster::catalog::{self, Edit, RestoreStage};
+use shimai_cluster::state::ClusterState;
+use shimai_io::task::{spawn, spawn_blocking};
+use shimai_io::watched::WatchReceiver;
+use shimai_manager::Manager;
+use shimai_model::state::Role;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::has_writer;
-use crate::backup::restore::Target;
-use crate::cluster::catalog::{self, Edit, RestoreStage};
-use crate::cluster::state::ClusterState;
-use crate::daemon::host::crash_point::crash_point;
-use crate::daemon::host::membership;
-use crate::daemon::resources::clients;
-use crate::daemon::storage::node::Node;
-use crate::daemon::storage::snapshots::update_exports;
-use crate::io::task::{spawn, spawn_blocking};
-use crate::io::watched::WatchReceiver;
-use crate::manager::Manager;
-use crate::model::state::Role;
+use crate::host::crash_point::crash_point;
+use crate::host::membership;
+use crate::resources::clients;
+use crate::storage::node::Node;
+use crate::storage::snapshots::update_exports;
 
 /// A writer is gone after this many checks without its connection. A new one needs a moment to connect.
 const CHECKS: u32 = 20;
@@ -29,7 +29,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const ATTEMPTS: u32 = 3;
 
 /// Watches the restores of the volumes that this node serves, until the manager ends.
-pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
+pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
     let Some(mut states) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
     let Some(own) = node.upgrade().map(|node| node.name().to_owned()) else { return };
     let mut watchers = BTreeMap::<String, JoinHandle<()>>::new();

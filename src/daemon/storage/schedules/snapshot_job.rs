@@ -6,15 +6,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::catalog::{self, CatalogError, PoolChange, Schedule, ScheduleId, SnapshotRetention, Volume};
-use crate::cluster::state::ClusterState;
-use crate::cluster::status::Timestamp;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::membership;
-use crate::daemon::storage::node::Node;
-use crate::daemon::storage::{pools, snapshots};
-use crate::io::date;
-use crate::manager::Manager;
+use shimai_cluster::catalog::{self, CatalogError, PoolChange, Schedule, ScheduleId, SnapshotRetention, Volume};
+use shimai_cluster::state::ClusterState;
+use shimai_cluster::status::Timestamp;
+use shimai_io::date;
+use shimai_manager::Manager;
+
+use crate::host::error::RequestError;
+use crate::host::membership;
+use crate::storage::node::Node;
+use crate::storage::{pools, snapshots};
 
 /// How long the nodes may take to free the disks of deleted snapshots.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -55,11 +56,7 @@ pub(super) async fn run(
 
 /// Prepares a rollback to `snapshot`: cancels a scheduled snapshot that is being taken, and waits until its run
 /// has made room.
-pub(in crate::daemon) async fn yield_to_rollback(
-    node: &Node,
-    volume: &str,
-    snapshot: &str,
-) -> Result<(), RequestError> {
+pub(crate) async fn yield_to_rollback(node: &Node, volume: &str, snapshot: &str) -> Result<(), RequestError> {
     let manager = membership::manager(node).await?;
     let cancelled = manager.update_catalog(|edit| {
         let target = edit.catalog.volume(volume)?.snapshots.get(snapshot);

@@ -7,15 +7,15 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use shimai_io::watched::Watched;
+use shimai_manager::Manager;
+use shimai_manager::consensus::MemberCall;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::{Question, SnapshotError, ask_online, lock};
-use crate::daemon::host::member_calls::reply;
-use crate::daemon::storage::node::Node;
-use crate::io::watched::Watched;
-use crate::manager::Manager;
-use crate::manager::consensus::MemberCall;
+use crate::host::member_calls::reply;
+use crate::storage::node::Node;
 
 /// How much longer than the barrier its caller waits, so that the error which names the late parties arrives first.
 const REPLY_MARGIN: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ pub(super) enum Stage {
 
 /// One party's arrival at the barrier that `id` and `stage` identify.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::daemon) struct Arrival {
+pub(crate) struct Arrival {
     pub(super) id: u64,
     pub(super) stage: Stage,
     pub(super) party: String,

@@ -8,19 +8,20 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use shimai_checksums::{Entry, ZERO_CRC};
+use shimai_cluster::catalog::{Disk, SAFETY_LEVEL};
+use shimai_engine::offline::{DiskImage, Entries, NewTable};
+use shimai_model::units::BLOCK_BYTES;
+
 use super::entries::{ENTRIES_MAX, NO_TABLE};
 use super::healing;
 use super::part_reader::PartReader;
 use super::transfer::TransferError;
-use crate::checksums::{Entry, ZERO_CRC};
-use crate::cluster::catalog::{Disk, SAFETY_LEVEL};
-use crate::daemon::storage::node::Node;
-use crate::daemon::storage::pools::PoolError;
-use crate::engine::offline::{DiskImage, Entries, NewTable};
-use crate::model::units::BLOCK_BYTES;
+use crate::storage::node::Node;
+use crate::storage::pools::PoolError;
 
 /// The checksums of a snapshot. All methods block.
-pub(in crate::daemon) struct SnapshotChecksums {
+pub(crate) struct SnapshotChecksums {
     node: Arc<Node>,
     /// A disk that identifies the snapshot.
     part: Disk,
@@ -28,18 +29,18 @@ pub(in crate::daemon) struct SnapshotChecksums {
 }
 
 /// A partial disk that has the data of a snapshot.
-pub(in crate::daemon) struct FilledDisk<'a> {
-    pub(in crate::daemon) path: &'a Path,
+pub(crate) struct FilledDisk<'a> {
+    pub(crate) path: &'a Path,
     /// The size of its data. What exceeds the snapshot reads as zeroes.
-    pub(in crate::daemon) size: u64,
+    pub(crate) size: u64,
     /// Whether it shares its blocks with the snapshot. With a table, they are then checked only when they are read.
-    pub(in crate::daemon) is_shared: bool,
-    pub(in crate::daemon) is_wanted: &'a dyn Fn() -> bool,
+    pub(crate) is_shared: bool,
+    pub(crate) is_wanted: &'a dyn Fn() -> bool,
 }
 
 impl SnapshotChecksums {
     /// Returns `None` if the snapshot to which `part` belongs was taken without checksums.
-    pub(in crate::daemon) fn of(node: &Arc<Node>, part: &Disk) -> Result<Option<Self>, TransferError> {
+    pub(crate) fn of(node: &Arc<Node>, part: &Disk) -> Result<Option<Self>, TransferError> {
         // Below that level no volume has checksums, and a member may not know the question.
         if node.try_manager().is_some_and(|it| it.consensus().latest().required_level() < SAFETY_LEVEL) {
             return Ok(None);
@@ -50,11 +51,7 @@ impl SnapshotChecksums {
     }
 
     /// Checks the disk, repairs it from any part, and writes its table if it is to have one.
-    pub(in crate::daemon) fn apply(
-        mut self,
-        disk: &FilledDisk<'_>,
-        table: Option<NewTable>,
-    ) -> Result<(), TransferError> {
+    pub(crate) fn apply(mut self, disk: &FilledDisk<'_>, table: Option<NewTable>) -> Result<(), TransferError> {
         let applied = DiskImage::open(disk.path, self.parts.size).and_then(|image| match table {
             Some(table) => table.write_entries(&mut |blocks| self.checked_entries(disk, &image, blocks, true)),
             None => (0..image.blocks())

@@ -7,24 +7,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use shimai_api::ErrorKind;
+use shimai_cluster::catalog::{self, Capture, DiskId, Snapshot, SnapshotState};
+use shimai_cluster::state::ClusterState;
+use shimai_control::status::{PeerStatus, ResourceStatus};
+use shimai_engine::SnapshotRequest;
+use shimai_io::task::boxed;
+use shimai_io::watched::WatchReceiver;
+use shimai_manager::Manager;
+use shimai_model::state::{ConnectionState, DiskState, Role};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::barrier::{Arrival, Stage};
 use super::freeze::VolumeMount;
 use super::{Question, RETRY_DELAY, SnapshotError, ask_online, commit, engine_reply, wait_for_state};
-use crate::api::ErrorKind;
-use crate::cluster::catalog::{self, Capture, DiskId, Snapshot, SnapshotState};
-use crate::cluster::state::ClusterState;
-use crate::control::status::{PeerStatus, ResourceStatus};
-use crate::daemon::host::crash_point::crash_point;
-use crate::daemon::resources::running::RunningResource;
-use crate::daemon::storage::node::Node;
-use crate::engine::SnapshotRequest;
-use crate::io::task::boxed;
-use crate::io::watched::WatchReceiver;
-use crate::manager::Manager;
-use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::host::crash_point::crash_point;
+use crate::resources::running::RunningResource;
+use crate::storage::node::Node;
 
 /// The resource resumes writes by itself after this time.
 const PAUSE_LIMIT: Duration = Duration::from_secs(10);

@@ -8,8 +8,8 @@
 
 use std::ops::Range;
 
-use crate::checksums::Entry;
-use crate::engine::offline::Entries;
+use shimai_checksums::Entry;
+use shimai_engine::offline::Entries;
 
 /// The most entries that one question may ask for.
 pub(super) const ENTRIES_MAX: u64 = 1 << 16;

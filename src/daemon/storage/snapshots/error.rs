@@ -3,19 +3,19 @@
 use std::io;
 use std::path::PathBuf;
 
+use shimai_cluster::catalog::{CatalogError, format_size};
+use shimai_manager::agents::FreezeError;
+use shimai_model::error_kind::ErrorKind;
+use shimai_replica::refusal::Refusal;
 use tokio::task::JoinError;
 
-use crate::cluster::catalog::{CatalogError, format_size};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::member_calls::AskError;
-use crate::daemon::storage::pools::PoolError;
-use crate::manager::agents::FreezeError;
-use crate::model::error_kind::ErrorKind;
-use crate::replica::refusal::Refusal;
+use crate::host::error::RequestError;
+use crate::host::member_calls::AskError;
+use crate::storage::pools::PoolError;
 
 /// Why a snapshot, or one node's part of it, has failed.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::daemon) enum SnapshotError {
+pub(crate) enum SnapshotError {
     #[error("the snapshot was cancelled")]
     Cancelled,
     #[error("the manager has stopped")]

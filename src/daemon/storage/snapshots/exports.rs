@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use shimai_cluster::catalog::{Disk, DiskId, Snapshot};
+use shimai_cluster::state::ClusterState;
+use shimai_engine::{SnapshotExport, SnapshotRequest};
+use shimai_io::task::spawn;
+use shimai_io::watched::WatchReceiver;
+use shimai_manager::Manager;
 use tokio::sync::oneshot;
 
 use super::{SnapshotError, blocking, caught_up, lock};
-use crate::cluster::catalog::{Disk, DiskId, Snapshot};
-use crate::cluster::state::ClusterState;
-use crate::daemon::resources::running::RunningResource;
-use crate::daemon::storage::node::Node;
-use crate::daemon::storage::pools::PoolStorage;
-use crate::engine::{SnapshotExport, SnapshotRequest};
-use crate::io::task::spawn;
-use crate::io::watched::WatchReceiver;
-use crate::manager::Manager;
+use crate::resources::running::RunningResource;
+use crate::storage::node::Node;
+use crate::storage::pools::PoolStorage;
 
 /// Updates the exports after each change of the catalog and each start of a resource, until the manager ends.
 pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {

@@ -7,20 +7,20 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_cluster::catalog::{self, Disk, DiskId, Snapshot};
+use shimai_cluster::state::ClusterState;
+use shimai_engine::offline::Entries;
+use shimai_io::task::{spawn, spawn_blocking};
+use shimai_manager::consensus::{CallError, DataConnection};
+use shimai_manager::{Manager, ROLLOUT};
 use tokio::sync::{mpsc, oneshot};
 
 use super::chunk::{Chunk, ChunkWriter, InitialContents};
 use super::part_reader::local_entries;
 use super::transfer::{QUEUE_MAX, TransferError, check_room, read_part, snapshots_of};
 use super::{Question, TOPIC, entries};
-use crate::cluster::catalog::{self, Disk, DiskId, Snapshot};
-use crate::cluster::state::ClusterState;
-use crate::daemon::storage::node::Node;
-use crate::daemon::storage::pools::{PoolError, PoolStorage};
-use crate::engine::offline::Entries;
-use crate::io::task::{spawn, spawn_blocking};
-use crate::manager::consensus::{CallError, DataConnection};
-use crate::manager::{Manager, ROLLOUT};
+use crate::storage::node::Node;
+use crate::storage::pools::{PoolError, PoolStorage};
 
 /// How long a node may take to read and send one chunk.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -125,7 +125,7 @@ impl Source {
 }
 
 /// A snapshot that arrives from other nodes, for the disk of a clone. Dropping it ends the reading.
-pub(in crate::daemon) struct Download {
+pub(crate) struct Download {
     size: u64,
     chunks: mpsc::Receiver<Chunk>,
     failure: oneshot::Receiver<TransferError>,
@@ -133,7 +133,7 @@ pub(in crate::daemon) struct Download {
 
 impl Download {
     /// Starts reading the snapshot to which `part` belongs.
-    pub(in crate::daemon) fn start(
+    pub(crate) fn start(
         node: &Arc<Node>,
         manager: &Manager,
         state: &ClusterState,
@@ -154,7 +154,7 @@ impl Download {
     }
 
     /// Writes the snapshot to a blank disk of `pool`, and reads it back. `progress` cancels by returning false. It blocks.
-    pub(in crate::daemon) fn write_to(
+    pub(crate) fn write_to(
         mut self,
         pool: &PoolStorage,
         path: &Path,

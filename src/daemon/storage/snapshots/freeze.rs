@@ -8,18 +8,18 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use shimai_cluster::catalog;
+use shimai_io::random::random_u64;
+use shimai_manager::Manager;
+use shimai_manager::agents::{FileSystemError, FreezeError, Frozen, MountedFileSystem};
+use shimai_manager::consensus::MemberCall;
 use tokio::sync::OwnedMutexGuard;
 
 use super::barrier::{Arrival, Stage};
 use super::coordinator::{confirmed_status, is_current, wait_until_serving};
 use super::{Question, SnapshotError, ask_online};
-use crate::cluster::catalog;
-use crate::daemon::host::member_calls::reply;
-use crate::daemon::storage::node::Node;
-use crate::io::random::random_u64;
-use crate::manager::Manager;
-use crate::manager::agents::{FileSystemError, FreezeError, Frozen, MountedFileSystem};
-use crate::manager::consensus::MemberCall;
+use crate::host::member_calls::reply;
+use crate::storage::node::Node;
 
 /// How long a backup waits for the Primary to flush and freeze.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(300);
@@ -83,7 +83,7 @@ impl FrozenMount {
 }
 
 /// A freeze that the Primary holds for a backup on this node.
-pub(in crate::daemon) struct BackupFreeze {
+pub(crate) struct BackupFreeze {
     manager: Weak<Manager>,
     primary: String,
     id: u64,
@@ -91,7 +91,7 @@ pub(in crate::daemon) struct BackupFreeze {
 
 impl BackupFreeze {
     /// Returns when this node's copy has everything that was written to the mount. `None` if nothing is frozen.
-    pub(in crate::daemon) async fn begin(node: &Node, volume: &str) -> Result<Option<Self>, SnapshotError> {
+    pub(crate) async fn begin(node: &Node, volume: &str) -> Result<Option<Self>, SnapshotError> {
         let current = node.try_manager().and_then(|it| Some((Arc::downgrade(&it), it.current_state()?)));
         let Some((manager, state)) = current else { return Ok(None) };
         // A copy in another site lags by design, and writers must not wait for it.
@@ -105,7 +105,7 @@ impl BackupFreeze {
     }
 
     /// Lets the Primary thaw.
-    pub(in crate::daemon) async fn end(self) {
+    pub(crate) async fn end(self) {
         // The Primary thaws by itself if this fails. The checkpoint then still has all that was flushed.
         let _ = arrival(self.id, PARTIES[1]).wait_on(&self.manager, &self.primary).await;
     }

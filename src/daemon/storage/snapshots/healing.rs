@@ -5,15 +5,16 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use shimai_cluster::catalog::Disk;
+use shimai_cluster::report::timeline::StorageKind;
+use shimai_engine::SnapshotHealer;
+use shimai_engine::offline::DiskImage;
+use shimai_model::units::BLOCK_BYTES;
+
 use super::part_reader::PartReader;
 use super::scrub_records;
 use super::transfer::{TransferError, ready_part};
-use crate::cluster::catalog::Disk;
-use crate::cluster::report::timeline::StorageKind;
-use crate::daemon::storage::node::Node;
-use crate::engine::SnapshotHealer;
-use crate::engine::offline::DiskImage;
-use crate::model::units::BLOCK_BYTES;
+use crate::storage::node::Node;
 
 /// Returns the function that the export of a part calls for damaged blocks.
 pub(super) fn healer(node: &Arc<Node>, disk: &Disk) -> SnapshotHealer {

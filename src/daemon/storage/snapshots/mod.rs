@@ -36,31 +36,30 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use shimai_cluster::catalog::{self, DiskId, Edit};
+use shimai_cluster::state::ClusterState;
+use shimai_engine::{ReplyCallback, SnapshotRequest};
+use shimai_io::task::{spawn, spawn_blocking};
+use shimai_io::watched::WatchReceiver;
+use shimai_manager::Manager;
+pub(crate) use shimai_manager::agents::thaw_leftovers;
+use shimai_manager::consensus::MemberCall;
 use tokio::sync::oneshot;
 
+pub(crate) use self::checksums::{FilledDisk, SnapshotChecksums};
+pub(crate) use self::error::SnapshotError;
+pub(crate) use self::fetch::Download;
+pub(crate) use self::freeze::BackupFreeze;
+pub(crate) use self::resync::{perform_resync_handler, resync_hook, resync_problem};
+pub(crate) use self::scrub_records::damaged_snapshots;
+pub(crate) use self::transfer::TransferError;
+pub(crate) use self::wait::{create_scheduled, update_exports, wait_until_finished};
 use super::node::Node;
 use super::turns::Turns;
-use crate::cluster::catalog::{self, DiskId, Edit};
-use crate::cluster::state::ClusterState;
-use crate::daemon::host::member_calls;
-use crate::daemon::resources::running::RunningResource;
-use crate::engine::{ReplyCallback, SnapshotRequest};
-use crate::io::task::{spawn, spawn_blocking};
-use crate::io::watched::WatchReceiver;
-use crate::manager::Manager;
-use crate::manager::consensus::MemberCall;
+use crate::host::member_calls;
+use crate::resources::running::RunningResource;
 
-pub(in crate::daemon) use self::checksums::{FilledDisk, SnapshotChecksums};
-pub(in crate::daemon) use self::error::SnapshotError;
-pub(in crate::daemon) use self::fetch::Download;
-pub(in crate::daemon) use self::freeze::BackupFreeze;
-pub(in crate::daemon) use self::resync::{perform_resync_handler, resync_hook, resync_problem};
-pub(in crate::daemon) use self::scrub_records::damaged_snapshots;
-pub(in crate::daemon) use self::transfer::TransferError;
-pub(in crate::daemon) use self::wait::{create_scheduled, update_exports, wait_until_finished};
-pub(in crate::daemon) use crate::manager::agents::thaw_leftovers;
-
-pub(in crate::daemon) const TOPIC: &str = "snapshot";
+pub(crate) const TOPIC: &str = "snapshot";
 
 /// How long a member may take to apply the entry that a question is based on.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -70,7 +69,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// This daemon's work on snapshots.
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct Snapshots {
+pub(crate) struct Snapshots {
     barriers: barrier::Barriers,
     /// Held while a file system is frozen, by volume.
     freeze_turns: Turns,
@@ -92,7 +91,7 @@ pub(in crate::daemon) struct Snapshots {
 /// A question to a node that has a part of a snapshot. `version` is the version of the catalog that it must have first.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(in crate::daemon) enum Question {
+pub(crate) enum Question {
     /// Do everything that can be done before writes are paused.
     Prepare { volume: String, disk: DiskId, version: u64 },
     /// Writes are paused: keep the data as it is.
@@ -112,22 +111,22 @@ pub(in crate::daemon) enum Question {
 }
 
 /// Why a snapshot of a volume cannot be copied to this node, if so.
-pub(in crate::daemon) fn transfer_problem(node: &Node, volume: &str) -> Option<String> {
+pub(crate) fn transfer_problem(node: &Node, volume: &str) -> Option<String> {
     lock(&node.snapshots.transfer_problems).get(volume).cloned()
 }
 
 /// The progress of the snapshot of a volume that is being copied to this node.
-pub(in crate::daemon) fn transfer_percent(node: &Node, volume: &str) -> Option<u8> {
+pub(crate) fn transfer_percent(node: &Node, volume: &str) -> Option<u8> {
     lock(&node.snapshots.transfer_percents).get(volume).copied()
 }
 
 /// Whether a task may still create or write this disk, so that it must not be removed yet.
-pub(in crate::daemon) fn is_busy(node: &Node, disk: DiskId) -> bool {
+pub(crate) fn is_busy(node: &Node, disk: DiskId) -> bool {
     lock(&node.snapshots.parts).contains_key(&disk)
 }
 
 /// Runs until the manager ends.
-pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
+pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
     tokio::join!(
         coordinator::run(&node, &manager),
         reconciler::run(&node, &manager),
@@ -138,7 +137,7 @@ pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
 }
 
 /// Handles another member's question about a snapshot.
-pub(in crate::daemon) fn serve_call(node: Arc<Node>, question: Question, call: MemberCall) {
+pub(crate) fn serve_call(node: Arc<Node>, question: Question, call: MemberCall) {
     match question {
         Question::Prepare { volume, disk, version } => _ = spawn(part::build(node, volume, disk, version, call)),
         Question::Capture { disk } => part::capture(&node, disk, call),

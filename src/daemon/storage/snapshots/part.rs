@@ -11,24 +11,24 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use shimai_cluster::catalog::{self, Disk, DiskId, PoolUsage, Snapshot, SnapshotState};
+use shimai_cluster::state::ClusterState;
+use shimai_engine::offline::{NewTable, erase_stale_anchor};
+use shimai_engine::{CopyTarget, SnapshotRequest};
+use shimai_io::holes;
+use shimai_io::task::spawn_blocking;
+use shimai_manager::Manager;
+use shimai_manager::consensus::MemberCall;
+use shimai_model::state::DiskState;
+use shimai_model::units::BLOCK_BYTES;
 use tokio::sync::oneshot;
 
 use super::{SnapshotError, blocking, caught_up, close_checksums, commit, engine_reply, lock, wait_for_state};
-use crate::cluster::catalog::{self, Disk, DiskId, PoolUsage, Snapshot, SnapshotState};
-use crate::cluster::state::ClusterState;
-use crate::daemon::host::crash_point::crash_point;
-use crate::daemon::host::member_calls::reply;
-use crate::daemon::resources::running::RunningResource;
-use crate::daemon::storage::node::Node;
-use crate::daemon::storage::pools::{Contents, PoolError, PoolStorage, part_bytes};
-use crate::engine::offline::{NewTable, erase_stale_anchor};
-use crate::engine::{CopyTarget, SnapshotRequest};
-use crate::io::holes;
-use crate::io::task::spawn_blocking;
-use crate::manager::Manager;
-use crate::manager::consensus::MemberCall;
-use crate::model::state::DiskState;
-use crate::model::units::BLOCK_BYTES;
+use crate::host::crash_point::crash_point;
+use crate::host::member_calls::reply;
+use crate::resources::running::RunningResource;
+use crate::storage::node::Node;
+use crate::storage::pools::{Contents, PoolError, PoolStorage, part_bytes};
 
 /// How other requests reach the task of a part.
 #[derive(Debug)]
@@ -288,8 +288,8 @@ fn flush(path: &Path) -> Result<u64, SnapshotError> {
             return Ok(0);
         }
         // Btrfs also shares the extents that were never written. The free space excludes those that are shared already.
-        if crate::io::file_system_kind::is_btrfs(&file) {
-            return Ok(length.saturating_sub(crate::io::reflink::shared_bytes(&file)?));
+        if shimai_io::file_system_kind::is_btrfs(&file) {
+            return Ok(length.saturating_sub(shimai_io::reflink::shared_bytes(&file)?));
         }
         let holes = holes::find(&file.into(), 0..length, usize::MAX)?;
         Ok(length - holes.iter().map(|hole| hole.end - hole.start).sum::<u64>())

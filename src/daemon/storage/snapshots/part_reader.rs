@@ -4,6 +4,11 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use shimai_checksums::block_crc;
+use shimai_cluster::catalog::{Disk, DiskId};
+use shimai_engine::offline::{DiskImage, Entries};
+use shimai_io::task::{spawn, spawn_blocking};
+use shimai_manager::consensus::MemberCall;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, oneshot};
 
@@ -11,12 +16,7 @@ use super::chunk::Chunk;
 use super::entries::{self, ENTRIES_MAX};
 use super::fetch::{Fetcher, READ_ATTEMPTS, READ_RETRY_DELAY, Source};
 use super::transfer::{TransferError, ready_part, snapshots_of};
-use crate::checksums::block_crc;
-use crate::cluster::catalog::{Disk, DiskId};
-use crate::daemon::storage::node::Node;
-use crate::engine::offline::{DiskImage, Entries};
-use crate::io::task::{spawn, spawn_blocking};
-use crate::manager::consensus::MemberCall;
+use crate::storage::node::Node;
 
 /// The online parts of one snapshot, best first.
 pub(super) struct PartReader {
@@ -61,7 +61,7 @@ impl PartReader {
                 Err(error) => failure = error,
             }
             self.parts.rotate_left(1);
-            crate::io::clock::pause(READ_RETRY_DELAY);
+            shimai_io::clock::pause(READ_RETRY_DELAY);
         }
         Err(failure)
     }

@@ -8,19 +8,19 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use shimai_cluster::catalog::{self, Disk, DiskId, Edit, PartChange, PartPresence, Snapshot, Volume};
+use shimai_cluster::state::ClusterState;
+use shimai_io::task::{boxed, spawn_blocking};
+use shimai_io::watched::WatchReceiver;
+use shimai_manager::Manager;
+use shimai_manager::consensus::CallError;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::lock;
 use super::transfer::{Transfer, TransferError, pool_of};
-use crate::cluster::catalog::{self, Disk, DiskId, Edit, PartChange, PartPresence, Snapshot, Volume};
-use crate::cluster::state::ClusterState;
-use crate::daemon::storage::node::Node;
-use crate::io::task::{boxed, spawn_blocking};
-use crate::io::watched::WatchReceiver;
-use crate::manager::Manager;
-use crate::manager::consensus::CallError;
+use crate::storage::node::Node;
 
 /// How often a node looks for its parts while their volume does not change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);

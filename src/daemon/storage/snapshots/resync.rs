@@ -5,19 +5,20 @@
 
 use std::sync::Arc;
 
+use shimai_cluster::catalog::{self, CatalogError, Disk, DiskId, Edit};
+use shimai_engine::{PoolImage, ResyncEvent, ResyncHook};
+use shimai_io::random::random_u64;
+use shimai_io::task::spawn;
+use shimai_manager::Manager;
+
 use super::part::{BusyMark, check_room_for_fast_snapshot};
 use super::{SnapshotError, blocking, commit, lock};
-use crate::cluster::catalog::{self, CatalogError, Disk, DiskId, Edit};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::storage::node::Node;
-use crate::daemon::storage::pools::PoolStorage;
-use crate::engine::{PoolImage, ResyncEvent, ResyncHook};
-use crate::io::random::random_u64;
-use crate::io::task::spawn;
-use crate::manager::Manager;
+use crate::host::error::RequestError;
+use crate::storage::node::Node;
+use crate::storage::pools::PoolStorage;
 
 /// Returns the hook for this node's resources.
-pub(in crate::daemon) fn resync_hook(node: &Arc<Node>) -> ResyncHook {
+pub(crate) fn resync_hook(node: &Arc<Node>) -> ResyncHook {
     let (node, runtime) = (Arc::downgrade(node), tokio::runtime::Handle::current());
     ResyncHook(Arc::new(move |ResyncEvent { resource, has_finished, done }: ResyncEvent| {
         let Some(node) = node.upgrade() else { return };
@@ -41,7 +42,7 @@ fn pool_image(node: &Node, volume: &str) -> PoolImage {
 
 /// Does the work of the hook, and of `volume resync-snapshot`, which the definitions of release 0.2.0 run as a handler.
 /// It does nothing outside a cluster, where no snapshot can be recorded.
-pub(in crate::daemon) async fn perform_resync_handler(
+pub(crate) async fn perform_resync_handler(
     node: &Arc<Node>,
     volume: String,
     has_finished: bool,
@@ -73,7 +74,7 @@ pub(in crate::daemon) async fn perform_resync_handler(
 }
 
 /// Why the last snapshot before a resync of a running volume has failed, if it has.
-pub(in crate::daemon) fn resync_problem(node: &Node, volume: &str) -> Option<String> {
+pub(crate) fn resync_problem(node: &Node, volume: &str) -> Option<String> {
     let problem = lock(&node.snapshots.resync_problems).get(volume).cloned();
     problem.filter(|_| node.find(volume).is_some())
 }

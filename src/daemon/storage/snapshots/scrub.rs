@@ -7,22 +7,22 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use shimai_cluster::catalog::{self, Disk, DiskId};
+use shimai_cluster::state::ClusterState;
+use shimai_config::ChecksumConfig;
+use shimai_engine::offline::DiskImage;
+use shimai_io::clock;
+use shimai_io::task::spawn_blocking;
+use shimai_io::watched::WatchReceiver;
+use shimai_manager::Manager;
+use shimai_model::units::BLOCK_BYTES;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::exports::ready_parts;
 use super::part::BusyMark;
 use super::transfer::{TransferError, ready_part};
 use super::{healing, scrub_records};
-use crate::cluster::catalog::{self, Disk, DiskId};
-use crate::cluster::state::ClusterState;
-use crate::config::ChecksumConfig;
-use crate::daemon::storage::node::Node;
-use crate::engine::offline::DiskImage;
-use crate::io::clock;
-use crate::io::task::spawn_blocking;
-use crate::io::watched::WatchReceiver;
-use crate::manager::Manager;
-use crate::model::units::BLOCK_BYTES;
+use crate::storage::node::Node;
 
 /// The blocks of one step: 32 MiB.
 const STEP_BLOCKS: u64 = 8192;

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use serde::{Deserialize, Serialize};
+use shimai_cluster::catalog::DiskId;
+use shimai_cluster::state::ClusterState;
+use shimai_model::units::BLOCK_BYTES;
+use shimai_watch::checksums::SnapshotDamage;
 
 use super::exports::ready_parts;
 use super::lock;
-use crate::cluster::catalog::DiskId;
-use crate::cluster::state::ClusterState;
-use crate::daemon::storage::node::Node;
-use crate::model::units::BLOCK_BYTES;
-use crate::watch::checksums::SnapshotDamage;
+use crate::storage::node::Node;
 
 /// The file in the state directory.
 const FILE: &str = "snapshot-scrubs.json";
@@ -105,7 +105,7 @@ pub(super) fn save(node: &Node) {
     }
     let (path, records) = (node.state_dir().join(FILE), lock(&node.snapshots.scrubs.records).clone());
     if records != *saved {
-        match crate::io::files::replace(&path, &serde_json::to_vec(&records).expect("all keys are text")) {
+        match shimai_io::files::replace(&path, &serde_json::to_vec(&records).expect("all keys are text")) {
             Ok(()) => *saved = records,
             Err(error) => tracing::warn!("cannot write {}: {error}", path.display()),
         }
@@ -113,7 +113,7 @@ pub(super) fn save(node: &Node) {
 }
 
 /// This node's parts in which damage was found.
-pub(in crate::daemon) fn damaged_snapshots(node: &Node, state: &ClusterState) -> Vec<SnapshotDamage> {
+pub(crate) fn damaged_snapshots(node: &Node, state: &ClusterState) -> Vec<SnapshotDamage> {
     let records = lock(&node.snapshots.scrubs.records);
     let parts = state.catalog().volumes.keys().flat_map(|volume| ready_parts(state, volume, node.name()));
     let damaged = parts.filter_map(|(name, _, disk)| {

@@ -11,6 +11,12 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
+use shimai_cluster::catalog::{self, Disk, DiskId, PoolUsage, Snapshot};
+use shimai_cluster::state::ClusterState;
+use shimai_engine::offline::{NewTable, erase_stale_anchor};
+use shimai_io::task::spawn_blocking;
+use shimai_manager::Manager;
+use shimai_manager::consensus::{CallError, MemberCall};
 use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::task::JoinError;
@@ -20,15 +26,9 @@ use super::chunk::{Chunk, ChunkWriter, InitialContents};
 use super::fetch::Fetcher;
 use super::part::BusyMark;
 use super::{commit, lock, wait_for_state};
-use crate::cluster::catalog::{self, Disk, DiskId, PoolUsage, Snapshot};
-use crate::cluster::state::ClusterState;
-use crate::daemon::host::crash_point::crash_point;
-use crate::daemon::storage::node::Node;
-use crate::daemon::storage::pools::{Contents, PoolError, PoolStorage, part_bytes};
-use crate::engine::offline::{NewTable, erase_stale_anchor};
-use crate::io::task::spawn_blocking;
-use crate::manager::Manager;
-use crate::manager::consensus::{CallError, MemberCall};
+use crate::host::crash_point::crash_point;
+use crate::storage::node::Node;
+use crate::storage::pools::{Contents, PoolError, PoolStorage, part_bytes};
 
 /// The number of chunks that may wait for the disk. It covers one flush.
 pub(super) const QUEUE_MAX: usize = 16;
@@ -38,7 +38,7 @@ const THIN_PERCENT_MAX: u8 = 90;
 
 /// Why a snapshot was not transferred.
 #[derive(Debug, Error)]
-pub(in crate::daemon) enum TransferError {
+pub(crate) enum TransferError {
     #[error("the transfer was cancelled")]
     Cancelled,
     #[error("no node that has the snapshot is online")]

@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_api::ErrorKind;
+use shimai_cluster::catalog::{self, CatalogError, ScheduleId, Snapshot, SnapshotState};
+use shimai_cluster::state::ClusterState;
+use shimai_control::Response;
+use shimai_io::watched::WatchReceiver;
+use shimai_manager::Manager;
 use tokio::time::{Instant, timeout_at};
 
 use super::{CATCH_UP_TIMEOUT, Question, SnapshotError, TOPIC};
-use crate::api::ErrorKind;
-use crate::cluster::catalog::{self, CatalogError, ScheduleId, Snapshot, SnapshotState};
-use crate::cluster::state::ClusterState;
-use crate::control::Response;
-use crate::daemon::host::crash_point::crash_point;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::host::{member_calls, membership};
-use crate::daemon::storage::node::Node;
-use crate::io::watched::WatchReceiver;
-use crate::manager::Manager;
+use crate::host::crash_point::crash_point;
+use crate::host::error::RequestError;
+use crate::host::reply_sink::ReplySink;
+use crate::host::{member_calls, membership};
+use crate::storage::node::Node;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -25,7 +25,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Takes a snapshot for a schedule.
-pub(in crate::daemon) async fn create_scheduled(
+pub(crate) async fn create_scheduled(
     node: &Node,
     volume: &str,
     with: &[String],
@@ -43,13 +43,13 @@ pub(in crate::daemon) async fn create_scheduled(
 }
 
 /// Waits until a node's exports match the catalog, and returns their URIs. A node that fails catches up by itself.
-pub(in crate::daemon) async fn update_exports(manager: &Manager, host: &str, volume: &str) -> BTreeMap<String, String> {
+pub(crate) async fn update_exports(manager: &Manager, host: &str, volume: &str) -> BTreeMap<String, String> {
     let question = Question::Export { volume: volume.into(), version: manager.consensus().latest().catalog().version };
     member_calls::ask(manager, host, TOPIC, &question, 2 * CATCH_UP_TIMEOUT).await.unwrap_or_default()
 }
 
 /// Waits for a snapshot that has just been requested.
-pub(in crate::daemon) async fn wait_until_finished(
+pub(crate) async fn wait_until_finished(
     node: &Node,
     (volume, name, id): (&str, &str, u64),
     out: &ReplySink,

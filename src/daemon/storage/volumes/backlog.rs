@@ -3,19 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_cluster::catalog::{self, Disk, StepResult};
+use shimai_cluster::state::ClusterState;
+use shimai_engine::offline::{MetadataLocation, check_resize};
+use shimai_metadata::layout::Placement;
+use shimai_model::state::ConnectionState;
+use shimai_replica::event::Command;
 use tokio::time::timeout;
 
 use super::reconciler::VolumeTask;
 use super::steps::{Unfinished, build_empty, confirm_stopped, in_pool, require_responsive_pool};
 use super::{VolumeError, files, lock, start};
-use crate::cluster::catalog::{self, Disk, StepResult};
-use crate::cluster::state::ClusterState;
-use crate::daemon::storage::pools::{PoolError, PoolStorage, disk_bytes};
-use crate::daemon::storage::probe::probe;
-use crate::engine::offline::{MetadataLocation, check_resize};
-use crate::metadata::layout::Placement;
-use crate::model::state::ConnectionState;
-use crate::replica::event::Command;
+use crate::storage::pools::{PoolError, PoolStorage, disk_bytes};
+use crate::storage::probe::probe;
 
 /// How long the other steps of a volume wait for the Primary to begin a full resync.
 const INVALIDATE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,18 +7,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_cluster::catalog::{CHECKSUM_DISK_OPTION, Source};
+use shimai_cluster::state::ClusterState;
+use shimai_engine::offline::NewTable;
+use shimai_model::state::DiskState;
 use tokio::time::timeout;
 
 use super::VolumeError;
 use super::reconciler::VolumeTask;
 use super::steps::{self, Unfinished};
-use crate::cluster::catalog::{CHECKSUM_DISK_OPTION, Source};
-use crate::cluster::state::ClusterState;
-use crate::daemon::storage::node::Node;
-use crate::daemon::storage::pools::{Contents, PoolError, PoolStorage};
-use crate::daemon::storage::snapshots::{FilledDisk, SnapshotChecksums};
-use crate::engine::offline::NewTable;
-use crate::model::state::DiskState;
+use crate::storage::node::Node;
+use crate::storage::pools::{Contents, PoolError, PoolStorage};
+use crate::storage::snapshots::{FilledDisk, SnapshotChecksums};
 
 /// How long the other steps of a volume wait for its resource to reply.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(2);

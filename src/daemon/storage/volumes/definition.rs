@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use crate::cluster::catalog::{self, CHECKSUM_DISK_OPTION, CatalogError, NewCopy, QUORUM_OPTIONS, Volume, VolumeCopy};
-use crate::cluster::state::ClusterState;
-use crate::config::options::{self, OptionSpec, Section, Settable};
-use crate::config::{Config, MemoryFiles, check_override};
-use crate::daemon::host::volume_files::MEMBER_TLS_LINE;
-use crate::daemon::settings::{digest, extended_settings};
-use crate::model::copies::{CopyHost, CopySet};
-use crate::model::names::nearest;
-use crate::model::units::SECTOR_BYTES;
+use shimai_cluster::catalog::{self, CHECKSUM_DISK_OPTION, CatalogError, NewCopy, QUORUM_OPTIONS, Volume, VolumeCopy};
+use shimai_cluster::state::ClusterState;
+use shimai_config::options::{self, OptionSpec, Section, Settable};
+use shimai_config::{Config, MemoryFiles, check_override};
+use shimai_model::copies::{CopyHost, CopySet};
+use shimai_model::names::nearest;
+use shimai_model::units::SECTOR_BYTES;
+
+use crate::host::volume_files::MEMBER_TLS_LINE;
+use crate::settings::{digest, extended_settings};
 
 /// The path of a disk that its node has yet to build. No file can have it.
 const UNBUILT_DISK: &str = "/dev/null/not-built-yet";
@@ -33,10 +34,10 @@ const FORBIDDEN: [(&str, &str); 5] = [
 const REBUILD_AFTER: &str = "rebuild-after";
 
 /// The option of the catalog that lets network clients write to a volume that the cluster mounts.
-pub(in crate::daemon) const NETWORK_WRITES: &str = "allow-network-writes";
+pub(crate) const NETWORK_WRITES: &str = "allow-network-writes";
 
 /// The option that turns the block checksums on or off.
-pub(in crate::daemon) const CHECKSUMS: &str = "checksums";
+pub(crate) const CHECKSUMS: &str = "checksums";
 
 /// The longest string in a `.res` file.
 const HANDLER_BYTES_MAX: usize = 255;
@@ -45,7 +46,7 @@ const HANDLER_BYTES_MAX: usize = 255;
 const RELEASED_RESYNC_COMMANDS: [(&str, usize); 2] = [("before-resync-target", 42), ("after-resync-target", 32)];
 
 /// Returns the `.res` text of a volume that has copies.
-pub(in crate::daemon) fn render(state: &ClusterState, name: &str, volume: &Volume) -> String {
+pub(crate) fn render(state: &ClusterState, name: &str, volume: &Volume) -> String {
     let is_ipv6 = common_family(state, volume.hosts().map(|(node, copy)| (node, copy.address))) == Some(true);
     let address = |node: &String, copy: &VolumeCopy| {
         let own = member_addresses(state, node);
@@ -88,7 +89,7 @@ fn common_family<'a>(
 }
 
 /// Checks that a new host can reach all others.
-pub(in crate::daemon) fn check_address_family(
+pub(crate) fn check_address_family(
     state: &ClusterState,
     name: &str,
     volume: &Volume,
@@ -104,7 +105,7 @@ pub(in crate::daemon) fn check_address_family(
 }
 
 /// Checks that a node could run the volume with its options.
-pub(in crate::daemon) fn check(name: &str, volume: &Volume) -> Result<(), CatalogError> {
+pub(crate) fn check(name: &str, volume: &Volume) -> Result<(), CatalogError> {
     let invalid = |why: String| CatalogError::usage(format!("the options of {name} are invalid: {why}"));
     let mut set = CopySet::default();
     let (nodes, set) = if volume.is_multi_copy {
@@ -165,7 +166,7 @@ fn check_multi_copy_options(name: &str, volume: &Volume) -> Result<(), CatalogEr
 }
 
 /// Applies `OPTION=VALUE` pairs to a volume. An empty value resets the option.
-pub(in crate::daemon) fn apply_options(volume: &mut Volume, options: &[(String, String)]) -> Result<(), CatalogError> {
+pub(crate) fn apply_options(volume: &mut Volume, options: &[(String, String)]) -> Result<(), CatalogError> {
     for (name, value) in options {
         if name == REBUILD_AFTER {
             let seconds = (!value.is_empty() && value != "off").then(|| catalog::parse_interval(value)).transpose();
@@ -212,22 +213,22 @@ pub(in crate::daemon) fn apply_options(volume: &mut Volume, options: &[(String, 
 }
 
 /// The options of a multi-copy volume that only a pair uses.
-pub(in crate::daemon) fn ignored_options(volume: &Volume) -> impl Iterator<Item = &'static str> {
+pub(crate) fn ignored_options(volume: &Volume) -> impl Iterator<Item = &'static str> {
     volume.options.iter().filter(|_| volume.will_be_multi_copy()).filter_map(|(key, value)| {
         let spec = find_option(key.split_once('.')?.1).ok()?;
-        crate::config::is_ignored_by_copies(spec, value).then_some(spec.name)
+        shimai_config::is_ignored_by_copies(spec, value).then_some(spec.name)
     })
 }
 
 /// The options that a backup passes on to a new volume, by the names of `volume create`.
-pub(in crate::daemon) fn portable_options(volume: &Volume) -> std::collections::BTreeMap<String, String> {
+pub(crate) fn portable_options(volume: &Volume) -> std::collections::BTreeMap<String, String> {
     let all = volume.options.iter().filter_map(|(key, value)| Some((find_option(key.split_once('.')?.1).ok()?, value)));
     let portable = all.filter(|(spec, value)| options::is_portable(spec.name) && check_value(spec, value).is_ok());
     portable.map(|(spec, value)| (spec.name.to_owned(), value.clone())).collect()
 }
 
 /// Whether the value of an option is a command.
-pub(in crate::daemon) fn is_handler(name: &str) -> bool {
+pub(crate) fn is_handler(name: &str) -> bool {
     find_option(name).is_ok_and(|spec| spec.section.keyword() == "handlers")
 }
 
@@ -364,10 +365,10 @@ fn quoted(value: &str) -> String {
 #[cfg(test)]
 mod tests {
     use proptest::test_runner::{Config as ProptestConfig, RngSeed};
+    use shimai_cluster::state::{Member, MemberKind};
+    use shimai_config::Resource;
 
     use super::*;
-    use crate::cluster::state::{Member, MemberKind};
-    use crate::config::Resource;
 
     fn volume(options: &[(&str, &str)]) -> Result<Volume, String> {
         let mut volume = Volume::default();

@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use shimai_cluster::catalog::{self, DiskDescription, DiskId};
+use shimai_cluster::state::ClusterState;
+use shimai_io::task::boxed;
+use shimai_io::watched::{WatchReceiver, Watched};
+use shimai_manager::Manager;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::steps::in_pool;
-use crate::cluster::catalog::{self, DiskDescription, DiskId};
-use crate::cluster::state::ClusterState;
-use crate::daemon::storage::node::Node;
-use crate::io::task::boxed;
-use crate::io::watched::{WatchReceiver, Watched};
-use crate::manager::Manager;
+use crate::storage::node::Node;
 
 /// The shortest time between two passes over the catalog.
 const PASS_INTERVAL: Duration = Duration::from_millis(100);
@@ -24,7 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 type Wanted = Arc<Vec<DiskDescription>>;
 
 /// Runs until the manager ends. The first pass also describes the disks that an earlier release has built.
-pub(in crate::daemon) async fn keep_descriptions(node: Weak<Node>, manager: Weak<Manager>) {
+pub(crate) async fn keep_descriptions(node: Weak<Node>, manager: Weak<Manager>) {
     let Some(consensus) = manager.upgrade().map(|manager| manager.consensus().clone()) else { return };
     let (name, incarnation, mut states) = (consensus.node().to_owned(), consensus.incarnation(), consensus.state());
     drop(consensus);

@@ -3,13 +3,14 @@
 use std::io;
 use std::path::PathBuf;
 
+use shimai_cluster::catalog::{CatalogError, Step};
+use shimai_engine::offline::OfflineError;
+use shimai_manager::consensus::ProposeError;
+
 use super::file_system::ToolError;
-use crate::cluster::catalog::{CatalogError, Step};
-use crate::daemon::host::error::RequestError;
-use crate::daemon::storage::pools::PoolError;
-use crate::daemon::storage::snapshots::TransferError;
-use crate::engine::offline::OfflineError;
-use crate::manager::consensus::ProposeError;
+use crate::host::error::RequestError;
+use crate::storage::pools::PoolError;
+use crate::storage::snapshots::TransferError;
 
 /// Why a step, or the preparation of a start, has failed.
 #[derive(Debug, thiserror::Error)]

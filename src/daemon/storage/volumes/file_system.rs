@@ -5,20 +5,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use shimai_cluster::agent::AgentResult;
+use shimai_cluster::catalog;
+use shimai_cluster::catalog::CatalogError;
+use shimai_cluster::state::ClusterState;
+use shimai_manager::Device;
+use shimai_manager::agents::{FileSystemError, device_contents, mounted_at, sync_device};
+use shimai_manager::program::{self, Program, ProgramExit};
+use shimai_model::text::single_line;
+use shimai_model::units::SECTOR_BYTES;
+
 use super::reconciler::VolumeTask;
 use super::steps::{Unfinished, serving};
 use super::{VolumeError, blocking};
-use crate::cluster::agent::AgentResult;
-use crate::cluster::catalog;
-use crate::cluster::catalog::CatalogError;
-use crate::cluster::state::ClusterState;
-use crate::daemon::host::crash_point::crash_point;
-use crate::daemon::resources::local_devices;
-use crate::manager::Device;
-use crate::manager::agents::{FileSystemError, device_contents, mounted_at, sync_device};
-use crate::manager::program::{self, Program, ProgramExit};
-use crate::model::text::single_line;
-use crate::model::units::SECTOR_BYTES;
+use crate::host::crash_point::crash_point;
+use crate::resources::local_devices;
 
 /// The timeout for attaching or detaching the block device.
 const DEVICE_TIMEOUT: Duration = Duration::from_secs(60);

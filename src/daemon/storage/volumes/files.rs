@@ -12,11 +12,12 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use shimai_cluster::catalog::{Catalog, VolumeCopy};
+use shimai_io::files;
+
 use super::VolumeError;
-use crate::cluster::catalog::{Catalog, VolumeCopy};
-use crate::daemon::host::config_files;
-use crate::daemon::host::volume_files::{directory, path};
-use crate::io::files;
+use crate::host::config_files;
+use crate::host::volume_files::{directory, path};
 
 /// Makes `text` the definition of a volume. If the copy has a new disk, the records of the previous disk are removed
 /// first, because an attach would compare the new disk with them.
@@ -61,7 +62,7 @@ fn alone_marker(state_dir: &Path, minor: u32) -> std::path::PathBuf {
 }
 
 /// Records that a disk is about to get writes that the cluster does not know of.
-pub(in crate::daemon) fn mark_promoted_alone(state_dir: &Path, minor: u32) -> io::Result<()> {
+pub(crate) fn mark_promoted_alone(state_dir: &Path, minor: u32) -> io::Result<()> {
     files::replace(&alone_marker(state_dir, minor), &[])
 }
 
@@ -128,8 +129,9 @@ fn remove(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use shimai_cluster::catalog::DiskId;
+
     use super::*;
-    use crate::cluster::catalog::DiskId;
 
     fn copy(id: u64, pool: Option<&str>) -> VolumeCopy {
         let mut copy = VolumeCopy::default();

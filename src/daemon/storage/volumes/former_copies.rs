@@ -6,15 +6,16 @@
 use std::path::Path;
 use std::{fs, io};
 
+use shimai_api::view::ChecksumView;
+use shimai_cluster::catalog::{self, Disk, Volume};
+use shimai_cluster::state::ClusterState;
+use shimai_io::files;
+
 use super::reconciler::VolumeTask;
 use super::steps::Unfinished;
 use super::{VolumeError, blocking};
-use crate::api::view::ChecksumView;
-use crate::cluster::catalog::{self, Disk, Volume};
-use crate::cluster::state::ClusterState;
-use crate::daemon::host::volume_files;
-use crate::daemon::storage::probe::probe;
-use crate::io::files;
+use crate::host::volume_files;
+use crate::storage::probe::probe;
 
 /// Succeeds unless the disk was a copy, and the other copies may have bad blocks.
 pub(super) async fn check_is_not_needed(
@@ -73,8 +74,9 @@ fn update_marker(marker: &Path, findings: &[ChecksumView]) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
+    use shimai_api::build;
+
     use super::*;
-    use crate::api::build;
 
     #[test]
     fn disk_is_needed_from_the_first_bad_block_until_a_later_scrub_finds_none() {

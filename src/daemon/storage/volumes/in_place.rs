@@ -5,21 +5,21 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use shimai_cluster::catalog::{self, Edit};
+use shimai_cluster::controller::{REPLACEMENT_TIMEOUT, RestartStep};
+use shimai_cluster::state::ClusterState;
+use shimai_engine::ResumeRequest;
+use shimai_io::task::spawn;
+use shimai_manager::Manager;
+use shimai_manager::agents::local_devices;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::reconciler::VolumeTask;
 use super::steps::Unfinished;
-use crate::cluster::catalog::{self, Edit};
-use crate::cluster::controller::{REPLACEMENT_TIMEOUT, RestartStep};
-use crate::cluster::state::ClusterState;
-use crate::daemon::devices;
-use crate::daemon::resources::running::RunningResource;
-use crate::daemon::storage::node::Node;
-use crate::engine::ResumeRequest;
-use crate::io::task::spawn;
-use crate::manager::Manager;
-use crate::manager::agents::local_devices;
+use crate::devices;
+use crate::resources::running::RunningResource;
+use crate::storage::node::Node;
 
 /// How long clients wait for the commit. It leaves time to serve again before a mount's monitor fails, after 20 s.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(12);

@@ -10,7 +10,7 @@
 
 mod backlog;
 mod checksums;
-pub(in crate::daemon) mod definition;
+pub(crate) mod definition;
 mod descriptions;
 mod error;
 mod file_system;
@@ -24,20 +24,20 @@ mod steps;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+pub(crate) use descriptions::keep_descriptions;
+pub(crate) use files::mark_promoted_alone;
+pub(crate) use reconciler::run;
+use shimai_cluster::catalog::DiskId;
+use shimai_io::task::spawn_blocking;
+pub(crate) use start::before_start;
+
 use self::error::VolumeError;
 use super::node::Node;
-use crate::cluster::catalog::DiskId;
-use crate::daemon::resources::resource_locks::ResourceLocks;
-use crate::io::task::spawn_blocking;
-
-pub(in crate::daemon) use descriptions::keep_descriptions;
-pub(in crate::daemon) use files::mark_promoted_alone;
-pub(in crate::daemon) use reconciler::run;
-pub(in crate::daemon) use start::before_start;
+use crate::resources::resource_locks::ResourceLocks;
 
 /// What this node knows about its catalog volumes beyond the log.
 #[derive(Debug, Default)]
-pub(in crate::daemon) struct LocalVolumes {
+pub(crate) struct LocalVolumes {
     problems: Mutex<BTreeMap<String, String>>,
     build_percents: Mutex<BTreeMap<String, u8>>,
     /// The disk with which each volume was last started. `None` if the catalog did not allow that start.
@@ -48,17 +48,17 @@ pub(in crate::daemon) struct LocalVolumes {
     disk_locks: ResourceLocks,
     /// The removals that have begun, and whose result has not been collected.
     removals: Mutex<BTreeMap<DiskId, steps::Removal>>,
-    pub(in crate::daemon) pool_calls: super::pools::PoolCalls,
+    pub(crate) pool_calls: super::pools::PoolCalls,
 }
 
 /// Returns the last error of a step that this node is retrying.
-pub(in crate::daemon) fn problem(node: &Node, name: &str) -> Option<String> {
+pub(crate) fn problem(node: &Node, name: &str) -> Option<String> {
     let problem = lock(&node.volumes.problems).get(name).cloned();
     problem.or_else(|| super::snapshots::resync_problem(node, name))
 }
 
 /// Returns the progress of the disk that this node is copying for a volume.
-pub(in crate::daemon) fn percent(node: &Node, name: &str) -> Option<u8> {
+pub(crate) fn percent(node: &Node, name: &str) -> Option<u8> {
     lock(&node.volumes.build_percents).get(name).copied()
 }
 
@@ -71,5 +71,5 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, VolumeError> + Send + 'static,
 ) -> Result<T, VolumeError> {
     let result = spawn_blocking(work).await;
-    result.unwrap_or_else(|_| Err(crate::daemon::host::error::RequestError::Interrupted.into()))
+    result.unwrap_or_else(|_| Err(crate::host::error::RequestError::Interrupted.into()))
 }

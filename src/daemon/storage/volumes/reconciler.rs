@@ -7,19 +7,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use shimai_cluster::catalog::{self, Step, StepResult};
+use shimai_cluster::history::Report;
+use shimai_cluster::state::{ClusterState, Entry};
+use shimai_io::task::boxed;
+use shimai_manager::Manager;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::steps::{self, Unfinished};
 use super::{VolumeError, backlog, checksums, file_system, lock, start};
-use crate::cluster::catalog::{self, Step, StepResult};
-use crate::cluster::history::Report;
-use crate::cluster::state::{ClusterState, Entry};
-use crate::daemon::host::crash_point::crash_point;
-use crate::daemon::host::volume_files;
-use crate::daemon::storage::node::Node;
-use crate::io::task::boxed;
-use crate::manager::Manager;
+use crate::host::crash_point::crash_point;
+use crate::host::volume_files;
+use crate::storage::node::Node;
 
 /// The first pause before unfinished work is tried again. Most of it waits for a start or a stop that takes milliseconds.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
@@ -27,7 +27,7 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// Runs until the manager ends.
-pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
+pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
     let Some(consensus) = manager.upgrade().map(|manager| manager.consensus().clone()) else { return };
     let (mut states, mut quorum) = (consensus.state(), consensus.has_quorum());
     drop(consensus);

@@ -6,24 +6,24 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_cluster::catalog::VolumeCopy;
+use shimai_cluster::state::ClusterState;
+use shimai_control::Verb;
+use shimai_engine::has_abandoned_requests;
+use shimai_engine::offline::{MetadataLocation, check_resize};
+use shimai_io::task::spawn_blocking;
+use shimai_metadata::layout::Placement;
 use tokio::time::Instant;
 
 use super::{VolumeError, blocking, definition, files, lock};
-use crate::cluster::catalog::VolumeCopy;
-use crate::cluster::state::ClusterState;
-use crate::control::Verb;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::membership::cluster_error;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::host::volume_files;
-use crate::daemon::resources::{adjust, automatic_options};
-use crate::daemon::settings;
-use crate::daemon::storage::node::Node;
-use crate::daemon::storage::pools::{PoolStorage, disk_bytes};
-use crate::engine::has_abandoned_requests;
-use crate::engine::offline::{MetadataLocation, check_resize};
-use crate::io::task::spawn_blocking;
-use crate::metadata::layout::Placement;
+use crate::host::error::RequestError;
+use crate::host::membership::cluster_error;
+use crate::host::reply_sink::ReplySink;
+use crate::host::volume_files;
+use crate::resources::{adjust, automatic_options};
+use crate::settings;
+use crate::storage::node::Node;
+use crate::storage::pools::{PoolStorage, disk_bytes};
 
 /// How long a start waits for this member to apply the entry that the leader planned it from.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Writes the definition of a catalog volume and makes its disk ready. Does nothing for any other resource. The caller
 /// holds the resource's lock.
-pub(in crate::daemon) async fn before_start(node: &Node, name: &str) -> Result<(), RequestError> {
+pub(crate) async fn before_start(node: &Node, name: &str) -> Result<(), RequestError> {
     let is_listed = node.try_manager().is_some_and(|it| it.consensus().latest().catalog().volumes.contains_key(name));
     if !is_listed && volume_files::definition_path(node, name).is_none() {
         return Ok(());

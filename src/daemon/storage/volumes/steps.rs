@@ -6,35 +6,35 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_cluster::catalog::{self, Disk, Source, Step, StepResult, StoppedDisk, Volume};
+use shimai_cluster::state::ClusterState;
+use shimai_control::Verb;
+use shimai_control::status::PeerStatus;
+use shimai_engine::has_abandoned_requests;
+use shimai_engine::offline::{MetadataLocation, create_initial_md, read_stopped_disk};
+use shimai_io::clock;
+use shimai_io::task::{spawn, spawn_blocking};
+use shimai_io::watched::Watched;
+use shimai_model::state::{ConnectionState, Role};
+use shimai_model::units::SECTOR_BYTES;
+use shimai_replica::event::Command;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::checksums::NewDisk;
 use super::reconciler::VolumeTask;
 use super::{VolumeError, backlog, blocking, file_system, files, in_place, lock};
-use crate::cluster::catalog::{self, Disk, Source, Step, StepResult, StoppedDisk, Volume};
-use crate::cluster::state::ClusterState;
-use crate::control::Verb;
-use crate::control::status::PeerStatus;
-use crate::daemon::host::crash_point::crash_point;
-use crate::daemon::host::node::ShutdownPhase;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::resources::local_devices;
-use crate::daemon::resources::running::RunningResource;
-use crate::daemon::settings;
-use crate::daemon::storage::node::Node;
-use crate::daemon::storage::pools::{
+use crate::host::crash_point::crash_point;
+use crate::host::node::ShutdownPhase;
+use crate::host::reply_sink::ReplySink;
+use crate::resources::local_devices;
+use crate::resources::running::RunningResource;
+use crate::settings;
+use crate::storage::node::Node;
+use crate::storage::pools::{
     Contents, HungPool, PoolStorage, RESPONSE_TIMEOUT, adopted_disk_bytes, disk_bytes, extended_bytes,
 };
-use crate::daemon::storage::snapshots;
-use crate::engine::has_abandoned_requests;
-use crate::engine::offline::{MetadataLocation, create_initial_md, read_stopped_disk};
-use crate::io::clock;
-use crate::io::task::{spawn, spawn_blocking};
-use crate::io::watched::Watched;
-use crate::model::state::{ConnectionState, Role};
-use crate::model::units::SECTOR_BYTES;
-use crate::replica::event::Command;
+use crate::storage::snapshots;
 
 /// The bitmap slots on a new disk of a multi-copy volume: one for each other copy. [`disk_bytes`] leaves room for them.
 const MULTI_COPY_SLOTS: u32 = 4;
@@ -119,7 +119,7 @@ pub(super) async fn perform(
             confirm_stopped(&task.node, state, &task.name).await?;
             // The commit must know every client that the stop has disconnected.
             let manager = task.manager()?;
-            crate::daemon::resources::clients::record(&task.node, &manager).await?;
+            crate::resources::clients::record(&task.node, &manager).await?;
         }
         Step::Resize { size } => resize(&task.node, state, &task.name, size).await?,
         Step::Format { fs } => file_system::format(task, state, &fs).await?,

@@ -6,9 +6,8 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
+use shimai_control::Response;
 use tokio::sync::mpsc::Receiver;
-
-use crate::control::Response;
 
 pub(super) enum ResponseBody {
     Full(Bytes),

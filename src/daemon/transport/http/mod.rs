@@ -27,6 +27,9 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::ServerConfig;
+use shimai_io::task::spawn;
+use shimai_io::watched::Watched;
+use shimai_watch::check::agent_reply;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
@@ -35,13 +38,10 @@ use tokio_rustls::TlsAcceptor;
 
 use self::access::{HttpUser, HttpUsers};
 use super::accept_loop;
-use crate::daemon::host::certificates;
-use crate::daemon::monitoring::collector;
-use crate::daemon::node::Node;
-use crate::daemon::service::Caller;
-use crate::io::task::spawn;
-use crate::io::watched::Watched;
-use crate::watch::check::agent_reply;
+use crate::host::certificates;
+use crate::monitoring::collector;
+use crate::node::Node;
+use crate::service::Caller;
 
 /// The timeout for the TLS handshake, and for the headers of each request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,7 +55,7 @@ const NAME_TIMEOUT: Duration = Duration::from_millis(100);
 /// The read limit for the name in an agent-check. It exceeds the longest resource name.
 const NAME_BYTES_MAX: u64 = 256;
 
-pub(in crate::daemon) struct HttpServer {
+pub(crate) struct HttpServer {
     node: Arc<Node>,
     secrets: watch::Sender<Secrets>,
     streams: Arc<Semaphore>,
@@ -102,7 +102,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl HttpServer {
     /// Starts serving the HTTP and agent-check ports that are configured.
-    pub(in crate::daemon) async fn open(node: &Arc<Node>) -> anyhow::Result<Arc<Self>> {
+    pub(crate) async fn open(node: &Arc<Node>) -> anyhow::Result<Arc<Self>> {
         let secrets = watch::Sender::new(Secrets::read(node)?);
         let http_server = Arc::new(Self {
             node: Arc::clone(node),
@@ -124,7 +124,7 @@ impl HttpServer {
         Ok(http_server)
     }
 
-    pub(in crate::daemon) fn reload(&self) {
+    pub(crate) fn reload(&self) {
         let loaded = Secrets::read(&self.node);
         self.node.certificates.expiries.record_reload("http", loaded.as_ref().err().map(|error| format!("{error:#}")));
         match loaded {

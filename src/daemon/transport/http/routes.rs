@@ -9,21 +9,21 @@ use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode as Code};
+use shimai_control::{Request, Verb};
+use shimai_io::task::spawn;
+use shimai_io::watched::Watched;
+use shimai_watch::check::{Check, CheckScope, evaluate, lag_bytes};
+use shimai_watch::metrics;
 use tokio::sync::mpsc;
 
 use super::access::{HttpUser, is_own_host};
 use super::body::ResponseBody;
 use super::{Client, HttpServer, page, v1};
-use crate::control::{Request, Verb};
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::monitoring::collector::{REPORT_CACHE_TIME, report};
-use crate::daemon::monitoring::{health, storage_status};
-use crate::daemon::service::cluster;
-use crate::daemon::transport::verbs;
-use crate::io::task::spawn;
-use crate::io::watched::Watched;
-use crate::watch::check::{Check, CheckScope, evaluate, lag_bytes};
-use crate::watch::metrics;
+use crate::host::reply_sink::ReplySink;
+use crate::monitoring::collector::{REPORT_CACHE_TIME, report};
+use crate::monitoring::{health, storage_status};
+use crate::service::cluster;
+use crate::transport::verbs;
 
 pub(super) type Response = hyper::Response<ResponseBody>;
 type HttpError = (Code, String);
@@ -147,7 +147,7 @@ fn events(server: &HttpServer) -> Result<Response, HttpError> {
         let (mut request, out) = (Request::new(Verb::Events, None), ReplySink::new(sender.clone(), "events"));
         request.options.json = true;
         tokio::select! {
-            _ = crate::daemon::monitoring::events::watch(&node, &request, &out) => {}
+            _ = crate::monitoring::events::watch(&node, &request, &out) => {}
             () = sender.closed() => {}
         }
         drop(place);

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
+use shimai_io::ring::{Completion, Operation, Outcome, Ring};
+use shimai_model::ids::Ticket;
+use shimai_replica::action::Area;
+use shimai_replica::event::Event;
 
 use super::{DiskJob, JobSteps, LocalDisks};
-use crate::io::ring::{Completion, Operation, Outcome, Ring};
-use crate::model::ids::Ticket;
-use crate::replica::action::Area;
-use crate::replica::event::Event;
 
 /// The result for a range that is not a hole; see `Resource::is_hole_query`.
 const ALLOCATED: &[u8] = &[1];
@@ -22,7 +22,7 @@ const ALLOCATED: &[u8] = &[1];
 pub(super) type AllocatedRanges = BTreeMap<usize, Range<u64>>;
 
 impl LocalDisks {
-    pub(in crate::engine) fn query_hole(
+    pub(crate) fn query_hole(
         &mut self,
         (volume, ticket): (usize, Ticket),
         (offset, bytes): (u64, u64),

@@ -11,10 +11,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
-
-use crate::io::buffer::BufferPool;
-use crate::io::descriptor::Descriptor;
-use crate::io::ring::Operation;
+use shimai_io::buffer::BufferPool;
+use shimai_io::descriptor::Descriptor;
+use shimai_io::ring::Operation;
 
 /// The whole blocks that contain a range.
 pub(super) fn widen(bytes: &Range<u64>, block_bytes: u64) -> Range<u64> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::*;
-use crate::engine::specification::BackingPaths;
+use crate::specification::BackingPaths;
 
 const DISK_BYTES: u64 = 1 << 20;
 const FLUSH: DiskOperation = DiskOperation::Flush { area: Area::Data };

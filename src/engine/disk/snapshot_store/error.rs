@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 /// Why an undo snapshot cannot be written or read.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::engine) enum StoreError {
+pub(crate) enum StoreError {
     #[error("{path}: {error}")]
     Io {
         path: PathBuf,

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::model::time::Instant;
+use shimai_model::time::Instant;
 
 /// The least time for which a snapshot stays after it was opened. The wall clock may be wrong after a boot.
 const CLOCK_CORRECTION_TIME: Duration = Duration::from_secs(3600);

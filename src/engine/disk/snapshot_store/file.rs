@@ -12,14 +12,15 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use shimai_model::units::{BLOCK_SECTORS, SECTOR_BYTES};
+use shimai_replica::snapshot::{DiskMark, FoundSnapshot};
+
 use super::error::StoreError;
 use super::format::{
     BLOCK_BYTES, DURABLE_OFFSET, HEAD_BYTES, HEADER_BYTES, RecordHeader, RecordKind, SnapshotHeader, decode_head,
     decode_header, decode_marks, encode_blocks, encode_durable, encode_header, encode_marks, is_block_intact,
     peek_head, zeroes,
 };
-use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES};
-use crate::replica::snapshot::{DiskMark, FoundSnapshot};
 
 /// The location in the file of a run of saved blocks.
 #[derive(Clone, Copy, Debug)]

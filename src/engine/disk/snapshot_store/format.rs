@@ -15,10 +15,10 @@
 //! This module does no file I/O, and does not interpret blocks or marks.
 
 use serde::{Deserialize, Serialize};
+use shimai_model::zeroes::is_zero;
+use shimai_replica::snapshot::DiskMark;
 
 use super::error::StoreError;
-use crate::model::zeroes::is_zero;
-use crate::replica::snapshot::DiskMark;
 
 pub(super) const BLOCK_BYTES: u64 = 4096;
 /// The size of the file header, which is also the offset of the first record.

@@ -6,8 +6,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::io::files;
-use crate::model::generation_id::GenerationId;
+use shimai_io::files;
+use shimai_model::generation_id::GenerationId;
 
 /// The number of most recent entries that are kept.
 const ENTRIES_MAX: usize = 16;

@@ -29,6 +29,12 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai_io::{clock, files};
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::{Ticket, VolumeNumber};
+use shimai_replica::event::Event;
+use shimai_replica::settings::Settings;
+use shimai_replica::snapshot::{SnapshotFacts, StoreOperation};
 
 use self::error::StoreError;
 use self::expiry::Expiry;
@@ -36,14 +42,8 @@ use self::file::StoreFile;
 pub use self::format::SnapshotHeader;
 use self::generation_times::GenerationTimes;
 use self::scan::{ScanResult, directory, file_name};
-use crate::engine::handle::{Control, ResourceMailbox};
-use crate::engine::specification::UndoSpec;
-use crate::io::{clock, files};
-use crate::model::generation_id::GenerationId;
-use crate::model::ids::{Ticket, VolumeNumber};
-use crate::replica::event::Event;
-use crate::replica::settings::Settings;
-use crate::replica::snapshot::{SnapshotFacts, StoreOperation};
+use crate::handle::{Control, ResourceMailbox};
+use crate::specification::UndoSpec;
 
 /// The maximum number of operations that are synced together.
 const BATCH_MAX: usize = 256;
@@ -71,11 +71,11 @@ enum Work {
 }
 
 /// The results of a batch of operations, each with its ticket.
-pub(in crate::engine) type BatchResults = Vec<(Ticket, Result<Bytes, Arc<StoreError>>)>;
+pub(crate) type BatchResults = Vec<(Ticket, Result<Bytes, Arc<StoreError>>)>;
 
 /// The event loop's handle to a resource's undo snapshots and their worker thread.
 #[derive(Debug)]
-pub(in crate::engine) struct SnapshotStore {
+pub(crate) struct SnapshotStore {
     spec: Option<UndoSpec>,
     sender: Option<mpsc::Sender<Job>>,
     thread: Option<JoinHandle<()>>,
@@ -103,11 +103,7 @@ impl Drop for SnapshotStore {
 impl SnapshotStore {
     /// Scans the existing snapshots and starts the worker. The replica must receive the returned events before any
     /// others.
-    pub(in crate::engine) fn open(
-        spec: Option<UndoSpec>,
-        settings: &Settings,
-        mailbox: &ResourceMailbox,
-    ) -> (Self, Vec<Event>) {
+    pub(crate) fn open(spec: Option<UndoSpec>, settings: &Settings, mailbox: &ResourceMailbox) -> (Self, Vec<Event>) {
         let Some(undo) = &spec else {
             let (headers, generation_times) = (BTreeMap::new(), BTreeMap::new());
             return (Self { spec, sender: None, thread: None, headers, generation_times }, Vec::new());
@@ -151,7 +147,7 @@ impl SnapshotStore {
 
     /// Queues an operation, which completes with `Event::Stored`. Returns that event directly if the operation cannot
     /// be queued.
-    pub(in crate::engine) fn submit(
+    pub(crate) fn submit(
         &mut self,
         settings: &Settings,
         key: SnapshotKey,
@@ -178,7 +174,7 @@ impl SnapshotStore {
 
     /// Records the start time of a local generation. The returned event has it immediately, and the file is written in
     /// the background.
-    pub(in crate::engine) fn record_generation_start(
+    pub(crate) fn record_generation_start(
         &mut self,
         settings: &Settings,
         volume: usize,
@@ -196,12 +192,12 @@ impl SnapshotStore {
     }
 
     /// Returns a snapshot's header, and its expiry time in seconds since 1970.
-    pub(in crate::engine) fn header_and_expiry(&self, volume: usize, number: u64) -> Option<(&SnapshotHeader, u64)> {
+    pub(crate) fn header_and_expiry(&self, volume: usize, number: u64) -> Option<(&SnapshotHeader, u64)> {
         self.headers.get(&(volume, number)).map(|(header, expiry)| (header, expiry.seconds))
     }
 
     /// Returns the expired snapshots, and the time until the next one expires.
-    pub(in crate::engine) fn expired(&self) -> (Vec<SnapshotKey>, Option<Duration>) {
+    pub(crate) fn expired(&self) -> (Vec<SnapshotKey>, Option<Duration>) {
         let remaining = self.headers.iter().map(|(key, (_, it))| (*key, it.remaining(seconds_now(), clock::now())));
         let (expired, left): (Vec<_>, Vec<_>) = remaining.partition(|(_, remaining)| remaining.is_zero());
         let next = left.into_iter().map(|(_, remaining)| remaining).min();
@@ -225,7 +221,7 @@ fn generation_times_event(volume: usize, generation_times: &GenerationTimes) -> 
 }
 
 /// Returns the current time in seconds since 1970.
-pub(in crate::engine) fn seconds_now() -> u64 {
+pub(crate) fn seconds_now() -> u64 {
     clock::time_of_day().as_secs()
 }
 

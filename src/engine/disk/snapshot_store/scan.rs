@@ -11,11 +11,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use shimai_replica::settings::Settings;
+
 use super::error::StoreError;
 use super::file::StoreFile;
 use super::{SnapshotKey, sync_directory};
-use crate::engine::specification::UndoSpec;
-use crate::replica::settings::Settings;
+use crate::specification::UndoSpec;
 
 const SUFFIX: &str = "undo";
 const SUFFIX_UNUSABLE: &str = "unusable";

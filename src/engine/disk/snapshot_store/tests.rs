@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proptest::prelude::*;
+use shimai_io::wake::Mailbox;
+use shimai_model::ids::{NodeId, Ticket, VolumeNumber};
+use shimai_model::units::BlockIndex;
+use shimai_replica::settings::{Settings, VolumeSettings};
+use shimai_replica::snapshot::{DiskMark, StoreOperation};
 
 use super::file::StoreFile;
 use super::format::{DURABLE_OFFSET, HEADER_BYTES, SnapshotHeader, encode_durable};
 use super::scan::{ScanResult, file_name, parse_name, scan};
 use super::{Job, ResourceMailbox, SnapshotWorker, Work, seconds_now};
-use crate::engine::specification::UndoSpec;
-use crate::io::wake::Mailbox;
-use crate::model::ids::{NodeId, Ticket, VolumeNumber};
-use crate::model::units::BlockIndex;
-use crate::replica::settings::{Settings, VolumeSettings};
-use crate::replica::snapshot::{DiskMark, StoreOperation};
+use crate::specification::UndoSpec;
 
 const BLOCK: usize = 4096;
 

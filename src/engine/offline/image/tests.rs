@@ -4,7 +4,7 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use tempfile::{NamedTempFile, TempPath};
 
 use super::*;
-use crate::engine::offline::{MetadataLocation, NewTable, check_resize, create_initial_md, erase_stale_anchor};
+use crate::offline::{MetadataLocation, NewTable, check_resize, create_initial_md, erase_stale_anchor};
 
 /// The first block of the second region.
 const BORDER: u64 = 57_344;

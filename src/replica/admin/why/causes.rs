@@ -1,9 +1,10 @@
 //! Additions to `why`: the cause of a stalled resync, the remedy for a failed attach, and what a command destroys.
 
+use shimai_control::causes::DetachCause;
+use shimai_control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, SyncStatus};
+use shimai_model::state::ConnectionState;
+
 use super::Explanation;
-use crate::control::causes::DetachCause;
-use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, SyncStatus};
-use crate::model::state::ConnectionState;
 
 /// A resync that has just begun or resumed has no rate yet.
 const STARTING_MS: u64 = 10_000;
@@ -107,7 +108,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::replica::admin::why::explain;
+    use crate::admin::why::explain;
 
     fn status(own: &Value, towards: &Value) -> ResourceStatus {
         let with = |mut base: Value, more: &Value| {

@@ -1,10 +1,11 @@
 //! Explains the blocks that do not match their checksums.
 
+use shimai_control::checksums::ChecksumStatus;
+
 use super::{Explanation, explanation, with_notes};
-use crate::control::checksums::ChecksumStatus;
 
 /// The warnings about one volume's disk. `name` is the resource's.
-pub(in crate::replica) fn explain(name: &str, status: &ChecksumStatus) -> Vec<Explanation> {
+pub(crate) fn explain(name: &str, status: &ChecksumStatus) -> Vec<Explanation> {
     let (number, mut found) = (status.volume, Vec::new());
     if status.bad_blocks > 0 {
         let mut offsets: Vec<String> = status.bad_offsets.iter().map(u64::to_string).collect();

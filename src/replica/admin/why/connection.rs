@@ -1,10 +1,11 @@
 //! Explains why a peer is not connected.
 
+use shimai_control::causes::DisconnectCause;
+use shimai_control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus};
+use shimai_model::copies::CopyFault;
+use shimai_model::state::ConnectionState;
+
 use super::{Explanation, explanation};
-use crate::control::causes::DisconnectCause;
-use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus};
-use crate::model::copies::CopyFault;
-use crate::model::state::ConnectionState;
 
 /// Explains the connection to a peer if it is not established.
 pub(super) fn connection(

@@ -1,9 +1,10 @@
 //! Explains the state of a local disk.
 
+use shimai_control::causes::DetachCause;
+use shimai_control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, VolumeStatus};
+use shimai_model::state::{ConnectionState, DiskState};
+
 use super::{Explanation, causes, explanation, reconnect_command, sole_peer, with_notes};
-use crate::control::causes::DetachCause;
-use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, VolumeStatus};
-use crate::model::state::{ConnectionState, DiskState};
 
 /// The command that restores data when neither disk is usable. It assumes that the peer's disk was in use last, and
 /// notes the alternative.

@@ -1,8 +1,9 @@
 //! Explains what runs on an established connection: a resync, a verify, or nothing although the disks differ.
 
+use shimai_control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus};
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
 use super::{Explanation, explanation, with_notes};
-use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus};
-use crate::model::state::{ConnectionState, DiskState, Role};
 
 /// The commands that resync marked blocks. They are copied from the node that was Primary at the disconnect, since it
 /// starts a generation. Two Secondaries would reconnect without a resync.

@@ -1,7 +1,8 @@
 //! States of a resource and their explanations.
 
-use super::*;
 use serde_json::{Value, json};
+
+use super::*;
 
 fn healthy() -> Value {
     json!({
@@ -57,7 +58,7 @@ fn each_disconnect_reason_suggests_its_own_command() {
         case(&changes, reason, Some(command));
     };
     alone("split brain, and no policy decides", "connect --discard-my-data data");
-    alone(&crate::generation::RefuseReason::LoserInUse.to_string(), "secondary data && shimai connect");
+    alone(&shimai_generation::RefuseReason::LoserInUse.to_string(), "secondary data && shimai connect");
     alone("unrelated data", "create-md --force data");
     alone("State change failed: (-1) Multiple primaries not allowed by config", "secondary data");
     alone("I shall become SyncSource, but I am inconsistent!", "secondary data && shimai primary --force data");

@@ -1,11 +1,12 @@
 //! Finds the superblock of an attaching disk. Internal metadata may be at an earlier end of a device that has grown.
 
-use crate::checksums::Anchor;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::metadata::layout::{Layout, Placement, superblock_offset};
-use crate::metadata::superblock::{BitmapChecksum, Superblock, SuperblockError};
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::event::DeviceFacts;
+use shimai_checksums::Anchor;
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_metadata::layout::{Layout, Placement, superblock_offset};
+use shimai_metadata::superblock::{BitmapChecksum, Superblock, SuperblockError};
+
+use crate::admin::refusal::Refusal;
+use crate::event::DeviceFacts;
 
 /// A decoded superblock with its layout and its additions, or why it is not valid for this disk.
 pub(super) type Candidate = Result<(Superblock, Layout, Additions), SuperblockError>;

@@ -19,9 +19,22 @@ mod locate;
 mod size;
 
 use bytes::Bytes;
+use shimai_bitmap::Bitmap;
+use shimai_checksums::Anchor;
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_metadata::activity_record::{Replay, replay};
+use shimai_metadata::flags::{DeviceFlags, PeerFlags};
+use shimai_metadata::layout::{Format, Layout, Placement, superblock_offset};
+use shimai_metadata::superblock::{Superblock, SuperblockCopy, SuperblockError, UnverifiedSuperblock};
+use shimai_model::ids::CommandId;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::DiskState;
+use shimai_model::time::Instant;
+use shimai_model::units::{BLOCK_SECTORS, SECTOR_BYTES};
 
 use self::locate::{Additions, Candidate, Search};
-pub(in crate::replica) use self::size::SizeConflict;
+pub(crate) use self::size::SizeConflict;
 use super::attached::{Disk, capacity};
 use super::bitmap_check::BitmapCheck;
 use super::checksums::DiskChecksums;
@@ -32,29 +45,16 @@ use super::metadata_writer::{MetadataWriter, Then, WRITE_BACK_INTERVAL};
 use super::node_ids;
 use super::slots::SlotMap;
 use super::state::Backing;
-use crate::bitmap::Bitmap;
-use crate::checksums::Anchor;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::metadata::activity_record::{Replay, replay};
-use crate::metadata::flags::{DeviceFlags, PeerFlags};
-use crate::metadata::layout::{Format, Layout, Placement, superblock_offset};
-use crate::metadata::superblock::{Superblock, SuperblockCopy, SuperblockError, UnverifiedSuperblock};
-use crate::model::ids::CommandId;
-use crate::model::mutants::Mutant;
-use crate::model::state::DiskState;
-use crate::model::time::Instant;
-use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES};
-use crate::replica::action::{Action, Area, DiskOperation, LogLevel};
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::event::{DeviceFacts, DiskError, RememberedSizes};
+use crate::action::{Action, Area, DiskOperation, LogLevel};
+use crate::admin::refusal::Refusal;
+use crate::event::{DeviceFacts, DiskError, RememberedSizes};
 
 /// Bitmap bytes read by one operation.
 const BITMAP_READ_BYTES: u64 = 1 << 20;
 
 /// An attach in progress.
 #[derive(Debug)]
-pub(in crate::replica) struct Attach {
+pub(crate) struct Attach {
     command: CommandId,
     stage: Stage,
 }
@@ -80,7 +80,7 @@ enum Stage {
 
 /// An attach that has read the superblock and the activity log, but not the bitmap yet.
 #[derive(Debug)]
-pub(in crate::replica) struct LoadedMetadata {
+pub(crate) struct LoadedMetadata {
     command: CommandId,
     replay: Replay,
 }
@@ -88,12 +88,7 @@ pub(in crate::replica) struct LoadedMetadata {
 /// Reading the metadata.
 impl Backing {
     /// Checks an attach command, and replies to it if it is refused. True if the disk may become Attaching.
-    pub(in crate::replica) fn admit_attach(
-        &self,
-        cx: &mut Context<'_>,
-        command: CommandId,
-        facts: DeviceFacts,
-    ) -> bool {
+    pub(crate) fn admit_attach(&self, cx: &mut Context<'_>, command: CommandId, facts: DeviceFacts) -> bool {
         let refusal = if cx.disk.state != DiskState::Diskless || self.is_attaching() || self.has_abandoned_requests() {
             let message = format!("volume {} already has a disk", cx.facts.number);
             Refusal::configuration(ConfigurationRefusal::AlreadyAttached, message)
@@ -109,7 +104,7 @@ impl Backing {
     }
 
     /// Starts an attach that `admit_attach` has accepted.
-    pub(in crate::replica) fn begin_attach(&mut self, cx: &mut Context<'_>, command: CommandId, facts: DeviceFacts) {
+    pub(crate) fn begin_attach(&mut self, cx: &mut Context<'_>, command: CommandId, facts: DeviceFacts) {
         (self.detach_reason, self.may_return) = (None, false);
         self.stall.on_check(cx.out.now, cx.out.automatic.disk_timeout);
         self.measured = Some(facts);
@@ -127,11 +122,7 @@ impl Backing {
     }
 
     /// Continues the attach after one of its own disk operations.
-    pub(in crate::replica) fn on_attach_io(
-        &mut self,
-        cx: &mut Context<'_>,
-        result: Result<Bytes, DiskError>,
-    ) -> Outcome {
+    pub(crate) fn on_attach_io(&mut self, cx: &mut Context<'_>, result: Result<Bytes, DiskError>) -> Outcome {
         let Some(Attach { command, stage }) = self.attach.take() else { return Outcome::Continue };
         let bytes =
             result.map_err(|error| Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, error.to_string()));
@@ -248,7 +239,7 @@ impl Backing {
     }
 
     /// Continues the attach after [`Outcome::MetadataLoaded`].
-    pub(in crate::replica) fn read_bitmap(&mut self, cx: &mut Context<'_>, loaded: LoadedMetadata) {
+    pub(crate) fn read_bitmap(&mut self, cx: &mut Context<'_>, loaded: LoadedMetadata) {
         self.on_bitmap_read(cx, loaded, 0, &[]);
     }
 
@@ -315,7 +306,7 @@ impl Backing {
     }
 
     /// Continues an attach or a clean close after the bitmap pages are written.
-    pub(in crate::replica) fn on_bitmap_written(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn on_bitmap_written(&mut self, cx: &mut Context<'_>) {
         if self.is_attaching() { self.mark_in_use(cx) } else { cx.continue_close() }
     }
 
@@ -337,7 +328,7 @@ impl Backing {
     }
 
     /// Continues the attach after the superblock of `mark_in_use` is durable.
-    pub(in crate::replica) fn on_marked_in_use(&mut self, cx: &mut Context<'_>) -> Outcome {
+    pub(crate) fn on_marked_in_use(&mut self, cx: &mut Context<'_>) -> Outcome {
         if !self.must_empty_log() {
             return self.place_metadata(cx);
         }
@@ -390,34 +381,29 @@ impl Backing {
 /// The end of an attach.
 impl Backing {
     /// Removes the attach in progress, if any, and returns its command. The caller replies to it or defers it.
-    pub(in crate::replica) fn take_attach(&mut self) -> Option<CommandId> {
+    pub(crate) fn take_attach(&mut self) -> Option<CommandId> {
         self.attach.take().map(|attach| attach.command)
     }
 
     /// Keeps an attach whose disk is ready until the resource can accept the disk.
-    pub(in crate::replica) fn defer_attach(&mut self, command: CommandId) {
+    pub(crate) fn defer_attach(&mut self, command: CommandId) {
         self.attach = Some(Attach { command, stage: Stage::Deferred });
     }
 
     #[inline]
-    pub(in crate::replica) fn is_attach_deferred(&self) -> bool {
+    pub(crate) fn is_attach_deferred(&self) -> bool {
         self.attach.as_ref().is_some_and(|attach| matches!(attach.stage, Stage::Deferred))
     }
 
     /// Records the disk state that the metadata justifies, and starts the periodic write of bitmap pages.
-    pub(in crate::replica) fn accept_disk(&mut self, now: Instant, from_metadata: DiskState) {
+    pub(crate) fn accept_disk(&mut self, now: Instant, from_metadata: DiskState) {
         self.metadata_disk_state = from_metadata;
         self.may_swap_node_ids = false;
         self.write_back_at = Some(now + WRITE_BACK_INTERVAL);
     }
 
     /// Ends the attach of `command` with a refusal.
-    pub(in crate::replica) fn fail_attach(
-        &mut self,
-        cx: &mut Context<'_>,
-        command: CommandId,
-        refusal: Refusal,
-    ) -> Outcome {
+    pub(crate) fn fail_attach(&mut self, cx: &mut Context<'_>, command: CommandId, refusal: Refusal) -> Outcome {
         self.attach = None;
         cx.out.log(LogLevel::Warn, format!("volume {}: attach failed: {}", cx.facts.number, refusal.sentence));
         Outcome::AttachFailed(command, refusal)

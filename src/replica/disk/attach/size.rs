@@ -1,18 +1,19 @@
 //! Fits an attaching disk to the size of the replicated device, or refuses the disk.
 
-use crate::control::refusal::ConfigurationRefusal;
-use crate::metadata::flags::DeviceFlags;
-use crate::metadata::superblock::Superblock;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::disk::context::{Context, PeerFacts};
-use crate::replica::disk::resize::min_not_zero;
-use crate::replica::disk::state::Backing;
-use crate::replica::index::PeerIndex;
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_metadata::flags::DeviceFlags;
+use shimai_metadata::superblock::Superblock;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
+use crate::admin::refusal::Refusal;
+use crate::disk::context::{Context, PeerFacts};
+use crate::disk::resize::min_not_zero;
+use crate::disk::state::Backing;
+use crate::index::PeerIndex;
 
 /// Why an attaching disk cannot take the size of the replicated device.
 #[derive(Debug)]
-pub(in crate::replica) enum SizeConflict {
+pub(crate) enum SizeConflict {
     /// The disk holds a larger device, for which this peer has room: a new handshake must agree on the size.
     Renegotiate(PeerIndex),
     Refused(Refusal),
@@ -55,7 +56,7 @@ fn exposed_sectors(cx: &Context<'_>) -> Option<u64> {
 impl Backing {
     /// Gives the attaching disk and the replicated device the same size. The device may have become visible, or changed
     /// its visible size, during the attach.
-    pub(in crate::replica) fn fit_attached_size(
+    pub(crate) fn fit_attached_size(
         &mut self,
         cx: &mut Context<'_>,
         data_is_reachable: bool,

@@ -1,33 +1,34 @@
 //! Creates and deletes checkpoints, announces them to the peer, and fetches those that only the peer has.
 
+use shimai_model::ids::{CheckpointId, NodeId};
+use shimai_model::mutants::Mutant;
+use shimai_model::units::{BLOCK_BYTES, SECTOR_BYTES, SectorRange};
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::{CheckpointContent, CheckpointMessage, Packet};
+
 use super::{CHECKPOINTS_MAX, Changes, Checkpoints, IDS_MAX};
-use crate::model::ids::{CheckpointId, NodeId};
-use crate::model::mutants::Mutant;
-use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES, SectorRange};
-use crate::replica::action::LogLevel;
-use crate::replica::connection::sender::Sender;
-use crate::replica::disk::attached::Disk;
-use crate::replica::index::PeerIndex;
-use crate::replica::output::Output;
-use crate::replica::receiver::read_queue::SERVING_BYTES_MAX;
-use crate::wire::framing::Stream;
-use crate::wire::packet::{CheckpointContent, CheckpointMessage, Packet};
+use crate::action::LogLevel;
+use crate::connection::sender::Sender;
+use crate::disk::attached::Disk;
+use crate::index::PeerIndex;
+use crate::output::Output;
+use crate::receiver::read_queue::SERVING_BYTES_MAX;
 
 /// The services and facts for the checkpoints of one volume.
-pub(in crate::replica) struct Context<'a> {
-    pub(in crate::replica) out: &'a mut Output,
+pub(crate) struct Context<'a> {
+    pub(crate) out: &'a mut Output,
     /// The peer that the call concerns, if any.
-    pub(in crate::replica) peer: Option<PeerIndex>,
-    pub(in crate::replica) sender: Option<Sender<'a>>,
+    pub(crate) peer: Option<PeerIndex>,
+    pub(crate) sender: Option<Sender<'a>>,
     /// The peer, if it supports checkpoints and its disk equals the local one except for writes in flight.
-    pub(in crate::replica) peer_in_sync: Option<NodeId>,
+    pub(crate) peer_in_sync: Option<NodeId>,
     /// The bytes of replies that are queued for the peer.
-    pub(in crate::replica) reply_bytes: u64,
-    pub(in crate::replica) disk: Option<&'a Disk>,
+    pub(crate) reply_bytes: u64,
+    pub(crate) disk: Option<&'a Disk>,
     /// The size of the replicated device.
-    pub(in crate::replica) sectors: u64,
+    pub(crate) sectors: u64,
     /// Lists the ranges of the writes that may have reached only one of the two disks.
-    pub(in crate::replica) writes_in_flight: &'a dyn Fn() -> Vec<SectorRange>,
+    pub(crate) writes_in_flight: &'a dyn Fn() -> Vec<SectorRange>,
 }
 
 impl Context<'_> {
@@ -48,7 +49,7 @@ impl Context<'_> {
 /// What the resource must do after a call.
 #[derive(Debug)]
 #[must_use]
-pub(in crate::replica) enum Outcome {
+pub(crate) enum Outcome {
     /// The caller has nothing more to do.
     Continue,
     /// There are too many checkpoints: delete this one on every volume.
@@ -59,12 +60,12 @@ pub(in crate::replica) enum Outcome {
 
 impl Checkpoints {
     /// Creates a checkpoint of the disk as it is now.
-    pub(in crate::replica) fn create(&mut self, cx: &mut Context<'_>, id: CheckpointId) -> Outcome {
+    pub(crate) fn create(&mut self, cx: &mut Context<'_>, id: CheckpointId) -> Outcome {
         self.add(cx, id, Changes::new(cx.sectors * SECTOR_BYTES))
     }
 
     /// Deletes a checkpoint on all nodes.
-    pub(in crate::replica) fn delete(&mut self, cx: &mut Context<'_>, id: CheckpointId) {
+    pub(crate) fn delete(&mut self, cx: &mut Context<'_>, id: CheckpointId) {
         self.pass_on(cx, id);
         self.forget(id);
         cx.send_if_in_sync(id, 0, CheckpointContent::Forgot);
@@ -93,7 +94,7 @@ impl Checkpoints {
 
     /// True if [`Self::settle`] has anything to do. Checked after each event.
     #[inline]
-    pub(in crate::replica) fn has_work(&self, peer: PeerIndex, is_peer_in_sync: impl FnOnce() -> bool) -> bool {
+    pub(crate) fn has_work(&self, peer: PeerIndex, is_peer_in_sync: impl FnOnce() -> bool) -> bool {
         let state = &self.peers[peer.0];
         if self.complete.is_empty() && state.announced.is_empty() && self.deleted.is_empty() && !state.was_in_sync {
             return false;
@@ -104,7 +105,7 @@ impl Checkpoints {
     }
 
     /// Announces checkpoints when the peer comes in sync, and starts fetching a missing one.
-    pub(in crate::replica) fn settle(&mut self, cx: &mut Context<'_>, peer: PeerIndex) {
+    pub(crate) fn settle(&mut self, cx: &mut Context<'_>, peer: PeerIndex) {
         let (state, is_in_sync) = (&mut self.peers[peer.0], cx.peer_in_sync.is_some());
         if std::mem::replace(&mut state.was_in_sync, is_in_sync) != is_in_sync {
             // Another peer may have the checkpoint.
@@ -132,12 +133,7 @@ impl Checkpoints {
     }
 
     /// Handles a checkpoint message from the peer.
-    pub(in crate::replica) fn on_message(
-        &mut self,
-        cx: &mut Context<'_>,
-        peer: PeerIndex,
-        message: CheckpointMessage,
-    ) -> Outcome {
+    pub(crate) fn on_message(&mut self, cx: &mut Context<'_>, peer: PeerIndex, message: CheckpointMessage) -> Outcome {
         let CheckpointMessage { id, round, says } = message;
         self.peers[peer.0].may_fetch = true;
         let fetched = self

@@ -21,19 +21,19 @@
 //! `exchange` has the messages between the nodes, and `saved` the encoding for a closed disk. `engine` preserves the
 //! image itself while a backup reads it.
 
-pub(in crate::replica) mod exchange;
+pub(crate) mod exchange;
 mod saved;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
+pub use shimai_bitmap::changes::{Changes, GRANULE_BYTES};
+use shimai_model::ids::CheckpointId;
+use shimai_model::units::SECTOR_BYTES;
 
 pub use self::saved::decode;
-pub use crate::bitmap::changes::{Changes, GRANULE_BYTES};
-use crate::model::ids::CheckpointId;
-use crate::model::units::SECTOR_BYTES;
-use crate::replica::index::{PEER_SLOTS, PeerIndex};
+use crate::index::{PEER_SLOTS, PeerIndex};
 
 /// The most checkpoints per volume; one more deletes the oldest. A backup chain needs one, and each costs every write a
 /// lookup.
@@ -45,7 +45,7 @@ const IDS_MAX: usize = 256;
 
 /// The checkpoints of one volume.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct Checkpoints {
+pub(crate) struct Checkpoints {
     complete: BTreeMap<CheckpointId, Changes>,
     /// The checkpoint that is being fetched from the peer. It already tracks local writes.
     fetching: Option<(CheckpointId, Changes)>,
@@ -75,12 +75,12 @@ struct PeerCheckpoints {
 
 impl Checkpoints {
     /// The complete checkpoints, the oldest first.
-    pub(in crate::replica) fn complete(&self) -> &BTreeMap<CheckpointId, Changes> {
+    pub(crate) fn complete(&self) -> &BTreeMap<CheckpointId, Changes> {
         &self.complete
     }
 
     /// True if a peer is in sync and has announced that it also has the checkpoint.
-    pub(in crate::replica) fn is_on_peer(&self, id: CheckpointId) -> bool {
+    pub(crate) fn is_on_peer(&self, id: CheckpointId) -> bool {
         self.peers.iter().any(|peer| peer.was_in_sync && peer.announced.contains(&id))
     }
 
@@ -99,7 +99,7 @@ impl Checkpoints {
     }
 
     /// Drops all checkpoints, because the disk's contents are no longer known.
-    pub(in crate::replica) fn lose(&mut self) {
+    pub(crate) fn lose(&mut self) {
         (self.complete, self.fetching) = (BTreeMap::new(), None);
         self.peers.iter_mut().for_each(|peer| peer.may_fetch = true);
     }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes};
+use shimai_model::ids::CheckpointId;
 
 use super::{CHECKPOINTS_MAX, Changes, Checkpoints};
-use crate::model::ids::CheckpointId;
-use crate::replica::disk::attached::Disk;
-use crate::replica::random::Random;
+use crate::disk::attached::Disk;
+use crate::random::Random;
 
 /// The magic number of the checkpoint data that is saved while a disk is closed.
 const MAGIC: u64 = u64::from_be_bytes(*b"shimaiC1");
@@ -18,30 +18,30 @@ const SEAL_MASK: u64 = u64::MAX << 40;
 
 impl Checkpoints {
     /// The encoded checkpoints of the closed disk, for the engine to store.
-    pub(in crate::replica) fn saved(&self) -> Option<Bytes> {
+    pub(crate) fn saved(&self) -> Option<Bytes> {
         self.saved.clone()
     }
 
     /// Takes the encoded checkpoints that the engine has stored, for the next attach.
-    pub(in crate::replica) fn load_saved(&mut self, saved: Option<Bytes>) {
+    pub(crate) fn load_saved(&mut self, saved: Option<Bytes>) {
         self.saved = saved;
     }
 
     /// Sets a new random device UUID before the final superblock write, so that the saved checkpoints match no earlier
     /// or later state of this disk.
-    pub(in crate::replica::disk) fn seal(&self, disk: &mut Disk, random: &mut Random) {
+    pub(in crate::disk) fn seal(&self, disk: &mut Disk, random: &mut Random) {
         if !self.complete.is_empty() {
             disk.superblock.device_uuid = SEAL | random.next_u64() & !SEAL_MASK;
         }
     }
 
     /// Encodes the checkpoints into `saved` after a clean close.
-    pub(in crate::replica::disk) fn save(&mut self, disk: &Disk) {
+    pub(in crate::disk) fn save(&mut self, disk: &Disk) {
         self.saved = (is_sealed(disk) && !self.complete.is_empty()).then(|| encode(identity(disk), &self.complete));
     }
 
     /// Restores the saved checkpoints if they match the attaching disk. Must run before any write to it.
-    pub(in crate::replica::disk) fn restore(&mut self, disk: &mut Disk) {
+    pub(in crate::disk) fn restore(&mut self, disk: &mut Disk) {
         let saved = self.saved.take().and_then(|bytes| decode(&bytes));
         self.complete = saved.filter(|(of, _)| *of == identity(disk)).map(|(_, complete)| complete).unwrap_or_default();
         self.complete.retain(|id, _| !self.deleted.contains(id));

@@ -12,23 +12,23 @@ mod placement;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use shimai_checksums::{Amendment, Anchor, ChecksumOptions, Io, IoFailed, IoId, Layer, Notice, Outcome, Request};
+use shimai_metadata::layout::Placement;
+use shimai_model::ids::Ticket;
+use shimai_model::time::Instant;
+use shimai_model::units::{BLOCK_BYTES, SECTOR_BYTES, SectorRange};
 
 use self::placement::Stage;
 use super::io::{LocalDisk, Pending};
-use crate::checksums::{Amendment, Anchor, ChecksumOptions, Io, IoFailed, IoId, Layer, Notice, Outcome, Request};
-use crate::metadata::layout::Placement;
-use crate::model::ids::Ticket;
-use crate::model::time::Instant;
-use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES, SectorRange};
-use crate::replica::action::{Action, Area, DiskOperation};
-use crate::replica::event::DiskError;
-use crate::replica::output::Output;
-use crate::replica::undo::snapshot::Snapshots;
-use crate::replica::volume::Volume;
+use crate::action::{Action, Area, DiskOperation};
+use crate::event::DiskError;
+use crate::output::Output;
+use crate::undo::snapshot::Snapshots;
+use crate::volume::Volume;
 
 /// The purpose of an operation that concerns only the checksums.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) enum ChecksumTask {
+pub(crate) enum ChecksumTask {
     /// The read of the region map during an attach.
     ReadMap,
     /// An operation of the layer.
@@ -41,14 +41,14 @@ pub(in crate::replica) enum ChecksumTask {
 
 /// The checksum state of a volume that outlives its disk.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct VolumeChecksums {
-    pub(in crate::replica) options: ChecksumOptions,
-    pub(in crate::replica) replies: VecDeque<(u64, Result<Outcome, DiskError>)>,
+pub(crate) struct VolumeChecksums {
+    pub(crate) options: ChecksumOptions,
+    pub(crate) replies: VecDeque<(u64, Result<Outcome, DiskError>)>,
 }
 
 /// The checksum state of an attached disk.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct DiskChecksums {
+pub(crate) struct DiskChecksums {
     /// The anchor that the next superblock gets.
     anchor: Option<Anchor>,
     /// The anchor that the attach has found, until its map is read.
@@ -71,16 +71,16 @@ impl DiskChecksums {
 
     /// True if `dispatch::checksums` has something to do. Checked after each event.
     #[inline]
-    pub(in crate::replica) fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         self.layer.as_ref().is_some_and(|layer| layer.has_output() || self.is_changing())
     }
 
-    pub(in crate::replica) fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         self.layer.iter_mut().for_each(|layer| layer.settle());
     }
 
     /// Starts to open the regions of a write that waits for the activity log, so that both records are written together.
-    pub(in crate::replica) fn expect_write(&mut self, now: Instant, range: SectorRange) {
+    pub(crate) fn expect_write(&mut self, now: Instant, range: SectorRange) {
         // A longer operation is a trim, which may need no open region.
         if let Some(layer) = self.active().filter(|_| range.bytes() <= 1 << 20) {
             layer.expect_write(now, &(range.start.byte()..range.end().byte()));
@@ -89,12 +89,7 @@ impl DiskChecksums {
 
     /// Passes a completion to the layer. An error means that the table cannot be written.
     #[inline]
-    pub(in crate::replica) fn on_io(
-        &mut self,
-        now: Instant,
-        id: IoId,
-        result: Result<Bytes, DiskError>,
-    ) -> Result<(), DiskError> {
+    pub(crate) fn on_io(&mut self, now: Instant, id: IoId, result: Result<Bytes, DiskError>) -> Result<(), DiskError> {
         let Some(layer) = &mut self.layer else { return Ok(()) };
         let result = result.map_err(|error| {
             self.last_error = Some(error);
@@ -104,7 +99,7 @@ impl DiskChecksums {
     }
 
     /// Records the failure of any operation. A write may fail before it is issued.
-    pub(in crate::replica) fn note_failure(&mut self, ticket: Ticket, error: &DiskError) {
+    pub(crate) fn note_failure(&mut self, ticket: Ticket, error: &DiskError) {
         self.bad_in_writes.remove(&ticket);
         self.last_error = Some(error.clone());
     }
@@ -114,13 +109,13 @@ impl DiskChecksums {
     }
 
     /// Fails all requests, because the disk's operations are being abandoned.
-    pub(in crate::replica) fn abort(&mut self, error: DiskError) {
+    pub(crate) fn abort(&mut self, error: DiskError) {
         self.last_error = Some(error);
         self.layer.iter_mut().for_each(|layer| layer.abort());
     }
 
     #[inline]
-    pub(in crate::replica) fn take_completion(&mut self) -> Option<(Ticket, Result<Outcome, DiskError>)> {
+    pub(crate) fn take_completion(&mut self) -> Option<(Ticket, Result<Outcome, DiskError>)> {
         let (ticket, mut result) = self.layer.as_mut()?.take_completion()?;
         // Writes bypass a draining layer, so its entries mean nothing.
         match &mut result {
@@ -141,22 +136,22 @@ impl DiskChecksums {
 impl Volume {
     /// The checksum layer of the volume's disk, if the disk has a table.
     #[inline]
-    pub(in crate::replica) fn checksums(&self) -> Option<&Layer> {
+    pub(crate) fn checksums(&self) -> Option<&Layer> {
         let checksums = &self.disk.as_ref()?.checksums;
         checksums.layer.as_deref().filter(|_| checksums.stage != Stage::Draining)
     }
 
     #[inline]
-    pub(in crate::replica) fn take_checksum_notice(&mut self) -> Option<Notice> {
+    pub(crate) fn take_checksum_notice(&mut self) -> Option<Notice> {
         self.disk.as_mut()?.checksums.active()?.take_notice()
     }
 
     #[inline]
-    pub(in crate::replica) fn checksum_deadline(&self) -> Option<Instant> {
+    pub(crate) fn checksum_deadline(&self) -> Option<Instant> {
         self.checksums().filter(|_| self.has_disk())?.next_deadline()
     }
 
-    pub(in crate::replica) fn on_checksum_timer(&mut self, now: Instant) {
+    pub(crate) fn on_checksum_timer(&mut self, now: Instant) {
         if let Some(layer) = self.usable_disk().and_then(|disk| disk.checksums.active()) {
             layer.on_timer(now);
         }
@@ -166,17 +161,17 @@ impl Volume {
 impl LocalDisk<'_> {
     /// True if the disk has a table.
     #[inline]
-    pub(in crate::replica) fn has_checksums(&self) -> bool {
+    pub(crate) fn has_checksums(&self) -> bool {
         self.attached.as_ref().is_some_and(|it| it.checksums.layer.is_some() && it.checksums.stage != Stage::Draining)
     }
 
     /// Submits an amendment, which completes like a write. The disk must have a table.
-    pub(in crate::replica) fn amend(&mut self, out: &mut Output, pending: Pending, amendment: Amendment) {
+    pub(crate) fn amend(&mut self, out: &mut Output, pending: Pending, amendment: Amendment) {
         self.request(out, pending, Request::Amend(amendment));
     }
 
     /// Submits a request to the layer. The disk must have a table.
-    pub(in crate::replica) fn request(&mut self, out: &mut Output, pending: Pending, request: Request) {
+    pub(crate) fn request(&mut self, out: &mut Output, pending: Pending, request: Request) {
         let ticket = self.ticket(out.now, pending);
         if matches!(request, Request::Amend(Amendment::CloseAll) | Request::Holes(_)) {
             // These take any number of operations, each of which is timed.
@@ -187,7 +182,7 @@ impl LocalDisk<'_> {
 
     /// As [`Self::submit`] of a write of whole blocks. But the blocks in `bad`, which ascend, keep their data and durably
     /// become bad with the given checksums.
-    pub(in crate::replica) fn submit_with_bad(
+    pub(crate) fn submit_with_bad(
         &mut self,
         out: &mut Output,
         snapshots: &mut Snapshots,
@@ -203,7 +198,7 @@ impl LocalDisk<'_> {
     }
 
     /// Asks whether a range is a hole. The disk is asked only if the table expects no data there.
-    pub(in crate::replica) fn query_hole(&mut self, out: &mut Output, pending: Pending, range: SectorRange) {
+    pub(crate) fn query_hole(&mut self, out: &mut Output, pending: Pending, range: SectorRange) {
         let (offset, bytes) = (range.start.byte(), range.bytes());
         if self.has_checksums() {
             self.request(out, pending, Request::Holes(std::iter::once(offset..offset + bytes).collect()));
@@ -238,7 +233,7 @@ impl LocalDisk<'_> {
 
     /// Emits the operations that the layer has started.
     #[inline]
-    pub(in crate::replica) fn start_checksum_io(&mut self, out: &mut Output) {
+    pub(crate) fn start_checksum_io(&mut self, out: &mut Output) {
         while let Some(layer) = self.attached.as_mut().and_then(|disk| disk.checksums.layer.as_deref_mut()) {
             let Some((id, io)) = layer.take_io() else {
                 out.needs_another_pass |= layer.has_output();
@@ -256,7 +251,7 @@ impl LocalDisk<'_> {
     }
 
     fn submit_to_table(&mut self, out: &mut Output, task: ChecksumTask, io: Io) {
-        let is_on_own_disk = io.bytes().start >= crate::checksums::OWN_DISK_OFFSET;
+        let is_on_own_disk = io.bytes().start >= shimai_checksums::OWN_DISK_OFFSET;
         let area =
             if self.settings.placement == Placement::Internal || is_on_own_disk { Area::Metadata } else { Area::Data };
         let ticket = self.ticket(out.now, Pending::Checksums(self.volume, task));

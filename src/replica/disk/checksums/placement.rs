@@ -6,15 +6,16 @@
 //! before every place at which the table may still be written.
 
 use bytes::Bytes;
+use shimai_checksums::{Anchor, ChecksumOptions, Io, Layer, MoveStage};
+use shimai_model::build;
+use shimai_model::state::DiskState;
+use shimai_model::units::{BLOCK_SECTORS, SECTOR_BYTES};
 
 use super::{ChecksumTask, DiskChecksums};
-use crate::checksums::{Anchor, ChecksumOptions, Io, Layer, MoveStage};
-use crate::model::state::DiskState;
-use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES};
-use crate::replica::action::{Action, LogLevel};
-use crate::replica::disk::attached::{Disk, capacity};
-use crate::replica::disk::context::{Context, Outcome};
-use crate::replica::disk::state::Backing;
+use crate::action::{Action, LogLevel};
+use crate::disk::attached::{Disk, capacity};
+use crate::disk::context::{Context, Outcome};
+use crate::disk::state::Backing;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Stage {
@@ -33,12 +34,12 @@ pub(super) enum Stage {
 impl DiskChecksums {
     /// True while the table is being moved or removed.
     #[inline]
-    pub(in crate::replica) fn is_changing(&self) -> bool {
+    pub(crate) fn is_changing(&self) -> bool {
         !matches!(self.stage, Stage::Steady | Stage::Closed)
     }
 
     /// The most sectors that the table leaves for data.
-    pub(in crate::replica::disk) fn capacity(&self) -> u64 {
+    pub(in crate::disk) fn capacity(&self) -> u64 {
         let blocks = match self.stage {
             Stage::Moving { old_blocks, .. } => Some(old_blocks),
             _ => self.layer.as_ref().map(|layer| layer.anchor().blocks),
@@ -47,22 +48,22 @@ impl DiskChecksums {
     }
 
     /// True if this byte of the data device belongs to the table, or has a checksum in it.
-    pub(in crate::replica::disk) fn covers(&self, offset: u64) -> bool {
+    pub(in crate::disk) fn covers(&self, offset: u64) -> bool {
         self.anchor.is_some_and(|anchor| !anchor.is_on_own_disk() && offset < anchor.table_bytes().end)
     }
 
-    pub(in crate::replica::disk) fn write_anchor(&self, superblock: &mut [u8]) {
+    pub(in crate::disk) fn write_anchor(&self, superblock: &mut [u8]) {
         self.anchor.iter().for_each(|anchor| anchor.encode_into(superblock));
     }
 
     /// Returns true, once, if the regions must be closed before a clean detach continues.
-    pub(in crate::replica::disk) fn begin_close(&mut self) -> bool {
+    pub(in crate::disk) fn begin_close(&mut self) -> bool {
         self.anchor.is_some()
             && self.layer.is_some()
             && std::mem::replace(&mut self.stage, Stage::Closed) != Stage::Closed
     }
 
-    pub(in crate::replica) fn on_closed(&mut self) {
+    pub(crate) fn on_closed(&mut self) {
         if let Some(layer) = self.layer.as_ref().filter(|layer| layer.anchor().is_on_own_disk()) {
             self.anchor = Some(layer.sealed_anchor());
         }
@@ -76,7 +77,7 @@ impl Disk {
     }
 
     /// Keeps the anchor that an attach has found, if its table is wanted and fits. Otherwise the first superblock drops it.
-    pub(in crate::replica::disk) fn adopt_anchor(&mut self, found: Option<Anchor>, options: &ChecksumOptions) {
+    pub(in crate::disk) fn adopt_anchor(&mut self, found: Option<Anchor>, options: &ChecksumOptions) {
         let is_in_place = |anchor: &Anchor| match options.own_disk_bytes {
             Some(bytes) => anchor.is_on_own_disk() && anchor.geometry.stored_bytes(anchor.blocks) <= bytes,
             None => anchor.table_bytes().end <= self.usable_bytes(),
@@ -84,12 +85,12 @@ impl Disk {
         let covers_data = |anchor: &Anchor| self.superblock.effective_size_sectors <= anchor.blocks * BLOCK_SECTORS;
         let found = found.filter(|anchor| options.is_enabled && is_in_place(anchor) && covers_data(anchor));
         self.checksums.found = found;
-        self.checksums.anchor = found.map(|anchor| Anchor { seal: None, ..anchor });
+        self.checksums.anchor = found.map(|anchor| build!(Anchor { seal: None, ..anchor }));
     }
 }
 
 impl Backing {
-    pub(in crate::replica) fn set_checksum_options(&mut self, cx: &mut Context<'_>, options: ChecksumOptions) {
+    pub(crate) fn set_checksum_options(&mut self, cx: &mut Context<'_>, options: ChecksumOptions) {
         self.checksums.options = options;
         let Some(disk) = cx.disk.attached.as_mut() else { return };
         disk.checksums.layer.iter_mut().for_each(|layer| layer.set_options(options));
@@ -97,7 +98,7 @@ impl Backing {
     }
 
     /// Has an attached disk measured if it must gain or lose a table. It may have been extended for one.
-    pub(in crate::replica) fn follow_checksum_options(&self, cx: &mut Context<'_>) {
+    pub(crate) fn follow_checksum_options(&self, cx: &mut Context<'_>) {
         if cx.disk.usable().is_some_and(|disk| disk.checksums.anchor.is_some() != self.checksums.options.is_enabled) {
             cx.out.actions.push(Action::Measure { volume: cx.disk.volume.0 });
         }
@@ -105,7 +106,7 @@ impl Backing {
 
     /// Makes the table match the options and the disk's size. Returns false if that takes I/O, after which the attach
     /// continues or the disk is measured again.
-    pub(in crate::replica::disk) fn place_table(&mut self, cx: &mut Context<'_>) -> bool {
+    pub(in crate::disk) fn place_table(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(disk) = cx.disk.attached.as_mut().filter(|_| cx.disk.state != DiskState::Failed) else { return true };
         if let Some(found) = disk.checksums.found {
             cx.disk.submit_to_table(cx.out, ChecksumTask::ReadMap, Io::read(found.map_bytes()));
@@ -128,7 +129,7 @@ impl Backing {
     }
 
     /// Continues the attach with the region map, which is empty if it could not be read.
-    pub(in crate::replica) fn on_map_read(&mut self, cx: &mut Context<'_>, map: &Bytes) -> Outcome {
+    pub(crate) fn on_map_read(&mut self, cx: &mut Context<'_>, map: &Bytes) -> Outcome {
         let Some(disk) = cx.disk.attached.as_mut().filter(|_| self.is_attaching()) else { return Outcome::Continue };
         let load = |anchor| Box::new(Layer::load(cx.out.now, anchor, self.checksums.options, map));
         disk.checksums.layer = disk.checksums.found.take().map(load);
@@ -164,7 +165,7 @@ impl Backing {
     }
 
     /// Advances a move or a removal of the table.
-    pub(in crate::replica) fn advance_table(&mut self, cx: &mut Context<'_>) -> Outcome {
+    pub(crate) fn advance_table(&mut self, cx: &mut Context<'_>) -> Outcome {
         let Some(Disk { checksums, writer, .. }) = cx.disk.attached.as_mut() else { return Outcome::Continue };
         let Some(layer) = checksums.layer.as_deref_mut() else { return Outcome::Continue };
         let is_failed = cx.disk.state == DiskState::Failed;

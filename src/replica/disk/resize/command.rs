@@ -1,29 +1,30 @@
 //! The local operator's `resize` command: its checks, its stages and its reply.
 
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_metadata::layout::Placement;
+use shimai_model::ids::CommandId;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_model::units::{BLOCK_SECTORS, SECTOR_BYTES};
+use shimai_wire::packet::Sizes;
+
 use super::measure;
 use super::zeroing::ZEROED;
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::metadata::layout::Placement;
-use crate::model::ids::CommandId;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES};
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::disk::attached::Disk;
-use crate::replica::disk::context::{Context, Outcome};
-use crate::replica::disk::state::Backing;
-use crate::replica::index::PeerIndex;
-use crate::replica::output::Output;
-use crate::wire::packet::Sizes;
+use crate::admin::refusal::Refusal;
+use crate::disk::attached::Disk;
+use crate::disk::context::{Context, Outcome};
+use crate::disk::state::Backing;
+use crate::index::PeerIndex;
+use crate::output::Output;
 
 /// The first protocol version that supports `--assume-clean`.
 const ASSUME_CLEAN_VERSION: u32 = 93;
 
 /// The arguments of a resize command.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct ResizeOptions {
-    pub(in crate::replica) sectors: Option<u64>,
-    pub(in crate::replica) assume_peer_has_space: bool,
-    pub(in crate::replica) assume_clean: bool,
+pub(crate) struct ResizeOptions {
+    pub(crate) sectors: Option<u64>,
+    pub(crate) assume_peer_has_space: bool,
+    pub(crate) assume_clean: bool,
 }
 
 impl ResizeOptions {
@@ -62,7 +63,7 @@ enum Stage {
 
 impl Backing {
     /// Starts a resize command, or replies to it at once.
-    pub(in crate::replica) fn begin_resize(&mut self, cx: &mut Context<'_>, id: CommandId, options: ResizeOptions) {
+    pub(crate) fn begin_resize(&mut self, cx: &mut Context<'_>, id: CommandId, options: ResizeOptions) {
         let store = &mut *cx.disk.store;
         let force = store.contents.take_force(id);
         if force && store.check_contents_for_promotion(&cx.resource.name, &cx.facts, cx.disk.sectors).is_err() {
@@ -129,7 +130,7 @@ impl Backing {
     }
 
     /// Continues a command that waited for the devices to be measured and the metadata to be in place.
-    pub(in crate::replica) fn continue_resize(&mut self, cx: &mut Context<'_>, placed: Result<(), Refusal>) -> Outcome {
+    pub(crate) fn continue_resize(&mut self, cx: &mut Context<'_>, placed: Result<(), Refusal>) -> Outcome {
         let Some(mut resize) = self.resize.command.take_if(|resize| resize.stage == Stage::Measuring) else {
             return Outcome::Continue;
         };
@@ -174,7 +175,7 @@ impl Backing {
     }
 
     /// Replies to the command once the local size is durable. Both nodes have changed their size by now.
-    pub(in crate::replica) fn finish_resize(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn finish_resize(&mut self, cx: &mut Context<'_>) {
         if let Some(resize) = self.resize.command.as_mut() {
             resize.stage = Stage::AwaitingDurability;
         }
@@ -184,7 +185,7 @@ impl Backing {
     }
 
     /// Replies to a command that waited only for its size to become durable. It fails if the peer had less room.
-    pub(in crate::replica) fn reply_with_size(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn reply_with_size(&mut self, cx: &mut Context<'_>) {
         let Some(Resize { options, stage: Stage::AwaitingDurability, .. }) = self.resize.command else { return };
         let (limit, size) = (options.limit(), cx.disk.sectors);
         let requested = if limit == 0 { cx.disk.attached.as_ref().map_or(size, Disk::capacity) } else { limit };
@@ -236,7 +237,7 @@ impl Backing {
     }
 
     /// Fails a command because the peer lost its disk before reporting its capacity.
-    pub(in crate::replica) fn on_peer_disk_lost(&mut self, cx: &mut Context<'_>, peer: PeerIndex) {
+    pub(crate) fn on_peer_disk_lost(&mut self, cx: &mut Context<'_>, peer: PeerIndex) {
         if self.resize_awaiting(peer).is_some() {
             let refusal = peer_has_no_disk(cx, peer);
             self.reply_to_resize(cx.out, Err(refusal));

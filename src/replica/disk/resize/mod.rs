@@ -23,19 +23,20 @@ mod command;
 mod peer;
 mod zeroing;
 
+use shimai_control::refusal::StateRefusal;
+use shimai_model::units::{BLOCK_SECTORS, BlockIndex, SectorRange};
+
 use self::command::Resize;
-pub(in crate::replica) use self::command::ResizeOptions;
-pub(in crate::replica) use self::zeroing::ZeroWriter;
+pub(crate) use self::command::ResizeOptions;
+pub(crate) use self::zeroing::ZeroWriter;
 use super::context::{Context, Outcome};
 use super::metadata_move::{Place, place};
 use super::metadata_writer::Then;
 use super::state::Backing;
-use crate::control::refusal::StateRefusal;
-use crate::model::units::{BLOCK_SECTORS, BlockIndex, SectorRange};
-use crate::replica::action::{Action, LogLevel};
-use crate::replica::event::DeviceFacts;
-use crate::replica::index::PeerIndex;
-use crate::replica::output::Output;
+use crate::action::{Action, LogLevel};
+use crate::event::DeviceFacts;
+use crate::index::PeerIndex;
+use crate::output::Output;
 
 /// The size limit of a volume, and the resizes in progress.
 #[derive(Debug, Default)]
@@ -73,15 +74,15 @@ struct SizeChange {
 
 /// What must be done once a size change is durable.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct FollowUp {
+pub(crate) struct FollowUp {
     /// The peers to send P_SIZES to, each with its flags.
-    pub(in crate::replica) notify: Vec<(PeerIndex, u16)>,
+    pub(crate) notify: Vec<(PeerIndex, u16)>,
     /// The peer to resync the added space to.
-    pub(in crate::replica) resync_target: Option<PeerIndex>,
+    pub(crate) resync_target: Option<PeerIndex>,
 }
 
 /// The smaller of two limits, where 0 means no limit.
-pub(in crate::replica) fn min_not_zero(one: u64, other: u64) -> u64 {
+pub(crate) fn min_not_zero(one: u64, other: u64) -> u64 {
     [one, other].into_iter().filter(|limit| *limit > 0).min().unwrap_or(0)
 }
 
@@ -93,7 +94,7 @@ fn measure(cx: &mut Context<'_>) {
 /// The configured limit on the device's size.
 impl Backing {
     /// The size limit in sectors (DRBD's `u_size`). 0 means no limit.
-    pub(in crate::replica) fn size_limit(&self) -> u64 {
+    pub(crate) fn size_limit(&self) -> u64 {
         self.resize.limit
     }
 
@@ -103,17 +104,17 @@ impl Backing {
     }
 
     /// The size to which this node has asked the peer to shrink, if the reply was lost.
-    pub(in crate::replica) fn unanswered_shrink(&self) -> Option<u64> {
+    pub(crate) fn unanswered_shrink(&self) -> Option<u64> {
         self.resize.unanswered_shrink
     }
 
     /// Stops following a shrink whose reply was lost, because applications may now write beyond that size.
-    pub(in crate::replica) fn forget_unanswered_shrink(&mut self) {
+    pub(crate) fn forget_unanswered_shrink(&mut self) {
         self.resize.unanswered_shrink = None;
     }
 
     /// Takes the limit that a handshake has agreed on. It supersedes a shrink whose reply was lost.
-    pub(in crate::replica) fn adopt_size_limit(&mut self, sectors: u64) {
+    pub(crate) fn adopt_size_limit(&mut self, sectors: u64) {
         (self.resize.limit, self.resize.unanswered_shrink) = (sectors, None);
     }
 }
@@ -121,12 +122,7 @@ impl Backing {
 /// Applying a new size.
 impl Backing {
     /// Moves the metadata if the measured device sizes require that.
-    pub(in crate::replica) fn on_measured(
-        &mut self,
-        cx: &mut Context<'_>,
-        data_bytes: u64,
-        metadata_bytes: u64,
-    ) -> Outcome {
+    pub(crate) fn on_measured(&mut self, cx: &mut Context<'_>, data_bytes: u64, metadata_bytes: u64) -> Outcome {
         // The end of a running move continues all waiting requests.
         let Some(disk) = cx.disk.usable().filter(|disk| !disk.is_moving_metadata() && !disk.checksums.is_changing())
         else {
@@ -147,7 +143,7 @@ impl Backing {
     }
 
     /// Sets the device's size in memory and starts making it durable. If `differs`, added space is marked out of sync.
-    pub(in crate::replica) fn set_size(&mut self, cx: &mut Context<'_>, sectors: u64, differs: bool) {
+    pub(crate) fn set_size(&mut self, cx: &mut Context<'_>, sectors: u64, differs: bool) {
         let before = cx.disk.sectors;
         if sectors == before || sectors == 0 {
             return;
@@ -184,12 +180,12 @@ impl Backing {
     }
 
     /// Ends the size change whose superblock is durable, unless the size has changed again.
-    pub(in crate::replica) fn on_size_durable(&mut self, cx: &Context<'_>, sectors: u64) -> Option<FollowUp> {
+    pub(crate) fn on_size_durable(&mut self, cx: &Context<'_>, sectors: u64) -> Option<FollowUp> {
         self.resize.change.take_if(|_| cx.disk.sectors == sectors).map(|change| change.follow_up)
     }
 
     /// Aborts any resize of a volume whose disk is gone.
-    pub(in crate::replica) fn abandon_resize(&mut self, out: &mut Output) {
+    pub(crate) fn abandon_resize(&mut self, out: &mut Output) {
         self.resize.capacity_requests.clear();
         self.resize.change = None;
         self.resize.zeroed_end = 0;
@@ -198,25 +194,25 @@ impl Backing {
     }
 
     /// True while a size change is not durable.
-    pub(in crate::replica) fn is_resizing(&self) -> bool {
+    pub(crate) fn is_resizing(&self) -> bool {
         self.resize.change.is_some()
     }
 
     /// True if a resync of added space to this peer starts once the size is durable.
-    pub(in crate::replica) fn will_resync_added_space(&self, peer: PeerIndex) -> bool {
+    pub(crate) fn will_resync_added_space(&self, peer: PeerIndex) -> bool {
         self.resize.change.as_ref().is_some_and(|change| change.follow_up.resync_target == Some(peer))
     }
 
     /// True if the range extends beyond the durable size while a resize is being written.
     #[inline]
-    pub(in crate::replica) fn is_beyond_durable_end(&self, range: SectorRange) -> bool {
+    pub(crate) fn is_beyond_durable_end(&self, range: SectorRange) -> bool {
         self.resize.change.as_ref().is_some_and(|change| range.end().0 > change.durable_sectors)
     }
 }
 
 impl Context<'_> {
     /// Records a larger size in the superblock, now that the bits of the added space are written.
-    pub(in crate::replica) fn on_size_pages_written(&mut self, sectors: u64) {
+    pub(crate) fn on_size_pages_written(&mut self, sectors: u64) {
         // Otherwise the size has changed again, and that change has its own continuation.
         if self.disk.sectors == sectors {
             self.write_size(sectors);

@@ -1,18 +1,19 @@
 //! Follows the size changes of a connected peer, and replies to its requests to resize.
 
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_wire::packet::Sizes;
+
 use super::zeroing::ZEROED;
 use super::{measure, min_not_zero};
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::action::LogLevel;
-use crate::replica::disk::context::{Context, Outcome, PeerFacts};
-use crate::replica::disk::state::Backing;
-use crate::replica::index::PeerIndex;
-use crate::replica::output::Output;
-use crate::wire::packet::Sizes;
+use crate::action::LogLevel;
+use crate::disk::context::{Context, Outcome, PeerFacts};
+use crate::disk::state::Backing;
+use crate::index::PeerIndex;
+use crate::output::Output;
 
 /// A P_SIZES whose size has been applied, and that may still need a reply.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct AppliedSizes {
+pub(crate) struct AppliedSizes {
     /// The packet replies to this node's resize command.
     is_reply: bool,
     /// The limit and the size in sectors before the packet, if this node has followed the peer.
@@ -22,7 +23,7 @@ pub(in crate::replica) struct AppliedSizes {
 impl Backing {
     /// Applies P_SIZES from a connected peer while this node has a disk. The caller has already stored the packet. Unless
     /// the size is refused, it routes the outcome and then calls [`Self::reply_to_sizes`].
-    pub(in crate::replica) fn apply_sizes(
+    pub(crate) fn apply_sizes(
         &mut self,
         cx: &mut Context<'_>,
         peer: PeerIndex,
@@ -55,7 +56,7 @@ impl Backing {
     }
 
     /// Completes the handling of P_SIZES after [`Self::apply_sizes`], whose outcome may have ended the connection.
-    pub(in crate::replica) fn reply_to_sizes(
+    pub(crate) fn reply_to_sizes(
         &mut self,
         cx: &mut Context<'_>,
         peer: PeerIndex,
@@ -89,19 +90,13 @@ impl Backing {
     }
 
     /// Removes and returns the peers' requests to resize, with their flags, now that the local capacity is known.
-    pub(in crate::replica) fn take_capacity_requests(&mut self) -> Vec<(PeerIndex, u16)> {
+    pub(crate) fn take_capacity_requests(&mut self) -> Vec<(PeerIndex, u16)> {
         std::mem::take(&mut self.resize.capacity_requests)
     }
 
     /// Resizes to the largest size up to `most` that both disks and all limits allow, or ends the connection if that is
     /// not possible now.
-    pub(in crate::replica) fn follow_peer(
-        &mut self,
-        cx: &mut Context<'_>,
-        index: PeerIndex,
-        flags: u16,
-        most: u64,
-    ) -> Outcome {
+    pub(crate) fn follow_peer(&mut self, cx: &mut Context<'_>, index: PeerIndex, flags: u16, most: u64) -> Outcome {
         let (peer, limit, device) = (cx.facts.peer(index), self.resize.limit, cx.disk.sectors);
         let Some(disk) = cx.disk.attached.as_ref().filter(|_| peer.capacity > 0 && device > 0) else {
             return Outcome::Continue;
@@ -137,7 +132,7 @@ impl Backing {
     }
 
     /// Has the local size sent to the peer once it is durable.
-    pub(in crate::replica) fn announce_size(&mut self, peer: PeerIndex, flags: u16) -> Outcome {
+    pub(crate) fn announce_size(&mut self, peer: PeerIndex, flags: u16) -> Outcome {
         if self.defers_sizes(peer, flags) { Outcome::Continue } else { Outcome::SendSizes(peer, flags) }
     }
 
@@ -179,7 +174,7 @@ impl Backing {
     /// Aborts resizes after a disconnect, when the peer's outcome is unknown. If the peer has grown, this node follows
     /// at the next handshake. A handshake never shrinks a good disk unasked, so a lowered limit is reverted: it applies
     /// if the peer has it, and otherwise a Primary that has shrunk grows again.
-    pub(in crate::replica) fn on_disconnected(&mut self, out: &mut Output, role: Role, peer: PeerIndex) {
+    pub(crate) fn on_disconnected(&mut self, out: &mut Output, role: Role, peer: PeerIndex) {
         self.resize.capacity_requests.retain(|(requester, _)| *requester != peer);
         if let Some(limit) = self.resize.limit_before_shrink.take() {
             // The requester may have missed the reply, and may write beyond the new size before it is back.

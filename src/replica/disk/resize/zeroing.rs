@@ -11,16 +11,17 @@
 
 use std::time::Duration;
 
+use shimai_model::mutants::Mutant;
+use shimai_model::state::ConnectionState;
+use shimai_model::time::Instant;
+use shimai_model::units::{Sector, SectorRange};
+
 use super::{measure, min_not_zero};
-use crate::model::mutants::Mutant;
-use crate::model::state::ConnectionState;
-use crate::model::time::Instant;
-use crate::model::units::{Sector, SectorRange};
-use crate::replica::action::{Area, DiskOperation};
-use crate::replica::disk::context::Context;
-use crate::replica::disk::io::{LocalDisk, Pending};
-use crate::replica::disk::state::Backing;
-use crate::replica::output::Output;
+use crate::action::{Area, DiskOperation};
+use crate::disk::context::Context;
+use crate::disk::io::{LocalDisk, Pending};
+use crate::disk::state::Backing;
+use crate::output::Output;
 
 /// A flag of P_SIZES, with `Features::ZEROED_GROWTH`: the sender has zeroed the added space, and the receiver must too.
 pub(super) const ZEROED: u16 = 0x4000;
@@ -33,24 +34,19 @@ const PIECE_TIME: Duration = Duration::from_millis(100);
 
 /// Writes durable zeroes one piece at a time. The pieces are large where zeroing only changes an allocation map.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct ZeroWriter {
+pub(crate) struct ZeroWriter {
     /// When the piece in flight was submitted.
     since: Option<Instant>,
     doublings: u32,
 }
 
 impl ZeroWriter {
-    pub(in crate::replica) fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.since.is_some()
     }
 
     /// Submits the first piece of a range, and returns the rest.
-    pub(in crate::replica) fn submit(
-        &mut self,
-        out: &mut Output,
-        disk: &mut LocalDisk<'_>,
-        range: SectorRange,
-    ) -> SectorRange {
+    pub(crate) fn submit(&mut self, out: &mut Output, disk: &mut LocalDisk<'_>, range: SectorRange) -> SectorRange {
         // A thin volume allocates each chunk that a piece covers only in part, so pieces end at round offsets.
         let most = (PIECE_SECTORS_MIN << self.doublings) - range.start.0 % PIECE_SECTORS_MIN;
         let piece = SectorRange { sectors: range.sectors.min(most), ..range };
@@ -64,7 +60,7 @@ impl ZeroWriter {
         SectorRange { start: piece.end(), sectors: range.sectors - piece.sectors }
     }
 
-    pub(in crate::replica) fn on_completed(&mut self, now: Instant) {
+    pub(crate) fn on_completed(&mut self, now: Instant) {
         match self.since.take().map(|since| now.since(since)) {
             Some(time) if time < PIECE_TIME / 2 => self.doublings = DOUBLINGS_MAX.min(self.doublings + 1),
             Some(time) if time > PIECE_TIME => self.doublings = self.doublings.saturating_sub(1),
@@ -76,7 +72,7 @@ impl ZeroWriter {
 /// The zeroing of a pair.
 impl Backing {
     /// Zeroes the next piece that a waiting resize needs. Returns false once the resizes may continue.
-    pub(in crate::replica) fn zero_added_space(&mut self, cx: &mut Context<'_>) -> bool {
+    pub(crate) fn zero_added_space(&mut self, cx: &mut Context<'_>) -> bool {
         if self.is_zeroing() {
             return true;
         }
@@ -99,7 +95,7 @@ impl Backing {
     }
 
     /// Continues the waiting resizes after a piece.
-    pub(in crate::replica) fn on_piece_zeroed(&mut self, cx: &mut Context<'_>, has_failed: bool) {
+    pub(crate) fn on_piece_zeroed(&mut self, cx: &mut Context<'_>, has_failed: bool) {
         self.resize.zeroes.on_completed(cx.out.now);
         if has_failed {
             self.resize.zeroed_end = 0;
@@ -109,7 +105,7 @@ impl Backing {
     }
 
     /// True while zeroes are being written beyond the volume's end.
-    pub(in crate::replica) fn is_zeroing(&self) -> bool {
+    pub(crate) fn is_zeroing(&self) -> bool {
         self.resize.zeroes.is_busy()
     }
 

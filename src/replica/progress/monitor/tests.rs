@@ -1,7 +1,8 @@
 //! The verdicts on three copies whose timings are functions of the time. Copy 0 is the Primary's.
 
+use shimai_model::copies::CopyFault::{DiskHung, DiskSlow, LinkSilent, LinkStalled};
+
 use super::*;
-use crate::model::copies::CopyFault::{DiskHung, DiskSlow, LinkSilent, LinkStalled};
 
 /// Changes the sample of a healthy copy, so long after the start.
 type Behaviour = fn(&mut Sample, Duration);

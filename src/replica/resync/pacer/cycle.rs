@@ -13,8 +13,9 @@
 
 use std::time::Duration;
 
+use shimai_model::time::Instant;
+
 use super::PROBE_INTERVAL;
-use crate::model::time::Instant;
 
 /// The part of their rate that applications keep. It includes a margin for the resyncs that yield.
 const APPLICATION_SHARE: f64 = 0.53;
@@ -40,10 +41,10 @@ type Requests = [u64; 6];
 
 /// What the source's and the target's nodes do beside this resync.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::replica::resync) struct Load {
-    pub(in crate::replica::resync) requests: Requests,
+pub(in crate::resync) struct Load {
+    pub(in crate::resync) requests: Requests,
     /// The number of resyncs that yield to a more urgent one, if this is one of them, and otherwise 0.
-    pub(in crate::replica::resync) yielding: u32,
+    pub(in crate::resync) yielding: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,10 +15,10 @@ mod window;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::model::time::Instant;
-use crate::model::units::{BLOCK_SECTORS, SectorRange};
 pub(super) use cycle::Load;
 use cycle::{Cycle, Phase};
+use shimai_model::time::Instant;
+use shimai_model::units::{BLOCK_SECTORS, SectorRange};
 use window::Window;
 
 /// One MiB in sectors.

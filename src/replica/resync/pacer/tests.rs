@@ -1,7 +1,8 @@
 //! Runs the pacer against a modelled link and disk, in virtual time.
 
+use shimai_model::units::Sector;
+
 use super::*;
-use crate::model::units::Sector;
 
 /// Times are in microseconds.
 const SECOND: u64 = 1_000_000;

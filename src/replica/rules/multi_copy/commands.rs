@@ -1,19 +1,20 @@
 //! The admin commands that differ under multi-copy rules. None of them asks a peer for its agreement.
 
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_model::ids::CommandId;
+use shimai_model::state::{DiskState, Role};
+
 use super::context::Context;
 use super::copy::CopyStage;
 use super::primary::Stage;
 use super::state::MultiCopyState;
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::model::ids::CommandId;
-use crate::model::state::{DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::action::Action;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::event::{Command, DeviceFacts};
-use crate::replica::index::VolumeIndex;
-use crate::replica::node_set::NodeSet;
-use crate::replica::output::Output;
+use crate::Resource;
+use crate::action::Action;
+use crate::admin::refusal::Refusal;
+use crate::event::{Command, DeviceFacts};
+use crate::index::VolumeIndex;
+use crate::node_set::NodeSet;
+use crate::output::Output;
 
 impl MultiCopyState {
     /// Refuses a command that must run on a Primary with its source.
@@ -34,7 +35,7 @@ impl MultiCopyState {
     }
 
     /// True if `wait-sync` is over: on the Primary every copy is synchronized, and on a copy its own session.
-    pub(in crate::replica) fn are_copies_synchronized(&self, role: Role, volume: VolumeIndex) -> bool {
+    pub(crate) fn are_copies_synchronized(&self, role: Role, volume: VolumeIndex) -> bool {
         if self.is_alone() {
             true
         } else if role == Role::Primary {
@@ -79,7 +80,7 @@ impl MultiCopyState {
 
 impl Resource {
     /// Runs or refuses a command.
-    pub(in crate::replica) fn on_multi_copy_command(&mut self, id: CommandId, command: Command) {
+    pub(crate) fn on_multi_copy_command(&mut self, id: CommandId, command: Command) {
         use Command as C;
         self.rules.note_change(&mut self.out);
         if matches!(command, C::Secondary | C::StepDown | C::Abdicate | C::Down) {
@@ -142,7 +143,7 @@ impl Resource {
     }
 
     /// Refuses a command that only pairs have, and suggests the command `instead`.
-    pub(in crate::replica) fn refuse_two_copy_command(&mut self, id: CommandId, instead: &str) {
+    pub(crate) fn refuse_two_copy_command(&mut self, id: CommandId, instead: &str) {
         let name = &self.settings.name;
         let message =
             format!("this command is only for a pair: the cluster decides which copies of {name} are current");
@@ -154,7 +155,7 @@ impl Resource {
         self.out.reply_to_command(id, Err(refusal));
     }
 
-    pub(in crate::replica) fn cancel_multi_copy_command(&mut self, id: CommandId) {
+    pub(crate) fn cancel_multi_copy_command(&mut self, id: CommandId) {
         self.commands.cancel(id);
         self.rules.copies_mut().volumes.iter_mut().for_each(|volume| volume.verify.cancel_repair(id));
         self.rules
@@ -242,7 +243,7 @@ impl Resource {
 }
 
 /// The refusal of a command on a node that does not serve the resource `name`. `holder` is another node that does.
-pub(in crate::replica) fn needs_serving_primary(name: &str, holder: Option<&str>) -> Refusal {
+pub(crate) fn needs_serving_primary(name: &str, holder: Option<&str>) -> Refusal {
     let message = match holder {
         Some(holder) => format!("this command runs on the Primary of {name}, which is {holder}"),
         None => format!("this command needs a Primary that serves {name} under the cluster manager"),

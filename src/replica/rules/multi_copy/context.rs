@@ -3,24 +3,25 @@
 //! With it, the state queues packets and disk operations, marks blocks and replies. It cannot close a link, complete a
 //! write or fail a disk: those steps call back into the state, so they stay methods of `Resource`.
 
+use shimai_model::ids::Ticket;
+use shimai_model::state::Role;
+use shimai_wire::copy_message::CopyMessage;
+use shimai_wire::extension::Extension;
+
 use super::state::MultiCopyState;
-use crate::model::ids::Ticket;
-use crate::model::state::Role;
-use crate::replica::Resource;
-use crate::replica::disk::io::{LocalDisk, Ticketed};
-use crate::replica::index::{KeyedSlab, PeerIndex, VolumeIndex};
-use crate::replica::lease::state::LeaseState;
-use crate::replica::output::Output;
-use crate::replica::peer::Peers;
-use crate::replica::range_locks::ReadyQueue;
-use crate::replica::undo::state::UndoState;
-use crate::replica::volume::Volumes;
-use crate::wire::copy_message::CopyMessage;
-use crate::wire::extension::Extension;
+use crate::Resource;
+use crate::disk::io::{LocalDisk, Ticketed};
+use crate::index::{KeyedSlab, PeerIndex, VolumeIndex};
+use crate::lease::state::LeaseState;
+use crate::output::Output;
+use crate::peer::Peers;
+use crate::range_locks::ReadyQueue;
+use crate::undo::state::UndoState;
+use crate::volume::Volumes;
 
 /// The services and facts for one call. The steps of a session span all volumes and peers.
 #[derive(Debug)]
-pub(in crate::replica) struct Context<'a> {
+pub(crate) struct Context<'a> {
     pub(super) role: Role,
     pub(super) out: &'a mut Output,
     pub(super) volumes: &'a mut Volumes,
@@ -44,10 +45,7 @@ impl Context<'_> {
 
 impl Resource {
     #[inline]
-    pub(in crate::replica) fn with_copies<T>(
-        &mut self,
-        call: impl FnOnce(&mut MultiCopyState, &mut Context<'_>) -> T,
-    ) -> T {
+    pub(crate) fn with_copies<T>(&mut self, call: impl FnOnce(&mut MultiCopyState, &mut Context<'_>) -> T) -> T {
         let Self { role, out, volumes, peers, lease, pending, ready, undo, rules, .. } = self;
         call(rules.copies_mut(), &mut Context { role: *role, out, volumes, peers, lease, pending, ready, undo })
     }

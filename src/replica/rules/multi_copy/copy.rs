@@ -9,6 +9,13 @@
 //! can still reach the disk. Before `Accepted`, the disk is flushed, its activity log counts, and it is Inconsistent unless
 //! it is required. Before the first block of a resync, all blocks of it are durably marked in all slots.
 
+use shimai_bitmap::Bitmap;
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::{HandlerId, NodeId};
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{DiskState, Role};
+use shimai_wire::copy_message::{CopyMessage, SessionTerms};
+
 use super::context::Context;
 use super::exchange::Incoming;
 use super::link::is_consistent;
@@ -16,18 +23,12 @@ use super::messages::{Unexpected, expect_that};
 use super::metadata::Change;
 use super::state::MultiCopyState;
 use super::undo::{ImageReason, UndoWork};
-use crate::bitmap::Bitmap;
-use crate::model::generation_id::GenerationId;
-use crate::model::ids::{HandlerId, NodeId};
-use crate::model::mutants::Mutant;
-use crate::model::state::{DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::admin::handler::{Handler, describe_exit};
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::node_set::NodeSet;
-use crate::replica::output::Output;
-use crate::replica::volume::Volume;
-use crate::wire::copy_message::{CopyMessage, SessionTerms};
+use crate::Resource;
+use crate::admin::handler::{Handler, describe_exit};
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::node_set::NodeSet;
+use crate::output::Output;
+use crate::volume::Volume;
 
 /// The replication of one volume from the Primary to this node.
 #[derive(Clone, Copy, Debug)]
@@ -243,7 +244,7 @@ impl Resource {
             && !self.rules.copies().volumes[volume].growth.is_size_changing(&self.volumes[volume])
     }
 
-    pub(in crate::replica) fn on_session_handler_ended(&mut self, id: HandlerId, exit: Option<u8>) {
+    pub(crate) fn on_session_handler_ended(&mut self, id: HandlerId, exit: Option<u8>) {
         for volume in self.volumes.indices() {
             let session = self.rules.copies().volumes[volume].session.filter(|it| it.stage == CopyStage::Handler(id));
             let Some(CopySession { peer, .. }) = session else { continue };
@@ -338,7 +339,7 @@ impl Resource {
     }
 
     /// Handles the end of the copying, when the Primary has processed every acknowledgement.
-    pub(in crate::replica) fn on_copy_resynced(&mut self, volume: VolumeIndex) {
+    pub(crate) fn on_copy_resynced(&mut self, volume: VolumeIndex) {
         let Some(CopySession { peer, .. }) = self.rules.copies().volumes[volume].session else { return };
         let summary = self.peers[peer].volumes[volume].resync.finish(self.out.now);
         summary.log_on_target(&mut self.out, self.volumes[volume].settings.number);

@@ -1,17 +1,17 @@
 //! Passes the locked and the remote reads to healing, and continues them with its result.
 
 use bytes::Bytes;
+use shimai_model::units::{Sector, SectorRange};
 
 use super::locked_reads::Purpose;
 use super::remote_reads::Reader;
-use crate::model::units::{Sector, SectorRange};
-use crate::replica::Resource;
-use crate::replica::healing::Usage;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::rules::Rules;
+use crate::Resource;
+use crate::healing::Usage;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::rules::Rules;
 
 /// The start of a locked read, and its usage. A read for digests has none: a verify heals only what differs.
-pub(in crate::replica) fn local_usage(resource: &Resource, id: u64) -> (Sector, Option<Usage>) {
+pub(crate) fn local_usage(resource: &Resource, id: u64) -> (Sector, Option<Usage>) {
     let read = resource.rules.copies().locked_reads.get(id);
     let usage = match read.purpose {
         Purpose::Compare | Purpose::HealAndCompare | Purpose::Serve { .. } => None,
@@ -22,7 +22,7 @@ pub(in crate::replica) fn local_usage(resource: &Resource, id: u64) -> (Sector, 
 }
 
 /// Hands a remote read over to healing, which must end it. `None` if it is not outstanding at the peer.
-pub(in crate::replica) fn begin_resolving(
+pub(crate) fn begin_resolving(
     resource: &mut Resource,
     volume: VolumeIndex,
     peer: PeerIndex,
@@ -37,7 +37,7 @@ pub(in crate::replica) fn begin_resolving(
 }
 
 /// Ends a remote read that healing has taken. `bad` has the blocks that stay damaged, with their expected checksums.
-pub(in crate::replica) fn end_remote(resource: &mut Resource, id: u64, data: Option<Bytes>, bad: Vec<(u64, u32)>) {
+pub(crate) fn end_remote(resource: &mut Resource, id: u64, data: Option<Bytes>, bad: Vec<(u64, u32)>) {
     match resource.rules.copies_mut().remote_reads.end_resolving(id) {
         (Reader::Repair(id), _) => end_locked(resource, id, data, bad),
         (Reader::Resync(key), range) => {
@@ -47,7 +47,7 @@ pub(in crate::replica) fn end_remote(resource: &mut Resource, id: u64, data: Opt
     }
 }
 
-pub(in crate::replica) fn end_locked(resource: &mut Resource, id: u64, data: Option<Bytes>, bad: Vec<(u64, u32)>) {
+pub(crate) fn end_locked(resource: &mut Resource, id: u64, data: Option<Bytes>, bad: Vec<(u64, u32)>) {
     let copies = resource.rules.copies_mut();
     let read = copies.locked_reads.get(id);
     let is_usable = match read.purpose {
@@ -64,7 +64,7 @@ pub(in crate::replica) fn end_locked(resource: &mut Resource, id: u64, data: Opt
 }
 
 /// Compares a range that has differed, after healing has resolved it on all copies.
-pub(in crate::replica) fn compare_again(resource: &mut Resource, id: u64) {
+pub(crate) fn compare_again(resource: &mut Resource, id: u64) {
     let read = resource.rules.copies().locked_reads.get(id);
     resource.request_digests(id, read);
 }

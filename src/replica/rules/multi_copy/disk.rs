@@ -6,37 +6,38 @@
 //! Invariant: a disk that fails a write or a flush is dropped without a clean close, so the next attach marks every extent
 //! of its activity log.
 
+use shimai_metadata::disk_record::DifferenceState;
+use shimai_metadata::flags::DeviceFlags;
+use shimai_model::copies::DiskMatch;
+use shimai_model::ids::CommandId;
+use shimai_model::state::{DiskState, Role};
+
 use super::copy::CopyStage;
 use super::link::{is_attached, is_consistent};
 use super::primary::Stage;
 use super::state::MultiCopyState;
-use crate::metadata::disk_record::DifferenceState;
-use crate::metadata::flags::DeviceFlags;
-use crate::model::copies::DiskMatch;
-use crate::model::ids::CommandId;
-use crate::model::state::{DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::disk::attach::SizeConflict;
-use crate::replica::disk::error::Attempt;
-use crate::replica::index::VolumeIndex;
-use crate::replica::volume::Volume;
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::disk::attach::SizeConflict;
+use crate::disk::error::Attempt;
+use crate::index::VolumeIndex;
+use crate::volume::Volume;
 
 impl MultiCopyState {
     /// Whether the view has the local copy in the in-sync set. `None` without a view.
-    pub(in crate::replica) fn is_listed_in_sync(&self) -> Option<bool> {
+    pub(crate) fn is_listed_in_sync(&self) -> Option<bool> {
         self.view.as_ref().map(|_| self.members.counted.contains(self.node_id))
     }
 
     /// True if the online members of the in-sync set on other nodes are too few to serve.
-    pub(in crate::replica) fn do_other_copies_lack_minimum(&self) -> bool {
+    pub(crate) fn do_other_copies_lack_minimum(&self) -> bool {
         self.view.as_ref().is_some_and(|view| {
             let others = view.counted.difference(&view.offline).filter(|node| **node != self.node_name);
             others.count() < view.set.minimum(view.set.site)
         })
     }
 
-    pub(in crate::replica) fn is_promoting(&self) -> bool {
+    pub(crate) fn is_promoting(&self) -> bool {
         self.promotion.is_some()
     }
 
@@ -49,7 +50,7 @@ impl MultiCopyState {
 
 impl Resource {
     /// Takes a disk whose metadata is ready into use, with the size in its superblock.
-    pub(in crate::replica) fn finish_copy_attach(&mut self, command: CommandId, volume: VolumeIndex) {
+    pub(crate) fn finish_copy_attach(&mut self, command: CommandId, volume: VolumeIndex) {
         let flags = self.volumes[volume].disk.as_ref().expect("attached").superblock.flags;
         let state = match (flags.contains(DeviceFlags::CONSISTENT), flags.contains(DeviceFlags::WAS_UP_TO_DATE)) {
             (false, _) => DiskState::Inconsistent,
@@ -75,7 +76,7 @@ impl Resource {
         self.out.reply_to_command(command, Ok(()));
     }
 
-    pub(in crate::replica) fn assign_disk_state(&mut self, volume: VolumeIndex, new: DiskState) {
+    pub(crate) fn assign_disk_state(&mut self, volume: VolumeIndex, new: DiskState) {
         let old = std::mem::replace(&mut self.volumes[volume].disk_state, new);
         if old == new {
             return;
@@ -110,7 +111,7 @@ impl Resource {
     }
 
     /// Drops the disk after a failed operation, whatever `on-io-error` says. A failed read keeps the only good copy.
-    pub(in crate::replica) fn apply_multi_copy_error_policy(&mut self, volume: VolumeIndex, attempt: Attempt) {
+    pub(crate) fn apply_multi_copy_error_policy(&mut self, volume: VolumeIndex, attempt: Attempt) {
         let copies = self.rules.copies();
         let has_other_copy = match self.role {
             Role::Primary => !(copies.copies_at(Stage::Resyncing) & copies.members.counted).is_empty(),

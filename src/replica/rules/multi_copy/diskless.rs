@@ -8,6 +8,12 @@
 
 use std::time::Duration;
 
+use shimai_bitmap::Bitmap;
+use shimai_model::copies::DiskMatch;
+use shimai_model::ids::NodeId;
+use shimai_model::mutants::Mutant;
+use shimai_wire::copy_message::CopyMessage;
+
 use super::context::Context;
 use super::exchange::Incoming;
 use super::link::is_consistent;
@@ -15,24 +21,19 @@ use super::members::node_id_of;
 use super::primary::Readiness;
 use super::role::Source;
 use super::state::MultiCopyState;
-use crate::bitmap::Bitmap;
-use crate::model::copies::DiskMatch;
-use crate::model::ids::NodeId;
-use crate::model::mutants::Mutant;
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::disk::slots::MemoryMarks;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::output::Output;
-use crate::replica::volume::Volumes;
-use crate::wire::copy_message::CopyMessage;
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::disk::slots::MemoryMarks;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::output::Output;
+use crate::volume::Volumes;
 
 /// How long a diskless Primary waits for a better source that is online. One that has restarted may have lost its cache.
 pub(super) const SOURCE_WAIT: Duration = Duration::from_secs(1);
 
 impl MultiCopyState {
     /// The peer whose copy this diskless Primary reads.
-    pub(in crate::replica) fn source_peer(&self) -> Option<PeerIndex> {
+    pub(crate) fn source_peer(&self) -> Option<PeerIndex> {
         match self.period.as_ref()?.source {
             Source::Peer(peer) => Some(peer),
             _ => None,

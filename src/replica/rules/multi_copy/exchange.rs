@@ -3,20 +3,21 @@
 //! The sender works on a snapshot of the slot, and the receiver collects the bits apart from its own. A transfer therefore
 //! takes effect at one instant, and no change of the slots or of the size can disturb it.
 
+use shimai_bitmap::Bitmap;
+use shimai_model::ids::NodeId;
+use shimai_wire::bitmap_transfer::{BitmapReceiver, BitmapSender};
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::Packet;
+
 use super::context::Context;
 use super::messages::Unexpected;
 use super::state::MultiCopyState;
-use crate::bitmap::Bitmap;
-use crate::model::ids::NodeId;
-use crate::replica::Resource;
-use crate::replica::disk::io::LocalDisk;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::peer::Peer;
-use crate::replica::resync::bitmap_exchange::{Merge, QUEUED_BYTES_MAX, Slot};
-use crate::replica::volume::Volume;
-use crate::wire::bitmap_transfer::{BitmapReceiver, BitmapSender};
-use crate::wire::framing::Stream;
-use crate::wire::packet::Packet;
+use crate::Resource;
+use crate::disk::io::LocalDisk;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::peer::Peer;
+use crate::resync::bitmap_exchange::{Merge, QUEUED_BYTES_MAX, Slot};
+use crate::volume::Volume;
 
 /// The bitmap transfers of one volume with one peer. Each bitmap has one slot.
 #[derive(Debug, Default)]
@@ -56,7 +57,7 @@ impl Transfers {
 impl Volume {
     /// The number of blocks of a volume.
     pub(super) fn blocks(&self) -> u64 {
-        self.device_sectors.div_ceil(crate::model::units::BLOCK_SECTORS)
+        self.device_sectors.div_ceil(shimai_model::units::BLOCK_SECTORS)
     }
 }
 

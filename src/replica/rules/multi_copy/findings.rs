@@ -5,11 +5,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
+use shimai_model::ids::NodeId;
+use shimai_model::units::BLOCK_BYTES;
 
 use super::suspects::joined;
-use crate::model::ids::NodeId;
-use crate::model::units::BLOCK_BYTES;
-use crate::replica::node_set::NodeSet;
+use crate::node_set::NodeSet;
 
 /// The part of a block's SHA-256 that is compared.
 pub(super) const DIGEST_BYTES: usize = 16;

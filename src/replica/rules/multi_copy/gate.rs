@@ -6,15 +6,16 @@
 //! Invariant: a successful reply is sent only while the Primary has its source, the in-sync set has its minimum, and every
 //! required copy is synchronized. The gate closes in the step that ends one of these, and opens only in `settle_gate`.
 
+use shimai_model::mutants::Mutant;
+
 use super::context::Context;
 use super::primary::Stage;
 use super::role::Source;
 use super::state::MultiCopyState;
-use crate::model::mutants::Mutant;
-use crate::replica::action::RequestError;
-use crate::replica::lease::state::LeaseState;
-use crate::replica::node_set::NodeSet;
-use crate::replica::request::Local;
+use crate::action::RequestError;
+use crate::lease::state::LeaseState;
+use crate::node_set::NodeSet;
+use crate::request::Local;
 
 impl MultiCopyState {
     /// The required copies that are not synchronized.
@@ -57,7 +58,7 @@ impl MultiCopyState {
     }
 
     /// True if this node is Primary, and holds its replies until more copies are reachable.
-    pub(in crate::replica) fn is_below_minimum(&self, lease: &LeaseState) -> bool {
+    pub(crate) fn is_below_minimum(&self, lease: &LeaseState) -> bool {
         lease.gate().lacks_copies() && self.lacks_quorum()
     }
 
@@ -76,13 +77,13 @@ impl MultiCopyState {
     }
 
     /// True if the source copy has a write or flush that has ended on all awaited copies, with this local result.
-    pub(in crate::replica) fn is_on_source(&self, local: Local) -> bool {
+    pub(crate) fn is_on_source(&self, local: Local) -> bool {
         local == Local::Done || self.source_peer().is_some()
     }
 
     /// True if this Primary has lost its source, so that the manager is about to end its tenure. A request that fails here
     /// can succeed on the next Primary, so it gets no I/O error.
-    pub(in crate::replica) fn awaits_end_of_tenure(&self, lease: &LeaseState) -> bool {
+    pub(crate) fn awaits_end_of_tenure(&self, lease: &LeaseState) -> bool {
         lease.gate().lacks_copies() && self.period.as_ref().is_some_and(|it| it.source == Source::Lost)
     }
 }

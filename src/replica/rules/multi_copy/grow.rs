@@ -13,30 +13,31 @@
 
 use std::time::Duration;
 
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_model::ids::{CommandId, NodeId};
+use shimai_model::mutants::Mutant;
+use shimai_model::state::Role;
+use shimai_model::time::Instant;
+use shimai_model::units::{BLOCK_SECTORS, BlockIndex, Sector, SectorRange};
+use shimai_wire::copy_message::CopyMessage;
+
 use super::context::Context;
 use super::copy::CopyStage;
 use super::members::names_of;
 use super::messages::{Unexpected, expect_that};
 use super::primary::Stage;
 use super::state::MultiCopyState;
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::model::ids::{CommandId, NodeId};
-use crate::model::mutants::Mutant;
-use crate::model::state::Role;
-use crate::model::time::Instant;
-use crate::model::units::{BLOCK_SECTORS, BlockIndex, Sector, SectorRange};
-use crate::replica::Resource;
-use crate::replica::action::Action;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::disk::error::Attempt;
-use crate::replica::disk::io::LocalDisk;
-use crate::replica::disk::resize::ZeroWriter;
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::node_set::NodeSet;
-use crate::replica::output::Output;
-use crate::replica::volume::Volume;
-use crate::wire::copy_message::CopyMessage;
+use crate::Resource;
+use crate::action::Action;
+use crate::admin::refusal::Refusal;
+use crate::disk::error::Attempt;
+use crate::disk::io::LocalDisk;
+use crate::disk::resize::ZeroWriter;
+use crate::event::DiskError;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::node_set::NodeSet;
+use crate::output::Output;
+use crate::volume::Volume;
 
 /// How often a copy checks whether its device, which is too small for the volume, has been enlarged.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
@@ -124,7 +125,7 @@ impl Volume {
 
 impl MultiCopyState {
     /// Continues after the local device has been measured, and its metadata is in place or could not be moved.
-    pub(in crate::replica) fn on_capacity_known(
+    pub(crate) fn on_capacity_known(
         &mut self,
         out: &mut Output,
         local: &Volume,
@@ -307,7 +308,7 @@ impl Resource {
         growth.unzeroed = Some(growth.zeroes.submit(&mut self.out, &mut disk, rest));
     }
 
-    pub(in crate::replica) fn on_space_of_copy_zeroed(&mut self, volume: VolumeIndex, result: Result<(), DiskError>) {
+    pub(crate) fn on_space_of_copy_zeroed(&mut self, volume: VolumeIndex, result: Result<(), DiskError>) {
         self.rules.copies_mut().volumes[volume].growth.zeroes.on_completed(self.out.now);
         self.rules.note_change(&mut self.out);
         match result {

@@ -1,18 +1,19 @@
 //! Read-only views of the multi-copy state for the simulator, and the invariants that can be checked locally.
 
+use shimai_model::ids::NodeId;
+use shimai_model::state::{DiskState, Role};
+use shimai_model::units::{BlockIndex, SectorRange};
+
 use super::copy::CopyStage;
 use super::primary::Stage;
 use super::state::MultiCopyState;
-use crate::model::ids::NodeId;
-use crate::model::state::{DiskState, Role};
-use crate::model::units::{BlockIndex, SectorRange};
-use crate::replica::Resource;
-use crate::replica::index::VolumeIndex;
-use crate::replica::lease::state::LeaseState;
-use crate::replica::node_set::NodeSet;
-use crate::replica::peer::Peers;
-use crate::replica::request::state::RequestState;
-use crate::replica::volume::Volumes;
+use crate::Resource;
+use crate::index::VolumeIndex;
+use crate::lease::state::LeaseState;
+use crate::node_set::NodeSet;
+use crate::peer::Peers;
+use crate::request::state::RequestState;
+use crate::volume::Volumes;
 
 impl MultiCopyState {
     pub(super) fn pending_ranges(
@@ -24,7 +25,7 @@ impl MultiCopyState {
         state.writes.keys().map(|write| requests.writes[write].range).chain(state.received.ranges())
     }
 
-    pub(in crate::replica) fn check(&self, role: Role, lease: &LeaseState, volumes: &Volumes, peers: &Peers) {
+    pub(crate) fn check(&self, role: Role, lease: &LeaseState, volumes: &Volumes, peers: &Peers) {
         let is_primary = role == Role::Primary;
         assert_eq!(self.period.is_some(), is_primary, "a period lasts while this node is Primary");
         assert!(is_primary || !lease.gate().lacks_copies(), "only a Primary waits for copies");

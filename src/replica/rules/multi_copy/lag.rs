@@ -5,15 +5,16 @@
 
 use std::time::Duration;
 
+use shimai_model::state::Role;
+use shimai_model::time::Instant;
+
 use super::copy::CopyStage;
 use super::state::{CopyVolume, MultiCopyState};
-use crate::model::state::Role;
-use crate::model::time::Instant;
-use crate::replica::Resource;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::lease::state::LeaseState;
-use crate::replica::peer::Peer;
-use crate::replica::volume::{Volume, Volumes};
+use crate::Resource;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::lease::state::LeaseState;
+use crate::peer::Peer;
+use crate::volume::{Volume, Volumes};
 
 /// What a copy knows of its own lag.
 #[derive(Debug, Default)]
@@ -85,7 +86,8 @@ impl MultiCopyState {
 impl Resource {
     /// True if the link to a peer joins the Primary and an asynchronous copy that needs no resync. Nothing waits for its
     /// packets, so a short delay only adds to the lag.
-    pub(crate) fn is_asynchronous_link(&self, peer: usize) -> bool {
+    #[doc(hidden)]
+    pub fn is_asynchronous_link(&self, peer: usize) -> bool {
         self.is_multi_copy() && self.rules.copies().is_asynchronous(self.role, PeerIndex(peer))
     }
 }

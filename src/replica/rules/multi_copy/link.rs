@@ -4,27 +4,28 @@
 
 use std::time::Duration;
 
+use shimai_model::generation_id::GenerationId;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_model::time::Instant;
+use shimai_wire::copy_message::{CopyMessage, NodeStatus};
+use shimai_wire::extension::Extension;
+use shimai_wire::framing::Features;
+
 use super::context::Context;
 use super::state::MultiCopyState;
-use crate::model::generation_id::GenerationId;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::model::time::Instant;
-use crate::replica::Resource;
-use crate::replica::action::{Closing, LogLevel};
-use crate::replica::connection::RECONNECT_PAUSE;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::peer::{Peer, PeerVolume};
-use crate::replica::volume::Volume;
-use crate::wire::copy_message::{CopyMessage, NodeStatus};
-use crate::wire::extension::Extension;
-use crate::wire::framing::Features;
+use crate::Resource;
+use crate::action::{Closing, LogLevel};
+use crate::connection::RECONNECT_PAUSE;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::peer::{Peer, PeerVolume};
+use crate::volume::Volume;
 
 /// How often the Primary sends an asynchronous copy its lag, which that copy needs when the Primary is gone.
 const LAG_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Peer {
     /// True if both ends of the link have multi-copy rules.
-    pub(in crate::replica) fn has_multi_copy_link(&self) -> bool {
+    pub(crate) fn has_multi_copy_link(&self) -> bool {
         self.has_feature(Features::MULTI_COPY) && self.has_extension()
     }
 
@@ -97,7 +98,7 @@ impl MultiCopyState {
 
 /// The connection.
 impl Resource {
-    pub(in crate::replica) fn on_copy_link_up(&mut self, peer: PeerIndex) {
+    pub(crate) fn on_copy_link_up(&mut self, peer: PeerIndex) {
         for volume in self.volumes.indices() {
             self.peers[peer].volumes[volume].connection.allow_largest_requests();
             self.refresh_view(volume, peer);
@@ -129,7 +130,7 @@ impl Resource {
     }
 
     /// Ends the sessions of a closed link, and abandons the work in flight on it.
-    pub(in crate::replica) fn on_copy_link_ended(&mut self, peer: PeerIndex) {
+    pub(crate) fn on_copy_link_ended(&mut self, peer: PeerIndex) {
         self.rules.copies_mut().peers[peer].is_primary = false;
         self.with_copies(|copies, cx| copies.end_primary_sessions(cx, peer));
         for volume in self.volumes.indices() {

@@ -7,19 +7,19 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use shimai_model::ids::{NodeId, SocketId};
+use shimai_model::units::{BlockIndex, SectorRange};
 
 use super::remote_reads::Reader;
-use crate::model::ids::{NodeId, SocketId};
-use crate::model::units::{BlockIndex, SectorRange};
-use crate::replica::Resource;
-use crate::replica::disk::error::Attempt;
-use crate::replica::disk::io::Pending;
-use crate::replica::dispatch::healing::with_healing;
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::range_locks::ReadyQueue;
-use crate::replica::request::conflicts::{Held, Kind};
-use crate::replica::volume::{Owner, Volume};
+use crate::Resource;
+use crate::disk::error::Attempt;
+use crate::disk::io::Pending;
+use crate::dispatch::healing::with_healing;
+use crate::event::DiskError;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::range_locks::ReadyQueue;
+use crate::request::conflicts::{Held, Kind};
+use crate::volume::{Owner, Volume};
 
 /// The locked reads of all volumes, by id.
 #[derive(Debug, Default)]
@@ -85,7 +85,7 @@ impl LockedReads {
 }
 
 impl Resource {
-    pub(in crate::replica) fn on_read_locked(&mut self, id: u64) {
+    pub(crate) fn on_read_locked(&mut self, id: u64) {
         let read = self.rules.copies().locked_reads.reads[&id];
         match read.purpose {
             Purpose::Compare => self.request_digests(id, read),
@@ -121,12 +121,7 @@ impl Resource {
         disk.read(&mut self.out, Pending::LockedRead(volume, id), range);
     }
 
-    pub(in crate::replica) fn on_locked_local_read(
-        &mut self,
-        volume: VolumeIndex,
-        id: u64,
-        result: Result<Bytes, DiskError>,
-    ) {
+    pub(crate) fn on_locked_local_read(&mut self, volume: VolumeIndex, id: u64, result: Result<Bytes, DiskError>) {
         self.end_locked_read(id, result.as_ref().ok().cloned());
         if let Err(error) = result {
             self.on_data_error(volume, &error, Attempt::Read);

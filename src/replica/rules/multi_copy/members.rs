@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::copies::GrantView;
-use crate::model::ids::NodeId;
-use crate::replica::node_set::NodeSet;
-use crate::replica::settings::Settings;
+use shimai_model::copies::GrantView;
+use shimai_model::ids::NodeId;
+
+use crate::node_set::NodeSet;
+use crate::settings::Settings;
 
 /// The hosts of the latest view. All sets are empty before the first one.
 #[derive(Clone, Copy, Debug, Default)]

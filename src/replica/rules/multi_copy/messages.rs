@@ -2,20 +2,21 @@
 //!
 //! Invariant: a node accepts writes and reads only from the Primary of a session that it has accepted.
 
+use shimai_metadata::layout::DEVICE_BYTES_MAX;
+use shimai_model::units::{BLOCK_BYTES, SECTOR_BYTES};
+use shimai_wire::copy_message::CopyMessage;
+use shimai_wire::packet::{BlockId, Packet};
+
 use super::copy::CopyStage;
 use super::remote_reads::is_remote_read;
 use super::undo::SaveRequest;
-use crate::metadata::layout::DEVICE_BYTES_MAX;
-use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES};
-use crate::replica::Resource;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::node_set::NodeSet;
-use crate::replica::receiver::read_queue::QueuedRead;
-use crate::replica::request::Net;
-use crate::replica::resync::{EmptyReply, Wanted};
-use crate::replica::rules::packet_groups::{connection_packet, data_packet, meta_packet};
-use crate::wire::copy_message::CopyMessage;
-use crate::wire::packet::{BlockId, Packet};
+use crate::Resource;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::node_set::NodeSet;
+use crate::receiver::read_queue::QueuedRead;
+use crate::request::Net;
+use crate::resync::{EmptyReply, Wanted};
+use crate::rules::packet_groups::{connection_packet, data_packet, meta_packet};
 
 /// A message that the state of the session does not allow, or that has an invalid value. It closes the connection.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +28,7 @@ pub(super) fn expect_that(condition: bool) -> Result<(), Unexpected> {
 }
 
 impl Resource {
-    pub(in crate::replica) fn on_copy_message(&mut self, volume: VolumeIndex, peer: PeerIndex, message: CopyMessage) {
+    pub(crate) fn on_copy_message(&mut self, volume: VolumeIndex, peer: PeerIndex, message: CopyMessage) {
         let name = message.name();
         if !matches!(message, CopyMessage::Retire { .. } | CopyMessage::LogExtents { .. }) {
             self.rules.note_change(&mut self.out);
@@ -94,12 +95,7 @@ impl Resource {
     }
 
     /// Handles or refuses a packet of a volume on the data stream.
-    pub(in crate::replica) fn on_multi_copy_data_packet(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        packet: Packet,
-    ) {
+    pub(crate) fn on_multi_copy_data_packet(&mut self, volume: VolumeIndex, peer: PeerIndex, packet: Packet) {
         match packet {
             Packet::Data(_) | Packet::Trim(_) | Packet::Zeroes(_) | Packet::DataRequest(_)
                 if !self.rules.copies().is_copy_of(volume, peer) =>
@@ -147,12 +143,7 @@ impl Resource {
     }
 
     /// Handles or refuses a packet of a volume on the meta stream.
-    pub(in crate::replica) fn on_multi_copy_meta_packet(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        packet: Packet,
-    ) {
+    pub(crate) fn on_multi_copy_meta_packet(&mut self, volume: VolumeIndex, peer: PeerIndex, packet: Packet) {
         match packet {
             Packet::WriteAck(ack) => {
                 self.peers[peer].volumes[volume].note_sequence(ack.sequence);

@@ -7,18 +7,19 @@
 //! Invariant: a generation reaches the superblock only after every bit that was set before it. A superblock write takes
 //! whatever is in memory, so the change itself must wait for the pages.
 
+use shimai_model::generation_id::GenerationId;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::DiskState;
+
 use super::link::is_attached;
 use super::state::MultiCopyState;
-use crate::model::generation_id::GenerationId;
-use crate::model::mutants::Mutant;
-use crate::model::state::DiskState;
-use crate::replica::Resource;
-use crate::replica::disk::metadata_writer::Then;
-use crate::replica::index::VolumeIndex;
-use crate::replica::node_set::NodeSet;
-use crate::replica::output::Output;
-use crate::replica::settings::Settings;
-use crate::replica::volume::Volume;
+use crate::Resource;
+use crate::disk::metadata_writer::Then;
+use crate::index::VolumeIndex;
+use crate::node_set::NodeSet;
+use crate::output::Output;
+use crate::settings::Settings;
+use crate::volume::Volume;
 
 /// What a commit changes in the superblock, besides its flags.
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,13 +49,13 @@ impl Commits {
 }
 
 impl MultiCopyState {
-    pub(in crate::replica) fn on_commit_durable(&mut self, volume: VolumeIndex, number: u64) {
+    pub(crate) fn on_commit_durable(&mut self, volume: VolumeIndex, number: u64) {
         let commits = &mut self.volumes[volume].commits;
         commits.running.take_if(|_| commits.number == number);
     }
 
     /// True if the volume's activity log must count although this node is Secondary.
-    pub(in crate::replica) fn expects_writes(&self, volume: VolumeIndex) -> bool {
+    pub(crate) fn expects_writes(&self, volume: VolumeIndex) -> bool {
         self.volumes[volume].session.is_some() || self.is_storing_promotion()
     }
 
@@ -125,7 +126,7 @@ impl Resource {
         self.volumes[volume].after_pages(Then::CommitPages(number));
     }
 
-    pub(in crate::replica) fn on_commit_pages_written(&mut self, volume: VolumeIndex, number: u64) {
+    pub(crate) fn on_commit_pages_written(&mut self, volume: VolumeIndex, number: u64) {
         let commits = &mut self.rules.copies_mut().volumes[volume].commits;
         let Some(change) = commits.running.as_mut().filter(|_| commits.number == number).map(std::mem::take) else {
             return;

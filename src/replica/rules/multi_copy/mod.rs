@@ -36,7 +36,7 @@
 pub(super) mod commands;
 mod context;
 mod copy;
-pub(in crate::replica) mod copy_reads;
+pub(crate) mod copy_reads;
 mod disk;
 mod diskless;
 mod exchange;
@@ -59,7 +59,7 @@ mod remote_reads;
 mod report;
 mod resume;
 mod role;
-pub(in crate::replica) mod state;
+pub(crate) mod state;
 pub(super) mod states;
 mod status;
 mod suspects;
@@ -72,17 +72,18 @@ mod writes;
 #[cfg(test)]
 mod tests;
 
+use shimai_model::ids::HandlerId;
+use shimai_model::time::Instant;
+
 use super::Rules;
 use super::multi_copy::state::MultiCopyState;
-use crate::model::ids::HandlerId;
-use crate::model::time::Instant;
-use crate::replica::ChecksumDriver;
-use crate::replica::Resource;
-use crate::replica::action::Action;
-use crate::replica::dispatch::healing::settle_healing;
-use crate::replica::index::PEER_SLOTS;
-use crate::replica::output::Output;
-use crate::replica::settings::Settings;
+use crate::ChecksumDriver;
+use crate::Resource;
+use crate::action::Action;
+use crate::dispatch::healing::settle_healing;
+use crate::index::PEER_SLOTS;
+use crate::output::Output;
+use crate::settings::Settings;
 
 /// The settings that only a multi-copy resource has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -96,7 +97,7 @@ pub struct MultiCopyOptions {
 
 impl MultiCopyState {
     /// Has `settle_sessions` run before the event ends.
-    pub(in crate::replica) fn note_change(&mut self, out: &mut Output) {
+    pub(crate) fn note_change(&mut self, out: &mut Output) {
         self.schedule.note_change();
         out.needs_another_pass = true;
     }
@@ -131,7 +132,8 @@ impl Resource {
     }
 
     /// Changes `on-no-quorum`, as [`Self::handle`] takes an event. Whether the resource runs alone cannot change.
-    pub(crate) fn set_fails_without_quorum(&mut self, now: Instant, fails: bool, actions: &mut Vec<Action>) {
+    #[doc(hidden)]
+    pub fn set_fails_without_quorum(&mut self, now: Instant, fails: bool, actions: &mut Vec<Action>) {
         self.handle_call(now, actions, |resource| {
             if let Rules::MultiCopy(copies) = &mut resource.rules {
                 copies.options.fails_without_quorum = fails;
@@ -140,7 +142,8 @@ impl Resource {
     }
 
     /// Notes that the pool has taken a snapshot during this run of `before-resync-target`, so no undo snapshot is needed.
-    pub(crate) fn note_pool_image(&mut self, id: HandlerId) {
+    #[doc(hidden)]
+    pub fn note_pool_image(&mut self, id: HandlerId) {
         if let Rules::MultiCopy(copies) = &mut self.rules {
             copies.on_pool_image(id);
         }
@@ -159,7 +162,7 @@ impl Resource {
     }
 
     /// Starts all work that has become possible, and repeats until nothing changes.
-    pub(in crate::replica) fn settle_multi_copy(&mut self) {
+    pub(crate) fn settle_multi_copy(&mut self) {
         loop {
             let before = self.out.actions.len();
             self.out.needs_another_pass = false;

@@ -19,33 +19,33 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_model::copies::DiskMatch;
+use shimai_model::ids::NodeId;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::DiskState;
+use shimai_model::time::Instant;
+use shimai_model::units::{BlockIndex, SectorRange};
+use shimai_model::zeroes::is_zero;
+use shimai_wire::copy_message::CopyMessage;
 
 use super::context::Context;
 use super::locked_reads::{LockedRead, Purpose};
 use super::metadata::Change;
 use super::role::Source;
 use super::state::MultiCopyState;
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::model::copies::DiskMatch;
-use crate::model::ids::NodeId;
-use crate::model::mutants::Mutant;
-use crate::model::state::DiskState;
-use crate::model::time::Instant;
-use crate::model::units::{BlockIndex, SectorRange};
-use crate::model::zeroes::is_zero;
-use crate::replica::Resource;
-use crate::replica::action::{Area, DiskOperation, LogLevel};
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::disk::error::Attempt;
-use crate::replica::disk::io::Pending;
-use crate::replica::disk::slots::MemoryMarks;
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::node_set::NodeSet;
-use crate::replica::request::state::RequestState;
-use crate::replica::resync::progress::BLOCK_KIB;
-use crate::replica::volume::{Volume, Volumes};
-use crate::wire::copy_message::CopyMessage;
+use crate::Resource;
+use crate::action::{Area, DiskOperation, LogLevel};
+use crate::admin::refusal::Refusal;
+use crate::disk::error::Attempt;
+use crate::disk::io::Pending;
+use crate::disk::slots::MemoryMarks;
+use crate::event::DiskError;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::node_set::NodeSet;
+use crate::request::state::RequestState;
+use crate::resync::progress::BLOCK_KIB;
+use crate::volume::{Volume, Volumes};
 
 /// The largest run that is copied at once, and the most runs in flight. The reads of applications wait behind these 2 MiB.
 const RUN_BLOCKS: u64 = 64;
@@ -442,7 +442,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_run_written(&mut self, volume: VolumeIndex, id: u64, result: Result<(), DiskError>) {
+    pub(crate) fn on_run_written(&mut self, volume: VolumeIndex, id: u64, result: Result<(), DiskError>) {
         self.with_copies(|copies, cx| copies.end_run(cx, id, result.is_ok()));
         if let Err(error) = result {
             self.on_data_error(volume, &error, Attempt::write(false));

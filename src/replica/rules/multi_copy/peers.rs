@@ -5,22 +5,23 @@
 
 use std::time::Duration;
 
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_model::ids::NodeId;
+use shimai_model::state::ConnectionState;
+use shimai_model::time::Instant;
+
 use super::members::node_id_of;
 use super::state::{CopyPeer, MultiCopyState};
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::model::ids::NodeId;
-use crate::model::state::ConnectionState;
-use crate::model::time::Instant;
-use crate::replica::action::Action;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::connection::digests::Digests;
-use crate::replica::index::{PEER_SLOTS, PeerIndex};
-use crate::replica::lease::state::LeaseState;
-use crate::replica::peer::{Peer, Peers};
-use crate::replica::request::Net;
-use crate::replica::request::state::RequestState;
-use crate::replica::settings::{Fencing, PeerSettings};
-use crate::replica::{Expectation, Precedence, Resource};
+use crate::action::Action;
+use crate::admin::refusal::Refusal;
+use crate::connection::digests::Digests;
+use crate::index::{PEER_SLOTS, PeerIndex};
+use crate::lease::state::LeaseState;
+use crate::peer::{Peer, Peers};
+use crate::request::Net;
+use crate::request::state::RequestState;
+use crate::settings::{Fencing, PeerSettings};
+use crate::{Expectation, Precedence, Resource};
 
 /// Resets the options that would start parts of the two-copy rules.
 pub(super) fn drop_two_copy_options(settings: &mut PeerSettings) {
@@ -98,7 +99,8 @@ impl Resource {
     }
 
     /// Like [`Self::set_peer`], with hash functions that the settings cannot name.
-    pub(crate) fn set_peer_with_digests(
+    #[doc(hidden)]
+    pub fn set_peer_with_digests(
         &mut self,
         now: Instant,
         index: usize,

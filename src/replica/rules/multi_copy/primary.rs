@@ -13,24 +13,25 @@ mod clear_bits;
 
 use std::time::Duration;
 
+use shimai_bitmap::Bitmap;
+use shimai_model::copies::DiskMatch;
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::NodeId;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::DiskState;
+use shimai_model::time::Instant;
+use shimai_wire::copy_message::{CopyMessage, SessionTerms};
+
 use super::context::Context;
 use super::exchange::Incoming;
 use super::link::{is_attached, is_consistent};
 use super::messages::Unexpected;
 use super::role::Source;
 use super::state::MultiCopyState;
-use crate::bitmap::Bitmap;
-use crate::model::copies::DiskMatch;
-use crate::model::generation_id::GenerationId;
-use crate::model::ids::NodeId;
-use crate::model::mutants::Mutant;
-use crate::model::state::DiskState;
-use crate::model::time::Instant;
-use crate::replica::Resource;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::node_set::NodeSet;
-use crate::replica::volume::Volume;
-use crate::wire::copy_message::{CopyMessage, SessionTerms};
+use crate::Resource;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::node_set::NodeSet;
+use crate::volume::Volume;
 
 /// The first and the longest delay before a new session with a copy whose last one failed.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);

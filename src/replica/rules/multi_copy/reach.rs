@@ -1,32 +1,33 @@
 //! Which copies count towards the minimum, and whether a Secondary would reach it in place of a Primary that is cut off.
 
+use shimai_model::mutants::Mutant;
+use shimai_model::state::Role;
+use shimai_model::time::Instant;
+
 use super::state::MultiCopyState;
-use crate::model::mutants::Mutant;
-use crate::model::state::Role;
-use crate::model::time::Instant;
-use crate::replica::connection::state::SharedConnectionState;
-use crate::replica::index::PeerIndex;
-use crate::replica::peer::Peers;
+use crate::connection::state::SharedConnectionState;
+use crate::index::PeerIndex;
+use crate::peer::Peers;
 
 impl MultiCopyState {
     /// The number of copies that writes on this node need.
-    pub(in crate::replica) fn minimum_copies(&self) -> usize {
+    pub(crate) fn minimum_copies(&self) -> usize {
         let set = self.view.as_ref().map(|view| &view.set);
         set.and_then(|set| Some(set.minimum(set.site_of(&self.node_name)?))).unwrap_or(1)
     }
 
     /// True if the peer has a copy for which writes on this node wait.
-    pub(in crate::replica) fn is_awaited_copy(&self, peer: PeerIndex) -> bool {
+    pub(crate) fn is_awaited_copy(&self, peer: PeerIndex) -> bool {
         self.peers[peer].is_member && self.members.others.contains(self.node_of(peer)) && self.is_awaited(peer)
     }
 
     /// True if the peer's copy is in the in-sync set, and synchronized with this Primary.
-    pub(in crate::replica) fn is_synchronized_member(&self, peer: PeerIndex) -> bool {
+    pub(crate) fn is_synchronized_member(&self, peer: PeerIndex) -> bool {
         self.members.counted.contains(self.node_of(peer)) && self.is_synchronized(peer)
     }
 
     /// True if this node must probe the other copies. An idle connection does not prove that it reaches them.
-    pub(in crate::replica) fn is_asked_for_reach(&self, role: Role) -> bool {
+    pub(crate) fn is_asked_for_reach(&self, role: Role) -> bool {
         role == Role::Secondary && self.view.as_ref().is_some_and(|view| view.asks_for_reach)
     }
 

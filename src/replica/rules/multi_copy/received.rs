@@ -6,15 +6,16 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use shimai_model::mutants::Mutant;
+use shimai_model::units::SectorRange;
+
 use super::context::Context;
 use super::messages::{Unexpected, expect_that};
 use super::state::MultiCopyState;
-use crate::model::mutants::Mutant;
-use crate::model::units::SectorRange;
-use crate::replica::index::VolumeIndex;
-use crate::replica::node_set::NodeSet;
-use crate::replica::output::Output;
-use crate::replica::volume::Volume;
+use crate::index::VolumeIndex;
+use crate::node_set::NodeSet;
+use crate::output::Output;
+use crate::volume::Volume;
 
 /// The pending writes of one volume. They are numbered in the order of their arrival, over all sessions.
 #[derive(Debug, Default)]
@@ -92,12 +93,7 @@ impl Volume {
 
 impl MultiCopyState {
     /// Adds a write from the Primary, and returns its number.
-    pub(in crate::replica) fn add_received_write(
-        &mut self,
-        cx: &mut Context<'_>,
-        volume: VolumeIndex,
-        range: SectorRange,
-    ) -> u64 {
+    pub(crate) fn add_received_write(&mut self, cx: &mut Context<'_>, volume: VolumeIndex, range: SectorRange) -> u64 {
         if Mutant::MirroredWriteClearsBit.active()
             && let Some(session) = self.volumes[volume].session
         {
@@ -109,7 +105,7 @@ impl MultiCopyState {
     }
 
     /// Takes over the pin of a write that has ended. Returns it instead if the session has ended, which has marked the write.
-    pub(in crate::replica) fn on_received_write_done(
+    pub(crate) fn on_received_write_done(
         &mut self,
         volume: VolumeIndex,
         number: u64,
@@ -123,7 +119,7 @@ impl MultiCopyState {
         pin
     }
 
-    pub(in crate::replica) fn has_received_writes(&self, volume: VolumeIndex) -> bool {
+    pub(crate) fn has_received_writes(&self, volume: VolumeIndex) -> bool {
         !self.volumes[volume].received.queue.is_empty()
     }
 

@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use shimai_model::time::Instant;
+use shimai_model::units::SectorRange;
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::{BlockId, BlockRequest, Packet, ReadReply};
 
 use super::messages::{Unexpected, expect_that};
-use crate::model::time::Instant;
-use crate::model::units::SectorRange;
-use crate::replica::Resource;
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, ReadPieceKey, VolumeIndex};
-use crate::replica::peer::Peers;
-use crate::replica::resync::SourceReadKey;
-use crate::wire::framing::Stream;
-use crate::wire::packet::{BlockId, BlockRequest, Packet, ReadReply};
+use crate::Resource;
+use crate::event::DiskError;
+use crate::index::{PeerIndex, ReadPieceKey, VolumeIndex};
+use crate::peer::Peers;
+use crate::resync::SourceReadKey;
 
 /// The bit that distinguishes the block ids of these reads from those of applications.
 const REMOTE_READ: u64 = 1 << 62;
@@ -78,7 +78,7 @@ pub(super) enum Reader {
 
 impl Resource {
     /// Reads resync data from the source copy.
-    pub(in crate::replica) fn read_for_resync(&mut self, volume: VolumeIndex, key: SourceReadKey, range: SectorRange) {
+    pub(crate) fn read_for_resync(&mut self, volume: VolumeIndex, key: SourceReadKey, range: SectorRange) {
         let source = self.rules.copies().source_peer().expect("only a Primary with a source peer reads remotely");
         self.read_from_copy(volume, source, range, Reader::Resync(key));
     }

@@ -1,16 +1,17 @@
 //! The report to the cluster manager: whether this node could serve and, on the Primary, the state of each copy.
 
+use shimai_model::copies::{CopyReport, CopyState, DiskFitness, DiskMatch, GrantView, PeerCopy};
+use shimai_model::mutants::Mutant;
+
 use super::link::is_consistent;
 use super::members::node_id_of;
 use super::primary::{Readiness, Stage};
 use super::role::Source;
 use super::state::MultiCopyState;
-use crate::model::copies::{CopyReport, CopyState, DiskFitness, DiskMatch, GrantView, PeerCopy};
-use crate::model::mutants::Mutant;
-use crate::replica::Resource;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::peer::Peer;
-use crate::replica::volume::Volumes;
+use crate::Resource;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::peer::Peer;
+use crate::volume::Volumes;
 
 /// The last report that was taken.
 #[derive(Debug, Default)]

@@ -6,13 +6,14 @@
 //!
 //! Invariant: in a tenure that it has inherited, a diskless Primary begins only with one of those incarnations as its source.
 
+use shimai_model::member::Incarnation;
+use shimai_model::mutants::Mutant;
+
 use super::context::Context;
 use super::state::MultiCopyState;
-use crate::model::member::Incarnation;
-use crate::model::mutants::Mutant;
-use crate::replica::index::PeerIndex;
-use crate::replica::peer::Peers;
-use crate::replica::resume::ResumeRecord;
+use crate::index::PeerIndex;
+use crate::peer::Peers;
+use crate::resume::ResumeRecord;
 
 /// What the previous daemon of a diskless Primary has recorded.
 #[derive(Debug)]
@@ -23,7 +24,7 @@ pub(super) struct InheritedSources {
 }
 
 impl MultiCopyState {
-    pub(in crate::replica) fn inherit_sources(&mut self, record: &ResumeRecord) {
+    pub(crate) fn inherit_sources(&mut self, record: &ResumeRecord) {
         self.earlier.inherited = record.grant.map(|(epoch, tenure)| InheritedSources {
             epoch,
             tenure,
@@ -51,7 +52,7 @@ impl MultiCopyState {
 
     /// The incarnations of the copies that have every write which this Primary has acknowledged, unless its own is in the
     /// in-sync set.
-    pub(in crate::replica) fn resume_sources(&self, peers: &Peers) -> impl Iterator<Item = Incarnation> {
+    pub(crate) fn resume_sources(&self, peers: &Peers) -> impl Iterator<Item = Incarnation> {
         let needs_others = !self.members.counted.contains(self.node_id) && self.source_node().is_some();
         let count = if needs_others { self.peers.len() } else { 0 };
         let members = self.peers.indices().take(count).filter(move |peer| self.is_synchronized_member(*peer));
@@ -59,13 +60,13 @@ impl MultiCopyState {
     }
 
     /// True if the next daemon could get the grant, and would find a source with every acknowledged write.
-    pub(in crate::replica) fn has_resumable_source(&self, peers: &Peers) -> bool {
+    pub(crate) fn has_resumable_source(&self, peers: &Peers) -> bool {
         self.has_local_source() && self.members.counted.contains(self.node_id)
             || self.resume_sources(peers).next().is_some()
     }
 
     /// The epoch of the grant that this process holds, if any, and the epoch of the latest grant.
-    pub(in crate::replica) fn grant_epochs(&self) -> Option<(Option<u64>, u64)> {
+    pub(crate) fn grant_epochs(&self) -> Option<(Option<u64>, u64)> {
         self.view.as_ref().map(|view| (view.handshake.epoch, view.epoch))
     }
 }

@@ -8,24 +8,25 @@
 //! A promotion asks no peer and does not wait for the reply gate. Invariants: each period begins with no copy compared. A
 //! Primary that has lost its last source never gets one again in that period.
 
+use shimai_control::refusal::StateRefusal;
+use shimai_model::copies::{CopyGenerations, DiskFitness, DiskMatch};
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::CommandId;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{DiskState, Role};
+use shimai_model::time::Instant;
+
 use super::diskless::SOURCE_WAIT;
 use super::link::is_consistent;
 use super::metadata::Change;
 use super::primary::{Comparisons, Retry};
 use super::state::MultiCopyState;
-use crate::control::refusal::StateRefusal;
-use crate::model::copies::{CopyGenerations, DiskFitness, DiskMatch};
-use crate::model::generation_id::GenerationId;
-use crate::model::ids::CommandId;
-use crate::model::mutants::Mutant;
-use crate::model::state::{DiskState, Role};
-use crate::model::time::Instant;
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::state::View;
-use crate::replica::volume::{Volume, Volumes};
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::admin::refusal::Refusal;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::state::View;
+use crate::volume::{Volume, Volumes};
 
 /// A `Primary` command in progress.
 #[derive(Clone, Copy, Debug)]
@@ -257,14 +258,14 @@ impl Resource {
     }
 
     /// Closes the sessions that a demotion does not wait for. Returns true while held replies can still succeed.
-    pub(in crate::replica) fn prepare_multi_copy_demotion(&mut self) -> bool {
+    pub(crate) fn prepare_multi_copy_demotion(&mut self) -> bool {
         self.close_sessions("this node is being demoted", |copies, peer| !copies.is_awaited(peer));
         let may_open = self.rules.copies().source_node().is_some() && !self.rules.copies().lacks_quorum();
         self.lease.gate().lacks_copies() && self.lease.has_held_replies() && may_open
     }
 
     /// Ends the period when this node has become Secondary. No write is pending.
-    pub(in crate::replica) fn end_period(&mut self) {
+    pub(crate) fn end_period(&mut self) {
         self.rules.copies_mut().earlier.last_epoch = self.rules.copies_mut().period.take().map(|period| period.epoch);
         self.rules.copies_mut().own_copy.on_period_ended();
         self.lease.set_lacks_copies(false);

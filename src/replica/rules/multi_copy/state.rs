@@ -1,6 +1,12 @@
 //! The state of the multi-copy rules, as the resource, its volumes and its peers hold it. Each part is defined in the file
 //! that changes it.
 
+use shimai_model::copies::GrantView;
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::{CommandId, NodeId};
+use shimai_model::time::{Instant, earlier};
+use shimai_wire::copy_message::{NodeStatus, SessionTerms};
+
 use super::MultiCopyOptions;
 use super::copy::CopySession;
 use super::exchange::Transfers;
@@ -20,17 +26,12 @@ use super::undo::UndoWork;
 use super::verify::Verify;
 use super::verify::samples::Samples;
 use super::writes::PendingWrites;
-use crate::model::copies::GrantView;
-use crate::model::generation_id::GenerationId;
-use crate::model::ids::{CommandId, NodeId};
-use crate::model::time::{Instant, earlier};
-use crate::replica::index::{IndexVec, PeerIndex, VolumeIndex};
-use crate::replica::settings::{PeerSettings, Settings};
-use crate::wire::copy_message::{NodeStatus, SessionTerms};
+use crate::index::{IndexVec, PeerIndex, VolumeIndex};
+use crate::settings::{PeerSettings, Settings};
 
 /// The multi-copy state of a resource.
 #[derive(Debug)]
-pub(in crate::replica) struct MultiCopyState {
+pub(crate) struct MultiCopyState {
     /// The resource's name, and this node's name and id, which never change.
     pub(super) name: String,
     pub(super) node_name: String,
@@ -69,7 +70,7 @@ pub(super) struct EarlierPeriods {
 }
 
 impl MultiCopyState {
-    pub(in crate::replica) fn new(options: MultiCopyOptions, settings: &Settings) -> Self {
+    pub(crate) fn new(options: MultiCopyOptions, settings: &Settings) -> Self {
         Self {
             name: settings.name.clone(),
             node_name: settings.node_name.clone(),
@@ -98,28 +99,28 @@ impl MultiCopyState {
         self.options.is_alone
     }
 
-    pub(in crate::replica) fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.schedule.wake_at
     }
 
     /// The node whose bitmap slot counts towards the peer.
-    pub(in crate::replica) fn slot_node(&self, volume: VolumeIndex, peer: PeerIndex) -> NodeId {
+    pub(crate) fn slot_node(&self, volume: VolumeIndex, peer: PeerIndex) -> NodeId {
         let session = self.volumes[volume].session.as_ref().filter(|session| session.peer() == peer);
         session.map_or_else(|| self.node_of(peer), |session| session.terms().source)
     }
 
     /// Keeps later views from starting connections.
-    pub(in crate::replica) fn stop_connecting(&mut self) {
+    pub(crate) fn stop_connecting(&mut self) {
         self.wants_connections = false;
     }
 
     /// Whether a verify or repair of the volume is running, and whether there are findings.
-    pub(in crate::replica) fn verify_condition(&self, volume: VolumeIndex) -> (bool, bool) {
+    pub(crate) fn verify_condition(&self, volume: VolumeIndex) -> (bool, bool) {
         self.volumes[volume].verify.condition()
     }
 
     /// When a verify of every block of the volume last ended.
-    pub(in crate::replica) fn verified_at(&self, volume: VolumeIndex) -> Option<Instant> {
+    pub(crate) fn verified_at(&self, volume: VolumeIndex) -> Option<Instant> {
         self.volumes[volume].verify.completed_at()
     }
 }

@@ -3,18 +3,19 @@
 //!
 //! A link without a resync is Connected. On the Primary, a peer's disk is UpToDate only while it is synchronized and awaited.
 
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
 use super::copy::CopyStage;
 use super::primary::Stage;
 use super::state::MultiCopyState;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::rules::Rules;
-use crate::replica::settings::ResyncSettings;
-use crate::replica::state::View;
+use crate::Resource;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::rules::Rules;
+use crate::settings::ResyncSettings;
+use crate::state::View;
 
 /// The rate of a catch-up, for which clients wait: 8 MiB in flight from the first tick on, and no practical limit.
-pub(in crate::replica) const CATCH_UP_RATE: ResyncSettings = ResyncSettings {
+pub(crate) const CATCH_UP_RATE: ResyncSettings = ResyncSettings {
     rate_kib: 81_920,
     plan_ahead: 20,
     delay_target: 10,
@@ -25,13 +26,13 @@ pub(in crate::replica) const CATCH_UP_RATE: ResyncSettings = ResyncSettings {
 
 impl MultiCopyState {
     /// True if the session with the peer is synchronized, on either side, and the Primary's own copy is not behind.
-    pub(in crate::replica) fn has_equal_data(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(crate) fn has_equal_data(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         self.session(volume, peer).is_some_and(|it| it.stage() == Stage::Synchronized) && !self.own_copy.is_behind()
             || self.is_copy_of(volume, peer) && self.copy_stage(volume) == Some(CopyStage::Synchronized)
     }
 
     /// True if the session with the peer resyncs a required copy, on either side.
-    pub(in crate::replica) fn is_catch_up(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(crate) fn is_catch_up(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         self.session(volume, peer).is_some_and(|session| session.terms().is_required)
             || self.volumes[volume].session.as_ref().is_some_and(|it| it.peer() == peer && it.terms().is_required)
     }
@@ -39,7 +40,7 @@ impl MultiCopyState {
 
 impl Resource {
     /// Stores and logs the state of a volume with a peer, apart from the local disk's. It has no other effect.
-    pub(in crate::replica) fn assign_view(&mut self, volume: VolumeIndex, peer: PeerIndex, new: View) {
+    pub(crate) fn assign_view(&mut self, volume: VolumeIndex, peer: PeerIndex, new: View) {
         let old = self.view(volume, peer);
         if old == new {
             return;
@@ -55,7 +56,7 @@ impl Resource {
     }
 
     /// Sets a connection state below Connected for all volumes.
-    pub(in crate::replica) fn assign_connection(&mut self, peer: PeerIndex, conn: ConnectionState) {
+    pub(crate) fn assign_connection(&mut self, peer: PeerIndex, conn: ConnectionState) {
         let before: Vec<View> = self.volumes.indices().map(|volume| self.view(volume, peer)).collect();
         (self.peers[peer].conn, self.peers[peer].role) = (conn, Role::Unknown);
         for (volume, old) in self.volumes.indices().zip(before) {
@@ -102,7 +103,7 @@ impl Resource {
     }
 
     /// The peer to show where there is room for one: that of a pair, and otherwise the copy in the worst state.
-    pub(in crate::replica) fn worst_peer(&self, volume: VolumeIndex) -> Option<PeerIndex> {
+    pub(crate) fn worst_peer(&self, volume: VolumeIndex) -> Option<PeerIndex> {
         let Rules::MultiCopy(copies) = &self.rules else { return self.sole_peer() };
         let is_copy = |peer: &PeerIndex| {
             copies.view.is_none()

@@ -4,11 +4,12 @@
 
 use std::ops::Range;
 
-use crate::bitmap::Bitmap;
-use crate::model::ids::NodeId;
-use crate::model::units::BlockIndex;
-use crate::replica::node_set::NodeSet;
-use crate::wire::copy_message::CLEAR_RANGES_MAX;
+use shimai_bitmap::Bitmap;
+use shimai_model::ids::NodeId;
+use shimai_model::units::BlockIndex;
+use shimai_wire::copy_message::CLEAR_RANGES_MAX;
+
+use crate::node_set::NodeSet;
 
 /// The suspect blocks of one volume.
 #[derive(Debug, Default)]

@@ -13,25 +13,26 @@
 
 use std::ops::Range;
 
+use shimai_bitmap::Bitmap;
+use shimai_generation::Tuple;
+use shimai_metadata::disk_record::{DifferenceState, DiskRecord};
+use shimai_model::copies::DiskMatch;
+use shimai_model::ids::{HandlerId, NodeId};
+use shimai_model::mutants::Mutant;
+use shimai_model::state::Role;
+use shimai_wire::copy_message::CopyMessage;
+
 use super::context::Context;
 use super::copy::{CopySession, CopyStage};
 use super::link::is_consistent;
 use super::state::MultiCopyState;
-use crate::bitmap::Bitmap;
-use crate::generation::Tuple;
-use crate::metadata::disk_record::{DifferenceState, DiskRecord};
-use crate::model::copies::DiskMatch;
-use crate::model::ids::{HandlerId, NodeId};
-use crate::model::mutants::Mutant;
-use crate::model::state::Role;
-use crate::replica::action::LogLevel;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::undo::context::Context as UndoContext;
-use crate::replica::undo::create::{Purpose, Request};
-use crate::replica::undo::snapshot::Snapshots;
-use crate::replica::undo::store::StoreError;
-use crate::replica::volume::Volume;
-use crate::wire::copy_message::CopyMessage;
+use crate::action::LogLevel;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::undo::context::Context as UndoContext;
+use crate::undo::create::{Purpose, Request};
+use crate::undo::snapshot::Snapshots;
+use crate::undo::store::StoreError;
+use crate::volume::Volume;
 
 /// The work of one volume that waits for its undo snapshot. It ends with the session or the repair.
 #[derive(Debug, Default)]

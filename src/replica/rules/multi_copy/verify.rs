@@ -19,6 +19,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai_control::copies::VerifyStatus;
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_model::build;
+use shimai_model::ids::{NodeId, SocketId};
+use shimai_model::time::Instant;
+use shimai_model::units::BLOCK_SECTORS;
+use shimai_wire::copy_message::CopyMessage;
 
 use self::repair::Repair;
 use super::context::Context;
@@ -29,23 +36,17 @@ use super::messages::{Unexpected, expect_that};
 use super::primary::Stage;
 use super::state::MultiCopyState;
 use super::suspects::Suspects;
-use crate::control::copies::VerifyStatus;
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::model::ids::{NodeId, SocketId};
-use crate::model::time::Instant;
-use crate::model::units::BLOCK_SECTORS;
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::admin::handler::Handler;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::dispatch::healing::with_healing;
-use crate::replica::healing::announce_verify;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::node_set::NodeSet;
-use crate::replica::output::Output;
-use crate::replica::resync::progress::BLOCK_KIB;
-use crate::replica::volume::Volume;
-use crate::wire::copy_message::CopyMessage;
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::admin::handler::Handler;
+use crate::admin::refusal::Refusal;
+use crate::dispatch::healing::with_healing;
+use crate::healing::announce_verify;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::node_set::NodeSet;
+use crate::output::Output;
+use crate::resync::progress::BLOCK_KIB;
+use crate::volume::Volume;
 
 /// The blocks that are compared at once: 256 KiB. Writes to them wait for one read.
 const CHUNK_BLOCKS: u64 = 64;
@@ -271,16 +272,18 @@ impl MultiCopyState {
             |node| Some((names_of(view, NodeSet::of(node)).pop()?, verify.findings.outvoted_blocks(node) * BLOCK_KIB));
         let has_suspects = self.period.is_some() && verify.suspects.exist();
         let suspected = if verify.suspects.is_lost() { self.members.counted } else { verify.suspects.copies() };
-        (!verify.compared.is_empty() || has_suspects).then(|| VerifyStatus {
-            volume: local.settings.number.0,
-            is_running: verify.is_running(),
-            done_percent: verify.done_percent,
-            compared: names_of(view, verify.compared),
-            outvoted_kib: verify.compared.iter().filter_map(outvoted).filter(|(_, kib)| *kib > 0).collect(),
-            undecided_kib: verify.findings.undecided_blocks() * BLOCK_KIB,
-            error: verify.error.clone(),
-            is_rechecking: verify.run.as_ref().is_some_and(|run| run.is_recheck),
-            unchecked: names_of(view, (suspected & self.members.copies) - verify.checked),
+        (!verify.compared.is_empty() || has_suspects).then(|| {
+            build!(VerifyStatus {
+                volume: local.settings.number.0,
+                is_running: verify.is_running(),
+                done_percent: verify.done_percent,
+                compared: names_of(view, verify.compared),
+                outvoted_kib: verify.compared.iter().filter_map(outvoted).filter(|(_, kib)| *kib > 0).collect(),
+                undecided_kib: verify.findings.undecided_blocks() * BLOCK_KIB,
+                error: verify.error.clone(),
+                is_rechecking: verify.run.as_ref().is_some_and(|run| run.is_recheck),
+                unchecked: names_of(view, (suspected & self.members.copies) - verify.checked),
+            })
         })
     }
 }

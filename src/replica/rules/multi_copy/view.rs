@@ -3,16 +3,17 @@
 //! Invariants: when a view has been applied, this node is the copy in no session of an earlier epoch, and the reply gate is
 //! closed if the view requires a copy that is not synchronized.
 
+use shimai_model::copies::GrantView;
+use shimai_model::mutants::Mutant;
+use shimai_model::time::Instant;
+
 use super::members::Members;
 use super::state::MultiCopyState;
-use crate::model::copies::GrantView;
-use crate::model::mutants::Mutant;
-use crate::model::time::Instant;
-use crate::replica::Resource;
-use crate::replica::action::Action;
-use crate::replica::node_set::NodeSet;
-use crate::replica::output::Output;
-use crate::replica::peer::Peers;
+use crate::Resource;
+use crate::action::Action;
+use crate::node_set::NodeSet;
+use crate::output::Output;
+use crate::peer::Peers;
 
 impl MultiCopyState {
     /// The epoch of the grant under which this node may be Primary, according to the view.

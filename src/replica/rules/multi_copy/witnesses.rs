@@ -3,14 +3,14 @@
 use super::copy::CopyStage;
 use super::primary::Stage;
 use super::state::MultiCopyState;
-use crate::replica::healing::context::{Equality, Relation};
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::node_set::NodeSet;
-use crate::replica::volume::Volume;
+use crate::healing::context::{Equality, Relation};
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::node_set::NodeSet;
+use crate::volume::Volume;
 
 impl MultiCopyState {
     /// `None` without an accepted session.
-    pub(in crate::replica) fn relation(
+    pub(crate) fn relation(
         &self,
         local: &Volume,
         volume: VolumeIndex,
@@ -50,12 +50,12 @@ impl MultiCopyState {
         })
     }
 
-    pub(in crate::replica) fn other_copies(&self) -> Option<NodeSet> {
+    pub(crate) fn other_copies(&self) -> Option<NodeSet> {
         self.members.is_listed.then_some(self.members.others)
     }
 
     #[inline]
-    pub(in crate::replica) fn is_own_copy_behind(&self) -> bool {
+    pub(crate) fn is_own_copy_behind(&self) -> bool {
         self.own_copy.is_behind()
     }
 }

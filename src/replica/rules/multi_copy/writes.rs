@@ -11,24 +11,25 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
+use shimai_activity_log::SLOTS_MIN;
+use shimai_model::ids::NodeId;
+use shimai_model::mutants::Mutant;
+use shimai_model::units::{BLOCK_SECTORS, ExtentIndex, SectorRange};
+use shimai_wire::copy_message::CopyMessage;
+use shimai_wire::framing::Features;
+use shimai_wire::packet::DataFlags;
+
 use super::context::Context;
 use super::primary::Stage;
 use super::state::MultiCopyState;
-use crate::activity_log::SLOTS_MIN;
-use crate::model::ids::NodeId;
-use crate::model::mutants::Mutant;
-use crate::model::units::{BLOCK_SECTORS, ExtentIndex, SectorRange};
-use crate::replica::Resource;
-use crate::replica::disk::io::LocalDisk;
-use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
-use crate::replica::node_set::NodeSet;
-use crate::replica::peer::Peer;
-use crate::replica::request::state::RequestState;
-use crate::replica::request::{Local, Net, Write};
-use crate::replica::volume::Volume;
-use crate::wire::copy_message::CopyMessage;
-use crate::wire::framing::Features;
-use crate::wire::packet::DataFlags;
+use crate::Resource;
+use crate::disk::io::LocalDisk;
+use crate::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::node_set::NodeSet;
+use crate::peer::Peer;
+use crate::request::state::RequestState;
+use crate::request::{Local, Net, Write};
+use crate::volume::Volume;
 
 /// The unconfirmed data at which an asynchronous copy is given up if `congestion-fill` is not set: 32 MiB.
 const CONGESTION_SECTORS_DEFAULT: u64 = 65536;
@@ -109,7 +110,7 @@ impl PendingWrites {
 
 impl MultiCopyState {
     /// True if writes and flushes wait for the peer: it is in this site, or required.
-    pub(in crate::replica) fn is_awaited(&self, peer: PeerIndex) -> bool {
+    pub(crate) fn is_awaited(&self, peer: PeerIndex) -> bool {
         self.members.is_awaited(self.node_of(peer))
     }
 
@@ -122,12 +123,7 @@ impl MultiCopyState {
     }
 
     /// Lets the awaited copies log the extents of a write while it waits for the local activity log.
-    pub(in crate::replica) fn announce_cold_write(
-        &self,
-        cx: &mut Context<'_>,
-        volume: VolumeIndex,
-        range: SectorRange,
-    ) {
+    pub(crate) fn announce_cold_write(&self, cx: &mut Context<'_>, volume: VolumeIndex, range: SectorRange) {
         let is_automatic = cx.volumes[volume].disk.as_ref().is_some_and(|disk| disk.log.is_automatic());
         if !is_automatic || Mutant::CopiesLogInTurn.active() {
             return;
@@ -201,7 +197,7 @@ impl LocalDisk<'_> {
 /// Submission.
 impl Resource {
     /// Submits a write that has its range and its local extents, or lets it wait for room in the copies' activity logs.
-    pub(in crate::replica) fn submit_to_copies(&mut self, write: WriteKey) {
+    pub(crate) fn submit_to_copies(&mut self, write: WriteKey) {
         let Write { volume, range, .. } = self.requests.writes[write];
         let pending = &mut self.rules.copies_mut().volumes[volume].writes;
         if pending.waiting.is_empty() && pending.has_room_for(range) {

@@ -1,25 +1,26 @@
 //! The admin commands of a pair.
 
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_generation as generation;
+use shimai_model::ids::CommandId;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_wire::packet::UuidFlags;
+
 use super::peer_request::{DisconnectMode, RequestedChange};
 use super::verify::VerifyRange;
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::generation;
-use crate::model::ids::CommandId;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::disk::metadata_writer::Then;
-use crate::replica::disk::resize::ResizeOptions;
-use crate::replica::event::Command;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::peer::{Peer, PeerVolume};
-use crate::replica::settings::{Fencing, Settings};
-use crate::replica::state::{Origin, View};
-use crate::replica::volume::Volume;
-use crate::wire::packet::UuidFlags;
+use crate::Resource;
+use crate::admin::refusal::Refusal;
+use crate::disk::metadata_writer::Then;
+use crate::disk::resize::ResizeOptions;
+use crate::event::Command;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::peer::{Peer, PeerVolume};
+use crate::settings::{Fencing, Settings};
+use crate::state::{Origin, View};
+use crate::volume::Volume;
 
 impl Resource {
-    pub(in crate::replica) fn on_pair_command(&mut self, id: CommandId, command: Command) {
+    pub(crate) fn on_pair_command(&mut self, id: CommandId, command: Command) {
         let result = match command {
             Command::Attach { volume, facts } => return self.begin_attach(id, VolumeIndex(volume), facts),
             Command::Detach { volume, force } => return self.detach(id, VolumeIndex(volume), force),
@@ -127,8 +128,7 @@ impl Resource {
             let left =
                 if self.peers[peer].outdates_on_disconnect(self.role) { view.with_outdated_peer() } else { view };
             let wanted = View { conn: ConnectionState::Disconnecting, ..left };
-            let code =
-                crate::replica::state::transition(view, wanted, self.constraints(volume), Origin::Requested).err()?;
+            let code = crate::state::transition(view, wanted, self.constraints(volume), Origin::Requested).err()?;
             let number = self.volumes[volume].settings.number;
             let message = format!("{}; volume {number} is {} here", code.text(), view.disk);
             let name = &self.settings.name;
@@ -151,9 +151,8 @@ impl Resource {
         if view.conn < ConnectionState::Connected {
             return self.invalidate_alone(id, volume, peer, remote);
         }
-        let missing = crate::replica::rules::pair::peer_request::full_sync_refusal(view, conn);
-        let checked =
-            crate::replica::state::transition(view, wanted, self.constraints(volume), Origin::Requested).err();
+        let missing = crate::rules::pair::peer_request::full_sync_refusal(view, conn);
+        let checked = crate::state::transition(view, wanted, self.constraints(volume), Origin::Requested).err();
         if let Some(code) = missing.or(checked) {
             let (number, name) = (self.volumes[volume].settings.number, &self.peers[peer].settings.name);
             let message = format!("{}; volume {number} is {} here and {} on {name}", code.text(), view.disk, view.pdsk);
@@ -273,7 +272,7 @@ impl Resource {
                     .requests
                     .writes
                     .iter()
-                    .filter(|(_, it)| it.volume == volume && it.local == crate::replica::request::Local::Running);
+                    .filter(|(_, it)| it.volume == volume && it.local == crate::request::Local::Running);
                 let ranges: Vec<_> = running.map(|(_, write)| write.range).collect();
                 for range in ranges {
                     self.mark_out_of_sync(volume, range);
@@ -292,7 +291,7 @@ impl Resource {
 impl Volume {
     /// True if the volume is Connected and needs no resync. Connected alone is not enough: an aborted resync leaves the
     /// target Connected and Inconsistent. An intentionally diskless volume needs no local disk.
-    pub(in crate::replica) fn is_in_sync(&self, view: View, at: &PeerVolume, peer: PeerIndex) -> bool {
+    pub(crate) fn is_in_sync(&self, view: View, at: &PeerVolume, peer: PeerIndex) -> bool {
         // After a resize the source stays Connected until the resync of the added part has begun.
         view.conn == ConnectionState::Connected
             && !self.will_resync_added_space(at, peer)
@@ -310,7 +309,7 @@ impl Peer {
 }
 
 impl Settings {
-    pub(in crate::replica) fn refuse_to_discard(&self, role: Role) -> Result<(), Refusal> {
+    pub(crate) fn refuse_to_discard(&self, role: Role) -> Result<(), Refusal> {
         if role != Role::Primary {
             return Ok(());
         }

@@ -42,28 +42,29 @@
 //!
 //! `promotion` decides which node may be Primary, and `generation` handles two Primaries that were disconnected.
 
-use crate::model::ids::VolumeNumber;
-use crate::model::state::Role;
-use crate::model::units::SectorRange;
-use crate::replica::Resource;
-use crate::replica::connection::link::Link;
-use crate::replica::connection::reader::DeferredWrite;
-use crate::replica::disk::error::Attempt;
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex, WriteKey};
-use crate::replica::lease::state::LeaseState;
-use crate::replica::output::Output;
-use crate::replica::peer::{Peer, PeerVolume, Peers};
-use crate::replica::receiver::peer_write::WriteHeader;
-use crate::replica::receiver::state::ReceiverState;
-use crate::replica::request::conflicts::Kind;
-use crate::replica::request::reply::Frozen;
-use crate::replica::request::state::RequestState;
-use crate::replica::request::write::Stage;
-use crate::replica::request::{Local, Net, Write};
-use crate::replica::volume::{Owner, Volume, Volumes};
-use crate::wire::framing::Stream;
-use crate::wire::packet::{BlockAck, Packet, ReplicationProtocol};
+use shimai_model::ids::VolumeNumber;
+use shimai_model::state::Role;
+use shimai_model::units::SectorRange;
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::{BlockAck, Packet, ReplicationProtocol};
+
+use crate::Resource;
+use crate::connection::link::Link;
+use crate::connection::reader::DeferredWrite;
+use crate::disk::error::Attempt;
+use crate::event::DiskError;
+use crate::index::{PeerIndex, PeerWriteKey, VolumeIndex, WriteKey};
+use crate::lease::state::LeaseState;
+use crate::output::Output;
+use crate::peer::{Peer, PeerVolume, Peers};
+use crate::receiver::peer_write::WriteHeader;
+use crate::receiver::state::ReceiverState;
+use crate::request::conflicts::Kind;
+use crate::request::reply::Frozen;
+use crate::request::state::RequestState;
+use crate::request::write::Stage;
+use crate::request::{Local, Net, Write};
+use crate::volume::{Owner, Volume, Volumes};
 
 /// The first protocol version that supports RetryWrite.
 const VERSION_MIN: u32 = 100;
@@ -71,7 +72,7 @@ const VERSION_MIN: u32 = 100;
 impl Resource {
     /// Processes a data stream packet in sequence. On the deciding node, a write waits until the peer's earlier packets
     /// on the meta stream have arrived.
-    pub(in crate::replica) fn process_in_sequence(&mut self, peer: PeerIndex, number: VolumeNumber, packet: Packet) {
+    pub(crate) fn process_in_sequence(&mut self, peer: PeerIndex, number: VolumeNumber, packet: Packet) {
         let sequence = match &packet {
             Packet::Data(data) => Some(data.sequence),
             Packet::Trim(trim) | Packet::Zeroes(trim) => Some(trim.sequence),
@@ -94,7 +95,7 @@ impl Resource {
     }
 
     /// Retries the write held back by `process_in_sequence`, after a packet arrived on the meta stream.
-    pub(in crate::replica) fn resume_deferred_write(&mut self, peer: PeerIndex) {
+    pub(crate) fn resume_deferred_write(&mut self, peer: PeerIndex) {
         let Some(DeferredWrite { since, number, packet }) = self.peers[peer].link_mut().and_then(Link::take_deferred)
         else {
             return;
@@ -110,7 +111,7 @@ impl Resource {
     }
 
     /// Registers peer write `write` as conflicting with local write `own`. The peer write is not performed here.
-    pub(in crate::replica) fn begin_write_conflict(&mut self, write: PeerWriteKey, own: WriteKey) {
+    pub(crate) fn begin_write_conflict(&mut self, write: PeerWriteKey, own: WriteKey) {
         let peer = self.receiver.write(write).header().peer;
         self.receiver.begin_conflict(&mut self.peers[peer].receiver, write);
         self.update_throttle(peer);
@@ -121,7 +122,7 @@ impl Resource {
     }
 
     /// Decides the peer writes that conflict with `own`, after `own` has completed on the local disk.
-    pub(in crate::replica) fn resolve_conflicts(&mut self, own: WriteKey) {
+    pub(crate) fn resolve_conflicts(&mut self, own: WriteKey) {
         for write in self.requests.writes[own].conflicting_peer_writes.clone() {
             self.resolve_conflict(write, own);
         }
@@ -161,7 +162,7 @@ impl Resource {
     }
 
     /// Handles the flush of a local write that covers a peer write, and sends Superseded if it succeeded.
-    pub(in crate::replica) fn on_conflict_flushed(&mut self, write: PeerWriteKey, result: Result<(), DiskError>) {
+    pub(crate) fn on_conflict_flushed(&mut self, write: PeerWriteKey, result: Result<(), DiskError>) {
         let state = self.receiver.write(write);
         let (volume, is_over, is_wanted) = (state.header().volume, state.is_conflict_over(), !state.is_orphaned());
         let failed = result.is_err();
@@ -181,7 +182,7 @@ impl Resource {
     }
 
     /// Drops the peer writes that conflicted with `own` once `own` is acknowledged: the peer has finished them by then.
-    pub(in crate::replica) fn drop_conflicting_writes(&mut self, own: WriteKey) {
+    pub(crate) fn drop_conflicting_writes(&mut self, own: WriteKey) {
         for write in std::mem::take(&mut self.requests.writes[own].conflicting_peer_writes) {
             self.end_write_conflict(write);
         }
@@ -200,7 +201,7 @@ impl Resource {
     }
 
     /// Drops a lost peer's conflicting writes, since no decision can be sent any more.
-    pub(in crate::replica) fn drop_conflicts_of_peer(&mut self, peer: PeerIndex) {
+    pub(crate) fn drop_conflicts_of_peer(&mut self, peer: PeerIndex) {
         for write in self.receiver.conflicting_writes(peer).collect::<Vec<_>>() {
             self.requests
                 .writes
@@ -211,7 +212,7 @@ impl Resource {
     }
 
     /// Lets a blocked peer write pass overlapping local writes that are not yet submitted or must be retried.
-    pub(in crate::replica) fn overtake_local_writes(&mut self, write: PeerWriteKey) {
+    pub(crate) fn overtake_local_writes(&mut self, write: PeerWriteKey) {
         let WriteHeader { volume, peer, range, for_diskless: needs_log, .. } = self.receiver.write(write).header();
         let own = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite);
         let own: Vec<WriteKey> =
@@ -266,7 +267,7 @@ impl Resource {
     }
 
     /// Handles Superseded: the peer's write covers the local one, which counts as written there and then overwritten.
-    pub(in crate::replica) fn on_superseded(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
+    pub(crate) fn on_superseded(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
             self.requests.writes[write].withdraw_write(&mut self.out, &mut self.peers[peer], write, peer);
             self.on_peer_result(write, peer, Net::Written);
@@ -276,7 +277,7 @@ impl Resource {
     }
 
     /// Handles RetryWrite: the peer's write goes first. It is in flight, or has arrived and waits for the local one.
-    pub(in crate::replica) fn on_retry(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
+    pub(crate) fn on_retry(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
             self.requests.writes[write].withdraw_write(&mut self.out, &mut self.peers[peer], write, peer);
             self.on_peer_result(write, peer, Net::Retry);
@@ -287,7 +288,7 @@ impl Resource {
 
     /// Restarts a write that got RetryWrite, once its local I/O is done and the conflicting peer write has arrived.
     /// Returns true if a new write has replaced it.
-    pub(in crate::replica) fn restart_if_retry_due(&mut self, write: WriteKey) -> bool {
+    pub(crate) fn restart_if_retry_due(&mut self, write: WriteKey) -> bool {
         let state = &self.requests.writes[write];
         let is_retry_due = state.net.contains(&Net::Retry) && state.local != Local::Running;
         let theirs = |volume: VolumeIndex, range| self.volumes[volume].conflicts.holders(range, Kind::PeerWrite);
@@ -299,7 +300,7 @@ impl Resource {
     }
 
     /// After a disconnect, requeues frozen writes behind the received peer writes that they block.
-    pub(in crate::replica) fn requeue_blocking_writes(&mut self) {
+    pub(crate) fn requeue_blocking_writes(&mut self) {
         let frozen = self.requests.writes.iter().filter(|(_, write)| write.stage == Stage::Frozen);
         for write in frozen.map(|(key, _)| key).collect::<Vec<_>>() {
             if self.requests.writes[write].blocks_peer_write(&self.lease, &self.volumes, &self.peers) {
@@ -310,7 +311,7 @@ impl Resource {
 
     /// Replaces a write with a copy queued behind all waiting I/O. Its extents stay pinned, because the disks differ
     /// until it is redone.
-    pub(in crate::replica) fn restart_at_queue_end(&mut self, old: WriteKey) {
+    pub(crate) fn restart_at_queue_end(&mut self, old: WriteKey) {
         let state = &mut self.requests.writes[old];
         let (volume, range) = (state.volume, state.range);
         let mut again = Write::new(state.parent, volume, range, state.content.clone(), state.fua);
@@ -331,7 +332,7 @@ impl Resource {
     }
 
     /// After a disconnect, stops writes that got RetryWrite from waiting for a peer write that never arrived.
-    pub(in crate::replica) fn abort_retries(&mut self, peer: PeerIndex) {
+    pub(crate) fn abort_retries(&mut self, peer: PeerIndex) {
         let writes = self.requests.writes.iter().filter(|(_, write)| write.net[peer] == Net::Retry);
         for write in writes.map(|(key, _)| key).collect::<Vec<_>>() {
             self.on_peer_result(write, peer, Net::Lost);
@@ -351,7 +352,7 @@ impl Write {
     /// True if a write from a lost peer waits for this locally finished write, which must then let it pass and be
     /// retried. The peer may have completed its write long ago, so it must not overwrite an acknowledged one. Also, the
     /// local write may be frozen until the peer reconnects, which requires the peer's writes to finish.
-    pub(in crate::replica) fn blocks_peer_write(&self, lease: &LeaseState, volumes: &Volumes, peers: &Peers) -> bool {
+    pub(crate) fn blocks_peer_write(&self, lease: &LeaseState, volumes: &Volumes, peers: &Peers) -> bool {
         let is_gone = |peer: PeerIndex| {
             peers[peer].link().is_none() && self.epoch[peer].is_none() && peers[peer].allows_two_primaries(lease)
         };
@@ -362,7 +363,7 @@ impl Write {
 impl ReceiverState {
     /// True if a conflict with one of the peer's writes is being resolved. Later writes wait until the peer
     /// acknowledges the local write, which may depend on a packet that this node has not read yet.
-    pub(in crate::replica) fn has_open_conflict(&self, role: Role, peer: PeerIndex) -> bool {
+    pub(crate) fn has_open_conflict(&self, role: Role, peer: PeerIndex) -> bool {
         role == Role::Primary && self.conflicting_writes(peer).next().is_some()
     }
 }
@@ -370,7 +371,7 @@ impl ReceiverState {
 impl RequestState {
     /// The unacknowledged local write that conflicts with a peer write to `range`. Always `None` except on the deciding
     /// node.
-    pub(in crate::replica) fn conflicting_local_write(
+    pub(crate) fn conflicting_local_write(
         &self,
         lease: &LeaseState,
         volume: &Volume,
@@ -387,14 +388,14 @@ impl RequestState {
 
 impl PeerVolume {
     /// Records the highest sequence number received from the peer.
-    pub(in crate::replica) fn note_sequence(&mut self, sequence: u32) {
+    pub(crate) fn note_sequence(&mut self, sequence: u32) {
         self.connection.note_peer_sequence(sequence);
     }
 }
 
 impl Peer {
     /// Whether this node and that peer may be Primary at once.
-    pub(in crate::replica) fn allows_two_primaries(&self, lease: &LeaseState) -> bool {
+    pub(crate) fn allows_two_primaries(&self, lease: &LeaseState) -> bool {
         let settings = &self.settings;
         let is_new_enough = self.link().is_none_or(|link| {
             let is_agreed = link.is_up();
@@ -405,14 +406,14 @@ impl Peer {
     }
 
     /// True if dual-Primary mode lets this node write without waiting for the peer's writes to finish.
-    pub(in crate::replica) fn may_write_concurrently(&self, lease: &LeaseState) -> bool {
+    pub(crate) fn may_write_concurrently(&self, lease: &LeaseState) -> bool {
         let is_peer_primary = self.link().is_some() && self.role == Role::Primary;
         is_peer_primary && self.allows_two_primaries(lease)
     }
 
     /// The most writes in one epoch. Kernel DRBD never confirms an epoch in which it rejected a write, so each write
     /// that may be rejected gets its own.
-    pub(in crate::replica) fn epoch_writes_max(&self, lease: &LeaseState) -> usize {
+    pub(crate) fn epoch_writes_max(&self, lease: &LeaseState) -> usize {
         let may_be_refused = self.may_write_concurrently(lease) && !self.resolves_conflicts(lease);
         if may_be_refused { 1 } else { self.settings.epoch_writes_max as usize }
     }

@@ -3,27 +3,30 @@
 //! Both nodes run the same rules on the same exchanged facts with the sides swapped, so they reach complementary
 //! results. The deciding rule is logged and kept for `why`.
 
-use crate::control::causes::{DetachCause, DisconnectCause};
-use crate::control::refusal::StateRefusal;
-use crate::generation::{
-    self, AfterSplitBrain0, AfterSplitBrain1, AfterSplitBrain2, Context, Outcome, Policies, RefuseReason, RoleConflict,
+use shimai_control::causes::{DetachCause, DisconnectCause};
+use shimai_control::refusal::StateRefusal;
+use shimai_generation::{
+    self as generation, AfterSplitBrain0, AfterSplitBrain1, AfterSplitBrain2, Context, Outcome, Policies, RefuseReason,
+    RoleConflict,
 };
-use crate::model::ids::CommandId;
-use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::admin::command::Commands;
-use crate::replica::admin::handler::Handler;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::lease::in_sync_set::Roles;
-use crate::replica::lease::state::LeaseState;
-use crate::replica::peer::{Peer, PeerVolume};
-use crate::replica::receiver::state::ReceiverState;
-use crate::replica::state::{Origin, View};
-use crate::replica::undo::create::discards;
-use crate::replica::volume::Volume;
-use crate::wire::framing::Features;
-use crate::wire::packet::AfterSplitBrain;
+use shimai_model::ids::CommandId;
+use shimai_model::state::{ConnectionState, DiskState, Role, StateWord};
+use shimai_wire::framing::Features;
+use shimai_wire::packet::AfterSplitBrain;
+
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::admin::command::Commands;
+use crate::admin::handler::Handler;
+use crate::connection::reason::DisconnectReason;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::lease::in_sync_set::Roles;
+use crate::lease::state::LeaseState;
+use crate::peer::{Peer, PeerVolume};
+use crate::receiver::state::ReceiverState;
+use crate::state::{Origin, View};
+use crate::undo::create::discards;
+use crate::volume::Volume;
 
 /// The peer's state, decoded from a P_STATE.
 #[derive(Clone, Copy, Debug)]
@@ -110,7 +113,7 @@ fn two_primaries(policy: AfterSplitBrain) -> AfterSplitBrain2 {
 
 impl Resource {
     /// Handles a P_STATE from the peer.
-    pub(in crate::replica) fn on_state(&mut self, volume: VolumeIndex, peer: PeerIndex, word: StateWord) {
+    pub(crate) fn on_state(&mut self, volume: VolumeIndex, peer: PeerIndex, word: StateWord) {
         let tuple = self.peers[peer].volumes[volume].peer_tuple();
         let Some(mut theirs) = decode_peer_state(word, tuple.is_some_and(|tuple| tuple.inconsistent)) else {
             let reason = format!("invalid state word: {:#010x}", word.0);
@@ -237,7 +240,7 @@ impl Resource {
     }
 
     /// Applies deferred peer states: those of attaching peers, then those of targets whose resync was aborted.
-    pub(in crate::replica) fn settle_deferred_states(&mut self) {
+    pub(crate) fn settle_deferred_states(&mut self) {
         self.retry_deferred_states();
         while let Some((volume, peer, word)) = self.resync.pop_deferred_state() {
             let is_established = self.view(volume, peer).conn >= ConnectionState::Connected;
@@ -534,7 +537,7 @@ impl Resource {
         if self.role == Role::Primary && theirs.role == Role::Primary && !self.constraints(volume).allow_two_primaries {
             // The peer did not ask before its promotion, or did not wait for the reply.
             let message = format!("{}: the peer is Primary too", StateRefusal::TwoPrimaries);
-            return self.refuse_incompatible_state(peer, DisconnectCause::TwoPrimaries.with(message));
+            return self.refuse_incompatible_state(peer, DisconnectReason::new(DisconnectCause::TwoPrimaries, message));
         }
         let has_writes = self.suspended_no_data || !self.volumes[volume].requests.to_retransmit.is_empty();
         if has_writes
@@ -557,7 +560,7 @@ impl Resource {
             };
             return self.refuse_incompatible_state(
                 peer,
-                cause.with(format!("{refusal}: the states of the two nodes conflict")),
+                DisconnectReason::new(cause, format!("{refusal}: the states of the two nodes conflict")),
             );
         }
         if old.conn < C::Connected {
@@ -630,7 +633,7 @@ impl Peer {
 
 impl Commands {
     /// Demotes this node if necessary and sets discard-my-data, as an operator would.
-    pub(in crate::replica) fn discard_own_data(&mut self, role: Role, peer: &mut Peer) {
+    pub(crate) fn discard_own_data(&mut self, role: Role, peer: &mut Peer) {
         if role == Role::Primary {
             if self.demotion.is_some() || self.promotion.is_some() {
                 return;

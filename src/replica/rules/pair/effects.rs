@@ -3,16 +3,17 @@
 //! Every change of role, disk or connection state goes through here. It is logged once, updates the superblock's flags,
 //! starts a new generation if an up-to-date replica was lost, and is sent to the peer where relevant.
 
+use shimai_control::refusal::StateRefusal;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
 use super::verify::{is_verify, may_stop_early};
-use crate::control::refusal::StateRefusal;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::state::{Origin, View, transition};
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::state::{Origin, View, transition};
 
 impl Resource {
-    pub(in crate::replica) fn change_pair_state(
+    pub(crate) fn change_pair_state(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -27,7 +28,7 @@ impl Resource {
         Ok(())
     }
 
-    pub(in crate::replica) fn set_pair_disk_state(&mut self, volume: VolumeIndex, disk: DiskState) {
+    pub(crate) fn set_pair_disk_state(&mut self, volume: VolumeIndex, disk: DiskState) {
         if self.peers.is_empty() {
             self.volumes[volume].disk_state = disk;
             return;
@@ -38,12 +39,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn set_pair_connection(
-        &mut self,
-        peer: PeerIndex,
-        conn: ConnectionState,
-        outdates_peer_disk: bool,
-    ) {
+    pub(crate) fn set_pair_connection(&mut self, peer: PeerIndex, conn: ConnectionState, outdates_peer_disk: bool) {
         let old: Vec<View> = self.volumes.indices().map(|volume| self.view(volume, peer)).collect();
         self.peers[peer].conn = conn.min(ConnectionState::WfReportParams);
         for (volume, old) in self.volumes.indices().zip(old) {

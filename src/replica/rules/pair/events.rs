@@ -1,20 +1,21 @@
 //! How a pair continues after an event: the work of each pass, and the ends of handlers, links and disk operations.
 
-use crate::control::causes::DetachCause;
-use crate::model::ids::{CommandId, HandlerId};
-use crate::model::member::Incarnation;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::ChecksumDriver;
-use crate::replica::Resource;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::disk::error::{Attempt, ErrorAction, ErrorFacts, error_action};
-use crate::replica::disk::state::Backing;
-use crate::replica::dispatch::healing::settle_healing;
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, VolumeIndex};
+use shimai_control::causes::DetachCause;
+use shimai_model::ids::{CommandId, HandlerId};
+use shimai_model::member::Incarnation;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
+use crate::ChecksumDriver;
+use crate::Resource;
+use crate::admin::refusal::Refusal;
+use crate::disk::error::{Attempt, ErrorAction, ErrorFacts, error_action};
+use crate::disk::state::Backing;
+use crate::dispatch::healing::settle_healing;
+use crate::event::DiskError;
+use crate::index::{PeerIndex, VolumeIndex};
 
 impl Resource {
-    pub(in crate::replica) fn settle_pair(&mut self) {
+    pub(crate) fn settle_pair(&mut self) {
         loop {
             let before = self.out.actions.len();
             self.out.needs_another_pass = false;
@@ -56,7 +57,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_pair_handler_ended(&mut self, id: HandlerId, exit: Option<u8>) {
+    pub(crate) fn on_pair_handler_ended(&mut self, id: HandlerId, exit: Option<u8>) {
         for peer in self.peers.indices() {
             if self.peers[peer].changes.fence == Some(id) {
                 return self.on_fence_ended(peer, exit);
@@ -71,7 +72,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_space_of_pair_zeroed(&mut self, volume: VolumeIndex, result: Result<(), DiskError>) {
+    pub(crate) fn on_space_of_pair_zeroed(&mut self, volume: VolumeIndex, result: Result<(), DiskError>) {
         self.with_backing(volume, |backing, cx| backing.on_piece_zeroed(cx, result.is_err()));
         if let Err(error) = result {
             // As after a failed metadata move, the disk is detached under every policy, which ends the resize.
@@ -79,7 +80,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_pair_link_ended(
+    pub(crate) fn on_pair_link_ended(
         &mut self,
         peer: PeerIndex,
         was_connected: bool,
@@ -119,7 +120,7 @@ impl Resource {
         self.set_disk_state(volume, self.volumes[volume].backing.metadata_disk_state().min(best));
     }
 
-    pub(in crate::replica) fn apply_pair_error_policy(&mut self, volume: VolumeIndex, attempt: Attempt) {
+    pub(crate) fn apply_pair_error_policy(&mut self, volume: VolumeIndex, attempt: Attempt) {
         self.volumes[volume].generations.shared_at_attach = None;
         let is_resync_source = self.peers.indices().any(|peer| {
             use ConnectionState as C;
@@ -148,7 +149,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_pair_capacity_known(&mut self, volume: VolumeIndex, placed: Result<(), Refusal>) {
+    pub(crate) fn on_pair_capacity_known(&mut self, volume: VolumeIndex, placed: Result<(), Refusal>) {
         let is_zeroing = self.with_backing(volume, Backing::zero_added_space);
         if !is_zeroing {
             self.reply_to_capacity_requests(volume);
@@ -158,7 +159,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn finish_pair_attach(&mut self, command: CommandId, volume: VolumeIndex) {
+    pub(crate) fn finish_pair_attach(&mut self, command: CommandId, volume: VolumeIndex) {
         let from_metadata = self.disk_state_from_metadata(volume);
         self.volumes[volume].backing.accept_disk(self.out.now, from_metadata);
         if let Err(refusal) = self.check_attached_disk(volume, from_metadata) {

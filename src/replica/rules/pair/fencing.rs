@@ -14,21 +14,22 @@
 //!
 //! `state` decides which states are allowed, and `engine` runs the handlers.
 
+use shimai_control::status::Parting;
+use shimai_metadata::flags::{DeviceFlags, PeerFlags};
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
 use super::generations::has_contents;
-use crate::control::status::Parting;
-use crate::metadata::flags::{DeviceFlags, PeerFlags};
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::admin::command::Commands;
-use crate::replica::admin::handler::{Handler, describe_exit};
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::lease::state::LeaseState;
-use crate::replica::output::Output;
-use crate::replica::peer::{Peer, PeerVolume, Peers};
-use crate::replica::settings::{Fencing, Settings};
-use crate::replica::state::{Origin, View};
-use crate::replica::volume::Volume;
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::admin::command::Commands;
+use crate::admin::handler::{Handler, describe_exit};
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::lease::state::LeaseState;
+use crate::output::Output;
+use crate::peer::{Peer, PeerVolume, Peers};
+use crate::settings::{Fencing, Settings};
+use crate::state::{Origin, View};
+use crate::volume::Volume;
 
 /// The meaning of a `fence-peer` exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +59,7 @@ fn interpret_exit_code(exit: Option<u8>, is_good: bool) -> Option<(FenceResult, 
 
 impl Resource {
     /// With a fencing policy, restores an absent peer's Outdated state from the metadata of a newly attached disk.
-    pub(in crate::replica) fn restore_outdated_peers(&mut self, volume: VolumeIndex) {
+    pub(crate) fn restore_outdated_peers(&mut self, volume: VolumeIndex) {
         for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             let is_unknown = view.conn < ConnectionState::WfReportParams && view.pdsk == DiskState::Unknown;
@@ -70,7 +71,7 @@ impl Resource {
     }
 
     /// Starts fencing after a link has ended, if this node is Primary and the peer's disk state is unknown.
-    pub(in crate::replica) fn fence_lost_peer(&mut self, peer: PeerIndex) {
+    pub(crate) fn fence_lost_peer(&mut self, peer: PeerIndex) {
         let is_lost = |volume: VolumeIndex| self.view(volume, peer).pdsk >= DiskState::Unknown;
         if self.role == Role::Primary && self.volumes.indices().any(is_lost) {
             self.begin_fence(peer);
@@ -78,7 +79,7 @@ impl Resource {
     }
 
     /// Runs `fence-peer` unless it is already running. Under a cluster manager, reports the lost replica instead.
-    pub(in crate::replica) fn begin_fence(&mut self, peer: PeerIndex) {
+    pub(crate) fn begin_fence(&mut self, peer: PeerIndex) {
         let is_asked = self.lease.gate().is_managed() || self.peers[peer].settings.fencing != Fencing::DontCare;
         if self.peers[peer].changes.fence.is_some() || !is_asked {
             return;
@@ -103,7 +104,7 @@ impl Resource {
     }
 
     /// Applies the result of `fence-peer`. Called only if the peer has not reconnected since the handler started.
-    pub(in crate::replica) fn on_fence_ended(&mut self, peer: PeerIndex, exit: Option<u8>) {
+    pub(crate) fn on_fence_ended(&mut self, peer: PeerIndex, exit: Option<u8>) {
         self.drop_stalled_handshake(peer);
         self.peers[peer].changes.fence = None;
         self.out.needs_another_pass = true;
@@ -121,7 +122,7 @@ impl Resource {
     }
 
     /// Handles the removal of the peer from the in-sync set: its disk is Outdated while it is disconnected.
-    pub(in crate::replica) fn on_peer_left_in_sync_set(&mut self, peer: PeerIndex) {
+    pub(crate) fn on_peer_left_in_sync_set(&mut self, peer: PeerIndex) {
         self.give_up_kept_writes(peer);
         let was_reported = self.lease.clear_peer_loss(peer);
         self.out.needs_another_pass = true;
@@ -168,7 +169,7 @@ impl Resource {
 
     /// Drops a link whose handshake is unfinished. A hung peer's kernel still accepts connections, so such a peer does
     /// not count as back, and must delay neither the `fence-peer` result nor an operator.
-    pub(in crate::replica) fn drop_stalled_handshake(&mut self, peer: PeerIndex) {
+    pub(crate) fn drop_stalled_handshake(&mut self, peer: PeerIndex) {
         if self.peers[peer].link().is_some_and(|link| !link.is_up()) {
             let reason = "the peer accepted the connection but did not send its state";
             self.lose_connection(peer, ConnectionState::Timeout, reason);
@@ -176,7 +177,7 @@ impl Resource {
     }
 
     /// Thaws I/O once the peer is known to be fenced or back. Called after each event.
-    pub(in crate::replica) fn settle_fencing(&mut self) {
+    pub(crate) fn settle_fencing(&mut self) {
         if !self.lease.gate().is_frozen() || self.lease.awaits_manager() {
             return;
         }
@@ -198,7 +199,7 @@ impl Resource {
 
     /// Ends a fencing freeze. Volumes that continue without the peer first start a new generation, and their replies
     /// wait until it is durable.
-    pub(in crate::replica) fn thaw(&mut self, why: &str) {
+    pub(crate) fn thaw(&mut self, why: &str) {
         if !self.lease.gate().is_frozen() {
             return;
         }
@@ -220,7 +221,7 @@ impl Resource {
     }
 
     /// Thaws a frozen Primary that is being demoted. A volume without out-of-sync blocks needs no new generation.
-    pub(in crate::replica) fn thaw_for_demotion(&mut self) {
+    pub(crate) fn thaw_for_demotion(&mut self) {
         for peer in self.peers.indices() {
             for volume in self.volumes.indices() {
                 let has_written = self.bits_left(volume, peer) > 0;
@@ -244,7 +245,7 @@ impl Resource {
 
 impl Commands {
     /// Runs `pri-on-incon-degr` when a Primary has just lost its last UpToDate disk.
-    pub(in crate::replica) fn run_degraded_primary_handler(
+    pub(crate) fn run_degraded_primary_handler(
         &mut self,
         out: &mut Output,
         settings: &Settings,
@@ -278,7 +279,7 @@ impl Peer {
 
 impl LeaseState {
     /// Freezes replies. This must happen before any work in flight on the lost link is abandoned.
-    pub(in crate::replica) fn freeze_for_fencing(&mut self, out: &mut Output, peer: &Peer) {
+    pub(crate) fn freeze_for_fencing(&mut self, out: &mut Output, peer: &Peer) {
         if self.freeze() {
             let name = peer.settings.name.clone();
             out.log(LogLevel::Warn, format!("I/O is suspended until {name} is fenced"));
@@ -289,7 +290,7 @@ impl LeaseState {
 impl Peers {
     /// True if an attaching consistent disk needs the peer, the fence handler or the cluster log to confirm that it is
     /// UpToDate.
-    pub(in crate::replica) fn needs_fence(&self, role: Role, lease: &LeaseState, volume: &Volume) -> bool {
+    pub(crate) fn needs_fence(&self, role: Role, lease: &LeaseState, volume: &Volume) -> bool {
         let awaits_record = lease.gate().is_managed() && role == Role::Secondary && lease.is_in_sync_set().is_none();
         awaits_record
             || self
@@ -298,7 +299,7 @@ impl Peers {
     }
 
     /// Derives from the metadata how this node last went down. Must run before the metadata is rewritten.
-    pub(in crate::replica) fn load_last_shutdown(&mut self, role: Role, local: &Volume, volume: VolumeIndex) {
+    pub(crate) fn load_last_shutdown(&mut self, role: Role, local: &Volume, volume: VolumeIndex) {
         for peer in self.indices() {
             self[peer].volumes[volume].handshake.last_shutdown = local.last_shutdown(role, &self[peer]);
         }
@@ -307,7 +308,7 @@ impl Peers {
 
 impl Volume {
     /// The strictest fencing policy of all peers, for the state rules. A volume without a disk gets `dont-care`.
-    pub(in crate::replica) fn fencing_rule(&self, peers: &Peers) -> Fencing {
+    pub(crate) fn fencing_rule(&self, peers: &Peers) -> Fencing {
         let policies = peers.iter().map(|peer| peer.settings.fencing);
         policies.max().filter(|_| self.disk_state >= DiskState::Inconsistent).unwrap_or_default()
     }

@@ -6,32 +6,34 @@
 
 use std::time::Duration;
 
-use crate::control::causes::DisconnectCause;
-use crate::control::status::Parting;
-use crate::generation::{self, HistoryRules, Tuple};
-use crate::metadata::layout::Format;
-use crate::model::mutants::Mutant;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::model::time::Instant;
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::disk::metadata_writer::Then;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::peer::{Peer, PeerVolume};
-use crate::replica::rules::pair::verify::is_verify;
-use crate::replica::settings::Settings;
-use crate::replica::state::View;
-use crate::replica::state::tenure::OnLoss;
-use crate::replica::volume::Volume;
-use crate::wire::framing::Stream;
-use crate::wire::packet::{Packet, UuidFlags, Uuids};
+use shimai_control::causes::DisconnectCause;
+use shimai_control::status::Parting;
+use shimai_generation::{self as generation, HistoryRules, Tuple};
+use shimai_metadata::layout::Format;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_model::time::Instant;
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::{Packet, UuidFlags, Uuids};
+
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::connection::reason::DisconnectReason;
+use crate::disk::metadata_writer::Then;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::peer::{Peer, PeerVolume};
+use crate::rules::pair::verify::is_verify;
+use crate::settings::Settings;
+use crate::state::View;
+use crate::state::tenure::OnLoss;
+use crate::volume::Volume;
 
 /// The timeout for a peer to start a new generation and report it.
 const PEER_UUID_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// True if a disk in this state holds data that may have to be compared: it is attached, and neither Unknown nor
 /// Outdated.
-pub(in crate::replica) fn has_contents(disk: DiskState) -> bool {
+pub(crate) fn has_contents(disk: DiskState) -> bool {
     disk >= DiskState::Inconsistent && !matches!(disk, DiskState::Unknown | DiskState::Outdated)
 }
 
@@ -43,13 +45,7 @@ fn loses_resync_target(old: View, new: View) -> bool {
 }
 
 impl Resource {
-    pub(in crate::replica) fn generation_after_change(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        old: View,
-        new: View,
-    ) {
+    pub(crate) fn generation_after_change(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, new: View) {
         let lost = has_contents(old.pdsk) && !has_contents(new.pdsk);
         let has_primary = new.role == Role::Primary || new.peer == Role::Primary;
         // The peer's disk failed a write but stays attached. It gets no more writes, and its superblock may not show
@@ -132,7 +128,7 @@ impl Resource {
 
     /// Starts a new generation for writes that only this node will have. If the reply gate says to wait, marks it as
     /// due instead.
-    pub(in crate::replica) fn continue_alone(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn continue_alone(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         match self.on_replica_lost(peer) {
             OnLoss::Continue => self.begin_generation_alone(volume, peer),
             OnLoss::Wait => {
@@ -144,7 +140,7 @@ impl Resource {
 
     /// Starts a new generation when an in-sync peer fails a write. Its new disk state comes on the other stream,
     /// possibly after the write is acknowledged and the local disk is lost.
-    pub(in crate::replica) fn begin_generation_after_neg_ack(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn begin_generation_after_neg_ack(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let view = self.view(volume, peer);
         let is_peer_current = view.conn == ConnectionState::Connected || is_verify(view.conn);
         if is_peer_current && (view.disk, view.pdsk) == (DiskState::UpToDate, DiskState::UpToDate) {
@@ -154,7 +150,7 @@ impl Resource {
 
     /// Starts the generations deferred by a freeze, for a peer that ignores the bitmap between equal generations.
     /// Returns true if any started: the connection must then end, so that the next handshake reports them.
-    pub(in crate::replica) fn begin_due_generations(&mut self, peer: PeerIndex) -> bool {
+    pub(crate) fn begin_due_generations(&mut self, peer: PeerIndex) -> bool {
         let due: Vec<VolumeIndex> = self
             .volumes
             .indices()
@@ -235,13 +231,13 @@ impl Resource {
     }
 
     /// Releases the replies that waited for the peer's new generation, because the peer has started it or is gone.
-    pub(in crate::replica) fn stop_waiting_for_peer_uuid(&mut self, volume: VolumeIndex) {
+    pub(crate) fn stop_waiting_for_peer_uuid(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].generations.peer_uuid_deadline.take().is_some() {
             self.release_frozen(volume);
         }
     }
 
-    pub(in crate::replica) fn on_peer_uuid_timer(&mut self, volume: VolumeIndex) {
+    pub(crate) fn on_peer_uuid_timer(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].generations.peer_uuid_deadline.is_some_and(|until| until <= self.out.now) {
             let number = self.volumes[volume].settings.number;
             self.out
@@ -285,7 +281,7 @@ impl Resource {
 
     /// Starts a new generation before continuing without the peer: always if the cluster manager has supplied one,
     /// otherwise if the peer may have the current one.
-    pub(in crate::replica) fn begin_generation_alone(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn begin_generation_alone(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.volumes[volume].generations.next_uuid.is_some() {
             self.peers[peer].volumes[volume].handshake.target_may_be_done = false;
             return self.begin_generation(volume, peer);
@@ -319,7 +315,7 @@ impl Resource {
 
     /// True if `begin_generation_before_resync` is still due. No write starts meanwhile, but one from before the handshake may be in
     /// flight.
-    pub(in crate::replica) fn is_generation_due_before_resync(&self, volume: VolumeIndex) -> bool {
+    pub(crate) fn is_generation_due_before_resync(&self, volume: VolumeIndex) -> bool {
         let waits = |peer: PeerIndex| {
             self.peers[peer].volumes[volume].handshake.target_may_be_done
                 && self.view(volume, peer).conn == ConnectionState::WfBitMapS
@@ -329,7 +325,7 @@ impl Resource {
 
     /// Calls `begin_generation_before_resync` as soon as the target reports Outdated, which may be long before its bitmap arrives.
     /// The local bitmap must be fully sent, because kernel DRBD accepts nothing between its pieces.
-    pub(in crate::replica) fn settle_generation_before_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn settle_generation_before_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let view = self.view(volume, peer);
         let is_future_target = view.conn == ConnectionState::WfBitMapS && view.pdsk <= DiskState::Outdated;
         if is_future_target && !self.peers[peer].volumes[volume].resync.is_sending_bitmap() {
@@ -348,7 +344,7 @@ impl Resource {
     }
 
     /// Starts a new generation. Replies wait until it is durable.
-    pub(in crate::replica) fn begin_generation(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn begin_generation(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let (rules, index) = (
             self.volumes[volume].history_rules(&self.settings),
             self.volumes[volume].generation_index(&self.peers[peer]),
@@ -374,11 +370,7 @@ impl Resource {
 
     /// Changes the generation on promotion if a former Primary without a good disk may return knowing the current one.
     /// That node must see that the data has changed, or it would retransmit its old writes over newer ones.
-    pub(in crate::replica) fn change_generation_after_diskless_primary(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-    ) {
+    pub(crate) fn change_generation_after_diskless_primary(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if !std::mem::take(&mut self.peers[peer].volumes[volume].handshake.peer_may_have_read)
             && !self.has_continuation(volume)
         {
@@ -403,15 +395,11 @@ impl Resource {
         self.volumes[volume].after_superblock(Then::SendGeneration);
         let number = self.volumes[volume].settings.number;
         self.out.log(LogLevel::Info, format!("volume {number}: new data generation {current}"));
-        self.out.actions.push(crate::replica::action::Action::NoteGeneration {
-            volume: volume.0,
-            generation: current,
-            began,
-        });
+        self.out.actions.push(crate::action::Action::NoteGeneration { volume: volume.0, generation: current, began });
     }
 
     /// Sends the UUIDs to connected peers once the new generation is durable.
-    pub(in crate::replica) fn send_new_generation(&mut self, volume: VolumeIndex) {
+    pub(crate) fn send_new_generation(&mut self, volume: VolumeIndex) {
         for peer in self.peers.indices() {
             if self.view(volume, peer).conn >= ConnectionState::Connected {
                 self.send_uuids(volume, peer);
@@ -420,7 +408,7 @@ impl Resource {
     }
 
     /// The local generation UUIDs and flags, as sent to and compared with `peer`.
-    pub(in crate::replica) fn own_tuple(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Tuple> {
+    pub(crate) fn own_tuple(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Tuple> {
         let disk = self.volumes[volume].disk.as_ref()?;
         let node = self.peers[peer].settings.node_id.index();
         let mut tuple = generation::tuple_of(&disk.superblock.generations, disk.peer_index(node));
@@ -437,11 +425,11 @@ impl Resource {
     }
 
     /// Sends P_UUIDS; a node without a disk has none to send.
-    pub(in crate::replica) fn send_uuids(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn send_uuids(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.send_uuids_with(volume, peer, UuidFlags::default());
     }
 
-    pub(in crate::replica) fn send_uuids_with(&mut self, volume: VolumeIndex, peer: PeerIndex, extra: UuidFlags) {
+    pub(crate) fn send_uuids_with(&mut self, volume: VolumeIndex, peer: PeerIndex, extra: UuidFlags) {
         let Some(tuple) = self.own_tuple(volume, peer) else { return };
         self.peers[peer].volumes[volume].handshake.sent_changed_blocks = Some(tuple.changed_blocks);
         self.send_record_for_comparison(volume, peer);
@@ -474,7 +462,7 @@ impl Resource {
     }
 
     /// Handles a P_UUIDS from the peer.
-    pub(in crate::replica) fn on_uuids(&mut self, volume: VolumeIndex, peer: PeerIndex, uuids: Uuids) {
+    pub(crate) fn on_uuids(&mut self, volume: VolumeIndex, peer: PeerIndex, uuids: Uuids) {
         let skip = uuids.flags.contains(UuidFlags::SKIP_INITIAL_SYNC);
         let current = uuids.current;
         let is_inconsistent = uuids.flags.contains(UuidFlags::INCONSISTENT);
@@ -502,7 +490,8 @@ impl Resource {
                 && view.conn < ConnectionState::Connected
             {
                 let message = format!("Can only connect to data with current UUID={exposed}");
-                return self.refuse_incompatible_state(peer, DisconnectCause::OtherGeneration.with(message));
+                return self
+                    .refuse_incompatible_state(peer, DisconnectReason::new(DisconnectCause::OtherGeneration, message));
             }
         }
         let before = self.peers[peer].volumes[volume].handshake.last_generation.replace(current);
@@ -541,7 +530,7 @@ impl Resource {
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
-        current: crate::model::generation_id::GenerationId,
+        current: shimai_model::generation_id::GenerationId,
     ) {
         let index = self.volumes[volume].generation_index(&self.peers[peer]);
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
@@ -557,7 +546,7 @@ impl Resource {
 
 impl PeerVolume {
     /// The peer's generation UUIDs and flags from its last P_UUIDS.
-    pub(in crate::replica) fn peer_tuple(&self) -> Option<Tuple> {
+    pub(crate) fn peer_tuple(&self) -> Option<Tuple> {
         let uuids = self.handshake.uuids.as_ref()?;
         Some(Tuple {
             current: uuids.current,
@@ -575,7 +564,7 @@ impl PeerVolume {
 impl Peer {
     /// True if this node is starting a resync as source, and the target has not yet shown that its superblock has left
     /// the shared generation.
-    pub(in crate::replica) fn target_may_be_equal(&self, view: View, local: &Volume, volume: VolumeIndex) -> bool {
+    pub(crate) fn target_may_be_equal(&self, view: View, local: &Volume, volume: VolumeIndex) -> bool {
         use ConnectionState as C;
         let conn = view.conn;
         let is_source = matches!(conn, C::StartingSyncS | C::WfBitMapS | C::SyncSource | C::PausedSyncS);
@@ -584,7 +573,7 @@ impl Peer {
 }
 
 impl Volume {
-    pub(in crate::replica) fn history_rules(&self, settings: &Settings) -> HistoryRules {
+    pub(crate) fn history_rules(&self, settings: &Settings) -> HistoryRules {
         match self.disk.as_ref().map(|disk| disk.superblock.format) {
             Some(Format::V09) => HistoryRules::V09 { own: settings.node_id, in_step: 0 },
             Some(Format::V08) | None => HistoryRules::V08,
@@ -592,7 +581,7 @@ impl Volume {
     }
 
     /// The index of the peer's entry in the superblock's generation set.
-    pub(in crate::replica) fn generation_index(&self, peer: &Peer) -> usize {
+    pub(crate) fn generation_index(&self, peer: &Peer) -> usize {
         let node = peer.settings.node_id.index();
         self.disk.as_ref().map_or(0, |disk| disk.peer_index(node))
     }

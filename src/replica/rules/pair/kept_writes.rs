@@ -16,21 +16,22 @@
 //!
 //! `retransmit` handles writes that only the peer had.
 
-use crate::generation::{Outcome, Tuple, Verdict};
-use crate::model::member::Incarnation;
-use crate::model::mutants::Mutant;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::action::{Action, LogLevel};
-use crate::replica::connection::link::Link;
-use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
-use crate::replica::lease::state::LeaseState;
-use crate::replica::peer::Peers;
-use crate::replica::state::View;
+use shimai_generation::{Outcome, Tuple, Verdict};
+use shimai_model::member::Incarnation;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
+use crate::Resource;
+use crate::action::{Action, LogLevel};
+use crate::connection::link::Link;
+use crate::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::lease::state::LeaseState;
+use crate::peer::Peers;
+use crate::state::View;
 
 /// The unconfirmed writes to resend if the peer reconnects in time.
 #[derive(Debug)]
-pub(in crate::replica) struct KeptWrites {
+pub(crate) struct KeptWrites {
     /// The incarnation of the peer's daemon that has all other writes.
     start: Incarnation,
     writes: Vec<WriteKey>,
@@ -39,7 +40,7 @@ pub(in crate::replica) struct KeptWrites {
 impl Resource {
     /// The peer's incarnation, if it has every acknowledged write and no disconnect or loss report is pending. Call it
     /// before the link ends.
-    pub(in crate::replica) fn in_sync_incarnation(&self, peer: PeerIndex, link: &Link) -> Option<Incarnation> {
+    pub(crate) fn in_sync_incarnation(&self, peer: PeerIndex, link: &Link) -> Option<Incarnation> {
         let has_all = self.volumes.indices().all(|volume| self.view(volume, peer).is_peer_current());
         link.incarnation().filter(|_| has_all && !link.is_peer_disconnecting() && !self.lease.awaits_manager())
     }
@@ -60,7 +61,7 @@ impl Resource {
 
     /// Keeps the unconfirmed writes of an ended link for retransmission, if possible. Returns the writes that are not
     /// kept. `are_unordered` is true if they were sent as unordered writes.
-    pub(in crate::replica) fn keep(
+    pub(crate) fn keep(
         &mut self,
         peer: PeerIndex,
         start: Option<Incarnation>,
@@ -81,7 +82,7 @@ impl Resource {
 
     /// Resends the kept writes once the same peer is back in sync, or stops keeping them if anything has changed.
     /// Called after each event.
-    pub(in crate::replica) fn settle_kept_writes(&mut self, peer: PeerIndex) {
+    pub(crate) fn settle_kept_writes(&mut self, peer: PeerIndex) {
         let Some(kept) = &self.peers[peer].kept else { return };
         let volumes = || self.volumes.indices();
         let is_other =
@@ -121,7 +122,7 @@ impl Resource {
 
     /// Marks the kept writes out of sync instead of resending them. For use during a state change; `give_up_kept_writes`
     /// follows after the event.
-    pub(in crate::replica) fn mark_kept_writes(&mut self, peer: PeerIndex) {
+    pub(crate) fn mark_kept_writes(&mut self, peer: PeerIndex) {
         if let Some(writes) = self.peers[peer].kept.as_mut().map(|kept| std::mem::take(&mut kept.writes)) {
             self.abandon_writes(peer, writes);
         }
@@ -129,7 +130,7 @@ impl Resource {
 
     /// Gives up retransmission and treats the loss as an ordinary one. A handshake begun meanwhile reported too few
     /// changes, so its connection is dropped.
-    pub(in crate::replica) fn give_up_kept_writes(&mut self, peer: PeerIndex) {
+    pub(crate) fn give_up_kept_writes(&mut self, peer: PeerIndex) {
         self.mark_kept_writes(peer);
         if self.peers[peer].kept.take().is_some() {
             let reason = "what it lacks is not sent again, and is compared when the cluster knows of its loss";
@@ -142,20 +143,20 @@ impl Resource {
 impl LeaseState {
     /// True if this handshake outcome is allowed. A peer reported as lost must stay consistent while in the in-sync
     /// set, so it may need no resync or UUID repair.
-    pub(in crate::replica) fn may_accept_outcome(&self, peer: PeerIndex, verdict: Verdict, outcome: Outcome) -> bool {
+    pub(crate) fn may_accept_outcome(&self, peer: PeerIndex, verdict: Verdict, outcome: Outcome) -> bool {
         !self.is_peer_loss_reported(peer) || outcome == Outcome::NoSync && verdict.repair.is_none()
     }
 }
 
 impl Peers {
     /// True if writes await retransmission to any peer. No other write may start before them.
-    pub(in crate::replica) fn keeps_writes(&self) -> bool {
+    pub(crate) fn keeps_writes(&self) -> bool {
         self.iter().any(|peer| peer.kept.is_some())
     }
 }
 
 impl View {
-    pub(in crate::replica) fn is_peer_current(&self) -> bool {
+    pub(crate) fn is_peer_current(&self) -> bool {
         (self.conn, self.peer, self.pdsk) == (ConnectionState::Connected, Role::Secondary, DiskState::UpToDate)
     }
 }

@@ -19,31 +19,32 @@
 //!
 //! Not here: the comparison (`generation::freshness`), the record on storage (`known_generations`).
 
-use crate::control::refusal::StateRefusal;
-use crate::generation::{self, Freshness, LastDisk, RefuseReason, Tuple};
-use crate::metadata::flags::DeviceFlags;
-use crate::model::generation_id::GenerationId;
-use crate::model::mutants::Mutant;
-use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::output::Output;
-use crate::replica::peer::{PeerVolume, Peers};
-use crate::replica::settings::Settings;
-use crate::replica::state::View;
-use crate::replica::volume::Volume;
-use crate::wire::framing::{Features, Stream};
-use crate::wire::packet::{Packet, UuidFlags, Uuids};
+use shimai_control::refusal::StateRefusal;
+use shimai_generation::{self as generation, Freshness, LastDisk, RefuseReason, Tuple};
+use shimai_metadata::flags::DeviceFlags;
+use shimai_model::generation_id::GenerationId;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{ConnectionState, DiskState, Role, StateWord};
+use shimai_wire::framing::{Features, Stream};
+use shimai_wire::packet::{Packet, UuidFlags, Uuids};
+
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::admin::refusal::Refusal;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::output::Output;
+use crate::peer::{PeerVolume, Peers};
+use crate::settings::Settings;
+use crate::state::View;
+use crate::volume::Volume;
 
 /// What a node knows about both disks of a volume, attached or not.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct LastDisks {
+pub(crate) struct LastDisks {
     /// This node's disk, as of its last durable generation.
-    pub(in crate::replica) own: LastDisk,
+    pub(crate) own: LastDisk,
     /// The generations that the peer's disk had most recently, if it was consistent.
-    pub(in crate::replica) peer: Option<Tuple>,
+    pub(crate) peer: Option<Tuple>,
     /// A generation that this Primary began and has acknowledged no write under. If the disk fails in that state, the peer's
     /// disk has every write.
     unused: Option<UnusedGeneration>,
@@ -91,11 +92,11 @@ fn decode(uuids: &Uuids) -> LastDisk {
 /// Keeping the records of the generations that each disk was last seen with.
 impl Resource {
     /// Whether both ends of this connection send and use the records.
-    pub(in crate::replica) fn exchanges_last_disk(&self, peer: PeerIndex) -> bool {
+    pub(crate) fn exchanges_last_disk(&self, peer: PeerIndex) -> bool {
         self.tracks_last_disks() && self.peers[peer].has_feature(Features::LAST_DISK)
     }
 
-    pub(in crate::replica) fn tracks_last_disks(&self) -> bool {
+    pub(crate) fn tracks_last_disks(&self) -> bool {
         !self.lease.gate().is_managed() && self.sole_peer().is_some() && !Mutant::IgnoreDetachedDisk.active()
     }
 
@@ -105,7 +106,7 @@ impl Resource {
     }
 
     /// Called when an attach has read the superblock. What it found counts even if the attach fails later.
-    pub(in crate::replica) fn record_disk_found(&mut self, volume: VolumeIndex) {
+    pub(crate) fn record_disk_found(&mut self, volume: VolumeIndex) {
         self.undo_unused_generation(volume);
         let Some(found) = self.own_identifiers(volume) else { return };
         let is_consistent =
@@ -118,7 +119,7 @@ impl Resource {
     }
 
     /// Records the disk that is or was in `state`, unless its generation is not durable yet.
-    pub(in crate::replica) fn record_own_disk(&mut self, volume: VolumeIndex, state: DiskState) {
+    pub(crate) fn record_own_disk(&mut self, volume: VolumeIndex, state: DiskState) {
         let Some(own) = self.own_identifiers(volume).filter(|_| !self.volumes[volume].replies_await_superblock())
         else {
             return;
@@ -160,7 +161,7 @@ impl Resource {
     }
 
     /// Sends the record of this node's disk if that is not attached. A state packet follows.
-    pub(in crate::replica) fn send_last_disk(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn send_last_disk(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.volumes[volume].disk_state < DiskState::Negotiating && self.exchanges_last_disk(peer) {
             self.send(peer, Stream::Data, volume, &Packet::Uuids(encode(self.volumes[volume].own_record())));
         }
@@ -182,7 +183,7 @@ impl Resource {
 /// Using the records of last seen generations to detect a stale disk.
 impl Resource {
     /// Whether the peer's disk was last seen with data that this node's disk lacks.
-    pub(in crate::replica) fn is_known_stale(&self, volume: VolumeIndex) -> bool {
+    pub(crate) fn is_known_stale(&self, volume: VolumeIndex) -> bool {
         if !self.rules.compare_generations() {
             return false;
         }
@@ -196,7 +197,7 @@ impl Resource {
     }
 
     /// Outdates the disks of a disconnected Secondary that are known to be stale.
-    pub(in crate::replica) fn outdate_stale_disks(&mut self) {
+    pub(crate) fn outdate_stale_disks(&mut self) {
         let is_alone = self.peers.iter().all(|peer| peer.link().is_none());
         for volume in self.volumes.indices() {
             let is_trusted = self.volumes[volume].disk_state > DiskState::Outdated;
@@ -208,7 +209,7 @@ impl Resource {
     }
 
     /// Whether the peer's record proves that its detached disk has nothing that this node's disk lacks.
-    pub(in crate::replica) fn is_proven_current(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(crate) fn is_proven_current(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let record = self.peers[peer].volumes[volume].handshake.detached_disk;
         let is_current = |own: Tuple| generation::freshness(&own, record) == Freshness::Current;
         matches!(record, LastDisk::Exact(_))
@@ -216,14 +217,14 @@ impl Resource {
             && self.own_identifiers(volume).is_some_and(is_current)
     }
 
-    pub(in crate::replica) fn is_connected_with_records(&self, volume: VolumeIndex) -> bool {
+    pub(crate) fn is_connected_with_records(&self, volume: VolumeIndex) -> bool {
         let is_connected = |peer: PeerIndex| self.view(volume, peer).conn >= ConnectionState::Connected;
         self.peers.indices().any(|peer| is_connected(peer) && self.exchanges_last_disk(peer))
     }
 
     /// Whether a Primary may attach a disk that might lack writes, because the peer's disk is not UpToDate either and a handshake
     /// can find the newer one. Without this, each disk would wait for the other.
-    pub(in crate::replica) fn may_compare_with_stale_peer(&self, volume: VolumeIndex) -> bool {
+    pub(crate) fn may_compare_with_stale_peer(&self, volume: VolumeIndex) -> bool {
         let exposed = self.volumes[volume].generations.exposed;
         self.is_connected_with_records(volume)
             && self
@@ -289,7 +290,7 @@ impl Resource {
 
     /// Whether this node has begun a generation without a peer that it still sees as UpToDate. That peer has refused a write, and
     /// its state packet has not arrived yet.
-    pub(in crate::replica) fn has_generation_unknown_to_peer(&self, volume: VolumeIndex) -> bool {
+    pub(crate) fn has_generation_unknown_to_peer(&self, volume: VolumeIndex) -> bool {
         self.own_identifiers(volume).is_some_and(|own| !own.bitmap.is_none())
             && self.sole_peer().is_some_and(|peer| self.peers[peer].is_peer_up_to_date(self.view(volume, peer), volume))
     }
@@ -378,7 +379,7 @@ impl Resource {
 }
 
 impl Peers {
-    pub(in crate::replica) fn log_stale_disk(&self, out: &mut Output, volume: &Volume) {
+    pub(crate) fn log_stale_disk(&self, out: &mut Output, volume: &Volume) {
         let Some(peer) = self.sole_peer() else { return };
         let (number, name) = (volume.settings.number, &peer.settings.name);
         out.log(LogLevel::Warn, format!("volume {number}: this disk is Outdated: the disk on {name} has newer data"));
@@ -387,7 +388,7 @@ impl Peers {
 
 impl Volume {
     /// The peer has sent the record of its detached disk.
-    pub(in crate::replica) fn on_last_disk(&mut self, at: &mut PeerVolume, uuids: &Uuids) {
+    pub(crate) fn on_last_disk(&mut self, at: &mut PeerVolume, uuids: &Uuids) {
         let record = decode(uuids);
         at.handshake.detached_disk = record;
         let records = &mut self.generations.last_disks;
@@ -420,7 +421,7 @@ impl Volume {
     }
 
     /// The refusal for a Primary that attaches a disk which is not UpToDate while it reaches no other good one.
-    pub(in crate::replica) fn refuse_old_disk_of_primary(&self, settings: &Settings) -> Refusal {
+    pub(crate) fn refuse_old_disk_of_primary(&self, settings: &Settings) -> Refusal {
         let code = StateRefusal::NoUpToDateDisk;
         let message =
             format!("{}: this disk is {}, and this node is Primary", code.text(), self.backing.metadata_disk_state());

@@ -6,15 +6,16 @@
 //!
 //! Not here: invalidation without a manager, or of a copy that is not in the set (`peer_request`).
 
-use crate::control::refusal::StateRefusal;
-use crate::model::ids::CommandId;
-use crate::model::mutants::Mutant;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::disk::metadata_writer::Then;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::lease::state::LeaseState;
+use shimai_control::refusal::StateRefusal;
+use shimai_model::ids::CommandId;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+
+use crate::Resource;
+use crate::admin::refusal::Refusal;
+use crate::disk::metadata_writer::Then;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::lease::state::LeaseState;
 
 /// The reply to a request for a full resync that the next connection will begin. Only with `Features::LAST_DISK`.
 pub(super) const AFTER_RECONNECT: i32 = 2;
@@ -32,7 +33,7 @@ impl Resource {
     }
 
     /// `invalidate-remote` on the Primary. It is answered when the marks are durable.
-    pub(in crate::replica) fn invalidate_in_sync_peer(&mut self, id: CommandId, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn invalidate_in_sync_peer(&mut self, id: CommandId, volume: VolumeIndex, peer: PeerIndex) {
         if let Err(code) = self.mark_for_full_resync(volume, peer) {
             return self.out.reply_to_command(id, Err(code.into()));
         }
@@ -49,7 +50,7 @@ impl Resource {
     }
 
     /// Called after each event. Answers `invalidate` when the disk is Inconsistent, or when no resync will begin.
-    pub(in crate::replica) fn settle_invalidations(&mut self) {
+    pub(crate) fn settle_invalidations(&mut self) {
         let Some(peer) = self.sole_peer() else { return };
         for (volume, id) in std::mem::take(&mut self.commands.invalidating) {
             let view = self.view(volume, peer);
@@ -71,7 +72,7 @@ impl Resource {
 
 impl LeaseState {
     /// Whether a full resync to the peer must wait until the record has dropped the peer's copy.
-    pub(in crate::replica) fn must_drop_peer_first(&self, role: Role, peer: PeerIndex) -> bool {
+    pub(crate) fn must_drop_peer_first(&self, role: Role, peer: PeerIndex) -> bool {
         role == Role::Primary && self.gate().counts(peer) && !Mutant::InvalidateInSyncCopy.active()
     }
 }

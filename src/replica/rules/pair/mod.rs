@@ -9,22 +9,22 @@ mod effects;
 mod events;
 mod fencing;
 mod generations;
-pub(in crate::replica) mod kept_writes;
-pub(in crate::replica) mod last_disks;
+pub(crate) mod kept_writes;
+pub(crate) mod last_disks;
 mod managed_invalidate;
 mod packets;
-pub(in crate::replica) mod peer_request;
+pub(crate) mod peer_request;
 mod resolve;
 mod resync;
-pub(in crate::replica) mod split_brain;
-pub(in crate::replica) mod stale_disk;
-pub(in crate::replica) mod verify;
+pub(crate) mod split_brain;
+pub(crate) mod stale_disk;
+pub(crate) mod verify;
 mod writes;
 
 use self::verify::state::VerifyState;
 
 /// The state of a pair that belongs to no single volume or peer.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct PairState {
-    pub(in crate::replica) verify: VerifyState,
+pub(crate) struct PairState {
+    pub(crate) verify: VerifyState,
 }

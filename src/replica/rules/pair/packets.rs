@@ -1,16 +1,17 @@
 //! The packets of a volume that a pair accepts.
 
-use crate::model::state::ConnectionState;
-use crate::replica::Resource;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::receiver::read_queue::QueuedRead;
-use crate::replica::request::Net;
-use crate::replica::resync::{EmptyReply, Wanted};
-use crate::replica::rules::packet_groups::{connection_packet, data_packet, meta_packet};
-use crate::wire::packet::{BlockId, Packet, UuidFlags};
+use shimai_model::state::ConnectionState;
+use shimai_wire::packet::{BlockId, Packet, UuidFlags};
+
+use crate::Resource;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::receiver::read_queue::QueuedRead;
+use crate::request::Net;
+use crate::resync::{EmptyReply, Wanted};
+use crate::rules::packet_groups::{connection_packet, data_packet, meta_packet};
 
 impl Resource {
-    pub(in crate::replica) fn on_pair_data_packet(&mut self, volume: VolumeIndex, peer: PeerIndex, packet: Packet) {
+    pub(crate) fn on_pair_data_packet(&mut self, volume: VolumeIndex, peer: PeerIndex, packet: Packet) {
         match packet {
             Packet::Data(data) => self.on_data(volume, peer, data),
             Packet::Trim(trim) => self.on_zeroes(volume, peer, &trim, true),
@@ -54,7 +55,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_pair_meta_packet(&mut self, volume: VolumeIndex, peer: PeerIndex, packet: Packet) {
+    pub(crate) fn on_pair_meta_packet(&mut self, volume: VolumeIndex, peer: PeerIndex, packet: Packet) {
         if let Some(sequence) = packet.block_ack().map(|ack| ack.sequence) {
             self.peers[peer].volumes[volume].note_sequence(sequence);
         }

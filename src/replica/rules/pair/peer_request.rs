@@ -4,23 +4,24 @@
 //! peer disk), checks its rules, applies them and replies. If both request at once, the node with the conflict flag
 //! refuses.
 
+use shimai_control::refusal::StateRefusal;
+use shimai_model::ids::CommandId;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{ConnectionState, DiskState, Role, StateWord};
+use shimai_wire::framing::{Features, Stream};
+use shimai_wire::packet::{Packet, StateChange};
+
 use super::managed_invalidate::AFTER_RECONNECT;
-use crate::control::refusal::StateRefusal;
-use crate::model::ids::CommandId;
-use crate::model::mutants::Mutant;
-use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
-use crate::replica::Resource;
-use crate::replica::action::LogLevel;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::disk::metadata_writer::Then;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::peer::Peer;
-use crate::replica::rules::pair::verify::VerifyRange;
-use crate::replica::settings::Fencing;
-use crate::replica::state::{Origin, View, transition};
-use crate::replica::volume::Volumes;
-use crate::wire::framing::{Features, Stream};
-use crate::wire::packet::{Packet, StateChange};
+use crate::Resource;
+use crate::action::LogLevel;
+use crate::admin::refusal::Refusal;
+use crate::disk::metadata_writer::Then;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::peer::Peer;
+use crate::rules::pair::verify::VerifyRange;
+use crate::settings::Fencing;
+use crate::state::{Origin, View, transition};
+use crate::volume::Volumes;
 
 const ROLE_MASK: u8 = 3;
 const CONN_MASK: u8 = 31;
@@ -28,7 +29,7 @@ const DISK_MASK: u8 = 15;
 
 /// Which node's disks become Outdated in a graceful disconnect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum DisconnectMode {
+pub(crate) enum DisconnectMode {
     /// No disk state changes.
     Plain,
     /// The peer's disks become Outdated: this node is Primary and continues alone.
@@ -39,7 +40,7 @@ pub(in crate::replica) enum DisconnectMode {
 
 /// The operation to perform once the peer agrees to a state change request.
 #[derive(Clone, Debug)]
-pub(in crate::replica) enum RequestedChange {
+pub(crate) enum RequestedChange {
     Promote(CommandId),
     Detach(CommandId),
     Disconnect(CommandId, DisconnectMode),
@@ -63,7 +64,7 @@ impl RequestedChange {
 
 /// A state change request that awaits the peer's reply.
 #[derive(Clone, Debug)]
-pub(in crate::replica) struct PeerRequest {
+pub(crate) struct PeerRequest {
     volume: VolumeIndex,
     agreement: RequestedChange,
 }
@@ -100,13 +101,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn request_promotion(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        forced: bool,
-        id: CommandId,
-    ) {
+    pub(crate) fn request_promotion(&mut self, volume: VolumeIndex, peer: PeerIndex, forced: bool, id: CommandId) {
         let mut mask = StateWord::default().with_role(ROLE_MASK);
         let mut value = StateWord::default().with_role(Role::Primary.number());
         if forced {
@@ -116,13 +111,13 @@ impl Resource {
         self.send_change_request(volume, peer, change(mask, value), RequestedChange::Promote(id));
     }
 
-    pub(in crate::replica) fn request_detach(&mut self, volume: VolumeIndex, peer: PeerIndex, id: CommandId) {
+    pub(crate) fn request_detach(&mut self, volume: VolumeIndex, peer: PeerIndex, id: CommandId) {
         let mask = StateWord::default().with_disk(DISK_MASK);
         let value = StateWord::default().with_disk(DiskState::Failed.number());
         self.send_change_request(volume, peer, change(mask, value), RequestedChange::Detach(id));
     }
 
-    pub(in crate::replica) fn request_connection_change(
+    pub(crate) fn request_connection_change(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -134,7 +129,7 @@ impl Resource {
         self.send_change_request(volume, peer, change(mask, value), agreement);
     }
 
-    pub(in crate::replica) fn request_disconnect(&mut self, peer: PeerIndex, mode: DisconnectMode, id: CommandId) {
+    pub(crate) fn request_disconnect(&mut self, peer: PeerIndex, mode: DisconnectMode, id: CommandId) {
         let outdated = DiskState::Outdated.number();
         let mask = StateWord::default().with_conn(CONN_MASK);
         let value = StateWord::default().with_conn(ConnectionState::Disconnecting.number());
@@ -148,7 +143,7 @@ impl Resource {
 
     /// Treats the start of the peer's resync as agreement to a pending `invalidate`, whose reply is still on the other
     /// stream.
-    pub(in crate::replica) fn assume_request_accepted(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn assume_request_accepted(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let request = self.peers[peer].changes.request.as_ref();
         if request.is_some_and(|it| it.volume == volume && matches!(it.agreement, RequestedChange::Invalidate(_))) {
             self.on_change_reply(peer, 1);
@@ -157,7 +152,7 @@ impl Resource {
     }
 
     /// Handles the peer's reply to a state change request.
-    pub(in crate::replica) fn on_change_reply(&mut self, peer: PeerIndex, code: i32) {
+    pub(crate) fn on_change_reply(&mut self, peer: PeerIndex, code: i32) {
         if std::mem::take(&mut self.peers[peer].changes.ignores_next_reply) {
             return;
         }
@@ -252,7 +247,7 @@ impl Resource {
     }
 
     /// Resolves the outstanding state change request after the connection is lost.
-    pub(in crate::replica) fn abort_change_request(&mut self, peer: PeerIndex) {
+    pub(crate) fn abort_change_request(&mut self, peer: PeerIndex) {
         self.peers[peer].changes.ignores_next_reply = false;
         let Some(PeerRequest { volume, agreement }) = self.peers[peer].changes.request.take() else { return };
         match agreement {
@@ -279,7 +274,7 @@ impl Resource {
     }
 
     /// Handles the peer's state change request for a volume, and replies.
-    pub(in crate::replica) fn on_change_request(&mut self, volume: VolumeIndex, peer: PeerIndex, change: StateChange) {
+    pub(crate) fn on_change_request(&mut self, volume: VolumeIndex, peer: PeerIndex, change: StateChange) {
         if is_disconnect_request(change) {
             let code = self.peers[peer].check_disconnect_request(self.role, &self.volumes, change);
             self.send(peer, Stream::Meta, volume, &Packet::StateChangeReply(code));
@@ -412,7 +407,7 @@ impl Resource {
     }
 
     /// Handles the peer's state change request for the whole connection. Only a disconnect is supported.
-    pub(in crate::replica) fn on_connection_change_request(&mut self, peer: PeerIndex, change: StateChange) {
+    pub(crate) fn on_connection_change_request(&mut self, peer: PeerIndex, change: StateChange) {
         let code = match is_disconnect_request(change) {
             true => self.peers[peer].check_disconnect_request(self.role, &self.volumes, change),
             false => StateRefusal::NotSupported.number(),
@@ -452,11 +447,11 @@ impl Resource {
 impl Peer {
     /// True if the peer's disk is UpToDate and will stay so. A peer with a pending `invalidate-remote` may already have
     /// discarded its data.
-    pub(in crate::replica) fn is_peer_up_to_date(&self, view: View, volume: VolumeIndex) -> bool {
+    pub(crate) fn is_peer_up_to_date(&self, view: View, volume: VolumeIndex) -> bool {
         view.pdsk == DiskState::UpToDate && !self.is_invalidate_remote_pending(volume)
     }
 
-    pub(in crate::replica) fn is_invalidate_remote_pending(&self, volume: VolumeIndex) -> bool {
+    pub(crate) fn is_invalidate_remote_pending(&self, volume: VolumeIndex) -> bool {
         let request = self.changes.request.as_ref();
         request.is_some_and(|it| it.volume == volume && matches!(it.agreement, RequestedChange::InvalidateRemote(_)))
     }
@@ -500,7 +495,7 @@ fn outdates(mask: u8, value: u8) -> bool {
 
 /// Why a full resync cannot start: a disk is missing or still attaching, or the source is not UpToDate. The state rules
 /// alone would silently stay Connected, or treat the source as good.
-pub(in crate::replica) fn full_sync_refusal(view: View, conn: ConnectionState) -> Option<StateRefusal> {
+pub(crate) fn full_sync_refusal(view: View, conn: ConnectionState) -> Option<StateRefusal> {
     let source = match conn {
         ConnectionState::StartingSyncS => view.disk,
         ConnectionState::StartingSyncT => view.pdsk,
@@ -546,8 +541,9 @@ fn mirror(old: View, StateChange { mask, value }: StateChange) -> Result<View, S
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use ConnectionState::{StartingSyncS, StartingSyncT};
+
+    use super::*;
 
     #[test]
     fn a_full_sync_needs_two_disks_and_a_good_source() {

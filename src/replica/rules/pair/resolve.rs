@@ -2,21 +2,23 @@
 
 use std::time::Duration;
 
-use crate::control::causes::DisconnectCause;
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::model::ids::CommandId;
-use crate::model::state::ConnectionState;
-use crate::replica::Resource;
-use crate::replica::admin::command::Commands;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::peer::{Peer, Peers};
-use crate::replica::rules::pair::split_brain::resolution::Decision;
-use crate::replica::volume::Volumes;
+use shimai_control::causes::DisconnectCause;
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_model::ids::CommandId;
+use shimai_model::state::ConnectionState;
+
+use crate::Resource;
+use crate::admin::command::Commands;
+use crate::admin::refusal::Refusal;
+use crate::connection::reason::DisconnectReason;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::peer::{Peer, Peers};
+use crate::rules::pair::split_brain::resolution::Decision;
+use crate::volume::Volumes;
 
 impl Resource {
     /// Connects with the operator's decision. `settle_resolving` replies.
-    pub(in crate::replica) fn resolve(&mut self, id: CommandId, keeps_ours: bool, without_undo: bool) {
+    pub(crate) fn resolve(&mut self, id: CommandId, keeps_ours: bool, without_undo: bool) {
         if let Err(refusal) = self.begin_resolving(keeps_ours, without_undo) {
             return self.out.reply_to_command(id, Err(refusal));
         }
@@ -54,7 +56,7 @@ impl Resource {
     }
 
     /// Replies to the resolve command once the resync runs, or once the connection attempt has stopped.
-    pub(in crate::replica) fn settle_resolving(&mut self) {
+    pub(crate) fn settle_resolving(&mut self) {
         use ConnectionState as C;
         let Some(id) = self.commands.resolving else { return };
         let volumes = self.volumes.indices();
@@ -82,7 +84,7 @@ impl Resource {
 
     /// Abandons a command whose operator no longer waits. A split-brain decision is dropped, because a peer that
     /// connects later may have written more since.
-    pub(in crate::replica) fn cancel_command(&mut self, id: CommandId) {
+    pub(crate) fn cancel_command(&mut self, id: CommandId) {
         self.commands.cancel(id);
         if self.commands.resolving != Some(id) {
             return;
@@ -92,7 +94,10 @@ impl Resource {
             if self.peers[peer].link().is_some_and(|link| link.awaits_resolution()) {
                 self.stand_alone_and_listen(
                     peer,
-                    DisconnectCause::SplitBrain.with("the peer did not reply to the split-brain resolution"),
+                    DisconnectReason::new(
+                        DisconnectCause::SplitBrain,
+                        "the peer did not reply to the split-brain resolution",
+                    ),
                 );
             }
         }
@@ -100,7 +105,7 @@ impl Resource {
 
     /// Disconnects and reconnects with discard-my-data, after the handshake found a split brain that the peer's
     /// operator resolved against this node.
-    pub(in crate::replica) fn reconnect_to_discard(&mut self, peer: PeerIndex) {
+    pub(crate) fn reconnect_to_discard(&mut self, peer: PeerIndex) {
         let message = "the peer's operator chose the peer's data, so this node's data is discarded";
         self.lose_connection(peer, ConnectionState::NetworkFailure, message);
         self.commands.discard_own_data(self.role, &mut self.peers[peer]);
@@ -110,7 +115,7 @@ impl Resource {
 impl Peer {
     /// Waits for the peer's reaction after the handshake found a split brain. The peer finds it too, and has received
     /// the decision.
-    pub(in crate::replica) fn await_peer_resolution(&mut self) {
+    pub(crate) fn await_peer_resolution(&mut self) {
         if let Some(link) = self.link_mut() {
             link.await_resolution();
         }
@@ -124,7 +129,7 @@ impl Commands {
     }
 
     /// True if this node's data can be discarded now: no client has a volume open and no role change is in progress.
-    pub(in crate::replica) fn may_discard_own_data(&self, volumes: &Volumes) -> bool {
+    pub(crate) fn may_discard_own_data(&self, volumes: &Volumes) -> bool {
         let is_changing = self.promotion.is_some() || self.demotion.is_some();
         !is_changing && volumes.iter().all(|volume| volume.openers == 0)
     }

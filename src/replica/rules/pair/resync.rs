@@ -3,21 +3,22 @@
 //! Each step that must be durable before the next is a function here, and the metadata writer calls the next one. The
 //! copying in between is `replica::resync`.
 
-use crate::generation;
-use crate::metadata::flags::PeerFlags;
-use crate::model::mutants::Mutant;
-use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::admin::handler::Handler;
-use crate::replica::disk::metadata_writer::Then;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::peer::{Peer, PeerVolume};
-use crate::replica::resync::{expects_uuid, is_source};
-use crate::replica::state::View;
-use crate::replica::undo::create::Purpose;
-use crate::replica::volume::Volume;
-use crate::wire::framing::Stream;
-use crate::wire::packet::Packet;
+use shimai_generation as generation;
+use shimai_metadata::flags::PeerFlags;
+use shimai_model::mutants::Mutant;
+use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::Packet;
+
+use crate::Resource;
+use crate::admin::handler::Handler;
+use crate::disk::metadata_writer::Then;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::peer::{Peer, PeerVolume};
+use crate::resync::{expects_uuid, is_source};
+use crate::state::View;
+use crate::undo::create::Purpose;
+use crate::volume::Volume;
 
 /// Resync state changes that the source and the target have in common.
 impl Resource {
@@ -29,7 +30,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_before_resync_ended(
+    pub(crate) fn on_before_resync_ended(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -49,7 +50,7 @@ impl Resource {
     }
 
     /// Aborts the resync after the connection or a disk is lost. The remaining bits stay set.
-    pub(in crate::replica) fn abort_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn abort_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.peers[peer].volumes[volume].resync.cancel_start();
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             disk.writer.forget_resync(peer);
@@ -63,12 +64,12 @@ impl Resource {
 /// The resync source's state changes.
 impl Resource {
     /// True if this source has no bits left, so the target may be done and its P_STATE in flight.
-    pub(in crate::replica) fn has_no_bits_left(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(crate) fn has_no_bits_left(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         is_source(self.view(volume, peer).conn) && self.bits_left(volume, peer) == 0
     }
 
     /// Starts a resync as source by making its UUID durable. The bitmaps are merged and written, or all bits are set.
-    pub(in crate::replica) fn begin_source(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn begin_source(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let conn = self.view(volume, peer).conn;
         if !self.peers[peer].volumes[volume].is_about_to_be_source(self.view(volume, peer)) {
             return;
@@ -108,7 +109,7 @@ impl Resource {
 
     /// Enters SyncSource and sends the resync UUID, now that it is durable. Writes are mirrored again, and the target
     /// may send requests.
-    pub(in crate::replica) fn on_source_uuid_durable(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn on_source_uuid_durable(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let view = self.view(volume, peer);
         if !self.peers[peer].volumes[volume].is_about_to_be_source(self.view(volume, peer)) {
             return;
@@ -133,7 +134,7 @@ impl Resource {
     }
 
     /// Ends a resync on the source: updates the generations if it was clean, then the state.
-    pub(in crate::replica) fn finish_source(&mut self, volume: VolumeIndex, peer: PeerIndex, is_clean: bool) {
+    pub(crate) fn finish_source(&mut self, volume: VolumeIndex, peer: PeerIndex, is_clean: bool) {
         self.peers[peer].volumes[volume].handshake.is_crash_witness = false;
         let (rules, index) = (
             self.volumes[volume].history_rules(&self.settings),
@@ -161,7 +162,7 @@ impl Resource {
     /// Handles the source's complete bitmap: runs `before-resync-target`, takes the undo snapshot if required, then
     /// replies. Until the reply the source only marks its writes and overwrites nothing here, so these steps may take
     /// long.
-    pub(in crate::replica) fn prepare_bitmap_reply(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn prepare_bitmap_reply(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.run_before_resync_handler(volume, peer, Handler::BeforeResyncTarget);
         if !self.peers[peer].volumes[volume].resync.has_handler_passed() {
             return;
@@ -173,7 +174,7 @@ impl Resource {
     }
 
     /// Allows the bitmap reply for a volume whose undo snapshot is complete or not needed.
-    pub(in crate::replica) fn on_undo_data_saved(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn on_undo_data_saved(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.note_differences_kept(volume);
         let at = &mut self.peers[peer].volumes[volume];
         at.split_brain.finish_snapshot();
@@ -183,7 +184,7 @@ impl Resource {
 
     /// Sends the bitmap replies once every volume has its undo snapshot. Otherwise, if one snapshot ran out of space,
     /// the other volumes would be overwritten and belong to a different history.
-    pub(in crate::replica) fn send_bitmap_replies(&mut self, peer: PeerIndex) {
+    pub(crate) fn send_bitmap_replies(&mut self, peer: PeerIndex) {
         let awaits_snapshot = |volume: VolumeIndex| {
             self.peers[peer].volumes[volume].split_brain.needs_snapshot()
                 && self.view(volume, peer).conn == ConnectionState::WfBitMapT
@@ -197,7 +198,7 @@ impl Resource {
     }
 
     /// Adopts the resync UUID and becomes Inconsistent, now that the local bitmap is written.
-    pub(in crate::replica) fn begin_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn begin_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let view = self.view(volume, peer);
         if !expects_uuid(view.conn) || self.awaits_snapshot_of_differences(volume, peer) {
             return;
@@ -235,13 +236,13 @@ impl Resource {
     }
 
     /// Starts requesting ranges once the superblock with the resync UUID is durable.
-    pub(in crate::replica) fn on_target_uuid_durable(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn on_target_uuid_durable(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.retransmit_writes(volume);
         self.with_syncer(volume, peer, |syncer, context| syncer.on_uuid_durable(context));
     }
 
     /// Ends a resync on the target: adopts the source's generation if no block failed, then updates the state.
-    pub(in crate::replica) fn finish_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn finish_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let summary = self.peers[peer].volumes[volume].resync.finish(self.out.now);
         let (rules, index) = (
             self.volumes[volume].history_rules(&self.settings),
@@ -264,12 +265,12 @@ impl Resource {
     }
 
     /// Writes the superblock once the cleared bits are on disk. The peer is notified after that.
-    pub(in crate::replica) fn on_target_bitmap_written(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn on_target_bitmap_written(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.after_superblock(volume, Then::TargetFinished(peer));
     }
 
     /// Notifies the source that the resync is finished, once the common generation is durable.
-    pub(in crate::replica) fn on_target_generation_durable(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn on_target_generation_durable(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             disk.before_invalidation = None;
         }
@@ -294,7 +295,7 @@ impl PeerVolume {
 impl Volume {
     /// Sets the superblock's full-sync flag, which stands for all bits: the bitmap takes longer to write than the
     /// superblock that says Inconsistent.
-    pub(in crate::replica) fn set_full_sync_flag(&mut self, peer: &Peer) {
+    pub(crate) fn set_full_sync_flag(&mut self, peer: &Peer) {
         let index = self.generation_index(peer);
         if let Some(disk) = self.disk.as_mut() {
             disk.superblock.set_peer_flag(index, PeerFlags::FULL_SYNC, true);

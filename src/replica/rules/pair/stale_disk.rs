@@ -6,12 +6,12 @@
 //!
 //! Both nodes evaluate the same exchanged facts with the sides swapped, and reach mirrored results.
 
-use crate::generation::{Strategy, Tuple};
-use crate::wire::extension::RecordMessage;
+use shimai_generation::{Strategy, Tuple};
+use shimai_wire::extension::RecordMessage;
 
 /// Why a disk is not trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Staleness {
+pub(crate) enum Staleness {
     /// The disk is an older image of the disk that the other node knows.
     Reverted,
     /// The other node has since replicated with another disk.
@@ -20,25 +20,25 @@ pub(in crate::replica) enum Staleness {
 
 /// One side of the handshake.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct DiskSide {
-    pub(in crate::replica) record: RecordMessage,
-    pub(in crate::replica) tuple: Tuple,
-    pub(in crate::replica) is_inconsistent: bool,
+pub(crate) struct DiskSide {
+    pub(crate) record: RecordMessage,
+    pub(crate) tuple: Tuple,
+    pub(crate) is_inconsistent: bool,
     /// Applications use this disk.
-    pub(in crate::replica) is_serving: bool,
+    pub(crate) is_serving: bool,
 }
 
 /// At least one disk is stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) struct Finding {
-    pub(in crate::replica) own: Option<Staleness>,
-    pub(in crate::replica) peer: Option<Staleness>,
+pub(crate) struct Finding {
+    pub(crate) own: Option<Staleness>,
+    pub(crate) peer: Option<Staleness>,
     /// Replaces the strategy that the generations gave.
-    pub(in crate::replica) strategy: Strategy,
+    pub(crate) strategy: Strategy,
 }
 
 /// What the record `witness` says about the disk with the record `disk`.
-pub(in crate::replica) fn staleness(disk: &RecordMessage, witness: &RecordMessage) -> Option<Staleness> {
+pub(crate) fn staleness(disk: &RecordMessage, witness: &RecordMessage) -> Option<Staleness> {
     if witness.peer_disk == disk.disk {
         return (disk.counter < witness.peer_counter).then_some(Staleness::Reverted);
     }
@@ -64,7 +64,7 @@ fn staleness_of(disk: &DiskSide, witness: &DiskSide, is_witness_current: bool) -
 }
 
 /// Checks both disks. `strategy` is what the generations say; `None` leaves it as it is.
-pub(in crate::replica) fn find_stale_disks(own: &DiskSide, peer: &DiskSide, strategy: Strategy) -> Option<Finding> {
+pub(crate) fn find_stale_disks(own: &DiskSide, peer: &DiskSide, strategy: Strategy) -> Option<Finding> {
     use Strategy as S;
     let is_blank = own.tuple.current.is_just_created() || peer.tuple.current.is_just_created();
     let is_refused = matches!(strategy, S::Unrelated | S::NeedsProtocol(_) | S::NeedsFeature { .. });
@@ -91,8 +91,9 @@ pub(in crate::replica) fn find_stale_disks(own: &DiskSide, peer: &DiskSide, stra
 
 #[cfg(test)]
 mod tests {
+    use shimai_model::generation_id::GenerationId;
+
     use super::*;
-    use crate::model::generation_id::GenerationId;
 
     fn side(own: (u64, u64), known: (u64, u64), generation: u64) -> DiskSide {
         let record = RecordMessage {

@@ -1,14 +1,15 @@
 //! Submits a write of a pair to the peer and to the local disk.
 
-use crate::model::state::ConnectionState;
-use crate::model::units::SectorRange;
-use crate::replica::Resource;
-use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
-use crate::replica::request::write::{Local, Net};
-use crate::wire::packet::DataFlags;
+use shimai_model::state::ConnectionState;
+use shimai_model::units::SectorRange;
+use shimai_wire::packet::DataFlags;
+
+use crate::Resource;
+use crate::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::request::write::{Local, Net};
 
 impl Resource {
-    pub(in crate::replica) fn submit_to_pair(&mut self, write: WriteKey, volume: VolumeIndex, range: SectorRange) {
+    pub(crate) fn submit_to_pair(&mut self, write: WriteKey, volume: VolumeIndex, range: SectorRange) {
         if self.must_postpone_writes(volume) {
             self.volumes[volume].requests.postponed.push(write);
             return;

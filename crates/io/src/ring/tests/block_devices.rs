@@ -22,6 +22,7 @@ impl Drop for LoopDevice {
     }
 }
 
+#[cfg_attr(not(feature = "system-tests"), ignore = "needs root")]
 #[test]
 fn a_block_device_is_exclusive_and_discards_and_zeroes() {
     on_each_backend(|backend| {
@@ -66,6 +67,7 @@ fn a_block_device_is_exclusive_and_discards_and_zeroes() {
     });
 }
 
+#[cfg_attr(not(feature = "system-tests"), ignore = "needs root")]
 #[test]
 fn sectors_of_a_device_with_larger_blocks_are_zeroed_one_by_one_too() {
     on_each_backend(|backend| {

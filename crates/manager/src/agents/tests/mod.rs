@@ -1,6 +1,6 @@
 //! Tests that run real programs: correct agents, misbehaving agents and health checks.
 
-#[cfg(all(test, feature = "system-tests"))]
+#[cfg(feature = "full")]
 pub(super) mod systemd;
 
 use std::collections::BTreeMap;
@@ -168,7 +168,7 @@ fn leftover_agents_are_killed_but_their_servers_survive() {
 }
 
 /// Runs `ocf:heartbeat:Dummy`, the usual first agent to try.
-#[cfg(feature = "system-tests")]
+#[cfg_attr(not(feature = "system-tests"), ignore = "needs the package resource-agents")]
 #[test]
 fn heartbeat_dummy_agent_runs_unchanged() {
     let fixture = Fixture::new();
@@ -262,7 +262,7 @@ fn nagios_plugin_runs_as_a_check() {
     assert_eq!(fixture.run("nagios:check_x", "monitor", &[("port", "6")]), AgentResult::because(1, "X --port 6"));
 }
 
-#[cfg(feature = "system-tests")]
+#[cfg_attr(not(feature = "system-tests"), ignore = "needs root")]
 #[test]
 fn mount_stop_kills_users_and_unmounts() {
     let fixture = Fixture::new();

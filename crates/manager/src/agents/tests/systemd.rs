@@ -117,6 +117,7 @@ impl FakeSystemd {
     }
 }
 
+#[cfg_attr(not(feature = "system-tests"), ignore = "needs the package dbus-daemon")]
 #[test]
 fn units_are_started_watched_and_stopped() {
     let mut fixture = Fixture::new();

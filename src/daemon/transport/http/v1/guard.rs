@@ -4,13 +4,13 @@
 //! file refuses single values.
 
 use hyper::HeaderMap;
+use shimai_api::view::PoolKind;
+use shimai_api::{Action, ApiError, ErrorKind, Request};
+use shimai_config::options::{self, Section};
 
-use crate::api::view::PoolKind;
-use crate::api::{Action, ApiError, ErrorKind, Request};
-use crate::config::options::{self, Section};
-use crate::daemon::storage::volumes::definition::NETWORK_WRITES;
-use crate::daemon::transport::http::Client;
-use crate::daemon::transport::http::access::HttpUser;
+use crate::storage::volumes::definition::NETWORK_WRITES;
+use crate::transport::http::Client;
+use crate::transport::http::access::HttpUser;
 
 pub(super) fn check_connection(client: Client) -> Result<(), ApiError> {
     require(

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use hyper::StatusCode as Code;
 use hyper::body::{Body, Incoming};
+use shimai_api::{ApiError, ErrorKind, Request};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::Failure;
-use crate::api::{ApiError, ErrorKind, Request};
 
 const BODY_BYTES_MAX: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,7 +22,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The classes of requests have separate limits, so that viewers cannot keep an operator out.
-pub(in crate::daemon::transport::http) struct Limits {
+pub(in crate::transport::http) struct Limits {
     queries: Limit,
     waits: Limit,
     changes: Limit,

@@ -12,15 +12,15 @@ use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode as Code};
 use percent_encoding::percent_decode_str;
+use shimai_api::http::{self, Input, KEY_HEADER, Route};
+use shimai_api::view::OperationState;
+use shimai_api::{ApiError, ErrorKind, Reply, build};
 
 pub(super) use self::limits::Limits;
 use super::routes::{Response, authenticate, full_response, header_value};
 use super::{Client, HttpServer};
-use crate::api::http::{self, Input, KEY_HEADER, Route};
-use crate::api::view::OperationState;
-use crate::api::{ApiError, ErrorKind, Reply, build};
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::service;
+use crate::host::reply_sink::ReplySink;
+use crate::service;
 
 const JSON: &str = "application/json";
 const DOCUMENT_PATH: &str = "/v1/openapi.json";

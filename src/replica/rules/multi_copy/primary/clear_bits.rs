@@ -9,19 +9,20 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use shimai_bitmap::Bitmap;
+use shimai_model::ids::NodeId;
+use shimai_model::mutants::Mutant;
+use shimai_model::units::BlockIndex;
+use shimai_wire::copy_message::{CLEAR_RANGES_MAX, CopyMessage};
+
 use super::Stage;
-use crate::bitmap::Bitmap;
-use crate::model::ids::NodeId;
-use crate::model::mutants::Mutant;
-use crate::model::units::BlockIndex;
-use crate::replica::Resource;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::node_set::NodeSet;
-use crate::replica::output::Output;
-use crate::replica::rules::multi_copy::context::Context;
-use crate::replica::rules::multi_copy::role::Source;
-use crate::replica::rules::multi_copy::state::MultiCopyState;
-use crate::wire::copy_message::{CLEAR_RANGES_MAX, CopyMessage};
+use crate::Resource;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::node_set::NodeSet;
+use crate::output::Output;
+use crate::rules::multi_copy::context::Context;
+use crate::rules::multi_copy::role::Source;
+use crate::rules::multi_copy::state::MultiCopyState;
 
 /// How often bits are cleared during a resync, so that a failover in the middle of it does not repeat what is done.
 const CLEAR_INTERVAL: Duration = Duration::from_secs(10);
@@ -30,30 +31,30 @@ const CLEAR_INTERVAL: Duration = Duration::from_secs(10);
 const CLEAR_RUNS_MAX: usize = 16 * CLEAR_RANGES_MAX;
 
 impl MultiCopyState {
-    pub(in crate::replica) fn may_clear_uncompared(&self) -> bool {
+    pub(crate) fn may_clear_uncompared(&self) -> bool {
         self.view.as_ref().is_some_and(|view| view.may_clear_uncompared)
     }
 
-    pub(in crate::replica) fn has_local_source(&self) -> bool {
+    pub(crate) fn has_local_source(&self) -> bool {
         self.period.as_ref().is_some_and(|period| period.source == Source::Local)
     }
 
     /// True if a copy has all its bits set for an absent one, and only a slot merge allows clearing them.
-    pub(in crate::replica) fn needs_slot_merge(&self) -> bool {
+    pub(crate) fn needs_slot_merge(&self) -> bool {
         let mut comparisons = self.volumes.iter().map(|volume| &volume.comparisons);
         self.has_local_source()
             && comparisons.any(|it| it.has_filled_copy && !(self.members.others - it.compared).is_empty())
     }
 
     /// Makes a `ClearBits` about these copies due in every session of the volume.
-    pub(in crate::replica) fn schedule_clear_bits(&mut self, out: &mut Output, volume: VolumeIndex, about: NodeSet) {
+    pub(crate) fn schedule_clear_bits(&mut self, out: &mut Output, volume: VolumeIndex, about: NodeSet) {
         for session in self.peers.iter_mut().filter_map(|peer| peer.volumes[volume].session.as_mut()) {
             session.clear_due = session.clear_due | about;
         }
         self.note_change(out);
     }
 
-    pub(in crate::replica) fn settle_clear_bits(&mut self, cx: &mut Context<'_>, volume: VolumeIndex) {
+    pub(crate) fn settle_clear_bits(&mut self, cx: &mut Context<'_>, volume: VolumeIndex) {
         self.schedule_clear_bits_during_resync(cx.out, volume);
         for peer in self.peers.indices() {
             let Some(session) = self.peers[peer].volumes[volume].session.as_mut() else { continue };
@@ -107,7 +108,7 @@ impl MultiCopyState {
 }
 
 impl Resource {
-    pub(in crate::replica) fn on_clear_bits(&mut self, volume: VolumeIndex, node: NodeId, ranges: &[Range<u64>]) {
+    pub(crate) fn on_clear_bits(&mut self, volume: VolumeIndex, node: NodeId, ranges: &[Range<u64>]) {
         if let Some((bitmap, slot)) = self.local_disk(volume).slot_mut(node) {
             for range in ranges {
                 bitmap.clear_range(slot, BlockIndex(range.start), BlockIndex(range.end));

@@ -1,10 +1,11 @@
 //! Blocks that fail their checksums: healing, resync, verify, repair and the scrub.
 
+use shimai_control::checksums::ChecksumStatus;
+use shimai_model::ids::NodeId;
+use shimai_model::units::{Sector, SectorRange};
+
 use super::*;
-use crate::control::checksums::ChecksumStatus;
-use crate::model::ids::NodeId;
-use crate::model::units::{Sector, SectorRange};
-use crate::replica::{DifferenceRequest, ScrubOptions};
+use crate::{DifferenceRequest, ScrubOptions};
 
 const DAY: Duration = Duration::from_secs(86_400);
 

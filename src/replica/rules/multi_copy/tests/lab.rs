@@ -7,26 +7,27 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai_checksums::ChecksumOptions;
+use shimai_control::copies::CopyStatus;
+use shimai_metadata::activity_record::initialised_block;
+use shimai_metadata::flags::DeviceFlags;
+use shimai_metadata::layout::{Format, Layout, Placement, Striping};
+use shimai_metadata::superblock::Superblock;
+use shimai_model::build;
+use shimai_model::copies::{CopyHost, CopyReport, CopyState, GrantView};
+use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::{CommandId, NodeId, RequestId, SocketId, Ticket, VolumeNumber};
+use shimai_model::state::Role;
+use shimai_model::time::Instant;
+use shimai_model::units::{BLOCK_SECTORS, BlockIndex, SectorRange};
+use shimai_wire::packet::ReplicationProtocol;
 
-use crate::checksums::ChecksumOptions;
-use crate::control::copies::CopyStatus;
-use crate::metadata::activity_record::initialised_block;
-use crate::metadata::flags::DeviceFlags;
-use crate::metadata::layout::{Format, Layout, Placement, Striping};
-use crate::metadata::superblock::Superblock;
-use crate::model::copies::{CopyHost, CopyReport, CopyState, GrantView};
-use crate::model::generation_id::GenerationId;
-use crate::model::ids::{CommandId, NodeId, RequestId, SocketId, Ticket, VolumeNumber};
-use crate::model::state::Role;
-use crate::model::time::Instant;
-use crate::model::units::{BLOCK_SECTORS, BlockIndex, SectorRange};
-use crate::replica::action::{Action, DiskOperation, RequestError};
-use crate::replica::event::{Command, DeviceFacts, DiskError, Event, RememberedSizes, Request, RequestKind};
-use crate::replica::random::Random;
-use crate::replica::refusal::Refusal;
-use crate::replica::settings::{PeerSettings, ResyncSettings, Settings, VolumeSettings};
-use crate::replica::{DifferenceRequest, Grant, MultiCopyOptions, Resource};
-use crate::wire::packet::ReplicationProtocol;
+use crate::action::{Action, DiskOperation, RequestError};
+use crate::event::{Command, DeviceFacts, DiskError, Event, RememberedSizes, Request, RequestKind};
+use crate::random::Random;
+use crate::refusal::Refusal;
+use crate::settings::{PeerSettings, ResyncSettings, Settings, VolumeSettings};
+use crate::{DifferenceRequest, Grant, MultiCopyOptions, Resource};
 
 /// The size of each backing device, and the blocks of the volume on it.
 const DEVICE_BYTES: usize = 1 << 20;
@@ -215,7 +216,7 @@ impl Lab {
 
     fn bring_up(&mut self, node: usize) {
         if self.has_checksums {
-            let options = ChecksumOptions { is_enabled: true, ..ChecksumOptions::default() };
+            let options = build!(ChecksumOptions { is_enabled: true });
             self.nodes[node].resource.offer_healing();
             self.call(node, |resource, now, actions| resource.set_checksum_options(now, 0, options, actions));
         }

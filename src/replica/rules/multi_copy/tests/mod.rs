@@ -10,15 +10,16 @@ mod sites;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use shimai_control::copies::VerifyStatus;
+use shimai_metadata::layout::Format;
+use shimai_model::copies::{CopyState, DiskFitness};
+use shimai_model::state::DiskState;
+use shimai_model::units::BLOCK_SECTORS;
+
 use self::lab::{BLOCKS, Lab, formatted_disk, name};
-use crate::control::copies::VerifyStatus;
-use crate::metadata::layout::Format;
-use crate::model::copies::{CopyState, DiskFitness};
-use crate::model::state::DiskState;
-use crate::model::units::BLOCK_SECTORS;
-use crate::replica::MultiCopyOptions;
-use crate::replica::action::RequestError;
-use crate::replica::event::{Command, RequestKind};
+use crate::MultiCopyOptions;
+use crate::action::RequestError;
+use crate::event::{Command, RequestKind};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -59,7 +60,7 @@ fn crashed_primary_is_resynced_only_where_digests_differ_or_it_cannot_read() {
     for mut lab in labs("ccc") {
         (0..BLOCKS).step_by(8).for_each(|block| lab.write(block, 1));
         lab.restart(0);
-        let automatic = crate::replica::AutomaticOptions { resync_digests: true, ..Default::default() };
+        let automatic = crate::AutomaticOptions { resync_digests: true, ..Default::default() };
         lab.nodes[0].resource.set_automatic_options(automatic);
         (*lab.stored(0, 5), lab.nodes[0].unreadable_block) = (9, Some(120));
         lab.drop_copy(0);

@@ -1,9 +1,10 @@
 //! What a node shows about its own copy and the others.
 
+use shimai_model::state::Role;
+
 use super::*;
-use crate::model::state::Role;
-use crate::replica::Grant;
-use crate::replica::event::Event;
+use crate::Grant;
+use crate::event::Event;
 
 #[test]
 fn map_has_the_regions_that_any_copy_lacks() {

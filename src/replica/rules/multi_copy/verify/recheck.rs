@@ -4,19 +4,20 @@
 
 use std::ops::Range;
 
-use crate::model::mutants::Mutant;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::node_set::NodeSet;
-use crate::replica::output::Output;
-use crate::replica::rules::multi_copy::context::Context;
-use crate::replica::rules::multi_copy::messages::{Unexpected, expect_that};
-use crate::replica::rules::multi_copy::state::MultiCopyState;
-use crate::wire::copy_message::CopyMessage;
-use crate::wire::framing::Features;
+use shimai_model::mutants::Mutant;
+use shimai_wire::copy_message::CopyMessage;
+use shimai_wire::framing::Features;
+
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::node_set::NodeSet;
+use crate::output::Output;
+use crate::rules::multi_copy::context::Context;
+use crate::rules::multi_copy::messages::{Unexpected, expect_that};
+use crate::rules::multi_copy::state::MultiCopyState;
 
 impl MultiCopyState {
     /// Starts a recheck if one is due, and sends changed suspects to the copies.
-    pub(in crate::replica) fn settle_suspects(&mut self, cx: &mut Context<'_>, volume: VolumeIndex) {
+    pub(crate) fn settle_suspects(&mut self, cx: &mut Context<'_>, volume: VolumeIndex) {
         let (comparable, blocks) = (self.comparable_copies(), 0..cx.volumes[volume].blocks());
         let may_compare = comparable.len() > 1 && self.source_node().is_some() && self.awaited_copies().is_empty();
         let verify = &mut self.volumes[volume].verify;
@@ -38,7 +39,7 @@ impl MultiCopyState {
     }
 
     /// Sends the suspects, unless the peer has them.
-    pub(in crate::replica) fn send_suspects(&mut self, cx: &mut Context<'_>, volume: VolumeIndex, peer: PeerIndex) {
+    pub(crate) fn send_suspects(&mut self, cx: &mut Context<'_>, volume: VolumeIndex, peer: PeerIndex) {
         let (suspects, sent) =
             (&self.volumes[volume].verify.suspects, &mut self.peers[peer].volumes[volume].sent_suspects);
         let may_send = cx.peers[peer].has_feature(Features::COPY_RECOVERY)
@@ -54,7 +55,7 @@ impl MultiCopyState {
     }
 
     /// Handles `Findings`. A copy takes those of its Primary, and the Primary adds those of a copy to its own.
-    pub(in crate::replica::rules::multi_copy) fn on_findings(
+    pub(in crate::rules::multi_copy) fn on_findings(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,

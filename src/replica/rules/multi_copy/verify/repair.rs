@@ -6,27 +6,27 @@
 //! copies as an ordinary FUA write under the same lock. An application's write falls before the read or after the write.
 
 use bytes::Bytes;
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_model::ids::{CommandId, NodeId};
+use shimai_model::mutants::Mutant;
+use shimai_model::time::Instant;
+use shimai_wire::copy_message::CopyMessage;
+use shimai_wire::framing::Features;
 
 use super::{Verify, verify_is_busy};
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::model::ids::{CommandId, NodeId};
-use crate::model::mutants::Mutant;
-use crate::model::time::Instant;
-use crate::replica::action::Action;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::index::VolumeIndex;
-use crate::replica::node_set::NodeSet;
-use crate::replica::output::Output;
-use crate::replica::request::Content;
-use crate::replica::resync::progress::BLOCK_KIB;
-use crate::replica::rules::multi_copy::context::Context;
-use crate::replica::rules::multi_copy::findings::Finding;
-use crate::replica::rules::multi_copy::locked_reads::{LockedRead, Purpose};
-use crate::replica::rules::multi_copy::state::MultiCopyState;
-use crate::replica::rules::multi_copy::undo::SaveRequest;
-use crate::replica::{DifferenceRequest, Resource};
-use crate::wire::copy_message::CopyMessage;
-use crate::wire::framing::Features;
+use crate::action::Action;
+use crate::admin::refusal::Refusal;
+use crate::index::VolumeIndex;
+use crate::node_set::NodeSet;
+use crate::output::Output;
+use crate::request::Content;
+use crate::resync::progress::BLOCK_KIB;
+use crate::rules::multi_copy::context::Context;
+use crate::rules::multi_copy::findings::Finding;
+use crate::rules::multi_copy::locked_reads::{LockedRead, Purpose};
+use crate::rules::multi_copy::state::MultiCopyState;
+use crate::rules::multi_copy::undo::SaveRequest;
+use crate::{DifferenceRequest, Resource};
 
 /// A repair command in progress.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl Repair {
 }
 
 impl MultiCopyState {
-    pub(in crate::replica) fn begin_repair(
+    pub(crate) fn begin_repair(
         &mut self,
         out: &mut Output,
         id: CommandId,
@@ -67,7 +67,7 @@ impl MultiCopyState {
     }
 
     /// Starts on the next finding when the last one is saved or repaired. `is_blocked` is true while writes must wait.
-    pub(in crate::replica) fn settle_repair(&mut self, cx: &mut Context<'_>, volume: VolumeIndex, is_blocked: bool) {
+    pub(crate) fn settle_repair(&mut self, cx: &mut Context<'_>, volume: VolumeIndex, is_blocked: bool) {
         let current = self.current_copies();
         let verify = &mut self.volumes[volume].verify;
         let Some(repair) = verify.repair.as_mut().filter(|repair| repair.current.is_none()) else { return };
@@ -131,7 +131,7 @@ impl MultiCopyState {
     }
 
     /// Takes a copy's reply to `SaveBlocks`. One for an earlier repair is dropped.
-    pub(in crate::replica) fn on_blocks_saved(
+    pub(crate) fn on_blocks_saved(
         &mut self,
         out: &mut Output,
         volume: VolumeIndex,
@@ -163,7 +163,7 @@ impl MultiCopyState {
     }
 
     /// The copy from which the locked read with this id takes its data. `None` if its repair has ended.
-    pub(in crate::replica) fn repair_source(&self, volume: VolumeIndex, id: u64) -> Option<NodeId> {
+    pub(crate) fn repair_source(&self, volume: VolumeIndex, id: u64) -> Option<NodeId> {
         let verify = &self.volumes[volume].verify;
         let majority = verify.repaired_finding(id)?.majority;
         verify.repair.as_ref()?.from.or(majority.iter().min_by_key(|node| *node != self.node_id))
@@ -204,7 +204,7 @@ impl MultiCopyState {
     }
 
     /// Handles the end of the write that followed the locked read with this id.
-    pub(in crate::replica) fn on_repair_written(&mut self, out: &mut Output, id: u64, is_ok: bool) {
+    pub(crate) fn on_repair_written(&mut self, out: &mut Output, id: u64, is_ok: bool) {
         let Some(volume) =
             self.volumes.indices().find(|volume| self.volumes[*volume].verify.repaired_finding(id).is_some())
         else {
@@ -232,7 +232,7 @@ impl MultiCopyState {
 
 impl Verify {
     /// True if the operator has named the copy from which the running repair takes the data.
-    pub(in crate::replica) fn has_named_source(&self) -> bool {
+    pub(crate) fn has_named_source(&self) -> bool {
         self.repair.as_ref().is_some_and(|repair| repair.from.is_some())
     }
 
@@ -242,7 +242,7 @@ impl Verify {
         (*current == id).then_some(finding)
     }
 
-    pub(in crate::replica) fn end_majority_repair(&mut self, out: &mut Output, result: Result<(), Refusal>) {
+    pub(crate) fn end_majority_repair(&mut self, out: &mut Output, result: Result<(), Refusal>) {
         if let Some(repair) = self.repair.take() {
             self.is_recheck_due = true;
             out.reply_to_command(repair.id, result);
@@ -250,7 +250,7 @@ impl Verify {
     }
 
     /// Drops a repair whose caller has gone, unless it has begun to write. It may be waiting for a store that hangs.
-    pub(in crate::replica) fn cancel_repair(&mut self, id: CommandId) {
+    pub(crate) fn cancel_repair(&mut self, id: CommandId) {
         self.repair.take_if(|repair| repair.id == id && repair.saving.is_some());
     }
 }
@@ -263,7 +263,7 @@ impl Resource {
         self.handle_difference_request(now, id, volume, request, actions);
     }
 
-    pub(in crate::replica::rules::multi_copy) fn on_repair_data(
+    pub(in crate::rules::multi_copy) fn on_repair_data(
         &mut self,
         id: u64,
         LockedRead { volume, range, held, .. }: LockedRead,

@@ -4,24 +4,24 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use shimai_model::ids::{CommandId, NodeId};
+use shimai_model::units::{BLOCK_BYTES, SECTOR_BYTES};
 
-use crate::model::ids::{CommandId, NodeId};
-use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES};
-use crate::replica::index::VolumeIndex;
-use crate::replica::node_set::NodeSet;
-use crate::replica::output::Output;
-use crate::replica::rules::multi_copy::context::Context;
-use crate::replica::rules::multi_copy::locked_reads::{LockedRead, Purpose};
-use crate::replica::rules::multi_copy::state::MultiCopyState;
-use crate::replica::volume::Volume;
-use crate::replica::{DifferenceSample, Differences};
+use crate::index::VolumeIndex;
+use crate::node_set::NodeSet;
+use crate::output::Output;
+use crate::rules::multi_copy::context::Context;
+use crate::rules::multi_copy::locked_reads::{LockedRead, Purpose};
+use crate::rules::multi_copy::state::MultiCopyState;
+use crate::volume::Volume;
+use crate::{DifferenceSample, Differences};
 
 /// The number of ranges whose first block is read.
 const SAMPLES_MAX: usize = 16;
 
 /// The running or last inspection of one volume.
 #[derive(Debug, Default)]
-pub(in crate::replica::rules::multi_copy) struct Samples {
+pub(in crate::rules::multi_copy) struct Samples {
     commands: Vec<CommandId>,
     reads_left: usize,
     /// By byte offset and node name.
@@ -37,7 +37,7 @@ impl Samples {
 }
 
 impl MultiCopyState {
-    pub(in crate::replica) fn begin_inspection(&mut self, cx: &mut Context<'_>, id: CommandId, volume: VolumeIndex) {
+    pub(crate) fn begin_inspection(&mut self, cx: &mut Context<'_>, id: CommandId, volume: VolumeIndex) {
         let state = &mut self.volumes[volume];
         if state.samples.reads_left == 0 {
             state.samples.contents.clear();
@@ -53,7 +53,7 @@ impl MultiCopyState {
         state.samples.reply_if_done(cx.out);
     }
 
-    pub(in crate::replica::rules::multi_copy) fn on_sample_read(
+    pub(in crate::rules::multi_copy) fn on_sample_read(
         &mut self,
         out: &mut Output,
         read: LockedRead,
@@ -70,12 +70,7 @@ impl MultiCopyState {
     }
 
     /// The findings, with at most `ranges_max` ranges. Only the Primary has them.
-    pub(in crate::replica) fn differences(
-        &self,
-        local: &Volume,
-        volume: VolumeIndex,
-        ranges_max: usize,
-    ) -> Option<Differences> {
+    pub(crate) fn differences(&self, local: &Volume, volume: VolumeIndex, ranges_max: usize) -> Option<Differences> {
         let state = self.period.as_ref().map(|_| &self.volumes[volume])?;
         let ranges = state.verify.findings.ranges();
         let in_bytes = |blocks: &Range<u64>| {

@@ -8,11 +8,12 @@
 //!
 //! `generation` detects the split brain, and `engine` records when a generation began.
 
+use shimai_generation::Tuple;
+use shimai_model::ids::NodeId;
+use shimai_wire::packet::Divergence;
+
 use super::state::PeerVolumeSplitBrain;
-use crate::generation::Tuple;
-use crate::model::ids::NodeId;
-use crate::replica::disk::attached::Disk;
-use crate::wire::packet::Divergence;
+use crate::disk::attached::Disk;
 
 /// The peer's side of a split brain, as it reported it in the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,12 +25,7 @@ pub struct SplitBrain {
 }
 
 /// The report of the local changes for a peer, or `None` without any. `since` is when the current generation began.
-pub(in crate::replica) fn own_divergence(
-    disk: &Disk,
-    peer: NodeId,
-    own: &Tuple,
-    since: Option<u64>,
-) -> Option<Divergence> {
+pub(crate) fn own_divergence(disk: &Disk, peer: NodeId, own: &Tuple, since: Option<u64>) -> Option<Divergence> {
     if own.bitmap.is_none() && own.changed_blocks == 0 {
         return None;
     }
@@ -39,27 +35,27 @@ pub(in crate::replica) fn own_divergence(
 
 impl PeerVolumeSplitBrain {
     /// Stores the peer's divergence report until the generations are compared.
-    pub(in crate::replica) fn on_divergence(&mut self, theirs: Divergence) {
+    pub(crate) fn on_divergence(&mut self, theirs: Divergence) {
         self.divergence = Some(theirs);
     }
 
     /// Drops the peer's divergence report, which belongs to the UUIDs that it sent before.
-    pub(in crate::replica) fn on_new_uuids(&mut self) {
+    pub(crate) fn on_new_uuids(&mut self) {
         self.divergence = None;
     }
 
     /// Records the result of comparing generations: the peer's tuple if there is a split brain, otherwise `None`.
-    pub(in crate::replica) fn record(&mut self, theirs: Option<Tuple>) {
+    pub(crate) fn record(&mut self, theirs: Option<Tuple>) {
         self.unresolved = theirs.map(|theirs| SplitBrain { theirs, divergence: self.divergence.clone() });
     }
 
     /// The peer's side of the unresolved split brain, if there is one.
-    pub(in crate::replica) fn unresolved(&self) -> Option<&SplitBrain> {
+    pub(crate) fn unresolved(&self) -> Option<&SplitBrain> {
         self.unresolved.as_ref()
     }
 
     #[cfg(test)]
-    pub(in crate::replica) fn divergence(&self) -> Option<&Divergence> {
+    pub(crate) fn divergence(&self) -> Option<&Divergence> {
         self.divergence.as_ref()
     }
 }

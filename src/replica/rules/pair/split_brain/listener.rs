@@ -6,22 +6,22 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai_model::ids::{SocketId, VolumeNumber};
+use shimai_model::time::Instant;
+use shimai_wire::auth::equal;
+use shimai_wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, PacketReader};
+use shimai_wire::packet::{ConnectionFeatures, Packet, Protocol, ResolutionField};
 
 use super::state::PeerSplitBrain;
-use crate::model::ids::{SocketId, VolumeNumber};
-use crate::model::time::Instant;
-use crate::replica::action::{Action, Closing, LogLevel};
-use crate::replica::connection::digests::Digests;
-use crate::replica::connection::establish::{Establish, Pair, Timeouts, perform};
-use crate::replica::connection::link::Phase;
-use crate::replica::connection::reason::DisconnectReason;
-use crate::replica::index::PeerIndex;
-use crate::replica::output::Output;
-use crate::replica::random::Random;
-use crate::replica::settings::PeerSettings;
-use crate::wire::auth::equal;
-use crate::wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, PacketReader};
-use crate::wire::packet::{ConnectionFeatures, Packet, Protocol, ResolutionField};
+use crate::action::{Action, Closing, LogLevel};
+use crate::connection::digests::Digests;
+use crate::connection::establish::{Establish, Pair, Timeouts, perform};
+use crate::connection::link::Phase;
+use crate::connection::reason::DisconnectReason;
+use crate::index::PeerIndex;
+use crate::output::Output;
+use crate::random::Random;
+use crate::settings::PeerSettings;
 
 /// The timeout for a resolution connection. Two shimai nodes need a few round trips. Kernel DRBD, which waits half a
 /// second before it sends, never uses one.
@@ -29,23 +29,23 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The services and facts for the resolution connection of one peer.
 #[derive(Debug)]
-pub(in crate::replica) struct Context<'a> {
-    pub(in crate::replica) out: &'a mut Output,
-    pub(in crate::replica) random: &'a mut Random,
-    pub(in crate::replica) peer: PeerIndex,
-    pub(in crate::replica) settings: &'a PeerSettings,
-    pub(in crate::replica) digests: &'a Digests,
-    pub(in crate::replica) own_features: ConnectionFeatures,
-    pub(in crate::replica) own_protocol: Protocol,
+pub(crate) struct Context<'a> {
+    pub(crate) out: &'a mut Output,
+    pub(crate) random: &'a mut Random,
+    pub(crate) peer: PeerIndex,
+    pub(crate) settings: &'a PeerSettings,
+    pub(crate) digests: &'a Digests,
+    pub(crate) own_features: ConnectionFeatures,
+    pub(crate) own_protocol: Protocol,
     /// True if this node's data can be discarded now.
-    pub(in crate::replica) may_discard: bool,
+    pub(crate) may_discard: bool,
 }
 
 /// The peer's resolution, which this node has accepted. The resource must now connect.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct Accepted {
+pub(crate) struct Accepted {
     /// True if this node must also demote itself and discard its data.
-    pub(in crate::replica) discards_own: bool,
+    pub(crate) discards_own: bool,
 }
 
 /// Whether this node accepts a resolution connection, and how far that has come.
@@ -134,23 +134,23 @@ impl Session {
 
 impl PeerSplitBrain {
     /// True if this node is StandAlone after a split brain, but accepts a resolution connection from the peer.
-    pub(in crate::replica) fn is_listening(&self) -> bool {
+    pub(crate) fn is_listening(&self) -> bool {
         !matches!(self.listener, Listener::Closed)
     }
 
     /// Starts accepting resolution connections. Call it right after going StandAlone.
-    pub(in crate::replica) fn listen(&mut self) {
+    pub(crate) fn listen(&mut self) {
         self.listener = Listener::Idle;
     }
 
     /// Closes any resolution connection, and accepts no more.
-    pub(in crate::replica) fn stop_listening(&mut self, out: &mut Output, peer: PeerIndex) {
+    pub(crate) fn stop_listening(&mut self, out: &mut Output, peer: PeerIndex) {
         self.close(out, peer, Closing::AtOnce);
         self.listener = Listener::Closed;
     }
 
     /// When the resolution connection times out. `None` without one.
-    pub(in crate::replica) fn resolution_deadline(&self) -> Option<Instant> {
+    pub(crate) fn resolution_deadline(&self) -> Option<Instant> {
         match self.listener {
             Listener::Closed | Listener::Idle => None,
             Listener::Accepting { deadline, .. } | Listener::Handshaking { deadline, .. } => Some(deadline),
@@ -158,13 +158,7 @@ impl PeerSplitBrain {
     }
 
     /// Takes an incoming socket for a resolution connection, or closes it if that has both sockets already.
-    pub(in crate::replica) fn on_accepted(
-        &mut self,
-        out: &mut Output,
-        peer: PeerIndex,
-        settings: &PeerSettings,
-        socket: SocketId,
-    ) {
+    pub(crate) fn on_accepted(&mut self, out: &mut Output, peer: PeerIndex, settings: &PeerSettings, socket: SocketId) {
         if matches!(self.listener, Listener::Idle) {
             let establish = Box::new(Establish::begin_accepting(out.now, Timeouts::of(settings)));
             self.listener = Listener::Accepting { establish, deadline: out.now + CONNECTION_TIMEOUT };
@@ -178,7 +172,7 @@ impl PeerSplitBrain {
     }
 
     /// Handles bytes that may belong to the resolution connection.
-    pub(in crate::replica) fn on_received(
+    pub(crate) fn on_received(
         &mut self,
         context: &mut Context<'_>,
         socket: SocketId,
@@ -249,7 +243,7 @@ impl PeerSplitBrain {
     }
 
     /// Ends the resolution connection if the closed socket belongs to it.
-    pub(in crate::replica) fn on_closed(&mut self, out: &mut Output, peer: PeerIndex, socket: SocketId) {
+    pub(crate) fn on_closed(&mut self, out: &mut Output, peer: PeerIndex, socket: SocketId) {
         let is_own = match &mut self.listener {
             Listener::Closed | Listener::Idle => false,
             Listener::Accepting { establish, .. } => {
@@ -263,7 +257,7 @@ impl PeerSplitBrain {
     }
 
     /// Ends a resolution connection from the peer `name` that has timed out.
-    pub(in crate::replica) fn on_timer(&mut self, out: &mut Output, peer: PeerIndex, name: &str) {
+    pub(crate) fn on_timer(&mut self, out: &mut Output, peer: PeerIndex, name: &str) {
         if self.resolution_deadline().is_some_and(|deadline| deadline <= out.now) {
             self.reject(out, peer, name, "it timed out");
         }

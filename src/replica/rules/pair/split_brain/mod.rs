@@ -7,6 +7,6 @@
 //! decision to the peer, and `listener` receives one while StandAlone.
 
 pub mod divergence;
-pub(in crate::replica) mod listener;
-pub(in crate::replica) mod resolution;
-pub(in crate::replica) mod state;
+pub(crate) mod listener;
+pub(crate) mod resolution;
+pub(crate) mod state;

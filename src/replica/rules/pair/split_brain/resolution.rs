@@ -20,14 +20,15 @@
 //!
 //! `snapshot` saves the loser's data, and `generation` detects the split brain.
 
+use shimai_wire::packet::{Protocol, ResolutionField};
+
 use super::state::PeerSplitBrain;
-use crate::replica::action::LogLevel;
-use crate::replica::output::Output;
-use crate::wire::packet::{Protocol, ResolutionField};
+use crate::action::LogLevel;
+use crate::output::Output;
 
 /// The local operator's split-brain resolution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Decision {
+pub(crate) enum Decision {
     /// The peer discards its data.
     KeepOurs,
     /// This node discards its data.
@@ -36,7 +37,7 @@ pub(in crate::replica) enum Decision {
 
 /// Why the resolution field of the peer's `Protocol` packet ends the connection, and how.
 #[derive(Debug)]
-pub(in crate::replica) enum Disconnect {
+pub(crate) enum Disconnect {
     /// Reconnect at once.
     Reconnect(String),
     /// The peer is StandAlone: retry after `connect-int`.
@@ -46,50 +47,50 @@ pub(in crate::replica) enum Disconnect {
 }
 
 /// True if the peer's operator has chosen to keep the peer's data.
-pub(in crate::replica) fn peer_keeps_its_data(theirs: &Protocol) -> bool {
+pub(crate) fn peer_keeps_its_data(theirs: &Protocol) -> bool {
     theirs.word == Some(ResolutionField::Decided) && !theirs.discard_my_data
 }
 
 impl PeerSplitBrain {
     /// Stores the options of `connect` for the next handshake.
-    pub(in crate::replica) fn set_connect_options(&mut self, discard_my_data: bool, without_undo: bool) {
+    pub(crate) fn set_connect_options(&mut self, discard_my_data: bool, without_undo: bool) {
         (self.discard_my_data, self.without_undo) = (discard_my_data, without_undo);
     }
 
     /// True if this node loses a split brain that the next handshake finds.
-    pub(in crate::replica) fn discards_my_data(&self) -> bool {
+    pub(crate) fn discards_my_data(&self) -> bool {
         self.discard_my_data
     }
 
     /// Makes this node the loser of a split brain that the next handshake finds.
-    pub(in crate::replica) fn discard_my_data(&mut self) {
+    pub(crate) fn discard_my_data(&mut self) {
         self.discard_my_data = true;
     }
 
     /// Clears discard-my-data, after a promotion or a completed handshake.
-    pub(in crate::replica) fn keep_my_data(&mut self) {
+    pub(crate) fn keep_my_data(&mut self) {
         self.discard_my_data = false;
     }
 
     /// True unless the operator has declined an undo snapshot of discarded data.
-    pub(in crate::replica) fn wants_undo(&self) -> bool {
+    pub(crate) fn wants_undo(&self) -> bool {
         !self.without_undo
     }
 
     /// Stores the local operator's resolution for the next handshakes.
-    pub(in crate::replica) fn decide(&mut self, decision: Decision, without_undo: bool) {
+    pub(crate) fn decide(&mut self, decision: Decision, without_undo: bool) {
         self.set_connect_options(decision == Decision::KeepTheirs, without_undo);
         self.decision = Some(decision);
     }
 
     /// Stops sending the resolution, because its command no longer waits.
-    pub(in crate::replica) fn forget_decision(&mut self) {
+    pub(crate) fn forget_decision(&mut self) {
         self.decision = None;
     }
 
     /// The resolution field for the local `Protocol` packet. A promotion cancels discard-my-data, and with it the
     /// decision.
-    pub(in crate::replica) fn resolution_field(&self) -> Option<ResolutionField> {
+    pub(crate) fn resolution_field(&self) -> Option<ResolutionField> {
         let applies = match self.decision? {
             Decision::KeepOurs => !self.discard_my_data,
             Decision::KeepTheirs => self.discard_my_data,
@@ -98,7 +99,7 @@ impl PeerSplitBrain {
     }
 
     /// Handles the resolution field of the `Protocol` packet from the peer `name`. `None` if the handshake continues.
-    pub(in crate::replica) fn on_resolution_field(
+    pub(crate) fn on_resolution_field(
         &self,
         out: &mut Output,
         resource: &str,
@@ -128,7 +129,7 @@ impl PeerSplitBrain {
     }
 
     #[cfg(test)]
-    pub(in crate::replica) fn decision(&self) -> Option<Decision> {
+    pub(crate) fn decision(&self) -> Option<Decision> {
         self.decision
     }
 }

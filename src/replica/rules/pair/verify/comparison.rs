@@ -2,18 +2,18 @@
 //! this code; only the source sends requests.
 
 use bytes::Bytes;
+use shimai_model::time::Instant;
+use shimai_model::units::{Sector, SectorRange};
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::{BlockId, BlockRequest, Packet};
 
 use super::context::{Context, Outcome};
 use super::state::VerifyState;
 use super::{ComparisonKey, Verdict, Verifier};
-use crate::model::time::Instant;
-use crate::model::units::{Sector, SectorRange};
-use crate::replica::disk::io::Pending;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::request::conflicts::{Held, Kind};
-use crate::replica::volume::Owner;
-use crate::wire::framing::Stream;
-use crate::wire::packet::{BlockId, BlockRequest, Packet};
+use crate::disk::io::Pending;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::request::conflicts::{Held, Kind};
+use crate::volume::Owner;
 
 /// One block being verified or, on the target, one requested range.
 #[derive(Debug)]
@@ -62,20 +62,20 @@ impl Comparison {
 }
 
 impl VerifyState {
-    pub(in crate::replica) fn comparison_start(&self, key: ComparisonKey) -> Sector {
+    pub(crate) fn comparison_start(&self, key: ComparisonKey) -> Sector {
         self.comparisons[key].range.start
     }
 
-    pub(in crate::replica) fn comparison_volume(&self, key: ComparisonKey) -> VolumeIndex {
+    pub(crate) fn comparison_volume(&self, key: ComparisonKey) -> VolumeIndex {
         self.comparisons[key].volume
     }
 
-    pub(in crate::replica) fn comparison_peer(&self, key: ComparisonKey) -> PeerIndex {
+    pub(crate) fn comparison_peer(&self, key: ComparisonKey) -> PeerIndex {
         self.comparisons[key].peer
     }
 
     /// The time since which this comparison has waited for `peer`'s digest, if it does.
-    pub(in crate::replica) fn digest_awaited_since(&self, key: ComparisonKey, peer: PeerIndex) -> Option<Instant> {
+    pub(crate) fn digest_awaited_since(&self, key: ComparisonKey, peer: PeerIndex) -> Option<Instant> {
         match self.comparisons[key] {
             Comparison { stage: Stage::Requested(since), peer: awaited, .. } if awaited == peer => Some(since),
             _ => None,
@@ -83,7 +83,7 @@ impl VerifyState {
     }
 
     /// The number of open verify requests: those sent to the peer, and those received from it.
-    pub(in crate::replica) fn open_comparisons(&self, volume: VolumeIndex, peer: PeerIndex) -> (u64, u64) {
+    pub(crate) fn open_comparisons(&self, volume: VolumeIndex, peer: PeerIndex) -> (u64, u64) {
         let open = self.comparisons.iter().map(|(_, state)| state).filter(|state| state.is_open(volume, peer));
         open.fold((0, 0), |(sent, received), state| {
             (sent + u64::from(state.requested_range().is_some()), received + u64::from(state.is_reply))
@@ -136,7 +136,7 @@ impl Verifier<'_> {
     }
 
     /// Sends the request or starts the local read, once no conflicting I/O remains.
-    pub(in crate::replica) fn continue_comparison(&mut self, context: &mut Context<'_>, key: ComparisonKey) {
+    pub(crate) fn continue_comparison(&mut self, context: &mut Context<'_>, key: ComparisonKey) {
         let state = &mut self.comparisons[key];
         if state.is_abandoned {
             self.remove_comparison(context, key);
@@ -151,7 +151,7 @@ impl Verifier<'_> {
 
     /// Handles the local read: the target sends its digest, the source compares. An unreadable block (`None`) counts as
     /// different.
-    pub(in crate::replica) fn on_read(
+    pub(crate) fn on_read(
         &mut self,
         context: &mut Context<'_>,
         key: ComparisonKey,

@@ -1,58 +1,59 @@
 //! What verify and repair borrow from the resource for one call, and what they ask it to do afterwards.
 
+use shimai_control::refusal::StateRefusal;
+use shimai_model::state::{ConnectionState, DiskState};
+use shimai_wire::auth::Hash;
+
 use super::is_verify;
-use crate::control::refusal::StateRefusal;
-use crate::model::state::{ConnectionState, DiskState};
-use crate::replica::connection::sender::Sender;
-use crate::replica::disk::io::LocalDisk;
-use crate::replica::index::PeerIndex;
-use crate::replica::output::Output;
-use crate::replica::peer::PeerCounters;
-use crate::replica::random::Random;
-use crate::replica::range_locks::RangeLocks;
-use crate::replica::receiver::state::PeerReceiver;
-use crate::replica::resync::state::PeerVolumeResync;
-use crate::replica::settings::PeerSettings;
-use crate::replica::state::View;
-use crate::replica::undo::snapshot::Snapshots;
-use crate::wire::auth::Hash;
+use crate::connection::sender::Sender;
+use crate::disk::io::LocalDisk;
+use crate::index::PeerIndex;
+use crate::output::Output;
+use crate::peer::PeerCounters;
+use crate::random::Random;
+use crate::range_locks::RangeLocks;
+use crate::receiver::state::PeerReceiver;
+use crate::resync::state::PeerVolumeResync;
+use crate::settings::PeerSettings;
+use crate::state::View;
+use crate::undo::snapshot::Snapshots;
 
 /// The first protocol version whose P_SYNC_PARAM carries `verify-alg`.
 const VERSION_MIN: u32 = 88;
 
 /// The services and facts for one volume with one peer.
 #[derive(Debug)]
-pub(in crate::replica) struct Context<'a> {
-    pub(in crate::replica) out: &'a mut Output,
-    pub(in crate::replica) disk: LocalDisk<'a>,
-    pub(in crate::replica) locks: RangeLocks<'a>,
-    pub(in crate::replica) sender: Sender<'a>,
-    pub(in crate::replica) random: &'a mut Random,
+pub(crate) struct Context<'a> {
+    pub(crate) out: &'a mut Output,
+    pub(crate) disk: LocalDisk<'a>,
+    pub(crate) locks: RangeLocks<'a>,
+    pub(crate) sender: Sender<'a>,
+    pub(crate) random: &'a mut Random,
     /// Saves the blocks that a repair overwrites.
-    pub(in crate::replica) snapshots: &'a mut Snapshots,
+    pub(crate) snapshots: &'a mut Snapshots,
     /// Limits the bytes that are being read for the peer, which include the blocks of a verify.
-    pub(in crate::replica) receiver: &'a mut PeerReceiver,
+    pub(crate) receiver: &'a mut PeerReceiver,
     /// Is notified of the bits that a repair clears.
-    pub(in crate::replica) resync: &'a mut PeerVolumeResync,
-    pub(in crate::replica) counters: &'a mut PeerCounters,
-    pub(in crate::replica) resource_name: &'a str,
-    pub(in crate::replica) peer: PeerIndex,
-    pub(in crate::replica) peer_settings: &'a PeerSettings,
-    pub(in crate::replica) facts: Facts,
+    pub(crate) resync: &'a mut PeerVolumeResync,
+    pub(crate) counters: &'a mut PeerCounters,
+    pub(crate) resource_name: &'a str,
+    pub(crate) peer: PeerIndex,
+    pub(crate) peer_settings: &'a PeerSettings,
+    pub(crate) facts: Facts,
 }
 
 /// A copy of the state that decides whether a verify or a repair may run.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct Facts {
-    pub(in crate::replica) view: View,
+pub(crate) struct Facts {
+    pub(crate) view: View,
     /// The negotiated protocol version.
-    pub(in crate::replica) version: u32,
+    pub(crate) version: u32,
     /// True if the peer understands shimai's extension packet.
-    pub(in crate::replica) has_extension: bool,
+    pub(crate) has_extension: bool,
     /// True while a size change is not durable.
-    pub(in crate::replica) is_resizing: bool,
+    pub(crate) is_resizing: bool,
     /// True if a resync of added space is about to start.
-    pub(in crate::replica) will_resync_added_space: bool,
+    pub(crate) will_resync_added_space: bool,
 }
 
 impl Facts {
@@ -65,7 +66,7 @@ impl Facts {
 
     /// Why a verify cannot start, if so. The state rules alone would treat an old disk as current, or silently stay
     /// Connected.
-    pub(in crate::replica) fn verify_refusal(&self, peer: &PeerSettings) -> Option<StateRefusal> {
+    pub(crate) fn verify_refusal(&self, peer: &PeerSettings) -> Option<StateRefusal> {
         use StateRefusal as R;
         let view = self.view;
         let rows = [
@@ -81,7 +82,7 @@ impl Facts {
     }
 
     /// Whether both disks are UpToDate and no resync is due. A verify may be running.
-    pub(in crate::replica) fn are_both_current(&self) -> bool {
+    pub(crate) fn are_both_current(&self) -> bool {
         (self.view.conn == ConnectionState::Connected || is_verify(self.view.conn))
             && (self.view.disk, self.view.pdsk) == (DiskState::UpToDate, DiskState::UpToDate)
             && !self.is_resizing
@@ -92,7 +93,7 @@ impl Facts {
 /// What the resource must do after a call.
 #[derive(Debug)]
 #[must_use]
-pub(in crate::replica) enum Outcome {
+pub(crate) enum Outcome {
     /// The caller has nothing more to do.
     Continue,
     /// The verify has compared its whole range: run `out-of-sync` if blocks differ, and return to Connected.

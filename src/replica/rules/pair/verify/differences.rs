@@ -7,32 +7,32 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use shimai_control::refusal::ConfigurationRefusal;
+use shimai_generation::Tuple;
+use shimai_metadata::disk_record::DifferenceState;
+use shimai_metadata::flags::DeviceFlags;
+use shimai_metadata::superblock::Superblock;
+use shimai_model::ids::{CommandId, NodeId};
+use shimai_model::state::Role;
+use shimai_model::units::{BLOCK_BYTES, SECTOR_BYTES, SectorRange};
 
 use super::context::Context;
 use super::state::VolumeVerify;
 use super::{Verifier, Verify};
-use crate::control::refusal::ConfigurationRefusal;
-use crate::generation::Tuple;
-use crate::metadata::disk_record::DifferenceState;
-use crate::metadata::flags::DeviceFlags;
-use crate::metadata::superblock::Superblock;
-use crate::model::ids::{CommandId, NodeId};
-use crate::model::state::Role;
-use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES, SectorRange};
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::disk::io::LocalDisk;
-use crate::replica::disk::metadata_writer::Then;
-use crate::replica::output::Output;
-use crate::replica::state::View;
-use crate::replica::volume::Volume;
+use crate::admin::refusal::Refusal;
+use crate::disk::io::LocalDisk;
+use crate::disk::metadata_writer::Then;
+use crate::output::Output;
+use crate::state::View;
+use crate::volume::Volume;
 
-/// An operator's request about the differences of one volume. It is answered with [`Action::Answer`](crate::replica::action::Action::Answer).
+/// An operator's request about the differences of one volume. It is answered with [`Action::Answer`](crate::action::Action::Answer).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DifferenceRequest {
     /// Waits for the running verify. Fails if that verify, or else the last one, found a difference or did not finish.
     WaitForVerify,
-    /// Fetches the peer's marks, and compares both versions of the first ranges for [`Resource::differences`](crate::replica::Resource::differences).
+    /// Fetches the peer's marks, and compares both versions of the first ranges for [`Resource::differences`](crate::Resource::differences).
     Inspect,
     /// Overwrites the marked blocks of one copy with those of the other, while both stay in service.
     Repair {
@@ -92,7 +92,7 @@ impl DifferenceSample {
         Self { local: sample.excerpt(local), peer: sample.excerpt(peer), ..sample }
     }
 
-    pub(in crate::replica) fn of_copies(start: u64, copies: &BTreeMap<String, Bytes>) -> Self {
+    pub(crate) fn of_copies(start: u64, copies: &BTreeMap<String, Bytes>) -> Self {
         let sample = Self::compare(start, &copies.values().map(|bytes| &bytes[..]).collect::<Vec<_>>());
         Self { copies: copies.iter().map(|(node, bytes)| (node.clone(), sample.excerpt(bytes))).collect(), ..sample }
     }
@@ -166,18 +166,18 @@ impl VerifyWaiters {
 
 impl VolumeVerify {
     /// Replies to this command when no verify is running and its marks are durable.
-    pub(in crate::replica) fn add_waiter(&mut self, command: CommandId) {
+    pub(crate) fn add_waiter(&mut self, command: CommandId) {
         self.waiters.commands.push(command);
     }
 
-    pub(in crate::replica) fn has_waiters(&self) -> bool {
+    pub(crate) fn has_waiters(&self) -> bool {
         !self.waiters.commands.is_empty()
     }
 }
 
 impl Verifier<'_> {
     /// Replies to the commands that wait for a verify, if it has ended and its marks are durable.
-    pub(in crate::replica) fn reply_to_waiters(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn reply_to_waiters(&mut self, context: &mut Context<'_>) {
         if !self.state.is_running() && context.disk.is_record_durable() {
             for id in std::mem::take(&mut self.waiters.commands) {
                 let result = self.waiters.reply(context);
@@ -188,7 +188,7 @@ impl Verifier<'_> {
 }
 
 /// The differences between a volume and a peer's current copy, with at most `ranges_max` ranges.
-pub(in crate::replica) fn list(volume: &Volume, peer: NodeId, ranges_max: usize) -> Differences {
+pub(crate) fn list(volume: &Volume, peer: NodeId, ranges_max: usize) -> Differences {
     let in_bytes = |blocks: Range<u64>| {
         blocks.start * BLOCK_BYTES..(blocks.end * BLOCK_BYTES).min(volume.device_sectors * SECTOR_BYTES)
     };
@@ -216,13 +216,13 @@ pub(super) fn unmark(context: &mut Context<'_>, range: SectorRange) {
 }
 
 /// Records that the marks in the bitmap come from a verify.
-pub(in crate::replica) fn record_found(out: &mut Output, disk: &mut LocalDisk<'_>) {
+pub(crate) fn record_found(out: &mut Output, disk: &mut LocalDisk<'_>) {
     disk.update_record(out, |record| record.differences = DifferenceState::Found);
 }
 
 /// Records that this disk's version of the marked blocks is in a snapshot, or need not be. No later resync replaces that
 /// snapshot.
-pub(in crate::replica) fn record_kept(out: &mut Output, disk: &mut LocalDisk<'_>) {
+pub(crate) fn record_kept(out: &mut Output, disk: &mut LocalDisk<'_>) {
     if disk.record.record().differences == DifferenceState::Found {
         disk.update_record(out, |record| record.differences = DifferenceState::Kept);
     }
@@ -238,7 +238,7 @@ pub(super) fn save_marks(context: &mut Context<'_>) {
 
 /// Keeps the record of a disk with differences current: which node was Primary last, and whether the marks are repaired
 /// or have lost their snapshot.
-pub(in crate::replica) fn update_record(context: &mut Context<'_>, is_repairing: bool) {
+pub(crate) fn update_record(context: &mut Context<'_>, is_repairing: bool) {
     let View { role, peer: peer_role, .. } = context.facts.view;
     let is_current = context.facts.are_both_current();
     let is_repaired = is_current && context.disk.bits_left(context.peer_settings.node_id) == 0;
@@ -256,14 +256,14 @@ pub(in crate::replica) fn update_record(context: &mut Context<'_>, is_repairing:
 
 /// True if the marks of a disk without a record come from a verify. Such a disk was last used by DRBD or an older
 /// shimai, and its marks count if neither a crash nor writes made alone explain them.
-pub(in crate::replica) fn has_marks_of_verify(own: &Tuple, superblock: &Superblock) -> bool {
+pub(crate) fn has_marks_of_verify(own: &Tuple, superblock: &Superblock) -> bool {
     let is_unexplained = own.changed_blocks > 0 && own.bitmap.is_none() && !own.crashed_primary;
     is_unexplained && superblock.flags.contains(DeviceFlags::CONSISTENT)
 }
 
 /// Whether a resync onto this disk would overwrite differing blocks that must be saved in a snapshot first.
 /// `peer_has_differences` is true if the peer reports some, and this disk is consistent.
-pub(in crate::replica) fn needs_snapshot(volume: &Volume, peer_has_differences: bool) -> bool {
+pub(crate) fn needs_snapshot(volume: &Volume, peer_has_differences: bool) -> bool {
     let is_at_risk = match volume.record.record().differences {
         // A new snapshot would replace the live one, which may be the only copy of what a split brain discarded. The live
         // one also saves each block before its first change.

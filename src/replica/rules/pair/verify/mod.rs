@@ -21,31 +21,32 @@
 //! afterwards; `repair` and `repair_run` copy them.
 
 mod comparison;
-pub(in crate::replica) mod context;
-pub(in crate::replica) mod differences;
+pub(crate) mod context;
+pub(crate) mod differences;
 mod findings;
-pub(in crate::replica) mod repair;
+pub(crate) mod repair;
 mod repair_run;
 mod source;
-pub(in crate::replica) mod state;
+pub(crate) mod state;
 mod target;
 
 use std::ops::Range;
 
-use crate::control::status::SyncStatus;
-use crate::model::state::ConnectionState;
-use crate::model::time::Instant;
-use crate::model::units::{BlockIndex, SectorRange};
-use crate::replica::action::LogLevel;
-use crate::replica::index::{KeyedSlab, key};
-use crate::replica::resync::progress::{BLOCK_KIB, Marks, STALLED_AFTER, rate_kib};
 use comparison::Comparison;
 use context::{Context, Outcome};
 use differences::VerifyWaiters;
 use findings::Findings;
+use shimai_control::status::SyncStatus;
+use shimai_model::state::ConnectionState;
+use shimai_model::time::Instant;
+use shimai_model::units::{BlockIndex, SectorRange};
 use source::Source;
 use state::{PeerVolumeVerify, VerifyState, VolumeVerify};
 use target::Target;
+
+use crate::action::LogLevel;
+use crate::index::{KeyedSlab, key};
+use crate::resync::progress::{BLOCK_KIB, Marks, STALLED_AFTER, rate_kib};
 
 key! {
     /// A block that a verify compares.
@@ -58,11 +59,11 @@ key! {
 
 /// Which part of a volume to compare, in sectors.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::replica) struct VerifyRange {
+pub(crate) struct VerifyRange {
     /// Where to begin, rounded down to a block; where the last verify stopped if not given.
-    pub(in crate::replica) start: Option<u64>,
+    pub(crate) start: Option<u64>,
     /// Where to end, rounded up to a block; the end of the volume if not given.
-    pub(in crate::replica) stop: Option<u64>,
+    pub(crate) stop: Option<u64>,
 }
 
 /// A verify of one volume with one peer.
@@ -157,29 +158,25 @@ enum Verdict {
 }
 
 /// True for VerifyS and VerifyT.
-pub(in crate::replica) fn is_verify(conn: ConnectionState) -> bool {
+pub(crate) fn is_verify(conn: ConnectionState) -> bool {
     matches!(conn, ConnectionState::VerifyS | ConnectionState::VerifyT)
 }
 
 /// True if the protocol version lets the source announce the end of a verify, so that it can stop at any sector.
-pub(in crate::replica) fn may_stop_early(version: u32) -> bool {
+pub(crate) fn may_stop_early(version: u32) -> bool {
     version >= 97 && version != 100
 }
 
 /// The online verify of one volume with one peer.
 #[derive(Debug)]
-pub(in crate::replica) struct Verifier<'a> {
+pub(crate) struct Verifier<'a> {
     comparisons: &'a mut KeyedSlab<ComparisonKey, Comparison>,
     waiters: &'a mut VerifyWaiters,
     state: &'a mut PeerVolumeVerify,
 }
 
 impl<'a> Verifier<'a> {
-    pub(in crate::replica) fn new(
-        all: &'a mut VerifyState,
-        volume: &'a mut VolumeVerify,
-        state: &'a mut PeerVolumeVerify,
-    ) -> Self {
+    pub(crate) fn new(all: &'a mut VerifyState, volume: &'a mut VolumeVerify, state: &'a mut PeerVolumeVerify) -> Self {
         Self { comparisons: &mut all.comparisons, waiters: &mut volume.waiters, state }
     }
 
@@ -202,7 +199,7 @@ impl<'a> Verifier<'a> {
     }
 
     /// Ends a verify that has compared its whole range, and logs the result.
-    pub(in crate::replica) fn finish(&mut self, context: &mut Context<'_>) -> Outcome {
+    pub(crate) fn finish(&mut self, context: &mut Context<'_>) -> Outcome {
         let Some(verify) = self.end(context) else { return Outcome::Continue };
         let (seconds, compared) = (context.out.now.since(verify.started).as_secs(), verify.findings.compared());
         let (number, out) = (context.disk.settings.number, &mut *context.out);
@@ -223,7 +220,7 @@ impl<'a> Verifier<'a> {
 
     /// Cleans up after the state has left VerifyS or VerifyT. If the verify was interrupted, the next one resumes where
     /// it stopped.
-    pub(in crate::replica) fn abort(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn abort(&mut self, context: &mut Context<'_>) {
         if self.end(context).is_some() {
             let (number, sector) = (context.disk.settings.number, BlockIndex(self.state.resume_at).sector().0);
             context.out.log(LogLevel::Info, format!("volume {number}: Online Verify reached sector {sector}"));

@@ -19,20 +19,21 @@
 
 use std::ops::Range;
 
+use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
+use shimai_metadata::disk_record::DifferenceState;
+use shimai_model::ids::CommandId;
+use shimai_model::state::{ConnectionState, Role};
+use shimai_model::units::{BLOCK_BYTES, BLOCK_SECTORS, BlockIndex, SectorRange};
+use shimai_wire::extension::{Extension, RepairStep};
+
 use super::RunKey;
 use super::context::{Context, Outcome};
 use super::differences::{self, DifferenceSample};
 use super::repair_run::Run;
 use super::state::{VerifyState, VolumeVerify};
-use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::metadata::disk_record::DifferenceState;
-use crate::model::ids::CommandId;
-use crate::model::state::{ConnectionState, Role};
-use crate::model::units::{BLOCK_BYTES, BLOCK_SECTORS, BlockIndex, SectorRange};
-use crate::replica::action::LogLevel;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::index::{KeyedSlab, PeerIndex};
-use crate::wire::extension::{Extension, RepairStep};
+use crate::action::LogLevel;
+use crate::admin::refusal::Refusal;
+use crate::index::{KeyedSlab, PeerIndex};
 
 /// Blocks copied at once: 512 KiB. Writes to them wait meanwhile.
 const RUN_BLOCKS_MAX: u64 = 128;
@@ -106,24 +107,18 @@ impl RepairState {
 
 /// The online repair of one volume.
 #[derive(Debug)]
-pub(in crate::replica) struct Repairer<'a> {
+pub(crate) struct Repairer<'a> {
     pub(super) runs: &'a mut KeyedSlab<RunKey, Run>,
     pub(super) state: &'a mut RepairState,
 }
 
 impl<'a> Repairer<'a> {
-    pub(in crate::replica) fn new(all: &'a mut VerifyState, volume: &'a mut VolumeVerify) -> Self {
+    pub(crate) fn new(all: &'a mut VerifyState, volume: &'a mut VolumeVerify) -> Self {
         Self { runs: &mut all.repair_runs, state: &mut volume.repair }
     }
 
     /// Handles the operator's request for a repair.
-    pub(in crate::replica) fn begin_repair(
-        &mut self,
-        context: &mut Context<'_>,
-        id: CommandId,
-        from_peer: bool,
-        keeps_undo: bool,
-    ) {
+    pub(crate) fn begin_repair(&mut self, context: &mut Context<'_>, id: CommandId, from_peer: bool, keeps_undo: bool) {
         let task = if from_peer { Task::Target { keeps_undo } } else { Task::Source };
         if self.begin_own_job(context, id, task) && !from_peer {
             self.send_step(context, RepairStep::Offer { keeps_undo });
@@ -131,7 +126,7 @@ impl<'a> Repairer<'a> {
     }
 
     /// Handles the operator's request for an inspection.
-    pub(in crate::replica) fn begin_inspection(&mut self, context: &mut Context<'_>, id: CommandId) {
+    pub(crate) fn begin_inspection(&mut self, context: &mut Context<'_>, id: CommandId) {
         self.state.samples.clear();
         self.begin_own_job(context, id, Task::Inspect);
     }
@@ -170,7 +165,7 @@ impl<'a> Repairer<'a> {
     }
 
     /// Handles a step of the job with this id from the peer.
-    pub(in crate::replica) fn on_step(&mut self, context: &mut Context<'_>, id: u64, step: RepairStep) -> Outcome {
+    pub(crate) fn on_step(&mut self, context: &mut Context<'_>, id: u64, step: RepairStep) -> Outcome {
         // A packet before this one may have ended the job.
         self.check(context);
         if self.state.job.as_ref().is_none_or(|job| job.id != id) {
@@ -265,7 +260,7 @@ impl<'a> Repairer<'a> {
     }
 
     /// Continues after the snapshot that the repair waited for is durable, or could not be made.
-    pub(in crate::replica) fn on_snapshot(&mut self, context: &mut Context<'_>, result: Result<(), &str>) {
+    pub(crate) fn on_snapshot(&mut self, context: &mut Context<'_>, result: Result<(), &str>) {
         let Some(job) = self.state.job.as_mut().filter(|job| job.stage == Stage::Saving) else { return };
         job.stage = Stage::Copying(0);
         match result {
@@ -291,7 +286,7 @@ impl<'a> Repairer<'a> {
     }
 
     /// Begins the target's next run. Called after each event while a job is running.
-    pub(in crate::replica) fn settle(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn settle(&mut self, context: &mut Context<'_>) {
         self.check(context);
         let Some(job) = &mut self.state.job else { return };
         let Job { task, stage: Stage::Copying(from), run: None, .. } = *job else { return };

@@ -5,22 +5,22 @@
 //! never older than a write that either node has acknowledged, and no new mark can be set before the old one is cleared.
 
 use bytes::Bytes;
+use shimai_model::time::Instant;
+use shimai_model::units::{Sector, SectorRange};
+use shimai_wire::extension::RepairStep;
 
 use super::RunKey;
 use super::context::Context;
 use super::differences::DifferenceSample;
 use super::repair::{Repairer, Task};
 use super::state::VerifyState;
-use crate::model::time::Instant;
-use crate::model::units::{Sector, SectorRange};
-use crate::replica::action::{Area, DiskOperation};
-use crate::replica::disk::error::Attempt;
-use crate::replica::disk::io::Pending;
-use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::request::conflicts::{Held, Kind};
-use crate::replica::volume::Owner;
-use crate::wire::extension::RepairStep;
+use crate::action::{Area, DiskOperation};
+use crate::disk::error::Attempt;
+use crate::disk::io::Pending;
+use crate::event::DiskError;
+use crate::index::{PeerIndex, VolumeIndex};
+use crate::request::conflicts::{Held, Kind};
+use crate::volume::Owner;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
@@ -55,20 +55,20 @@ impl Run {
 }
 
 impl VerifyState {
-    pub(in crate::replica) fn run_start(&self, key: RunKey) -> Sector {
+    pub(crate) fn run_start(&self, key: RunKey) -> Sector {
         self.repair_runs[key].range.start
     }
 
-    pub(in crate::replica) fn run_volume(&self, key: RunKey) -> VolumeIndex {
+    pub(crate) fn run_volume(&self, key: RunKey) -> VolumeIndex {
         self.repair_runs[key].volume
     }
 
-    pub(in crate::replica) fn run_peer(&self, key: RunKey) -> PeerIndex {
+    pub(crate) fn run_peer(&self, key: RunKey) -> PeerIndex {
         self.repair_runs[key].peer
     }
 
     /// Since when the run has waited for that peer.
-    pub(in crate::replica) fn run_awaited_since(&self, key: RunKey, peer: PeerIndex) -> Option<Instant> {
+    pub(crate) fn run_awaited_since(&self, key: RunKey, peer: PeerIndex) -> Option<Instant> {
         match self.repair_runs[key] {
             Run { stage: Stage::AwaitingPeer(since), peer: awaited, .. } if awaited == peer => Some(since),
             _ => None,
@@ -92,7 +92,7 @@ impl Repairer<'_> {
     }
 
     /// Sends the run's request or starts its disk operation, once no write is in its way.
-    pub(in crate::replica) fn continue_run(&mut self, context: &mut Context<'_>, key: RunKey) {
+    pub(crate) fn continue_run(&mut self, context: &mut Context<'_>, key: RunKey) {
         let Run { task, range, stage, .. } = self.runs[key];
         // If this ends the job, it must find the run busy and leave it to be removed here.
         self.runs[key].stage = Stage::OnDisk;
@@ -128,7 +128,7 @@ impl Repairer<'_> {
     }
 
     /// Handles the completion of a run's disk operation. A disk error ends the job, and is returned for `on-io-error`.
-    pub(in crate::replica) fn on_disk(
+    pub(crate) fn on_disk(
         &mut self,
         context: &mut Context<'_>,
         key: RunKey,

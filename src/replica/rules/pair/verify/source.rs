@@ -6,21 +6,21 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use shimai_control::refusal::StateRefusal;
+use shimai_model::state::ConnectionState;
+use shimai_model::time::Instant;
+use shimai_model::units::{BLOCK_SECTORS, BlockIndex, Sector, SectorRange};
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::{BlockId, Packet};
 
 use super::context::{Context, Outcome};
 use super::findings::AHEAD_MAX;
 use super::state::PeerVolumeVerify;
 use super::{ComparisonKey, Side, Verdict, Verifier, Verify, VerifyRange, may_stop_early};
-use crate::control::refusal::StateRefusal;
-use crate::model::state::ConnectionState;
-use crate::model::time::Instant;
-use crate::model::units::{BLOCK_SECTORS, BlockIndex, Sector, SectorRange};
-use crate::replica::action::LogLevel;
-use crate::replica::admin::refusal::Refusal;
-use crate::replica::resync::rate::{self, Controller, TICK};
-use crate::replica::settings::ResyncSettings;
-use crate::wire::framing::Stream;
-use crate::wire::packet::{BlockId, Packet};
+use crate::action::LogLevel;
+use crate::admin::refusal::Refusal;
+use crate::resync::rate::{self, Controller, TICK};
+use crate::settings::ResyncSettings;
 
 /// The verify state that only the source needs.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ impl Source {
 
 impl PeerVolumeVerify {
     /// When the source's next tick is due.
-    pub(in crate::replica) fn next_tick(&self) -> Option<Instant> {
+    pub(crate) fn next_tick(&self) -> Option<Instant> {
         match &self.running.as_ref()?.side {
             Side::Source(source) => source.tick_at,
             Side::Target(_) => None,
@@ -54,7 +54,7 @@ impl PeerVolumeVerify {
 impl Verifier<'_> {
     /// Handles the `verify` command. Returns `None` if a verify is to start, which the peer must agree to. Otherwise it
     /// has changed the end of the running one; blocks already requested are still compared.
-    pub(in crate::replica) fn on_command(
+    pub(crate) fn on_command(
         &mut self,
         context: &mut Context<'_>,
         range: VerifyRange,
@@ -79,7 +79,7 @@ impl Verifier<'_> {
     }
 
     /// Starts the verify once the state is VerifyS.
-    pub(in crate::replica) fn start_source(
+    pub(crate) fn start_source(
         &mut self,
         context: &mut Context<'_>,
         range: VerifyRange,
@@ -100,7 +100,7 @@ impl Verifier<'_> {
     }
 
     /// Runs the source's 100 ms tick if it is due: requests as many digests as the rate controller allows.
-    pub(in crate::replica) fn on_tick(&mut self, context: &mut Context<'_>) -> Outcome {
+    pub(crate) fn on_tick(&mut self, context: &mut Context<'_>) -> Outcome {
         let now = context.out.now;
         let Some(verify) = &mut self.state.running else { return Outcome::Continue };
         let (mark, left) = (verify.marks.recent(), verify.left());
@@ -149,12 +149,7 @@ impl Verifier<'_> {
 
     /// Handles the target's reply for a block. `digest` is `None` if the target refused or failed to read it; the block
     /// then counts as skipped.
-    pub(in crate::replica) fn on_reply(
-        &mut self,
-        context: &mut Context<'_>,
-        range: SectorRange,
-        digest: Option<Bytes>,
-    ) -> Outcome {
+    pub(crate) fn on_reply(&mut self, context: &mut Context<'_>, range: SectorRange, digest: Option<Bytes>) -> Outcome {
         // Late replies from an aborted verify are harmless.
         let Some(source) = self.state.running.as_mut().and_then(Verify::source) else { return Outcome::Continue };
         let open = source.open.get(&range.start.block().0).copied();

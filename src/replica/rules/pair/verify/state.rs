@@ -1,18 +1,19 @@
 //! The state of verify and repair, and the questions that other code may ask about it.
 
+use shimai_control::status::SyncStatus;
+use shimai_model::time::Instant;
+
 use super::comparison::Comparison;
 use super::differences::{DifferenceSample, VerifyWaiters};
 use super::repair::RepairState;
 use super::repair_run::Run;
 use super::{ComparisonKey, RunKey, Side, Verify};
-use crate::control::status::SyncStatus;
-use crate::model::time::Instant;
-use crate::replica::index::{KeyedSlab, PeerIndex};
-use crate::replica::settings::ResyncSettings;
+use crate::index::{KeyedSlab, PeerIndex};
+use crate::settings::ResyncSettings;
 
 /// The verify and repair I/O of all volumes.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct VerifyState {
+pub(crate) struct VerifyState {
     /// The blocks that an online verify is comparing.
     pub(super) comparisons: KeyedSlab<ComparisonKey, Comparison>,
     /// Blocks on their way through an online repair.
@@ -21,19 +22,19 @@ pub(in crate::replica) struct VerifyState {
 
 /// The repair and the verify results of one volume.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct VolumeVerify {
+pub(crate) struct VolumeVerify {
     pub(super) repair: RepairState,
     pub(super) waiters: VerifyWaiters,
 }
 
 impl VolumeVerify {
     /// The peer of the running repair or inspection.
-    pub(in crate::replica) fn repair_peer(&self) -> Option<PeerIndex> {
+    pub(crate) fn repair_peer(&self) -> Option<PeerIndex> {
         self.repair.peer()
     }
 
     /// True if a repair waits for its undo snapshot.
-    pub(in crate::replica) fn awaits_snapshot(&self) -> bool {
+    pub(crate) fn awaits_snapshot(&self) -> bool {
         self.repair.is_saving()
     }
 
@@ -45,7 +46,7 @@ impl VolumeVerify {
 
 /// The verify of one volume with one peer.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct PeerVolumeVerify {
+pub(crate) struct PeerVolumeVerify {
     pub(super) running: Option<Verify>,
     /// The block at which an interrupted verify resumes. It outlives connections.
     pub(super) resume_at: u64,
@@ -53,27 +54,27 @@ pub(in crate::replica) struct PeerVolumeVerify {
 }
 
 impl PeerVolumeVerify {
-    pub(in crate::replica) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.running.is_some()
     }
 
     /// True if this node is the source of a running verify.
-    pub(in crate::replica) fn is_source(&self) -> bool {
+    pub(crate) fn is_source(&self) -> bool {
         matches!(self.running, Some(Verify { side: Side::Source(_), .. }))
     }
 
     /// When the last verify that compared every block ended.
-    pub(in crate::replica) fn completed_at(&self) -> Option<Instant> {
+    pub(crate) fn completed_at(&self) -> Option<Instant> {
         self.completed_at
     }
 
     /// The progress of the running verify.
-    pub(in crate::replica) fn status(&self, now: Instant) -> Option<SyncStatus> {
+    pub(crate) fn status(&self, now: Instant) -> Option<SyncStatus> {
         self.running.as_ref().map(|verify| verify.status(now))
     }
 
     /// Applies new rate settings to a running verify, if this node is its source.
-    pub(in crate::replica) fn set_rate(&mut self, settings: ResyncSettings) {
+    pub(crate) fn set_rate(&mut self, settings: ResyncSettings) {
         if let Some(source) = self.running.as_mut().and_then(Verify::source) {
             source.controller.adopt(settings);
         }

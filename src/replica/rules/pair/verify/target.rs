@@ -4,13 +4,14 @@
 //! protocol version 97, when the source reports Connected. Results may then still be on the meta stream, so a ping
 //! drains it first.
 
+use shimai_model::state::{ConnectionState, DiskState, StateWord};
+use shimai_model::units::SectorRange;
+use shimai_wire::framing::Stream;
+use shimai_wire::packet::{BlockAck, BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX};
+
 use super::context::{Context, Outcome};
 use super::state::PeerVolumeVerify;
 use super::{Side, Verdict, Verifier, Verify, differences, may_stop_early};
-use crate::model::state::{ConnectionState, DiskState, StateWord};
-use crate::model::units::SectorRange;
-use crate::wire::framing::Stream;
-use crate::wire::packet::{BlockAck, BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX};
 
 /// The verify state that only the target needs.
 #[derive(Debug, Default)]
@@ -23,12 +24,12 @@ pub(super) struct Target {
 
 impl PeerVolumeVerify {
     /// Whether this node is the target of a verify whose first request has arrived.
-    pub(in crate::replica) fn has_served_request(&self) -> bool {
+    pub(crate) fn has_served_request(&self) -> bool {
         matches!(self.running, Some(Verify { side: Side::Target(Target { has_begun: true, .. }), .. }))
     }
 
     /// The ping after whose ack no results are in flight, so that the target's verify is finished.
-    pub(in crate::replica) fn final_ping(&self) -> Option<u64> {
+    pub(crate) fn final_ping(&self) -> Option<u64> {
         match &self.running.as_ref()?.side {
             Side::Source(_) => None,
             Side::Target(target) => target.final_ping,
@@ -38,7 +39,7 @@ impl PeerVolumeVerify {
 
 impl Verifier<'_> {
     /// Sets up the target's state after this node has agreed to a verify.
-    pub(in crate::replica) fn start_target(&mut self, context: &Context<'_>) {
+    pub(crate) fn start_target(&mut self, context: &Context<'_>) {
         let side = Side::Target(Target::default());
         self.state.running = Some(Verify::new(context.out.now, 0..context.disk.blocks(), side));
     }
@@ -48,7 +49,7 @@ impl Verifier<'_> {
     }
 
     /// Handles the source's request for a digest.
-    pub(in crate::replica) fn on_request(&mut self, context: &mut Context<'_>, request: BlockRequest) -> Outcome {
+    pub(crate) fn on_request(&mut self, context: &mut Context<'_>, request: BlockRequest) -> Outcome {
         let range = SectorRange::from_bytes(request.sector, u64::from(request.bytes));
         if range.end().0 > context.disk.sectors || request.bytes > REQUEST_BYTES_MAX || range.sectors == 0 {
             return Outcome::ProtocolError(format!("a verify request for {range}, beyond the device or above 1 MiB"));
@@ -67,7 +68,7 @@ impl Verifier<'_> {
     }
 
     /// Handles the source's result for a compared range.
-    pub(in crate::replica) fn on_result(&mut self, context: &mut Context<'_>, ack: &BlockAck) -> Outcome {
+    pub(crate) fn on_result(&mut self, context: &mut Context<'_>, ack: &BlockAck) -> Outcome {
         let range = SectorRange::from_bytes(ack.sector, u64::from(ack.bytes));
         let verdict = match ack.block_id {
             BlockId::IN_SYNC => Verdict::Same,
@@ -90,7 +91,7 @@ impl Verifier<'_> {
     }
 
     /// Starts ending the verify if the source's P_STATE says Connected, after which it requests nothing more.
-    pub(in crate::replica) fn on_peer_state(&mut self, context: &mut Context<'_>, state: StateWord) {
+    pub(crate) fn on_peer_state(&mut self, context: &mut Context<'_>, state: StateWord) {
         let is_over = state.conn() == ConnectionState::Connected.number() && may_stop_early(context.facts.version);
         // A state sent before the source got the agreement must not end a verify that has not begun.
         if let Some(target) = self.target().filter(|target| is_over && target.has_begun && target.final_ping.is_none())

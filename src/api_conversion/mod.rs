@@ -3,15 +3,17 @@
 //! That release sends a [`StorageCommand`] in JSON as a word of a cluster command. The daemon still accepts this form, and
 //! the command line uses it for a daemon that has not been restarted since a package upgrade.
 
-use crate::api::action::{self, AddCopy, CreateVolume};
-use crate::api::view::{Job, PoolKind, PoolUsage};
-use crate::api::{Action, build};
-use crate::cluster::catalog::{
+#![allow(missing_docs, reason = "only the other packages of shimai use these items")]
+
+use shimai_api::action::{self, AddCopy, CreateVolume};
+use shimai_api::view::{Job, PoolKind, PoolUsage};
+use shimai_api::{Action, build};
+use shimai_cluster::catalog::{
     self, JobKind, NewCopy, NewVolume, PoolCommand, ScheduleCommand, SnapshotCommand, StorageCommand, VolumeCommand,
 };
 
 /// The action that a command asks for. `None` if it is a query.
-pub(crate) fn action_of(command: StorageCommand) -> Option<Action> {
+pub fn action_of(command: StorageCommand) -> Option<Action> {
     use StorageCommand as S;
     Some(match command {
         S::Volume(command) => volume_action(command)?,
@@ -75,7 +77,7 @@ fn volume_action(command: VolumeCommand) -> Option<Action> {
 }
 
 /// The command for an action. `None` if release 0.2.0 does not know the action, or would ignore a part of it.
-pub(crate) fn command_of(action: &Action) -> Option<StorageCommand> {
+pub fn command_of(action: &Action) -> Option<StorageCommand> {
     use {StorageCommand as S, VolumeCommand as V};
     let command = match action.clone() {
         Action::CreatePool(it) => {
@@ -116,19 +118,19 @@ pub(crate) fn command_of(action: &Action) -> Option<StorageCommand> {
     (action_of(command.clone())? == *action).then_some(command)
 }
 
-pub(crate) fn new_volume(request: &CreateVolume) -> NewVolume {
+pub fn new_volume(request: &CreateVolume) -> NewVolume {
     let CreateVolume { name, pool, nodes, copies, mount, fs, vip, options, .. } = request.clone();
     let (options, is_multi_copy) = (options.into_iter().collect(), request.multi_copy);
     let clone_size = request.size.filter(|_| request.source.is_some());
     build!(NewVolume { name, pool, nodes, copies, mount, fs, vip, options, is_multi_copy, clone_size })
 }
 
-pub(crate) fn new_copy(request: &AddCopy) -> NewCopy {
+pub fn new_copy(request: &AddCopy) -> NewCopy {
     let AddCopy { node, pool, asynchronous, diskless, site_of, address, replaces, .. } = request.clone();
     build!(NewCopy { node, pool, is_asynchronous: asynchronous, is_diskless: diskless, site_of, address, replaces })
 }
 
-pub(crate) fn job(kind: JobKind) -> Job {
+pub fn job(kind: JobKind) -> Job {
     match kind {
         JobKind::Backup => Job::Backup,
         JobKind::Verify => Job::Verify,
@@ -136,7 +138,7 @@ pub(crate) fn job(kind: JobKind) -> Job {
     }
 }
 
-pub(crate) fn stored_job(job: Job) -> JobKind {
+pub fn stored_job(job: Job) -> JobKind {
     match job {
         Job::Backup => JobKind::Backup,
         Job::Verify => JobKind::Verify,
@@ -144,7 +146,7 @@ pub(crate) fn stored_job(job: Job) -> JobKind {
     }
 }
 
-pub(crate) fn pool_kind(kind: catalog::PoolKind) -> PoolKind {
+pub fn pool_kind(kind: catalog::PoolKind) -> PoolKind {
     match kind {
         catalog::PoolKind::Directory { path } => PoolKind::Directory { path },
         catalog::PoolKind::ThinDirectory { path } => PoolKind::ThinDirectory { path },
@@ -154,12 +156,12 @@ pub(crate) fn pool_kind(kind: catalog::PoolKind) -> PoolKind {
     }
 }
 
-pub(crate) fn pool_usage(usage: &catalog::PoolUsage) -> PoolUsage {
+pub fn pool_usage(usage: &catalog::PoolUsage) -> PoolUsage {
     let catalog::PoolUsage { total, free, is_thin, used_percent, reads_zeroes, has_fast_snapshots, .. } = *usage;
     build!(PoolUsage { total, free, is_thin, used_percent, reads_zeroes, has_fast_snapshots })
 }
 
-pub(crate) fn stored_pool_kind(kind: PoolKind) -> catalog::PoolKind {
+pub fn stored_pool_kind(kind: PoolKind) -> catalog::PoolKind {
     match kind {
         PoolKind::Directory { path } => catalog::PoolKind::Directory { path },
         PoolKind::ThinDirectory { path } => catalog::PoolKind::ThinDirectory { path },
@@ -169,7 +171,7 @@ pub(crate) fn stored_pool_kind(kind: PoolKind) -> catalog::PoolKind {
     }
 }
 
-pub(crate) fn measured_pool_usage(usage: &PoolUsage) -> catalog::PoolUsage {
+pub fn measured_pool_usage(usage: &PoolUsage) -> catalog::PoolUsage {
     let PoolUsage { total, free, is_thin, used_percent, reads_zeroes, has_fast_snapshots, .. } = *usage;
     build!(catalog::PoolUsage { total, free, is_thin, used_percent, reads_zeroes, has_fast_snapshots })
 }
@@ -180,7 +182,7 @@ mod tests {
 
     #[test]
     fn each_change_of_the_release_survives_both_conversions() {
-        for line in include_str!("../tests/compat/golden/0.2.0/control/storage-command.jsonl").lines() {
+        for line in include_str!("../../tests/compat/golden/0.2.0/control/storage-command.jsonl").lines() {
             let command: StorageCommand = serde_json::from_str(line).unwrap();
             let is_query = ["{\"show\"", "{\"dump\"", "{\"resync-snapshot\""].iter().any(|it| line.contains(it));
             let again = action_of(command.clone()).and_then(|action| command_of(&action));

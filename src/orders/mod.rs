@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::controller::volumes::{HandshakeData, Order, ReplicaStatus, VolumeStatus};
-use crate::cluster::grants::Permit;
-use crate::model::generation_id::GenerationId;
-use crate::model::state::DiskState;
-use crate::replica::event::{Command, Event};
-use crate::replica::{Expectation, Grant, Precedence, TenureFacts, VolumeTenure};
+use shimai_cluster::controller::volumes::{HandshakeData, Order, ReplicaStatus, VolumeStatus};
+use shimai_cluster::grants::Permit;
+use shimai_model::generation_id::GenerationId;
+use shimai_model::state::DiskState;
+use shimai_replica::event::{Command, Event};
+use shimai_replica::{Expectation, Grant, Precedence, TenureFacts, VolumeTenure};
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]

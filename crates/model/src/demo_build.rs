@@ -1,0 +1,34 @@
+//! The error for a part of the product that the build of `cargo demo` lacks.
+
+use std::fmt;
+
+/// A part that needs the Cargo feature `full`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NotInDemoBuild {
+    /// Encrypted backups.
+    Encryption,
+    /// Backups in a bucket.
+    S3,
+    /// Services that are systemd units.
+    Systemd,
+    /// The option `--xpath` of `cibadmin`.
+    XPath,
+}
+
+impl fmt::Display for NotInDemoBuild {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let library = match self {
+            Self::Encryption => "age",
+            Self::S3 => "S3",
+            Self::Systemd => "systemd",
+            Self::XPath => "XPath",
+        };
+        write!(
+            f,
+            "this shimai was built for the demo, without support for {library}; install it with `cargo install --locked --path .`"
+        )
+    }
+}
+
+impl core::error::Error for NotInDemoBuild {}
