@@ -4,9 +4,9 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::packages;
-use crate::run::{RunTests, Scope};
+use crate::run::{RunTests, Scope, with_defaults};
 use crate::steps::{cargo_release, cargo_with, run};
+use crate::{dist, packages};
 
 pub(crate) const MANIFEST: &str = "csi/Cargo.toml";
 
@@ -32,21 +32,24 @@ pub(crate) fn build(_: &Scope) -> Result<Command> {
     Ok(linted_tests(&["--no-run", "--lib", "--test=*"]))
 }
 
-/// Runs the unit tests, and the gRPC tests against the optimised daemons.
-pub(crate) fn test(_: &Scope, run_tests: RunTests<'_>) -> Result<()> {
-    // Any test target brings the daemons with it. After the step `build` this compiles nothing.
-    run(&mut cargo_release(&["--no-run", "--test=tidy"]))?;
-    run_tests(linted_tests(&[]))
+/// Runs the unit tests, and the gRPC tests against the daemons of the run's build.
+pub(crate) fn test(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
+    // A test target of the root package brings the daemons with it. After the step `build` this compiles nothing.
+    run(&mut scope.profile.test(&["--no-run", "--test=fencing"]))?;
+    let mut command = linted_tests(&[]);
+    with_defaults(&mut command, &[("SHIMAI_PROGRAMS", &scope.profile.programs()?.to_string_lossy())]);
+    run_tests(command)
 }
 
 /// Builds the image and packs the chart.
 pub(crate) fn dist() -> Result<()> {
     packages::install_image_builder()?;
-    run(&mut cargo_with(&["build", "--release", "--locked", "--bins"]))?;
+    dist::build_programs()?;
     run(&mut cargo("build", &["--release"]))?;
     run(Command::new("packaging/container/build-kubernetes-image")
         .arg("target/dist/shimai-kubernetes.tar")
-        .args(["shimai", "shimaid", "shimai-csi"].map(|program| format!("target/release/{program}"))))?;
+        .args(["shimai", "shimaid"].map(|program| format!("{}/{program}", dist::PROGRAMS)))
+        .arg("target/release/shimai-csi"))?;
     // This is the format of `helm package`, so a release build needs no Helm.
     run(Command::new("tar").args(["--create", "--gzip", "--sort=name", "--owner=0", "--group=0"]).args([
         "--file=target/dist/shimai-chart.tgz",

@@ -9,24 +9,30 @@ use crate::fuzz::TRIPLE;
 use crate::run::cargo;
 use crate::steps::{output, run};
 
-const BUILD: [&str; 3] = ["build", "--release", "--locked"];
+const BUILD: [&str; 3] = ["build", "--profile=packaged", "--locked"];
+
+/// The directory in which [`build_programs`] leaves `shimai` and `shimaid`.
+pub(crate) const PROGRAMS: &str = "target/packaged";
+
+/// Builds the programs of the packages and images, fully optimized and stripped.
+pub(crate) fn build_programs() -> Result<()> {
+    run(cargo().args(BUILD).arg("--bins"))
+}
 
 /// Builds the package in a format that has a script `packaging/build-FORMAT`.
 pub(crate) fn package(format: &str) -> Result<()> {
-    run(cargo().args(BUILD).arg("--bins"))?;
+    build_programs()?;
     fs::create_dir_all("target/dist")?;
-    run(Command::new(format!("packaging/build-{format}"))
-        .arg("target/release")
-        .arg(format!("target/dist/shimai.{format}")))
+    run(Command::new(format!("packaging/build-{format}")).arg(PROGRAMS).arg(format!("target/dist/shimai.{format}")))
 }
 
 pub(crate) fn static_program() -> Result<()> {
-    let (built, program) = (format!("target/{TRIPLE}/release/shimai"), "target/dist/shimai");
+    let (built, program) = (format!("target/{TRIPLE}/packaged/shimai"), "target/dist/shimai");
     run(cargo()
         .args(BUILD)
         .args(["--bin", "shimai", "--target", TRIPLE])
         .env("RUSTFLAGS", "-Ctarget-feature=+crt-static"))?;
-    run(Command::new("install").args(["-D", "--strip", &built, program]))?;
+    run(Command::new("install").args(["-D", &built, program]))?;
     let needs = output(Command::new("readelf").args(["--dynamic", program]))?;
     ensure!(!needs.contains("NEEDED"), "{program} needs libraries:{needs}");
     run(Command::new(program).arg("--version"))

@@ -1,6 +1,6 @@
 //! The project's development commands, run as `cargo xtask COMMAND`.
 //!
-//! Each command is a table of steps (`tiers`, `steps`). `quick` and `test` stop at the first step that fails. The long
+//! Each command is a table of steps (`tiers`, `steps`). `quick`, `test` and `ci` stop at the first step that fails. The long
 //! runs continue, and name the failed steps at the end.
 
 mod bench;
@@ -12,6 +12,7 @@ mod dist;
 mod doc_commands;
 mod fuzz;
 mod messages;
+mod metrics;
 mod packages;
 mod run;
 mod scripts;
@@ -21,15 +22,16 @@ mod suites;
 mod tiers;
 
 use anyhow::{Context, Result, bail};
-use run::{AfterFailure, Plan};
+use run::{AfterFailure, Plan, Profile};
 use std::process::ExitCode;
 
 const USAGE: &str = "\
 usage: cargo xtask quick [STEP...]    after each edit: lints, unit and golden tests, 300 simulation runs
-       cargo xtask test               before a change is merged: also a smoke set and a share of each system suite
-       cargo xtask test STEP...       the named steps, each whole
+       cargo xtask test               one unoptimized build: unit tests, short simulations, real daemons through a failover
+       cargo xtask test STEP...       the named steps of `test` or `ci`, each whole, on that build
        cargo xtask test STEP -- NAME  the tests of a step whose names contain NAME
-       cargo xtask full system        every step of `test`, each whole
+       cargo xtask ci [STEP...]       what CI runs after `test`: lints, and a share of each suite on the release build
+       cargo xtask full system        every step of `test` and `ci`, each whole
        cargo xtask full [STEP...]     the long runs: more seeds, more rounds, fuzzing, licences
        cargo xtask interop            shimai paired with kernel DRBD
        cargo xtask mutants            inserted bugs that the simulators must find
@@ -38,17 +40,18 @@ usage: cargo xtask quick [STEP...]    after each edit: lints, unit and golden te
        cargo xtask chart              draws the chart of docs/guide/performance.md from benches/README.md
        cargo xtask dist [STEP...]     the Debian package, the RPM, a static program, the image and chart for Kubernetes
        cargo xtask messages           updates po/ja.po from the source
+       cargo xtask metrics            compile time and lines of each package, and the number of dependencies
        cargo xtask steps              lists all steps";
 
 fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    match dispatch(&arguments.iter().map(String::as_str).collect::<Vec<_>>()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("\nxtask: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    let result = metrics::run_as_compiler().unwrap_or_else(|| {
+        let arguments: Vec<String> = std::env::args().skip(1).collect();
+        dispatch(&arguments.iter().map(String::as_str).collect::<Vec<_>>()).map(|()| ExitCode::SUCCESS)
+    });
+    result.unwrap_or_else(|error| {
+        eprintln!("\nxtask: {error:#}");
+        ExitCode::FAILURE
+    })
 }
 
 fn dispatch(arguments: &[&str]) -> Result<()> {
@@ -57,6 +60,7 @@ fn dispatch(arguments: &[&str]) -> Result<()> {
         Invocation::Run(plan) => plan.run()?,
         Invocation::Chart => chart::update()?,
         Invocation::Messages => messages::update()?,
+        Invocation::Metrics => metrics::print()?,
         Invocation::Steps => steps::print(),
     }
     Ok(())
@@ -67,14 +71,19 @@ enum Invocation {
     Run(Plan<'static>),
     Chart,
     Messages,
+    Metrics,
     Steps,
 }
 
 fn parse_arguments(arguments: &[&str]) -> Result<Invocation> {
     let plan = match arguments {
         ["quick", names @ ..] => Plan::parse("quick", tiers::QUICK, names, AfterFailure::Stop),
-        ["test", names @ ..] => {
-            Ok(Plan::parse("test", tiers::TEST, names, AfterFailure::Stop)?.with_rotation(rotation(names)?))
+        ["test"] => Ok(tiers::test()?.leaving_out(packages::obstacle)),
+        ["test", names @ ..] => Ok(Plan::parse("test", tiers::named_steps(), names, AfterFailure::Stop)?
+            .with_profile(Profile::Development)
+            .with_rotation(rotation(names)?)),
+        ["ci", names @ ..] => {
+            Ok(Plan::parse("ci", tiers::CI, names, AfterFailure::Stop)?.with_rotation(rotation(names)?))
         }
         ["full", names @ ..] => Plan::parse("full", steps::FULL, names, AfterFailure::Continue),
         ["bench", names @ ..] => Plan::parse("bench", steps::BENCH, names, AfterFailure::Continue),
@@ -84,6 +93,7 @@ fn parse_arguments(arguments: &[&str]) -> Result<Invocation> {
         ["torture"] => return parse_arguments(&["full", "packages", "torture", "kernel-torture"]),
         ["chart"] => return Ok(Invocation::Chart),
         ["messages"] => return Ok(Invocation::Messages),
+        ["metrics"] => return Ok(Invocation::Metrics),
         ["steps"] => return Ok(Invocation::Steps),
         _ => bail!("no such command\n{USAGE}"),
     };

@@ -96,16 +96,12 @@ fn merged(known: &Catalog) -> Result<String> {
     Ok(text)
 }
 
-/// All messages with their files, by the name of the top-level module, whether that is a crate or not.
+/// All messages with their files, by the name of their package.
 fn product_messages() -> Result<Vec<(String, String)>> {
     for module in EXCLUDED_MODULES {
         file_of(module).context("EXCLUDED_MODULES is out of date")?;
     }
-    let mut modules = Extracted::of(&fs::read_to_string("src/lib.rs")?)?.modules;
-    for entry in fs::read_dir("crates")? {
-        modules.push(entry?.file_name().to_string_lossy().into_owned());
-    }
-    modules.sort();
+    let modules = crate::run::product_packages()?.into_keys().collect::<Vec<_>>();
     Ok(modules.iter().map(|module| module_messages(module)).collect::<Result<Vec<_>>>()?.concat())
 }
 

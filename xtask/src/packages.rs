@@ -10,7 +10,7 @@ use std::process::Command;
 /// A Debian package, and files of which one exists when it is installed.
 type Package = (&'static str, &'static [&'static str]);
 
-/// Packages, and the steps of `cargo xtask test` that need them.
+/// Packages, and the steps of `cargo xtask test` and `ci` that need them.
 struct Group {
     steps: &'static [&'static str],
     packages: &'static [Package],
@@ -26,7 +26,7 @@ const GROUPS: &[Group] = &[
         ],
     },
     Group {
-        steps: &["unit", "e2e", "cluster"],
+        steps: &["system-unit", "e2e", "cluster"],
         packages: &[
             ("dbus-daemon", &["/usr/bin/dbus-daemon"]),
             ("resource-agents", &["/usr/lib/ocf/resource.d/heartbeat/pgsql"]),
@@ -57,21 +57,26 @@ const GROUPS: &[Group] = &[
         ],
     },
     Group {
-        steps: &["address", "e2e", "interop", "cluster"],
+        steps: &["basic-e2e", "basic-cluster", "address", "e2e", "interop", "cluster"],
+        packages: &[IPROUTE, ("iptables", &["/usr/sbin/iptables", "/sbin/iptables", "/usr/bin/iptables"])],
+    },
+    Group {
+        steps: &["basic-e2e", "basic-cluster", "e2e", "interop", "cluster"],
         packages: &[
-            ("iproute2", &["/usr/sbin/ip", "/sbin/ip", "/bin/ip"]),
-            ("iptables", &["/usr/sbin/iptables", "/sbin/iptables"]),
-            ("iputils-ping", &["/usr/bin/ping", "/bin/ping"]),
+            ("libnbd-bin", &["/usr/bin/nbdinfo"]),
+            ("fio", &["/usr/bin/fio"]),
+            ("qemu-utils", &["/usr/bin/qemu-img"]),
         ],
+    },
+    Group {
+        steps: &["address", "e2e", "interop", "cluster"],
+        packages: &[("iputils-ping", &["/usr/bin/ping", "/bin/ping"])],
     },
     Group {
         steps: &["e2e", "interop", "cluster"],
         packages: &[
-            ("libnbd-bin", &["/usr/bin/nbdinfo"]),
             ("python3-libnbd", &["/usr/lib/python3/dist-packages/nbd.py"]),
             ("nbdkit", &["/usr/sbin/nbdkit", "/usr/bin/nbdkit"]),
-            ("fio", &["/usr/bin/fio"]),
-            ("qemu-utils", &["/usr/bin/qemu-img"]),
             ("e2fsprogs", &["/usr/sbin/mkfs.ext4", "/sbin/mkfs.ext4"]),
             ("fuse3", &["/usr/bin/fusermount3"]),
             ("faketime", &["/usr/bin/faketime"]),
@@ -96,7 +101,7 @@ const GROUPS: &[Group] = &[
     Group {
         steps: &["csi"],
         packages: &[
-            ("iproute2", &["/usr/sbin/ip", "/sbin/ip", "/bin/ip"]),
+            IPROUTE,
             ("libnbd-bin", &["/usr/bin/nbdinfo"]),
             ("fuse3", &["/usr/bin/fusermount3"]),
             ("e2fsprogs", &["/usr/sbin/mkfs.ext4", "/sbin/mkfs.ext4"]),
@@ -168,6 +173,8 @@ const NBDFUSE: Package = ("nbdfuse", &["/usr/bin/nbdfuse"]);
 /// The C++ compiler, which only libFuzzer needs.
 const COMPILER: Package = ("g++", &["/usr/bin/g++", "/usr/bin/c++"]);
 
+const IPROUTE: Package = ("iproute2", &["/usr/sbin/ip", "/sbin/ip", "/usr/bin/ip", "/bin/ip"]);
+
 const OPENSSL: Package = ("openssl", &["/usr/bin/openssl"]);
 
 /// The file that controls whether Debian's PostgreSQL packages create a default cluster.
@@ -199,7 +206,7 @@ const DAEMONS: &[(&str, &str)] = &[
     ("resource-agents", "logd"),
 ];
 
-/// The rustup components, as (cargo subcommand, component).
+/// The rustup components, as (step and cargo subcommand, component).
 const COMPONENTS: &[(&str, &str)] = &[("fmt", "rustfmt"), ("clippy", "clippy")];
 
 /// Installs what every step of every tier needs.
@@ -215,7 +222,7 @@ pub(crate) fn install_for(is_selected: impl Fn(&str) -> bool) -> Result<()> {
     println!("Debian packages that these steps need: {}", names(&|_| true).join(" "));
     let missing = names(&|it| !is_installed(it));
     println!("to be installed: {}", if missing.is_empty() { "none".into() } else { missing.join(" ") });
-    for (command, component) in COMPONENTS {
+    for (command, component) in COMPONENTS.iter().filter(|(step, _)| is_selected(step)) {
         let version = Command::new("cargo").args([command, "--version"]).output();
         if !version.is_ok_and(|output| output.status.success()) {
             run(Command::new("rustup").args(["component", "add", component]))?;
@@ -234,13 +241,35 @@ pub(crate) fn install_for(is_selected: impl Fn(&str) -> bool) -> Result<()> {
         apt_install(&missing)?;
         installed.extend(missing);
     }
-    if needed.iter().any(|it| it.0 == "libnbd-bin") {
+    if needed.iter().any(|it| it.0 == "fuse3") {
         install_missing(&[NBDFUSE])?;
     }
     if let Some(package) = names(&|it| !is_installed(it)).first() {
         bail!("{package} conflicts with the other packages that the tests need: installing those removed it");
     }
     if VM_STEPS.into_iter().any(is_selected) { KERNELS.into_iter().try_for_each(unpack_kernel) } else { Ok(()) }
+}
+
+/// Why this machine cannot run a step of `cargo xtask test`, and what to do. `None` if it can, or can install what is missing.
+pub(crate) fn obstacle(step: &str) -> Option<String> {
+    let needed = needed_by(&|it| it == step);
+    // The steps that need packages are also those that create network namespaces.
+    if needed.is_empty() {
+        return None;
+    }
+    let missing: Vec<&str> = needed.iter().filter(|it| !is_installed(it) && !may_install()).map(|it| it.0).collect();
+    let unshare = Command::new("unshare").args(["--net", "--mount", "true"]).output();
+    describe_obstacle(is_root(), unshare.is_ok_and(|output| output.status.success()), &missing)
+}
+
+fn describe_obstacle(is_root: bool, has_namespaces: bool, missing: &[&str]) -> Option<String> {
+    let privilege = match (is_root, has_namespaces) {
+        (false, _) => Some("it creates network namespaces, so run it as root".to_owned()),
+        (true, false) => Some("`unshare --net --mount true` fails; in a container, add --privileged".to_owned()),
+        (true, true) => None,
+    };
+    let programs = (!missing.is_empty()).then(|| format!("install these (Debian's names): {}", missing.join(" ")));
+    privilege.into_iter().chain(programs).reduce(|first, second| format!("{first}; {second}"))
 }
 
 fn needed_by(is_selected: &impl Fn(&str) -> bool) -> Vec<Package> {
@@ -309,7 +338,7 @@ pub(crate) fn install_kubernetes() -> Result<()> {
         ("containerd", &["/usr/bin/containerd"]),
         ("containernetworking-plugins", &["/usr/lib/cni/ptp"]),
         ("busybox-static", &["/usr/bin/busybox", "/bin/busybox"]),
-        ("iproute2", &["/usr/sbin/ip", "/sbin/ip", "/bin/ip"]),
+        IPROUTE,
         ("procps", &["/usr/bin/pgrep"]),
         ("postgresql-15", &["/usr/lib/postgresql/15/bin/postgres"]),
     ])?;
@@ -409,9 +438,27 @@ mod tests {
     }
 
     #[test]
+    fn the_test_command_needs_five_packages() {
+        let needed = needed_by(&|step| crate::tiers::TEST.iter().any(|it| it.name.starts_with(step)));
+        let names: Vec<&str> = needed.into_iter().map(|it| it.0).collect();
+        assert_eq!(names, ["fio", "iproute2", "iptables", "libnbd-bin", "qemu-utils"]);
+    }
+
+    #[test]
+    fn an_obstacle_names_all_that_is_missing() {
+        assert_eq!(obstacle("unit"), None);
+        assert_eq!(describe_obstacle(true, true, &[]), None);
+        assert!(describe_obstacle(true, false, &[]).unwrap().contains("--privileged"));
+        assert_eq!(
+            describe_obstacle(false, false, &["fio"]).unwrap(),
+            "it creates network namespaces, so run it as root; install these (Debian's names): fio"
+        );
+    }
+
+    #[test]
     fn every_group_names_existing_steps() {
         for name in GROUPS.iter().flat_map(|group| group.steps).chain(&VM_STEPS) {
-            assert!(crate::tiers::TEST.iter().any(|step| step.name == *name), "there is no step {name}");
+            assert!(crate::tiers::named_steps().any(|step| step.name == *name), "there is no step {name}");
         }
     }
 }

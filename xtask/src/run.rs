@@ -3,10 +3,11 @@
 mod background;
 mod test_counts;
 
-use crate::steps::{Step, Work, cargo_release, cargo_with};
+use crate::steps::{Step, Work, cargo_with};
 use anyhow::{Context, Result, bail, ensure};
 use background::Background;
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 use test_counts::TestCounts;
@@ -16,6 +17,41 @@ pub(crate) fn enter_workspace() -> Result<()> {
     let own = std::env::var_os("CARGO_MANIFEST_DIR").context("run this as `cargo xtask`")?;
     let root = Path::new(&own).parent().context("the xtask directory has no parent")?;
     std::env::set_current_dir(root).with_context(|| format!("cannot enter {}", root.display()))
+}
+
+/// The directory of each package of the product's library, by the name of its module.
+pub(crate) fn product_packages() -> Result<BTreeMap<String, PathBuf>> {
+    let mut packages = BTreeMap::new();
+    for entry in std::fs::read_dir("src")?.chain(std::fs::read_dir("crates")?) {
+        let entry = entry?;
+        if entry.path().join("Cargo.toml").exists() {
+            packages.insert(entry.file_name().to_string_lossy().into_owned(), entry.path());
+        }
+    }
+    Ok(packages)
+}
+
+/// The build that a run tests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Profile {
+    /// Unoptimized and incremental, with debug assertions. The simulations run only a few seeds.
+    Development,
+    /// What `cargo install` builds.
+    Release,
+}
+
+impl Profile {
+    /// `cargo test` with these arguments. It never selects packages: their features, and so the whole build, would differ.
+    pub(crate) fn test(self, arguments: &[&str]) -> Command {
+        let profile: &[&str] = if self == Self::Release { &["--release"] } else { &[] };
+        cargo_with(&[&["test", "--locked"], profile, arguments].concat())
+    }
+
+    /// The directory that has `shimai` and `shimaid`.
+    pub(crate) fn programs(self) -> Result<PathBuf> {
+        let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
+        Ok(std::path::absolute(target)?.join(if self == Self::Release { "release" } else { "debug" }))
+    }
 }
 
 /// What happens after a step has failed.
@@ -32,6 +68,7 @@ pub(crate) enum AfterFailure {
 pub(crate) struct Scope {
     /// The names of the chosen steps.
     pub(crate) steps: Vec<&'static str>,
+    pub(crate) profile: Profile,
     /// Chooses the share of each system suite. With `None` the suites run whole.
     pub(crate) rotation: Option<u64>,
     /// Arguments for the test programs, such as the name of one test.
@@ -47,13 +84,15 @@ pub(crate) struct Plan<'a> {
     selected: Vec<&'a Step>,
     scope: Scope,
     after_failure: AfterFailure,
+    /// The steps that this machine cannot run, each with the reason.
+    left_out: Vec<(&'a Step, String)>,
 }
 
 impl<'a> Plan<'a> {
-    /// Reads `[STEP...] [-- FILTER...]`. Chooses all steps, or the named ones in the order of the table.
+    /// Reads `[STEP...] [-- FILTER...]`. Chooses all steps, or the named ones in the order of the table, on the release build.
     pub(crate) fn parse(
         command: &'static str,
-        steps: &'a [Step],
+        steps: impl IntoIterator<Item = &'a Step>,
         arguments: &[&str],
         after_failure: AfterFailure,
     ) -> Result<Self> {
@@ -64,10 +103,24 @@ impl<'a> Plan<'a> {
             "name the step too: cargo xtask {command} STEP -- {}",
             filter.join(" ")
         );
-        let selected = select_steps(steps, names)?;
+        let selected = select_steps(steps.into_iter().collect(), names)?;
         let filter = filter.iter().map(ToString::to_string).collect();
-        let scope = Scope { steps: selected.iter().map(|step| step.name).collect(), rotation: None, filter };
-        Ok(Self { command, selected, scope, after_failure })
+        let steps = selected.iter().map(|step| step.name).collect();
+        let scope = Scope { steps, profile: Profile::Release, rotation: None, filter };
+        Ok(Self { command, selected, scope, after_failure, left_out: Vec::new() })
+    }
+
+    pub(crate) fn with_profile(mut self, profile: Profile) -> Self {
+        self.scope.profile = profile;
+        self
+    }
+
+    /// Removes each step for which `obstacle` gives a reason. The run ends by naming those steps.
+    pub(crate) fn leaving_out(mut self, obstacle: impl Fn(&str) -> Option<String>) -> Self {
+        self.left_out = self.selected.iter().filter_map(|step| Some((*step, obstacle(step.name)?))).collect();
+        self.selected.retain(|step| self.left_out.iter().all(|(other, _)| other.name != step.name));
+        self.scope.steps = self.selected.iter().map(|step| step.name).collect();
+        self
     }
 
     pub(crate) fn with_rotation(mut self, rotation: Option<u64>) -> Self {
@@ -85,10 +138,16 @@ impl<'a> Plan<'a> {
         let result = self.run_steps(&mut tally, &mut times);
         print_times(&times);
         tally.print();
+        print!("{}", self.left_out_summary());
         result?;
         let filter = self.scope.filter.join(" ");
         ensure!(filter.is_empty() || !tally.is_empty(), "no test of these steps matches `{filter}`");
         Ok(())
+    }
+
+    fn left_out_summary(&self) -> String {
+        let line = |(step, reason): &(&Step, String)| format!("left out: {} ({}): {reason}\n", step.name, step.heading);
+        self.left_out.iter().map(line).collect()
     }
 
     fn run_steps(&self, tally: &mut TestCounts, times: &mut Vec<(&'static str, Duration)>) -> Result<()> {
@@ -142,7 +201,9 @@ impl<'a> Plan<'a> {
             Work::Suite(suite) => (suite.command(&self.scope)?, &[]),
             Work::Background { command, .. } => (self.filtered(command(&self.scope)?), &[]),
             Work::Cargo { arguments, environment } => (self.filtered(cargo_with(arguments)), environment),
-            Work::Target { target, environment } => (self.filtered(cargo_release(&["--test", target])), environment),
+            Work::Target { target, environment } => {
+                (self.filtered(self.scope.profile.test(&["--test", target])), environment)
+            }
         };
         tally.run(with_defaults(&mut command, environment))
     }
@@ -165,12 +226,12 @@ impl<'a> Plan<'a> {
     }
 }
 
-fn select_steps<'a>(steps: &'a [Step], names: &[&str]) -> Result<Vec<&'a Step>> {
+fn select_steps<'a>(steps: Vec<&'a Step>, names: &[&str]) -> Result<Vec<&'a Step>> {
     if let Some(unknown) = names.iter().find(|name| steps.iter().all(|step| step.name != **name)) {
         let known: Vec<&str> = steps.iter().map(|step| step.name).collect();
         bail!("there is no step `{unknown}`; there are: {}", known.join(", "));
     }
-    Ok(steps.iter().filter(|step| names.is_empty() || names.contains(&step.name)).collect())
+    Ok(steps.into_iter().filter(|step| names.is_empty() || names.contains(&step.name)).collect())
 }
 
 /// For a background step this is how long the run waited for it.
@@ -190,6 +251,7 @@ pub(crate) fn cargo() -> Command {
     std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_cargo_variable)).for_each(|(name, _)| {
         command.env_remove(name);
     });
+    crate::metrics::record_compile_times(&mut command);
     command
 }
 
@@ -238,6 +300,16 @@ mod tests {
         ];
         let error = Plan::parse("all", &steps, &[], AfterFailure::Stop).unwrap().run().unwrap_err();
         assert_eq!(error.to_string(), "again: cargo xtask all beside");
+    }
+
+    #[test]
+    fn steps_that_cannot_run_are_left_out_and_named() {
+        let plan = Plan::parse("all", STEPS, &[], AfterFailure::Stop).unwrap();
+        let plan = plan.leaving_out(|step| (step != "second").then(|| "it needs root".into()));
+        plan.run().unwrap();
+        assert_eq!(plan.scope.steps, ["second"]);
+        let expected = "left out: first (fails): it needs root\nleft out: third (fails, too): it needs root\n";
+        assert_eq!(plan.left_out_summary(), expected);
     }
 
     #[test]

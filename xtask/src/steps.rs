@@ -3,7 +3,7 @@
 use crate::bench::{
     ceph, checksums, comparisons, configuration, copies, defaults, mirror, monitoring, scaling, volumes,
 };
-use crate::run::{RunTests, Scope};
+use crate::run::{Profile, RunTests, Scope};
 use crate::suites::{SKIP_LARGE_CONFIGURATIONS, SKIP_REPORTS, SKIP_SATURATION, SKIP_STALL_TIMES, Suite};
 use crate::tiers::{self, ECOSYSTEM_PACKAGES, SKIP_UNITS, SKIP_WORKLOADS};
 use crate::{csi, dist, fuzz, packages};
@@ -23,7 +23,7 @@ pub(crate) struct Step {
 pub(crate) enum Work {
     /// Runs cargo with `arguments`, and with the variables in `environment` unless they are already set.
     Cargo { arguments: &'static [&'static str], environment: &'static [(&'static str, &'static str)] },
-    /// `cargo test --release` of one test target, with these variables as above.
+    /// `cargo test` of one test target on the build of the run, with these variables as above.
     Target { target: &'static str, environment: &'static [(&'static str, &'static str)] },
     /// A system suite: all of it, or its smoke set and one share of the rest.
     Suite(&'static Suite),
@@ -95,19 +95,11 @@ pub(crate) const INTEROP_ONLY: &[Step] = &[
 /// The steps of `cargo xtask full`, the long runs. Environment variables override their counts.
 pub(crate) const FULL: &[Step] = &[
     PACKAGES,
-    function("system", "every step of `test`, with all tests of every system suite", tiers::run_system),
+    function("system", "every step of `test` and `ci`, with all tests of every system suite", tiers::run_system),
     cargo(
         "assertions",
-        "the short tests that `test` runs optimised, with debug assertions",
-        &[
-            "test",
-            "--locked",
-            "--test=golden",
-            "--test=drbd_utils",
-            "--test=scheduler",
-            "--test=fencing",
-            "--test=address",
-        ],
+        "the short suites that `ci` runs optimized, with debug assertions",
+        &["test", "--locked", "--test=drbd_utils", "--test=scheduler", "--test=fencing", "--test=address"],
     ),
     Step {
         name: "sim",
@@ -189,7 +181,7 @@ pub(crate) const FULL: &[Step] = &[
     cargo(
         "checksum-mutants",
         "mutants that the tests of the checksum layer must find",
-        &["test", "--locked", "--lib", "--features=mutants", "checksums::tests::suite_finds_every_mutant"],
+        &["test", "--locked", "--package=shimai-checksums", "--features=mutants", "suite_finds_every_mutant"],
     ),
     Step {
         name: "mutants",
@@ -453,11 +445,19 @@ pub(crate) const DIST: &[Step] = &[
     function("kubernetes", "target/dist/shimai-kubernetes.tar and shimai-chart.tgz", csi::dist),
 ];
 
+/// Each command with its steps.
+const TABLES: [(&str, &[Step]); 6] = [
+    ("quick", tiers::QUICK),
+    ("test", tiers::TEST),
+    ("ci", tiers::CI),
+    ("full", FULL),
+    ("bench", BENCH),
+    ("dist", DIST),
+];
+
 /// Prints the names of all steps.
 pub(crate) fn print() {
-    for (command, steps) in
-        [("quick", tiers::QUICK), ("test", tiers::TEST), ("full", FULL), ("bench", BENCH), ("dist", DIST)]
-    {
+    for (command, steps) in TABLES {
         for step in steps {
             println!("{command:5} {:18} {}", step.name, step.heading);
         }
@@ -479,7 +479,7 @@ pub(crate) fn cargo_with(arguments: &[&str]) -> Command {
 }
 
 pub(crate) fn cargo_release(arguments: &[&str]) -> Command {
-    cargo_with(&[&["test", "--locked", "--release"], arguments].concat())
+    Profile::Release.test(arguments)
 }
 
 pub(crate) fn seeds(first: u64, count: u64) -> Command {
@@ -556,7 +556,7 @@ mod tests {
 
     #[test]
     fn step_names_are_unique() {
-        for steps in [tiers::QUICK, tiers::TEST, FULL, BENCH, DIST] {
+        for (_, steps) in TABLES {
             for (index, step) in steps.iter().enumerate() {
                 assert!(steps[..index].iter().all(|other| other.name != step.name), "{} appears twice", step.name);
             }

@@ -1,14 +1,15 @@
 //! The system suites that take too long to run whole for every commit, and the choice of their tests.
 //!
-//! `cargo xtask test` runs the smoke set of a suite and one share of its other tests. The other tests are dealt into the
-//! shares in the order of their names, so consecutive rotation numbers together run every test.
+//! `cargo xtask test` runs a basic set that needs few packages. `cargo xtask ci` runs the smoke set of a suite and one share
+//! of its other tests. The other tests are dealt into the shares in the order of their names, so consecutive rotation numbers
+//! together run every test.
 
 use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use crate::run::{Scope, with_defaults};
-use crate::steps::{cargo_release, output};
+use crate::run::{Profile, RunTests, Scope, with_defaults};
+use crate::steps::output;
 use crate::tiers::{SKIP_DEVICES, SKIP_UNITS, SKIP_WORKLOADS};
 
 /// These tests take up to two minutes beside others. `full cluster` runs them.
@@ -17,7 +18,7 @@ const SKIP_COPY_DATABASE: &str = "--skip=copy_database::";
 /// Each of these builds a database and two clusters. `full cluster` runs them.
 const SKIP_DISASTER_DATABASE: &str = "--skip=disaster_database::";
 
-/// Skips the tests of [`CLUSTER_ALONE`].
+/// Skips the tests of [`cluster_alone`].
 pub(crate) const SKIP_REPORTS: &str = "--skip=reports::";
 pub(crate) const SKIP_LARGE_CONFIGURATIONS: &str = "--skip=large_configurations::";
 const SKIP_COPY_TORTURE: &str = "--skip=torture::three_copies::";
@@ -65,6 +66,20 @@ pub(crate) const E2E: Suite = Suite {
     environment: &[("RUST_TEST_THREADS", "3")],
     smoke: E2E_SMOKE,
     shards: Some(6),
+};
+
+/// The tests that need only the packages of the step `basic-e2e`, and pass with unoptimized daemons.
+pub(crate) const BASIC_E2E: Suite = Suite {
+    smoke: &[
+        "backup::a_chain_taken_over_two_failovers_restores_to_the_same_bytes",
+        "bring_up::a_pair_comes_up_as_in_the_guide",
+        "crashes::both_are_killed_in_protocol_c",
+        "crashes::the_other_takes_over_in_protocol_c_and_nothing_acknowledged_is_lost",
+        "link::writes_and_a_resync_go_through_tls",
+        "nbd_clients::fio_verifies_through_a_partition",
+    ],
+    shards: None,
+    ..E2E
 };
 
 pub(crate) const E2E_THREADS: Suite =
@@ -120,30 +135,39 @@ pub(crate) const CLUSTER: Suite = Suite {
     shards: Some(12),
 };
 
-/// The cluster tests that fail if a lease lapses, or that need both cores. They run one at a time on an idle machine.
-pub(crate) const CLUSTER_ALONE: &[&str] = &[
-    "test",
-    "--locked",
-    "--release",
-    "--test=cluster",
-    "--",
-    "--test-threads=1",
-    "reports::",
-    "large_configurations::",
-    "torture::three_copies::",
-    "pod_restarts::promotions_",
-];
+/// The tests that need only the packages of the step `basic-cluster`. Unoptimized daemons need five times the CPU time, so
+/// fewer of them run at once.
+pub(crate) const BASIC_CLUSTER: Suite = Suite {
+    environment: &[("RUST_TEST_THREADS", "2")],
+    smoke: &[
+        "checksums::read_heals_a_damaged_block_and_fails_only_if_no_copy_has_it::pair",
+        "copies::three_copies_fail_over_and_an_absent_copy_returns_by_its_bitmap",
+        "crashes::all_die_at_once_and_nothing_is_lost",
+        "crashes::the_other_node_is_promoted_when_the_primarys_node_is_lost",
+        "partitions::isolated_primary_fails_over",
+        "volumes::created_volume_is_served_over_tls_without_a_resync_and_fails_over::pair",
+    ],
+    shards: None,
+    ..CLUSTER
+};
+
+/// Runs the cluster tests that fail if a lease lapses, or that need both cores, one at a time on an idle machine.
+pub(crate) fn cluster_alone(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
+    const TESTS: &[&str] =
+        &["reports::", "large_configurations::", "torture::three_copies::", "pod_restarts::promotions_"];
+    run_tests(scope.profile.test(&[&["--test=cluster", "--", "--test-threads=1"], TESTS].concat()))
+}
 
 impl Suite {
     /// The command that runs the tests that `scope` chooses. Prints their names unless it runs the whole suite.
     pub(crate) fn command(&self, scope: &Scope) -> Result<Command> {
-        let mut command = self.program();
+        let mut command = self.program(scope.profile);
         with_defaults(&mut command, self.environment);
         if !scope.filter.is_empty() || (scope.rotation.is_none() && self.shards.is_some()) {
             command.args(&scope.filter);
             return Ok(command);
         }
-        let listed = output(self.program().arg("--list"))?;
+        let listed = output(self.program(scope.profile).arg("--list"))?;
         let all: Vec<&str> = listed.lines().filter_map(|line| line.strip_suffix(": test")).collect();
         let shard = self.shard(&all, scope.rotation)?;
         println!("{} of {} tests: the smoke set of {}", self.smoke.len() + shard.len(), all.len(), self.smoke.len());
@@ -152,8 +176,8 @@ impl Suite {
         Ok(command)
     }
 
-    fn program(&self) -> Command {
-        cargo_release(&[&["--test", self.target, "--"], self.arguments].concat())
+    fn program(&self, profile: Profile) -> Command {
+        profile.test(&[&["--test", self.target, "--"], self.arguments].concat())
     }
 
     /// The tests of `all` that run in addition to the smoke set.

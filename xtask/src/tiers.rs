@@ -1,15 +1,15 @@
-//! The test tiers `quick`, `test` and `full system`.
+//! The test tiers `quick`, `test`, `ci` and `full system`.
 //!
-//! There are two builds. Lints, unit tests and `quick` use the development profile, as a plain `cargo test` does. All other
-//! steps use the release build.
+//! There are two builds. `quick` and `test` use the development profile, as a plain `cargo test` does. `ci` runs the
+//! simulations and the system suites on the release build.
 
 use std::process::Command;
 
 use anyhow::Result;
 
-use crate::run::{AfterFailure, Plan, Scope, with_defaults};
-use crate::steps::{SEEDS, Step, Work, cargo, cargo_release, cargo_with, commit_number, function, seeds, target};
-use crate::{csi, messages, packages, scripts, suites};
+use crate::run::{AfterFailure, Plan, Profile, RunTests, Scope, with_defaults};
+use crate::steps::{SEEDS, Step, Work, cargo, cargo_with, commit_number, function, run, seeds, target};
+use crate::{csi, messages, metrics, packages, scripts, suites};
 
 const FUZZ_MANIFEST: &str = "fuzz/Cargo.toml";
 
@@ -22,7 +22,7 @@ const SUITES_CLIPPY: &[&str] =
     &["clippy", "--workspace", "--test=*", "--all-features", "--locked", "--", "-D", "warnings"];
 
 /// Checks the fuzz targets without libFuzzer, which would need a C++ compiler. It uses the workspace's target directory,
-/// where most dependencies are already checked.
+/// where most dependencies are already checked. Without default features, it also checks the library as `cargo demo` builds it.
 const FUZZ_CLIPPY: &[&str] = &[
     "clippy",
     "--manifest-path",
@@ -37,8 +37,6 @@ const FUZZ_CLIPPY: &[&str] = &[
     "warnings",
 ];
 
-const UNIT: &[&str] = &["test", "--locked", "--lib", "--features=system-tests"];
-
 /// These tests take minutes of emulation, which would starve the others. `full units` runs them.
 pub(crate) const SKIP_UNITS: &str = "--skip=ecosystem::units::";
 /// Skips the workload tests, which would starve the others. `full workloads` runs them.
@@ -46,12 +44,27 @@ pub(crate) const SKIP_WORKLOADS: &str = "--skip=ecosystem::workloads::";
 /// Skips the emulated tests of local devices, whose time limits would pass beside other tests. `full devices` runs them.
 pub(crate) const SKIP_DEVICES: &str = "--skip=ecosystem::local_devices::";
 
-/// The short ones of those tests, which always run.
-const EMULATED: &[&str] =
-    &["test", "--locked", "--release", "--test=cluster", "--", "--test-threads=2", "ecosystem::local_devices::smoke::"];
+/// The test targets of [`TEST`].
+const TEST_TARGETS: &[&str] = &["tidy", "golden", "compat", "replay", "sim", "e2e", "cluster"];
+/// The test targets of [`CI`].
+const CI_TARGETS: &[&str] =
+    &["compat", "drbd_utils", "scheduler", "fencing", "address", "replay", "e2e", "interop", "cluster", "sim"];
 
 const FMT: Step = cargo("fmt", "rustfmt", &["fmt", "--all", "--check"]);
 const MESSAGES: Step = function("messages", "po/ja.po has every message of the source, translated", messages::check);
+const TIDY: Step = cargo("tidy", "pure modules, file sizes, links", &["test", "--locked", "--test=tidy"]);
+const GOLDEN: Step = cargo("golden", "exact bytes and text", &["test", "--locked", "--test=golden"]);
+const UNIT: Step = cargo("unit", "unit tests", &["test", "--locked", "--lib"]);
+const COMPAT: Step = target("compat", "data, messages and Rust paths of the releases");
+
+const PACKAGES: Step = Step {
+    name: "packages",
+    heading: "Debian packages that the chosen steps use",
+    work: Work::Scoped(|scope| {
+        // A step such as `cluster-alone` needs the packages of its suite.
+        packages::install_for(|step| scope.steps == ["packages"] || scope.steps.iter().any(|it| it.starts_with(step)))
+    }),
+};
 
 /// For use after each edit. It needs no root and no package.
 pub(crate) const QUICK: &[Step] = &[
@@ -59,44 +72,52 @@ pub(crate) const QUICK: &[Step] = &[
     MESSAGES,
     cargo("clippy", "lints, warnings denied", CLIPPY),
     cargo("suites-clippy", "lints of the system suites", SUITES_CLIPPY),
-    cargo("tidy", "layers, pure modules, file sizes, links", &["test", "--locked", "--test=tidy"]),
-    cargo("unit", "unit tests", &["test", "--locked", "--lib"]),
-    cargo("golden", "exact bytes and text", &["test", "--locked", "--test=golden"]),
+    TIDY,
+    UNIT,
+    GOLDEN,
     Step {
         name: "seeds",
         heading: "300 simulation runs (SHIMAI_SIM_SEEDS)",
-        work: Work::Cargo {
-            arguments: &["test", "--locked", "--test=sim", "invariants_hold_for_all_seeds"],
-            environment: &[("SHIMAI_SIM_SEEDS", "300")],
-        },
+        work: Work::Tests(|scope, run_tests| run_tests(first_seeds(scope)?)),
     },
 ];
 
-/// The steps of `test` and of `full system`, which differ only in [`Scope::rotation`].
+/// The README's test command. It makes one development build, and runs the same tests every time.
+///
+/// The tests of real daemons mostly wait, so the simulations run beside them.
+pub(crate) const TEST: &[Step] = &[
+    PACKAGES,
+    Step {
+        name: "build",
+        heading: "the programs and all tests of this command, unoptimized",
+        work: Work::Scoped(|scope| run(build(scope, TEST_TARGETS).arg("--lib"))),
+    },
+    TIDY,
+    GOLDEN,
+    UNIT,
+    COMPAT,
+    Step { name: "demo", heading: "the README's demo: a failover under load", work: Work::Scoped(demo) },
+    suite("basic-e2e", "a pair of real daemons, with fio, QEMU's tools and libnbd", &suites::BASIC_E2E),
+    suite("basic-cluster", "clusters of real daemons through failovers", &suites::BASIC_CLUSTER),
+    background("sim", "short simulations, with and without the cluster manager", "compat", sim),
+    background("seeds", "300 simulation runs (SHIMAI_SIM_SEEDS)", "compat", first_seeds),
+    background("replay", "captures of kernel DRBD, mutated at random", "compat", |scope| {
+        Ok(scope.profile.test(&["--test=replay"]))
+    }),
+];
+
+/// What CI runs after [`TEST`]. `full system` runs the same steps without a [`Scope::rotation`].
 ///
 /// The system suites mostly wait, so the steps that only need processor time run beside them.
-pub(crate) const TEST: &[Step] = &[
-    Step {
-        name: "packages",
-        heading: "Debian packages that the chosen steps use",
-        work: Work::Scoped(|scope| {
-            // A step such as `cluster-alone` needs the packages of its suite.
-            packages::install_for(|step| {
-                scope.steps == ["packages"] || scope.steps.iter().any(|it| it.starts_with(step))
-            })
-        }),
-    },
+pub(crate) const CI: &[Step] = &[
+    PACKAGES,
     FMT,
     cargo("fuzz-fmt", "rustfmt on the fuzz targets", &["fmt", "--manifest-path", FUZZ_MANIFEST, "--check"]),
     cargo("csi-fmt", "rustfmt on the CSI driver", &["fmt", "--manifest-path", csi::MANIFEST, "--check"]),
     MESSAGES,
     function("scripts", "shellcheck, ruff, mypy, eslint and tsc", scripts::lint),
-    background("build", "the programs and test suites, optimised", "packages", |_| {
-        Ok(cargo_release(&["--no-run", "--test=*"]))
-    }),
-    target("tidy", "layers, pure modules, file sizes, links"),
-    target("golden", "exact bytes and text"),
-    target("compat", "data, messages and Rust paths of the release"),
+    background("build", "the programs and test suites, optimized", "packages", |scope| Ok(build(scope, CI_TARGETS))),
+    COMPAT,
     Step {
         name: "drbd-utils",
         heading: "configurations and metadata, compared with the real drbdadm and drbdmeta",
@@ -111,34 +132,42 @@ pub(crate) const TEST: &[Step] = &[
     INTEROP,
     ECOSYSTEM_PACKAGES,
     suite("cluster", "clusters of real daemons; systemd, Pacemaker, load balancers, monitoring", &suites::CLUSTER),
-    background("sim", "the simulator, with and without the cluster manager", "fencing", |_| {
-        Ok(cargo_release(&["--test", "sim"]))
-    }),
-    background("seeds", "simulation runs from a range that the commit hash chooses", "fencing", commit_seeds),
-    background("clippy", "lints, warnings denied", "fencing", |_| Ok(cargo_with(CLIPPY))),
-    background("suites-clippy", "lints of the system suites", "fencing", |_| Ok(cargo_with(SUITES_CLIPPY))),
-    background("fuzz-clippy", "lints of the fuzz targets", "fencing", |_| Ok(cargo_with(FUZZ_CLIPPY))),
-    background("doc", "rustdoc, warnings denied", "fencing", doc),
-    background("unit-build", "the unit tests, with debug assertions", "fencing", |_| {
-        Ok(cargo_with(&[UNIT, &["--no-run"]].concat()))
-    }),
-    background("csi-build", "the CSI driver and its tests, unoptimised, with lints", "fencing", csi::build),
+    background("sim", "the simulator, with and without the cluster manager", "compat", sim),
+    background("seeds", "simulation runs from a range that the commit hash chooses", "compat", commit_seeds),
+    background("clippy", "lints, warnings denied", "compat", |_| Ok(cargo_with(CLIPPY))),
+    background("suites-clippy", "lints of the system suites", "compat", |_| Ok(cargo_with(SUITES_CLIPPY))),
+    background("fuzz-clippy", "lints of the fuzz targets", "compat", |_| Ok(cargo_with(FUZZ_CLIPPY))),
+    background("doc", "rustdoc, warnings denied", "compat", doc),
+    background("csi-build", "the CSI driver and its tests, unoptimized, with lints", "compat", csi::build),
     Step {
         name: "csi",
         heading: "the CSI driver: unit tests, and gRPC against real daemons",
         work: Work::Tests(csi::test),
     },
-    cargo("cluster-emulated", "ublk through a restart, and LVM thin pools, on emulated kernels", EMULATED),
+    Step {
+        name: "cluster-emulated",
+        heading: "ublk through a restart, and LVM thin pools, on emulated kernels",
+        work: Work::Tests(emulated),
+    },
     cargo("xtask", "tests of these commands", &["test", "--locked", "--package", "xtask"]),
-    cargo("unit", "unit tests, including those that need root", UNIT),
-    cargo("cluster-alone", "the cluster tests that need an idle machine, one at a time", suites::CLUSTER_ALONE),
+    cargo(
+        "system-unit",
+        "the unit tests that need root or a package",
+        &["test", "--locked", "--lib", "--", "--ignored"],
+    ),
+    Step {
+        name: "cluster-alone",
+        heading: "the cluster tests that need an idle machine, one at a time",
+        work: Work::Tests(suites::cluster_alone),
+    },
+    function("metrics", "compile time and lines of each package", metrics::print),
 ];
 
 pub(crate) const INTEROP: Step =
     suite("interop", "shimai paired with kernel DRBD in an emulated machine", &suites::INTEROP);
 
 pub(crate) const ECOSYSTEM_PACKAGES: Step =
-    background("ecosystem-packages", "a clean Debian, the browser driver, Python packages", "tidy", |_| {
+    background("ecosystem-packages", "a clean Debian, the browser driver, Python packages", "scripts", |_| {
         let mut command = Command::new("tests/tools/fetch-ecosystem");
         command.arg("target");
         Ok(command)
@@ -157,14 +186,52 @@ const fn background(
     Step { name, heading, work: Work::Background { from, command } }
 }
 
+/// The plan of `cargo xtask test` without step names.
+pub(crate) fn test() -> Result<Plan<'static>> {
+    Ok(Plan::parse("test", TEST, &[], AfterFailure::Stop)?.with_profile(Profile::Development))
+}
+
+/// The steps that `cargo xtask test STEP` can name: its own, and the others of `ci`.
+pub(crate) fn named_steps() -> impl Iterator<Item = &'static Step> {
+    TEST.iter().chain(CI.iter().filter(|step| TEST.iter().all(|own| own.name != step.name)))
+}
+
 /// Runs `full system`.
 pub(crate) fn run_system() -> Result<()> {
-    Plan::parse("test", TEST, &[], AfterFailure::Continue)?.run()
+    let first = test()?.run();
+    first.and(Plan::parse("ci", CI, &[], AfterFailure::Continue)?.run())
+}
+
+fn build(scope: &Scope, targets: &[&str]) -> Command {
+    let mut command = scope.profile.test(&["--no-run"]);
+    command.args(targets.iter().map(|target| format!("--test={target}")));
+    command
+}
+
+fn demo(scope: &Scope) -> Result<()> {
+    // A test target of the root package brings the programs with it.
+    run(&mut build(scope, &["golden"]))?;
+    run(Command::new(scope.profile.programs()?.join("shimai")).arg("demo"))
+}
+
+fn sim(scope: &Scope) -> Result<Command> {
+    Ok(scope.profile.test(&["--test=sim"]))
+}
+
+/// Runs the short ones of the emulated tests of local devices.
+fn emulated(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
+    run_tests(scope.profile.test(&["--test=cluster", "--", "--test-threads=2", "ecosystem::local_devices::smoke::"]))
 }
 
 fn doc(_: &Scope) -> Result<Command> {
     let mut command = cargo_with(&["doc", "--workspace", "--no-deps", "--locked"]);
     command.env("RUSTDOCFLAGS", "-Dwarnings");
+    Ok(command)
+}
+
+fn first_seeds(_: &Scope) -> Result<Command> {
+    let mut command = Profile::Development.test(&["--test=sim", "invariants_hold_for_all_seeds"]);
+    with_defaults(&mut command, &[("SHIMAI_SIM_SEEDS", "300")]);
     Ok(command)
 }
 
@@ -189,42 +256,41 @@ mod tests {
 
     #[test]
     fn a_background_step_starts_with_an_earlier_step() {
-        for (index, step) in TEST.iter().enumerate() {
-            if let Work::Background { from, .. } = step.work {
-                assert!(TEST[..index].iter().any(|earlier| earlier.name == from), "{} never starts early", step.name);
+        for steps in [TEST, CI] {
+            for (index, step) in steps.iter().enumerate() {
+                if let Work::Background { from, .. } = step.work {
+                    assert!(steps[..index].iter().any(|it| it.name == from), "{} never starts early", step.name);
+                }
             }
         }
     }
 
+    /// The root package lists its test targets, so a new directory could be forgotten there too.
     #[test]
-    fn every_test_target_is_run_by_a_step() {
-        let run: Vec<&str> = (TEST.iter())
-            .map(|step| match step.work {
+    fn every_test_target_is_run_by_a_step_and_built_before() {
+        let all = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests")).unwrap();
+        let all = all.map(|entry| entry.unwrap().path()).filter(|path| path.join("main.rs").exists());
+        let all: BTreeSet<String> = all.map(|path| path.file_name().unwrap().to_str().unwrap().to_owned()).collect();
+        let mut run = BTreeSet::new();
+        for (steps, built) in [(TEST, TEST_TARGETS), (CI, CI_TARGETS)] {
+            let targets = steps.iter().map(|step| match step.work {
                 Work::Target { target, .. } => target,
                 Work::Suite(suite) => suite.target,
                 _ => step.name,
-            })
-            .collect();
-        for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests")).unwrap() {
-            let path = entry.unwrap().path();
-            let name = path.file_name().unwrap().to_str().unwrap();
-            assert!(!path.join("main.rs").exists() || run.contains(&name), "no step runs tests/{name}");
+            });
+            let targets: BTreeSet<&str> = targets.filter(|it| all.contains(*it)).collect();
+            assert_eq!(targets, built.iter().copied().collect());
+            run.extend(targets.into_iter().map(String::from));
         }
+        assert_eq!(run, all);
     }
 
     /// A dev-dependency that turns on a feature of a shared dependency makes `cargo test` compile the library again.
     #[test]
     fn the_programs_and_the_tests_build_dependencies_with_the_same_features() {
         let resolved = |edges: &str| -> BTreeSet<String> {
-            let tree = output(&mut cargo_with(&[
-                "tree",
-                "--locked",
-                "--prefix=none",
-                "--format={p} {f}",
-                edges,
-                "-p",
-                "shimai",
-            ]));
+            let mut tree = cargo_with(&["tree", "--locked", "--prefix=none", "--format={p} {f}", edges]);
+            let tree = output(tree.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")));
             tree.unwrap().lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
         };
         let (demo, tests) = (resolved("--edges=normal,build"), resolved("--edges=normal,build,dev"));
