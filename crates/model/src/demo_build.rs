@@ -8,6 +8,8 @@ use std::fmt;
 pub enum NotInDemoBuild {
     /// Encrypted backups.
     Encryption,
+    /// Virtual IPs, and the network of `demo --cluster`.
+    Netlink,
     /// Backups in a bucket.
     S3,
     /// Services that are systemd units.
@@ -20,6 +22,7 @@ impl fmt::Display for NotInDemoBuild {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let library = match self {
             Self::Encryption => "age",
+            Self::Netlink => "netlink",
             Self::S3 => "S3",
             Self::Systemd => "systemd",
             Self::XPath => "XPath",
