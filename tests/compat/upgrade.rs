@@ -21,7 +21,7 @@ pub(crate) fn release_programs(version: &str, members: [&'static str; 3]) -> BTr
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci compat` runs it")]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci upgrades` runs it")]
 fn rolling_upgrade_keeps_every_acknowledged_write() {
     let mut site = Site::empty();
     site.programs = release_programs("0.1.0", MEMBERS);

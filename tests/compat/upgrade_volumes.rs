@@ -16,13 +16,13 @@ use crate::wait::{SHORT, until};
 const VOLUMES: [&str; 2] = ["pair", "triple"];
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci compat` runs it")]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci upgrades` runs it")]
 fn created_volumes_and_their_commands_work_throughout_a_rolling_upgrade() {
     upgrade_from("0.2.0", 2);
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci compat` runs it")]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci upgrades` runs it")]
 fn volumes_with_checksums_and_their_commands_work_throughout_a_rolling_upgrade() {
     upgrade_from("0.3.0", 3);
 }

@@ -45,7 +45,7 @@ pub(crate) const SKIP_WORKLOADS: &str = "--skip=ecosystem::workloads::";
 pub(crate) const SKIP_DEVICES: &str = "--skip=ecosystem::local_devices::";
 
 /// The test targets of [`TEST`].
-const TEST_TARGETS: &[&str] = &["tidy", "golden", "compat", "replay", "sim", "e2e", "cluster"];
+const TEST_TARGETS: &[&str] = &["tidy", "golden", "compat", "sim", "e2e", "cluster"];
 /// The test targets of [`CI`].
 const CI_TARGETS: &[&str] =
     &["compat", "drbd_utils", "scheduler", "fencing", "address", "replay", "e2e", "interop", "cluster", "sim"];
@@ -55,7 +55,6 @@ const MESSAGES: Step = function("messages", "po/ja.po has every message of the s
 const TIDY: Step = cargo("tidy", "pure modules, file sizes, links", &["test", "--locked", "--test=tidy"]);
 const GOLDEN: Step = cargo("golden", "exact bytes and text", &["test", "--locked", "--test=golden"]);
 const UNIT: Step = cargo("unit", "unit tests", &["test", "--locked", "--lib"]);
-const COMPAT: Step = target("compat", "data, messages and Rust paths of the releases");
 
 const PACKAGES: Step = Step {
     name: "packages",
@@ -78,7 +77,10 @@ pub(crate) const QUICK: &[Step] = &[
     Step {
         name: "seeds",
         heading: "300 simulation runs (SHIMAI_SIM_SEEDS)",
-        work: Work::Tests(|scope, run_tests| run_tests(first_seeds(scope)?)),
+        work: Work::Cargo {
+            arguments: &["test", "--locked", "--test=sim", "invariants_hold_for_all_seeds"],
+            environment: &[("SHIMAI_SIM_SEEDS", "300")],
+        },
     },
 ];
 
@@ -95,15 +97,11 @@ pub(crate) const TEST: &[Step] = &[
     TIDY,
     GOLDEN,
     UNIT,
-    COMPAT,
+    target("compat", "data, messages and Rust paths of the releases"),
     Step { name: "demo", heading: "the README's demo: a failover under load", work: Work::Scoped(demo) },
     suite("basic-e2e", "a pair of real daemons, with fio, QEMU's tools and libnbd", &suites::BASIC_E2E),
     suite("basic-cluster", "clusters of real daemons through failovers", &suites::BASIC_CLUSTER),
     background("sim", "short simulations, with and without the cluster manager", "compat", sim),
-    background("seeds", "300 simulation runs (SHIMAI_SIM_SEEDS)", "compat", first_seeds),
-    background("replay", "captures of kernel DRBD, mutated at random", "compat", |scope| {
-        Ok(scope.profile.test(&["--test=replay"]))
-    }),
 ];
 
 /// What CI runs after [`TEST`]. `full system` runs the same steps without a [`Scope::rotation`].
@@ -117,7 +115,11 @@ pub(crate) const CI: &[Step] = &[
     MESSAGES,
     function("scripts", "shellcheck, ruff, mypy, eslint and tsc", scripts::lint),
     background("build", "the programs and test suites, optimized", "packages", |scope| Ok(build(scope, CI_TARGETS))),
-    COMPAT,
+    Step {
+        name: "upgrades",
+        heading: "the rolling upgrades of tests/compat, which are too slow for `test`",
+        work: Work::Tests(|scope, run_tests| run_tests(scope.profile.test(&["--test=compat", "--", "upgrade"]))),
+    },
     Step {
         name: "drbd-utils",
         heading: "configurations and metadata, compared with the real drbdadm and drbdmeta",
@@ -132,13 +134,13 @@ pub(crate) const CI: &[Step] = &[
     INTEROP,
     ECOSYSTEM_PACKAGES,
     suite("cluster", "clusters of real daemons; systemd, Pacemaker, load balancers, monitoring", &suites::CLUSTER),
-    background("sim", "the simulator, with and without the cluster manager", "compat", sim),
-    background("seeds", "simulation runs from a range that the commit hash chooses", "compat", commit_seeds),
-    background("clippy", "lints, warnings denied", "compat", |_| Ok(cargo_with(CLIPPY))),
-    background("suites-clippy", "lints of the system suites", "compat", |_| Ok(cargo_with(SUITES_CLIPPY))),
-    background("fuzz-clippy", "lints of the fuzz targets", "compat", |_| Ok(cargo_with(FUZZ_CLIPPY))),
-    background("doc", "rustdoc, warnings denied", "compat", doc),
-    background("csi-build", "the CSI driver and its tests, unoptimized, with lints", "compat", csi::build),
+    background("sim", "the simulator, with and without the cluster manager", "upgrades", sim),
+    background("seeds", "simulation runs from a range that the commit hash chooses", "upgrades", commit_seeds),
+    background("clippy", "lints, warnings denied", "upgrades", |_| Ok(cargo_with(CLIPPY))),
+    background("suites-clippy", "lints of the system suites", "upgrades", |_| Ok(cargo_with(SUITES_CLIPPY))),
+    background("fuzz-clippy", "lints of the fuzz targets", "upgrades", |_| Ok(cargo_with(FUZZ_CLIPPY))),
+    background("doc", "rustdoc, warnings denied", "upgrades", doc),
+    background("csi-build", "the CSI driver and its tests, unoptimized, with lints", "upgrades", csi::build),
     Step {
         name: "csi",
         heading: "the CSI driver: unit tests, and gRPC against real daemons",
@@ -229,12 +231,6 @@ fn doc(_: &Scope) -> Result<Command> {
     Ok(command)
 }
 
-fn first_seeds(_: &Scope) -> Result<Command> {
-    let mut command = Profile::Development.test(&["--test=sim", "invariants_hold_for_all_seeds"]);
-    with_defaults(&mut command, &[("SHIMAI_SIM_SEEDS", "300")]);
-    Ok(command)
-}
-
 /// A range of the seeds that must pass. Any change to the state machines turns the same seeds into other histories.
 fn commit_seeds(scope: &Scope) -> Result<Command> {
     // Two cores need about eight minutes for 100,000 seeds.
@@ -276,6 +272,7 @@ mod tests {
             let targets = steps.iter().map(|step| match step.work {
                 Work::Target { target, .. } => target,
                 Work::Suite(suite) => suite.target,
+                _ if step.name == "upgrades" => "compat",
                 _ => step.name,
             });
             let targets: BTreeSet<&str> = targets.filter(|it| all.contains(*it)).collect();
