@@ -33,7 +33,7 @@ const GROUPS: &[Group] = &[
         ],
     },
     Group {
-        steps: &["drbd-utils", "e2e", "interop", "cluster"],
+        steps: &["basic-e2e", "drbd-utils", "e2e", "interop", "cluster"],
         packages: &[("drbd-utils", &["/usr/sbin/drbdmeta", "/sbin/drbdmeta"])],
     },
     Group {
@@ -61,7 +61,7 @@ const GROUPS: &[Group] = &[
         packages: &[IPROUTE, ("iptables", &["/usr/sbin/iptables", "/sbin/iptables", "/usr/bin/iptables"])],
     },
     Group {
-        steps: &["basic-e2e", "basic-cluster", "e2e", "interop", "cluster"],
+        steps: &["basic-e2e", "e2e", "interop", "cluster"],
         packages: &[
             ("libnbd-bin", &["/usr/bin/nbdinfo"]),
             ("fio", &["/usr/bin/fio"]),
@@ -438,10 +438,10 @@ mod tests {
     }
 
     #[test]
-    fn the_test_command_needs_five_packages() {
+    fn the_test_command_needs_six_packages() {
         let needed = needed_by(&|step| crate::tiers::TEST.iter().any(|it| it.name.starts_with(step)));
         let names: Vec<&str> = needed.into_iter().map(|it| it.0).collect();
-        assert_eq!(names, ["fio", "iproute2", "iptables", "libnbd-bin", "qemu-utils"]);
+        assert_eq!(names, ["drbd-utils", "fio", "iproute2", "iptables", "libnbd-bin", "qemu-utils"]);
     }
 
     #[test]
