@@ -1,7 +1,7 @@
 //! Cluster tests with real daemons: two nodes with a replicated volume, an arbiter, continuously writing clients, and
 //! injected faults.
 //!
-//! Run as root: `RUST_TEST_THREADS=6 cargo test --release --test cluster`. The tests mostly wait, so several can share
+//! Run as root: `RUST_TEST_THREADS=4 cargo test --release --test cluster`. The tests mostly wait, so several can share
 //! a core. `SHIMAI_CLUSTER_ROUNDS=100` runs each random test for 100 rounds, and `SHIMAI_CLUSTER_SEED` changes the
 //! seed. `SHIMAI_CLUSTER_MOVES=100` moves the volume 100 times under fio. `SHIMAI_CLUSTER_LOGS` names a directory for
 //! the daemons' logs.

@@ -93,7 +93,7 @@ pub(crate) const INTEROP: Suite = Suite {
     shards: Some(12),
 };
 
-/// These tests wait most of the time, so more of them run at once than there are cores.
+/// These tests wait most of the time, so more of them run at once than there are cores. Background steps use the rest.
 pub(crate) const CLUSTER: Suite = Suite {
     target: "cluster",
     arguments: &[
@@ -110,7 +110,7 @@ pub(crate) const CLUSTER: Suite = Suite {
         SKIP_SATURATION,
         SKIP_STALL_TIMES,
     ],
-    environment: &[("RUST_TEST_THREADS", "6")],
+    environment: &[("RUST_TEST_THREADS", "4")],
     smoke: &[
         "checksums::read_heals_a_damaged_block_and_fails_only_if_no_copy_has_it::pair",
         "copies::three_copies_fail_over_and_an_absent_copy_returns_by_its_bitmap",
