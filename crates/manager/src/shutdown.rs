@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Without quorum, no other node can take over. The node then stops its own services, as on any loss of quorum, and
-//! exits.
+//! exits unless an election restores the quorum.
 
 use std::time::Duration;
 
@@ -34,6 +34,12 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for giving up the vote, which takes two commits.
 const VOTE_RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The longest wait for a new leader, after which a member without one exits.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The most elections that a shutdown waits for.
+const ELECTIONS_MAX: usize = 5;
+
 impl Manager {
     /// Moves or stops this node's managed services for a graceful shutdown. Returns when none is left, or after twenty
     /// minutes.
@@ -41,7 +47,7 @@ impl Manager {
         let is_done = async {
             tokio::select! {
                 () = self.shut_down_gracefully() => SelfStopOutcome::Empty,
-                rest = self.prepare_to_exit() => {
+                rest = self.stop_without_quorum() => {
                     tracing::warn!("no other node can take over this node's services");
                     rest
                 }
@@ -123,6 +129,20 @@ impl Manager {
         let voters = members.iter().filter(|(_, member)| member.votes > 0);
         let names: Vec<&str> = voters.map(|(name, _)| name.as_str()).collect();
         names.len() == 2 && names.contains(&self.consensus.node())
+    }
+
+    /// Returns when this member has no quorum and has stopped what it can. A member also has no quorum during an election, such as
+    /// the one by which it transfers its leadership. It must not exit then, or the others might need the vote that it still has.
+    async fn stop_without_quorum(&self) -> SelfStopOutcome {
+        let mut quorum = self.consensus.has_quorum();
+        for _ in 0..ELECTIONS_MAX {
+            let outcome = self.prepare_to_exit().await;
+            let has_leader = async { quorum.wait_for(|has_quorum| *has_quorum).await.is_ok() };
+            if tokio::time::timeout(ELECTION_TIMEOUT, has_leader).await != Ok(true) {
+                return outcome;
+            }
+        }
+        self.prepare_to_exit().await
     }
 
     async fn prepare_to_exit(&self) -> SelfStopOutcome {
