@@ -92,7 +92,13 @@ fn grown_volume_keeps_its_checksums_and_a_new_copy_gets_no_damage(rules: Rules) 
     damage(&disks[1], 1501);
     lab.ok(2, "volume add-copy data charlie");
     lab.wait_until_idle();
-    assert!(read_at(&lab.copies("data")[2], 0, 6 << 20) == [vec![7; 1 << 20], vec![0; 5 << 20]].concat());
+    // A pair restarts for its third copy. Until both old copies are connected again, a damaged block stays marked as bad.
+    let (disk, expected) = (&lab.copies("data")[2], [vec![7; 1 << 20], vec![0; 5 << 20]].concat());
+    until("the new copy has no damage", WAIT_TIMEOUT, || {
+        (read_at(disk, 0, 6 << 20) == expected).then_some(()).ok_or("other data")
+    });
+    lab.wait_until_idle();
+    wait_for_view(&lab, "bad-blocks", 0);
 }
 
 fn checksums_are_turned_on_under_load_with_a_node_down_and_off_again(rules: Rules) {
