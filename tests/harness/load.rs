@@ -79,9 +79,11 @@ impl Ledger {
 
 /// Returns the payload of write `number` to `block`.
 fn contents(block: u64, number: u64) -> Vec<u8> {
-    (0..BLOCK / 512)
-        .flat_map(|sector| (0..32).flat_map(move |_| [number.to_le_bytes(), tag(block, sector).to_le_bytes()].concat()))
-        .collect()
+    Vec::from_iter((0..BLOCK / 512).map(|sector| sector_contents(block, sector, number))).concat()
+}
+
+fn sector_contents(block: u64, sector: u64, number: u64) -> Vec<u8> {
+    [number.to_le_bytes(), tag(block, sector).to_le_bytes()].as_flattened().repeat(32)
 }
 
 /// Returns a value unique to this sector's position.
@@ -96,8 +98,7 @@ fn number_of(bytes: &[u8], block: u64, sector: usize) -> Option<u64> {
     }
     let head: [u8; 8] = bytes.get(..8)?.try_into().ok()?;
     let number = u64::from_le_bytes(head);
-    let at = sector * 512;
-    (contents(block, number).get(at..at + 512)? == bytes).then_some(number)
+    (sector_contents(block, sector as u64, number) == bytes).then_some(number)
 }
 
 /// A small seeded random number generator. Tests print the seed, so failures can be reproduced.

@@ -73,7 +73,7 @@ fn image(scenario: &mut Scenario, sectors: u64) -> Vec<u8> {
     }
     let parts = sectors.div_ceil(1000) as usize;
     scenario.until("the image is read", |sim| sim.undo_replies.len() == parts);
-    scenario.sim.undo_replies.values().rev().flatten().copied().collect()
+    Vec::from_iter(scenario.sim.undo_replies.values().rev().map(|part| &part[..])).concat()
 }
 
 pub(super) fn assert_undo_image(scenario: &mut Scenario, before: &Contents) {
