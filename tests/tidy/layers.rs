@@ -58,6 +58,16 @@ fn import_of_another_part_is_detected() {
     assert_eq!(forbidden_imports("src/daemon/start.rs", others), []);
 }
 
+/// Code in the root package could use every layer.
+#[test]
+fn root_package_only_re_exports() {
+    let (_, text) = product_sources().into_iter().find(|(path, _)| path == "src/lib.rs").expect("the root exists");
+    let code = code_of(&text);
+    let is_allowed =
+        |line: &&str| line.trim().is_empty() || line.starts_with("#[") || line.starts_with("pub use shimai_");
+    assert_eq!(code.lines().find(|line| !is_allowed(line)), None);
+}
+
 /// Returns the imports in a file that `PARTS` does not allow.
 fn forbidden_imports(path: &str, text: &str) -> Vec<Violation> {
     let (code, mut violations) = (code_of(text), Vec::new());
