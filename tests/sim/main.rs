@@ -44,7 +44,6 @@ mod invariants;
 mod known_failures;
 mod links;
 mod multi_copy;
-#[cfg(feature = "mutants")]
 mod mutants;
 mod nbd;
 mod network;

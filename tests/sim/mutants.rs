@@ -313,7 +313,8 @@ fn missed<P>(cases: &[MutantCase<P>], run: fn(P, bool) -> Outcome) -> Vec<u32> {
     missed
 }
 
-#[test]
+#[cfg_attr(feature = "mutants", test)]
+#[cfg_attr(not(feature = "mutants"), expect(dead_code, reason = "it needs the mutants"))]
 fn every_mutant_is_found() {
     let missed = [
         missed(REPLICA_MUTANTS, run),
@@ -341,7 +342,8 @@ fn search_seeds<P>(cases: &[MutantCase<P>], run: fn(P, bool) -> Outcome) {
 }
 
 /// Run by `every_mutant_is_found`.
-#[test]
+#[cfg_attr(feature = "mutants", test)]
+#[cfg_attr(not(feature = "mutants"), expect(dead_code, reason = "it needs the mutants"))]
 fn search_for_one_mutant() {
     search_seeds(REPLICA_MUTANTS, run);
     search_seeds(METADATA_MUTANTS, damaged_metadata::run);

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::run::{RunTests, Scope, with_defaults};
 use crate::steps::{cargo_release, cargo_with, run};
-use crate::{dist, packages};
+use crate::{dist, lints, packages};
 
 pub(crate) const MANIFEST: &str = "csi/Cargo.toml";
 
@@ -22,9 +22,7 @@ fn cargo(command: &str, arguments: &[&str]) -> Command {
 }
 
 fn linted_tests(arguments: &[&str]) -> Command {
-    let mut command = cargo("test", arguments);
-    command.env("RUSTC_WORKSPACE_WRAPPER", "csi/tests/lint-and-compile");
-    command
+    lints::linted(cargo("test", arguments))
 }
 
 /// The command that builds and lints the driver and all its tests, unoptimised.

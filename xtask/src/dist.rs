@@ -42,7 +42,10 @@ pub(crate) fn static_program() -> Result<()> {
 ///
 /// The programs are not optimised: that would take minutes and show nothing more.
 pub(crate) fn check_install() -> Result<()> {
-    run(cargo().args(["package", "--workspace", "--locked", "--target-dir", "target"]))?;
+    let unpublished = ["shimai-benches", "shimai-fuzz", "shimai-sim", "shimai-tidy", "xtask"];
+    let mut package = cargo();
+    package.args(["package", "--workspace", "--locked", "--target-dir", "target"]);
+    run(package.args(unpublished.map(|name| format!("--exclude={name}"))))?;
     let (root, url) = (tempfile::tempdir()?, format!("file://{}", std::env::current_dir()?.display()));
     let commit = output(Command::new("git").args(["rev-parse", "HEAD"]))?;
     let source = ["install", "--locked", "--git", &url, "--rev", commit.trim(), "shimai"];

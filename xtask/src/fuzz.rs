@@ -39,7 +39,7 @@ pub(crate) fn fuzz() -> Result<()> {
     ensure_cargo_command("fuzz")?;
     seeds::write()?;
     let build = ["fuzz", "build", "--sanitizer", "none", "--codegen-units", "16", "--target", TRIPLE];
-    run(crate::run::cargo().args(build).env("RUSTC_BOOTSTRAP", "1"))?;
+    run(crate::run::cargo().args(build).arg("--target-dir=fuzz/target").env("RUSTC_BOOTSTRAP", "1"))?;
     println!("| target | seconds | executions | a second | edges reached |\n|---|---|---|---|---|");
     let waiting = Mutex::new(targets.iter());
     let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).next();

@@ -11,6 +11,7 @@ mod dist;
 #[cfg(test)]
 mod doc_commands;
 mod fuzz;
+mod lints;
 mod messages;
 mod metrics;
 mod packages;

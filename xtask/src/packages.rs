@@ -222,7 +222,8 @@ pub(crate) fn install_for(is_selected: impl Fn(&str) -> bool) -> Result<()> {
     println!("Debian packages that these steps need: {}", names(&|_| true).join(" "));
     let missing = names(&|it| !is_installed(it));
     println!("to be installed: {}", if missing.is_empty() { "none".into() } else { missing.join(" ") });
-    for (command, component) in COMPONENTS.iter().filter(|(step, _)| is_selected(step)) {
+    let is_linted = std::env::var_os(crate::lints::VARIABLE).is_some();
+    for (command, component) in COMPONENTS.iter().filter(|(step, _)| is_linted || is_selected(step)) {
         let version = Command::new("cargo").args([command, "--version"]).output();
         if !version.is_ok_and(|output| output.status.success()) {
             run(Command::new("rustup").args(["component", "add", component]))?;

@@ -6,6 +6,7 @@ mod test_counts;
 use crate::steps::{Step, Work, cargo_with};
 use anyhow::{Context, Result, bail, ensure};
 use background::Background;
+pub(crate) use background::Priority;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -156,7 +157,9 @@ impl<'a> Plan<'a> {
         for step in &self.selected {
             println!("\n== {}: {}", step.name, step.heading);
             let begin = Instant::now();
-            background.start(self.starting_with(step)?);
+            for priority in [Priority::Low, Priority::Idle] {
+                background.start(priority, self.starting_with(step, priority)?);
+            }
             let result = match background.wait_for(step.name) {
                 Some(ended) => ended.and_then(|ended| tally.replay(&ended)),
                 None => self.perform(&step.work, tally),
@@ -178,12 +181,12 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// The commands of the background steps that start with `step`.
-    fn starting_with(&self, step: &Step) -> Result<Vec<(&'static str, Command)>> {
+    /// The commands of the background steps of this priority that start with `step`.
+    fn starting_with(&self, step: &Step, wanted: Priority) -> Result<Vec<(&'static str, Command)>> {
         let mut commands = Vec::new();
         for later in &self.selected {
-            if let Work::Background { from, command } = later.work
-                && from == step.name
+            if let Work::Background { from, priority, command } = later.work
+                && (from, priority) == (step.name, wanted)
             {
                 commands.push((later.name, self.filtered(command(&self.scope)?)));
             }
@@ -295,7 +298,11 @@ mod tests {
             Step {
                 name: "beside",
                 heading: "fails",
-                work: Work::Background { from: "first", command: |_| Ok(Command::new("false")) },
+                work: Work::Background {
+                    from: "first",
+                    priority: Priority::Idle,
+                    command: |_| Ok(Command::new("false")),
+                },
             },
         ];
         let error = Plan::parse("all", &steps, &[], AfterFailure::Stop).unwrap().run().unwrap_err();

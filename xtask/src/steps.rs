@@ -3,10 +3,10 @@
 use crate::bench::{
     ceph, checksums, comparisons, configuration, copies, defaults, mirror, monitoring, scaling, volumes,
 };
-use crate::run::{Profile, RunTests, Scope};
+use crate::run::{Priority, Profile, RunTests, Scope};
 use crate::suites::{SKIP_LARGE_CONFIGURATIONS, SKIP_REPORTS, SKIP_SATURATION, SKIP_STALL_TIMES, Suite};
 use crate::tiers::{self, ECOSYSTEM_PACKAGES, SKIP_UNITS, SKIP_WORKLOADS};
-use crate::{csi, dist, fuzz, packages};
+use crate::{csi, dist, fuzz, lints, packages};
 use anyhow::{Context, Result, bail};
 use std::process::Command;
 
@@ -33,9 +33,9 @@ pub(crate) enum Work {
     Scoped(fn(&Scope) -> Result<()>),
     /// Rust code of this program that prepares tests and runs them.
     Tests(fn(&Scope, RunTests<'_>) -> Result<()>),
-    /// A program that starts with the earlier step `from`, at the lowest priority. It uses the processor time that the
-    /// steps in between leave idle. Programs that start with the same step run one after the other.
-    Background { from: &'static str, command: fn(&Scope) -> Result<Command> },
+    /// A program that starts with the earlier step `from`. It uses the processor time that the steps in between leave idle.
+    /// Programs that start with the same step and have the same priority run one after the other.
+    Background { from: &'static str, priority: Priority, command: fn(&Scope) -> Result<Command> },
 }
 
 pub(crate) const fn cargo(name: &'static str, heading: &'static str, arguments: &'static [&'static str]) -> Step {
@@ -475,7 +475,7 @@ pub(crate) fn commit_number() -> Result<u64> {
 pub(crate) fn cargo_with(arguments: &[&str]) -> Command {
     let mut command = crate::run::cargo();
     command.args(arguments);
-    command
+    if lints::is_requested_for(arguments) { lints::linted(command) } else { command }
 }
 
 pub(crate) fn cargo_release(arguments: &[&str]) -> Command {

@@ -7,35 +7,21 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::run::{AfterFailure, Plan, Profile, RunTests, Scope, with_defaults};
+use crate::run::{AfterFailure, Plan, Priority, Profile, RunTests, Scope, with_defaults};
 use crate::steps::{SEEDS, Step, Work, cargo, cargo_with, commit_number, function, run, seeds, target};
-use crate::{csi, messages, metrics, packages, scripts, suites};
+use crate::{csi, lints, messages, metrics, packages, scripts, suites};
 
-const FUZZ_MANIFEST: &str = "fuzz/Cargo.toml";
-
-/// The feature `mutants` is on because no other step of these tiers compiles that code.
+/// Leaves out the fuzz targets, whose default features need a C++ compiler.
 const CLIPPY: &[&str] =
-    &["clippy", "--workspace", "--all-targets", "--all-features", "--locked", "--", "-D", "warnings"];
+    &["clippy", "--workspace", "--exclude=shimai-fuzz", "--all-targets", "--locked", "--", "-D", "warnings"];
 
 /// `--all-targets` leaves out the suites that have `test = false`, and overrides `--test`.
 const SUITES_CLIPPY: &[&str] =
-    &["clippy", "--workspace", "--test=*", "--all-features", "--locked", "--", "-D", "warnings"];
+    &["clippy", "--workspace", "--exclude=shimai-fuzz", "--test=*", "--locked", "--", "-D", "warnings"];
 
-/// Checks the fuzz targets without libFuzzer, which would need a C++ compiler. It uses the workspace's target directory,
-/// where most dependencies are already checked. Without default features, it also checks the library as `cargo demo` builds it.
-const FUZZ_CLIPPY: &[&str] = &[
-    "clippy",
-    "--manifest-path",
-    FUZZ_MANIFEST,
-    "--target-dir",
-    "target",
-    "--no-default-features",
-    "--all-targets",
-    "--locked",
-    "--",
-    "-D",
-    "warnings",
-];
+/// Selects the library as `cargo demo` builds it, and the fuzz targets without libFuzzer. The steps `demo-clippy` and `doc`
+/// both use this, so that Cargo analyzes each dependency once for them.
+const WITHOUT_DEFAULT_FEATURES: [&str; 3] = ["--workspace", "--no-default-features", "--locked"];
 
 /// These tests take minutes of emulation, which would starve the others. `full units` runs them.
 pub(crate) const SKIP_UNITS: &str = "--skip=ecosystem::units::";
@@ -110,7 +96,6 @@ pub(crate) const TEST: &[Step] = &[
 pub(crate) const CI: &[Step] = &[
     PACKAGES,
     FMT,
-    cargo("fuzz-fmt", "rustfmt on the fuzz targets", &["fmt", "--manifest-path", FUZZ_MANIFEST, "--check"]),
     cargo("csi-fmt", "rustfmt on the CSI driver", &["fmt", "--manifest-path", csi::MANIFEST, "--check"]),
     MESSAGES,
     function("scripts", "shellcheck, ruff, mypy, eslint and tsc", scripts::lint),
@@ -134,12 +119,12 @@ pub(crate) const CI: &[Step] = &[
     INTEROP,
     ECOSYSTEM_PACKAGES,
     suite("cluster", "clusters of real daemons; systemd, Pacemaker, load balancers, monitoring", &suites::CLUSTER),
-    background("sim", "the simulator, with and without the cluster manager", "upgrades", sim),
-    background("seeds", "simulation runs from a range that the commit hash chooses", "upgrades", commit_seeds),
-    background("clippy", "lints, warnings denied", "upgrades", |_| Ok(cargo_with(CLIPPY))),
-    background("suites-clippy", "lints of the system suites", "upgrades", |_| Ok(cargo_with(SUITES_CLIPPY))),
-    background("fuzz-clippy", "lints of the fuzz targets", "upgrades", |_| Ok(cargo_with(FUZZ_CLIPPY))),
+    background("clippy", "lints of the development build and of all its tests, warnings denied", "upgrades", clippy),
+    background("demo-clippy", "lints of the demo's build and of the fuzz targets", "upgrades", demo_clippy),
     background("doc", "rustdoc, warnings denied", "upgrades", doc),
+    background("xtask", "tests of these commands, with lints", "upgrades", |_| {
+        Ok(lints::linted(cargo_with(&["test", "--locked", "--package", "xtask"])))
+    }),
     background("csi-build", "the CSI driver and its tests, unoptimized, with lints", "upgrades", csi::build),
     Step {
         name: "csi",
@@ -151,7 +136,6 @@ pub(crate) const CI: &[Step] = &[
         heading: "ublk through a restart, and LVM thin pools, on emulated kernels",
         work: Work::Tests(emulated),
     },
-    cargo("xtask", "tests of these commands", &["test", "--locked", "--package", "xtask"]),
     cargo(
         "system-unit",
         "the unit tests that need root or a package",
@@ -162,6 +146,8 @@ pub(crate) const CI: &[Step] = &[
         heading: "the cluster tests that need an idle machine, one at a time",
         work: Work::Tests(suites::cluster_alone),
     },
+    simulation("sim", "the simulator, with and without the cluster manager", sim),
+    simulation("seeds", "simulation runs from a range that the commit hash chooses", commit_seeds),
     function("metrics", "compile time and lines of each package", metrics::print),
 ];
 
@@ -185,7 +171,12 @@ const fn background(
     from: &'static str,
     command: fn(&Scope) -> Result<Command>,
 ) -> Step {
-    Step { name, heading, work: Work::Background { from, command } }
+    Step { name, heading, work: Work::Background { from, priority: Priority::Low, command } }
+}
+
+/// A simulation of `ci`. It starts when the release build is ready, and may run beside every later step.
+const fn simulation(name: &'static str, heading: &'static str, command: fn(&Scope) -> Result<Command>) -> Step {
+    Step { name, heading, work: Work::Background { from: "upgrades", priority: Priority::Idle, command } }
 }
 
 /// The plan of `cargo xtask test` without step names.
@@ -225,8 +216,17 @@ fn emulated(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
     run_tests(scope.profile.test(&["--test=cluster", "--", "--test-threads=2", "ecosystem::local_devices::smoke::"]))
 }
 
+/// After a `test` with [`lints::VARIABLE`], this compiles only the suites and benchmarks that `test` does not run.
+fn clippy(_: &Scope) -> Result<Command> {
+    Ok(lints::linted(Profile::Development.test(&["--no-run", "--lib", "--test=*", "--bench=*"])))
+}
+
+fn demo_clippy(_: &Scope) -> Result<Command> {
+    Ok(lints::linted(cargo_with(&[&["check"][..], &WITHOUT_DEFAULT_FEATURES].concat())))
+}
+
 fn doc(_: &Scope) -> Result<Command> {
-    let mut command = cargo_with(&["doc", "--workspace", "--no-deps", "--locked"]);
+    let mut command = lints::linted(cargo_with(&[&["doc", "--no-deps"][..], &WITHOUT_DEFAULT_FEATURES].concat()));
     command.env("RUSTDOCFLAGS", "-Dwarnings");
     Ok(command)
 }

@@ -5,8 +5,8 @@ mod random;
 mod rig;
 mod rules;
 
-#[cfg(feature = "mutants")]
-#[test]
+#[cfg_attr(feature = "mutants", test)]
+#[cfg_attr(not(feature = "mutants"), expect(dead_code, reason = "it needs the mutants"))]
 fn suite_finds_every_mutant() {
     use shimai_model::mutants::Mutant;
     let survives = |mutant: &u32| {

@@ -44,7 +44,6 @@ mod invariants;
 mod lasting;
 mod ledger;
 mod log;
-#[cfg(feature = "mutants")]
 pub(crate) mod mutants;
 mod network;
 mod operator;

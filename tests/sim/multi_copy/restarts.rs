@@ -103,7 +103,6 @@ pub(super) fn lease_lost_without_the_disk(seed: u64) -> Profile {
 }
 
 /// While a third copy is away, the Primary's disk misses writes to extents that are not in its activity log.
-#[cfg(feature = "mutants")]
 pub(super) fn own_resync_without_a_third_copy(seed: u64) -> Profile {
     let lines = [
         (0, Fault::BreakLink, [0, 2], 4000, 0),

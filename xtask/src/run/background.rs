@@ -1,4 +1,4 @@
-//! Runs steps at the lowest priority while other steps run in the foreground.
+//! Runs steps at a low priority while other steps run in the foreground.
 //!
 //! The output of a step goes to `target/steps/NAME.log`, where it can be followed, and is printed when its turn comes.
 
@@ -11,6 +11,29 @@ use std::thread::JoinHandle;
 use anyhow::{Context, Result};
 
 const LOGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/steps");
+
+/// How much processor time a background step gets beside other steps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Priority {
+    /// Nice level 19.
+    Low,
+    /// `SCHED_IDLE`, which also yields to `Low`. Any other task preempts it at once, so a step that does no I/O can run
+    /// beside the tests that need an idle machine.
+    Idle,
+}
+
+impl Priority {
+    /// A command that runs its further arguments with this priority.
+    fn launcher(self) -> Command {
+        let (program, arguments) = match self {
+            Self::Low => ("nice", ["-n", "19"]),
+            Self::Idle => ("chrt", ["--idle", "0"]),
+        };
+        let mut command = Command::new(program);
+        command.args(arguments);
+        command
+    }
+}
 
 /// The result of a background step.
 pub(super) struct StepResult {
@@ -27,7 +50,7 @@ pub(super) struct Background {
 
 impl Background {
     /// Starts a thread that runs the commands one after the other and keeps their output.
-    pub(super) fn start(&mut self, commands: Vec<(&'static str, Command)>) {
+    pub(super) fn start(&mut self, priority: Priority, commands: Vec<(&'static str, Command)>) {
         let mut queue = Vec::new();
         for (name, command) in commands {
             let (sender, receiver) = channel();
@@ -37,7 +60,7 @@ impl Background {
         self.threads.push(std::thread::spawn(move || {
             let _ = queue
                 .iter()
-                .try_for_each(|(name, command, sender)| sender.send(run_niced(name, command)).map_err(drop));
+                .try_for_each(|(name, command, sender)| sender.send(run(name, priority, command)).map_err(drop));
         }));
     }
 
@@ -57,19 +80,19 @@ impl Drop for Background {
     }
 }
 
-fn run_niced(step: &str, command: &Command) -> Result<StepResult> {
+fn run(step: &str, priority: Priority, command: &Command) -> Result<StepResult> {
     let path = format!("{LOGS}/{step}.log");
     let log =
         fs::create_dir_all(LOGS).and_then(|()| File::create(&path)).with_context(|| format!("cannot create {path}"))?;
-    let mut nice = Command::new("nice");
-    nice.args(["-n", "19"]).arg(command.get_program()).args(command.get_args());
+    let mut launcher = priority.launcher();
+    launcher.arg(command.get_program()).args(command.get_args());
     for (name, value) in command.get_envs() {
         match value {
-            Some(value) => nice.env(name, value),
-            None => nice.env_remove(name),
+            Some(value) => launcher.env(name, value),
+            None => launcher.env_remove(name),
         };
     }
-    nice.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-    let status = nice.status().with_context(|| format!("cannot run {nice:?}"))?;
+    launcher.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+    let status = launcher.status().with_context(|| format!("cannot run {launcher:?}"))?;
     Ok(StepResult { status, output: fs::read(&path)? })
 }

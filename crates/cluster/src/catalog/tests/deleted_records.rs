@@ -68,8 +68,8 @@ fn records_stay_while_a_member_may_run_an_earlier_release() {
     assert_eq!((crate::catalog::deleted_records(&cluster.state).len(), cluster.state.required_level()), (2, 1));
 }
 
-#[cfg(feature = "mutants")]
-#[test]
+#[cfg_attr(feature = "mutants", test)]
+#[cfg_attr(not(feature = "mutants"), expect(dead_code, reason = "it needs the mutants"))]
 fn suite_finds_every_mutant() {
     use shimai_model::mutants::Mutant;
     for (mutant, invariant) in [(Mutant::NewRecordRepeatsEpochs, "R1: "), (Mutant::GrantOutlivesRecord, "R2: ")] {

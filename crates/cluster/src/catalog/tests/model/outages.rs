@@ -126,8 +126,8 @@ fn absent_hosts_keep_their_grants_through_a_rollback() {
     assert!(planned.is_err());
 }
 
-#[cfg(feature = "mutants")]
-#[test]
+#[cfg_attr(feature = "mutants", test)]
+#[cfg_attr(not(feature = "mutants"), expect(dead_code, reason = "it needs the mutants"))]
 fn model_finds_every_mutant() {
     use shimai_model::mutants::Mutant;
     for (mutant, invariant) in [
