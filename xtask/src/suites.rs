@@ -151,7 +151,7 @@ pub(crate) const BASIC_CLUSTER: Suite = Suite {
     ..CLUSTER
 };
 
-/// Runs the cluster tests that fail if a lease lapses, or that need both cores, one at a time on an idle machine.
+/// Runs the cluster tests that fail if a lease lapses, or that need both cores, one at a time.
 pub(crate) fn cluster_alone(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
     const TESTS: &[&str] =
         &["reports::", "large_configurations::", "torture::three_copies::", "pod_restarts::promotions_"];
