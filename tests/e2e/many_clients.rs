@@ -49,7 +49,12 @@ fn idle_client_is_disconnected_and_a_busy_one_is_not() {
         busy.write(0, &[1; 512]).expect("it is served");
         if end.is_finished() { Ok(()) } else { Err("the connection is still open") }
     });
-    assert!(end.join().unwrap() && cluster.a.log_tail().contains("idle for too long"));
+    assert!(end.join().unwrap());
+    // Another thread of the daemon writes the log.
+    until("the log has the reason", SHORT, || {
+        let log = cluster.a.log_tail();
+        if log.contains("idle for too long") { Ok(()) } else { Err(log) }
+    });
     busy.flush().expect("the older, busy connection stays open");
 }
 
