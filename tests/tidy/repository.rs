@@ -5,7 +5,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Directories that are not checked, because they are built, fetched or generated.
-const SKIPPED: &[&str] = &["target", ".git", "fuzz/target", "fuzz/corpus", "fuzz/artifacts"];
+const SKIPPED: &[&str] = &["target", ".git", "vendor", "fuzz/target", "fuzz/corpus", "fuzz/artifacts"];
+
+/// The file by which Cargo marks a target directory of any name, and the downloads in its home directory.
+const CACHE_TAG: &str = "CACHEDIR.TAG";
 
 /// One violation of a rule, with its location.
 #[derive(Debug, PartialEq, Eq)]
@@ -55,7 +58,7 @@ pub(crate) fn sources(dir: &str, extension: &str) -> Vec<(String, String)> {
                 continue;
             }
             if path.is_dir() {
-                dirs.push(path);
+                dirs.extend((!path.join(CACHE_TAG).exists()).then_some(path));
             } else if extension.is_empty() || path.extension().is_some_and(|found| found == extension) {
                 // Skip files that are not UTF-8. They are binary test data.
                 files.extend(fs::read_to_string(&path).ok().map(|text| (name, text)));
