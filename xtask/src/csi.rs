@@ -35,18 +35,18 @@ pub(crate) fn test(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
     // A test target of the root package brings the daemons with it. After the step `build` this compiles nothing.
     run(&mut scope.profile.test(&["--no-run", "--test=fencing"]))?;
     let mut command = linted_tests(&[]);
-    with_defaults(&mut command, &[("SHIMAI_PROGRAMS", &scope.profile.programs()?.to_string_lossy())]);
+    with_defaults(&mut command, &[("SHIMAI_PROGRAMS", &scope.profile.programs().to_string_lossy())]);
     run_tests(command)
 }
 
 /// Builds the image and packs the chart.
 pub(crate) fn dist() -> Result<()> {
     packages::install_image_builder()?;
-    dist::build_programs()?;
+    let programs = dist::build_programs()?;
     run(&mut cargo("build", &["--release"]))?;
     run(Command::new("packaging/container/build-kubernetes-image")
         .arg("target/dist/shimai-kubernetes.tar")
-        .args(["shimai", "shimaid"].map(|program| format!("{}/{program}", dist::PROGRAMS)))
+        .args(["shimai", "shimaid"].map(|program| programs.join(program)))
         .arg("target/release/shimai-csi"))?;
     // This is the format of `helm package`, so a release build needs no Helm.
     run(Command::new("tar").args(["--create", "--gzip", "--sort=name", "--owner=0", "--group=0"]).args([

@@ -59,6 +59,10 @@ fn dispatch(arguments: &[&str]) -> Result<()> {
     run::enter_workspace()?;
     match parse_arguments(arguments)? {
         Invocation::Run(plan) => plan.run()?,
+        Invocation::Test => {
+            packages::try_install_for(tiers::TEST);
+            tiers::test()?.leaving_out(packages::obstacle).run()?;
+        }
         Invocation::Chart => chart::update()?,
         Invocation::Messages => messages::update()?,
         Invocation::Metrics => metrics::print()?,
@@ -70,6 +74,8 @@ fn dispatch(arguments: &[&str]) -> Result<()> {
 /// A parsed command line.
 enum Invocation {
     Run(Plan<'static>),
+    /// The README's test command, whose steps depend on what can be installed.
+    Test,
     Chart,
     Messages,
     Metrics,
@@ -79,7 +85,7 @@ enum Invocation {
 fn parse_arguments(arguments: &[&str]) -> Result<Invocation> {
     let plan = match arguments {
         ["quick", names @ ..] => Plan::parse("quick", tiers::QUICK, names, AfterFailure::Stop),
-        ["test"] => Ok(tiers::test()?.leaving_out(packages::obstacle)),
+        ["test"] => return Ok(Invocation::Test),
         ["test", names @ ..] => Ok(Plan::parse("test", tiers::named_steps(), names, AfterFailure::Stop)?
             .with_profile(Profile::Development)
             .with_rotation(rotation(names)?)),

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
 
-use crate::run::product_packages;
+use crate::run::{OWN_PROGRAM, product_packages};
 use crate::steps::{cargo_with, output};
 
 /// Names the file of times. It is set only for cargo, so it also shows that this program runs as the wrapper.
@@ -29,11 +29,25 @@ const LISTED_MILLISECONDS_MIN: u64 = 20_000;
 
 /// Makes `cargo` record its compile times, unless the user has a wrapper such as sccache.
 pub(crate) fn record_compile_times(cargo: &mut Command) {
-    let (Ok(program), Ok(times)) = (std::env::current_exe(), std::path::absolute(TIMES)) else { return };
+    let Ok(times) = std::path::absolute(TIMES) else { return };
     // A unit test of xtask cannot act as the wrapper.
-    if std::env::var_os("RUSTC_WRAPPER").is_none() && !cfg!(test) {
-        cargo.env("RUSTC_WRAPPER", program).env(TIMES_VARIABLE, times);
+    if !has_own_wrapper() && !cfg!(test) {
+        cargo.env("RUSTC_WRAPPER", &*OWN_PROGRAM).env(TIMES_VARIABLE, times);
     }
+}
+
+/// Whether a variable or one of Cargo's configuration files names a wrapper, which `RUSTC_WRAPPER` would replace.
+fn has_own_wrapper() -> bool {
+    let workspace = std::env::current_dir().unwrap_or_default();
+    let directories = workspace.ancestors().map(|directory| directory.join(".cargo"));
+    let directories = directories.chain(std::env::var_os("CARGO_HOME").map(PathBuf::from));
+    let mut files = directories.flat_map(|directory| ["config.toml", "config"].map(|name| directory.join(name)));
+    ["RUSTC_WRAPPER", "CARGO_BUILD_RUSTC_WRAPPER"].iter().any(|variable| std::env::var_os(variable).is_some())
+        || files.any(|file| fs::read_to_string(file).is_ok_and(|text| names_wrapper(&text)))
+}
+
+fn names_wrapper(configuration: &str) -> bool {
+    configuration.lines().any(|line| line.split('#').next().is_some_and(|setting| setting.contains("rustc-wrapper")))
 }
 
 /// Runs the compiler and records its time. `None` if cargo has not started this program as its wrapper.
@@ -147,6 +161,13 @@ mod tests {
         ] {
             assert_eq!(column_of(&arguments.split(' ').collect::<Vec<_>>()), column, "{arguments}");
         }
+    }
+
+    #[test]
+    fn wrapper_in_a_configuration_file_is_found_unless_it_is_a_comment() {
+        assert!(names_wrapper("[build]\nrustc-wrapper = \"sccache\"\n"));
+        assert!(names_wrapper("build.rustc-wrapper = 'sccache' # a cache\r\n"));
+        assert!(!names_wrapper("[build]\n# rustc-wrapper = \"sccache\"\njobs = 2\n"));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The programs that the tests need. Missing ones are installed when running as root on Debian, and listed otherwise.
 
-use crate::steps::run;
+use crate::steps::{Step, run};
 use anyhow::{Context, Result, bail};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -251,16 +251,31 @@ pub(crate) fn install_for(is_selected: impl Fn(&str) -> bool) -> Result<()> {
     if VM_STEPS.into_iter().any(is_selected) { KERNELS.into_iter().try_for_each(unpack_kernel) } else { Ok(()) }
 }
 
-/// Why this machine cannot run a step of `cargo xtask test`, and what to do. `None` if it can, or can install what is missing.
+/// Installs the packages of these steps if this machine can run them. After a failure, [`obstacle`] names what is missing.
+pub(crate) fn try_install_for(steps: &[Step]) {
+    let is_selected = |name: &str| steps.iter().any(|step| step.name == name);
+    if !needed_by(&is_selected).iter().all(is_installed)
+        && may_install()
+        && has_namespaces()
+        && let Err(error) = install_for(is_selected)
+    {
+        eprintln!("cannot install the packages, so the steps that need them are left out: {error:#}");
+    }
+}
+
+/// Why this machine cannot run a step of `cargo xtask test`, and what to do. `None` if it can.
 pub(crate) fn obstacle(step: &str) -> Option<String> {
     let needed = needed_by(&|it| it == step);
     // The steps that need packages are also those that create network namespaces.
     if needed.is_empty() {
         return None;
     }
-    let missing: Vec<&str> = needed.iter().filter(|it| !is_installed(it) && !may_install()).map(|it| it.0).collect();
-    let unshare = Command::new("unshare").args(["--net", "--mount", "true"]).output();
-    describe_obstacle(is_root(), unshare.is_ok_and(|output| output.status.success()), &missing)
+    let missing: Vec<&str> = needed.iter().filter(|it| !is_installed(it)).map(|it| it.0).collect();
+    describe_obstacle(is_root(), has_namespaces(), &missing)
+}
+
+fn has_namespaces() -> bool {
+    Command::new("unshare").args(["--net", "--mount", "true"]).output().is_ok_and(|output| output.status.success())
 }
 
 fn describe_obstacle(is_root: bool, has_namespaces: bool, missing: &[&str]) -> Option<String> {
@@ -392,7 +407,10 @@ fn apt_install(packages: &[&str]) -> Result<()> {
     if !may_install() {
         bail!("missing programs; install these (Debian's names) and try again: {}", packages.join(" "));
     }
-    run(Command::new("apt-get").args(["update", "-q"]))?;
+    // One repository that is out of reach fails the update, although the others may have the packages.
+    if let Err(error) = run(Command::new("apt-get").args(["update", "-q"])) {
+        eprintln!("continuing with the package lists that apt has: {error:#}");
+    }
     let mut command = Command::new("apt-get");
     command.args(["install", "-q", "-y", "--no-install-recommends"]).args(packages);
     without_daemons(packages, || run(command.env("DEBIAN_FRONTEND", "noninteractive")))

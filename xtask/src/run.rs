@@ -10,11 +10,23 @@ pub(crate) use background::Priority;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 use test_counts::TestCounts;
 
+/// The path of this program. It is read once, because Linux appends " (deleted)" when another Cargo has linked it again.
+pub(crate) static OWN_PROGRAM: LazyLock<PathBuf> =
+    LazyLock::new(|| std::env::current_exe().expect("/proc/self/exe names this program"));
+
+/// The directory in which Cargo leaves the programs of a profile. This program is in that of `debug`, wherever the user's
+/// variables and configuration have put it.
+pub(crate) fn build_directory(profile: &str) -> PathBuf {
+    OWN_PROGRAM.parent().expect("a program is in a directory").with_file_name(profile)
+}
+
 /// Changes the current directory to the workspace root.
 pub(crate) fn enter_workspace() -> Result<()> {
+    LazyLock::force(&OWN_PROGRAM);
     let own = std::env::var_os("CARGO_MANIFEST_DIR").context("run this as `cargo xtask`")?;
     let root = Path::new(&own).parent().context("the xtask directory has no parent")?;
     std::env::set_current_dir(root).with_context(|| format!("cannot enter {}", root.display()))
@@ -49,9 +61,8 @@ impl Profile {
     }
 
     /// The directory that has `shimai` and `shimaid`.
-    pub(crate) fn programs(self) -> Result<PathBuf> {
-        let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
-        Ok(std::path::absolute(target)?.join(if self == Self::Release { "release" } else { "debug" }))
+    pub(crate) fn programs(self) -> PathBuf {
+        build_directory(if self == Self::Release { "release" } else { "debug" })
     }
 }
 

@@ -40,7 +40,12 @@ const FMT: Step = cargo("fmt", "rustfmt", &["fmt", "--all", "--check"]);
 const MESSAGES: Step = function("messages", "po/ja.po has every message of the source, translated", messages::check);
 const TIDY: Step = cargo("tidy", "pure modules, file sizes, links", &["test", "--locked", "--test=tidy"]);
 const GOLDEN: Step = cargo("golden", "exact bytes and text", &["test", "--locked", "--test=golden"]);
-const UNIT: Step = cargo("unit", "unit tests", &["test", "--locked", "--lib"]);
+const UNIT: Step = Step {
+    name: "unit",
+    heading: "unit tests",
+    // Many distributions keep `/tmp` in memory, and the tests of direct I/O need a disk.
+    work: Work::Cargo { arguments: &["test", "--locked", "--lib"], environment: &[("TMPDIR", "/var/tmp")] },
+};
 
 const PACKAGES: Step = Step {
     name: "packages",
@@ -204,7 +209,7 @@ fn build(scope: &Scope, targets: &[&str]) -> Command {
 fn demo(scope: &Scope) -> Result<()> {
     // A test target of the root package brings the programs with it.
     run(&mut build(scope, &["golden"]))?;
-    run(Command::new(scope.profile.programs()?.join("shimai")).arg("demo"))
+    run(Command::new(scope.profile.programs().join("shimai")).arg("demo"))
 }
 
 fn sim(scope: &Scope) -> Result<Command> {

@@ -674,7 +674,9 @@ mod tests {
         let path = directory.path().join("disk");
         std::fs::write(&path, vec![7; 1 << 20]).unwrap();
         let file = BlockFile::open(&path, Mode { direct: true, ..Mode::default() }).unwrap();
-        if !file.is_direct() {
+        // Since Linux 6.6 tmpfs accepts `O_DIRECT`, but its pages are its only storage.
+        let is_tmpfs = statfs::statfs(&path).unwrap().filesystem_type() == statfs::TMPFS_MAGIC;
+        if !file.is_direct() || is_tmpfs {
             assert!(!nix::unistd::geteuid().is_root(), "this test needs a TMPDIR that bypasses the page cache");
             return;
         }

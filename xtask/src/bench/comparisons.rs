@@ -9,6 +9,7 @@ use super::Goal::{self, AtLeast, AtMost, ReportOnly};
 use super::load::{CPU, LATENCY, Load, RATE, Sample};
 use super::servers::{IMAGE_BYTES, Server, Setup, Store, make_image};
 use super::{COLUMNS, Measure, heading, latency_floor, rounds, row};
+use crate::run::Profile;
 use crate::steps::output;
 
 /// Options for an unthrottled resync.
@@ -145,7 +146,8 @@ pub(crate) fn resync() -> Result<()> {
         println!("{}", row(&format!("full resync, {}", store.name()), speed, &own, ("nbdcopy", &copied), AtLeast(0.9)));
     }
     // Use a program binary as moderately compressible data.
-    let content: Vec<u8> = std::fs::read("target/release/shimaid")?.into_iter().cycle().take(500 << 20).collect();
+    let content: Vec<u8> =
+        std::fs::read(Profile::Release.programs().join("shimaid"))?.into_iter().cycle().take(500 << 20).collect();
     let packed = UNTHROTTLED.replace("net {", "net { resync-compression lz4;");
     let pairs = [packed.as_str(), UNTHROTTLED].map(|options| {
         let pair = Server::shimai(Setup { options, ..Setup::pair(Store::Memory) })?;

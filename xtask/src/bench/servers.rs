@@ -11,6 +11,7 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::run::Profile;
 use crate::steps::{output, run};
 
 pub(super) const IMAGE_BYTES: u64 = 512 << 20;
@@ -298,7 +299,7 @@ fn ticks(stat: &str) -> Option<u64> {
 }
 
 pub(super) fn program(name: &str) -> Command {
-    Command::new(Path::new("target/release").join(name))
+    Command::new(Profile::Release.programs().join(name))
 }
 
 #[cfg(test)]
