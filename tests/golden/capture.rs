@@ -43,7 +43,9 @@ pub(crate) struct Flow {
 
 /// Reassembles the TCP flows of a capture (classic pcap, Ethernet, IPv4), in the order in which they started.
 pub(crate) fn flows(file: &str) -> Vec<Flow> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data/wire").join(file);
+    // The package `tests/replay` compiles this file too.
+    let mut directories = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|it| it.join("tests/golden/data/wire"));
+    let path = directories.find(|it| it.is_dir()).expect("the repository has the captures").join(file);
     let capture = fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     assert_eq!(capture[..4], 0xa1b2_c3d4_u32.to_le_bytes(), "{file} is a classic little-endian pcap");
     let mut flows: Vec<(u32, Flow)> = Vec::new();

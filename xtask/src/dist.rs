@@ -41,7 +41,7 @@ pub(crate) fn static_program() -> Result<()> {
 ///
 /// The programs are not optimised: that would take minutes and show nothing more.
 pub(crate) fn check_install() -> Result<()> {
-    let unpublished = ["shimai-benches", "shimai-fuzz", "shimai-sim", "shimai-tidy", "xtask"];
+    let unpublished = ["shimai-benches", "shimai-fuzz", "shimai-replay", "shimai-sim", "shimai-tidy", "xtask"];
     let mut package = cargo();
     package.args(["package", "--workspace", "--locked", "--target-dir", "target"]);
     run(package.args(unpublished.map(|name| format!("--exclude={name}"))))?;
