@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
 use nix::sys::signal::{Signal, kill};
+use nix::sys::statvfs::statvfs;
 use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -49,6 +50,16 @@ fn current_programs() -> PathBuf {
     Path::new(env!("CARGO_BIN_EXE_shimaid")).parent().unwrap().to_owned()
 }
 
+/// A temporary directory, if possible on a file system that is at most three quarters full. From 80 % on, the thin pool of a
+/// fixture makes the cluster unhealthy.
+fn directory_with_room() -> TempDir {
+    let has_room = |parent: &PathBuf| {
+        statvfs(parent).is_ok_and(|it| it.blocks_available() >= (it.blocks() / 4).max((1 << 30) / it.fragment_size()))
+    };
+    let parent = [std::env::temp_dir(), "/dev/shm".into()].into_iter().find(has_room);
+    tempfile::tempdir_in(parent.unwrap_or_else(std::env::temp_dir)).unwrap()
+}
+
 impl Site {
     /// A site with a configuration file and nothing else.
     pub(crate) fn empty() -> Self {
@@ -59,7 +70,7 @@ impl Site {
         let (claim, net) = nets
             .find_map(|net| Some((TcpListener::bind((format!("{net}.254"), CLAIM_PORT)).ok()?, net)))
             .expect("a range of loopback addresses is free");
-        let directory = tempfile::tempdir().unwrap();
+        let directory = directory_with_room();
         let site = Self { directory, net, _claim: claim, daemons: BTreeMap::new(), programs: BTreeMap::new() };
         site.unpack(&Path::new(FIXTURES).join("shimai.conf.in"), site.directory.path());
         site
