@@ -104,6 +104,11 @@ pub(crate) const CI: &[Step] = &[
     cargo("csi-fmt", "rustfmt on the CSI driver", &["fmt", "--manifest-path", csi::MANIFEST, "--check"]),
     MESSAGES,
     function("scripts", "shellcheck, ruff, mypy, eslint and tsc", scripts::lint),
+    cargo(
+        "system-unit",
+        "the unit tests that need root or a package",
+        &["test", "--locked", "--lib", "--", "--ignored"],
+    ),
     background("build", "the programs and test suites, optimized", "packages", |scope| Ok(build(scope, CI_TARGETS))),
     Step {
         name: "upgrades",
@@ -141,11 +146,6 @@ pub(crate) const CI: &[Step] = &[
         heading: "ublk through a restart, and LVM thin pools, on emulated kernels",
         work: Work::Tests(emulated),
     },
-    cargo(
-        "system-unit",
-        "the unit tests that need root or a package",
-        &["test", "--locked", "--lib", "--", "--ignored"],
-    ),
     Step {
         name: "cluster-alone",
         heading: "the cluster tests that need an idle machine, one at a time",
