@@ -26,7 +26,8 @@ use nix::sys::socket::{setsockopt, sockopt};
 use sd_notify::NotifyState;
 use shimai_io::nbd_device::{NbdConnection, NbdDevice, become_io_flusher};
 use shimai_io::tcp::{self, StreamOptions};
-use shimai_nbd::terms::Suffix;
+use shimai_nbd::client::ClientError;
+use shimai_nbd::terms::{Suffix, WRITEBACK};
 
 use super::nbd::{Connection, ExportAddress, ServerAddress};
 
@@ -99,7 +100,8 @@ fn address(options: &Map, boot: &str) -> anyhow::Result<ExportAddress> {
     let ExportAddress { server: endpoint, export } = options.uri.parse()?;
     ensure!(!matches!(endpoint, ServerAddress::Unix(_)), "for a volume of this node, use `shimai attach-device`");
     let suffix = Suffix { writes_through: !options.writeback, client: Some(format!("{boot}-{}", options.device)) };
-    Ok(ExportAddress { server: endpoint, export: format!("{export}{suffix}") })
+    let writeback = if options.writeback { WRITEBACK } else { "" };
+    Ok(ExportAddress { server: endpoint, export: format!("{export}{writeback}{suffix}") })
 }
 
 fn lock(device: &NbdDevice) -> anyhow::Result<File> {
@@ -167,9 +169,19 @@ fn reconnect_if_needed(
 }
 
 fn open(address: &ExportAddress, device: &NbdDevice, bytes_min: u64) -> anyhow::Result<NbdConnection> {
-    let opened = Connection::open_for_kernel(address, &|socket| configure(socket, device))?;
+    let connect = |address: &ExportAddress| Connection::open_for_kernel(address, &|socket| configure(socket, device));
+    let opened = connect(address).or_else(|error| match name_for_earlier_release(&address.export, &error) {
+        Some(export) => connect(&ExportAddress { server: address.server.clone(), export }),
+        None => Err(error),
+    })?;
     ensure!(opened.bytes >= bytes_min, "the export has {} bytes, but the device has {bytes_min}", opened.bytes);
     Ok(opened)
+}
+
+/// The export name to try after this error. Releases before 0.4.0 do not know `/writeback`, which is their default.
+fn name_for_earlier_release(export: &str, error: &anyhow::Error) -> Option<String> {
+    let (name, client) = export.rsplit_once(WRITEBACK)?;
+    matches!(error.downcast_ref(), Some(ClientError::Refused { .. })).then(|| format!("{name}{client}"))
 }
 
 fn configure(socket: &TcpStream, device: &NbdDevice) -> anyhow::Result<()> {
@@ -202,8 +214,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn writeback_suffix_is_dropped_only_after_a_refusal() {
+        let reply = shimai_nbd::wire::OptionReplyKind::ERR_UNKNOWN;
+        let refusal = ClientError::Refused { reply, message: String::new() }.into();
+        assert_eq!(name_for_earlier_release("data/writeback/client=b", &refusal).unwrap(), "data/client=b");
+        assert_eq!(name_for_earlier_release("data/writethrough/client=b", &refusal), None);
+        assert_eq!(name_for_earlier_release("data/writeback/client=b", &anyhow!("timed out")), None);
+    }
+
+    #[test]
     fn export_name_has_client_id_and_writethrough_unless_writeback() {
-        for (writeback, export) in [(false, "data/1/writethrough/client=b-3"), (true, "data/1/client=b-3")] {
+        for (writeback, export) in [(false, "data/1/writethrough/client=b-3"), (true, "data/1/writeback/client=b-3")] {
             let options = Map {
                 uri: "nbd://vip/data/1".into(),
                 device: 3,

@@ -71,6 +71,11 @@ pub trait ExportLookup {
     fn find_for_client(&self, name: &str, _client: Option<&str>) -> Option<Export> {
         self.find(name)
     }
+
+    /// True if the client is expected to reconnect by itself, also without a name. It then writes through by default.
+    fn expects_reconnects(&self) -> bool {
+        false
+    }
 }
 
 #[cfg(test)]

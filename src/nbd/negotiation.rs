@@ -246,7 +246,7 @@ impl Negotiation {
         if !self.client.contains(ClientFlags::NO_ZEROES) {
             response.put_bytes(0, EXPORT_NAME_PADDING_BYTES);
         }
-        self.open(name, export, response, out)
+        self.open(Suffix::with_defaults(name, exports.expects_reconnects()), export, response, out)
     }
 
     fn on_info_or_go(
@@ -272,7 +272,7 @@ impl Negotiation {
         self.put_infos(limits, kind, &export, &wanted, &mut response);
         put_reply(kind, OptionReplyKind::ACK, &[], &mut response);
         if is_go {
-            return self.open(&name, export, response, out);
+            return self.open(Suffix::with_defaults(&name, exports.expects_reconnects()), export, response, out);
         }
         out.push(Output::Send(response.freeze()));
         Step::Progress
@@ -371,10 +371,10 @@ impl Negotiation {
     }
 
     /// Opens the export. `Opened` precedes the reply bytes, so that the caller learns of it before the client does.
-    fn open(&self, name: &str, export: Export, response: BytesMut, out: &mut Vec<Output>) -> Step {
+    fn open(&self, suffix: Suffix, export: Export, response: BytesMut, out: &mut Vec<Output>) -> Step {
         out.push(Output::Opened(export.clone()));
         out.push(Output::Send(response.freeze()));
-        Step::Opened { terms: Terms { suffix: Suffix::split(name).1, ..self.terms(&export) }, export }
+        Step::Opened { terms: Terms { suffix, ..self.terms(&export) }, export }
     }
 }
 

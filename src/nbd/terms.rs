@@ -7,13 +7,16 @@ use super::status::Context;
 use super::wire::{RequestHeader, TransmissionFlags};
 
 const WRITETHROUGH: &str = "/writethrough";
+/// The suffix with which a client declines the write-through that it would otherwise get.
+#[doc(hidden)]
+pub const WRITEBACK: &str = "/writeback";
 const CLIENT: &str = "/client=";
 
 /// The suffix of a volume's name with which `restore` disconnects all other clients, and keeps new ones out while it writes.
 #[doc(hidden)]
 pub const EXCLUSIVE: &str = "/exclusive";
 
-/// Options that a reconnecting client appends to the export name: `NAME[/writethrough][/client=WHO]`.
+/// Options that a reconnecting client appends to the export name: `NAME[/writethrough|/writeback][/client=WHO]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Suffix {
     /// Treat every request as `FUA`, because the client's application would not notice a lost write cache.
@@ -27,10 +30,26 @@ impl Suffix {
     /// Splits a requested name into the export's name and the suffix.
     #[must_use]
     pub fn split(name: &str) -> (&str, Self) {
+        let (name, writes_through, client) = Self::parse(name);
+        (name, Self { writes_through: writes_through == Some(true), client })
+    }
+
+    /// The options that apply to a requested name. A client that reconnects by itself writes through unless it declines,
+    /// because its next flush would succeed for writes that a power loss has taken. Each named client counts as such.
+    pub(crate) fn with_defaults(name: &str, reconnects: bool) -> Self {
+        let (_, writes_through, client) = Self::parse(name);
+        Self { writes_through: writes_through.unwrap_or(reconnects || client.is_some()), client }
+    }
+
+    /// Returns the export's name, the client's choice of write-through, and the client's name.
+    fn parse(name: &str) -> (&str, Option<bool>, Option<String>) {
         let named = name.rsplit_once(CLIENT).filter(|(_, who)| !who.is_empty() && !who.contains('/'));
         let (name, client) = named.map_or((name, None), |(name, who)| (name, Some(who.to_owned())));
-        let plain = name.strip_suffix(WRITETHROUGH);
-        (plain.unwrap_or(name), Self { writes_through: plain.is_some(), client })
+        match (name.strip_suffix(WRITETHROUGH), name.strip_suffix(WRITEBACK)) {
+            (Some(plain), _) => (plain, Some(true), client),
+            (_, Some(plain)) => (plain, Some(false), client),
+            (None, None) => (name, None, client),
+        }
     }
 }
 
@@ -89,6 +108,12 @@ impl Terms {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn client_of_an_export_writes_through_unless_it_declines() {
+        let names = ["data", "data/id=1", "data/writeback", "data/writeback/client=db"];
+        assert_eq!(names.map(|name| Suffix::with_defaults(name, true).writes_through), [true, true, false, false]);
+    }
 
     #[test]
     fn a_suffix_that_is_not_understood_stays_in_the_name() {

@@ -142,6 +142,10 @@ impl ExportLookup for FilteredExports<'_> {
         Some(export)
     }
 
+    fn expects_reconnects(&self) -> bool {
+        self.origin == Origin::ExportPort
+    }
+
     fn find_for_client(&self, name: &str, client: Option<&str>) -> Option<Export> {
         let mut export = self.find(name)?;
         if self.origin == Origin::ExportPort

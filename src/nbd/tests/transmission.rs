@@ -84,9 +84,16 @@ fn a_write_that_is_too_large_is_thrown_away_or_ends_the_session() {
 }
 
 #[test]
-fn writethrough_suffix_sets_fua_on_all_writing_commands() {
+fn writethrough_suffix_or_a_client_name_sets_fua_on_all_writing_commands() {
     use CommandKind::{Trim, Write, WriteZeroes};
-    for (name, expected) in [("data", false), ("data/writethrough", true)] {
+    let names = [
+        ("data", false),
+        ("data/writethrough", true),
+        ("data/client=db", true),
+        ("data/writeback", false),
+        ("data/writeback/client=db", false),
+    ];
+    for (name, expected) in names {
         let mut session = session();
         feed(&mut session, crate::Client::connect_bytes(name).1);
         for (cookie, number) in (1..).zip([CommandNumber::WRITE, CommandNumber::TRIM, CommandNumber::WRITE_ZEROES]) {

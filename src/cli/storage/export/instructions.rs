@@ -24,7 +24,7 @@ impl Instructions {
     /// The catalog allows no character in names and addresses that would need escaping.
     pub(super) fn new(volume: &str, export: &ExportView, directory: &str) -> Self {
         let ExportView { address, port, name, .. } = export;
-        // A guest that reconnects would not notice that unflushed writes were lost.
+        // A member of release 0.3.0 does not write through by default.
         let name = format!("{name}/writethrough");
         let (mode, element) =
             if export.is_read_only { ("read-only=on", "\n  <readonly/>") } else { ("discard=unmap", "") };
