@@ -14,6 +14,7 @@ use std::fmt;
 
 use shimai_generation::{LastDisk, Tuple};
 use shimai_model::generation_id::GenerationId;
+use shimai_model::state::Role;
 
 use crate::Resource;
 use crate::index::VolumeIndex;
@@ -64,12 +65,17 @@ impl fmt::Display for KnownGenerations {
 }
 
 impl Resource {
-    /// What the next process should be given through [`Self::restore_known_generations`]. It changes only with a generation.
+    /// What the next process should be given through [`Self::restore_known_generations`]. It changes only with a generation,
+    /// the role or the disk.
     #[must_use]
     pub fn known_generations(&self, volume: usize) -> KnownGenerations {
         let volume = VolumeIndex(volume);
         let records = &self.volumes[volume].generations.last_disks;
-        KnownGenerations { own: records.own.tuple(), peer: records.peer }
+        // A Primary can begin a generation at any moment, and may crash before that is recorded. A record of the generation
+        // that it shares with its peer would then let the peer's stale disk stay UpToDate.
+        let may_begin_generation = self.role == Role::Primary && self.volumes[volume].has_disk();
+        let own = records.own.tuple().filter(|own| !(may_begin_generation && own.bitmap.is_none()));
+        KnownGenerations { own, peer: records.peer }
     }
 
     /// Takes over what an earlier process knew. Call it before the first event.

@@ -30,7 +30,7 @@ pub(crate) struct Knowledge {
     /// fail.
     has_no_record: Vec<[bool; 2]>,
     /// What the state directory holds.
-    stored: Vec<[KnownGenerations; 2]>,
+    pub(crate) stored: Vec<[KnownGenerations; 2]>,
     /// The node has been Primary since it was last in sync as Secondary.
     was_primary: [bool; 2],
     /// The node is Primary, and has been connected to an UpToDate disk since its promotion.

@@ -137,6 +137,26 @@ fn stale_disk_is_not_promoted_beside_a_diskless_peer_that_lost_its_state_directo
 }
 
 #[test]
+fn stale_disk_is_not_promoted_beside_a_diskless_peer_that_could_not_record_its_generation() {
+    for (seed, fencing) in (790..).zip(POLICIES) {
+        let mut scenario = serving(seed, fencing);
+        scenario.sim.store_known_generations(0);
+        let last_written = scenario.sim.knowledge.stored[0][0];
+        scenario.lose_power(1);
+        scenario.until_disconnected(0);
+        scenario.write_and_flush(0, 64);
+        scenario.sim.kill(0, Some(FOREVER));
+        scenario.sim.knowledge.stored[0][0] = last_written;
+        scenario.start_diskless(0);
+        scenario.start(1);
+        scenario.until_connected(1);
+        (0..2).for_each(|node| scenario.expect_promotion_refused(node));
+        scenario.attach_and_wait(0);
+        scenario.end();
+    }
+}
+
+#[test]
 fn the_current_disk_beside_a_diskless_peer_is_promoted_without_force() {
     for (seed, fencing) in (720..).zip(POLICIES) {
         let mut scenario = serving(seed, fencing);
