@@ -165,10 +165,7 @@ fn torture(seed: u64, fault_count: &AtomicU64) {
         round.iter().for_each(|fault| *counts.entry(format!("{fault:?}")).or_default() += 1);
         rounds += 1;
     }
-    // Reading these large disks through FUSE would take too much of a short run.
-    if goal > DEFAULT_FAULTS || !length.is_zero() {
-        assert_scrub_finds_nothing(&rig.lab.nodes, rig.lab.serving());
-    }
+    assert_scrub_finds_nothing(&rig.lab.nodes, rig.lab.serving());
     let (seconds, faults) = (started.elapsed().as_secs(), counts.values().sum::<u64>());
     let (writes, undone) = (lock_client(&rig.client).acknowledged, rig.sectors_undone);
     println!(
