@@ -44,7 +44,8 @@ impl Default for ChecksumOptions {
 pub struct Finding {
     /// The block's number in the volume.
     pub block: u64,
-    /// `Bad` for a damaged block, which is durable by now. `Hint` or `Unknown` for an unverified one.
+    /// `Bad` for a damaged block, which is durable by now, and for an unreadable one, whose data is then zeroes. `Hint` or
+    /// `Unknown` for an unverified one.
     pub entry: Entry,
 }
 
@@ -125,6 +126,20 @@ impl Io {
         Some(io)
     }
 
+    /// Extends the operation to include `range`. A write gets zeroes there.
+    pub(super) fn extend_to(&mut self, range: &Range<u64>) {
+        let old = self.bytes();
+        let (start, end) = (old.start.min(range.start), old.end.max(range.end));
+        match self {
+            Self::Read { offset, bytes } | Self::Zero { offset, bytes, .. } => (*offset, *bytes) = (start, end - start),
+            Self::Write { offset, payload, .. } => {
+                let mut extended = vec![0; (end - start) as usize];
+                extended[(old.start - start) as usize..][..payload.len()].copy_from_slice(payload);
+                (*offset, *payload) = (start, extended.into());
+            }
+        }
+    }
+
     pub fn bytes(&self) -> Range<u64> {
         match self {
             Self::Read { offset, bytes } | Self::Zero { offset, bytes, .. } => *offset..offset + bytes,
@@ -153,6 +168,8 @@ pub enum Request {
     /// Reads or changes data. No two changes in flight may overlap.
     Data(Io),
     Amend(Amendment),
+    /// Reads this block before a write that changes only a part of it. If it is good, that write need not read it again.
+    ReadBeforeWrite(u64),
     /// Returns the entries of these blocks.
     Entries(Range<u64>),
     /// Returns the parts of these byte ranges in which the table expects no data.
@@ -185,6 +202,8 @@ pub(super) enum Wait {
     Table,
     /// The release of this lock.
     Lock(usize),
+    /// Nothing: the job cannot continue, and fails.
+    Failure,
 }
 
 /// The result of a step that is repeated after each wait until it succeeds.

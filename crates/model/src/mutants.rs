@@ -382,6 +382,12 @@ pub enum Mutant {
     ResyncSkipsBadBlock = 347,
     /// Healing is not locked against writes.
     HealWithoutLock = 348,
+    /// The target of a resync can restore a hint after a client's flush.
+    HintHealsAfterFlush = 349,
+    /// An unreadable sector fails the whole read, and so the disk.
+    UnreadableBlockFailsDisk = 350,
+    /// A Primary sends and acknowledges a partial write to a damaged block.
+    PartialWriteBeforeHealing = 351,
     /// The superblock's fields are used although their checksummed copy differs.
     IgnoreSuperblockCopy = 370,
     /// An attach trusts a bitmap that does not match its checksum.

@@ -71,6 +71,16 @@ impl Entry {
         matches!(self, Self::Bad(_))
     }
 
+    /// The entry with which an unreadable block is reported (rule 8). A hint is left out, because a stale copy matches it too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn after_read_error(self) -> Self {
+        match self {
+            Self::Sure(expected) | Self::Bad(expected) => Self::Bad(expected),
+            Self::Hint(_) | Self::Unknown => Self::Bad(0),
+        }
+    }
+
     /// The entry of a block that may have been written since the entry was stored (rule 4).
     pub(crate) fn after_crash(self) -> Self {
         if let Self::Sure(crc) = self { Self::Hint(crc) } else { self }

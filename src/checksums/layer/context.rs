@@ -8,7 +8,7 @@ use shimai_model::units::BLOCK_BYTES;
 
 use super::locks::Locks;
 use super::partial::RecentBlocks;
-use crate::interface::{Io, IoId, Poll, Wait};
+use crate::interface::{Io, IoFailed, IoId, Poll, Wait};
 use crate::table::{Span, Table};
 
 /// The state that all jobs share, besides the table.
@@ -21,6 +21,8 @@ pub(super) struct Shared {
     pub(super) volume_bytes: u64,
     /// The number of writes and flushes that have failed.
     pub(super) failures: u64,
+    /// See `Layer::set_has_other_copy`.
+    pub(super) has_other_copy: bool,
 }
 
 /// What a job holds until it ends.
@@ -32,7 +34,7 @@ pub(super) struct Held {
     /// The checksums of the job's data. The allocation passes from job to job.
     pub(super) crcs: Vec<u32>,
     /// The result of the job's last operation on the data.
-    pub(super) data: Option<Bytes>,
+    pub(super) data: Option<Result<Bytes, IoFailed>>,
 }
 
 pub(super) struct Context<'a> {
@@ -51,11 +53,16 @@ impl Context<'_> {
         locks.acquire(key)
     }
 
-    /// Starts a read, and returns its data when it is called again.
-    #[inline]
+    /// As `try_read`, but an error fails the job.
     pub(super) fn read(&mut self, blocks: Range<u64>) -> Poll<Bytes> {
+        self.try_read(blocks)?.map_err(|IoFailed| Wait::Failure)
+    }
+
+    /// Starts a read, and returns its result when it is called again.
+    #[inline]
+    pub(super) fn try_read(&mut self, blocks: Range<u64>) -> Poll<Result<Bytes, IoFailed>> {
         match self.held.data.take() {
-            Some(data) => Ok(data),
+            Some(result) => Ok(result),
             None => Err(self.start(IoId::Data, Io::read(blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES))),
         }
     }

@@ -2,11 +2,12 @@
 //!
 //! After each call, the owner starts the operations of [`Layer::take_io`] and delivers [`Layer::take_completion`].
 //!
-//! Invariants: every request completes exactly once. A request whose operation on the data fails completes in the same
+//! Invariants: every request completes exactly once. A request whose write of the data fails completes in the same
 //! call, so the owner learns of a failed flush before it starts another.
 
 mod context;
 mod locks;
+mod narrowing;
 mod partial;
 mod read;
 mod table_jobs;
@@ -28,7 +29,7 @@ use self::table_jobs::TableJob;
 use self::write::Write;
 use super::interface::{Io, IoFailed, IoId, Outcome, Request, Wait, blocks_of};
 use super::table::{Change, MoveStage, Storing, Table};
-use super::{Amendment, Anchor, ChecksumOptions, Notice};
+use super::{Amendment, Anchor, ChecksumOptions, Entry, Notice};
 
 #[derive(Debug)]
 enum Work {
@@ -125,8 +126,9 @@ impl Layer {
             IoId::Data(key) | IoId::Healing(key) => {
                 let job = &mut self.jobs[key];
                 let has_lost_writes = result.is_err() && matches!(&job.work, Work::Write(write) if write.flushes());
-                job.must_fail |= result.is_err();
-                job.held.data = result.ok();
+                let is_write = matches!(&job.work, Work::Write(write) if write.has_started());
+                job.must_fail |= result.is_err() && (is_write || Mutant::UnreadableBlockFailsDisk.active());
+                job.held.data = Some(result);
                 self.run(key);
                 if has_lost_writes {
                     self.on_flush_failed();
@@ -166,6 +168,12 @@ impl Layer {
         self.table.now = now;
         self.table.on_timer();
         self.settle();
+    }
+
+    /// Sets whether another copy gets every write. A partial write to an unreadable block then gives up the rest of that
+    /// block, which is healed afterwards. Otherwise such a write fails.
+    pub fn set_has_other_copy(&mut self, has_other_copy: bool) {
+        self.shared.has_other_copy = has_other_copy;
     }
 
     pub fn set_options(&mut self, options: ChecksumOptions) {
@@ -253,6 +261,22 @@ impl Layer {
         self.table.bad_blocks()
     }
 
+    /// True if the last read of this block has failed, and no read or write of it has succeeded since a crash.
+    pub fn is_unreadable_since_crash(&self, block: u64) -> bool {
+        matches!(self.table.unreadable.entry(block), Some(Entry::Hint(_)))
+    }
+
+    /// True if any read since the attach has met an unreadable block.
+    pub fn has_had_unreadable_blocks(&self) -> bool {
+        self.table.unreadable.has_occurred()
+    }
+
+    /// The number of blocks that have become unreadable within an hour, if there are new ones since the last call.
+    #[inline]
+    pub fn take_unreadable_count(&mut self) -> Option<u64> {
+        self.table.unreadable.take_count()
+    }
+
     pub fn cached_bytes(&self) -> u64 {
         self.table.cached_bytes()
     }
@@ -267,6 +291,9 @@ impl Layer {
         let (blocks, job) = match request {
             Request::Data(io @ Io::Read { .. }) => {
                 return (blocks_of(&io.bytes()), Work::Read(Read::new(io.bytes(), self.shared.failures)));
+            }
+            Request::ReadBeforeWrite(block) => {
+                return (block..block + 1, Work::Read(Read::before_write(block, self.shared.failures)));
             }
             Request::Data(io) => return write(io, false),
             Request::Amend(Amendment::Heal { first, payload }) => {
@@ -316,6 +343,7 @@ impl Layer {
         };
         match step {
             Ok(outcome) => self.finish(key, Ok(outcome)),
+            Err(Wait::Failure) => self.finish(key, Err(IoFailed)),
             Err(Wait::Data) => {}
             Err(wait) => _ = self.waiting.insert((wait, key)),
         }

@@ -7,15 +7,16 @@ use shimai_model::mutants::Mutant;
 use shimai_model::units::BLOCK_BYTES;
 
 use super::context::Context;
+use super::narrowing::NarrowingRead;
 use super::read::judge;
-use crate::interface::{Io, Poll};
+use crate::interface::{Io, Poll, Wait};
 use crate::table::Storing;
 use crate::{Entry, block_crc};
 
-/// The number of recent blocks: enough for a few logs that are appended to in sectors.
-const RECENT_MAX: usize = 8;
+/// The number of recent blocks: enough for a few logs that are appended to in sectors, and for the writes in flight.
+const RECENT_MAX: usize = 64;
 
-/// The data of the last good blocks that were written in part, which saves the next such write its read.
+/// The data of the last good blocks that were written in part or read for that, which saves the next such write its read.
 #[derive(Debug, Default)]
 pub(super) struct RecentBlocks(VecDeque<(u64, Vec<u8>)>);
 
@@ -25,12 +26,12 @@ impl RecentBlocks {
         self.0.retain(|(block, _)| !blocks.contains(block));
     }
 
-    fn take(&mut self, block: u64) -> Option<Vec<u8>> {
+    pub(super) fn take(&mut self, block: u64) -> Option<Vec<u8>> {
         let index = self.0.iter().position(|(other, _)| *other == block)?;
         self.0.remove(index).map(|(_, data)| data)
     }
 
-    fn insert(&mut self, block: u64, data: Vec<u8>) {
+    pub(super) fn insert(&mut self, block: u64, data: Vec<u8>) {
         self.0.truncate(RECENT_MAX - 1);
         self.0.push_front((block, data));
     }
@@ -43,6 +44,7 @@ pub(super) struct PartialBlock {
     pub(super) entry: Option<Entry>,
     /// Empty until the block is read. Once there is an entry, it includes the write.
     data: Vec<u8>,
+    read: NarrowingRead,
     storing: Storing,
 }
 
@@ -54,19 +56,20 @@ impl PartialBlock {
         for edge in [bytes.start, bytes.end].into_iter().filter(|edge| !edge.is_multiple_of(BLOCK_BYTES)) {
             let block = edge / BLOCK_BYTES;
             if all.last().is_none_or(|last| last.block != block) {
-                all.push(Self { block, entry: None, data: Vec::new(), storing: Storing::default() });
+                let (entry, data, read, storing) = Default::default();
+                all.push(Self { block, entry, data, read, storing });
             }
         }
         all
     }
 
     /// Succeeds once `write` may change the block, which must be locked.
-    pub(super) fn prepare(&mut self, cx: &mut Context<'_>, write: &Io) -> Poll {
+    pub(super) fn prepare(&mut self, cx: &mut Context<'_>, write: &mut Io) -> Poll {
         let span = cx.table.span(self.block..self.block + 1);
         if self.data.is_empty() {
             self.data = match cx.shared.recent.take(self.block) {
                 Some(data) => data,
-                None => cx.read(span.blocks.clone())?.to_vec(),
+                None => self.read.poll(cx, span.blocks.clone())?.to_vec(),
             };
         }
         if self.entry.is_none() {
@@ -74,7 +77,15 @@ impl PartialBlock {
             let is_replaced =
                 write.bytes().start <= self.block * BLOCK_BYTES && write.bytes().end == cx.shared.volume_bytes;
             let is_checked = !is_replaced && !Mutant::PartialWriteUnchecked.active();
-            let finding = if is_checked { judge(cx.table, &span, &[block_crc(&self.data)])?.pop() } else { None };
+            let (crcs, unreadable) = ([block_crc(&self.data)], &self.read.unreadable);
+            let finding = if is_checked { judge(cx.table, &span, &crcs, unreadable)?.pop() } else { None };
+            if !unreadable.is_empty() {
+                if !is_replaced && !cx.shared.has_other_copy {
+                    return Err(Wait::Failure);
+                }
+                // A disk with 4 KiB sectors, or the page cache, would fail to read the rest of the block.
+                write.extend_to(&(self.block * BLOCK_BYTES..(self.block + 1) * BLOCK_BYTES));
+            }
             self.merge(write);
             self.entry = Some(match finding.map(|finding| finding.entry) {
                 None => Entry::Sure(block_crc(&self.data)),

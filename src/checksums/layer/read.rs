@@ -1,11 +1,12 @@
-//! A checked read (rules 5 and 6).
+//! A checked read (rules 5, 6 and 8).
 //!
 //! ```text
 //!   read ─► compare ─► done
 //!              └─ mismatch ─► lock ─► read again ─► check the digest ─► store `bad` ─► done
 //! ```
 //!
-//! The first read takes no lock, so its mismatch may only mean that it has raced a write.
+//! The first read takes no lock, so its mismatch may only mean that it has raced a write. An I/O error also leads to
+//! the second read, which `narrowing` performs.
 
 use std::ops::Range;
 
@@ -14,7 +15,8 @@ use shimai_model::mutants::Mutant;
 use shimai_model::units::BLOCK_BYTES;
 
 use super::context::Context;
-use crate::interface::{Outcome, Poll};
+use super::narrowing::NarrowingRead;
+use crate::interface::{IoFailed, Outcome, Poll};
 use crate::table::{Span, Storing, Table};
 use crate::{Entry, Finding, block_crc};
 
@@ -25,6 +27,8 @@ pub(super) struct Read {
     data: Bytes,
     /// The count of failures before `data` was read. After a later one, the data must not prove a hint.
     failures: u64,
+    /// True for `Request::ReadBeforeWrite`, which locks its block at once.
+    is_before_write: bool,
     stage: Stage,
 }
 
@@ -32,14 +36,19 @@ pub(super) struct Read {
 enum Stage {
     Reading,
     Comparing,
-    ReadingAgain,
-    Judging,
+    ReadingLocked(NarrowingRead),
+    /// Has the unreadable blocks.
+    Judging(Vec<u64>),
     Storing(Vec<Finding>, Storing),
 }
 
 impl Read {
     pub(super) fn new(bytes: Range<u64>, failures: u64) -> Self {
-        Self { bytes, data: Bytes::new(), failures, stage: Stage::Reading }
+        Self { bytes, data: Bytes::new(), failures, is_before_write: false, stage: Stage::Reading }
+    }
+
+    pub(super) fn before_write(block: u64, failures: u64) -> Self {
+        Self { is_before_write: true, ..Self::new(block * BLOCK_BYTES..(block + 1) * BLOCK_BYTES, failures) }
     }
 
     pub(super) fn is_storing(&self) -> bool {
@@ -48,27 +57,44 @@ impl Read {
 
     #[inline]
     pub(super) fn advance(&mut self, cx: &mut Context<'_>) -> Poll<Outcome> {
+        let blocks = cx.held.span.blocks.clone();
         let findings = loop {
             self.stage = match &mut self.stage {
-                Stage::Reading => self.read(cx).map(|()| Stage::Comparing)?,
-                Stage::Comparing | Stage::Judging if self.failures != cx.shared.failures => {
+                Stage::Reading if self.is_before_write => {
+                    cx.lock(true)?;
+                    match cx.shared.recent.take(blocks.start) {
+                        Some(data) => self.take_data(cx, data.into(), Stage::Judging(Vec::new())),
+                        None => Stage::ReadingLocked(NarrowingRead::default()),
+                    }
+                }
+                Stage::Reading => match cx.try_read(blocks.clone())? {
+                    Ok(data) => self.take_data(cx, data, Stage::Comparing),
+                    Err(IoFailed) => Stage::ReadingLocked(NarrowingRead::after_error()),
+                },
+                Stage::Comparing | Stage::Judging(_) if self.failures != cx.shared.failures => {
                     self.failures = cx.shared.failures;
-                    Stage::ReadingAgain
+                    Stage::ReadingLocked(NarrowingRead::default())
                 }
                 Stage::Comparing => {
-                    let findings = compare(cx.table, &cx.held.span, &cx.held.crcs)?;
+                    let findings = compare(cx.table, &cx.held.span, &cx.held.crcs, &[])?;
                     if findings.iter().all(|finding| finding.entry == Entry::Unknown) {
                         break findings;
                     }
-                    if Mutant::NoSecondRead.active() { Stage::Judging } else { Stage::ReadingAgain }
+                    match Mutant::NoSecondRead.active() {
+                        true => Stage::Judging(Vec::new()),
+                        false => Stage::ReadingLocked(NarrowingRead::default()),
+                    }
                 }
-                Stage::ReadingAgain => {
+                Stage::ReadingLocked(read) => {
                     cx.lock(true)?;
-                    self.read(cx).map(|()| Stage::Judging)?
+                    let (data, unreadable) = (read.poll(cx, blocks.clone())?, std::mem::take(&mut read.unreadable));
+                    // The copy in memory would hide the damage from a partial write.
+                    unreadable.iter().for_each(|block| cx.shared.recent.forget(&(*block..block + 1)));
+                    self.take_data(cx, data, Stage::Judging(unreadable))
                 }
-                Stage::Judging => {
-                    let findings = judge(cx.table, &cx.held.span, &cx.held.crcs)?;
-                    if !findings.iter().any(|finding| finding.entry.is_bad()) || Mutant::BadNotDurable.active() {
+                Stage::Judging(unreadable) => {
+                    let findings = judge(cx.table, &cx.held.span, &cx.held.crcs, unreadable)?;
+                    if !cx.table.has_bad_entry(&cx.held.span) || Mutant::BadNotDurable.active() {
                         break findings;
                     }
                     Stage::Storing(findings, Storing::default())
@@ -80,34 +106,40 @@ impl Read {
                 }
             };
         };
+        if self.is_before_write && findings.is_empty() {
+            cx.shared.recent.insert(blocks.start, self.data.to_vec());
+        }
         let (data, length) = (std::mem::take(&mut self.data), (self.bytes.end - self.bytes.start) as usize);
         let skipped = (self.bytes.start % BLOCK_BYTES) as usize;
         Ok(Outcome::Read(if data.len() == length { data } else { data.slice(skipped..skipped + length) }, findings))
     }
 
+    /// Keeps the data with its checksums, and returns `next`.
     #[inline]
-    fn read(&mut self, cx: &mut Context<'_>) -> Poll {
-        self.data = cx.read(cx.held.span.blocks.clone())?;
+    fn take_data(&mut self, cx: &mut Context<'_>, data: Bytes, next: Stage) -> Stage {
         cx.held.crcs.clear();
-        cx.held.crcs.extend(self.data.chunks(BLOCK_BYTES as usize).map(block_crc));
-        Ok(())
+        cx.held.crcs.extend(data.chunks(BLOCK_BYTES as usize).map(block_crc));
+        self.data = data;
+        next
     }
 }
 
-/// Returns the blocks that do not match their entries. A hint that matches becomes sure.
+/// Returns the blocks that are unreadable or do not match their entries. A hint that matches becomes sure.
 #[inline]
-fn compare(table: &mut Table, span: &Span, crcs: &[u32]) -> Poll<Vec<Finding>> {
+fn compare(table: &mut Table, span: &Span, crcs: &[u32], unreadable: &[u64]) -> Poll<Vec<Finding>> {
     table.fetch(span)?;
+    table.on_accessed(span, unreadable);
     let crc_of = |block: u64| crcs[(block - span.blocks.start) as usize];
     let (mut findings, mut has_proven_hint) = (Vec::new(), false);
     table.visit(span, |block, entry| match entry {
+        _ if unreadable.contains(&block) => findings.push(Finding { block, entry }),
         Entry::Sure(crc) if crc == crc_of(block) => {}
         Entry::Hint(crc) if crc == crc_of(block) || Mutant::RecomputeAfterCrash.active() => has_proven_hint = true,
         _ => findings.push(Finding { block, entry }),
     });
     if has_proven_hint && !Mutant::HintsNeverUpgraded.active() {
         table.update(span, |block, entry| match entry {
-            Entry::Hint(crc) if crc == crc_of(block) => Entry::Sure(crc),
+            Entry::Hint(crc) if crc == crc_of(block) && !unreadable.contains(&block) => Entry::Sure(crc),
             _ => entry,
         });
     }
@@ -115,8 +147,8 @@ fn compare(table: &mut Table, span: &Span, crcs: &[u32]) -> Poll<Vec<Finding>> {
 }
 
 /// As `compare`, for data that was read under a lock. A sure block that differs becomes bad, which the caller must store.
-pub(super) fn judge(table: &mut Table, span: &Span, crcs: &[u32]) -> Poll<Vec<Finding>> {
-    let mut findings = compare(table, span, crcs)?;
+pub(super) fn judge(table: &mut Table, span: &Span, crcs: &[u32], unreadable: &[u64]) -> Poll<Vec<Finding>> {
+    let mut findings = compare(table, span, crcs, unreadable)?;
     let needs_digest = |finding: &Finding| match finding.entry {
         Entry::Sure(_) => true,
         Entry::Hint(_) => !Mutant::NoDigestForHints.active(),
@@ -126,7 +158,10 @@ pub(super) fn judge(table: &mut Table, span: &Span, crcs: &[u32]) -> Poll<Vec<Fi
         table.verify(span)?;
     }
     for finding in &mut findings {
-        if let Entry::Sure(expected) = finding.entry {
+        if unreadable.contains(&finding.block) {
+            table.list_unreadable(finding.block, finding.entry);
+            finding.entry = finding.entry.after_read_error();
+        } else if let Entry::Sure(expected) = finding.entry {
             finding.entry = Entry::Bad(expected);
             table.update(&table.span(finding.block..finding.block + 1), |_, _| finding.entry);
         }

@@ -116,7 +116,7 @@ impl Write {
     fn prepare(&mut self, cx: &mut Context<'_>) -> Poll<Io> {
         let opened = cx.table.open(&cx.held.span, self.change);
         cx.lock(self.is_healing || !self.partial.is_empty())?;
-        if let Some(io) = &self.io {
+        if let Some(io) = &mut self.io {
             self.partial.iter_mut().try_for_each(|block| block.prepare(cx, io))?;
         }
         opened?;
@@ -138,5 +138,6 @@ impl Write {
             _ if Mutant::TrimKeepsEntries.active() => {}
             zeroes => cx.table.set_zeroes(&cx.held.span, zeroes),
         }
+        cx.table.on_accessed(&cx.held.span, &[]);
     }
 }

@@ -19,6 +19,7 @@ mod entries;
 mod regions;
 mod relocation;
 mod transfers;
+mod unreadable;
 mod write_back;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -34,6 +35,7 @@ use self::regions::{Contents, Regions};
 pub use self::relocation::MoveStage;
 use self::relocation::Relocation;
 use self::transfers::{Purpose, Transfers};
+use self::unreadable::Unreadable;
 pub(super) use self::write_back::Storing;
 use self::write_back::WriteBack;
 use super::format::{PAGE_BYTES, map};
@@ -59,6 +61,7 @@ pub(super) struct Table {
     /// The end of the last write, which shows a sequential writer.
     last_write_end: u64,
     bad_blocks: BTreeSet<u64>,
+    pub(super) unreadable: Unreadable,
     notices: VecDeque<Notice>,
 }
 
@@ -107,6 +110,7 @@ impl Table {
             has_work: true,
             last_write_end: 0,
             bad_blocks: BTreeSet::new(),
+            unreadable: Unreadable::default(),
             notices: VecDeque::new(),
         }
     }
@@ -185,7 +189,7 @@ impl Table {
         &self.bad_blocks
     }
 
-    /// Lists a block whose bad entry is stored, and reports it if it is new.
+    /// Lists a block that is unreadable or whose bad entry is stored, and reports it if it is new.
     pub(super) fn list_bad(&mut self, block: u64) {
         if self.bad_blocks.len() < BAD_BLOCKS_MAX && self.bad_blocks.insert(block) {
             self.notices.push_back(Notice::Damaged(block));

@@ -135,10 +135,13 @@ impl Run {
                 rig.disk[at as usize] ^= 1;
             }
             (Faults::FailedIo, true, _) => {
-                rig.in_flight
-                    .iter_mut()
-                    .filter(|it| matches!(it.0, IoId::Data(_)))
-                    .for_each(|it| it.2 = Some(Err(IoFailed)));
+                for (_, io, result) in rig.in_flight.iter_mut().filter(|it| matches!(it.0, IoId::Data(_))) {
+                    *result = Some(Err(IoFailed));
+                    if let Io::Read { offset, bytes: BLOCK } = io {
+                        // Only the requests in flight may report this block as unreadable.
+                        self.pending.values_mut().for_each(|it| _ = it.known.may_be_bad.insert(*offset / BLOCK));
+                    }
+                }
             }
             // A failed flush also fails the table's writes in flight, which detaches the disk.
             (Faults::FailedIo, false, _)

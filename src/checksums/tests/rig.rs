@@ -1,6 +1,6 @@
 //! A layer on a disk that reorders operations, and loses any unflushed sector in a power loss.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -34,6 +34,8 @@ pub(super) struct Rig {
     pub(super) in_flight: Vec<(IoId, Io, Option<IoResult>)>,
     pub(super) operations: usize,
     pub(super) loses_table_writes: bool,
+    /// The blocks that fail every read and partial write, until they are written whole.
+    pub(super) unreadable: BTreeSet<u64>,
     tickets: u64,
 }
 
@@ -76,6 +78,7 @@ impl Rig {
             in_flight,
             operations,
             loses_table_writes,
+            unreadable: BTreeSet::new(),
             tickets,
         }
     }
@@ -114,8 +117,13 @@ impl Rig {
         match self.in_flight.remove(index) {
             (id, _, Some(result)) => self.layer.on_io(self.now, id, result).unwrap(),
             (id, io, None) => {
-                let result = self.perform(&io);
-                self.in_flight.insert(index, (id, io, Some(Ok(result))));
+                let bytes = io.bytes();
+                if !matches!(io, Io::Read { .. }) {
+                    self.unreadable.retain(|block| !(bytes.start.div_ceil(BLOCK)..bytes.end / BLOCK).contains(block));
+                }
+                let fails = self.unreadable.range(blocks_of(&bytes)).next().is_some();
+                let result = if fails { Err(IoFailed) } else { Ok(self.perform(&io)) };
+                self.in_flight.insert(index, (id, io, Some(result)));
             }
         }
         self.collect();

@@ -211,3 +211,61 @@ fn a_write_beyond_the_data_never_reaches_the_table() {
     rig.submit(write(bytes_of(BLOCKS - 1..BLOCKS + 1), 2));
     assert_eq!((rig.finish(), rig.operations), (Err(IoFailed), 0));
 }
+
+#[test]
+fn failed_read_is_narrowed_to_its_unreadable_blocks() {
+    let mut rig = written(0);
+    rig.run(write(bytes_of(2..3), 2));
+    rig.unreadable = [1, 3].into();
+    let Outcome::Read(data, findings) = rig.run(Request::Data(Io::read(bytes_of(0..4)))) else { unreachable!() };
+    assert_eq!(findings, [(1, crc(1)), (3, ZERO_CRC)].map(|(block, crc)| Finding { block, entry: Entry::Bad(crc) }));
+    assert_eq!(data[..], [0, 0, 2, 0].map(|value| [value; BLOCK as usize]).concat());
+    assert_eq!(rig.layer.take_unreadable_count(), Some(2));
+    rig.amend(Amendment::Heal { first: 1, payload: vec![1; BLOCK as usize].into() });
+    assert_eq!(*rig.layer.bad_blocks(), [3].into());
+    assert!(rig.check(1).is_none() && rig.check(3).is_some());
+    assert_eq!(rig.layer.take_unreadable_count(), None);
+}
+
+#[test]
+fn block_that_becomes_readable_again_has_kept_its_hint() {
+    let mut rig = written(0);
+    rig.run(write(bytes_of(2..3), 2));
+    rig.restart();
+    rig.unreadable.insert(1);
+    assert_eq!(rig.check(1), Some(Entry::Bad(0)));
+    assert!(rig.layer.is_unreadable_since_crash(1));
+    rig.unreadable.clear();
+    assert_eq!((rig.check(1), rig.layer.bad_blocks().len()), (None, 0));
+}
+
+#[test]
+fn disk_that_fails_every_read_has_no_bad_blocks() {
+    let mut rig = written(0);
+    rig.unreadable.extend(0..BLOCKS);
+    rig.submit(Request::Data(Io::read(bytes_of(0..8))));
+    assert_eq!((rig.finish(), rig.layer.bad_blocks().len()), (Err(IoFailed), 0));
+}
+
+#[test]
+fn partial_write_gives_up_an_unreadable_block_only_beside_another_copy() {
+    let mut rig = written(0);
+    rig.unreadable.insert(1);
+    rig.submit(write(BLOCK + 512..3 * BLOCK, 2));
+    assert_eq!((rig.finish(), rig.check(1)), (Err(IoFailed), Some(Entry::Bad(crc(1)))));
+    rig.layer.set_has_other_copy(true);
+    rig.run(write(BLOCK + 512..3 * BLOCK, 2));
+    assert_eq!([rig.check(1), rig.check(2)], [Some(Entry::Bad(0)), None]);
+}
+
+#[test]
+fn read_before_a_partial_write_replaces_the_read_of_that_write() {
+    let mut rig = written(0);
+    rig.run(write(bytes_of(2..3), 2));
+    rig.operations = 0;
+    for start in [BLOCK, BLOCK + 512] {
+        rig.run(Request::ReadBeforeWrite(1));
+        rig.run(write(start..start + 512, 2));
+    }
+    assert_eq!((rig.operations, rig.check(1)), (3, None));
+}
