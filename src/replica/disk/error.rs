@@ -3,6 +3,9 @@
 use super::attached::Disk;
 use crate::settings::OnIoError;
 
+/// The most blocks of a disk with checksums that may become unreadable within an hour before that counts as a failed read.
+pub(crate) const UNREADABLE_BLOCKS_MAX: u64 = 256;
+
 /// The kind of local disk operation that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Attempt {
@@ -19,7 +22,7 @@ impl Attempt {
     }
 }
 
-/// The state that decides whether a disk may stay attached after an error under `pass_on`.
+/// The state that decides whether a disk may stay attached after an error.
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct ErrorFacts {
@@ -45,7 +48,10 @@ pub(crate) enum ErrorAction {
 
 /// Applies the `on-io-error` policy to a failed operation.
 pub(crate) fn error_action(policy: OnIoError, attempt: Attempt, facts: ErrorFacts) -> ErrorAction {
+    let is_last_good_copy = facts.is_up_to_date && !facts.has_good_peer;
     match policy {
+        // A failed read has lost no write, and the disk's other blocks are nowhere else.
+        OnIoError::Detach | OnIoError::PassOn if attempt == Attempt::Read && is_last_good_copy => ErrorAction::Keep,
         OnIoError::Detach | OnIoError::CallHandler => ErrorAction::Detach,
         // A resync source must not miss a write.
         OnIoError::PassOn if attempt != Attempt::Read && facts.is_resync_source => ErrorAction::Detach,
@@ -66,5 +72,25 @@ impl Disk {
         self.mark_extents(extents);
         self.writer.may_have_lost_pages = true;
         self.checksums.on_flush_failed();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_read_detaches_a_disk_only_beside_a_good_peer() {
+        let alone = ErrorFacts {
+            is_up_to_date: true,
+            is_resync_source: true,
+            has_good_peer: false,
+            peer_lacks_writes: true,
+            is_managed: true,
+        };
+        let action = |attempt, facts| error_action(OnIoError::Detach, attempt, facts);
+        assert_eq!(action(Attempt::Read, alone), ErrorAction::Keep);
+        assert_eq!(action(Attempt::Write, alone), ErrorAction::Detach);
+        assert_eq!(action(Attempt::Read, ErrorFacts { has_good_peer: true, ..alone }), ErrorAction::Detach);
     }
 }

@@ -26,8 +26,8 @@ use crate::disk::io::Pending;
 use crate::event::DiskError;
 use crate::index::{PeerIndex, ReadKey, ReadPieceKey, VolumeIndex, WriteKey};
 use crate::peer::{Peer, Peers};
+use crate::rules::has_other_good_copy;
 use crate::settings::ReadBalancing;
-use crate::state::View;
 use crate::volume::{Owner, Volume};
 
 /// The largest piece that a read is split into.
@@ -233,12 +233,9 @@ impl Resource {
             Ok(bytes) => self.end_piece(read, piece, Ok(bytes)),
             Err(error) => {
                 self.requests.reads[read].pieces[piece].local_failed = true;
-                // Do not mark on a resync source: the target has no better data, and a bit that it does not know of
-                // would suppress the announcement of later writes.
-                let is_source = |view: View| view.conn > ConnectionState::Connected && view.pdsk < DiskState::UpToDate;
-                if self.rules.compare_generations()
-                    && !self.peers.indices().any(|peer| is_source(self.view(volume, peer)))
-                {
+                // Do not mark the last good copy. A resync from it would fail at this range, and a bit that its target does
+                // not know of would suppress the announcement of later writes.
+                if self.rules.compare_generations() && has_other_good_copy(self, volume) {
                     self.mark_out_of_sync(volume, range);
                 }
                 self.on_data_error(volume, &error, Attempt::Read);

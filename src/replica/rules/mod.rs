@@ -20,6 +20,7 @@ mod witnesses;
 pub(super) use self::multi_copy::copy_reads;
 use self::multi_copy::state::MultiCopyState;
 use self::pair::PairState;
+pub(super) use self::witnesses::has_other_good_copy;
 
 /// The rules under which a resource replicates, with their state.
 #[derive(Debug)]

@@ -5,6 +5,7 @@ use shimai_wire::framing::Features;
 use shimai_wire::packet::ReplicationProtocol;
 
 use super::Rules;
+use crate::Resource;
 use crate::healing::context::{Equality, Relation};
 use crate::index::{PeerIndex, VolumeIndex};
 use crate::node_set::NodeSet;
@@ -38,6 +39,15 @@ impl Rules {
     #[inline]
     pub(crate) fn is_own_copy_behind(&self) -> bool {
         matches!(self, Self::MultiCopy(copies) if copies.is_own_copy_behind())
+    }
+}
+
+/// True if the volume has all its data without the local disk.
+pub(crate) fn has_other_good_copy(resource: &Resource, volume: VolumeIndex) -> bool {
+    let is_good = |peer: PeerIndex| resource.peers[peer].is_peer_up_to_date(resource.view(volume, peer), volume);
+    match &resource.rules {
+        Rules::Pair(_) => resource.peers.indices().any(is_good),
+        Rules::MultiCopy(copies) => copies.has_other_good_copy(resource.role),
     }
 }
 

@@ -312,7 +312,7 @@ fn an_older_peer_is_not_served_from_if_our_disk_fails_in_the_handshake() {
     fixture.write(5, 1);
     fixture.begin_handshake(&EQUAL);
     fixture.hold_filter = |_| true;
-    fixture.read(5, 1);
+    fixture.write(5, 1);
     fixture.fail_held();
     fixture.peer_sends_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
     assert_eq!((fixture.state().disk, fixture.state().pdsk), (DiskState::Diskless, DiskState::Outdated));

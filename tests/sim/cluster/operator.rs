@@ -9,7 +9,6 @@ use shimai_cluster::state::{ClusterState, Entry, Revision};
 use shimai_cluster::status::Timestamp;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use shimai_replica::event::Command;
-use shimai_replica::settings::OnIoError;
 
 use super::process::Input;
 use super::replica::NextStep;
@@ -79,13 +78,12 @@ pub(crate) fn run_operator(sim: &mut ClusterSimulation) {
     }
 }
 
-/// Cuts the link after a resync that read errors left incomplete (`on-io-error pass_on`). As in DRBD, those blocks are
+/// Cuts the link after a resync that read errors of its source left incomplete. As in DRBD, those blocks are
 /// retried on the next connection.
 fn reconnect_unfinished(sim: &mut ClusterSimulation, host: HostId) {
     let is_left =
         |facts: VolumeState| (facts.disk, facts.connection) == (DiskState::Inconsistent, ConnectionState::Connected);
-    let keeps =
-        sim.pair.profile.volume.on_io_error == OnIoError::PassOn && sim.pair.operator.faulty_node == Some(1 - host);
+    let keeps = sim.pair.operator.faulty_node == Some(1 - host);
     if keeps && (0..sim.pair.volumes()).any(|volume| sim.pair.facts(host, volume).is_some_and(is_left)) {
         sim.pair.cut(Fault::Cut);
     }

@@ -37,6 +37,14 @@ impl MultiCopyState {
         })
     }
 
+    /// True if another node is in the in-sync set, and for a Primary also connected.
+    pub(crate) fn has_other_good_copy(&self, role: Role) -> bool {
+        match role {
+            Role::Primary => !(self.copies_at(Stage::Resyncing) & self.members.counted).is_empty(),
+            _ => !self.members.counted.without(self.node_id).is_empty(),
+        }
+    }
+
     pub(crate) fn is_promoting(&self) -> bool {
         self.promotion.is_some()
     }
@@ -112,12 +120,7 @@ impl Resource {
 
     /// Drops the disk after a failed operation, whatever `on-io-error` says. A failed read keeps the only good copy.
     pub(crate) fn apply_multi_copy_error_policy(&mut self, volume: VolumeIndex, attempt: Attempt) {
-        let copies = self.rules.copies();
-        let has_other_copy = match self.role {
-            Role::Primary => !(copies.copies_at(Stage::Resyncing) & copies.members.counted).is_empty(),
-            _ => !copies.members.counted.without(self.settings.node_id).is_empty(),
-        };
-        if attempt != Attempt::Read || has_other_copy {
+        if attempt != Attempt::Read || self.rules.copies().has_other_good_copy(self.role) {
             self.fail_disk(volume);
         }
     }

@@ -13,6 +13,7 @@ use crate::disk::state::Backing;
 use crate::dispatch::healing::settle_healing;
 use crate::event::DiskError;
 use crate::index::{PeerIndex, VolumeIndex};
+use crate::rules::has_other_good_copy;
 
 impl Resource {
     pub(crate) fn settle_pair(&mut self) {
@@ -131,10 +132,7 @@ impl Resource {
         let facts = ErrorFacts {
             is_up_to_date: self.volumes[volume].disk_state == DiskState::UpToDate,
             is_resync_source,
-            has_good_peer: self
-                .peers
-                .indices()
-                .any(|peer| self.peers[peer].is_peer_up_to_date(self.view(volume, peer), volume)),
+            has_good_peer: has_other_good_copy(self, volume),
             peer_lacks_writes: self.has_generation_unknown_to_peer(volume),
             is_managed: self.lease.gate().is_managed(),
         };
