@@ -15,6 +15,8 @@ pub struct ChecksumStatus {
     pub corrected_blocks: u64,
     /// The blocks that were served or resynced although no checksum and no other copy confirmed them.
     pub unverified_blocks: u64,
+    /// The blocks whose stored checksums were found damaged since the resource came up. Other copies confirm them again.
+    pub lost_checksums: u64,
     /// The blocks that are damaged now, and that no copy could heal. A read of one fails.
     pub bad_blocks: u64,
     /// The byte offsets of the first bad blocks.

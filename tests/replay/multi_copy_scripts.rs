@@ -127,7 +127,7 @@ fn healing_replicas_survive_damage_and_forged_messages() {
         let start = [vec![seed as u8], step(12, &[0]), step(12, &[1]), step(12, &[2]), calm(60)];
         let input: Vec<u8> = start.into_iter().chain((0..200).map(|_| healing_step(&mut rng))).flatten().collect();
         let trio = catch_unwind(|| play(&input)).unwrap_or_else(|_| panic!("seed {seed} has failed"));
-        healed += count_log_lines(&trio, "was rewritten");
+        healed += count_log_lines(&trio, "were rewritten");
     }
     assert!(healed > 0, "no script has reached healing");
 }

@@ -52,6 +52,8 @@ pub(crate) enum Pending {
     /// Activity log blocks initialised at a clean detach.
     CleanClose(VolumeIndex),
     LocalWrite(WriteKey),
+    /// The check of a block that the write changes only in part.
+    ReadBeforeWrite(WriteKey),
     LocalFlush(VolumeIndex, FlushKey),
     LocalRead(ReadPieceKey),
     /// The flush with which a probe times the disk.

@@ -3,6 +3,7 @@
 //! | Read | Resolved first | A block that stays damaged |
 //! |---|---|---|
 //! | Application | yes | fails the request |
+//! | Before a partial write | yes | fails the write |
 //! | For a peer | by that peer | fails its request |
 //! | Resync source | yes | is sent as bad |
 //! | Verify | yes | differs from every other copy |
@@ -116,6 +117,8 @@ pub(super) fn resume(resource: &mut Resource, volume: VolumeIndex, reader: Reade
         }
         Origin::Disk(Pending::LockedRead(_, id)) => copy_reads::end_locked(resource, id, Some(data), bad),
         Origin::Disk(pending) => resource.complete_disk_operation(pending, Ok(data), Vec::new()),
+        // The write waits for the lock of the job, and then checks its block again.
+        Origin::PartialWrite => {}
         Origin::Rules(id) => copy_reads::end_remote(resource, id, is_resolved.then_some(data), bad),
     }
 }

@@ -8,13 +8,15 @@ use shimai_model::units::SectorRange;
 
 use super::healing::with_healing;
 use crate::Resource;
-use crate::action::{Action, Area, DiskOperation};
+use crate::action::{Action, Area, DiskOperation, LogLevel};
 use crate::disk::checksums::{ChecksumTask, DiskChecksums};
+use crate::disk::error::{Attempt, UNREADABLE_BLOCKS_MAX};
 use crate::disk::io::Pending;
 use crate::disk::state::Backing;
 use crate::disk::timeout;
 use crate::event::DiskError;
 use crate::index::VolumeIndex;
+use crate::rules::has_other_good_copy;
 
 /// The result of a hole query for a range that must be read.
 const ALLOCATED: &[u8] = &[1];
@@ -86,6 +88,11 @@ impl<'a> ChecksumDriver<'a> {
             .or_else(|| Some((local.healing.take_resolved()?, Ok(Outcome::Done))))
     }
 
+    /// True if another copy is connected, and blocks without a checksum do not merely await the first scrub.
+    pub fn can_confirm(&mut self) -> bool {
+        with_healing(self.resource, self.volume, |healing, cx| healing.can_confirm(cx))
+    }
+
     /// Tries to heal a range of the local disk. The reply is [`Outcome::Done`], whatever the result.
     pub fn heal(&mut self, now: Instant, id: u64, range: SectorRange, actions: &mut Vec<Action>) {
         self.enter(now, actions, |resource, volume| {
@@ -134,10 +141,17 @@ impl ChecksumDriver<'_> {
         let (now, volume) = (self.resource.out.now, self.volume);
         match task {
             ChecksumTask::Io(id) => {
+                if result.is_err() {
+                    let has_other_copy = has_other_good_copy(self.resource, volume);
+                    self.state().into_iter().for_each(|state| state.set_has_other_copy(has_other_copy));
+                }
                 if let Some(Err(error)) = self.state().map(|state| state.on_io(now, id, result)) {
                     self.resource.on_metadata_error(volume, &error);
                 }
                 self.deliver();
+                if let Some((count, error)) = self.state().and_then(DiskChecksums::take_unreadable_count) {
+                    self.on_unreadable_blocks(count, &error);
+                }
             }
             ChecksumTask::ReadMap => {
                 self.resource.run_backing(volume, |backing, cx| backing.on_map_read(cx, &result.unwrap_or_default()));
@@ -148,6 +162,17 @@ impl ChecksumDriver<'_> {
             },
             // `complete` has queued the reply.
             ChecksumTask::Query(_) => {}
+        }
+    }
+
+    /// Reports new unreadable blocks, which healing rewrites. `on-io-error` applies only when they are many.
+    #[cold]
+    fn on_unreadable_blocks(&mut self, count: u64, error: &DiskError) {
+        let number = self.resource.volumes[self.volume].settings.number;
+        let message = format!("volume {number}: unreadable blocks within an hour: {count}; the last error: {error}");
+        self.resource.out.log(LogLevel::Warn, message);
+        if count > UNREADABLE_BLOCKS_MAX {
+            self.resource.on_data_error(self.volume, error, Attempt::Read);
         }
     }
 

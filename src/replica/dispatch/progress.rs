@@ -51,7 +51,7 @@ impl Resource {
             P::LocalWrite(_) | P::LocalFlush(..) | P::PeerWrite(_) | P::EpochFlush(..) | P::ActivityRecord(_) => {
                 Class::Application
             }
-            P::LocalRead(_) => Class::ApplicationRead,
+            P::LocalRead(_) | P::ReadBeforeWrite(_) => Class::ApplicationRead,
             P::PeerRead(_)
             | P::SourceRead(_)
             | P::Comparison(_)

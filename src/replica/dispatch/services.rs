@@ -1,7 +1,7 @@
 //! The services as methods of the resource, for the coordinating code, and the routing of disk completions.
 
 use bytes::Bytes;
-use shimai_checksums::Finding;
+use shimai_checksums::{Finding, IoId};
 use shimai_model::ids::{Ticket, VolumeNumber};
 use shimai_model::units::SectorRange;
 use shimai_wire::auth::Hash;
@@ -13,6 +13,7 @@ use super::{checked_reads, healing};
 use crate::ChecksumDriver;
 use crate::Resource;
 use crate::action::DiskOperation;
+use crate::disk::checksums::ChecksumTask;
 use crate::disk::io::{LocalDisk, Pending};
 use crate::event::DiskError;
 use crate::index::{PeerIndex, VolumeIndex};
@@ -20,6 +21,7 @@ use crate::output::Output;
 use crate::peer::Peer;
 use crate::range_locks::RangeLocks;
 use crate::request::conflicts::Held;
+use crate::request::partial_blocks;
 use crate::volume::Volume;
 
 impl Resource {
@@ -79,7 +81,9 @@ impl Resource {
             return self.with_backing(volume, |backing, cx| backing.on_abandoned_request_ended(cx));
         }
         self.volumes[volume].backing.stall.on_completion(self.out.now);
-        self.local_disk(volume).complete(result.is_err());
+        // The checksum layer can recover from a failed read. Otherwise the ticket of its request fails too.
+        let is_of_layer = matches!(pending, Pending::Checksums(_, ChecksumTask::Io(IoId::Data(_))));
+        self.local_disk(volume).complete(result.is_err() && !is_of_layer);
         if let (Err(error), Some(disk)) = (&result, &mut self.volumes[volume].disk) {
             disk.checksums.note_failure(ticket, error);
         }
@@ -96,7 +100,7 @@ impl Resource {
         findings: Vec<Finding>,
     ) {
         if !findings.is_empty()
-            && !matches!(pending, Pending::Healing(..))
+            && !matches!(pending, Pending::Healing(..) | Pending::ReadBeforeWrite(_))
             && let Ok(data) = result
         {
             return checked_reads::on_findings(self, pending, data, findings);
@@ -113,6 +117,7 @@ impl Resource {
                 self.on_metadata(volume, done, |resource, volume| resource.volumes[volume].on_pages_written(&pages));
             }
             Pending::LocalWrite(write) => self.on_local_write(write, done),
+            Pending::ReadBeforeWrite(write) => partial_blocks::on_read(self, write, done, findings),
             Pending::LocalFlush(volume, flush) => self.on_local_flush(volume, flush, done),
             Pending::ProbeFlush(volume) => self.on_probe_flushed(volume, done),
             Pending::LocalRead(key) => self.on_local_read(key, result),
@@ -166,7 +171,7 @@ impl Resource {
             | Pending::SnapshotRead { volume, .. }
             | Pending::SnapshotFlush(volume, _) => *volume,
             Pending::UndoRead(read, _) => self.undo.undo_read_volume(*read),
-            Pending::LocalWrite(write) => self.requests.writes[*write].volume,
+            Pending::LocalWrite(write) | Pending::ReadBeforeWrite(write) => self.requests.writes[*write].volume,
             Pending::LocalRead(key) => self.requests.read_volume(*key),
             Pending::PeerWrite(write) | Pending::ConflictFlush(write) => self.receiver.write(*write).header().volume,
             Pending::PeerRead(read) => self.receiver.read_owner(*read).0,

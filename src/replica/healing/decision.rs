@@ -1,6 +1,6 @@
 //! Decides from the reports of all copies what becomes of one block on each of them.
 
-use shimai_checksums::Entry;
+use shimai_checksums::{Entry, ZERO_CRC};
 use shimai_model::mutants::Mutant;
 use shimai_wire::healing_message::BlockReport;
 
@@ -18,8 +18,8 @@ pub(super) enum Decision {
     Undecided,
 }
 
-/// Returns a decision for each copy. `is_crash_witness(copy, other)` is true if `other`, although marked, had every
-/// flushed write when `copy` crashed.
+/// Returns a decision for each copy. `is_crash_witness(copy, other)` is true if `other`, although marked, has every
+/// flushed write, and the block has not been used on `copy` since its crash.
 pub(super) fn decide(reports: &[BlockReport], is_crash_witness: impl Fn(usize, usize) -> bool) -> Vec<Decision> {
     let (mut reports, mut decisions) = (reports.to_vec(), vec![Decision::Unresolved; reports.len()]);
     // A copy that the first pass has made good can help another one in the second.
@@ -44,28 +44,37 @@ fn decide_for(copy: usize, reports: &[BlockReport], is_crash_witness: impl Fn(us
     let is_witness = |other: &BlockReport| {
         own.is_current && other.is_current || is_damaged(&own) && Mutant::HealFromMarkedCopy.active()
     };
-    let good = || others().filter(|(_, it)| is_witness(it) && matches!(it.entry, Entry::Sure(_))).map(|(_, it)| it.crc);
-    let agreed = good().next().filter(|first| good().all(|crc| crc == *first));
+    let agreed = common_crc(others().filter(|(_, it)| is_witness(it) && matches!(it.entry, Entry::Sure(_))));
     // A stale copy also matches an old hint, and would undo a flushed write.
-    let proves_hint = |other: usize, report: &BlockReport| {
+    let has_flushed_writes = |other: usize, report: &BlockReport| {
         is_witness(report)
             || is_crash_witness(other) && !Mutant::NoCrashWitness.active()
             || Mutant::HintHealsFromAnyCopy.active()
     };
+    let sources = || others().filter(|(other, it)| !is_damaged(it) && has_flushed_writes(*other, it));
     // The copy itself counts too: its disk may have returned wrong data only for a while.
     let is_found = |crc: u32| crc != 0 && reports.iter().any(|it| it.crc == crc) && !Mutant::NoHealByChecksum.active();
     match (own.entry, agreed) {
         (Entry::Sure(_), _) => Decision::Good,
         (_, Some(crc)) if is_damaged(&own) || crc != own.crc => Decision::Heal(crc),
         (Entry::Bad(crc), _) if is_found(crc) => Decision::Heal(crc),
+        // An unreadable block without a sure checksum has nothing that could contradict the other copies.
+        (Entry::Bad(0), _) if own.crc == ZERO_CRC => {
+            let good = common_crc(sources().filter(|(_, it)| matches!(it.entry, Entry::Sure(_))));
+            good.or_else(|| common_crc(sources())).map_or(Decision::Unresolved, Decision::Heal)
+        }
         (Entry::Bad(_), _) => Decision::Unresolved,
         _ if others().any(|(_, it)| it.crc == own.crc && !is_damaged(it)) => Decision::Confirm,
-        (Entry::Hint(crc), _) if others().any(|(other, it)| it.crc == crc && proves_hint(other, it)) => {
-            Decision::Heal(crc)
-        }
+        (Entry::Hint(crc), _) if sources().any(|(_, it)| it.crc == crc) => Decision::Heal(crc),
         _ if others().any(|(_, it)| is_witness(it)) => Decision::Undecided,
         _ => Decision::Unresolved,
     }
+}
+
+/// The checksum of the data of these copies, if there are any and all agree.
+fn common_crc<'a>(mut copies: impl Iterator<Item = (usize, &'a BlockReport)>) -> Option<u32> {
+    let (_, first) = copies.next()?;
+    copies.all(|(_, it)| it.crc == first.crc).then_some(first.crc)
 }
 
 #[cfg(test)]
@@ -106,6 +115,19 @@ mod tests {
         assert_eq!(decided(&reports), [Unresolved, Good]);
         assert_eq!(decide(&reports, |_, _| true), [Heal(1), Good]);
         assert_eq!(decided(&[current(Hint(1), 9), current(Unknown, 1)]), [Heal(1), Confirm]);
+    }
+
+    #[test]
+    fn unreadable_block_without_a_checksum_takes_the_data_of_any_witness() {
+        let unreadable = current(Bad(0), ZERO_CRC);
+        assert_eq!(decided(&[unreadable, current(Unknown, 1)]), [Heal(1), Confirm]);
+        assert_eq!(decided(&[unreadable, marked(Sure(1), 1)]), [Unresolved, Good]);
+        assert_eq!(decide(&[unreadable, marked(Sure(1), 1)], |_, _| true), [Heal(1), Good]);
+    }
+
+    #[test]
+    fn zeroes_of_an_unreadable_block_restore_no_hint() {
+        assert_eq!(decided(&[current(Hint(ZERO_CRC), 9), current(Bad(1), ZERO_CRC)]), [Undecided, Unresolved]);
     }
 
     #[test]

@@ -1,30 +1,15 @@
 //! Applies fixes to the local disk, and counts them.
 
-use std::time::Duration;
-
 use shimai_checksums::{Amendment, Entry};
 use shimai_model::mutants::Mutant;
-use shimai_model::time::Instant;
-use shimai_model::units::{BLOCK_BYTES, SectorRange};
+use shimai_model::units::SectorRange;
 use shimai_wire::healing_message::{Fix, Remedy};
 
 use super::context::Context;
-use crate::action::LogLevel;
+use super::counters::Counters;
 use crate::disk::error::Attempt;
 use crate::request::conflicts::{Held, Kind};
 use crate::volume::Owner;
-
-/// The least time between two log lines about healed blocks. A failing disk can have millions.
-const LOG_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Numbers of blocks; see `ChecksumStatus`.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Counters {
-    pub(super) healed: u64,
-    pub(super) corrected: u64,
-    pub(super) unverified: u64,
-    next_log: Instant,
-}
 
 /// The locks under which blocks are read and then fixed.
 ///
@@ -100,38 +85,29 @@ impl LocalFixes {
         Self { fixes, in_flight, has_failed: false }
     }
 
+    pub(super) fn is_changing_unverified_data(&self) -> bool {
+        let is_change = |fix: &Fix| new_data(fix).is_some() && !matches!(fix.entry, Entry::Bad(1..));
+        self.in_flight > 0 && self.fixes.iter().any(is_change)
+    }
+
     pub(super) fn on_completed(&mut self, is_ok: bool) {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.has_failed |= !is_ok;
     }
 
     /// Returns whether the fixes were applied, once their operations have ended.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, counters: &mut Counters) -> Option<bool> {
+    pub(super) fn poll(&mut self, counters: &mut Counters) -> Option<bool> {
         if self.in_flight > 0 {
             return None;
         }
         for fix in self.fixes.drain(..) {
-            match (&fix.remedy, fix.entry) {
-                (Remedy::Serve | Remedy::Adopt, _) => counters.unverified += 1,
-                _ if self.has_failed => {}
-                (Remedy::Heal(_), Entry::Bad(_)) => counters.count_healed(cx, fix.block),
-                (Remedy::Heal(_), _) => counters.corrected += 1,
-                (Remedy::Confirm, _) => {}
+            match fix.remedy {
+                Remedy::Serve | Remedy::Adopt => counters.unverified += 1,
+                Remedy::Heal(_) if !self.has_failed => counters.count_change(fix.block, fix.entry),
+                Remedy::Heal(_) | Remedy::Confirm => {}
             }
         }
         Some(!self.has_failed)
-    }
-}
-
-impl Counters {
-    fn count_healed(&mut self, cx: &mut Context<'_>, block: u64) {
-        self.healed += 1;
-        if self.next_log <= cx.out.now {
-            self.next_log = cx.out.now + LOG_INTERVAL;
-            let (number, offset, count) = (cx.disk.settings.number, block * BLOCK_BYTES, self.healed);
-            let message = format!("volume {number}: the damaged block at byte {offset} was rewritten ({count} so far)");
-            cx.out.log(LogLevel::Warn, message);
-        }
     }
 }
 

@@ -168,12 +168,13 @@ impl Inquiry {
 
         let judged = self.judge(cx);
         let mut helpers = self.participants.iter().filter(|it| !is_over && self.may_help(cx, it, &judged));
-        let lacks_data = |copy: &Judged| {
-            let mut decisions = copy.decisions.iter().enumerate();
-            decisions.any(|(index, it)| matches!(it, Decision::Heal(crc) if data_with(&judged, index, *crc).is_none()))
+        // A backup may have read an unverified block. Each copy that is asked for data marks it in its checkpoints.
+        let needs_data = |copy: &Judged| {
+            let lacks_data = |index, crc| data_with(&judged, index, crc).is_none();
+            copy.healed_blocks().any(|(index, entry, crc)| !entry.is_bad() || lacks_data(index, crc))
         };
         let has_unasked_helper = helpers.clone().any(|it| matches!(it.reply, Reply::NotAsked));
-        if !self.is_second && (has_unasked_helper || judged.iter().any(lacks_data)) {
+        if !self.is_second && (has_unasked_helper || judged.iter().any(needs_data)) {
             Progress::SecondRound
         } else if helpers.any(Participant::is_awaited) {
             Progress::Wait
@@ -182,13 +183,18 @@ impl Inquiry {
         }
     }
 
-    /// True if the report of this copy could resolve a block of the subject that the others have not.
+    /// True if the report of this copy could resolve a block of the subject that the others have not, or could
+    /// confirm newer data that would otherwise be taken back.
     fn may_help(&self, cx: &Context<'_>, helper: &Participant, judged: &[Judged]) -> bool {
         let subjects = judged.iter().filter(|it| self.subject.place().is_none_or(|place| place == it.place));
         let mut blocks = subjects.flat_map(|it| it.decisions.iter().zip(&it.report.blocks).zip(&helper.was_current));
-        blocks.any(|((decision, block), was_current)| {
-            matches!(decision, Decision::Unresolved | Decision::Undecided)
-                && (*was_current || matches!(block.entry, Entry::Bad(1..)) || is_crash_witness(cx, helper.place))
+        let is_crash_witness = is_crash_witness(cx, helper.place);
+        blocks.any(|((decision, block), was_current)| match decision {
+            Decision::Unresolved | Decision::Undecided => {
+                *was_current || matches!(block.entry, Entry::Bad(1..)) || is_crash_witness
+            }
+            Decision::Heal(crc) => block.entry == Entry::Hint(*crc) && !was_current && is_crash_witness,
+            Decision::Good | Decision::Confirm => false,
         })
     }
 
@@ -206,9 +212,17 @@ impl Inquiry {
         // A write that waits here may already be in the report of the peer that has sent it.
         let is_overtaken = cx.has_lock(self.range, Kind::PeerWrite);
         for (index, block) in self.blocks.clone().enumerate() {
+            // A Primary serves a plain read beside its own writes, so the reply can lack one that this disk has already.
+            let has_hint =
+                |it: &Judged| it.place == Place::Local && matches!(it.report.blocks[index].entry, Entry::Hint(_));
+            let may_lag = |route| {
+                cx.facts.partner(route).is_some_and(|it| it.is_primary && !it.has_healing)
+                    && !judged.iter().any(has_hint)
+            };
             let of_copy = |(it, report): (&Participant, &Report)| {
                 let is_current = match it.place {
                     Place::Local => true,
+                    Place::Peer(route) if may_lag(route) => false,
                     Place::Peer(route) => it.was_current[index] && cx.is_shared_with(route, block) && !is_overtaken,
                 };
                 BlockReport { is_current: is_current && report.blocks[index].is_current, ..report.blocks[index] }
@@ -220,7 +234,10 @@ impl Inquiry {
                     place @ Place::Peer(route) if self.subject == Subject::Read(place) => Some(route),
                     Place::Peer(_) => return false,
                 };
-                is_crash_witness(cx, judged[other].place) && cx.is_marked_for_all(source, block)
+                // Without a hint, the block may have been written since the crash.
+                let has_hint = matches!(reports[copy].entry, Entry::Hint(_))
+                    || source.is_none() && cx.disk.is_unreadable_since_crash(block);
+                has_hint && is_crash_witness(cx, judged[other].place) && cx.is_marked_for_all(source, block)
             });
             for ((copy, decision), report) in judged.iter_mut().zip(decisions).zip(reports) {
                 copy.decisions.push(decision);
@@ -238,6 +255,21 @@ impl Participant {
 }
 
 impl Judged {
+    /// The index, the entry and the new checksum of each block that gets other data.
+    fn healed_blocks(&self) -> impl Iterator<Item = (usize, Entry, u32)> {
+        self.decisions.iter().enumerate().filter_map(|(index, decision)| match decision {
+            Decision::Heal(crc) => Some((index, self.report.blocks[index].entry, *crc)),
+            _ => None,
+        })
+    }
+
+    /// The number of damaged blocks that get data which matches no checksum.
+    pub(super) fn unverified_replacements(&self, all: &[Self]) -> u64 {
+        let is_sure = |index: usize, crc| all.iter().any(|copy| copy.report.blocks[index].entry == Entry::Sure(crc));
+        self.healed_blocks().filter(|(index, entry, crc)| *entry == Entry::Bad(0) && !is_sure(*index, *crc)).count()
+            as u64
+    }
+
     /// The fix for the block with this index that follows from its decision, if there is one.
     pub(super) fn remedy(&self, all: &[Self], index: usize) -> Option<Remedy> {
         match self.decisions[index] {

@@ -128,6 +128,10 @@ impl Job {
         matches!(self.stage, Stage::Asking(_) | Stage::Fixing { .. })
     }
 
+    pub(super) fn is_changing_unverified_data(&self) -> bool {
+        matches!(&self.stage, Stage::Fixing { local, .. } if local.is_changing_unverified_data())
+    }
+
     pub(super) fn has_ended(&self) -> bool {
         matches!(self.stage, Stage::Ended)
     }
@@ -180,7 +184,7 @@ impl Job {
         match &mut self.stage {
             Stage::Ended => None,
             Stage::Fixing { end, local, awaited } => {
-                let is_applied = local.poll(cx, &mut shared.counters)?;
+                let is_applied = local.poll(&mut shared.counters)?;
                 let yields = may_yield && waited >= SHORT_TIMEOUT && cx.has_lock(range, Kind::LocalWrite);
                 if waited < REPLY_TIMEOUT && !yields && awaited.iter().any(|it| cx.facts.partner(*it).is_some()) {
                     return None;
@@ -223,6 +227,7 @@ impl Job {
         let (mut local, mut awaited) = (LocalFixes::default(), Vec::new());
         for copy in all {
             mark_healed_in_checkpoints(cx, blocks.clone(), copy);
+            shared.counters.unverified += copy.unverified_replacements(all);
             let fixes = if subject.place() == Some(copy.place) {
                 self.resolve_subject(cx, blocks.clone(), copy, all)
             } else if matches!(subject, Subject::Read(_)) {

@@ -9,6 +9,7 @@
 //! | `job`, `inquiry`, `decision`, `fixes` | The steps of a job |
 //! | `served` | The other copies' part in it |
 //! | `scrub`, `block_set` | Reading the disk in the background |
+//! | `counters` | Counting and logging the changed blocks |
 //! | `placeholder` | A damaged block in a digest or an undo snapshot |
 //!
 //! Invariants: all copies are read at one point in the stream of writes, and fixed before the next write. A good block
@@ -18,6 +19,7 @@
 
 mod block_set;
 pub(super) mod context;
+mod counters;
 mod decision;
 mod fixes;
 mod inquiry;
@@ -40,7 +42,8 @@ use shimai_model::units::{BLOCK_BYTES, SectorRange};
 use shimai_wire::healing_message::{Fix, HealingMessage, Remedy, Report};
 
 use self::context::{Context, Route};
-use self::fixes::{Counters, LocalFixes};
+use self::counters::Counters;
+use self::fixes::LocalFixes;
 pub(super) use self::inquiry::Place;
 use self::job::{Job, Resolution, Task};
 pub use self::scrub::ScrubOptions;
@@ -82,6 +85,8 @@ pub(super) struct Reader {
 pub(super) enum Origin {
     Client(ReadPieceKey),
     Disk(Pending),
+    /// A write that changes only a part of the block.
+    PartialWrite,
     /// The read with this block id that the rules have sent to a copy.
     Rules(u64),
 }
@@ -152,6 +157,12 @@ impl Healing {
         !self.jobs.is_empty() || !self.served.is_empty()
     }
 
+    /// True while a local block without a sure checksum is being overwritten with the data of another copy.
+    #[inline]
+    pub(super) fn is_changing_unverified_data(&self) -> bool {
+        self.jobs.iter().any(Job::is_changing_unverified_data)
+    }
+
     #[inline]
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.shared.wake_at
@@ -163,16 +174,20 @@ impl Healing {
         (1..=self.shared.last_id).contains(&id)
     }
 
+    pub(super) fn can_confirm(&self, cx: &Context<'_>) -> bool {
+        !self.scrub.is_table_new() && cx.facts.partners().next().is_some()
+    }
+
     /// True if these blocks only await the first scrub of a new table, so that a read need not resolve them.
     pub(super) fn awaits_first_scrub(&self, findings: &[Finding]) -> bool {
         self.scrub.is_table_new() && findings.iter().all(|finding| finding.entry == Entry::Unknown)
     }
 
-    /// The numbers of healed and of undecided blocks, the time of the last scrub, and whether new damage is being healed.
+    /// The numbers of findings and of undecided blocks, the time of the last scrub, and whether new damage is being healed.
     #[inline]
     pub(super) fn condition(&self) -> [u64; 4] {
         [
-            self.shared.counters.healed,
+            self.shared.counters.healed + self.shared.counters.lost_checksums,
             self.scrub.undecided_blocks(),
             self.scrub.ended_at_s().unwrap_or(0),
             self.scrub.is_healing().into(),
@@ -180,7 +195,7 @@ impl Healing {
     }
 
     pub(super) fn status(&self, volume: u16, blocks: u64, bad: &BTreeSet<u64>) -> ChecksumStatus {
-        let (scrub, counters) = (self.scrub.status(blocks), self.shared.counters);
+        let (scrub, counters) = (self.scrub.status(blocks), &self.shared.counters);
         let unhealed = bad.iter().filter(|block| !self.scrub.is_untried(**block));
         let is_busy = scrub.is_busy || self.has_jobs();
         build!(ChecksumStatus {
@@ -188,6 +203,7 @@ impl Healing {
             healed_blocks: counters.healed,
             corrected_blocks: counters.corrected,
             unverified_blocks: counters.unverified,
+            lost_checksums: counters.lost_checksums,
             bad_blocks: unhealed.clone().count() as u64,
             bad_offsets: unhealed.take(OFFSETS_MAX).map(|block| block * BLOCK_BYTES).collect(),
             is_busy,
@@ -342,7 +358,12 @@ impl Healing {
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, notices: Vec<Notice>) -> Vec<Outcome> {
         (self.has_news, self.shared.wake_at) = (false, None);
         self.follow_disk(cx);
-        notices.into_iter().for_each(|notice| self.scrub.on_notice(cx.out.now, notice));
+        for notice in notices {
+            if let Notice::TableDamaged(blocks) = &notice {
+                self.shared.counters.count_lost_checksums(cx, blocks);
+            }
+            self.scrub.on_notice(cx.out.now, notice);
+        }
         self.served.retain(|id, served| !served.poll(cx, *id, &mut self.shared.counters));
 
         let mut active = self.jobs.iter().filter(|job| job.is_active()).count();
@@ -359,6 +380,7 @@ impl Healing {
         {
             self.begin(cx, task, blocks);
         }
+        self.shared.counters.log_changes(cx).into_iter().for_each(|at| self.shared.wake_by(at));
         if !self.jobs.is_empty() {
             self.shared.wake_by(cx.out.now + TICK);
         }

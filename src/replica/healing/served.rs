@@ -8,7 +8,8 @@ use shimai_model::units::SectorRange;
 use shimai_wire::healing_message::{Fix, HealingMessage, Report};
 
 use super::context::{Context, Route, block_of, report_of};
-use super::fixes::{Counters, FixLock, LocalFixes, new_data};
+use super::counters::Counters;
+use super::fixes::{FixLock, LocalFixes, new_data};
 use crate::request::conflicts::{Held, Kind};
 use crate::volume::Owner;
 
@@ -94,7 +95,7 @@ impl Served {
         match (&mut self.stage, &mut self.work) {
             (Stage::Reading { .. }, _) => return false,
             (Stage::Fixing(fixes), _) => {
-                let Some(is_applied) = fixes.poll(cx, counters) else { return false };
+                let Some(is_applied) = fixes.poll(counters) else { return false };
                 self.reply(cx, is_applied.then(Report::default));
             }
             _ if !is_possible => self.reply(cx, None),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use shimai_model::time::Instant;
 use shimai_model::units::SectorRange;
 
+use super::partial_blocks;
 use super::write::{Local, Write};
 use crate::Resource;
 use crate::disk::log_tuning::LogTuning;
@@ -31,12 +32,17 @@ impl Resource {
     pub(crate) fn on_write_locked(&mut self, write: WriteKey) {
         let Some(state) = self.requests.writes.get(write) else { return };
         let (volume, range, pin) = (state.volume, state.range, state.pin);
-        let waits_elsewhere = state.waiting_for_log || self.volumes[volume].requests.postponed.contains(&write);
+        let waits_elsewhere = state.waiting_for_log
+            || state.partial_check.is_reading
+            || self.volumes[volume].requests.postponed.contains(&write);
         if state.local != Local::Waiting
             || waits_elsewhere
             || !self.requests.writes[write].has_range_lock(&self.volumes)
         {
             // The write was woken twice, or has since let a peer write pass.
+            return;
+        }
+        if partial_blocks::begin_read(self, write) {
             return;
         }
         if !self.volumes[volume].has_disk() || self.must_postpone_writes(volume) {

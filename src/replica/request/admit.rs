@@ -29,6 +29,9 @@ impl Resource {
             return self.reply(request.id, Err(RequestError::NotPrimary));
         }
         let volume = VolumeIndex(request.volume);
+        if matches!(request.kind, RequestKind::Flush) {
+            self.volumes[volume].generations.keep_unflushed_writes();
+        }
         if !self.volumes[volume].requests.blocked.is_empty() || self.must_wait(&request) {
             self.volumes[volume].requests.blocked.push_back(request);
             return;
@@ -40,7 +43,10 @@ impl Resource {
     pub(crate) fn must_wait(&self, request: &Request) -> bool {
         let range = request.kind.range();
         let volume = VolumeIndex(request.volume);
-        self.is_blocked(volume) || range.is_some_and(|range| self.volumes[volume].is_beyond_durable_end(range))
+        // A block that healing has decided to take back must not change after the flush.
+        self.is_blocked(volume)
+            || matches!(request.kind, RequestKind::Flush) && self.volumes[volume].healing.is_changing_unverified_data()
+            || range.is_some_and(|range| self.volumes[volume].is_beyond_durable_end(range))
     }
 
     /// Whether no request may begin now.

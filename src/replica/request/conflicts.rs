@@ -74,6 +74,13 @@ pub(crate) struct Held {
     number: u64,
 }
 
+impl Held {
+    /// A number that orders the intervals by their requests.
+    pub(super) fn arrival(self) -> u64 {
+        self.number
+    }
+}
+
 /// The state of one held interval.
 #[derive(Debug)]
 struct Entry<T> {

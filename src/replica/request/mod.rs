@@ -13,7 +13,7 @@
 //! | 7. Confirm | `confirm` | `close_epoch` | The peer's P_BARRIER_ACK |
 //!
 //! `write` defines the state that these steps change, and `state` holds it. Reads (`read`) and flushes (`flush`) share
-//! steps 1 and 6.
+//! steps 1 and 6. Before step 3, `partial_blocks` checks the blocks that a write changes only in part.
 
 mod acks;
 pub(super) mod activity;
@@ -26,6 +26,7 @@ mod congestion;
 mod flush;
 mod order;
 mod overwritten;
+pub(super) mod partial_blocks;
 pub(super) mod read;
 pub(super) mod reply;
 mod retransmit;

@@ -49,6 +49,28 @@ impl Resource {
         self.on_write_locked(write);
     }
 
+    /// Moves writes that are not submitted yet behind all other range locks, in the order given.
+    pub(crate) fn requeue_local_writes(&mut self, volume: VolumeIndex, writes: &[WriteKey]) {
+        let list: Vec<_> = writes
+            .iter()
+            .map(|&write| {
+                let state = &self.requests.writes[write];
+                let held = state.held.expect("a write that is not completed holds its interval");
+                (held, state.range, Kind::LocalWrite, Owner::Write(write))
+            })
+            .collect();
+        if list.is_empty() {
+            return;
+        }
+        let mut ready = Vec::new();
+        let held = self.volumes[volume].conflicts.defer(&list, &mut ready);
+        for (write, held) in writes.iter().zip(held) {
+            self.requests.writes[*write].held = Some(held);
+            self.volumes[volume].conflicts.note_wait(held, self.out.now);
+        }
+        self.ready.extend(ready.into_iter().map(|owner| (volume, owner)));
+    }
+
     /// Restarts a write that no replica could take, now that one is reachable. It keeps its position in the range
     /// queue. The first attempt is retired when its epoch is confirmed.
     pub(super) fn restart_write(&mut self, old: WriteKey) {

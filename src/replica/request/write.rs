@@ -5,6 +5,7 @@ use shimai_model::ids::RequestId;
 use shimai_model::units::SectorRange;
 
 use super::conflicts::Held;
+use super::partial_blocks::PartialCheck;
 use crate::action::RequestError;
 use crate::index::{PEER_SLOTS, PeerIndex, PeerWriteKey, VolumeIndex, WriteRequestKey};
 
@@ -93,6 +94,7 @@ pub(crate) struct Write {
     pub(crate) pin: Option<u64>,
     /// True while the write waits for its activity log extents.
     pub(super) waiting_for_log: bool,
+    pub(super) partial_check: PartialCheck,
     pub(crate) stage: Stage,
     /// True if no up-to-date replica could take the write, or the one that had it was lost. It is restarted unless the
     /// local disk has it.
@@ -125,6 +127,7 @@ impl Write {
             epoch: [None; PEER_SLOTS],
             pin: None,
             waiting_for_log: false,
+            partial_check: PartialCheck::default(),
             stage: Stage::Active,
             lacked_replica: false,
             is_retry: false,

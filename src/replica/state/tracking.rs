@@ -4,6 +4,7 @@ use shimai_control::status::Parting;
 use shimai_generation::{LastDisk, RefuseReason};
 use shimai_model::generation_id::GenerationId;
 use shimai_model::ids::HandlerId;
+use shimai_model::mutants::Mutant;
 use shimai_model::state::StateWord;
 use shimai_model::time::Instant;
 use shimai_wire::packet::Uuids;
@@ -28,8 +29,8 @@ pub(crate) struct VolumeGenerations {
     /// True if writes reached only the peer while the local disk was absent or failing. That disk is outdated until a
     /// handshake compares it.
     pub(crate) disk_missed_writes: bool,
-    /// The generation at a Secondary's attach, unless the disk had begun it alone, or has had an error since. A peer that has it
-    /// had every flushed write when the checksums of this disk became hints.
+    /// The generation at a Secondary's attach, unless the disk had begun it alone, or has had an error or a client's flush
+    /// since. A peer that has it has every flushed write to the blocks whose checksums are still hints.
     pub(crate) shared_at_attach: Option<GenerationId>,
 }
 
@@ -45,6 +46,12 @@ impl VolumeGenerations {
             disk_missed_writes: false,
             shared_at_attach: None,
         }
+    }
+
+    /// Keeps healing from undoing the writes that only this disk has kept through a crash. A flush covers them too.
+    #[inline]
+    pub(crate) fn keep_unflushed_writes(&mut self) {
+        self.shared_at_attach.take_if(|_| !Mutant::HintHealsAfterFlush.active());
     }
 }
 

@@ -104,6 +104,17 @@ impl DiskChecksums {
         self.last_error = Some(error.clone());
     }
 
+    /// See [`Layer::set_has_other_copy`].
+    pub(crate) fn set_has_other_copy(&mut self, has_other_copy: bool) {
+        self.layer.iter_mut().for_each(|layer| layer.set_has_other_copy(has_other_copy));
+    }
+
+    /// [`Layer::take_unreadable_count`], with the last error.
+    #[inline]
+    pub(crate) fn take_unreadable_count(&mut self) -> Option<(u64, DiskError)> {
+        Some((self.layer.as_mut()?.take_unreadable_count()?, self.error()))
+    }
+
     pub(super) fn on_flush_failed(&mut self) {
         self.layer.iter_mut().for_each(|layer| layer.on_flush_failed());
     }
@@ -116,10 +127,14 @@ impl DiskChecksums {
 
     #[inline]
     pub(crate) fn take_completion(&mut self) -> Option<(Ticket, Result<Outcome, DiskError>)> {
-        let (ticket, mut result) = self.layer.as_mut()?.take_completion()?;
+        let layer = self.layer.as_mut()?;
+        let (ticket, mut result) = layer.take_completion()?;
         // Writes bypass a draining layer, so its entries mean nothing.
         match &mut result {
             _ if self.stage != Stage::Draining => {}
+            Ok(Outcome::Read(_, findings)) if !findings.is_empty() && layer.has_had_unreadable_blocks() => {
+                result = Err(IoFailed);
+            }
             Ok(Outcome::Read(_, findings)) => findings.clear(),
             Ok(outcome @ Outcome::Entries(_)) => *outcome = Outcome::Done,
             _ => {}
@@ -163,6 +178,12 @@ impl LocalDisk<'_> {
     #[inline]
     pub(crate) fn has_checksums(&self) -> bool {
         self.attached.as_ref().is_some_and(|it| it.checksums.layer.is_some() && it.checksums.stage != Stage::Draining)
+    }
+
+    /// See [`Layer::is_unreadable_since_crash`].
+    pub(crate) fn is_unreadable_since_crash(&self, block: u64) -> bool {
+        let layer = self.attached.as_ref().and_then(|disk| disk.checksums.layer.as_deref());
+        layer.is_some_and(|layer| layer.is_unreadable_since_crash(block))
     }
 
     /// Submits an amendment, which completes like a write. The disk must have a table.

@@ -230,27 +230,6 @@ impl Resource {
         }
     }
 
-    fn requeue_local_writes(&mut self, volume: VolumeIndex, writes: &[WriteKey]) {
-        let list: Vec<_> = writes
-            .iter()
-            .map(|&write| {
-                let state = &self.requests.writes[write];
-                let held = state.held.expect("a write that is not completed holds its interval");
-                (held, state.range, Kind::LocalWrite, Owner::Write(write))
-            })
-            .collect();
-        if list.is_empty() {
-            return;
-        }
-        let mut ready = Vec::new();
-        let held = self.volumes[volume].conflicts.defer(&list, &mut ready);
-        for (write, held) in writes.iter().zip(held) {
-            self.requests.writes[*write].held = Some(held);
-            self.volumes[volume].conflicts.note_wait(held, self.out.now);
-        }
-        self.ready.extend(ready.into_iter().map(|owner| (volume, owner)));
-    }
-
     /// Unpins the extents of waiting local writes, because a peer write ahead of them needs an activity log slot. The
     /// peer is diskless, so the range is out of sync in any case.
     fn unpin_waiting(&mut self, volume: VolumeIndex, range: SectorRange) {

@@ -79,6 +79,10 @@ impl Resource {
         if new.susp_fen && !old.susp_fen {
             self.lease.freeze_for_fencing(&mut self.out, &self.peers[peer]);
         }
+        if new.peer == Role::Primary {
+            // This node does not learn of each flush of the peer's clients.
+            self.volumes.iter_mut().for_each(|local| local.generations.keep_unflushed_writes());
+        }
         let towards = &mut self.peers[peer];
         towards.role = new.peer;
         if new.conn >= ConnectionState::WfReportParams {

@@ -5,6 +5,7 @@ use shimai_model::ids::NodeId;
 use shimai_model::units::{Sector, SectorRange};
 
 use super::*;
+use crate::disk::error::UNREADABLE_BLOCKS_MAX;
 use crate::{DifferenceRequest, ScrubOptions};
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -187,5 +188,52 @@ fn the_scrub_interval_counts_across_restarts() {
             assert_eq!(status(&lab, 2).healed_blocks, healed);
         }
         assert!(status(&lab, 2).scrubbed_at_s >= Some((31 * DAY).as_secs()));
+    }
+}
+
+#[test]
+fn unreadable_block_is_rewritten_and_only_many_of_them_detach_the_disk() {
+    let mut lab = checked("ccc").next().unwrap();
+    for count in 1..=UNREADABLE_BLOCKS_MAX {
+        lab.nodes[0].unreadable_block = Some(5);
+        assert_eq!((lab.read(5), status(&lab, 0).healed_blocks), (1, count));
+    }
+    lab.nodes[0].unreadable_block = Some(5);
+    let id = lab.begin_read(5);
+    lab.run_until("the disk is detached", |lab| disk_state(lab, 0) == DiskState::Diskless);
+    lab.drop_copy(0);
+    assert_eq!(lab.await_reply(id), Ok(vec![1; 4096]));
+}
+
+fn write_sectors(lab: &mut Lab, start: u64, sectors: usize, byte: u8) -> u64 {
+    lab.request(RequestKind::Write { start: Sector(start), payload: vec![byte; 512 * sectors].into(), fua: false })
+}
+
+#[test]
+fn partial_writes_heal_their_block_first_and_keep_their_order() {
+    for mut lab in checked("ccc") {
+        damage(&mut lab, &[0]);
+        lab.nodes[1].unreadable_block = Some(5);
+        let ids = [write_sectors(&mut lab, 47, 9, 2), write_sectors(&mut lab, 48, 8, 3)];
+        assert!(ids.into_iter().all(|id| lab.await_reply(id).is_ok()));
+        assert_eq!([*lab.stored(0, 5), lab.read(6)], [1, 3]);
+        settle(&mut lab);
+        assert_eq!([0, 1, 2].map(|node| status(&lab, node).healed_blocks), [1, 1, 0]);
+        lab.await_synchronized();
+    }
+}
+
+#[test]
+fn partial_write_fails_while_no_connected_copy_has_its_block() {
+    for mut lab in checked("ccc") {
+        lab.isolate(2);
+        lab.drop_copy(2);
+        damage(&mut lab, &[0, 1]);
+        let id = write_sectors(&mut lab, 41, 1, 2);
+        assert_eq!(lab.await_reply(id), Err(RequestError::Disk));
+        lab.rejoin(2);
+        lab.run_until("the block is healed", |lab| status(lab, 0).healed_blocks == 1);
+        let id = lab.begin_read(5);
+        assert_eq!(lab.await_reply(id), Ok(vec![1; 4096]));
     }
 }

@@ -48,7 +48,7 @@ pub(super) struct Node {
     peers: Vec<usize>,
     remembered: Option<RememberedSizes>,
     pub(super) fails_writes: bool,
-    /// The block whose reads fail.
+    /// The block whose reads fail until it is written.
     pub(super) unreadable_block: Option<u64>,
     /// The blocks that have been written to the volume's part of the disk.
     pub(super) written: BTreeSet<u64>,
@@ -612,6 +612,7 @@ impl Node {
                 return Err(DiskError { operation: "write", offset: bytes.start, bytes: 0, reason: "injected".into() });
             }
             self.written.extend(bytes.start / BLOCK as u64..bytes.end.div_ceil(BLOCK as u64));
+            self.unreadable_block.take_if(|block| bytes.contains(&(*block * BLOCK as u64)));
         }
         match *operation {
             DiskOperation::Read { offset, bytes, .. } => {

@@ -1,0 +1,124 @@
+//! Checks the blocks that a write changes only in part, before the write goes to any disk.
+//!
+//! Such a write cannot be read back from a damaged block, and its expected checksum would be lost. So the block is healed
+//! first, or the write fails. The check runs between steps 2 and 3, on a Primary whose own disk has checksums.
+
+use bytes::Bytes;
+use shimai_checksums::{Finding, Request};
+use shimai_model::mutants::Mutant;
+use shimai_model::units::{BLOCK_SECTORS, BlockIndex, SectorRange};
+
+use super::{Local, Write};
+use crate::Resource;
+use crate::action::RequestError;
+use crate::disk::error::Attempt;
+use crate::disk::io::Pending;
+use crate::dispatch::healing::with_healing;
+use crate::event::DiskError;
+use crate::healing::{Origin, Place, Reader, Usage, is_damaged};
+use crate::index::WriteKey;
+use crate::volume::Owner;
+
+/// The progress of a write's check.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct PartialCheck {
+    /// The number of blocks that have passed.
+    passed: u8,
+    pub(super) is_reading: bool,
+    /// True if healing was requested for the next block.
+    has_tried_healing: bool,
+}
+
+/// Starts the next check of a write that has its range lock. Returns false if the write may continue instead.
+#[inline]
+pub(super) fn begin_read(resource: &mut Resource, write: WriteKey) -> bool {
+    let Write { volume, range, partial_check, is_retry, .. } = resource.requests.writes[write];
+    // The first attempt of a retry has passed, and may be on a disk.
+    if (range.start.0 | range.sectors).is_multiple_of(BLOCK_SECTORS) || is_retry || is_disabled_by_mutant() {
+        return false;
+    }
+    let local = &resource.volumes[volume];
+    let Some(block) = partial_blocks(range, local.device_sectors).nth(partial_check.passed.into()) else {
+        return false;
+    };
+    if local.checksums().is_none() || !resource.may_read_locally(volume, range) {
+        return false;
+    }
+    resource.requests.writes[write].partial_check.is_reading = true;
+    let mut disk = resource.volumes[volume].parts(volume, &mut resource.pending, &mut resource.ready).disk;
+    disk.request(&mut resource.out, Pending::ReadBeforeWrite(write), Request::ReadBeforeWrite(block));
+    true
+}
+
+/// This check would hide the mutants of the checksum layer's own check.
+fn is_disabled_by_mutant() -> bool {
+    let mutants = [Mutant::PartialWriteBeforeHealing, Mutant::PartialWriteUnchecked, Mutant::PartialWriteKeepsCrc];
+    mutants.into_iter().any(Mutant::active)
+}
+
+/// The blocks, at most two, of which a range covers only some sectors. The volume's last block may be short.
+fn partial_blocks(range: SectorRange, volume_sectors: u64) -> impl Iterator<Item = u64> {
+    let is_inside = |sector: &u64| !sector.is_multiple_of(BLOCK_SECTORS) && *sector != volume_sectors;
+    let [first, last] = [range.start.0, range.end().0].map(|edge| is_inside(&edge).then_some(edge / BLOCK_SECTORS));
+    first.into_iter().chain(last.filter(|_| last != first))
+}
+
+pub(crate) fn on_read(resource: &mut Resource, write: WriteKey, result: Result<(), DiskError>, findings: Vec<Finding>) {
+    let Write { volume, range, partial_check, .. } = resource.requests.writes[write];
+    if let Err(error) = &result {
+        resource.on_data_error(volume, error, Attempt::Read);
+    }
+    let is_intact = result.is_ok() && !findings.iter().any(is_damaged);
+    if is_intact || !resource.may_read_locally(volume, range) {
+        resource.requests.writes[write].partial_check =
+            PartialCheck { passed: partial_check.passed + 1, ..PartialCheck::default() };
+        resource.on_write_locked(write);
+    } else if result.is_ok() && !partial_check.has_tried_healing {
+        resource.requests.writes[write].partial_check =
+            PartialCheck { is_reading: false, has_tried_healing: true, ..partial_check };
+        heal_first(resource, write, findings);
+    } else {
+        fail(resource, write);
+    }
+}
+
+/// Starts to heal the block, and moves the write behind the lock of that job. All waiting writes move with it, so that
+/// overlapping ones keep their order.
+fn heal_first(resource: &mut Resource, write: WriteKey, findings: Vec<Finding>) {
+    let volume = resource.requests.writes[write].volume;
+    let range = SectorRange { start: BlockIndex(findings[0].block).sector(), sectors: BLOCK_SECTORS };
+    let (origin, usage, place) = (Origin::PartialWrite, Usage::Client, Place::Local);
+    let reader = Reader { origin, usage, place, range, data: Bytes::new(), findings };
+    with_healing(resource, volume, |healing, cx| healing.resolve_read(cx, reader));
+
+    let Resource { requests, volumes, .. } = &*resource;
+    let waits = |it: &Write| it.volume == volume && it.local == Local::Waiting && !it.has_range_lock(volumes);
+    let mut moved: Vec<WriteKey> =
+        requests.writes.iter().filter(|(key, it)| *key == write || waits(it)).map(|(key, _)| key).collect();
+    moved.sort_unstable_by_key(|key| requests.writes[*key].held.map(|held| held.arrival()));
+    resource.requeue_local_writes(volume, &moved);
+    // A job that has ended at once holds no lock whose release would continue the write.
+    resource.ready.push_back((volume, Owner::Write(write)));
+}
+
+/// Fails a write that has gone to no disk.
+fn fail(resource: &mut Resource, write: WriteKey) {
+    resource.requests.writes[write].unpin(&mut resource.volumes);
+    let Write { volume, parent, held, .. } = resource.requests.writes.remove(write);
+    resource.release_range_lock(volume, held.expect("a write that is not completed holds its interval"));
+    resource.finish_piece(parent, Some(RequestError::Disk));
+}
+
+#[cfg(test)]
+mod tests {
+    use shimai_model::units::Sector;
+
+    use super::*;
+
+    #[test]
+    fn only_blocks_that_keep_some_of_their_sectors_are_partial() {
+        let of = |start, sectors| partial_blocks(SectorRange { start: Sector(start), sectors }, 35).collect::<Vec<_>>();
+        assert_eq!([of(9, 1), of(7, 18), of(0, 9), of(33, 2)], [vec![1], vec![0, 3], vec![1], vec![4]]);
+        assert!(of(8, 16).is_empty() && of(32, 3).is_empty());
+    }
+}
