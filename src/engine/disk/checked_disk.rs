@@ -23,6 +23,8 @@ pub(crate) enum TableCall {
     Query(Request, mpsc::Sender<Result<Outcome, DiskError>>),
     /// Resolves these bytes with the other copies, and then drops the sender.
     Heal(Range<u64>, mpsc::Sender<()>),
+    /// Asks whether another copy should be asked about blocks without a checksum.
+    CanConfirm(mpsc::Sender<bool>),
 }
 
 /// Data with its entries.
@@ -30,9 +32,11 @@ pub(super) struct CheckedData {
     pub(super) data: AlignedBuffer,
     /// As from [`CheckedDisk::entries`].
     pub(super) entries: Vec<Entry>,
-    /// The byte ranges that contradict their entries.
+    /// The byte ranges that are unreadable, contradict their entries, or have lost them.
     suspect: Vec<Range<u64>>,
     first_damaged: Option<u64>,
+    /// The error of a read that has given no good block, or that no table could narrow.
+    disk_error: Option<io::Error>,
 }
 
 pub(crate) struct CheckedDisk {
@@ -83,15 +87,21 @@ impl CheckedDisk {
     }
 
     /// Reads whole granules, and checks each block whose offset `is_stable`.
-    pub(super) fn read(&self, bytes: &Range<u64>, is_stable: impl Fn(u64) -> bool) -> io::Result<CheckedData> {
-        let (entries, length) = (self.entries(bytes)?, (bytes.end - bytes.start) as usize);
+    fn read(&self, bytes: &Range<u64>, is_stable: impl Fn(u64) -> bool) -> io::Result<CheckedData> {
+        let (mut entries, length) = (self.entries(bytes)?, (bytes.end - bytes.start) as usize);
         // The volume may end within a block of its store or of its table.
         let unit = if entries.is_empty() { self.file.offset_alignment() as usize } else { BLOCK_BYTES as usize };
         let mut data = self.pool.take(length.next_multiple_of(unit));
-        self.file.read_at(&mut data, bytes.start).map_err(io::Error::other)?;
+        let mut disk_error = None;
+        if let Err(error) = self.file.read_at(&mut data, bytes.start) {
+            entries = self.read_each_block(&mut data, bytes.start, &entries);
+            disk_error = entries.iter().all(|entry| entry.is_bad()).then(|| io::Error::other(error));
+        }
+        let skips_unknown = entries.contains(&Entry::Unknown) && !self.can_confirm();
+        let is_checked = |at: u64, entry: Entry| is_stable(at) && !(skips_unknown && entry == Entry::Unknown);
         let (mut suspect, mut first_damaged) = (Vec::<Range<u64>>::new(), None);
         let blocks = bytes.clone().step_by(unit).zip(data.chunks(unit)).zip(entries.iter().cycle());
-        for ((at, block), entry) in blocks.filter(|((at, _), entry)| **entry != Entry::Unknown && is_stable(*at)) {
+        for ((at, block), entry) in blocks.filter(|((at, _), entry)| is_checked(*at, **entry)) {
             let (verdict, end) = (entry.verdict(block_crc(block)), bytes.end.min(at + BLOCK_BYTES));
             match suspect.last_mut() {
                 _ if verdict == Verdict::Good => {}
@@ -101,7 +111,28 @@ impl CheckedDisk {
             first_damaged = first_damaged.or((verdict == Verdict::Damaged).then_some(at));
         }
         data.resize(length);
-        Ok(CheckedData { data, entries, suspect, first_damaged })
+        Ok(CheckedData { data, entries, suspect, first_damaged, disk_error })
+    }
+
+    /// Repeats a failed read for each block. An unreadable block gets zeroes, and a bad entry in the result.
+    fn read_each_block(&self, data: &mut [u8], start: u64, entries: &[Entry]) -> Vec<Entry> {
+        let offsets = (start..).step_by(BLOCK_BYTES as usize);
+        let blocks = offsets.zip(data.chunks_mut(BLOCK_BYTES as usize)).zip(entries.iter().cycle());
+        let read = |((at, block), entry): ((u64, &mut [u8]), &Entry)| {
+            if self.file.read_at(block, at).is_ok() {
+                return *entry;
+            }
+            block.fill(0);
+            entry.after_read_error()
+        };
+        blocks.map(read).collect()
+    }
+
+    fn can_confirm(&self) -> bool {
+        let Some(call) = &self.table else { return false };
+        let (sender, reply) = mpsc::channel();
+        call(TableCall::CanConfirm(sender));
+        reply.recv().unwrap_or_default()
     }
 
     /// As `read`, but suspect blocks are first healed if `may_heal`. That becomes false when healing takes too long.
@@ -113,20 +144,67 @@ impl CheckedDisk {
     ) -> io::Result<CheckedData> {
         let first = self.read(bytes, &is_stable)?;
         let Some(call) = self.table.as_ref().filter(|_| *may_heal && !first.suspect.is_empty()) else {
-            return Ok(first);
+            return first.unless_disk_failed();
         };
         let (sender, done) = mpsc::channel();
         first.suspect.into_iter().for_each(|run| call(TableCall::Heal(run, sender.clone())));
         drop(sender);
         *may_heal = done.recv_timeout(HEALING_TIMEOUT) != Err(RecvTimeoutError::Timeout);
-        self.read(bytes, is_stable)
+        self.read(bytes, is_stable)?.unless_disk_failed()
     }
 }
 
 impl CheckedData {
+    fn unless_disk_failed(mut self) -> io::Result<Self> {
+        self.disk_error.take().map_or(Ok(self), Err)
+    }
+
     /// The data, unless a checked block is damaged.
     pub(super) fn undamaged(self) -> io::Result<AlignedBuffer> {
         let Some(at) = self.first_damaged else { return Ok(self.data) };
         Err(io::Error::other(format!("the block at byte {at} is damaged and could not be healed; see `shimai why`")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shimai_io::block_file::Mode;
+
+    use super::*;
+
+    const BLOCK: [u8; BLOCK_BYTES as usize] = [1; BLOCK_BYTES as usize];
+
+    /// Reads a range of a file of one block, whose second block is unreadable until healing appends it.
+    fn read(blocks: Range<u64>, entry: Entry, mut may_heal: bool) -> (io::Result<CheckedData>, Vec<Range<u64>>) {
+        let (file, (sender, healed)) = (tempfile::NamedTempFile::new().unwrap(), mpsc::channel());
+        std::fs::write(&file, BLOCK).unwrap();
+        let disk = CheckedDisk::new(BlockFile::open(file.path(), Mode::default()).unwrap(), BufferPool::new());
+        let disk = disk.with_table(move |call| match call {
+            TableCall::Query(_, reply) => reply.send(Ok(Outcome::Entries(vec![entry]))).unwrap(),
+            TableCall::CanConfirm(reply) => reply.send(true).unwrap(),
+            TableCall::Heal(bytes, _) => {
+                std::fs::write(&file, BLOCK.repeat(2)).unwrap();
+                sender.send(blocks_of(&bytes)).unwrap();
+            }
+        });
+        let result =
+            disk.read_and_heal(&(blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES), |_| true, &mut may_heal);
+        (result, healed.try_iter().collect())
+    }
+
+    #[test]
+    fn unreadable_block_is_healed_or_reported_as_bad() {
+        let crc = block_crc(&BLOCK);
+        let (result, healed) = read(0..2, Entry::Sure(crc), true);
+        assert_eq!(result.unwrap().undamaged().unwrap()[..], BLOCK.repeat(2));
+        assert_eq!((healed.len(), &healed[0]), (1, &(1..2)));
+        let unhealed = read(0..2, Entry::Sure(crc), false).0.unwrap();
+        assert_eq!(unhealed.entries, [Entry::Sure(crc), Entry::Bad(crc)]);
+        assert!(unhealed.undamaged().is_err() && read(1..2, Entry::Sure(crc), false).0.is_err());
+    }
+
+    #[test]
+    fn block_that_has_lost_its_checksum_is_compared_with_the_other_copies() {
+        assert_eq!(read(0..1, Entry::Unknown, true).1.first(), Some(&(0..1)));
     }
 }

@@ -159,6 +159,9 @@ impl ResourceLoop {
             TableCall::Query(request, reply) => {
                 self.query_table(volume, request, Box::new(move |_, it| _ = reply.send(it)))
             }
+            TableCall::CanConfirm(reply) => {
+                _ = reply.send(ChecksumDriver::new(&mut self.resource, volume).can_confirm())
+            }
             TableCall::Heal(Range { start, end }, done) => {
                 let id = self.checksums.register(Box::new(move |_, _| drop(done)));
                 let range = SectorRange::from_bytes(Sector(start / SECTOR_BYTES), end - start);
