@@ -59,6 +59,14 @@ pub fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) ->
             format!("shimai verify --wait {name}"),
         ));
     }
+    if status.lost_checksums > 0 {
+        found.push(HealthWarning::new(
+            name,
+            format!("the disk on {node} has returned damaged checksums"),
+            "their blocks are compared with another copy, or served unverified without one; the warning ends after a scrub",
+            format!("shimai verify --wait {name}"),
+        ));
+    }
     found
 }
 

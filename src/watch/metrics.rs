@@ -78,8 +78,10 @@ pub const FAMILIES: &[(&str, &str)] = &[
     ("shimai_resync_paused", "Whether the resync is paused."),
     (
         "shimai_blocks_healed_total",
-        "Damaged blocks that were rewritten from another copy; absent without checksums, like the next four.",
+        "Damaged blocks that were rewritten from another copy; absent without checksums, like the next six.",
     ),
+    ("shimai_blocks_corrected_total", "Unverified blocks that got the data of another copy."),
+    ("shimai_checksums_lost_total", "Blocks whose stored checksums were found damaged."),
     ("shimai_blocks_bad", "Damaged blocks that no copy could heal."),
     (
         "shimai_blocks_unverified_total",
@@ -262,6 +264,8 @@ fn add_checksum_samples(samples: &mut Samples<'_>, view: &NodeView) {
         let labels = [("name", name.as_str()), ("volume", &number)];
         let rows = [
             ("shimai_blocks_healed_total", status.healed_blocks),
+            ("shimai_blocks_corrected_total", status.corrected_blocks),
+            ("shimai_checksums_lost_total", status.lost_checksums),
             ("shimai_blocks_bad", status.bad_blocks),
             ("shimai_blocks_unverified_total", status.unverified_blocks),
             ("shimai_scrub_last_timestamp_seconds", status.scrubbed_at_s.unwrap_or(0)),

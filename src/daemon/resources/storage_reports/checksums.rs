@@ -17,8 +17,9 @@ pub(super) struct ChecksumTracker {
     status: Option<ChecksumStatus>,
     healed: Counter,
     bad: Counter,
-    /// The number of healed blocks at the end of the last scrub.
+    /// The numbers of healed blocks and of lost checksums at the end of the last scrub.
     healed_at_scrub: u64,
+    lost_at_scrub: u64,
 }
 
 /// The latest value of a counter, and the value that was reported last with its time.
@@ -53,15 +54,19 @@ impl ChecksumTracker {
             events.push((StorageKind::BlocksBad, format!("{bad}, the first at byte {offset}")));
         }
         if status.scrubbed_at_s.is_some() && before.is_some_and(|it| it.scrubbed_at_s != status.scrubbed_at_s) {
-            self.healed_at_scrub = healed;
+            (self.healed_at_scrub, self.lost_at_scrub) = (healed, status.lost_checksums);
             events.push((StorageKind::ScrubFinished, String::new()));
         }
         events
     }
 
-    /// The latest status, with the number of blocks that were healed since the last scrub.
+    /// The latest status, with the number of blocks that were healed since the last scrub. Its lost checksums also count
+    /// from then.
     pub(super) fn findings(&self) -> Option<(ChecksumStatus, u64)> {
-        self.status.as_ref().map(|it| (it.clone(), it.healed_blocks.saturating_sub(self.healed_at_scrub)))
+        let mut status = self.status.clone()?;
+        status.lost_checksums = status.lost_checksums.saturating_sub(self.lost_at_scrub);
+        let healed = status.healed_blocks.saturating_sub(self.healed_at_scrub);
+        Some((status, healed))
     }
 }
 
@@ -83,6 +88,16 @@ mod tests {
         let kinds = tracker.observe(Some(&status), Timestamp(700)).into_iter().map(|(kind, _)| kind);
         assert!(kinds.eq([StorageKind::BlocksHealed, StorageKind::ScrubFinished]));
         assert_eq!(tracker.findings().unwrap().1, 0);
+    }
+
+    #[test]
+    fn lost_checksums_are_a_warning_until_the_next_scrub() {
+        let mut tracker = ChecksumTracker::default();
+        for (scrubbed_at_s, count) in [(None, 1), (Some(9), 0)] {
+            tracker.observe(Some(&build!(ChecksumStatus { lost_checksums: 7, scrubbed_at_s })), Timestamp(9));
+            let (status, healed) = tracker.findings().unwrap();
+            assert_eq!(shimai_watch::checksums::warnings("data", "alpha", &status, healed).len(), count);
+        }
     }
 
     #[test]
