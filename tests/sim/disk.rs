@@ -19,7 +19,7 @@ use shimai_replica::action::DiskOperation;
 use shimai_replica::event::DiskError;
 
 use crate::checksums::damage::{LostWrite, closes_unflushed};
-use crate::contents::{Contents, SECTOR, is_zero};
+use crate::contents::{BLOCK, Contents, SECTOR, is_zero};
 use crate::rng::Rng;
 
 /// The number of unstable writes after which the cache writes the oldest back by itself.
@@ -40,6 +40,7 @@ pub(crate) struct Disk {
     pub(crate) lost_write: Option<LostWrite>,
     /// A checksum table whose regions must be flushed before they close.
     pub(crate) checked_table: Option<Anchor>,
+    failed_reads: Vec<Span>,
     cache: VecDeque<Change>,
     in_flight: BTreeMap<u64, InFlight>,
     ended: u64,
@@ -218,6 +219,13 @@ impl Disk {
         })
     }
 
+    /// True if the operation reads one block of a read that has failed. With checksums, a second error would make that block
+    /// a bad sector, which only the oracle of `checksums` can judge.
+    pub(crate) fn repeats_failed_read(&self, operation: &DiskOperation) -> bool {
+        let Some(((start, end), false)) = span_of(operation) else { return false };
+        end - start == BLOCK && self.failed_reads.iter().any(|(from, to)| (*from..*to).contains(&start))
+    }
+
     /// Starts an operation and returns its number. The error describes how the operation violates the disk interface.
     pub(crate) fn begin(
         &mut self,
@@ -253,6 +261,9 @@ impl Disk {
         };
         self.begun += 1;
         let fails = fails || bad || self.dead;
+        if let (true, Some((span, false))) = (fails, span_of(&operation)) {
+            self.failed_reads.push(span);
+        }
         let ended_before = self.ended;
         let pending = InFlight {
             incarnation,

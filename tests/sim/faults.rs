@@ -83,6 +83,8 @@ impl Simulation {
                 self.nodes[node].stalled_until = self.now + length;
             }
             Fault::DiskError => self.nodes[faulty].errors_left += self.rng.fault.within(1, 3) as u32,
+            // With checksums, the sector can become a bad block, which only the oracle of `checksums` can judge.
+            Fault::BadSector if self.profile.checksums.is_some() => {}
             Fault::BadSector => self.make_sector_unreadable(faulty),
             Fault::DiskDeath => {
                 self.nodes[faulty].disks.iter_mut().for_each(|disk| disk.dead = true);

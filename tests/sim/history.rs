@@ -35,6 +35,8 @@ pub(crate) struct History {
     /// Those of them since the copies last came in sync. No later write to such a sector was flushed on both.
     reverted_since_sync: BTreeSet<(u64, Option<u64>)>,
     last_reset: Option<u64>,
+    /// When the last flush succeeded, on either node.
+    flushed_at: u64,
 }
 
 fn write_of(seen: SectorValue) -> Option<u64> {
@@ -54,11 +56,16 @@ impl History {
         self.reverted_since_sync.insert((sector, write_of(seen)));
     }
 
-    /// True if a lost cache has brought `after` back since the last resync, and no read from `since` on has returned `before`.
+    pub(crate) fn record_flush(&mut self, ended: u64) {
+        self.flushed_at = ended;
+    }
+
+    /// True if a lost cache has brought `after` back since the last resync, and from `since` on no flush has succeeded and no
+    /// read has returned `before`.
     pub(crate) fn may_revert(&self, sector: u64, [before, after]: [SectorValue; 2], since: u64) -> bool {
         let was_read =
             self.reads.iter().any(|it| (it.sector, it.write) == (sector, write_of(before)) && it.began > since);
-        !was_read && self.reverted_since_sync.contains(&(sector, write_of(after)))
+        !was_read && self.flushed_at <= since && self.reverted_since_sync.contains(&(sector, write_of(after)))
     }
 
     pub(crate) fn on_in_sync(&mut self) {

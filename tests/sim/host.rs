@@ -97,7 +97,9 @@ impl Simulation {
             delay *= rng.within(5, 100);
         }
         let host = &mut self.nodes[node];
-        let fails = host.errors_left > 0 && rng.chance(300);
+        let fails = host.errors_left > 0
+            && rng.chance(300)
+            && !(self.profile.checksums.is_some() && host.disks[volume].repeats_failed_read(&operation));
         host.errors_left -= u32::from(fails);
         let is_full = self.now < host.full.0 && (host.full.1 || area_of(&operation) == Area::Data);
         let fails = fails || is_full && matches!(operation, DiskOperation::Write { .. });

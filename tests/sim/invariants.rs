@@ -173,7 +173,11 @@ impl Simulation {
         let Some(facts) = self.facts(node, volume) else { return };
         match &outstanding.expectation {
             Expectation::Read { span, legal } => self.check_read(request, outstanding, facts, *span, legal, parts),
-            Expectation::Flush => self.check_flush(outstanding, facts),
+            Expectation::Flush => {
+                self.oracle.order += 1;
+                self.histories[volume].record_flush(self.oracle.order);
+                self.check_flush(outstanding, facts);
+            }
             Expectation::Write { id, fua } => self.check_write(outstanding, facts, *id, *fua),
         }
     }

@@ -194,7 +194,7 @@ impl<S: Copies> Driver<'_, S> {
         self.until("the recovery", |sim| sim.watch().is_idle() && sim.is_healthy())
     }
 
-    fn scrub_all(&mut self) -> Checked {
+    pub(super) fn scrub_all(&mut self) -> Checked {
         statuses(self.sim).into_iter().for_each(|(host, _)| self.sim.scrub(host));
         let primary = self.sim.serving_host();
         self.await_scrubs()?;
@@ -264,7 +264,10 @@ impl<S: Copies> Driver<'_, S> {
                 let data = self.sim.data_disk(host).stable.read(block * BLOCK, BLOCK);
                 let (entry, crc) = (entries[block as usize], if is_zero(&data) { ZERO_CRC } else { block_crc(&data) });
                 let is_watched = self.checksums.mode.has_damage() && WATCHED.contains(&block);
-                if !matches!(entry, Entry::Sure(_))
+                // An unreadable block keeps its entry.
+                let is_unreadable = status.bad_offsets.contains(&(block * BLOCK * SECTOR))
+                    && self.sim.data_disk(host).unreadable.iter().any(|sector| sector / BLOCK == block);
+                if (is_unreadable || !matches!(entry, Entry::Sure(_)))
                     && (is_watched && has_finding || has_older_host || !self.sim.can_compare(block))
                 {
                     continue;

@@ -6,10 +6,11 @@
 //! - CS3: rot in a block at rest is healed even if all copies lose power while its region is open.
 //! - CS4: after any faults, rot is served only if it was counted as unverified, and never once it was reported.
 //! - CS5: after a resync and a scrub, each block has a sure checksum and is equal on all copies, or is a visible finding.
+//! - CS6: healing undoes no write after a flush has succeeded, also if the write was acknowledged before a crash.
 //!
 //! ```text
 //! watch     the legal contents of the blocks that get damaged, and the alarms
-//! damage    rot, lost writes and misdirected writes
+//! damage    rot, lost writes and misdirected writes; `rounds` also makes rotten sectors unreadable
 //! driver    a client and an operator for either simulator
 //! rounds    the sequences of requests and faults
 //! pair      the pair's profiles and hooks; those for several copies are in `multi_copy::checksums`

@@ -5,6 +5,7 @@
 use shimai_checksums::{Entry, block_crc};
 use shimai_model::state::DiskState;
 use shimai_model::units::BLOCK_BYTES;
+use shimai_replica::Resource;
 
 use super::damage::{LostWrite, span_of_block};
 use super::driver::{Checked, Copies, Driver, require, stored_entries};
@@ -34,9 +35,18 @@ pub(crate) enum Round {
     RotWithoutWitness,
     /// A write of the table is lost, and nodes crash.
     LostEntryAndCrashes,
+    /// A client outlives all nodes, and flushes its last write after it has reconnected. Nothing is damaged.
+    FlushAfterCrash,
+    /// Each copy has an unreadable sector in another block.
+    UnreadableEverywhere,
+    /// A client writes a part of a damaged block while the other copies are disconnected.
+    PartialWrite,
 }
 
-const ROUNDS: [Round; 12] = [
+const ROUNDS: [Round; 15] = [
+    Round::FlushAfterCrash,
+    Round::UnreadableEverywhere,
+    Round::PartialWrite,
     Round::Detach,
     Round::RotWithoutWitness,
     Round::Crashes,
@@ -80,6 +90,9 @@ impl<S: Copies> Driver<'_, S> {
             Round::RotAndCrashes => ("CS4", Tolerance::UnverifiedRot, Self::rot_and_crashes),
             Round::RotWithoutChecksum => ("CS4", Tolerance::UnverifiedRot, Self::rot_without_checksum),
             Round::LostEntryAndCrashes => ("CS4", Tolerance::ReadErrors, Self::lost_entry_and_crashes),
+            Round::FlushAfterCrash => ("CS6", Tolerance::Nothing, Self::flush_after_crash),
+            Round::UnreadableEverywhere => ("CS2", Tolerance::Alarms, Self::unreadable_everywhere),
+            Round::PartialWrite => ("CS2", Tolerance::ReadErrors, Self::partial_write),
         };
         self.sim.watch().begin_round(invariant, tolerance);
         for host in self.sim.copy_hosts() {
@@ -141,7 +154,7 @@ impl<S: Copies> Driver<'_, S> {
         self.separate_some(1000)?;
         self.complete(Access::Trim, span_of_block(self.focus))?;
         let host = self.primary()?;
-        self.rot(host, Place::Data);
+        self.rot_or_break(host, Place::Data);
         Ok(())
     }
 
@@ -149,7 +162,12 @@ impl<S: Copies> Driver<'_, S> {
         self.bring_to_rest()?;
         self.open_region()?;
         let host = self.any_host();
-        self.rot(host, Place::Data);
+        // A diskless Primary does not learn whether an unreadable block of its source was written since the crash.
+        if self.primary_with_copy()?.is_some() {
+            self.rot_or_break(host, Place::Data)
+        } else {
+            self.rot(host, Place::Data)
+        }
         self.crash(1000, true);
         self.recover()?;
         self.read_all()
@@ -218,6 +236,56 @@ impl<S: Copies> Driver<'_, S> {
         self.read_all()
     }
 
+    fn flush_after_crash(&mut self) -> Checked {
+        let span = span_of_block(self.focus);
+        self.bring_to_rest()?;
+        let (primary, others) = (self.primary()?, self.secondaries()?);
+        self.send(Access::Write { fua: false }, span);
+        self.run_to(|sim| sim.watch().is_idle())?;
+        self.sim.watch().on_primary_lost();
+        for host in others {
+            self.sim.restart(host, true, self.rng.spread(100 * MILLISECOND, 20 * SECOND));
+        }
+        self.sim.restart(primary, self.rng.chance(200), self.rng.spread(MILLISECOND, 500 * MILLISECOND));
+        let flushes = self.sim.watch().flushes;
+        self.complete(Access::Flush, span)?;
+        let is_current = |it: &Resource| it.volume_facts(0).disk == DiskState::UpToDate;
+        let host = self.sim.serving_host().filter(|host| self.sim.resource(*host).is_some_and(is_current));
+        if let Some(host) = host.filter(|_| self.sim.watch().flushes > flushes) {
+            let data = self.sim.data_disk(host).view.read(span.0, BLOCK);
+            self.sim.watch().on_flushed(span.0, &data);
+        }
+        Ok(())
+    }
+
+    fn unreadable_everywhere(&mut self) -> Checked {
+        self.complete(Access::Flush, (0, 0))?;
+        let (hosts, before) = (self.sim.copy_hosts(), self.sim.watch().healed_blocks);
+        for (host, block) in hosts.iter().zip(WATCHED) {
+            self.focus = block;
+            self.change_sector(*host, Place::Data, false);
+        }
+        if self.rng.coin() {
+            self.complete(Access::Read, (WATCHED.start * BLOCK, WATCHED.end * BLOCK))?;
+        }
+        self.scrub_all()?;
+        let healed = self.sim.watch().healed_blocks - before;
+        require(healed == hosts.len() as u64, "CS2", || format!("{healed} blocks were healed on the hosts {hosts:?}"))
+    }
+
+    fn partial_write(&mut self) -> Checked {
+        let Some(host) = self.primary_with_copy()? else { return Ok(()) };
+        // This also replaces the copy of the block that the checksum layer may have in memory.
+        self.complete(Access::Write { fua: true }, span_of_block(self.focus))?;
+        self.separate_some(1000)?;
+        self.rot_or_break(host, Place::Data);
+        let sector = self.focus * BLOCK + self.rng.below(BLOCK);
+        self.complete(Access::Write { fua: true }, (sector, sector + 1))?;
+        self.recover()?;
+        self.sim.watch().tolerance = Tolerance::Alarms;
+        Ok(())
+    }
+
     /// Lets blocks rot, and uses them, while the simulator injects the faults of its profile.
     pub(super) fn rot_during_faults(&mut self, horizon: u64) -> Checked {
         self.sim.watch().begin_round("CS4", Tolerance::OldData);
@@ -226,7 +294,7 @@ impl<S: Copies> Driver<'_, S> {
             if self.rng.chance(400) {
                 self.focus = self.any_block();
                 let host = self.any_host();
-                self.rot(host, Place::Data);
+                self.rot_or_break(host, Place::Data);
             }
             self.send_any();
         }
@@ -256,6 +324,10 @@ impl<S: Copies> Driver<'_, S> {
         let hosts = self.sim.copy_hosts();
         let primary = self.sim.serving_host().filter(|host| hosts.contains(host) && self.rng.coin());
         primary.unwrap_or_else(|| *self.rng.pick(&hosts))
+    }
+
+    fn primary_with_copy(&mut self) -> Checked<Option<usize>> {
+        Ok(Some(self.primary()?).filter(|host| self.sim.copy_hosts().contains(host)))
     }
 
     fn secondaries(&mut self) -> Checked<Vec<usize>> {
@@ -307,8 +379,8 @@ impl<S: Copies> Driver<'_, S> {
 
     fn damage(&mut self, place: Place) {
         let host = self.any_host();
-        match self.rng.below(3) {
-            0 => self.rot(host, place),
+        match self.rng.below(4) {
+            0 | 3 => self.rot_or_break(host, place),
             kind => self.lose_write(host, place, kind == 1),
         }
     }
@@ -323,8 +395,20 @@ impl<S: Copies> Driver<'_, S> {
     }
 
     fn rot(&mut self, host: usize, place: Place) {
+        self.change_sector(host, place, true);
+    }
+
+    /// As `rot`, but the sector may also fail every read until it is written.
+    fn rot_or_break(&mut self, host: usize, place: Place) {
+        let is_readable = self.rng.coin();
+        self.change_sector(host, place, is_readable);
+    }
+
+    fn change_sector(&mut self, host: usize, place: Place, is_readable: bool) {
         let Some(sector) = self.sector(host, place) else { return };
-        self.sim.add_note(|| format!("DRIVER sector {sector} ({place:?}) of host {host} rots"));
+        self.sim
+            .add_note(|| format!("DRIVER sector {sector} ({place:?}) of host {host} rots; readable: {is_readable}"));
+        self.sim.data_disk(host).unreadable.extend((!is_readable).then_some(sector));
         let bytes = self.sim.data_disk(host).rot(sector, &mut self.rng);
         self.sim.watch().on_rot(host, sector / BLOCK, bytes);
     }

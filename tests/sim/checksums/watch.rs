@@ -42,6 +42,7 @@ pub(super) enum Tolerance {
     #[default]
     Nothing,
     Alarms,
+    /// Failed reads, and failed writes of a part of a block.
     ReadErrors,
     /// Rot that was counted as unverified, and not reported.
     UnverifiedRot,
@@ -100,6 +101,8 @@ pub(crate) struct Watch {
     pub(crate) has_damaged_bitmap: bool,
     pub(super) healed_blocks: u64,
     pub(super) read_errors: u64,
+    /// The number of flushes that have succeeded.
+    pub(super) flushes: u64,
 }
 
 impl Watch {
@@ -147,6 +150,15 @@ impl Watch {
         self.pending.clear();
         for version in self.versions.iter_mut().filter(|it| it.promise != Promise::Durable) {
             (version.promise, version.ended) = (Promise::None, version.ended.or(Some(self.clock)));
+        }
+    }
+
+    /// Makes the sectors of `data` durable. A flush has succeeded while the serving disk had them.
+    pub(super) fn on_flushed(&mut self, start: u64, data: &[u8]) {
+        self.clock += 1;
+        for (sector, bytes) in (start..).zip(data.chunks(SECTOR as usize)) {
+            let (span, value, began) = ((sector, sector + 1), decode_sector(sector, Some(bytes)), self.clock);
+            self.versions.push(Version { span, value, began, ended: Some(began), promise: Promise::Durable });
         }
     }
 
@@ -263,11 +275,14 @@ impl Watch {
                 version.promise = Promise::Durable;
             }
         }
+        self.flushes += u64::from(access == Access::Flush && result.is_ok());
         match result {
             Ok(parts) if access == Access::Read => self.on_read(began, span, &parts.concat()),
             Err(RequestError::Disk) => {
                 self.read_errors += u64::from(access == Access::Read);
-                let needed = if access == Access::Read { Tolerance::ReadErrors } else { Tolerance::OldData };
+                let reads_block =
+                    access == Access::Read || access != Access::Flush && !(span.0 | span.1).is_multiple_of(BLOCK);
+                let needed = if reads_block { Tolerance::ReadErrors } else { Tolerance::OldData };
                 self.require(self.tolerance >= needed, || format!("{access:?} of {span:?} fails"))
             }
             _ => Ok(()),

@@ -65,7 +65,7 @@ impl Simulation {
 
     /// Both nodes have crashed, and only the source of the resync has kept an unflushed write. If its stored checksum matches the
     /// target, it cannot tell that write from rot, and takes the older data. This makes such a healing write legal,
-    /// unless a client has read the newer data since the crash.
+    /// unless a client has flushed, or has read the newer data, since the crash.
     pub(crate) fn allow_rollback_to_hint(&mut self, node: usize, volume: usize, operation: &DiskOperation) {
         let DiskOperation::Write { offset, payload, fua: true, .. } = operation else { return };
         let is_source = |it: VolumeState| it.disk == DiskState::UpToDate && !it.is_in_sync();

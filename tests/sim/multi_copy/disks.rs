@@ -202,7 +202,9 @@ impl Simulation {
         let storage = &mut self.hosts[host].storage;
         let delay = delay + storage.stalled_until.saturating_sub(self.now);
         let delay = delay + if self.now < storage.slow_until { SLOW_OPERATION } else { 0 };
-        let fails = storage.errors_left > 0 && self.rng.chance(300);
+        let fails = storage.errors_left > 0
+            && self.rng.chance(300)
+            && !(self.profile.checksums.is_some() && storage.devices[volume].repeats_failed_read(&operation));
         storage.errors_left -= u32::from(fails);
         let device = if area == Area::Data { volume } else { storage.metadata_device(volume) };
         // A preflush on an external metadata device also flushes the data device.

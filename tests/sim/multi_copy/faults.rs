@@ -181,6 +181,8 @@ impl Simulation {
                 self.hosts[host].storage.devices.iter_mut().for_each(|device| device.dead = true);
                 self.after(duration, Scheduled::Repair(Repair::Disk(host)));
             }
+            // With checksums, the sector can become a bad block, which only the oracle of `checksums` can judge.
+            Fault::BadSector if self.profile.checksums.is_some() => {}
             Fault::BadSector => self.break_sector(host, duration),
             Fault::DiskStall => self.hosts[host].storage.stalled_until = until,
             Fault::Detach => {

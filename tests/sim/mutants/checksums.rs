@@ -41,6 +41,8 @@ pub(super) fn cases<P: Profiles>() -> Vec<MutantCase<P>> {
         (Mutant::ResyncUnchecked, 1000, |seed| P::only(seed, Round::Separated)),
         (Mutant::ResyncSkipsBadBlock, 1000, |seed| P::only(seed, Round::Separated)),
         (Mutant::HealWithoutLock, 1000, |seed| P::only(seed, Round::OneFault)),
+        (Mutant::UnreadableBlockFailsDisk, 1000, |seed| P::only(seed, Round::UnreadableEverywhere)),
+        (Mutant::PartialWriteBeforeHealing, 1000, |seed| P::only(seed, Round::PartialWrite)),
     ]
 }
 
@@ -50,6 +52,7 @@ pub(super) const PAIR_CASES: &[MutantCase<Profile>] = &[
     (Mutant::CloseDuringWrite, 1000, |seed| Profile::only(seed, Round::Crashes)),
     (Mutant::LeaveBadBeforeData, 1000, |seed| Profile::only(seed, Round::RotAndCrashes)),
     (Mutant::HintHealsFromAnyCopy, 1000, |seed| Profile::only(seed, Round::Crashes)),
+    (Mutant::HintHealsAfterFlush, 1000, |seed| Profile::only(seed, Round::FlushAfterCrash)),
     (Mutant::ServedHintStays, 1000, |seed| Profile::only(seed, Round::RotWithoutWitness)),
     (Mutant::OlderSoftwareKeepsAnchor, 1000, changing_releases),
 ];
