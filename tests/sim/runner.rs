@@ -424,7 +424,7 @@ fn standard_seeds_run_with_and_without_unordered_writes() {
 /// An invariant whose exemptions always apply could never fail.
 #[test]
 fn invariants_with_many_exemptions_are_still_checked_often() {
-    let totals = run_many(1, if IS_SAMPLED { 12 } else { 60 }, Profile::from_seed, 1);
+    let totals = run_many(1, if IS_SAMPLED { 12 } else { 200 }, Profile::from_seed, 1);
     for (checked, of, percent) in
         [("checks: no excess resync", "resyncs", 4), ("sectors read and linearized", "sectors read", 25)]
     {
