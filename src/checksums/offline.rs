@@ -2,22 +2,45 @@
 
 use std::ops::Range;
 
-use super::format::map::{self, Record};
+use super::format::map::{self, PAGE_RECORDS, Record};
 use super::format::page::Page;
 use super::{Anchor, Entry, ZERO_CRC};
+
+/// What an invalid sector of the map reads as.
+const INVALID: Record = Record::Open { zero_blocks: 0 };
+
+/// A record whose digest is wrong on purpose, so that its region stays damaged in a valid map.
+const DAMAGED: Record = Record::Closed { digest: 1, has_bad: true };
 
 /// Gives the entries that an attach of the disk would use.
 #[derive(Clone, Debug)]
 pub struct TableReader {
     anchor: Anchor,
     records: Vec<Record>,
+    is_map_damaged: bool,
 }
 
 impl TableReader {
     /// `map` holds the bytes at [`Anchor::map_bytes`].
     #[must_use]
     pub fn new(anchor: Anchor, map: &[u8]) -> Self {
-        Self { anchor, records: map::decode(anchor.id, anchor.regions(), map) }
+        let mut records = map::decode(anchor.id, anchor.map_pages() * PAGE_RECORDS as u64, map);
+        let is_map_damaged = records.contains(&INVALID)
+            && map::encode(anchor.id, 0..anchor.map_pages(), |region| records[region as usize]) != map;
+        records.truncate(anchor.regions() as usize);
+        Self { anchor, records, is_map_damaged }
+    }
+
+    /// Returns a writer that replaces single regions of this table. The other regions stay as they are, also if damaged.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn to_writer(&self) -> TableWriter {
+        let kept = |record: &Record| if self.is_lost(*record) { DAMAGED } else { *record };
+        TableWriter { anchor: self.anchor, records: self.records.iter().map(kept).collect() }
+    }
+
+    fn is_lost(&self, record: Record) -> bool {
+        self.is_map_damaged && record == INVALID
     }
 
     /// True if the region's table may lag behind its data.
@@ -51,10 +74,26 @@ impl TableReader {
         region: u64,
         read: impl FnOnce(Range<u64>) -> Result<Vec<u8>, E>,
     ) -> Result<Vec<Entry>, E> {
+        self.entries_and_damage(region, read).map(|(entries, _)| entries)
+    }
+
+    /// Like [`Self::entries`], and also returns whether the region's part of the table or of the map is damaged.
+    ///
+    /// # Errors
+    ///
+    /// The error of `read`.
+    #[doc(hidden)]
+    pub fn entries_and_damage<E>(
+        &self,
+        region: u64,
+        read: impl FnOnce(Range<u64>) -> Result<Vec<u8>, E>,
+    ) -> Result<(Vec<Entry>, bool), E> {
+        let record = self.records.get(region as usize).copied().unwrap_or(Record::UNKNOWN);
         let blocks = self.anchor.blocks_of_region(region);
-        let (zero_blocks, expected) = match self.records.get(region as usize).copied().unwrap_or(Record::UNKNOWN) {
+        let (zero_blocks, expected) = match record {
             Record::Blank { zero_blocks } => {
-                return Ok((0..blocks.end - blocks.start).map(|index| Entry::blank(index, zero_blocks)).collect());
+                let entries = (0..blocks.end - blocks.start).map(|index| Entry::blank(index, zero_blocks));
+                return Ok((entries.collect(), false));
             }
             Record::Open { zero_blocks } => (zero_blocks, None),
             Record::Closed { digest, .. } => (0, Some(digest)),
@@ -68,7 +107,7 @@ impl TableReader {
         };
         let mut entries = Vec::new();
         pages.iter().for_each(|page| page.visit(&blocks, |_, entry| entries.push(usable(entry))));
-        Ok(entries)
+        Ok((entries, self.is_lost(record) || expected.is_some_and(|expected| expected != digest)))
     }
 }
 

@@ -37,7 +37,7 @@ pub use self::check_resize::check_resize;
 pub use self::device::Obstacle;
 use self::device::{ExistingMetadata, MetadataDevice};
 #[doc(hidden)]
-pub use self::image::{DiskImage, Entries};
+pub use self::image::{DiskImage, Entries, OtherCopies, RegionRecovery};
 #[doc(hidden)]
 pub use self::import::{FoundMetadata, read_found_metadata, reset_for_import};
 #[doc(hidden)]

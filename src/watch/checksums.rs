@@ -12,6 +12,7 @@ pub struct SnapshotDamage {
     pub volume: String,
     pub snapshot: String,
     pub healed_blocks: u64,
+    pub has_lost_checksums: bool,
     pub bad_blocks: u64,
     pub first_bad_offset: Option<u64>,
 }
@@ -72,7 +73,16 @@ pub fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) ->
 
 #[doc(hidden)]
 pub fn snapshot_warning(node: &str, damage: &SnapshotDamage) -> Option<HealthWarning> {
-    let (SnapshotDamage { volume, snapshot, bad_blocks: bad, .. }, offset) = (damage, damage.first_bad_offset?);
+    let SnapshotDamage { volume, snapshot, bad_blocks: bad, .. } = damage;
+    if damage.has_lost_checksums {
+        return Some(HealthWarning::new(
+            volume,
+            format!("the snapshot {snapshot} on {node} has lost checksums"),
+            "their blocks are served unchecked unless a node that has those checksums is online",
+            format!("shimai snapshot delete {volume} {snapshot}    (if no such node will return)"),
+        ));
+    }
+    let offset = damage.first_bad_offset?;
     Some(HealthWarning::new(
         volume,
         format!(

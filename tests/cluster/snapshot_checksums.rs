@@ -1,7 +1,7 @@
 //! Damaged blocks in snapshots: exports, the scrub, clones, rollbacks and transfers.
 
 use crate::checksums::{assert_only_unreadable, create, damage, wait_until_healed};
-use crate::harness::disks::read_at;
+use crate::harness::disks::{read_at, write_at};
 use crate::pools::FileSystem;
 use crate::snapshot_transfers::parts_in;
 use crate::volume_lab::{Rules, VolumeLab, under_both_rules};
@@ -99,4 +99,41 @@ fn copies_heal_each_other_after_a_rollback_by_reflink() {
     lab.ok(2, "verify --wait data");
     lab.copies("data").iter().for_each(|disk| assert_intact(disk));
     lab.wait_for_output(2, "timeline -1", "damaged blocks of data/0 healed");
+}
+
+/// Zeroes all that follows the 4 MiB of data in a part.
+fn lose_checksums(part: &Path) {
+    write_at(part, 4 << 20, &vec![0; part.metadata().unwrap().len() as usize - (4 << 20)]);
+}
+
+#[test]
+fn lost_checksums_of_a_snapshot_are_reported_and_recovered_from_any_other_part() {
+    let mut lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 4M --copies 3");
+    lab.wait_until_idle();
+    lab.fill("data", 7);
+    lab.ok(0, "snapshot create data one");
+    let parts = [0, 1].map(|side| part(&lab, side));
+    let damage_both = || {
+        for part in &parts {
+            lose_checksums(part);
+            damage(part, 9);
+        }
+    };
+    damage_both();
+    assert!(lab.open(0, "data@one").read(0, 1 << 20).unwrap() == vec![7; 1 << 20]);
+    lab.ok(0, "volume clone data@one copy --copies 1 --nodes bravo");
+    assert_intact(&lab.copies("copy")[0]);
+    for node in ["alpha", "bravo"] {
+        lab.wait_for_output(0, "timeline -1", &format!("healed on {node}: the checksums of the snapshot one"));
+    }
+
+    lab.kill(2);
+    lab.wait_for_members();
+    damage_both();
+    assert_eq!(lab.first_byte(0, "data@one"), 7);
+    lab.wait_for_output(1, "why data", "the snapshot one on alpha has lost checksums");
+    lab.start(2, None);
+    lab.ok(0, "wait");
+    assert!(lab.open(0, "data@one").read(0, 1 << 20).unwrap() == vec![7; 1 << 20]);
 }

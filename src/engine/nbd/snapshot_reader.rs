@@ -26,11 +26,17 @@ pub struct SnapshotExport {
     pub healer: SnapshotHealer,
 }
 
-/// Rewrites these damaged blocks of a snapshot from other nodes, as far as it can. It blocks.
+/// The help that a snapshot gets from other nodes. Both functions block.
 #[derive(Clone)]
 #[doc(hidden)]
-pub struct SnapshotHealer(pub Arc<Heal>);
+pub struct SnapshotHealer {
+    /// Opens the snapshot with access to the checksums of the other nodes.
+    pub open: Arc<Open>,
+    /// Rewrites these damaged blocks, as far as it can.
+    pub heal: Arc<Heal>,
+}
 
+type Open = dyn Fn() -> io::Result<DiskImage> + Send + Sync;
 type Heal = dyn Fn(&[u64]) + Send + Sync;
 
 impl fmt::Debug for SnapshotHealer {
@@ -69,14 +75,14 @@ impl SnapshotReader {
 fn execute(export: &SnapshotExport, opened: &mut Option<DiskImage>, command: CommandKind) -> io::Result<Reply> {
     let image = match opened {
         Some(image) => image,
-        None => opened.insert(DiskImage::open(&export.path, export.bytes)?),
+        None => opened.insert((export.healer.open)()?),
     };
     match command {
         CommandKind::Read { offset, bytes } => {
             let range = offset..offset + u64::from(bytes);
             let mut read = image.read(range.clone())?;
             if let Err(damaged) = &read {
-                export.healer.0(&damaged.iter().map(|it| it.block).collect::<Vec<_>>());
+                (export.healer.heal)(&damaged.iter().map(|it| it.block).collect::<Vec<_>>());
                 read = image.read(range)?;
             }
             read.map(|data| Reply::Data(vec![data.into()])).map_err(|damaged| {

@@ -1,6 +1,7 @@
 //! Checked reads of a disk that no replica writes, such as a snapshot. All methods block.
 //!
-//! The anchor of the checksum table is in the disk's last block. Without one, every block is unverified.
+//! The anchor of the checksum table is in the disk's last block. Entries that the disk lacks can come from
+//! [`OtherCopies`]. A block without an entry is unverified.
 
 #[cfg(test)]
 mod tests;
@@ -11,20 +12,43 @@ use std::io::{self, Seek, SeekFrom};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-use shimai_checksums::{Anchor, Entry, TableReader, Verdict, ZERO_CRC, block_crc};
+use shimai_checksums::{Anchor, Entry, Geometry, TableReader, Verdict, ZERO_CRC, block_crc};
 use shimai_io::descriptor::Descriptor;
-use shimai_io::holes;
-use shimai_metadata::METADATA_BLOCK_BYTES;
+use shimai_io::{clock, holes};
 use shimai_metadata::layout::{Placement, superblock_offset};
+use shimai_model::time::Instant;
 use shimai_model::units::BLOCK_BYTES;
+
+use super::NewTable;
 
 /// The number of regions whose entries stay in memory. They cover 14 GiB of data, and take 28 MiB.
 const CACHED_REGIONS_MAX: usize = 64;
 
 /// The number of blocks that a check reads at once.
 const PIECE_BLOCKS: usize = 256;
+
+/// How long lost entries stay unknown before the other copies are asked again.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// The other disks that have the same data as a [`DiskImage`].
+#[doc(hidden)]
+pub trait OtherCopies {
+    /// Fills in the `entries` of `blocks` as far as it can. `are_lost` says that the disk's table is damaged or missing.
+    fn complete(&self, blocks: Range<u64>, entries: &mut [Entry], are_lost: bool);
+}
+
+/// The result of [`DiskImage::recover_region`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum RegionRecovery {
+    Intact,
+    Recovered,
+    /// The other copies have not supplied all entries.
+    Lost,
+}
 
 /// The entries of a range of blocks. Most ranges of a large, empty volume need no list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +69,20 @@ impl Entries {
         };
         list.resize(count, rest);
         list
+    }
+
+    /// True if the entries decide for each of their blocks whether it is damaged.
+    pub fn are_complete(entries: &[Entry]) -> bool {
+        entries.iter().all(|entry| matches!(entry, Entry::Sure(_) | Entry::Bad(_)))
+    }
+
+    /// Adds what these entries know to those of another copy of the same blocks.
+    pub fn merge_into(&self, entries: &mut [Entry]) {
+        for (other, own) in self.to_list(entries.len()).into_iter().zip(entries) {
+            if let (Entry::Unknown, _) | (Entry::Hint(_) | Entry::Bad(_), Entry::Sure(_)) = (*own, other) {
+                *own = other;
+            }
+        }
     }
 }
 
@@ -76,6 +114,9 @@ pub struct DiskImage {
     table: Option<(Anchor, TableReader)>,
     /// The entries of the regions that were loaded last.
     regions: VecDeque<(u64, Vec<Entry>)>,
+    /// When `regions` are dropped, because one of them has lost entries.
+    retry_at: Option<Instant>,
+    others: Option<Box<dyn OtherCopies>>,
 }
 
 /// The offset of the block that can hold an anchor. `None` if the disk ends with the `bytes` of data.
@@ -86,15 +127,38 @@ pub(super) fn anchor_block(mut file: &File, bytes: u64) -> io::Result<Option<u64
 impl DiskImage {
     /// Opens a disk that has `bytes` of data.
     pub fn open(path: &Path, bytes: u64) -> io::Result<Self> {
-        let file = File::open(path)?;
-        let mut image = Self { path: path.to_owned(), file, bytes, table: None, regions: VecDeque::new() };
-        if let Some(offset) = anchor_block(&image.file, bytes)? {
-            let mut block = [0; METADATA_BLOCK_BYTES];
-            block.copy_from_slice(&image.read_table(offset..offset + BLOCK_BYTES));
-            let anchor = Anchor::decode(&block).filter(|it| it.offset >= bytes && it.table_bytes().end <= offset);
-            image.table = anchor.map(|it| (it, TableReader::new(it, &image.read_table(it.map_bytes()))));
+        let (file, path) = (File::open(path)?, path.to_owned());
+        let mut image = Self { path, file, bytes, table: None, regions: VecDeque::new(), retry_at: None, others: None };
+        image.load_map().map(|()| image)
+    }
+
+    fn load_map(&mut self) -> io::Result<()> {
+        if let Some(offset) = anchor_block(&self.file, self.bytes)? {
+            let anchor = Anchor::decode(&self.read_table(offset..offset + BLOCK_BYTES));
+            let anchor = anchor.filter(|it| it.offset >= self.bytes && it.table_bytes().end <= offset);
+            self.table = anchor.map(|it| (it, TableReader::new(it, &self.read_table(it.map_bytes()))));
         }
-        Ok(image)
+        Ok(())
+    }
+
+    /// Has `others` supply the entries that the disk lacks. A missing table then counts as lost.
+    #[must_use]
+    pub fn with_other_copies(self, others: Box<dyn OtherCopies>) -> Self {
+        Self { others: Some(others), ..self }
+    }
+
+    /// Whether the disk or its other copies are expected to have checksums.
+    pub const fn is_checked(&self) -> bool {
+        self.has_table() || self.others.is_some()
+    }
+
+    /// The number of regions that have data.
+    pub fn region_count(&self) -> u64 {
+        self.blocks().div_ceil(self.region_blocks())
+    }
+
+    fn region_blocks(&self) -> u64 {
+        self.table.as_ref().map_or(Geometry::DEFAULT, |(anchor, _)| anchor.geometry).region_blocks()
     }
 
     pub const fn has_table(&self) -> bool {
@@ -113,37 +177,92 @@ impl DiskImage {
 
     /// Returns one entry for each of `blocks`.
     fn list(&mut self, blocks: Range<u64>) -> io::Result<Vec<Entry>> {
-        let (mut found, mut at) = (Vec::new(), blocks.start);
-        while let Some((anchor, reader)) = self.table.as_ref().filter(|(it, _)| at < blocks.end.min(it.blocks)) {
-            let length = anchor.geometry.region_blocks();
+        if self.retry_at.take_if(|at| *at <= clock::now()).is_some() {
+            self.regions.clear();
+        }
+        let (mut found, mut at, length) = (Vec::new(), blocks.start, self.region_blocks());
+        while self.is_checked() && at < blocks.end {
             let (region, skipped) = (at / length, at % length);
             let index = match self.regions.iter().position(|(number, _)| *number == region) {
                 Some(index) => index,
-                None => {
-                    let mut entries = reader.entries(region, |range| io::Result::Ok(self.read_table(range)))?;
-                    entries.resize(length as usize, Entry::Unknown);
-                    self.regions.truncate(CACHED_REGIONS_MAX - 1);
-                    self.regions.push_front((region, entries));
-                    0
-                }
+                None => self.load_region(region).map(|()| 0)?,
             };
             let count = (length - skipped).min(blocks.end - at);
-            // A repair leaves the table alone, so a block that was bad is good once it matches its checksum.
-            found.extend(self.regions[index].1[skipped as usize..][..count as usize].iter().map(
-                |entry| match *entry {
-                    Entry::Bad(crc) if crc != 0 => Entry::Sure(crc),
-                    other => other,
-                },
-            ));
+            found.extend(self.regions[index].1.iter().skip(skipped as usize).take(count as usize));
             at += count;
         }
         found.resize((blocks.end - blocks.start) as usize, Entry::Unknown);
         Ok(found)
     }
 
+    fn load_region(&mut self, region: u64) -> io::Result<()> {
+        let (mut entries, mut are_lost) = self.stored_entries(region)?;
+        if are_lost {
+            // Another thread may have recovered the region.
+            self.load_map()?;
+            (entries, are_lost) = self.stored_entries(region)?;
+        }
+        if !self.complete(region, &mut entries, are_lost) && are_lost {
+            self.retry_at.get_or_insert(clock::now() + RETRY_DELAY);
+        }
+        self.regions.truncate(CACHED_REGIONS_MAX - 1);
+        self.regions.push_front((region, entries));
+        Ok(())
+    }
+
+    /// Returns the disk's own entries of a whole region, and whether some are lost.
+    fn stored_entries(&self, region: u64) -> io::Result<(Vec<Entry>, bool)> {
+        let (mut entries, are_lost) = match &self.table {
+            Some((_, reader)) => reader.entries_and_damage(region, |range| io::Result::Ok(self.read_table(range)))?,
+            None => (Vec::new(), true),
+        };
+        // A repair leaves the table alone, so a block that was bad is good once it matches its checksum.
+        for entry in &mut entries {
+            if let Entry::Bad(crc @ 1..) = *entry {
+                *entry = Entry::Sure(crc);
+            }
+        }
+        entries.resize(self.region_blocks() as usize, Entry::Unknown);
+        Ok((entries, are_lost))
+    }
+
+    /// Asks the other copies for the entries that a region lacks. Returns whether it then has all.
+    fn complete(&self, region: u64, entries: &mut [Entry], are_lost: bool) -> bool {
+        let first = region * self.region_blocks();
+        // A short last block usually has no checksum in any copy.
+        let count = (self.bytes / BLOCK_BYTES).saturating_sub(first).min(self.region_blocks());
+        let entries = &mut entries[..count as usize];
+        if let Some(others) = self.others.as_ref().filter(|_| !Entries::are_complete(entries)) {
+            others.complete(first..first + count, entries, are_lost);
+        }
+        Entries::are_complete(entries)
+    }
+
+    /// Durably replaces the lost entries of a region with those of the other copies. Only one thread may do so at a time.
+    ///
+    /// The order of the writes does not matter: the region stays damaged until its entries match the digest in the map.
+    pub fn recover_region(&mut self, region: u64) -> io::Result<RegionRecovery> {
+        let (mut entries, true) = self.stored_entries(region)? else { return Ok(RegionRecovery::Intact) };
+        if !self.complete(region, &mut entries, true) {
+            return Ok(RegionRecovery::Lost);
+        }
+        if !self.has_table() {
+            // No stored sector has the new anchor's ID, so all regions are damaged until they are recovered.
+            NewTable::plan(&self.path, self.bytes, None)?.write_anchor()?;
+            self.load_map()?;
+        }
+        let Some((_, reader)) = &self.table else { return Ok(RegionRecovery::Lost) };
+        let (mut writer, file) = (reader.to_writer(), File::options().write(true).open(&self.path)?);
+        for (offset, bytes) in writer.region(region, &entries).into_iter().chain([writer.finish()]) {
+            file.write_all_at(&bytes, offset)?;
+        }
+        file.sync_data()?;
+        self.load_map().map(|()| RegionRecovery::Recovered)
+    }
+
     /// Returns the data in a range, or else its damaged blocks.
     pub(crate) fn read(&mut self, range: Range<u64>) -> io::Result<Result<Vec<u8>, Vec<DamagedBlock>>> {
-        if !self.has_table() {
+        if !self.is_checked() {
             return self.read_raw(range).map(Ok);
         }
         let first = range.start / BLOCK_BYTES;
@@ -155,7 +274,7 @@ impl DiskImage {
         }))
     }
 
-    /// Returns those of `blocks` that do not match the disk's own table.
+    /// Returns those of `blocks` that do not match their entries.
     pub fn check(&mut self, blocks: Range<u64>) -> io::Result<Vec<DamagedBlock>> {
         self.entries(blocks.clone()).and_then(|entries| self.compare(blocks, &entries))
     }
@@ -187,18 +306,16 @@ impl DiskImage {
     /// Returns the first holes in a range. A hole ends where the table expects data, because a write was lost there.
     pub(crate) fn holes(&mut self, range: Range<u64>, holes_max: usize) -> io::Result<Vec<Range<u64>>> {
         let mut holes = self.raw_holes(range, holes_max)?;
-        let Some(length) = self.table.as_ref().map(|(anchor, _)| anchor.geometry.region_blocks()) else {
+        if !self.is_checked() {
             return Ok(holes);
-        };
+        }
+        let length = self.region_blocks();
         for hole in &mut holes {
             let (start, end) = (hole.start / BLOCK_BYTES, hole.end.div_ceil(BLOCK_BYTES));
             for region in start / length..end.div_ceil(length) {
-                if self.table.as_ref().is_some_and(|(_, reader)| reader.is_blank(region)) {
-                    continue;
-                }
                 let first = start.max(region * length);
-                if let Some(index) =
-                    self.list(first..end.min((region + 1) * length))?.iter().position(|it| !it.allows_hole())
+                if let Entries::Listed(entries) = self.entries(first..end.min((region + 1) * length))?
+                    && let Some(index) = entries.iter().position(|it| !it.allows_hole())
                 {
                     hole.end = hole.start.max((first + index as u64) * BLOCK_BYTES);
                     break;

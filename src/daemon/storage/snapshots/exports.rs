@@ -67,7 +67,7 @@ pub(super) async fn update(
             name: name.clone(),
             path: disk.path.clone().into(),
             bytes: snapshot.size,
-            healer: super::healing::healer(node, disk),
+            healer: super::healing::healer(node, disk, snapshot.size),
         };
         let exports = ready_parts(&state, volume, node.name()).map(export).collect();
         let request = SnapshotRequest::Export(exports, Box::new(move |uris| drop(sender.send(uris))));

@@ -32,7 +32,7 @@ pub(super) const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A part from which chunks can be read.
 pub(super) struct Source {
     node: String,
-    disk: DiskId,
+    pub(super) disk: DiskId,
     connection: DataConnection,
 }
 
@@ -109,7 +109,7 @@ impl Fetcher {
 
     async fn read_locally<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&Node) -> Result<T, TransferError> + Send + 'static,
+        read: impl FnOnce(&Arc<Node>) -> Result<T, TransferError> + Send + 'static,
     ) -> Result<T, TransferError> {
         let node = Arc::clone(&self.node);
         let read = tokio::time::timeout(READ_TIMEOUT, spawn_blocking(move || read(&node))).await;

@@ -1,35 +1,55 @@
 //! Heals damaged blocks of this node's part of a snapshot from the other parts.
 //!
-//! Invariant: only a disk of a pool is written, and only with data that matches the checksum in its own table.
+//! Invariant: only a disk of a pool is written, and only with data that matches the block's checksum. That comes from
+//! another part only if the disk's own table has none.
 
-use std::path::Path;
+use std::io;
 use std::sync::Arc;
 
 use shimai_cluster::catalog::Disk;
 use shimai_cluster::report::timeline::StorageKind;
 use shimai_engine::SnapshotHealer;
-use shimai_engine::offline::DiskImage;
 use shimai_model::units::BLOCK_BYTES;
 
 use super::part_reader::PartReader;
-use super::scrub_records;
 use super::transfer::{TransferError, ready_part};
+use super::{part_table, scrub_records};
 use crate::storage::node::Node;
 
-/// Returns the function that the export of a part calls for damaged blocks.
-pub(super) fn healer(node: &Arc<Node>, disk: &Disk) -> SnapshotHealer {
-    let (node, disk, runtime) = (Arc::downgrade(node), disk.clone(), tokio::runtime::Handle::current());
-    SnapshotHealer(Arc::new(move |blocks: &[u64]| {
+/// Returns the functions with which the export of a part of `size` bytes reaches the other parts.
+pub(super) fn healer(node: &Arc<Node>, disk: &Disk, size: u64) -> SnapshotHealer {
+    let captured = (Arc::downgrade(node), disk.clone(), tokio::runtime::Handle::current());
+    let (node, disk, runtime) = captured.clone();
+    let open = Arc::new(move || {
+        let _context = runtime.enter();
+        part_table::open(&node.upgrade().ok_or(io::ErrorKind::Interrupted)?, &disk, size)
+    });
+    let (node, disk, runtime) = captured;
+    let heal = Arc::new(move |blocks: &[u64]| {
         let _context = runtime.enter();
         node.upgrade().iter().for_each(|node| heal(node, &disk, blocks));
-    }))
+    });
+    SnapshotHealer { open, heal }
+}
+
+/// Tries again to recover the lost checksums and to heal the bad blocks of a part that is marked busy. It blocks.
+pub(super) fn heal_known_damage(node: &Arc<Node>, disk: &Disk) {
+    log_failure(disk, part_table::recover(node, disk));
+    let bad = Vec::from_iter(scrub_records::of(node, disk.id).bad);
+    if !bad.is_empty() {
+        heal(node, disk, &bad);
+    }
 }
 
 /// Checks these blocks again, heals what it can, and records the result. It blocks.
 ///
 /// It does nothing unless `disk` is a ready part on this node.
 pub(super) fn heal(node: &Arc<Node>, disk: &Disk, blocks: &[u64]) {
-    match try_heal(node, disk, blocks) {
+    log_failure(disk, try_heal(node, disk, blocks));
+}
+
+fn log_failure(disk: &Disk, result: Result<(), TransferError>) {
+    match result {
         Ok(()) | Err(TransferError::NoPart | TransferError::Cancelled) => {}
         Err(error) => tracing::warn!(resource = disk.volume, "cannot heal a snapshot: {error}"),
     }
@@ -38,7 +58,7 @@ pub(super) fn heal(node: &Arc<Node>, disk: &Disk, blocks: &[u64]) {
 fn try_heal(node: &Arc<Node>, disk: &Disk, blocks: &[u64]) -> Result<(), TransferError> {
     let (disk, size) = ready_part(node, &disk.volume, disk.id)?;
     let failed = |source| TransferError::Read { path: disk.path.clone(), source };
-    let (mut image, mut damaged) = (DiskImage::open(Path::new(&disk.path), size).map_err(failed)?, Vec::new());
+    let (mut image, mut damaged) = (part_table::open(node, &disk, size).map_err(failed)?, Vec::new());
     for run in blocks.chunk_by(|one, next| one + 1 == *next) {
         damaged.extend(image.check(run[0]..run[0] + run.len() as u64).map_err(failed)?);
     }
@@ -69,7 +89,7 @@ fn try_heal(node: &Arc<Node>, disk: &Disk, blocks: &[u64]) -> Result<(), Transfe
     Ok(())
 }
 
-fn snapshot_name(node: &Node, disk: &Disk) -> Option<String> {
+pub(super) fn snapshot_name(node: &Node, disk: &Disk) -> Option<String> {
     let state = node.try_manager()?.consensus().latest();
     let mut parts = super::exports::ready_parts(&state, &disk.volume, node.name());
     parts.find(|(.., it)| it.id == disk.id).map(|(name, ..)| name.clone())

@@ -23,6 +23,7 @@ mod freeze;
 mod healing;
 mod part;
 mod part_reader;
+mod part_table;
 mod reconciler;
 mod resync;
 mod scrub;
@@ -44,7 +45,8 @@ use shimai_io::watched::WatchReceiver;
 use shimai_manager::Manager;
 pub(crate) use shimai_manager::agents::thaw_leftovers;
 use shimai_manager::consensus::MemberCall;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 
 pub(crate) use self::checksums::{FilledDisk, SnapshotChecksums};
 pub(crate) use self::error::SnapshotError;
@@ -86,6 +88,10 @@ pub(crate) struct Snapshots {
     /// Held while a list of exports is read from the state and sent to a resource.
     export_turn: Mutex<()>,
     scrubs: scrub_records::ScrubRecords,
+    /// Notified when a reader has found lost checksums.
+    scrub_wanted: Arc<Notify>,
+    /// When a question for the checksums of a part has last timed out.
+    silent_parts: Mutex<BTreeMap<DiskId, Instant>>,
 }
 
 /// A question to a node that has a part of a snapshot. `version` is the version of the catalog that it must have first.

@@ -71,6 +71,11 @@ pub(super) async fn build(node: Arc<Node>, volume: String, disk: DiskId, version
     let outcome = outcome.map_err(|error| error.to_string());
     drop(calls);
     crash_point("snapshot:built");
+    if let Ok(path) = outcome.clone() {
+        let (node, size) = (Arc::clone(&node), task.bytes);
+        // A thin snapshot cannot be opened yet. The scrub records its table.
+        let _ = spawn_blocking(move || drop(super::part_table::open_and_record(&node, disk, Path::new(&path), size))).await;
+    }
     // Only the coordinator knows whether the part is of the right instant.
     wait_for_state(&task.manager, |state| task.snapshot_in(state).is_none_or(|it| it.state == SnapshotState::Taken))
         .await;

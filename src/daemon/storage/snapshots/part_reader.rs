@@ -1,22 +1,27 @@
 //! Reads checksums and single blocks from the parts of a snapshot, for threads that may block.
 
 use std::ops::Range;
-use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
-use shimai_checksums::block_crc;
+use shimai_checksums::{Entry, block_crc};
 use shimai_cluster::catalog::{Disk, DiskId};
-use shimai_engine::offline::{DiskImage, Entries};
+use shimai_engine::offline::Entries;
 use shimai_io::task::{spawn, spawn_blocking};
-use shimai_manager::consensus::MemberCall;
+use shimai_manager::consensus::{CallError, MemberCall};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, oneshot};
+use tokio::time::Instant;
 
 use super::chunk::Chunk;
 use super::entries::{self, ENTRIES_MAX};
 use super::fetch::{Fetcher, READ_ATTEMPTS, READ_RETRY_DELAY, Source};
 use super::transfer::{TransferError, ready_part, snapshots_of};
+use super::{lock, part_table};
 use crate::storage::node::Node;
+
+/// How long a part that has timed out is not asked to complete the entries of another.
+const SILENT_TIME: Duration = Duration::from_secs(120);
 
 /// The online parts of one snapshot, best first.
 pub(super) struct PartReader {
@@ -28,6 +33,7 @@ pub(super) struct PartReader {
 }
 
 struct Part {
+    disk: DiskId,
     source: Arc<Mutex<Source>>,
     /// The chunk that was read last. Damaged blocks are often neighbours.
     chunk: Option<Chunk>,
@@ -45,17 +51,65 @@ impl PartReader {
             snapshots.find(|it| it.disks().any(|(_, it)| it.id == disk.id)).ok_or(TransferError::NoSource)?;
         let fetcher = Arc::new(Fetcher { node: Arc::clone(node), volume: disk.volume.clone() });
         let sources = fetcher.sources(&manager, &state, snapshot).into_iter();
-        let parts = sources.map(|source| Part { source: Arc::new(Mutex::new(source)), chunk: None, failures: 0 });
+        let parts = sources.map(|source| Part {
+            disk: source.disk,
+            source: Arc::new(Mutex::new(source)),
+            chunk: None,
+            failures: 0,
+        });
         Ok(Self { fetcher, runtime: Handle::current(), size: snapshot.size, parts: parts.collect() })
     }
 
-    /// Returns the entries of the first part that replies. They are empty if that part has no table.
+    /// Like [`Self::new`], without the part `disk`.
+    pub(super) fn of_other_nodes(node: &Arc<Node>, disk: &Disk) -> Result<Self, TransferError> {
+        let mut reader = Self::new(node, disk)?;
+        reader.parts.retain(|part| part.disk != disk.id);
+        Ok(reader)
+    }
+
+    /// Returns the entries of the first part that replies, completed by the others. They are empty if none has a table.
     pub(super) fn entries(&mut self, blocks: Range<u64>) -> Result<Entries, TransferError> {
+        let first = self.first_entries(&blocks)?;
+        if first == Entries::Zeroes {
+            return Ok(first);
+        }
+        let mut list = first.to_list(blocks.clone().count());
+        Ok(if self.complete(1, &blocks, &mut list) { Entries::Listed(list) } else { first })
+    }
+
+    /// Asks the parts after the first `skipped` until the `entries` of `blocks` are complete. Returns whether one has
+    /// sent entries.
+    pub(super) fn complete(&self, skipped: usize, blocks: &Range<u64>, entries: &mut [Entry]) -> bool {
+        let (silent, mut has_received) = (&self.fetcher.node.snapshots.silent_parts, false);
+        lock(silent).retain(|_, since| since.elapsed() < SILENT_TIME);
+        for part in self.parts.iter().skip(skipped) {
+            if Entries::are_complete(entries) || lock(silent).contains_key(&part.disk) {
+                continue;
+            }
+            match self.entries_of(part, blocks.clone()) {
+                Ok(found) => {
+                    found.merge_into(entries);
+                    has_received |= found != entries::NO_TABLE;
+                }
+                Err(TransferError::Call(CallError::TimedOut { .. })) => {
+                    _ = lock(silent).insert(part.disk, Instant::now())
+                }
+                Err(error) => tracing::debug!(resource = self.fetcher.volume, "{error}"),
+            }
+        }
+        has_received
+    }
+
+    fn entries_of(&self, part: &Part, blocks: Range<u64>) -> Result<Entries, TransferError> {
+        let (fetcher, source) = (Arc::clone(&self.fetcher), Arc::clone(&part.source));
+        wait(&self.runtime, async move { fetcher.read_entries(&mut *source.lock().await, blocks).await })
+    }
+
+    /// Returns the entries of the first part that replies, and moves that part to the front.
+    fn first_entries(&mut self, blocks: &Range<u64>) -> Result<Entries, TransferError> {
         let mut failure = TransferError::NoSource;
         for _ in 0..READ_ATTEMPTS * self.parts.len() {
-            let (fetcher, source, blocks) =
-                (Arc::clone(&self.fetcher), Arc::clone(&self.parts[0].source), blocks.clone());
-            match wait(&self.runtime, async move { fetcher.read_entries(&mut *source.lock().await, blocks).await }) {
+            match self.entries_of(&self.parts[0], blocks.clone()) {
                 Ok(entries) => return Ok(entries),
                 Err(TransferError::Cancelled) => return Err(TransferError::Cancelled),
                 Err(error) => failure = error,
@@ -106,13 +160,13 @@ pub(super) fn serve(node: Arc<Node>, volume: String, disk: DiskId, blocks: Range
 
 /// Reads entries of a ready part on this node. It blocks.
 pub(super) fn local_entries(
-    node: &Node,
+    node: &Arc<Node>,
     volume: &str,
     disk: DiskId,
     blocks: Range<u64>,
 ) -> Result<Entries, TransferError> {
     let (disk, size) = ready_part(node, volume, disk)?;
-    let read = DiskImage::open(Path::new(&disk.path), size).and_then(|mut image| {
+    let read = part_table::open_alone(node, &disk, size).and_then(|mut image| {
         if blocks.is_empty() || blocks.end - blocks.start > ENTRIES_MAX {
             return Err(std::io::ErrorKind::InvalidInput.into());
         }

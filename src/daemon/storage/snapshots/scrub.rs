@@ -2,15 +2,13 @@
 //!
 //! A part is open only during a step, so a scrub delays its removal by one step at most.
 
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use shimai_cluster::catalog::{self, Disk, DiskId};
 use shimai_cluster::state::ClusterState;
 use shimai_config::ChecksumConfig;
-use shimai_engine::offline::DiskImage;
 use shimai_io::clock;
 use shimai_io::task::spawn_blocking;
 use shimai_io::watched::WatchReceiver;
@@ -21,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::exports::ready_parts;
 use super::part::BusyMark;
 use super::transfer::{TransferError, ready_part};
-use super::{healing, scrub_records};
+use super::{healing, part_table, scrub_records};
 use crate::storage::node::Node;
 
 /// The blocks of one step: 32 MiB.
@@ -36,7 +34,10 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long one part is scrubbed before its position is saved and the catalog is read again.
 const TURN_TIME: Duration = Duration::from_secs(30);
 
-/// The pause before a part that has failed, or that has bad blocks, is tried again.
+/// The first pause before a damaged part is healed again. It doubles up to `RETRY_DELAY`.
+const HEALING_DELAY_MIN: Duration = Duration::from_secs(10);
+
+/// The pause before a part that has failed is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(3600);
 
 /// The shortest time between two searches for work while there is none.
@@ -46,8 +47,19 @@ const SEARCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 struct Scrubber {
     /// When a step has last failed, by part.
     failed: BTreeMap<DiskId, Instant>,
-    /// When the bad blocks of a part were last tried, and the nodes that were online with the snapshot then.
-    tried: BTreeMap<DiskId, (Instant, Vec<String>)>,
+    /// The last attempt to heal each part that is still damaged.
+    tried: BTreeMap<DiskId, HealingAttempt>,
+    /// The parts that were opened to record whether they have a table.
+    inspected: BTreeSet<DiskId>,
+}
+
+struct HealingAttempt {
+    at: Instant,
+    /// The pause before the next attempt, unless one of the other fields changes.
+    delay: Duration,
+    /// The nodes that were online with the snapshot.
+    online: Vec<String>,
+    had_lost_checksums: bool,
 }
 
 /// Runs until the manager ends.
@@ -60,9 +72,13 @@ pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
         while let Some(node) = node.upgrade() {
             let state = states.current_and_update();
             let pause = scrubber.run_once(&node, &state).await;
+            let wanted = Arc::clone(&node.snapshots.scrub_wanted);
             drop((node, state));
             if !pause.is_zero() {
-                let _ = timeout(pause, states.changed()).await;
+                tokio::select! {
+                    _ = timeout(pause, states.changed()) => {}
+                    () = wanted.notified() => {}
+                }
                 sleep(SEARCH_INTERVAL_MIN).await;
             }
         }
@@ -77,18 +93,25 @@ impl Scrubber {
     /// Gives each part that has work one turn. Returns the time until more is due.
     async fn run_once(&mut self, node: &Arc<Node>, state: &ClusterState) -> Duration {
         self.failed.retain(|_, at| at.elapsed() < RETRY_DELAY);
-        self.tried.retain(|_, (at, _)| at.elapsed() < RETRY_DELAY);
+        self.tried.retain(|disk, _| scrub_records::of(node, *disk).is_damaged());
+        let inspected = std::mem::take(&mut self.inspected);
         let mut pause = RETRY_DELAY;
         for (name, volume) in state.catalog().volumes.iter().filter(|(_, it)| !it.snapshots.is_empty()) {
             let options =
                 ChecksumConfig::parse(|option| volume.options.get(&["disk", option].join(".")).map(String::as_str));
             for (_, snapshot, disk) in Vec::from_iter(ready_parts(state, name, node.name())) {
                 let record = scrub_records::of(node, disk.id);
-                if !record.bad.is_empty() {
+                if volume.has_checksums() && !record.has_had_table {
+                    self.inspected.insert(disk.id);
+                    if !inspected.contains(&disk.id) {
+                        on_part(node, disk, record_table).await;
+                    }
+                }
+                if record.is_damaged() {
                     let online =
                         snapshot.parts.iter().filter(|(it, part)| part.is_ready && catalog::is_online(state, it));
                     let online = online.map(|(it, _)| it.clone()).collect();
-                    self.retry_bad_blocks(node, disk, record.bad.iter().copied().collect(), online).await;
+                    pause = pause.min(self.retry_healing(node, disk, online, record.has_lost_checksums).await);
                 }
                 let Some(interval) = options.scrub_interval.filter(|_| !self.failed.contains_key(&disk.id)) else {
                     continue;
@@ -103,11 +126,23 @@ impl Scrubber {
         pause
     }
 
-    async fn retry_bad_blocks(&mut self, node: &Arc<Node>, disk: &Disk, bad: Vec<u64>, online: Vec<String>) {
-        if self.tried.get(&disk.id).is_none_or(|(_, before)| *before != online) {
-            self.tried.insert(disk.id, (Instant::now(), online));
-            on_part(node, disk, move |node, disk| healing::heal(node, disk, &bad)).await;
+    /// Heals a damaged part if that is due. Returns the time until the next attempt.
+    async fn retry_healing(&mut self, node: &Arc<Node>, disk: &Disk, online: Vec<String>, had_lost_checksums: bool) -> Duration {
+        let last = self.tried.get(&disk.id).filter(|it| it.online == online && it.had_lost_checksums == had_lost_checksums);
+        if let Some(left) = last.and_then(|it| it.delay.checked_sub(it.at.elapsed())) {
+            return left;
         }
+        let delay = last.map_or(HEALING_DELAY_MIN, |it| RETRY_DELAY.min(2 * it.delay));
+        on_part(node, disk, healing::heal_known_damage).await;
+        self.tried.insert(disk.id, HealingAttempt { at: Instant::now(), delay, online, had_lost_checksums });
+        delay
+    }
+}
+
+/// Records whether a part has a table. Its next reader reports any error. It blocks.
+fn record_table(node: &Arc<Node>, disk: &Disk) {
+    if let Ok((disk, size)) = ready_part(node, &disk.volume, disk.id) {
+        let _ = part_table::open_alone(node, &disk, size);
     }
 }
 
@@ -153,21 +188,36 @@ async fn on_part<T: Send + 'static>(
 
 /// Checks and heals the next `blocks` of a part. Returns whether the scrub has finished. It blocks.
 fn step(node: &Arc<Node>, disk: &Disk, blocks: u64) -> Result<bool, TransferError> {
+    let checked = check(node, disk, scrub_records::of(node, disk.id).position, blocks)?;
+    scrub_records::change(node, disk.id, |record| match checked {
+        Checked::Until(end) => record.position = end,
+        Checked::All | Checked::NoChecksums => record.on_scrubbed(clock::time_of_day().as_secs()),
+    });
+    Ok(!matches!(checked, Checked::Until(_)))
+}
+
+/// How far [`check`] has got.
+#[derive(Clone, Copy)]
+pub(super) enum Checked {
+    /// The blocks from this one on are left.
+    Until(u64),
+    All,
+    /// The snapshot was taken without checksums.
+    NoChecksums,
+}
+
+/// Checks and heals so many `blocks` of a part, from `first` on. It blocks.
+pub(super) fn check(node: &Arc<Node>, disk: &Disk, first: u64, blocks: u64) -> Result<Checked, TransferError> {
     let (_, size) = ready_part(node, &disk.volume, disk.id)?;
     let failed = |source| TransferError::Read { path: disk.path.clone(), source };
-    let mut image = DiskImage::open(Path::new(&disk.path), size).map_err(failed)?;
-    let first = scrub_records::of(node, disk.id).position.min(image.blocks());
-    let end = image.blocks().min(first + blocks);
-    if image.has_table() {
-        let damaged = image.check(first..end).map_err(failed)?;
-        if !damaged.is_empty() {
-            healing::heal(node, disk, &damaged.iter().map(|it| it.block).collect::<Vec<_>>());
-        }
+    let mut image = part_table::open(node, disk, size).map_err(failed)?;
+    if !image.is_checked() {
+        return Ok(Checked::NoChecksums);
     }
-    let is_finished = !image.has_table() || end == image.blocks();
-    scrub_records::change(node, disk.id, |record| match is_finished {
-        true => record.on_scrubbed(clock::time_of_day().as_secs()),
-        false => record.position = end,
-    });
-    Ok(is_finished)
+    let end = image.blocks().min(first.saturating_add(blocks));
+    let damaged = image.check(first.min(end)..end).map_err(failed)?;
+    if !damaged.is_empty() {
+        healing::heal(node, disk, &damaged.iter().map(|it| it.block).collect::<Vec<_>>());
+    }
+    Ok(if end == image.blocks() { Checked::All } else { Checked::Until(end) })
 }

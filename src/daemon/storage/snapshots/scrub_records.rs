@@ -3,7 +3,7 @@
 //! Without the file, scrubs start again and find the bad blocks again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 
 use serde::{Deserialize, Serialize};
 use shimai_cluster::catalog::DiskId;
@@ -27,6 +27,7 @@ pub(super) struct ScrubRecords {
     records: Mutex<BTreeMap<String, ScrubRecord>>,
     /// What the file has. The lock is held while the file is written.
     saved: Mutex<BTreeMap<String, ScrubRecord>>,
+    loaded: OnceLock<()>,
 }
 
 /// The condition of one part.
@@ -40,6 +41,12 @@ pub(super) struct ScrubRecord {
     /// The damaged blocks that no other part could heal.
     pub(super) bad: BTreeSet<u64>,
     healed: u64,
+    /// Whether the part was ever seen with a checksum table.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_had_table: bool,
+    /// Whether that table is damaged or missing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_lost_checksums: bool,
     /// Whether the timeline has an event about healed blocks since the last scrub.
     #[serde(skip)]
     has_reported_healing: bool,
@@ -65,6 +72,15 @@ impl ScrubRecord {
         news
     }
 
+    /// Records that checksums are missing. Returns true if that is a new loss.
+    pub(super) fn on_checksums_lost(&mut self) -> bool {
+        self.has_had_table && !std::mem::replace(&mut self.has_lost_checksums, true)
+    }
+
+    pub(super) fn is_damaged(&self) -> bool {
+        self.has_lost_checksums || !self.bad.is_empty()
+    }
+
     pub(super) fn on_scrubbed(&mut self, now: u64) {
         (self.position, self.scrubbed_at, self.has_reported_healing) = (0, Some(now), false);
     }
@@ -85,8 +101,12 @@ pub(super) fn change<T>(node: &Node, disk: DiskId, change: impl FnOnce(&mut Scru
     change(lock(&node.snapshots.scrubs.records).entry(disk.to_string()).or_default())
 }
 
-/// Adds the records of the file to those in memory. It blocks.
+/// Adds the records of the file to those in memory, once. It blocks.
 pub(super) fn load(node: &Node) {
+    node.snapshots.scrubs.loaded.get_or_init(|| read_file(node));
+}
+
+fn read_file(node: &Node) {
     let mut saved = lock(&node.snapshots.scrubs.saved);
     *saved =
         serde_json::from_slice(&std::fs::read(node.state_dir().join(FILE)).unwrap_or_default()).unwrap_or_default();
@@ -117,11 +137,12 @@ pub(crate) fn damaged_snapshots(node: &Node, state: &ClusterState) -> Vec<Snapsh
     let records = lock(&node.snapshots.scrubs.records);
     let parts = state.catalog().volumes.keys().flat_map(|volume| ready_parts(state, volume, node.name()));
     let damaged = parts.filter_map(|(name, _, disk)| {
-        let record = records.get(&disk.id.to_string()).filter(|it| it.healed > 0 || !it.bad.is_empty())?;
+        let record = records.get(&disk.id.to_string()).filter(|it| it.healed > 0 || it.is_damaged())?;
         Some(SnapshotDamage {
             volume: disk.volume.clone(),
             snapshot: name.clone(),
             healed_blocks: record.healed,
+            has_lost_checksums: record.has_lost_checksums,
             bad_blocks: record.bad.len() as u64,
             first_bad_offset: record.bad.first().map(|block| block * BLOCK_BYTES),
         })
@@ -139,6 +160,17 @@ mod tests {
         let records: BTreeMap<String, ScrubRecord> = serde_json::from_str(stored).unwrap();
         assert_eq!(serde_json::to_string(&records).unwrap(), stored);
         assert_eq!(records[&DiskId(7).to_string()].due_in(0, u64::MAX, 0), 0);
+    }
+
+    #[test]
+    fn checksums_are_lost_only_if_the_part_has_had_them_and_the_loss_is_stored() {
+        let mut record = ScrubRecord::default();
+        assert!(!record.on_checksums_lost() && !record.is_damaged());
+        record.has_had_table = true;
+        assert_eq!([record.on_checksums_lost(), record.on_checksums_lost()], [true, false]);
+        let stored = include_str!("../../../../tests/compat/fixtures/snapshot-scrubs-lost-checksums.json");
+        let records: BTreeMap<String, ScrubRecord> = serde_json::from_str(stored).unwrap();
+        assert_eq!(records[&DiskId(7).to_string()], record);
     }
 
     #[test]

@@ -53,6 +53,8 @@ pub(crate) enum TransferError {
     BadBlock { offset: u64 },
     #[error("cannot read {path}: {source}")]
     Read { path: String, source: io::Error },
+    #[error("cannot rewrite the checksums in {path}: {source}")]
+    Table { path: String, source: io::Error },
     #[error("the thin pool is {0}% full; extend it, or delete snapshots")]
     ThinPoolFull(u8),
     #[error(transparent)]

@@ -108,3 +108,52 @@ fn blank_regions_need_no_list_and_data_in_them_is_damage() {
     open(&disk).write_all_at(&[8], 9 * BLOCK_BYTES).unwrap();
     assert_eq!(image.check(0..BORDER).unwrap(), [DamagedBlock { block: 9, expected: Some(ZERO_CRC) }]);
 }
+
+/// Another copy, which has entries for the blocks below the given one.
+struct OtherDisk(TempPath, u64);
+
+impl OtherCopies for OtherDisk {
+    fn complete(&self, blocks: Range<u64>, entries: &mut [Entry], _: bool) {
+        if blocks.start < self.1 {
+            DiskImage::open(&self.0, BYTES).unwrap().entries(blocks).unwrap().merge_into(entries);
+        }
+    }
+}
+
+fn with_other(own: &TempPath, known_blocks: u64) -> DiskImage {
+    DiskImage::open(own, BYTES).unwrap().with_other_copies(Box::new(OtherDisk(disk(Entry::Sure), known_blocks)))
+}
+
+#[test]
+fn lost_anchor_map_or_entries_are_supplied_and_recovered_by_another_copy() {
+    use RegionRecovery::{Intact, Lost, Recovered};
+    let (anchor, _) = DiskImage::open(&disk(Entry::Sure), BYTES).unwrap().table.unwrap();
+    for (offset, first_region) in
+        [((228 << 20) - 512, Recovered), (anchor.offset, Recovered), (anchor.region_bytes(1).start, Intact)]
+    {
+        let own = disk(Entry::Sure);
+        open(&own).write_all_at(&[0; 512], offset).unwrap();
+        let punch = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+        let block = BORDER * BLOCK_BYTES..(BORDER + 1) * BLOCK_BYTES;
+        fallocate(open(&own), punch, block.start.cast_signed(), 4096).unwrap();
+        let mut image = with_other(&own, u64::MAX);
+        assert!(image.read(block.clone()).unwrap().is_err() && image.holes(block, 9).unwrap().is_empty());
+        for (known_blocks, expected) in
+            [(BORDER, [first_region, Lost]), (u64::MAX, [Intact, Recovered]), (0, [Intact, Intact])]
+        {
+            let mut image = with_other(&own, known_blocks);
+            assert_eq!([0, 1].map(|region| image.recover_region(region).unwrap()), expected, "at {offset}");
+        }
+        assert_eq!(damaged(&own), [BORDER]);
+    }
+}
+
+#[test]
+fn unverified_block_is_checked_by_another_copy_and_its_table_is_not_lost() {
+    for own in [disk(Entry::Hint), disk(|_| Entry::Unknown)] {
+        open(&own).write_all_at(&[8], BORDER * BLOCK_BYTES).unwrap();
+        let mut image = with_other(&own, u64::MAX);
+        assert_eq!(image.check(BORDER - 1..BORDER + 1).unwrap().len(), 1);
+        assert_eq!(image.recover_region(1).unwrap(), RegionRecovery::Intact);
+    }
+}
