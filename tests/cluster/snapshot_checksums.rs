@@ -132,8 +132,25 @@ fn lost_checksums_of_a_snapshot_are_reported_and_recovered_from_any_other_part()
     lab.wait_for_members();
     damage_both();
     assert_eq!(lab.first_byte(0, "data@one"), 7);
-    lab.wait_for_output(1, "why data", "the snapshot one on alpha has lost checksums");
+    lab.wait_for_output(1, "status", "the snapshot one on alpha has lost checksums");
     lab.start(2, None);
     lab.ok(0, "wait");
     assert!(lab.open(0, "data@one").read(0, 1 << 20).unwrap() == vec![7; 1 << 20]);
+}
+
+#[test]
+fn verify_heals_snapshots_and_fails_for_one_that_stays_damaged() {
+    let lab = VolumeLab::new();
+    create(&lab, "--size 4M");
+    lab.ok(2, "snapshot create data one");
+    let parts = [0, 1].map(|side| part(&lab, side));
+    lose_checksums(&parts[1]);
+    damage(&parts[1], 9);
+    let output = lab.ok(2, "verify --wait data");
+    assert!(output.contains("data@one on bravo: damaged blocks that were healed: 1"), "{output}");
+    assert_intact(&parts[1]);
+    lose_checksums(&parts[0]);
+    parts.iter().for_each(|part| damage(part, 9));
+    assert!(lab.refused(0, "verify --wait data").contains("damaged or unreadable: data@one"));
+    assert_only_unreadable(&lab, 0, "data@one", 9);
 }

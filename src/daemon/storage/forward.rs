@@ -30,7 +30,7 @@ use crate::host::error::RequestError;
 use crate::host::member_calls::{self, AskError, reply};
 use crate::host::membership;
 use crate::host::reply_sink::{LINES_MAX, ReplySink};
-use crate::resources::differences::{self, Subcommand};
+use crate::resources::differences::Subcommand;
 use crate::resources::operate;
 
 /// The topic of the member call that carries a [`Question`].
@@ -194,7 +194,7 @@ async fn perform(node: &Node, job: Job, out: &Arc<ReplySink>) -> Result<(), Requ
         Job::Verify(mut request) => {
             request.verb = Verb::Verify;
             match Subcommand::of(&request) {
-                Some((subcommand, _)) => differences::perform(node, subcommand, &request, out).await,
+                Some((subcommand, _)) => super::verify::perform(node, subcommand, &request, out).await,
                 None => operate::run_on_all(node, &request, out).await,
             }
         }

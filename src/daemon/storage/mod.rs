@@ -17,4 +17,5 @@ pub(super) mod schedules;
 pub(super) mod snapshots;
 mod turns;
 pub(super) mod users;
+pub(super) mod verify;
 pub(super) mod volumes;

@@ -25,7 +25,7 @@ use super::node::Node;
 use crate::host::error::RequestError;
 use crate::host::reply_sink::ReplySink;
 use crate::host::{member_calls, membership};
-use crate::resources::differences::{self, Subcommand};
+use crate::resources::differences::Subcommand;
 
 /// The topic of the member call that checks a backup directory.
 pub(crate) const TOPIC: &str = "backup-directory";
@@ -159,7 +159,7 @@ async fn run_and_record(node: Weak<Node>, manager: Weak<Manager>, volume: String
 
 async fn verify(node: &Node, volume: &str) -> Result<String, RequestError> {
     let (request, out) = (Request::new(Verb::Verify, Some(volume)), ReplySink::discarding());
-    let verified = differences::perform(node, Subcommand::VerifyAndWait, &request, &out).await;
+    let verified = super::verify::perform(node, Subcommand::VerifyAndWait, &request, &out).await;
     verified.map(|()| String::new())
 }
 

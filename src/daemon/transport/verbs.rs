@@ -10,7 +10,7 @@ use crate::host::reply_sink::ReplySink;
 use crate::monitoring::io_backend;
 use crate::monitoring::{collector, events};
 use crate::node::Node;
-use crate::resources::differences::{self, Subcommand};
+use crate::resources::differences::Subcommand;
 use crate::resources::{adjust, checkpoints, generation_ids, operate, options, rollout, split_brain};
 use crate::service::{cluster, query};
 use crate::storage::forward;
@@ -56,7 +56,7 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> R
         return Ok(response);
     }
     if let Some((subcommand, _)) = subcommand {
-        return differences::perform(node, subcommand, request, out).await.map(|()| Response::done());
+        return crate::storage::verify::perform(node, subcommand, request, out).await.map(|()| Response::done());
     }
     match request.verb {
         Verb::Status => query::status(node, request, out).await?,

@@ -28,6 +28,8 @@ pub(crate) enum SnapshotError {
     NotPrimary,
     #[error("the I/O of {} is suspended", .volume)]
     Suspended { volume: String },
+    #[error("the disk does not complete its requests")]
+    DiskHangs,
     #[error("the disk is not UpToDate")]
     NotUpToDate,
     #[error("{names} did not become ready within {seconds} seconds")]

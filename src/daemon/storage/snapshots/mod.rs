@@ -29,6 +29,7 @@ mod resync;
 mod scrub;
 mod scrub_records;
 mod transfer;
+mod verify;
 mod wait;
 
 use std::collections::BTreeMap;
@@ -55,6 +56,7 @@ pub(crate) use self::freeze::BackupFreeze;
 pub(crate) use self::resync::{perform_resync_handler, resync_hook, resync_problem};
 pub(crate) use self::scrub_records::damaged_snapshots;
 pub(crate) use self::transfer::TransferError;
+pub(crate) use self::verify::verify_snapshots;
 pub(crate) use self::wait::{create_scheduled, update_exports, wait_until_finished};
 use super::node::Node;
 use super::turns::Turns;
@@ -87,6 +89,8 @@ pub(crate) struct Snapshots {
     transfer_turns: Turns,
     /// Held while a list of exports is read from the state and sent to a resource.
     export_turn: Mutex<()>,
+    /// Held during a step of a scrub or a verify, by part.
+    check_turns: Turns,
     scrubs: scrub_records::ScrubRecords,
     /// Notified when a reader has found lost checksums.
     scrub_wanted: Arc<Notify>,
@@ -114,6 +118,8 @@ pub(crate) enum Question {
     Read { volume: String, disk: DiskId, offset: u64 },
     /// The reply has the checksums of these blocks of a ready part, in binary. It also needs catalog level 3.
     Checksums { volume: String, disk: DiskId, blocks: std::ops::Range<u64> },
+    /// Check and heal a ready part for a short time, from this block on. Members up to 0.3.0 refuse it as unsupported.
+    Verify { volume: String, disk: DiskId, block: u64 },
 }
 
 /// Why a snapshot of a volume cannot be copied to this node, if so.
@@ -152,6 +158,7 @@ pub(crate) fn serve_call(node: Arc<Node>, question: Question, call: MemberCall) 
         Question::Progress { disk } => member_calls::reply(call, Ok(part::copied_bytes(&node, disk))),
         Question::Read { volume, disk, offset } => transfer::serve(node, volume, disk, offset, call),
         Question::Checksums { volume, disk, blocks } => part_reader::serve(node, volume, disk, blocks, call),
+        Question::Verify { volume, disk, block } => _ = spawn(verify::serve(node, volume, disk, block, call)),
         Question::Export { volume, version } => {
             spawn(async move {
                 member_calls::reply(

@@ -23,13 +23,13 @@ use super::{healing, part_table, scrub_records};
 use crate::storage::node::Node;
 
 /// The blocks of one step: 32 MiB.
-const STEP_BLOCKS: u64 = 8192;
+pub(super) const STEP_BLOCKS: u64 = 8192;
 
 /// Without `scrub-rate`, the pause after a step is this many times as long as the step. A busy disk thus slows the scrub.
 const PAUSE_FACTOR: u32 = 4;
 
 /// How long the other parts wait for a step, whose pool may hang.
-const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long one part is scrubbed before its position is saved and the catalog is read again.
 const TURN_TIME: Duration = Duration::from_secs(30);
@@ -127,8 +127,15 @@ impl Scrubber {
     }
 
     /// Heals a damaged part if that is due. Returns the time until the next attempt.
-    async fn retry_healing(&mut self, node: &Arc<Node>, disk: &Disk, online: Vec<String>, had_lost_checksums: bool) -> Duration {
-        let last = self.tried.get(&disk.id).filter(|it| it.online == online && it.had_lost_checksums == had_lost_checksums);
+    async fn retry_healing(
+        &mut self,
+        node: &Arc<Node>,
+        disk: &Disk,
+        online: Vec<String>,
+        had_lost_checksums: bool,
+    ) -> Duration {
+        let last =
+            self.tried.get(&disk.id).filter(|it| it.online == online && it.had_lost_checksums == had_lost_checksums);
         if let Some(left) = last.and_then(|it| it.delay.checked_sub(it.at.elapsed())) {
             return left;
         }
@@ -169,11 +176,12 @@ async fn scrub_for_a_turn(node: &Arc<Node>, disk: &Disk, rate: Option<u64>) -> O
 }
 
 /// Runs blocking work while the part cannot be removed. Returns `None` if this or earlier work on it hangs.
-async fn on_part<T: Send + 'static>(
+pub(super) async fn on_part<T: Send + 'static>(
     node: &Arc<Node>,
     disk: &Disk,
     work: impl FnOnce(&Arc<Node>, &Disk) -> T + Send + 'static,
 ) -> Option<T> {
+    let _turn = node.snapshots.check_turns.take(&disk.id.to_string()).await;
     // The task that has built the part keeps its mark for a moment after the part is ready.
     if super::is_busy(node, disk.id) {
         sleep(SEARCH_INTERVAL_MIN).await;

@@ -40,7 +40,7 @@ pub(super) struct ScrubRecord {
     pub(super) scrubbed_at: Option<u64>,
     /// The damaged blocks that no other part could heal.
     pub(super) bad: BTreeSet<u64>,
-    healed: u64,
+    pub(super) healed: u64,
     /// Whether the part was ever seen with a checksum table.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_had_table: bool,
