@@ -10,7 +10,7 @@ use shimai_client::nbd::{Connection, ExportAddress};
 use shimai_control::backup_record::{BackupSummary, Step};
 use shimai_control::causes::Causes;
 use shimai_control::checkpoint::CheckpointStatus;
-use shimai_control::identity::{self, DataIdentity};
+use shimai_control::identity::{self, DataIdentity, Freshness};
 use shimai_control::status::ResourceStatus;
 use shimai_control::{Request, Response, Verb};
 use shimai_model::ids::CheckpointId;
@@ -27,7 +27,7 @@ use super::qcow2::ImageLabel;
 use super::retention::Retention;
 use super::store::{PLAIN, directory_name, file_path};
 use super::watchdog::OpenCheckpoint;
-use super::{Daemon, Job, Location, Output, flush, mount_check};
+use super::{CopyIsBehind, Daemon, Job, Location, Output, flush, mount_check};
 
 /// The file that names the checkpoint of the last attempt, which a killed backup has not deleted.
 const LAST_BEGUN: &str = "last-begun";
@@ -59,6 +59,8 @@ pub(super) fn take(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report: &d
         is_current || !is_multi_copy || job.snapshot.is_some(),
         "this node has no UpToDate copy of {name}; run the backup on a node that `shimai status` lists as up to date"
     );
+    let freshness = if job.snapshot.is_none() { identity.freshness } else { Freshness::Current };
+    ensure!(freshness != Freshness::Behind, CopyIsBehind { name: name.clone() });
     identity.description.name.clone_from(name);
     identity.description.snapshot.clone_from(&job.snapshot);
     let _mounted = mount_check::check(daemon, &location.join(name))?;
@@ -66,7 +68,12 @@ pub(super) fn take(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report: &d
     backup_dir.store.lock(report).context(location.join(name))?;
     let run = Run { daemon, report, job, open, recipients, identity, status, backup_dir };
     let checkpoint = run.take_backup(job.is_full)?;
-    if let Some(keep) = job.keep {
+    if freshness == Freshness::Unconfirmed {
+        report(Output::Summary(format!(
+            "{}: the backup may lack the latest writes, and no old backup is deleted, because this node has no quorum",
+            job.resource
+        )));
+    } else if let Some(keep) = job.keep {
         run.apply_retention(keep, checkpoint)?;
     }
     Ok(())
@@ -129,6 +136,7 @@ impl Run<'_> {
         let recorded = backup_dir.store.write_note(LAST_BEGUN, &created.name);
         let written = recorded.context(backup_dir.location.join(LAST_BEGUN)).and_then(|()| {
             let current = fetch_identity(daemon, &status.name)?;
+            ensure!(current.freshness != Freshness::Behind, CopyIsBehind { name: status.name.clone() });
             ensure!(
                 !origin.contradicts(&Origin::new(0, &current)),
                 "the volume {} was deleted in the meantime",

@@ -75,6 +75,15 @@ pub struct Job {
     pub is_trial: bool,
 }
 
+/// The error of a backup on a node whose copy may lack acknowledged writes. No backup was written.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the copy of {name} on this node is not in sync; run the backup on a node that `shimai status` lists as up to date"
+)]
+pub struct CopyIsBehind {
+    name: String,
+}
+
 /// What a backup reports while it runs.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Output {

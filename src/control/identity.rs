@@ -26,6 +26,21 @@ pub struct DataIdentity {
     pub snapshots: BTreeMap<String, u64>,
     /// Whether a restore has begun and not finished.
     pub is_being_restored: bool,
+    pub freshness: Freshness,
+}
+
+/// Whether the node's copy has every acknowledged write, according to the cluster log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[doc(hidden)]
+pub enum Freshness {
+    /// The copy is in the in-sync set, or no such set applies to it.
+    #[default]
+    Current,
+    /// The copy is outside the in-sync set.
+    Behind,
+    /// The node cannot reach the leader, so its log may be old.
+    Unconfirmed,
 }
 
 /// What a backup says about its volume, so that another cluster can create it again. It has no secret and no program.

@@ -75,3 +75,22 @@ fn reverted_primary_is_resynced_after_both_nodes_restart() {
 fn reverted_secondary_is_resynced_after_both_nodes_restart() {
     check_revert_while_both_nodes_are_down(1);
 }
+
+#[test]
+fn backup_on_a_copy_that_may_be_behind_is_forwarded_or_deletes_nothing() {
+    let lab = Lab::new();
+    lab.run(0, "volume adopt data");
+    let backup = format!("backup data {} --keep 1", lab.scratch().display());
+    lab.network.drop_replication();
+    Nbd::open(&lab.nodes[0].nbd_socket(), RESOURCE).unwrap().write(0, &[0x22; 4096]).unwrap();
+    let output = lab.run(1, &backup);
+    assert!(output.contains("alpha") && !lab.run(0, "checkpoint list data").contains("no checkpoint"), "{output}");
+    lab.network.heal();
+    lab.wait_in_sync();
+    lab.run(1, &backup);
+    lab.network.unplug(1);
+    // The node may also have stopped its copy by now, for lack of quorum.
+    let result = lab.nodes[1].shimai(&backup.split(' ').collect::<Vec<_>>());
+    assert!(result.exit != Some(0) || result.out.contains("may lack the latest writes"), "{result:?}");
+    assert!(lab.scratch().join("data/000002").exists());
+}

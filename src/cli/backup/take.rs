@@ -6,7 +6,7 @@ use std::io::Stderr;
 use anyhow::Result;
 use shimai_api::{ErrorKind, ForwardBackup, Reply, Request, build};
 use shimai_backup::encryption::read_recipients;
-use shimai_backup::{Job, Location, Output, take};
+use shimai_backup::{CopyIsBehind, Job, Location, Output, take};
 use shimai_model::state::DiskState;
 
 use super::{Backup, daemon};
@@ -31,10 +31,14 @@ pub(crate) fn backup(common: &Common, options: &Backup) -> Result<u8> {
     let (daemon, printer) = (daemon(common), Printer::new("backup"));
     let has_data =
         daemon.status(&job.resource).is_ok_and(|status| status.volumes.iter().all(|it| it.disk == DiskState::UpToDate));
-    if !has_data && !job.if_preferred && job.snapshot.is_none() && on_primary(common, &job, &printer)? {
+    let may_forward = !job.if_preferred && job.snapshot.is_none();
+    if !has_data && may_forward && on_primary(common, &job, &printer)? {
         return Ok(0);
     }
-    take(&daemon, &job, |_| Ok(()), &|output| printer.print(output)).map(|()| 0)
+    match take(&daemon, &job, |_| Ok(()), &|output| printer.print(output)) {
+        Err(error) if error.is::<CopyIsBehind>() && may_forward && on_primary(common, &job, &printer)? => Ok(0),
+        result => result.map(|()| 0),
+    }
 }
 
 /// Has the Primary take the backup. Returns false if the daemon does not forward it.

@@ -99,12 +99,13 @@ pub(crate) async fn take_backup(node: &Node, request: ForwardBackup, out: &Reply
     Ok(build!(Change { changed: true, notes: notes.map(Into::into).collect() }))
 }
 
-/// The Primary of a catalog volume, unless this node can do the work. Either node of a pair can. For the backup of a Primary
-/// without a current copy, a node that has one.
+/// The Primary of a catalog volume, unless this node can do the work. Either node of a pair can, but a backup needs a copy
+/// in sync. For the backup of a Primary without a current copy, a node that has one.
 fn other_primary(node: &Node, name: &str, job: &Job) -> Option<String> {
     let state = node.try_manager()?.current_state()?;
-    let needs_primary = state.catalog().volumes.get(name)?.is_multi_copy || node.find(name).is_none();
-    let has_data = |primary: &&str| !matches!(job, Job::Backup(_)) || catalog::is_in_sync(&state, name, primary);
+    let has_data = |host: &&str| !matches!(job, Job::Backup(_)) || catalog::is_in_sync(&state, name, host);
+    let needs_primary =
+        state.catalog().volumes.get(name)?.is_multi_copy || node.find(name).is_none() || !has_data(&node.name());
     catalog::holder(&state, name)
         .filter(has_data)
         .or_else(|| catalog::job_runner(&state, name))

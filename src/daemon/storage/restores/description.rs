@@ -14,6 +14,7 @@ use crate::storage::volumes::definition;
 /// Sends what distinguishes a running resource from others of the same name, with its description.
 pub(crate) async fn send_identity(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {
     let mut identity = checkpoints::identity(node, name).await?;
+    identity.freshness = super::freshness::of_copy(node, name).await?;
     identity.is_being_restored = super::marker::warning(node, name).is_some();
     if let Some(state) = node.try_manager().map(|manager| manager.consensus().latest())
         && let Some(volume) = state.catalog().volumes.get(name).filter(|it| Some(it.id) == identity.volume_id)

@@ -3,6 +3,7 @@
 //! Not here: the decisions (`cluster::catalog`).
 
 mod description;
+mod freshness;
 pub(crate) mod marker;
 pub(crate) mod undo;
 

@@ -1,0 +1,39 @@
+//! Asks the cluster log whether a backup may read this node's copy.
+//!
+//! The disk state does not show that: a Secondary stays UpToDate until it notices that its link has failed.
+
+use std::time::Duration;
+
+use shimai_cluster::catalog;
+use shimai_control::identity::Freshness;
+use shimai_model::state::Role;
+use tokio::time::timeout;
+
+use crate::host::error::RequestError;
+use crate::storage::node::Node;
+
+/// How long this node may take to catch up with the leader. It covers an election.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(4);
+
+pub(super) async fn of_copy(node: &Node, name: &str) -> Result<Freshness, RequestError> {
+    let Some(manager) = node.try_manager().filter(|_| node.has_grants(name) == Some(true)) else {
+        return Ok(Freshness::Current);
+    };
+    let is_confirmed = match manager.current_state() {
+        // Catching up needs a log entry that only a cluster with a catalog may write.
+        Some(state) if state.catalog().version == 0 => true,
+        Some(_) => matches!(timeout(CATCH_UP_TIMEOUT, manager.caught_up_state()).await, Ok(Ok(_))),
+        None => false,
+    };
+    // The log does not have a `cluster promote --alone`.
+    if !is_confirmed && node.require(name)?.status().await?.role == Role::Primary {
+        return Ok(Freshness::Current);
+    }
+    let state = manager.consensus().latest();
+    let has_set = state.grants.record(name).is_some_and(|record| !record.counted.is_empty());
+    Ok(match (has_set && !catalog::is_in_sync(&state, name, node.name()), is_confirmed) {
+        (true, _) => Freshness::Behind,
+        (false, true) => Freshness::Current,
+        (false, false) => Freshness::Unconfirmed,
+    })
+}
