@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{CatalogError, DEFAULT_POOL, Disk, Edit, Pool, PoolKind, check_name, is_online};
+use super::{CatalogError, DEFAULT_POOL, Disk, Edit, Pool, PoolKind, PoolUsage, check_name, is_online};
 use crate::state::{ClusterState, MemberKind};
 use shimai_model::error_kind::ErrorKind;
 
@@ -12,6 +12,37 @@ const POOLS_MAX: usize = 64;
 const PATH_BYTES_MAX: usize = 1024;
 /// The limit on the name of a volume group or thin pool. LVM allows 127 bytes for a group and a volume together.
 const LVM_NAME_BYTES_MAX: usize = 48;
+
+/// The usage of a thin pool at which shimai's own bulk writes stop. The rest is for the writes of clients.
+const BULK_PERCENT_MAX: u8 = 94;
+
+impl PoolKind {
+    /// Whether the pool allocates on write.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_thin(&self) -> bool {
+        matches!(self, Self::ThinDirectory { .. } | Self::LvmThin { .. })
+    }
+}
+
+impl PoolUsage {
+    /// The bytes that restores, clones, copied snapshots and resyncs may still take. `None` unless the pool is thin:
+    /// any other has allocated its disks in full.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bulk_room(&self) -> Option<u64> {
+        let room = self.free.saturating_sub(self.total / 100 * u64::from(100 - BULK_PERCENT_MAX));
+        // The percentage also covers the metadata.
+        self.is_thin.then_some(if self.used_percent > BULK_PERCENT_MAX { 0 } else { room })
+    }
+
+    /// The bytes that a bulk writer may write before it measures the pool again. Several writers share the room.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bulk_step(&self) -> u64 {
+        self.total / 200
+    }
+}
 
 /// What `pool create` has to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -183,6 +214,15 @@ mod tests {
     use crate::catalog::Volume;
     use crate::state::{LeaderId, Member};
     use crate::status::Timestamp;
+
+    #[test]
+    fn bulk_writes_leave_six_percent_of_a_thin_pool() {
+        let room = |is_thin, free, used_percent| {
+            PoolUsage { total: 1000, free, is_thin, used_percent, ..PoolUsage::default() }.bulk_room()
+        };
+        assert_eq!([room(true, 500, 50), room(true, 60, 94), room(true, 500, 95)], [Some(440), Some(0), Some(0)]);
+        assert_eq!(room(false, 0, 100), None);
+    }
 
     fn directory(path: &str) -> PoolKind {
         PoolKind::Directory { path: path.into() }

@@ -65,7 +65,9 @@ pub fn restore_snapshot_obstacle(catalog: &Catalog, volume: &Volume, offers: &No
     }
     // The restore replaces every block, so a thin snapshot may come to take the whole size too.
     let mut offers = offers.clone();
-    offers.values_mut().for_each(|offer| offer.usage.is_thin = false);
+    for usage in offers.values_mut().map(|offer| &mut offer.usage) {
+        (usage.free, usage.is_thin) = (usage.bulk_room().unwrap_or(usage.free), false);
+    }
     volume.copies.iter().filter(|(node, _)| offers.contains_key(*node)).find_map(|(node, copy)| {
         let pool = copy.disk.pool.as_ref().unwrap_or(&volume.pool);
         Some(check_room(catalog, &offers, (pool, node), volume.size).err()?.message)

@@ -8,7 +8,7 @@ use std::path::Path;
 use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
 
-use super::{MIB, PoolError, failed};
+use super::{MIB, PoolError, WriteBudget, failed};
 
 /// The number of bytes written between two flushes. A large backlog would delay the cluster log on the same disk.
 const UNFLUSHED_BYTES_MAX: u64 = 32 * MIB;
@@ -19,6 +19,7 @@ pub(super) fn copy(
     target: &Path,
     bytes: u64,
     reads_zeroes: bool,
+    mut budget: WriteBudget<'_>,
     progress: &dyn Fn(u64) -> bool,
 ) -> Result<(), PoolError> {
     let reader = File::open(source).map_err(failed("open", source))?;
@@ -37,6 +38,7 @@ pub(super) fn copy(
         let piece = &mut buffer[..MIB.min(bytes - offset) as usize];
         reader.read_exact_at(piece, offset).map_err(failed("read", source))?;
         if !reads_zeroes || *piece != zeroes[..piece.len()] {
+            budget.take(&writer, target, piece.len() as u64)?;
             writer.write_all_at(piece, offset).map_err(failed("write", target))?;
             unflushed += piece.len() as u64;
         }
@@ -50,7 +52,12 @@ pub(super) fn copy(
 }
 
 /// Writes durable zeroes to a range of `target`.
-pub(super) fn zero(target: &Path, range: Range<u64>, progress: &dyn Fn(u64) -> bool) -> Result<(), PoolError> {
+pub(super) fn zero(
+    target: &Path,
+    range: Range<u64>,
+    mut budget: WriteBudget<'_>,
+    progress: &dyn Fn(u64) -> bool,
+) -> Result<(), PoolError> {
     let writer = File::options().write(true).open(target).map_err(failed("open", target))?;
     let zeroes = vec![0; UNFLUSHED_BYTES_MAX as usize];
     for offset in range.clone().step_by(zeroes.len()) {
@@ -58,6 +65,7 @@ pub(super) fn zero(target: &Path, range: Range<u64>, progress: &dyn Fn(u64) -> b
             return Err(PoolError::CopyCancelled(target.to_owned()));
         }
         let piece = &zeroes[..UNFLUSHED_BYTES_MAX.min(range.end - offset) as usize];
+        budget.take(&writer, target, piece.len() as u64)?;
         writer.write_all_at(piece, offset).and_then(|()| writer.sync_data()).map_err(failed("write", target))?;
     }
     Ok(())

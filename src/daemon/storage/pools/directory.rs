@@ -22,8 +22,8 @@ use shimai_io::{clock, holes, reflink};
 use shimai_pool_disks::directory::description_path;
 
 use super::{
-    Backend, Contents, MIB, PoolError, PoolStorage, THIN_PERCENT_MAX, check_room, copy, extended_bytes, failed,
-    volume_label,
+    Backend, Contents, MIB, PoolError, PoolStorage, THIN_PERCENT_MAX, WriteBudget, check_room, copy, extended_bytes,
+    failed, volume_label,
 };
 
 /// How long the start of a volume may spend on allocating holes. The rest stays subtracted from the free space.
@@ -276,7 +276,7 @@ impl DirectoryPool<'_> {
             }
         };
         let allocation = ALLOCATION.lock().unwrap_or_else(PoisonError::into_inner);
-        let free = self.check_room(bytes)?.free;
+        let room = self.check_room(bytes)?.bulk_room();
         let file = create_new(&path)?;
         file_system_kind::set_copy_on_write(&file, false).map_err(failed("create", &path))?;
         let is_cloned = source.is_some_and(|(source, bytes)| {
@@ -285,11 +285,11 @@ impl DirectoryPool<'_> {
         self.lengthen(&file, 0, bytes).map_err(failed("allocate", &path))?;
         drop(allocation);
         if let Some((source, bytes)) = source.filter(|_| !is_cloned) {
-            if self.is_thin {
+            if let Some(free) = room {
                 let found = fs::metadata(source).map_err(failed("read", source))?;
                 check_room(self.name, free, if found.is_file() { bytes.min(found.blocks() * 512) } else { bytes })?;
             }
-            copy::copy(source, &path, bytes, true, progress)?;
+            copy::copy(source, &path, bytes, true, WriteBudget::new(self.name, &|| self.usage()), progress)?;
         }
         Ok(path)
     }

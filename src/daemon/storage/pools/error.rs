@@ -56,6 +56,8 @@ pub(crate) enum PoolError {
     ThinPoolFull { name: String, percent: u8 },
     #[error("the thin pool {name} is {percent}% full; make room on its file system, or delete snapshots")]
     ThinDirectoryFull { name: String, percent: u8 },
+    #[error("the copy would fill the thin pool {name}; extend the pool, or delete snapshots")]
+    WouldFill { name: String },
     #[error("pool {} has no thin snapshots", .pool)]
     NoThinSnapshots { pool: String },
     #[error("{name} is not the logical volume that shimai created; remove or rename it by hand")]
@@ -78,7 +80,10 @@ impl PoolError {
             Self::NoManager | Self::Hung(_) | Self::NoMarker { .. } | Self::Lvm(LvmError::TimedOut { .. }) => {
                 ErrorKind::Unavailable
             }
-            Self::NoRoom { .. } | Self::ThinDirectoryFull { .. } | Self::ThinPoolFull { .. } => ErrorKind::NoSpace,
+            Self::NoRoom { .. }
+            | Self::ThinDirectoryFull { .. }
+            | Self::ThinPoolFull { .. }
+            | Self::WouldFill { .. } => ErrorKind::NoSpace,
             Self::Replicated(_) | Self::NoDirectory(_) | Self::DaemonDirectory { .. } | Self::NotThinPool { .. } => {
                 ErrorKind::Invalid
             }

@@ -13,7 +13,9 @@ use shimai_metadata::superblock::UnverifiedSuperblock;
 use shimai_pool_disks::lvm::{ID_TAG, run};
 
 use super::lvm_report::{self, LogicalVolume};
-use super::{Contents, MIB, PoolError, THIN_PERCENT_MAX, check_room, copy, extended_bytes, failed, volume_label};
+use super::{
+    Contents, MIB, PoolError, THIN_PERCENT_MAX, WriteBudget, check_room, copy, extended_bytes, failed, volume_label,
+};
 
 /// The number of bytes zeroed at the start of a new volume, so that no old file system is recognized there.
 const HEAD_BYTES: u64 = 4 * MIB;
@@ -69,7 +71,7 @@ impl LvmPool<'_> {
             return Err(PoolError::ThinPoolFull { name: self.name.to_owned(), percent: usage.used_percent });
         }
         if !usage.reads_zeroes {
-            check_room(self.name, usage.free, bytes)?;
+            check_room(self.name, usage.bulk_room().unwrap_or(usage.free), bytes)?;
         }
         Ok(usage)
     }
@@ -136,7 +138,15 @@ impl LvmPool<'_> {
         };
         match contents {
             Contents::CopyOf { disk, bytes } => {
-                copy::copy(Path::new(&disk.path), &device, bytes, reads_zeroes, progress)?
+                let measure = || self.usage();
+                copy::copy(
+                    Path::new(&disk.path),
+                    &device,
+                    bytes,
+                    reads_zeroes,
+                    WriteBudget::new(self.name, &measure),
+                    progress,
+                )?
             }
             Contents::Blank | Contents::ForCloning(_) if reads_zeroes => {}
             Contents::Blank | Contents::ForCloning(_) => zero(&device, 0, HEAD_BYTES.min(bytes))?,

@@ -17,6 +17,7 @@ mod lvm;
 mod lvm_report;
 mod responsiveness;
 mod risks;
+mod room;
 mod setup;
 #[cfg(test)]
 mod tests;
@@ -41,6 +42,7 @@ use self::error::failed;
 use self::lvm::LvmPool;
 pub(crate) use self::responsiveness::{HungPool, PoolCalls, RESPONSE_TIMEOUT};
 pub(crate) use self::risks::hazards;
+use self::room::WriteBudget;
 pub(crate) use self::setup::{SetupAction, SetupRequest, SetupState, TOPIC as SETUP_TOPIC};
 pub(crate) use self::usage::{TOPIC as USAGE_TOPIC, UsageCache, local_usage, measure, usage_on};
 
@@ -217,7 +219,7 @@ impl PoolStorage {
             }
             Contents::Blank | Contents::ForCloning(_) => return Ok(()),
         };
-        copy::zero(partial, rest.start..end.min(rest.end), progress)
+        copy::zero(partial, rest.start..end.min(rest.end), WriteBudget::new(&self.name, &|| self.usage()), progress)
     }
 
     /// Takes an immediate snapshot of the disk `of`, and returns its path. The pool must have fast snapshots. Call

@@ -184,16 +184,33 @@ fn copy_has_the_sources_data_and_nothing_behind_it() {
 }
 
 #[test]
+fn copy_stops_before_it_fills_a_thin_pool() {
+    let fixture = Fixture::new();
+    let (source, target) = (fixture.path("source"), fixture.path("target"));
+    fs::write(&source, vec![9; 8 * MIB as usize]).and_then(|()| fs::write(&target, "")).unwrap();
+    let written = || fs::metadata(&target).unwrap().len();
+    let measure = || Ok(shimai_model::build!(PoolUsage { total: 100 * MIB, free: 9 * MIB - written(), is_thin: true }));
+    let result = copy::copy(&source, &target, 8 * MIB, true, WriteBudget::new("thin", &measure), &|_| true);
+    assert!(matches!(result, Err(PoolError::WouldFill { .. })) && written() == 3 * MIB, "{result:?}");
+}
+
+#[test]
 fn copy_overwrites_old_data_can_be_cancelled_and_refuses_a_short_source() {
     let fixture = Fixture::new();
     let (source, target) = (PathBuf::from(fixture.build(1, 7).path), fixture.path("target"));
     fs::write(&target, vec![9; 4 * MIB as usize]).unwrap();
-    copy::copy(&source, &target, 4 * MIB, false, &|_| true).unwrap();
+    let budget = || WriteBudget::new("thick", &|| Ok(PoolUsage::default()));
+    copy::copy(&source, &target, 4 * MIB, false, budget(), &|_| true).unwrap();
     assert!(fs::read(&target).unwrap() == fs::read(&source).unwrap());
     let calls = Cell::new(0);
-    let cancelled = copy::copy(&source, &target, 4 * MIB, false, &|_| calls.replace(calls.get() + 1) < 1);
+    let cancelled = copy::copy(&source, &target, 4 * MIB, false, budget(), &|_| calls.replace(calls.get() + 1) < 1);
     assert!(cancelled.unwrap_err().to_string().contains("was cancelled") && calls.get() == 2);
-    assert!(copy::copy(&source, &target, 5 * MIB, true, &|_| true).unwrap_err().to_string().starts_with("cannot read"));
+    assert!(
+        copy::copy(&source, &target, 5 * MIB, true, budget(), &|_| true)
+            .unwrap_err()
+            .to_string()
+            .starts_with("cannot read")
+    );
 }
 
 #[test]

@@ -74,7 +74,8 @@ pub(super) async fn build(node: Arc<Node>, volume: String, disk: DiskId, version
     if let Ok(path) = outcome.clone() {
         let (node, size) = (Arc::clone(&node), task.bytes);
         // A thin snapshot cannot be opened yet. The scrub records its table.
-        let _ = spawn_blocking(move || drop(super::part_table::open_and_record(&node, disk, Path::new(&path), size))).await;
+        let _ =
+            spawn_blocking(move || drop(super::part_table::open_and_record(&node, disk, Path::new(&path), size))).await;
     }
     // Only the coordinator knows whether the part is of the right instant.
     wait_for_state(&task.manager, |state| task.snapshot_in(state).is_none_or(|it| it.state == SnapshotState::Taken))
@@ -182,12 +183,12 @@ impl PartTask {
         let pool = self.pool.clone();
         let usage = blocking(move || pool.usage()).await?;
         if !usage.has_fast_snapshots || self.origin.pool != self.disk.pool {
-            if usage.is_thin && self.pool.is_directory() {
+            if let Some(free) = usage.bulk_room().filter(|_| self.pool.is_directory()) {
                 // The pool reserves nothing for the copy, and must not be filled by it.
                 let (name, path) = (self.disk.pool.clone().unwrap_or_default(), self.origin.path.clone());
                 let needed = blocking(move || flush(Path::new(&path))).await?;
-                if usage.free < needed {
-                    return Err(SnapshotError::NoRoom { name, free: usage.free, needed });
+                if free < needed {
+                    return Err(SnapshotError::NoRoom { name, free, needed });
                 }
             }
             return self.copy(calls, copied, usage.reads_zeroes, false).await;
@@ -249,12 +250,16 @@ impl PartTask {
         self.wait_for_capture(calls).await?;
         let ((begun, beginning), (finished, end)) = (engine_reply(), engine_reply());
         let request = |request| self.running.request_snapshot(request).map_err(SnapshotError::Resource);
+        let takes_room = !target.may_clone;
         request(SnapshotRequest::Copy { target, begun, finished })?;
         beginning.await?;
         calls.reply(Ok(()));
         crash_point("snapshot:copying");
         tokio::select! {
             result = end => result,
+            error = self.pool.until_nearly_full(), if takes_room => {
+                request(SnapshotRequest::CancelCopy(self.disk.id.0)).and(Err(error.into()))
+            }
             () = self.cancelled() => request(SnapshotRequest::CancelCopy(self.disk.id.0)).and(Err(SnapshotError::Cancelled)),
         }
     }
