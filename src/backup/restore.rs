@@ -2,6 +2,7 @@
 //!
 //! Invariant: a write succeeds only if the checksums match for the very bytes that it has sent.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::ops::Range;
@@ -19,7 +20,7 @@ use super::directory::{BackupDirectory, Image};
 use super::encryption::Identities;
 use super::inventory::check_latest_is_unambiguous;
 use super::pipeline::Pipeline;
-use super::qcow2::{CLUSTER_BYTES, TABLE_CLUSTERS};
+use super::qcow2::{CLUSTER_BYTES, Cluster, TABLE_CLUSTERS};
 use super::{Location, Output};
 
 /// Adjacent clusters are sent in writes of this size.
@@ -42,6 +43,21 @@ pub struct BackedUpVolume {
     pub bytes: u64,
     /// The newest comes first.
     images: Vec<Image>,
+}
+
+impl BackedUpVolume {
+    /// The bytes that a restore writes, without zeroes. It reads only the tables of the images.
+    pub fn data_bytes(&mut self) -> Result<u64> {
+        let mut count = 0;
+        for table in 0..self.bytes.div_ceil(TABLE_CLUSTERS * CLUSTER_BYTES) {
+            let mut newest = BTreeMap::new();
+            for (place, reader) in self.images.iter_mut().rev() {
+                newest.extend(reader.clusters(table).with_context(|| place.clone())?);
+            }
+            count += newest.range(..self.bytes.div_ceil(CLUSTER_BYTES)).filter(|(_, it)| **it != Cluster::Zero).count();
+        }
+        Ok(count as u64 * CLUSTER_BYTES)
+    }
 }
 
 impl OpenBackup {
@@ -140,9 +156,10 @@ impl<'a> Target<'a> {
         Self::open(&address, report)
     }
 
-    /// Writes a volume of a backup, and makes it durable.
-    pub fn write_backup(&mut self, volume: &mut BackedUpVolume) -> Result<()> {
-        let size = volume.bytes;
+    /// Writes a volume of a backup, and makes it durable. `allowance` returns the bytes of data that may be written before
+    /// its next call.
+    pub fn write_backup(&mut self, volume: &mut BackedUpVolume, allowance: &dyn Fn() -> Result<u64>) -> Result<()> {
+        let (size, mut allowed) = (volume.bytes, 0_u64);
         // The volume may have been larger when an older image of the chain was taken.
         for table in 0..volume.images.iter().map(|(_, it)| it.label.tables()).max().unwrap_or(0) {
             // For each cluster that an image has decided: whether it was written, as opposed to being zero.
@@ -154,6 +171,12 @@ impl<'a> Target<'a> {
                         return Ok(());
                     }
                     data.resize(CLUSTER_BYTES.min(size - at) as usize, 0);
+                    if allowed == 0 {
+                        // A pool counts only what has reached it.
+                        self.flush()?;
+                        allowed = allowance()?;
+                    }
+                    allowed = allowed.saturating_sub(CLUSTER_BYTES);
                     self.write(at, &data)
                 });
                 scanned.map_err(|error| if error.is::<io::Error>() { error.context(place.clone()) } else { error })?;

@@ -28,6 +28,9 @@ pub enum Step {
     Taken(BackupSummary),
     /// Checks that the cluster knows no newer backup, and whether a restore could keep the data that it replaces.
     Check(BackupSummary),
+    /// Measures the thin pools of the volume's copies, or `pool` on this node if there is no such volume. A daemon up to
+    /// 0.3.0 refuses it.
+    Room { pool: Option<String> },
     /// Records that a restore begins.
     Begin(BackupSummary),
     /// Takes a snapshot if it is wanted, and then allows the writes.
@@ -51,4 +54,17 @@ pub struct StepReply {
     pub awaits_backup: bool,
     /// The daemon's node.
     pub node: String,
+    /// The thin pools that a restore writes to.
+    pub rooms: Vec<PoolRoom>,
+}
+
+/// What a restore may write to a thin pool on one node.
+#[derive(Debug, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct PoolRoom {
+    pub pool: String,
+    pub node: String,
+    pub bytes: u64,
+    /// The bytes after which the restore must ask again.
+    pub step_bytes: u64,
 }

@@ -98,6 +98,7 @@ mod store_faults;
 mod stores;
 mod tenures;
 mod terminal;
+mod thin_pools;
 mod tiebreakers;
 mod topologies;
 mod torture;

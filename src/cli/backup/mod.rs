@@ -2,6 +2,7 @@
 //! (`docs/guide/backup.md`).
 
 mod restore;
+mod room;
 mod take;
 
 use std::path::PathBuf;
@@ -118,6 +119,7 @@ impl CheckpointCommand {
 }
 
 pub(super) use restore::{Restoration, restore};
+pub(super) use room::check_backup_fits;
 pub(super) use take::backup;
 
 pub(super) fn daemon(common: &Common) -> Daemon {

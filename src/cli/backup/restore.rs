@@ -10,7 +10,7 @@ use shimai_control::{Request, Response, Verb};
 use shimai_model::state::Role;
 
 use super::take::Printer;
-use super::{Restore, daemon, status};
+use super::{Restore, daemon, room, status};
 use crate::arguments::Common;
 use crate::client::manager_request;
 use crate::{confirmation, storage};
@@ -111,6 +111,8 @@ impl<'a> Restoration<'a> {
         let (name, daemon, printer) = (self.name, daemon(self.common), Printer::new("restore"));
         // The last check may be hours old.
         let (uris, report) = (self.exports(backup)?.0, |output| printer.print(output));
+        let allowance = || room::allowance(&daemon, name);
+        allowance()?;
         let id = if self.has_old_daemon { None } else { daemon.step(name, &Step::Begin(backup.summary.clone()))?.id };
         let (mut snapshot, mut open) = (None, None);
         for (uri, volume) in uris.iter().zip(&mut backup.volumes) {
@@ -127,7 +129,7 @@ impl<'a> Restoration<'a> {
                     .context("nothing was restored; to restore without keeping the replaced data, add --no-snapshot")?
                     .snapshot;
             }
-            let written = target.and_then(|target| open.insert(target).write_backup(volume));
+            let written = target.and_then(|target| open.insert(target).write_backup(volume, &allowance));
             written.map_err(|error| self.failure(error, volume.number, id, snapshot.as_deref()))?;
         }
         // The daemon would undo a restore without a connection.

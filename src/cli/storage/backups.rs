@@ -20,7 +20,7 @@ use super::flags::Invocation;
 use super::output::{print_error, print_json, print_reply, table};
 use super::{call, fetch_view};
 use crate::arguments::Common;
-use crate::backup::{Restoration, daemon};
+use crate::backup::{Restoration, check_backup_fits, daemon};
 
 // The options of `volume create` for a backup. clap would show a doc comment as the help of the command.
 #[derive(Clone, Debug, Args)]
@@ -113,8 +113,14 @@ fn create_and_restore(
     (wanted.awaits_restore, backup.volumes[0].number) = (true, 0);
 
     let plain = &ChangeOptions::default();
-    let mut result =
-        if exists { Change::default() } else { change(common, Action::CreateVolume(wanted.clone()), plain)? };
+    let mut result = Change::default();
+    // An interrupted run has taken a part of the room already.
+    if !exists {
+        check_backup_fits(&daemon(common), &name, wanted.pool.clone(), &mut backup.volumes[0])?;
+        result = change(common, Action::CreateVolume(wanted.clone()), plain)?;
+        check_backup_fits(&daemon(common), &name, None, &mut backup.volumes[0])
+            .with_context(|| format!("{name} stays empty until you repeat the command or delete the volume"))?;
+    }
     // The later notes are about a Primary that may move now.
     result.notes.truncate(1);
     change(common, Action::MoveVolume(build!(MoveVolume { volume: name.clone(), node })), plain)?;

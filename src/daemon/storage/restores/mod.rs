@@ -5,6 +5,7 @@
 mod description;
 mod freshness;
 pub(crate) mod marker;
+mod room;
 pub(crate) mod undo;
 
 use std::sync::Arc;
@@ -30,6 +31,7 @@ pub(crate) async fn perform(node: &Node, name: &str, json: &str, out: &ReplySink
     match serde_json::from_str(json).map_err(|error| CatalogError::usage(error.to_string()))? {
         Step::Taken(backup) => record_backup(node, &backup).await?,
         Step::Check(backup) => check(node, name, &backup, &mut reply).await?,
+        Step::Room { pool } => reply.rooms = room::measure(node, name, pool).await,
         Step::Begin(backup) => reply.id = begin(node, name, &backup).await?,
         Step::Save { id, takes_snapshot } => reply.snapshot = save(node, name, id, takes_snapshot).await?,
         Step::Finish { id, backup } => finish(node, name, id, &backup).await?,

@@ -1,0 +1,50 @@
+//! Keeps a restore from filling a thin pool, which would fail the writes to all volumes in it.
+
+use anyhow::Result;
+use shimai_api::{ApiError, ErrorKind};
+use shimai_backup::Daemon;
+use shimai_backup::restore::BackedUpVolume;
+use shimai_cluster::catalog::format_size;
+use shimai_control::backup_record::{PoolRoom, Step};
+
+/// The most bytes between two measurements. A node may return, or its pool may respond again.
+const STEP_BYTES_MAX: u64 = 1 << 30;
+
+fn measure(daemon: &Daemon, name: &str, pool: Option<String>) -> Vec<PoolRoom> {
+    // An older daemon refuses the request. Without any daemon, the next write fails.
+    daemon.step(name, &Step::Room { pool }).map(|reply| reply.rooms).unwrap_or_default()
+}
+
+/// Fails if the data of a backup does not fit beside what the pools of a new volume have now. Before the volume exists,
+/// only `pool` on this node is known.
+pub(crate) fn check_backup_fits(
+    daemon: &Daemon,
+    name: &str,
+    pool: Option<String>,
+    backup: &mut BackedUpVolume,
+) -> Result<()> {
+    let least = measure(daemon, name, pool).into_iter().min_by_key(|room| room.bytes);
+    let Some(PoolRoom { pool, node, bytes, .. }) = least.filter(|room| room.bytes < backup.bytes) else {
+        return Ok(());
+    };
+    let needed = backup.data_bytes()?;
+    if needed <= bytes {
+        return Ok(());
+    }
+    let (room, needed) = (format_size(bytes), format_size(needed));
+    let message = format!(
+        "the backup has {needed} of data, but the thin pool {pool} on {node} has room for {room}; extend the pool, or choose another with --pool"
+    );
+    Err(ApiError::new(ErrorKind::NoSpace, message).into())
+}
+
+/// Returns the bytes that a restore may write before it calls this again. Fails if a pool has no room.
+pub(super) fn allowance(daemon: &Daemon, name: &str) -> Result<u64> {
+    let rooms = measure(daemon, name, None);
+    if let Some(PoolRoom { pool, node, .. }) = rooms.iter().find(|room| room.bytes == 0) {
+        let message =
+            format!("the thin pool {pool} on {node} is too full for a restore; extend the pool, or delete snapshots");
+        return Err(ApiError::new(ErrorKind::NoSpace, message).into());
+    }
+    Ok(rooms.iter().map(|room| room.step_bytes).fold(STEP_BYTES_MAX, u64::min))
+}

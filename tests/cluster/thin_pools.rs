@@ -1,0 +1,55 @@
+//! Thin pools that are nearly or completely full.
+
+use crate::harness::clients::qemu_io;
+use crate::pools::FileSystem;
+use crate::volume_lab::{Rules, VolumeLab};
+use std::fs::{self, File};
+use std::io::Write;
+
+const MIB: u64 = 1 << 20;
+
+/// Starts a cluster whose nodes share the thin pool `thin`.
+fn start(rules: Rules) -> (FileSystem, VolumeLab) {
+    let (file_system, lab) = (FileSystem::mount("mkfs.ext4", 96 * MIB), VolumeLab::under(rules));
+    lab.ok(0, &format!("pool create thin --thin --dir {}", file_system.path().join("pool").display()));
+    (file_system, lab)
+}
+
+fn available(file_system: &FileSystem) -> u64 {
+    let space = nix::sys::statvfs::statvfs(&file_system.path()).unwrap();
+    space.blocks_available() * space.fragment_size()
+}
+
+/// Takes up to `bytes` of the file system.
+fn occupy(file_system: &FileSystem, bytes: u64) {
+    let mut file = File::options().create(true).append(true).open(file_system.path().join("filler")).unwrap();
+    let _ = (0..bytes / 4096).try_for_each(|_| file.write_all(&[1; 4096]));
+    file.sync_all().unwrap();
+}
+
+fn free(file_system: &FileSystem) {
+    fs::remove_file(file_system.path().join("filler")).unwrap();
+}
+
+fn io(lab: &VolumeLab, volume: &str, command: &str) {
+    qemu_io(&lab.uri(lab.primary(volume), volume), &[command]);
+}
+
+#[test]
+fn restore_is_refused_or_stopped_before_it_fills_a_thin_pool() {
+    let (file_system, lab) = start(Rules::Pair);
+    lab.ok(0, "volume create data --size 100M --pool thin --nodes alpha,bravo");
+    io(&lab, "data", "write -P 1 0 8M");
+    lab.ok(0, &format!("backup data {}", lab.scratch().display()));
+    let restore = format!("volume create trial --from-backup {}/data", lab.scratch().display());
+    occupy(&file_system, available(&file_system) - 10 * MIB);
+    assert!(lab.refused(0, &restore).contains("the backup has 8 MiB of data") && lab.volume("trial").is_none());
+    // Each copy fits, but not both.
+    free(&file_system);
+    occupy(&file_system, available(&file_system) - 16 * MIB);
+    assert!(lab.refused(0, &restore).contains("is too full for a restore"));
+    assert!(available(&file_system) > 3 * MIB);
+    free(&file_system);
+    lab.ok(0, &restore);
+    io(&lab, "trial", "read -P 1 0 8M");
+}
