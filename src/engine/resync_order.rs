@@ -1,4 +1,4 @@
-//! Tracks the `resync-after` ordering across all resources of a daemon.
+//! Tracks the `resync-after` ordering across all resources of a daemon, and the resyncs that wait for room in a pool.
 //!
 //! Each resource's thread reports when one of its volumes starts or stops blocking others. Every affected resource gets
 //! a message, and then reads its state here. A volume whose resource is down blocks nothing.
@@ -23,6 +23,8 @@ struct Entry {
     after: Option<ResyncAfter>,
     blocks_others: bool,
     is_blocked: bool,
+    /// Whether the volume's pool has no room for its resync.
+    lacks_room: bool,
     mailbox: ResourceMailbox,
 }
 
@@ -52,6 +54,7 @@ impl ResyncOrder {
                 after: None,
                 blocks_others: false,
                 is_blocked: false,
+                lacks_room: false,
                 mailbox: mailbox.clone(),
             });
             entry.after.clone_from(&volume.resync_after);
@@ -66,6 +69,21 @@ impl ResyncOrder {
             entry.blocks_others = blocks_others;
             notify_changes(&mut entries);
         }
+    }
+
+    /// Pauses or continues the resyncs of a running resource, for the sake of its pool.
+    #[doc(hidden)]
+    pub fn set_lacks_room(&self, resource: &str, lacks_room: bool) {
+        let mut entries = self.lock();
+        entries.iter_mut().filter(|((name, _), _)| name == resource).for_each(|(_, it)| it.lacks_room = lacks_room);
+        notify_changes(&mut entries);
+    }
+
+    /// Whether [`Self::set_lacks_room`] has paused the resyncs of a resource since its start.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks_room(&self, resource: &str) -> bool {
+        self.lock().iter().any(|((name, _), entry)| entry.lacks_room && name == resource)
     }
 
     /// Removes a resource whose thread has exited.
@@ -90,7 +108,7 @@ impl ResyncOrder {
 
 /// Recomputes which volumes are blocked, and notifies the resources whose state has changed.
 fn notify_changes(entries: &mut BTreeMap<VolumeKey, Entry>) {
-    let blocked: Vec<bool> = entries.values().map(|entry| is_blocked(entries, entry)).collect();
+    let blocked: Vec<bool> = entries.values().map(|entry| entry.lacks_room || is_blocked(entries, entry)).collect();
     for (entry, blocked) in entries.values_mut().zip(blocked) {
         if std::mem::replace(&mut entry.is_blocked, blocked) != blocked {
             // If the mailbox is full, the thread checks this state anyway after reading its messages.

@@ -2,7 +2,7 @@
 
 use crate::harness::clients::qemu_io;
 use crate::pools::FileSystem;
-use crate::volume_lab::{Rules, VolumeLab};
+use crate::volume_lab::{NAMES, Rules, VolumeLab, under_both_rules};
 use std::fs::{self, File};
 use std::io::Write;
 
@@ -53,3 +53,21 @@ fn restore_is_refused_or_stopped_before_it_fills_a_thin_pool() {
     lab.ok(0, &restore);
     io(&lab, "trial", "read -P 1 0 8M");
 }
+
+fn resync_pauses_before_it_fills_a_thin_pool_and_continues_with_room(rules: Rules) {
+    let (file_system, lab) = start(rules);
+    lab.ok(0, "volume create data --size 16M --nodes alpha,bravo c-plan-ahead=0 resync-rate=2M");
+    io(&lab, "data", "write -P 1 0 16M");
+    occupy(&file_system, available(&file_system) - 7 * MIB);
+    lab.ok(0, &format!("volume replace-disk data {} --pool thin", NAMES[1 - lab.primary("data")]));
+    lab.wait_for_output(2, "why data", "is paused, because it would fill the thin pool");
+    lab.wait_for_output(lab.primary("data"), "why data", "is paused by the peer");
+    assert!(available(&file_system) > MIB);
+    lab.fill("data", 2);
+    lab.ok(0, "volume set data resync-rate=100M");
+    free(&file_system);
+    lab.wait_until_idle();
+    lab.assert_copies_equal("data");
+}
+
+under_both_rules!(resync_pauses_before_it_fills_a_thin_pool_and_continues_with_room);

@@ -178,6 +178,7 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
     spawn(crate::resources::clients::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::storage::export_port::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::storage::attachments::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::storage::pools::limit_resyncs(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::storage::snapshots::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::storage::restores::undo::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::storage::schedules::run(Arc::downgrade(node), Arc::downgrade(&manager)));

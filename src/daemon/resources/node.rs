@@ -43,7 +43,7 @@ pub(crate) struct Node {
     /// The error of each resource's last failed `up`. A failed `up` leaves no other state that `why` could inspect.
     up_failures: Mutex<BTreeMap<String, String>>,
     /// The `resync-after` ordering between resources.
-    resync_order: ResyncOrder,
+    pub(crate) resync_order: ResyncOrder,
     /// The channel on which resources report handler starts and exits.
     handler_calls: broadcast::Sender<HandlerCall>,
     /// The resources that the cluster manager controls, each with its channel for events to the manager.

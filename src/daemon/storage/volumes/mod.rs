@@ -54,7 +54,9 @@ pub(crate) struct LocalVolumes {
 /// Returns the last error of a step that this node is retrying.
 pub(crate) fn problem(node: &Node, name: &str) -> Option<String> {
     let problem = lock(&node.volumes.problems).get(name).cloned();
-    problem.or_else(|| super::snapshots::resync_problem(node, name))
+    problem
+        .or_else(|| super::snapshots::resync_problem(node, name))
+        .or_else(|| super::pools::resync_problem(node, name))
 }
 
 /// Returns the progress of the disk that this node is copying for a volume.
