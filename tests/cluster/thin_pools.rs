@@ -71,3 +71,28 @@ fn resync_pauses_before_it_fills_a_thin_pool_and_continues_with_room(rules: Rule
 }
 
 under_both_rules!(resync_pauses_before_it_fills_a_thin_pool_and_continues_with_room);
+
+fn disks_that_failed_for_lack_of_space_return_with_room(rules: Rules) {
+    let (file_system, lab) = start(rules);
+    lab.ok(
+        0,
+        &format!("volume create data --size 8M --pool thin --copies {}", if rules == Rules::Pair { 2 } else { 3 }),
+    );
+    lab.wait_until_idle();
+    lab.fill("data", 7);
+    occupy(&file_system, u64::MAX);
+    let primary = lab.primary("data");
+    let mut client = lab.open(primary, "data");
+    // The write fails, or waits for a disk.
+    let writer = std::thread::spawn(move || drop(client.write(4 * MIB, &vec![8; MIB as usize])));
+    lab.wait_for_output(primary, "why data", "a full disk needs free space");
+    free(&file_system);
+    writer.join().unwrap();
+    lab.wait_until_idle();
+    lab.ok(0, "wait");
+    assert_eq!(lab.size_and_fill("data").1, 7);
+    io(&lab, "data", "write -P 9 4M 1M");
+    lab.assert_copies_equal("data");
+}
+
+under_both_rules!(disks_that_failed_for_lack_of_space_return_with_room);

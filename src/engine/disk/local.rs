@@ -89,6 +89,8 @@ pub(crate) struct LocalDisks {
     stalled: VecDeque<(usize, Operation)>,
     /// The errors not yet collected by `take_errors`, each with its volume.
     errors: Vec<(usize, String)>,
+    /// For each volume, whether a step has failed for lack of space since `take_lack_of_space`.
+    lacks_space: Vec<bool>,
     /// The descriptors of released disks that are still registered with the ring.
     released_descriptors: Vec<Descriptor>,
     /// The time until which the loop does not write inline to a disk's page cache.
@@ -195,6 +197,7 @@ impl LocalDisks {
             waiting,
             stalled,
             errors,
+            lacks_space: vec![false; volumes],
             released_descriptors,
             inline_from: None,
             copier: Copier::default(),
@@ -346,6 +349,11 @@ impl LocalDisks {
     /// possible.
     pub(crate) fn has_released_descriptors(&self) -> bool {
         !self.released_descriptors.is_empty()
+    }
+
+    /// Returns true, once, after an operation of the volume has failed for lack of space.
+    pub(crate) fn take_lack_of_space(&mut self, volume: usize) -> bool {
+        std::mem::take(&mut self.lacks_space[volume])
     }
 
     /// Returns the disk errors since the last call, each with its volume.
@@ -519,6 +527,9 @@ impl LocalDisks {
         if let Some(key) = usize::try_from(job).ok().filter(|key| self.jobs.contains(*key)) {
             if matches!(completion.operation, Operation::FindHoles { .. }) {
                 return self.on_holes_found(key, &completion, ring, events);
+            }
+            if completion.result.as_ref().is_err_and(|error| error.errno() == Some(libc::ENOSPC)) {
+                self.lacks_space[self.jobs[key].volume] = true;
             }
             if let (Err(error @ RingError::NotDurable(_)), _) | (Err(error), Operation::Fsync { .. }) =
                 (&completion.result, &completion.operation)

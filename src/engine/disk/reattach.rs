@@ -1,7 +1,9 @@
-//! When a disk that was detached as hung or slow is tried again, and the test that it must pass first.
+//! When a disk that was detached as hung, slow or full is tried again, and the tests that it must pass first.
 
 use std::time::Duration;
 
+use nix::errno::Errno;
+use nix::sys::statvfs::statvfs;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_io::block_file::BlockFile;
 use shimai_io::buffer::BufferPool;
@@ -25,6 +27,27 @@ const STABLE_TIME: Duration = Duration::from_secs(1800);
 /// A disk is still slow if each of `TEST_READS` reads takes this long.
 const SLOW_READ: Duration = Duration::from_millis(200);
 const TEST_READS: usize = 3;
+
+/// A full file system has room again when 2 % of it are free, within these bounds.
+const ROOM_BYTES_MIN: u64 = 1 << 20;
+const ROOM_BYTES_MAX: u64 = 1 << 30;
+
+/// What a disk must pass before it is attached.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum AttachTest {
+    Speed,
+    Room,
+}
+
+impl AttachTest {
+    /// Refuses stores that have not recovered. This blocks.
+    pub(crate) fn run(self, opened: &OpenStores) -> Result<(), Refusal> {
+        match self {
+            Self::Speed => test_speed(opened),
+            Self::Room => test_room(opened),
+        }
+    }
+}
 
 /// The back-off of one volume.
 #[derive(Clone, Debug, Default)]
@@ -65,8 +88,23 @@ impl ReattachSchedule {
     }
 }
 
-/// Refuses stores that are still slow. This blocks.
-pub(crate) fn test_speed(opened: &OpenStores) -> Result<(), Refusal> {
+/// Refuses files whose file system is still full. Only a write shows whether a block device has room.
+fn test_room(opened: &OpenStores) -> Result<(), Refusal> {
+    let is_full = |file: &&BlockFile| {
+        file.path().is_file()
+            && statvfs(file.path()).is_ok_and(|found| {
+                let [total, free] =
+                    [found.blocks(), found.blocks_available()].map(|it| it.saturating_mul(found.fragment_size()));
+                free < (total / 50).clamp(ROOM_BYTES_MIN, ROOM_BYTES_MAX)
+            })
+    };
+    let Some(file) = opened.files().find(is_full) else { return Ok(()) };
+    let message = format!("{}: {}", file.path().display(), Errno::ENOSPC.desc());
+    Err(Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, message))
+}
+
+/// Refuses stores that are still slow.
+fn test_speed(opened: &OpenStores) -> Result<(), Refusal> {
     let Some(file) = std::iter::once(&opened.data).chain(&opened.metadata).find(|file| is_slow(file)) else {
         return Ok(());
     };

@@ -11,7 +11,7 @@ use super::shutdown::stopping_refusal;
 use super::{ResourceLoop, checkpoints};
 use crate::disk::backing::{OpenStores, open_checksum_disk};
 use crate::disk::diskless_reasons::DiskCommand;
-use crate::disk::{reattach, size_record};
+use crate::disk::size_record;
 use crate::handle::{Control, ReplyCallback};
 
 impl ResourceLoop {
@@ -34,8 +34,8 @@ impl ResourceLoop {
             let code = ConfigurationRefusal::AlreadyAttached;
             return callback(Err(refuse(code, format!("{}: {how}", paths.data.display()))));
         }
-        let tests_speed = match self.admit_opening(id, volume) {
-            Ok(tests_speed) => tests_speed,
+        let test = match self.admit_opening(id, volume) {
+            Ok(test) => test,
             Err(refusal) => return callback(Err(refusal)),
         };
         let (direct, timeout, mailbox) = (self.spec.direct, self.spec.lock_patience, self.mailbox.clone());
@@ -46,8 +46,8 @@ impl ResourceLoop {
         let inspect = self.store_inspector(volume, force);
         let helper = std::thread::Builder::new().name("attach".to_owned()).spawn(move || {
             let opened = OpenStores::open(&paths, direct, timeout).and_then(|opened| {
-                if tests_speed {
-                    reattach::test_speed(&opened)?;
+                if let Some(test) = test {
+                    test.run(&opened)?;
                 }
                 let remembered = kept.and_then(|kept| size_record::read(&kept, &paths.data));
                 Ok(Box::new(OpenStores {

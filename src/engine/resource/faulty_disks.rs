@@ -1,4 +1,4 @@
-//! Attaches a disk again that was detached as hung or slow, and lets the resource start and stop without it.
+//! Attaches a disk again that was detached as hung, slow or full, and lets the resource start and stop without it.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use shimai_replica::why::Explanation;
 
 use super::ResourceLoop;
 use crate::disk::abandoned::{self, AbandonedRequests};
-use crate::disk::reattach::ReattachSchedule;
+use crate::disk::reattach::{AttachTest, ReattachSchedule};
 
 /// How long opening a disk may take, beyond the wait for its lock.
 const OPEN_TIME: Duration = Duration::from_secs(2);
@@ -21,6 +21,8 @@ const OPEN_TIME: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, Default)]
 pub(super) struct DiskRecovery {
     schedule: ReattachSchedule,
+    /// Whether the disk was detached for lack of space.
+    is_full: bool,
     /// When the command whose stores are being opened stops waiting for them.
     open_deadline: Option<Instant>,
 }
@@ -46,6 +48,7 @@ impl ResourceLoop {
                 self.end_images("the disk was detached or shrunk");
                 self.fail_snapshot_copy("the disk was detached or shrunk");
             }
+            self.schedule_full_disk(volume);
             let deadline = self.recoveries[volume].open_deadline.take_if(|at| *at <= self.now);
             if let Some(id) = deadline.and(self.opening[volume]).filter(|id| self.callbacks.contains_key(id)) {
                 self.on_command_result(id, Err(hung_refusal()));
@@ -56,11 +59,24 @@ impl ResourceLoop {
             }
             if self.resource.volume_facts(volume).disk >= DiskState::Inconsistent {
                 self.recoveries[volume].schedule.on_attached(self.now);
+                self.recoveries[volume].is_full = false;
             } else if self.reattach_due_at(volume).is_some_and(|at| at <= self.now) {
                 self.recoveries[volume].schedule.on_attempt(self.now);
                 // The status shows a refusal, as that of any attach.
                 self.begin_attach(reattach_id(volume), volume, false, Box::new(drop));
             }
+        }
+    }
+
+    /// Has the disk of a managed volume attached again if it has just failed for lack of space.
+    fn schedule_full_disk(&mut self, volume: usize) {
+        if !self.disks.has(volume)
+            && self.disks.take_lack_of_space(volume)
+            && self.spec.manager.is_some()
+            && !self.reasons.is_detached(volume)
+        {
+            self.recoveries[volume].schedule.on_fault(self.now);
+            self.recoveries[volume].is_full = true;
         }
     }
 
@@ -77,8 +93,8 @@ impl ResourceLoop {
         (0..self.recoveries.len()).filter_map(of_volume).min()
     }
 
-    /// Prepares an attach whose stores are about to be opened. Returns whether they must pass a speed test.
-    pub(super) fn admit_opening(&mut self, id: CommandId, volume: usize) -> Result<bool, Refusal> {
+    /// Prepares an attach whose stores are about to be opened. Returns the test that they must pass.
+    pub(super) fn admit_opening(&mut self, id: CommandId, volume: usize) -> Result<Option<AttachTest>, Refusal> {
         let (is_automatic, is_own) = (self.resource.detects_faulty_disks(), id == reattach_id(volume));
         let recovery = &mut self.recoveries[volume];
         if self.spec.backing[volume].as_ref().is_some_and(|paths| abandoned::has_abandoned_requests(&paths.data)) {
@@ -89,7 +105,8 @@ impl ResourceLoop {
             return Err(hung_refusal());
         }
         recovery.open_deadline = (is_automatic && !is_own).then(|| self.now + self.spec.lock_patience + OPEN_TIME);
-        Ok(is_own && !self.resource.is_own_copy_needed())
+        let speed = (!self.resource.is_own_copy_needed()).then_some(AttachTest::Speed);
+        Ok(recovery.is_full.then_some(AttachTest::Room).or(speed).filter(|_| is_own))
     }
 
     /// Keeps a disk detached at an operator's command. Returns true if the volume is Diskless and no more is to be done.
@@ -98,6 +115,7 @@ impl ResourceLoop {
             && self.resource.volume_facts(volume).disk == DiskState::Diskless
             && (!self.disks.has(volume) || self.resource.has_abandoned_requests(volume));
         if is_done {
+            self.recoveries[volume].is_full = false;
             self.cancel_opening(volume);
         }
         is_done
@@ -106,10 +124,14 @@ impl ResourceLoop {
     /// Explains what a detached disk waits for.
     pub(super) fn faulty_disk_note(&self, volume: usize) -> Option<Explanation> {
         let number = self.spec.settings.volumes[volume].number;
+        let rule = if self.recoveries[volume].is_full {
+            "a full disk needs free space in its pool; the pause doubles with each fault"
+        } else {
+            "a hung or slow disk must complete its old requests and pass a speed test; the pause doubles with each fault"
+        };
         self.recoveries[volume].schedule.is_pending().then(|| Explanation {
             fact: format!("the disk of volume {number} is attached again automatically when it has recovered"),
-            rule: "a hung or slow disk must complete its old requests and pass a speed test; the pause doubles with each fault"
-                .into(),
+            rule: rule.into(),
             command: None,
         })
     }
