@@ -71,6 +71,7 @@ fn read_heals_a_damaged_block_and_fails_only_if_no_copy_has_it(rules: Rules) {
     disks.iter().for_each(|disk| damage(disk, 9));
     assert_only_unreadable(&lab, primary, "data", 9);
     [primary, 2].into_iter().for_each(|side| lab.wait_for_output(side, "why data", "36864"));
+    assert!(lab.refused(2, "volume set data checksums=off").contains("would read as wrong data"));
     lab.ok(2, "snapshot create data one");
     lab.wait_for_output(2, "why data", &format!("the snapshot one on {} has damaged blocks", NAMES[primary]));
     lab.ok(2, "snapshot delete data one");

@@ -1,9 +1,9 @@
-//! The part of `volume set` that turns checksums on.
+//! The part of `volume set` that turns checksums on or off.
 
 use std::time::Duration;
 
 use shimai_api::{Note, Warning};
-use shimai_cluster::catalog;
+use shimai_cluster::catalog::{self, CatalogError};
 use tokio::time::{Instant, sleep};
 
 use super::volume::Run;
@@ -15,6 +15,24 @@ const PROBLEM_TIMEOUT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Run<'_> {
+    /// Fails if a running copy has bad blocks. Without checksums, it would serve their wrong data.
+    pub(super) async fn check_has_no_bad_blocks(&self) -> Result<(), CatalogError> {
+        let (name, state) = (self.waiter.name, &self.waiter.before);
+        for node in state.catalog().volume(name)?.copies.keys().filter(|node| catalog::is_online(state, node)) {
+            let status = probe(&self.manager, node, name).await.map_err(|why| {
+                let message = format!("cannot ask {node} whether its copy of {name} has damaged blocks: {why}");
+                CatalogError::of(why.kind(), message).next("node list")
+            })?;
+            if status.checksums.is_some_and(|it| it.bad_blocks > 0) {
+                let message = format!(
+                    "the copy of {name} on {node} has damaged blocks, which would read as wrong data without checksums; overwrite them first, or accept them with `shimai repair`"
+                );
+                return Err(CatalogError::new(message).next(format!("why {name}")));
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until each running copy has its table, and reports on all copies.
     pub(super) async fn until_copies_have_checksums(&self) {
         let (name, since, state) = (self.waiter.name, Instant::now(), self.manager.consensus().latest());

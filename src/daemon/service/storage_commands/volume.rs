@@ -283,6 +283,9 @@ impl<'a> Run<'a> {
             }
             Ok((rebuilds && sites.len() > 1, services::plan(edit, request)?))
         };
+        if request.options.get(definition::CHECKSUMS).is_some_and(|it| it == "off") {
+            self.check_has_no_bad_blocks().await?;
+        }
         let changes_services = services::are_named(request);
         if changes_services {
             self.check_services(request).await?;
