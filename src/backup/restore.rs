@@ -8,7 +8,7 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use shimai_client::nbd::{Connection, ExportAddress};
 use shimai_control::backup_record::BackupSummary;
 use shimai_control::identity::Description;
@@ -105,7 +105,13 @@ impl OpenBackup {
     pub fn verify(&mut self) -> Result<()> {
         let mut images = self.volumes.iter_mut().flat_map(|volume| &mut volume.images);
         images.try_for_each(|(place, reader)| {
-            reader.verify().with_context(|| format!("nothing was restored: {}", *place))
+            let verified = reader.verify().map_err(|error| match error.kind() {
+                io::ErrorKind::InvalidData => anyhow!(
+                    "{error}; restore a backup that does not need this file, or read the chain unchecked with `qemu-img convert`"
+                ),
+                _ => error.into(),
+            });
+            verified.with_context(|| format!("nothing was restored: {}", *place))
         })
     }
 }

@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use crate::harness::clients::qemu_io;
 use crate::harness::configuration::RESOURCE;
+use crate::harness::disks::write_at;
 use crate::harness::nbd::Nbd;
 use crate::harness::node::SHIMAI;
 use crate::harness::tools::{output, run, tool};
@@ -90,6 +91,15 @@ fn older_backup_than_the_cluster_knows_must_be_named() {
     }
     lab.ok(primary, &format!("restore --yes data {location}/data/000001"));
     io(&lab, "data", "read -P 1 0 32M");
+}
+
+#[test]
+fn damaged_backup_is_refused_before_its_volume_is_created() {
+    let lab = VolumeLab::new();
+    let location = prepare(&lab, "--copies 2");
+    write_at(&lab.scratch().join("backups/data/000001/volume-0.qcow2"), 1 << 20, &[0]);
+    let error = lab.refused(0, &format!("volume create trial --from-backup {location}/data"));
+    assert!(error.contains("a backup that does not need this file") && lab.volume("trial").is_none(), "{error}");
 }
 
 #[test]

@@ -114,9 +114,12 @@ fn create_and_restore(
 
     let plain = &ChangeOptions::default();
     let mut result = Change::default();
-    // An interrupted run has taken a part of the room already.
-    if !exists {
+    if exists {
+        // An interrupted run has taken a part of the room already, so only the writes check it.
+        backup.verify()?;
+    } else {
         check_backup_fits(&daemon(common), &name, wanted.pool.clone(), &mut backup.volumes[0])?;
+        backup.verify()?;
         result = change(common, Action::CreateVolume(wanted.clone()), plain)?;
         check_backup_fits(&daemon(common), &name, None, &mut backup.volumes[0])
             .with_context(|| format!("{name} stays empty until you repeat the command or delete the volume"))?;
