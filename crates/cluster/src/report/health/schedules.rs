@@ -1,23 +1,48 @@
 //! The warnings about scheduled jobs that fail, hang or do not start.
 
 use super::{HealthWarning, warning};
-use crate::catalog::{Schedule, claimed_by, holder};
+use crate::catalog::{Schedule, claimed_by, holder, next_start};
 use crate::state::ClusterState;
 use crate::status::Timestamp;
 
 /// A run may take one interval, and at least this long, before it is overdue.
 const RUN_SECONDS_MIN: u64 = 60;
 
-/// Warnings about the schedules of all volumes. A volume without a Primary runs no jobs, and has none.
+/// Warnings about the schedules of all volumes. A volume without a Primary runs no jobs, and has none unless that
+/// holds up the snapshots of other volumes.
 #[must_use]
 pub fn of_schedules(state: &ClusterState, now: Timestamp) -> Vec<HealthWarning> {
     let mut found = Vec::new();
-    for (name, volume) in state.catalog().volumes.iter().filter(|(name, _)| holder(state, name).is_some()) {
+    for (name, volume) in &state.catalog().volumes {
         for (id, schedule) in volume.all_schedules() {
-            found.extend(of_schedule(name, &id.to_string(), schedule, claimed_by(state, schedule), now));
+            let (job, is_served) = (id.to_string(), |volume: &str| holder(state, volume).is_some());
+            let is_stopped = |volume: &str| state.catalog().volumes.contains_key(volume) && !is_served(volume);
+            let own =
+                || of_schedule(name, &job, schedule, claimed_by(state, schedule), now).filter(|_| is_served(name));
+            found.extend(of_group(name, &job, schedule, &is_stopped, now).or_else(own));
         }
     }
     found
+}
+
+/// The warning about a due snapshot of several volumes, of which only some have a Primary.
+fn of_group(
+    owner: &str,
+    job: &str,
+    schedule: &Schedule,
+    is_stopped: &dyn Fn(&str) -> bool,
+    now: Timestamp,
+) -> Option<HealthWarning> {
+    let volumes = || std::iter::once(owner).chain(schedule.with.iter().map(String::as_str));
+    let (stopped, served) = (volumes().find(|it| is_stopped(it))?, volumes().find(|it| !is_stopped(it))?);
+    (next_start(schedule) < now).then(|| {
+        warning(
+            served,
+            format!("the scheduled {job} of {owner} waits for {stopped}, which has no Primary"),
+            "a schedule with --with takes the snapshots of all its volumes or of none",
+            format!("shimai why {stopped}"),
+        )
+    })
 }
 
 fn of_schedule(
@@ -49,6 +74,17 @@ fn of_schedule(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn due_snapshot_of_a_group_warns_while_only_some_volumes_are_stopped() {
+        let schedule = Schedule { every_seconds: 100, with: vec!["log".into()], ..Schedule::default() };
+        for (stopped, now, expected) in
+            [("log", 101, "data"), ("data", 101, "log"), ("log", 99, ""), ("data log", 101, ""), ("", 101, "")]
+        {
+            let found = of_group("data", "snapshot", &schedule, &|name| stopped.contains(name), Timestamp(now));
+            assert_eq!(found.map(|it| it.subject).unwrap_or_default(), expected);
+        }
+    }
 
     #[test]
     fn job_warns_when_it_fails_hangs_or_misses_a_whole_interval() {
