@@ -13,6 +13,7 @@ use shimai_control::checkpoint::CheckpointStatus;
 use shimai_control::identity::{self, DataIdentity, Freshness};
 use shimai_control::status::ResourceStatus;
 use shimai_control::{Request, Response, Verb};
+use shimai_model::destruction::Reading;
 use shimai_model::ids::CheckpointId;
 use shimai_model::state::{DiskState, Role};
 use shimai_nbd::client::ClientError;
@@ -265,16 +266,19 @@ impl Run<'_> {
     fn apply_retention(&self, keep: u32, checkpoint: CheckpointId) -> Result<()> {
         let (name, mut retention) = (&self.status.name, Retention::new(&self.backup_dir, keep));
         if !self.delete_old_backups(&mut retention, checkpoint)? {
-            (self.report)(Output::Note(format!("{name}: taking a full backup, because the newest chain is damaged")));
+            (self.report)(Output::Note(format!("{name}: taking a full backup, because the newest chain is damaged or unreadable")));
             let is_intact = self.delete_old_backups(&mut retention, self.take_backup(true)?)?;
             ensure!(is_intact, "the new backup cannot be read back; check the storage of {}", self.backup_dir.location);
         }
-        if let Some(cause) = retention.damaged.values().next() {
-            bail!(
+        match retention.failed.values().next() {
+            Some((Reading::Damaged, cause)) => bail!(
                 "the backup is complete, but an earlier one is damaged; check the storage, and delete that backup: {cause:#}"
-            );
+            ),
+            Some((_, cause)) => {
+                bail!("the backup is complete, but an earlier one could not be read; check the storage: {cause:#}")
+            }
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Returns false if the backup with this checkpoint has turned out not to be restorable.

@@ -5,6 +5,8 @@ mod build;
 pub mod copies;
 #[doc(hidden)]
 pub mod demo_build;
+#[doc(hidden)]
+pub mod destruction;
 pub mod error_kind;
 pub mod generation_id;
 pub mod ids;

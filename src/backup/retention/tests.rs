@@ -13,7 +13,7 @@ use crate::Location;
 use crate::inventory::{Inventory, check_latest_is_unambiguous};
 use crate::origin::Origin;
 use crate::qcow2::{CLUSTER_BYTES, ImageLabel, Writer};
-use crate::store::{PLAIN, file_path};
+use crate::store::{PLAIN, directory_name, file_path};
 
 /// Backups of two volumes each. The checkpoint of a backup equals its number.
 struct Backups {
@@ -113,4 +113,17 @@ fn damaged_backup_and_those_based_on_it_do_not_count_as_kept() {
         damage(&backups.temporary.path().join(file_path(5, 1, PLAIN)));
         assert_eq!(backups.keep(1, &own, &[]), [3, 4, 5, 6]);
     }
+}
+
+#[test]
+fn backup_that_cannot_be_read_is_neither_a_successor_nor_damaged() {
+    let own = identity("lab", Some(1), &[]);
+    let backups = Backups::new(&vec![(1, Some(Origin::new(1, &own))); 3]);
+    let [unreadable, truncated] = [2, 3].map(|number| backups.temporary.path().join(file_path(number, 1, PLAIN)));
+    fs::remove_file(&unreadable).unwrap();
+    std::os::unix::fs::symlink(&unreadable, &unreadable).unwrap();
+    fs::write(truncated, "").unwrap();
+    let mut retention = Retention::new(&backups.dir, 1);
+    assert_eq!(retention.delete_old_backups(&Inventory::read(&backups.dir).unwrap().owned_by(&own, &[])).unwrap(), 0);
+    assert_eq!([2, 3].map(|number| retention.failed[&number].0), [Reading::Unread, Reading::Damaged]);
 }

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use rusty_s3::actions::ListObjectsV2;
+use shimai_model::destruction::Permit;
 
 use self::client::{Client, S3Error};
 use self::download::{Download, Window};
@@ -26,7 +27,7 @@ use self::lock::Lock;
 use self::settings::Settings;
 pub use self::settings::environment;
 use self::upload::Upload;
-use super::store::{Input, NewBackup, Store, files_to_delete};
+use super::store::{Input, NewBackup, Store, directory_name, files_to_delete};
 use super::{Output, activity};
 
 struct S3Store {
@@ -93,7 +94,8 @@ impl Store for S3Store {
         Ok(Box::new(Uploads { store: self, directory: self.key(directory), files: Vec::new() }))
     }
 
-    fn delete(&self, directory: &str) -> Result<()> {
+    fn delete(&self, backup: &Permit<u32>) -> Result<()> {
+        let directory = &directory_name(*backup.target());
         self.check_lock()?;
         let names = files_to_delete(self, directory)?;
         Ok(names.iter().try_for_each(|name| self.client.delete(&self.key(&format!("{directory}/{name}"))))?)

@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use nix::fcntl::{Flock, FlockArg, PosixFadviseAdvice, posix_fadvise};
+use shimai_model::destruction::Permit;
 
-use super::{Input, NewBackup, Store, files_to_delete};
+use super::{Input, NewBackup, Store, directory_name, files_to_delete};
 use crate::{Output, activity};
 
 /// The directory of the backup that is being written or deleted.
@@ -76,7 +77,8 @@ impl Store for FileStore {
         Ok(Box::new(PartialBackup { store: self, target: self.root.join(directory), file: None, written: 0 }))
     }
 
-    fn delete(&self, directory: &str) -> Result<()> {
+    fn delete(&self, backup: &Permit<u32>) -> Result<()> {
+        let directory = &directory_name(*backup.target());
         self.checked_files(directory)?;
         // The next backup removes this name if the deletion is interrupted.
         fs::rename(self.root.join(directory), self.root.join(PARTIAL))?;

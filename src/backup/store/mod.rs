@@ -5,6 +5,7 @@ mod files;
 use std::io::{self, Read, Seek, Write};
 
 use anyhow::{Result, ensure};
+use shimai_model::destruction::Permit;
 
 use super::{Location, Output, s3};
 
@@ -33,8 +34,8 @@ pub(super) trait Store {
     /// Begins the backup that will be `directory`.
     fn begin(&self, directory: &str) -> Result<Box<dyn NewBackup + '_>>;
 
-    /// Deletes a backup, unless its directory has other files too.
-    fn delete(&self, directory: &str) -> Result<()>;
+    /// Deletes the backup with this number, unless its directory has other files too.
+    fn delete(&self, backup: &Permit<u32>) -> Result<()>;
 }
 
 /// A backup that is written one file after the other. Dropping it before the commit removes it.
