@@ -100,8 +100,17 @@ impl Run<'_> {
         let number = inventory.numbers.last().map_or(1, |last| last + 1);
         let known = self.checkpoints(Verb::CheckpointList, None)?;
         let known: Vec<_> = known.iter().filter_map(|it| CheckpointId::parse(&it.name)).collect();
-        let previous = inventory.owned_by(identity, &known).pop();
-        let was_encrypted = || previous.as_ref().and_then(|it| any_header(backup_dir, it.number)?.encryption).is_some();
+        let (mut own, earlier) = inventory.by_history(identity, &known);
+        let previous = own.pop();
+        if !earlier.is_empty() {
+            let (name, numbers) = (&status.name, format_ranges(&Vec::from_iter(earlier.iter().map(|it| it.number))));
+            (self.report)(Output::Summary(format!(
+                "{name}: these backups stay, because they may have writes that a cluster rebuild or a forced promotion gave up: {numbers}"
+            )));
+        }
+        let was_encrypted = || {
+            previous.as_ref().or(earlier.last()).and_then(|it| any_header(backup_dir, it.number)?.encryption).is_some()
+        };
         ensure!(
             is_full || !self.recipients.is_empty() || !was_encrypted(),
             "the previous backup is encrypted; add --encrypt-to, or add --full to continue without encryption"
@@ -111,6 +120,7 @@ impl Run<'_> {
         }
         let last = previous.as_ref().map(|it| CheckpointId(it.label.checkpoint));
         let can_continue = number > 1
+            && earlier.last().is_none_or(|it| it.number != number - 1)
             && self
                 .can_continue_chain(number - 1, previous.as_ref(), &known)
                 .inspect_err(|why| {
@@ -141,6 +151,11 @@ impl Run<'_> {
             ensure!(
                 !origin.contradicts(&Origin::new(0, &current)),
                 "the volume {} was deleted in the meantime",
+                status.name
+            );
+            ensure!(
+                current.description.history == identity.description.history,
+                "{} was promoted by force in the meantime; run the backup again",
                 status.name
             );
             ensure!(
@@ -266,7 +281,9 @@ impl Run<'_> {
     fn apply_retention(&self, keep: u32, checkpoint: CheckpointId) -> Result<()> {
         let (name, mut retention) = (&self.status.name, Retention::new(&self.backup_dir, keep));
         if !self.delete_old_backups(&mut retention, checkpoint)? {
-            (self.report)(Output::Note(format!("{name}: taking a full backup, because the newest chain is damaged or unreadable")));
+            (self.report)(Output::Note(format!(
+                "{name}: taking a full backup, because the newest chain is damaged or unreadable"
+            )));
             let is_intact = self.delete_old_backups(&mut retention, self.take_backup(true)?)?;
             ensure!(is_intact, "the new backup cannot be read back; check the storage of {}", self.backup_dir.location);
         }
@@ -284,7 +301,7 @@ impl Run<'_> {
     /// Returns false if the backup with this checkpoint has turned out not to be restorable.
     fn delete_old_backups(&self, retention: &mut Retention<'_>, checkpoint: CheckpointId) -> Result<bool> {
         let (name, inventory) = (&self.status.name, Inventory::read(&self.backup_dir)?);
-        let own = inventory.owned_by(&self.identity, &[checkpoint]);
+        let (own, earlier) = inventory.by_history(&self.identity, &[checkpoint]);
         if let Some(newer) = newer_than_last_snapshot(&self.backup_dir, &own).map(directory_name) {
             (self.report)(Output::Summary(format!(
                 "{name}: --keep deletes nothing, because {newer} has newer data than this snapshot"
@@ -297,7 +314,9 @@ impl Run<'_> {
             (self.report)(Output::Summary(format!("{name}: old backups deleted: {deleted}")));
         }
         let mut others = inventory.numbers;
-        others.retain(|number| own.binary_search_by_key(number, |it| it.number).is_err());
+        others.retain(|number| {
+            [&own, &earlier].iter().all(|known| known.binary_search_by_key(number, |it| it.number).is_err())
+        });
         if !others.is_empty() {
             let numbers = format_ranges(&others);
             (self.report)(Output::Summary(format!(

@@ -2,14 +2,15 @@
 //!
 //! A directory is named after its resource, so it can also hold backups of a deleted volume or of another cluster.
 //! Backups form *series*: a new one joins the series of the newest backup that is proven to be of the same resource. A
-//! chain of an earlier release is a series of its own.
+//! chain of an earlier release is a series of its own. A series ends with a `cluster rebuild` or a forced promotion, because
+//! its backups may have writes that the resource has lost.
 //!
 //! Invariant: a name or a date is never proof. A backup without proof is treated as another resource's.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
-use shimai_control::identity::DataIdentity;
+use shimai_control::identity::{DataIdentity, FIRST_HISTORY};
 use shimai_io::clock;
 use shimai_io::date::date;
 use shimai_model::ids::CheckpointId;
@@ -30,6 +31,7 @@ pub(super) struct ListedBackup {
     pub(super) origin: Origin,
     /// The number of the full backup that its chain begins with. `None` if a backup of the chain is missing.
     pub(super) chain_start: Option<u32>,
+    history: Option<String>,
 }
 
 /// The backups of one directory.
@@ -45,19 +47,41 @@ impl Inventory {
         let numbers = backup_dir.numbers()?;
         let mut readable = Vec::<ListedBackup>::new();
         for &number in &numbers {
-            let Some(Header { label, origin, .. }) = any_header(backup_dir, number) else { continue };
+            let Some(Header { label, origin, description, .. }) = any_header(backup_dir, number) else { continue };
             let parent =
                 readable.last().filter(|it| it.number + 1 == number && label.parent == Some(it.label.checkpoint));
             let series = parent.map_or(label.checkpoint, |parent| parent.origin.series);
             let chain_start = if label.parent.is_none() { Some(number) } else { parent.and_then(|it| it.chain_start) };
             let origin = origin.unwrap_or_else(|| Origin { series, ..Origin::default() });
-            readable.push(ListedBackup { number, label, origin, chain_start });
+            let history = description.and_then(|it| it.history);
+            readable.push(ListedBackup { number, label, origin, chain_start, history });
         }
         Ok(Self { numbers, readable })
     }
 
+    /// The backups of a resource: those of its present history, and those that may have writes which it has lost.
+    pub(super) fn by_history(
+        &self,
+        identity: &DataIdentity,
+        checkpoints: &[CheckpointId],
+    ) -> (Vec<ListedBackup>, Vec<ListedBackup>) {
+        let (all, current) = (self.of_resource(identity, checkpoints), identity.description.history.as_deref());
+        let last: BTreeMap<u64, u32> = all.iter().map(|it| (it.origin.series, it.number)).collect();
+        let ends_series = |backup: &&ListedBackup| match backup.history.as_deref() {
+            Some(history) => Some(history) != current,
+            // A stale copy can track the checkpoint of an earlier backup, so only that of the last one is proof.
+            None => {
+                current.is_some_and(|it| it != FIRST_HISTORY)
+                    && last[&backup.origin.series] == backup.number
+                    && !checkpoints.contains(&CheckpointId(backup.label.checkpoint))
+            }
+        };
+        let ended: BTreeSet<u64> = all.iter().filter(ends_series).map(|it| it.origin.series).collect();
+        all.into_iter().partition(|backup| !ended.contains(&backup.origin.series))
+    }
+
     /// The backups, oldest first, of the resource that has this identity and tracks the changes since `checkpoints`.
-    pub(super) fn owned_by(&self, identity: &DataIdentity, checkpoints: &[CheckpointId]) -> Vec<ListedBackup> {
+    fn of_resource(&self, identity: &DataIdentity, checkpoints: &[CheckpointId]) -> Vec<ListedBackup> {
         let current = Origin::new(0, identity);
         let (mut proven, mut contradicted) = (BTreeSet::new(), BTreeSet::new());
         for ListedBackup { label, origin, .. } in &self.readable {
@@ -72,7 +96,7 @@ impl Inventory {
     }
 }
 
-/// Fails if "the latest backup" is ambiguous, because the directory has backups of two volumes or two clusters, or ends
+/// Fails if "the latest backup" is ambiguous, because the directory has backups of two volumes, clusters or histories, or ends
 /// with that of an old snapshot.
 pub(super) fn check_latest_is_unambiguous(backup_dir: &BackupDirectory) -> Result<()> {
     let all = Inventory::read(backup_dir)?.readable;
@@ -83,7 +107,15 @@ pub(super) fn check_latest_is_unambiguous(backup_dir: &BackupDirectory) -> Resul
             "the last backup {last} is of a snapshot, and {newer} has newer data; give the path of the one to restore"
         );
     }
-    let Some(other) = all.iter().rfind(|it| it.origin.contradicts(&latest.origin)) else { return Ok(()) };
+    let Some(other) = all.iter().rfind(|it| it.origin.contradicts(&latest.origin)) else {
+        let differs =
+            |it: &&ListedBackup| it.history.as_ref().zip(latest.history.as_ref()).is_some_and(|(a, b)| a != b);
+        let Some(earlier) = all.iter().rfind(differs) else { return Ok(()) };
+        let [earlier, last] = [earlier, latest].map(|it| backup_dir.backup_dir(it.number));
+        bail!(
+            "{earlier} is from before a cluster rebuild or a forced promotion, and may have writes that {last} lacks; give the path of the one to restore"
+        )
+    };
     let [(one, one_date), (other, other_date)] =
         [other, latest].map(|it| (backup_dir.backup_dir(it.number), date(CheckpointId(it.label.checkpoint).made())));
     bail!(

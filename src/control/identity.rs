@@ -8,6 +8,10 @@ use serde::{Deserialize, Serialize};
 #[doc(hidden)]
 pub const COMMAND: &str = "data-identity";
 
+/// The [history](Description::history) of a resource before any `cluster rebuild` or forced promotion.
+#[doc(hidden)]
+pub const FIRST_HISTORY: &str = "0";
+
 /// What distinguishes a resource from others of the same name. A part that the daemon does not know is empty.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
@@ -61,4 +65,7 @@ pub struct Description {
     /// The options, as `volume create` takes them.
     pub options: BTreeMap<String, String>,
     pub labels: BTreeMap<String, String>,
+    /// An id that changes whenever the cluster may have given up acknowledged writes. Release 0.3.0 did not record it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history: Option<String>,
 }

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use shimai_control::identity::DataIdentity;
+use shimai_control::identity::{DataIdentity, Description};
 use shimai_model::ids::CheckpointId;
 use tempfile::TempDir;
 
@@ -24,6 +24,11 @@ struct Backups {
 impl Backups {
     /// Writes chains, each given by its length and its origin.
     fn new(chains: &[(u32, Option<Origin>)]) -> Self {
+        Self::with_histories(chains, &[])
+    }
+
+    /// Like `new`, with the history of each backup.
+    fn with_histories(chains: &[(u32, Option<Origin>)], histories: &[Option<&str>]) -> Self {
         let temporary = TempDir::new().unwrap();
         let dir = BackupDirectory::open(Location::Directory(temporary.path().into())).unwrap();
         let all = chains.iter().flat_map(|(length, origin)| (0..*length).map(move |place| (place, origin)));
@@ -35,6 +40,9 @@ impl Backups {
                 let file = File::create_new(temporary.path().join(file_path(number, volume, PLAIN))).unwrap();
                 let mut writer = Writer::new(file, ImageLabel { bytes: 512, checkpoint, parent, volumes: 2 });
                 writer.origin.clone_from(origin);
+                let history = histories.get(number as usize - 1).copied().flatten();
+                writer.description =
+                    history.map(|it| Description { history: Some(it.into()), ..Description::default() });
                 writer.put(0, &[7; 512]).unwrap();
                 writer.finish(parent.map(|_| "parent")).unwrap();
             }
@@ -44,7 +52,7 @@ impl Backups {
 
     /// Runs the retention, and returns the numbers that are left.
     fn keep(&self, keep: u32, identity: &DataIdentity, checkpoints: &[CheckpointId]) -> Vec<u32> {
-        let own = Inventory::read(&self.dir).unwrap().owned_by(identity, checkpoints);
+        let own = Inventory::read(&self.dir).unwrap().by_history(identity, checkpoints).0;
         Retention::new(&self.dir, keep).delete_old_backups(&own).unwrap();
         Inventory::read(&self.dir).unwrap().numbers
     }
@@ -81,7 +89,7 @@ fn older_series_is_deleted_only_with_proof_that_it_is_of_the_same_resource() {
 fn unlabelled_chain_is_deleted_only_if_a_later_backup_has_joined_its_series() {
     let own = identity("lab", Some(1), &[]);
     let released = Backups::new(&[(2, None), (2, None)]);
-    let continued = Inventory::read(&released.dir).unwrap().owned_by(&own, &[CheckpointId(4)]).pop().unwrap();
+    let continued = Inventory::read(&released.dir).unwrap().by_history(&own, &[CheckpointId(4)]).0.pop().unwrap();
     let backups = Backups::new(&[(2, None), (2, None), (1, Some(Origin::new(continued.origin.series, &own)))]);
     assert_eq!(backups.keep(1, &own, &[]), [1, 2, 5]);
 }
@@ -124,6 +132,29 @@ fn backup_that_cannot_be_read_is_neither_a_successor_nor_damaged() {
     std::os::unix::fs::symlink(&unreadable, &unreadable).unwrap();
     fs::write(truncated, "").unwrap();
     let mut retention = Retention::new(&backups.dir, 1);
-    assert_eq!(retention.delete_old_backups(&Inventory::read(&backups.dir).unwrap().owned_by(&own, &[])).unwrap(), 0);
+    assert_eq!(
+        retention.delete_old_backups(&Inventory::read(&backups.dir).unwrap().by_history(&own, &[]).0).unwrap(),
+        0
+    );
     assert_eq!([2, 3].map(|number| retention.failed[&number].0), [Reading::Unread, Reading::Damaged]);
+}
+
+#[test]
+fn backups_from_before_a_rebuild_or_a_force_stay() {
+    for (earlier, current, checkpoint, stay, is_ambiguous) in [
+        (Some("0"), Some("5"), 2, true, true),
+        (Some("5"), Some("5"), 3, false, false),
+        (Some("0"), None, 2, true, false),
+        (None, Some("0"), 3, false, false),
+        (None, Some("5"), 1, true, false),
+        (None, Some("5"), 2, false, false),
+    ] {
+        let mut own = identity("lab", Some(1), &[]);
+        own.description.history = current.map(str::to_owned);
+        let chains = [(2, Some(Origin::new(1, &own))), (1, Some(Origin::new(3, &own)))];
+        let backups = Backups::with_histories(&chains, &[earlier, earlier, current]);
+        let left = backups.keep(1, &own, &[CheckpointId(checkpoint)]);
+        assert_eq!(left, if stay { vec![1, 2, 3] } else { vec![3] }, "{earlier:?} {current:?} {checkpoint}");
+        assert_eq!(check_latest_is_unambiguous(&backups.dir).is_err(), is_ambiguous);
+    }
 }

@@ -65,6 +65,7 @@ pub(crate) async fn identity(node: &Node, name: &str) -> Result<DataIdentity, Re
         identity.cluster = Some(state.name.clone());
         let volume = state.catalog().volumes.get(name).filter(|volume| volume.host(node.name()).is_some());
         identity.volume_id = volume.map(|volume| volume.id);
+        identity.description.history = Some(format!("{:x}", shimai_cluster::catalog::history_id(&state, name)));
     }
     if let Some(volume) = resource.volumes.first()
         && let Ok(superblock) = super::generation_ids::read(volume).await

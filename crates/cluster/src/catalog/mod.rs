@@ -122,6 +122,6 @@ pub use snapshots::{
 pub use steps::{Step, StepResult, begin_format, due_steps, record_step, volumes_of};
 pub use submission::{Repetition, Submission, Submitted, Target};
 pub use survivor::{SurvivingCopy, SurvivingDisk, Survivor, move_replication_addresses};
-pub use users::{VolumeMounts, active_services, check_no_failed_stop, contents_id, is_running, updated_clients};
+pub use users::{VolumeMounts, active_services, check_no_failed_stop, contents_id, history_id, is_running, updated_clients};
 
 pub use crate::state::catalog::*;

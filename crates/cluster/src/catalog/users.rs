@@ -18,6 +18,9 @@ use shimai_model::error_kind::ErrorKind;
 /// The largest number of client records of one volume. One record is enough to refuse a command.
 const CLIENTS_MAX: usize = 32;
 
+/// The bits of a contents id that a rollback and a restore keep, so that a change of them shows a `cluster rebuild`.
+const REBUILD_BITS: u64 = u64::MAX << 32;
+
 /// Returns the client records after `changes`, each of which says whether the client has left. A `connected` client keeps or gets a
 /// record, if necessary in place of the oldest other one.
 #[must_use]
@@ -49,10 +52,19 @@ pub fn contents_id(state: &ClusterState, volume: &Volume) -> Option<u64> {
     (state.required_level() >= SAFETY_LEVEL).then(|| volume.contents_id.unwrap_or(volume.id))
 }
 
+/// An id that changes with each `cluster rebuild` and forced grant, which can give up acknowledged writes. It starts as 0.
+#[doc(hidden)]
+#[must_use]
+pub fn history_id(state: &ClusterState, resource: &str) -> u64 {
+    let changed = state.catalog().volumes.get(resource).and_then(|volume| Some(volume.contents_id? ^ volume.id));
+    (changed.unwrap_or(0) & REBUILD_BITS) ^ super::copy_set::last_forced_epoch(state, resource)
+}
+
 /// Gives a volume a new contents id, and forgets the clients of the old contents.
 pub(super) fn replace_contents(edit: &mut Edit<'_>, volume: &mut Volume) {
     if edit.has_safety_level() {
-        (volume.contents_id, volume.clients) = (Some(edit.random()), Vec::new());
+        let id = volume.contents_id.unwrap_or(volume.id) ^ (edit.random() & !REBUILD_BITS).max(1);
+        (volume.contents_id, volume.clients) = (Some(id), Vec::new());
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) async fn send_identity(node: &Node, name: &str, out: &ReplySink) -> R
         && let Some(volume) = state.catalog().volumes.get(name).filter(|it| Some(it.id) == identity.volume_id)
     {
         identity.is_being_restored |= volume.restore.is_some();
-        identity.description = describe(&state, name, volume);
+        identity.description = Description { history: identity.description.history, ..describe(&state, name, volume) };
         let own = volume.snapshots.iter().filter(|(_, it)| it.parts.get(node.name()).is_some_and(|part| part.is_ready));
         identity.snapshots = own.map(|(name, it)| (name.clone(), (it.at.0 << 32) | (it.id & 0xffff))).collect();
     }

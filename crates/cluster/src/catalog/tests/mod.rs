@@ -205,6 +205,20 @@ impl Cluster {
         self.apply(&Entry::Grant { resource: name.into(), entry })
     }
 
+    /// Runs `primary --force data` on a node.
+    fn force_grant(&mut self, node: &str) {
+        let record = self.state.grants.record("data").unwrap();
+        let entry = GrantEntry::Force {
+            grantee: self.grantee(node),
+            lost: record.counted.keys().filter(|it| *it != node).cloned().collect(),
+            version: record.version,
+            found: [(0, 0x3000)].into(),
+            generations: [(0, 0x3002)].into(),
+            judged: Some(LeaderId::default()),
+        };
+        assert!(self.apply(&Entry::Grant { resource: "data".into(), entry }));
+    }
+
     /// Applies an entry of the current holder, if there is one.
     fn as_holder(&mut self, name: &str, entry: impl FnOnce(HolderClaim) -> GrantEntry) {
         let Some(record) = self.state.grants.record(name) else { return };

@@ -51,3 +51,16 @@ fn secondary_under_protocol_a_is_behind_and_its_description_has_no_secret() {
     assert!(!serde_json::to_string(&own).unwrap().contains("sesame"));
     assert_eq!(rebuild(&mut cluster, "a"), SurvivingCopy::Behind);
 }
+
+#[test]
+fn history_changes_with_a_rebuild_and_a_force_but_not_with_a_rollback() {
+    let mut cluster = Cluster::with_volume(NewVolume::default()).at_safety_level();
+    cluster.add_snapshot("data", "s", &["a", "b"]);
+    cluster.edit(|edit, offers| plan_rollback(edit, "data", "s", offers)).unwrap();
+    cluster.settle("data");
+    assert_eq!(history_id(&cluster.state, "data"), 0);
+    cluster.force_grant("a");
+    let forced = history_id(&cluster.state, "data");
+    rebuild(&mut cluster, "a");
+    assert!(forced != 0 && ![0, forced].contains(&history_id(&cluster.state, "data")));
+}
