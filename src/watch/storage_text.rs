@@ -189,7 +189,7 @@ fn pending_removal(catalog: &Catalog, name: &str) -> Option<Warning> {
     let tombstones = catalog.tombstones.values().filter(|tombstone| tombstone.disk.volume == name);
     let nodes = list(tombstones.map(|tombstone| &tombstone.node));
     let fact = format!("discarded disks have yet to be deleted on {nodes}");
-    let rule = "a node deletes its discarded disks when it is online; that of a former copy stays until the volume is served from intact copies";
+    let rule = "a node deletes its discarded disks when it is online, and the copies or snapshots that replace them are complete and intact";
     (!nodes.is_empty()).then(|| note(name, fact, rule, "shimai pool list".into()))
 }
 

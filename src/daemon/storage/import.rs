@@ -5,7 +5,9 @@ use std::path::Path;
 
 use shimai_api::action::ImportVolume;
 use shimai_api::{ErrorKind, build};
-use shimai_cluster::catalog::{Catalog, CatalogError, DEFAULT_POOL, Disk, DiskId, DiskRole, Import, Volume};
+use shimai_cluster::catalog::{
+    Catalog, CatalogError, DEFAULT_POOL, Disk, DiskId, DiskRole, Import, Volume, is_former_copy,
+};
 use shimai_engine::offline::{MetadataLocation, check_resize, read_found_metadata, reset_for_import};
 use shimai_metadata::layout::Placement;
 use shimai_pool_disks::{Condition, FoundDisk, condition};
@@ -16,7 +18,7 @@ use super::pools::PoolStorage;
 /// The number of copies for a disk whose description does not have it.
 const DEFAULT_COPIES: usize = 2;
 
-/// The disks in this node's pools that the catalog does not have.
+/// The disks in this node's pools that the catalog does not have, and a former copy that the request names.
 struct UnusedDisks {
     found: Vec<FoundDisk>,
     /// The record that each would have in the catalog.
@@ -29,11 +31,13 @@ pub(crate) fn find(
     catalog: &Catalog,
     request: &ImportVolume,
 ) -> Result<(Import, Condition), CatalogError> {
-    let UnusedDisks { found, records } = scan(node, catalog, request.pool.as_deref())?;
+    let UnusedDisks { found, records } = scan(node, catalog, request)?;
     let mut chosen = choose(&found, node.name(), request)?.clone();
     let disk = records[&chosen.id].clone();
     open(node, catalog, &disk, &mut chosen)?;
-    let condition = condition(&chosen, &found);
+    // The description of a former copy is not updated when the volume continues without it.
+    let best = if is_former_copy(catalog, disk.id) { Condition::Behind } else { Condition::InSync };
+    let condition = condition(&chosen, &found).min(best);
     let (mut settings, copies) = match chosen.role() {
         Some(DiskRole::Copy { settings, copies, .. }) => (Volume::clone(settings), *copies),
         _ => (build!(Volume { uses_member_tls: true }), DEFAULT_COPIES),
@@ -65,13 +69,15 @@ pub(crate) fn find(
     Ok((build!(Import { node: node.name().into(), disk, settings, snapshots, nodes, copies }), condition))
 }
 
-fn scan(node: &Node, catalog: &Catalog, only: Option<&str>) -> Result<UnusedDisks, CatalogError> {
+fn scan(node: &Node, catalog: &Catalog, request: &ImportVolume) -> Result<UnusedDisks, CatalogError> {
+    let (only, former) =
+        (request.pool.as_deref(), request.disk.map(|id| DiskId(id.0)).filter(|id| is_former_copy(catalog, *id)));
     let all = catalog.pools.keys().map(String::as_str).chain([DEFAULT_POOL]);
     let pools = only.map_or_else(|| all.filter(|it| catalog.has_pool_on(it, node.name())).collect(), |it| vec![it]);
     let (mut found, mut records) = (Vec::new(), BTreeMap::new());
     for pool in pools {
         for disk in PoolStorage::open(node.state_dir(), catalog, pool)?.scan()? {
-            if catalog.disks().any(|(_, known)| known.id == disk.id) {
+            if former != Some(disk.id) && catalog.disks().any(|(_, known)| known.id == disk.id) {
                 continue;
             }
             let path = disk.path.display().to_string();

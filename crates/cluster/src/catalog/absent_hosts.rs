@@ -13,6 +13,7 @@
 
 use super::change::check_copy_is_online;
 use super::copy_health::good_copies;
+use super::tombstones::Cause;
 use super::{
     CatalogError, Edit, MountState, OldData, Operation, Step, StepResult, Volume, VolumeCopy, copy_set,
     is_asynchronous, is_in_sync, is_online,
@@ -119,14 +120,14 @@ fn defer(edit: &mut Edit<'_>, name: &str, pool: &str, (node, copy): (&str, &mut 
     copy.backlog.needs_preparation = true;
     if copy.disk.is_unbuilt() {
         // The node may have built it for the old size or rules, without a report.
-        renew_disk(edit, name, pool, (node, copy));
+        renew_disk(edit, name, pool, (node, copy), Cause::NeverUsed);
     }
 }
 
 /// Gives a copy an unbuilt disk in place of its own. An adopted copy moves to `pool`.
-fn renew_disk(edit: &mut Edit<'_>, name: &str, pool: &str, (node, copy): (&str, &mut VolumeCopy)) {
+fn renew_disk(edit: &mut Edit<'_>, name: &str, pool: &str, (node, copy): (&str, &mut VolumeCopy), cause: Cause) {
     let new = edit.new_disk(name, copy.disk.pool.as_deref().unwrap_or(pool));
-    edit.discard(node, std::mem::replace(&mut copy.disk, new));
+    edit.retire(node, std::mem::replace(&mut copy.disk, new), cause);
 }
 
 /// The next step of a host's backlog.
@@ -149,7 +150,8 @@ pub(super) fn record_backlog_step(edit: &mut Edit<'_>, node: &str, name: &str, s
     let has_good_copy = has_good_copy(edit.state, name);
     match (step, result) {
         (Step::DiscardOldDisk { .. }, StepResult::Done) if has_good_copy && !is_in_sync(edit.state, name, node) => {
-            renew_disk(edit, name, &volume.pool, (node, host));
+            let cause = Cause::of_copy(edit.state, name, &edit.catalog.volumes[name], (node, host));
+            renew_disk(edit, name, &volume.pool, (node, host), cause);
             host.backlog.old_data = None;
         }
         (Step::PrepareHost { .. }, StepResult::Built { path }) => {

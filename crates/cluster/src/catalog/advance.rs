@@ -14,6 +14,7 @@ use super::advance_copies::{advance_add, advance_remove, commit_convert};
 use super::copy_health::{can_spare, has_other_good_copy, is_checked};
 use super::copy_set::{last_forced_epoch, seed, single_site};
 use super::kept_snapshots::commit_delete_data;
+use super::tombstones::Cause;
 use super::users::{objection, replace_contents};
 use super::{
     Backlog, Edit, Failure, GrantChange, MountState, OldData, Operation, OperationKind, Progress, Snapshot,
@@ -86,7 +87,7 @@ pub(super) fn undo(edit: &mut Edit<'_>, name: &str, node: &str, reason: &str) {
     }
     for (node, progress) in operation.nodes {
         if let Some(disk) = progress.new_disk {
-            edit.discard(&node, disk);
+            edit.retire(&node, disk, Cause::NeverUsed);
         }
     }
     edit.event(StorageKind::OperationUndone, name, node, reason);
@@ -184,7 +185,7 @@ fn advance_grow(edit: &mut Edit<'_>, name: &str, mut volume: Volume, mut operati
     edit.catalog.volumes.insert(name.into(), volume);
 }
 
-/// The replaced disks become the snapshot `saved_as` without being copied.
+/// The replaced disks become the snapshot `saved_as` without being copied. Those that may differ from it stay until it has been read.
 fn commit_rollback(
     edit: &mut Edit<'_>,
     name: &str,
@@ -207,10 +208,15 @@ fn commit_rollback(
         let Some(copy) = volume.copies.insert(node.clone(), new) else { continue };
         match worth_saving.contains(&node) {
             true => _ = saved.parts.insert(node, SnapshotPart { disk: copy.disk, incarnation: None, is_ready: true }),
-            false => edit.discard(&node, copy.disk),
+            // After `cluster rebuild`, no disk is known to be the best one.
+            false if worth_saving.is_empty() && !copy.disk.is_unbuilt() => {
+                edit.event(StorageKind::DiskKept, name, &node, &copy.disk.path);
+            }
+            false => edit.retire_copy(name, &volume, &node, &copy),
         }
     }
     if !saved.parts.is_empty() {
+        edit.redirect_former_copies(name, &volume, saved.id);
         volume.snapshots.insert(saved_as, saved);
     }
     (volume.size, volume.needs_resize) = (operation.size, false);
@@ -291,7 +297,7 @@ fn advance_replace(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operatio
     }
     let copies = new_copies(state, name, &volume, operation);
     if let Some(old) = volume.copies.remove(&old_node) {
-        edit.discard_copy(&old_node, old.disk, &volume);
+        edit.retire_copy(name, &volume, &old_node, &old);
     }
     volume.copies.extend(copies);
     edit.event(StorageKind::DiskReplaced, name, node, "");
@@ -317,7 +323,7 @@ fn commit_delete(edit: &mut Edit<'_>, name: &str, volume: Volume, keeps_disks: b
     }
     let copies = volume.copies.into_iter().filter(|_| !keeps_disks).map(|(node, copy)| (node, copy.disk));
     let parts = volume.snapshots.values().flat_map(Snapshot::disks).map(|(node, disk)| (node.to_owned(), disk.clone()));
-    copies.chain(parts).for_each(|(node, disk)| edit.discard(&node, disk));
+    copies.chain(parts).for_each(|(node, disk)| edit.retire(&node, disk, Cause::Deleted));
     edit.event(StorageKind::VolumeDeleted, name, &nodes, "");
     edit.catalog.volumes.remove(name);
 }

@@ -146,7 +146,7 @@ pub(super) fn advance_remove(edit: &mut Edit<'_>, name: &str, mut volume: Volume
     volume.diskless_hosts.remove(node);
     volume.temporary_hosts.remove(node);
     if let Some(copy) = volume.copies.remove(node) {
-        edit.discard_copy(node, copy.disk, &volume);
+        edit.retire_copy(name, &volume, node, &copy);
     }
     edit.change_grant(name, GrantChange::SetCopies { set: with_current_minimums(state, name, &volume, &set) });
     edit.event(StorageKind::HostRemoved, name, node, "");

@@ -16,6 +16,7 @@ use super::create::{
 };
 use super::resync_snapshots::check_snapshots_are_finished;
 use super::size::checked_size;
+use super::tombstones::ROLLBACK_PREFIX;
 use super::users::check_no_failed_stop;
 use super::{
     Catalog, CatalogError, DiskId, Edit, Failure, MountState, NodeOffers, Operation, OperationKind, Progress,
@@ -108,8 +109,8 @@ pub fn plan_rollback(
         );
         return Err(CatalogError::of(ErrorKind::NoSpace, message).next(format!("snapshot list {name}")));
     }
-    let last = volume.snapshots.keys().filter_map(|it| it.strip_prefix("before-rollback-")?.parse::<u32>().ok()).max();
-    let saved_as = format!("before-rollback-{}", u64::from(last.unwrap_or(0)) + 1);
+    let last = volume.snapshots.keys().filter_map(|it| it.strip_prefix(ROLLBACK_PREFIX)?.parse::<u32>().ok()).max();
+    let saved_as = format!("{ROLLBACK_PREFIX}{}", u64::from(last.unwrap_or(0)) + 1);
     // The replaced data is kept on one node, which must stay.
     if let Some(node) = volume.copies.keys().find(|node| will_leave(edit.state, name, node)) {
         let message = format!("the copy of {name} on {node} is being removed; try again when that has finished");

@@ -3,7 +3,7 @@
 //! That set is not enough to justify deleting the other disk. A copy stays in it while the space of a grow is resynced,
 //! and nothing removes a copy whose disk is lost while the volume has no Primary.
 
-use super::{Disk, Volume, copy_set, holder, is_asynchronous, is_in_sync, is_online};
+use super::{Volume, copy_set, holder, is_asynchronous, is_in_sync, is_online};
 use crate::state::ClusterState;
 use crate::state::storage::{StorageProblem, StorageReport};
 
@@ -60,22 +60,4 @@ pub(super) fn has_other_good_copy(state: &ClusterState, name: &str, volume: &Vol
             || StorageReport::stored(&state.status, other, name).is_some_and(|report| report.condition.is_up)
     };
     good_copies(state, name, volume).into_iter().any(|other| other != node && is_running(other))
-}
-
-/// The volume of which a discarded disk was a copy, while checksums can still show that the disk is needed.
-#[must_use]
-pub fn volume_of_former_copy<'a>(state: &'a ClusterState, disk: &Disk) -> Option<&'a Volume> {
-    let id = state.catalog().tombstones.get(&disk.id)?.copy_of?;
-    let volume = state.catalog().volumes.get(&disk.volume)?;
-    (volume.id == id && volume.has_checksums() && !volume.has_only_snapshots).then_some(volume)
-}
-
-/// Whether the disk of a former copy stays until its volume is served, or until a resync has restored a second copy.
-#[must_use]
-pub fn is_removal_deferred(state: &ClusterState, disk: &Disk) -> bool {
-    let Some(volume) = volume_of_former_copy(state, disk) else { return false };
-    let name = &disk.volume;
-    let synchronous = || volume.copies.keys().filter(|node| !is_asynchronous(state, name, node));
-    let in_sync = synchronous().filter(|node| is_in_sync(state, name, node)).count();
-    holder(state, name).is_none() || in_sync < synchronous().count().min(2)
 }

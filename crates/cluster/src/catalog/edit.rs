@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Catalog, CatalogError, Disk, DiskId, GrantChange, Tombstone, Volume};
+use super::{Catalog, CatalogError, Disk, DiskId, GrantChange, Volume};
 use crate::commands::{self, limits};
 use crate::configuration::Configuration;
 use crate::scheduler::{bans, effective};
@@ -75,20 +75,6 @@ impl<'a> Edit<'a> {
     /// A disk with a new id, which no node has built yet.
     pub fn new_disk(&mut self, volume: &str, pool: &str) -> Disk {
         Disk { id: DiskId(self.random()), volume: volume.into(), pool: Some(pool.into()), ..Disk::default() }
-    }
-
-    /// Orders a node to delete a disk that the caller has taken out of its record. An adopted disk is only forgotten.
-    pub fn discard(&mut self, node: &str, disk: Disk) {
-        if disk.pool.is_some() {
-            self.catalog.tombstones.insert(disk.id, Tombstone { node: node.into(), disk, copy_of: None });
-        }
-    }
-
-    /// Like [`discard`](Self::discard), for a copy of a volume that continues. The node first checks the other copies.
-    pub(super) fn discard_copy(&mut self, node: &str, disk: Disk, volume: &Volume) {
-        let (id, copy_of) = (disk.id, (volume.has_checksums() && self.has_safety_level()).then_some(volume.id));
-        self.discard(node, disk);
-        self.catalog.tombstones.entry(id).and_modify(|tombstone| tombstone.copy_of = copy_of);
     }
 
     /// Changes a grant record. The whole edit is void if that record changes before it is committed.
@@ -195,7 +181,7 @@ impl<'a> Edit<'a> {
         let (before, after) = (self.state.catalog(), &self.catalog);
         let volumes = changes(&before.volumes, &after.volumes);
         let moves = |name: &String| bans::differs(before.volumes.get(name), after.volumes.get(name));
-        let added = after.tombstones.iter().filter(|(id, _)| !before.tombstones.contains_key(*id));
+        let added = after.tombstones.iter().filter(|(id, it)| before.tombstones.get(*id) != Some(*it));
         let transaction = Transaction {
             id,
             base: before.version,

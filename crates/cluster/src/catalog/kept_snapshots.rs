@@ -13,6 +13,7 @@ use super::change::{begin, check_managed, check_no_foreign_users, idle_volume, p
 use super::change_copies::will_leave;
 use super::resync_snapshots::is_resync_snapshot;
 use super::size::SIZE_MIN;
+use super::tombstones::Cause;
 use super::users::{check_no_failed_stop, replace_contents};
 use super::{
     Catalog, CatalogError, Edit, NodeOffers, OldData, Operation, OperationKind, Source, Volume, copy_set, create,
@@ -82,7 +83,7 @@ pub(super) fn commit_delete_data(edit: &mut Edit<'_>, name: &str, mut volume: Vo
     defer_restart(edit, name, &mut volume, operation, OldData::BeforeRollback);
     for (node, new) in copies {
         if let Some(old) = volume.copies.insert(node.clone(), new) {
-            edit.discard(&node, old.disk);
+            edit.retire(&node, old.disk, Cause::Deleted);
         }
     }
     (volume.has_only_snapshots, volume.size, volume.needs_resize) = (true, operation.size, false);

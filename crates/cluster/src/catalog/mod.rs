@@ -53,6 +53,7 @@ mod submission;
 mod survivor;
 #[cfg(test)]
 mod tests;
+mod tombstones;
 mod users;
 mod writers;
 
@@ -72,7 +73,7 @@ pub use clone_snapshots::{delete_spent_clone_snapshots, request_clone_snapshot, 
 pub use command::{
     NewCopy, NewVolume, PoolCommand, STORAGE_COMMAND, ScheduleCommand, SnapshotCommand, StorageCommand, VolumeCommand,
 };
-pub use copy_health::{has_lost_disk, is_removal_deferred, needed_copies, volume_of_former_copy};
+pub use copy_health::{has_lost_disk, needed_copies};
 pub use copy_set::{
     QUORUM_OPTIONS, check_quorum_options, is_filled, is_leaving, is_multi_copy_option, serving_site, site_sizes,
 };
@@ -122,6 +123,7 @@ pub use snapshots::{
 pub use steps::{Step, StepResult, begin_format, due_steps, record_step, volumes_of};
 pub use submission::{Repetition, Submission, Submitted, Target};
 pub use survivor::{SurvivingCopy, SurvivingDisk, Survivor, move_replication_addresses};
+pub use tombstones::{Successor, is_former_copy, is_removal_deferred, spare_disks, successor_of, volume_of_former_copy};
 pub use users::{VolumeMounts, active_services, check_no_failed_stop, contents_id, history_id, is_running, updated_clients};
 
 pub use crate::state::catalog::*;

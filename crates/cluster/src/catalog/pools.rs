@@ -290,7 +290,7 @@ mod tests {
         assert!(refusal(&mut edit, "fast").ends_with("use it: data"));
         edit.catalog.volumes.clear();
         let disk = edit.new_disk("data", "fast");
-        edit.discard("a", disk);
+        edit.retire("a", disk, crate::catalog::tombstones::Cause::Deleted);
         assert!(refusal(&mut edit, "fast").contains("until a has removed"));
         edit.catalog.tombstones.clear();
         assert_eq!(delete_pool(&mut edit, "fast").unwrap().kind, directory("/fast"));

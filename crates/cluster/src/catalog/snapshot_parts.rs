@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::change_copies::will_leave;
 use super::create::is_finished;
 use super::resync_snapshots::is_resync_snapshot;
+use super::tombstones::Cause;
 use super::{Disk, DiskId, Edit, Snapshot, SnapshotPart, Volume, copy_pool, copy_set, is_online};
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
@@ -168,8 +169,10 @@ fn apply(edit: &mut Edit<'_>, volume: &str, name: &str, change: PartChange) -> O
             let disk = edit.new_disk(volume, copy_pool(record, Some(&node)));
             snapshot.incoming.insert(node, disk);
         }
-        PartChange::CancelTransfer(node) => edit.discard(&node, snapshot.incoming.remove(&node)?),
-        PartChange::Release(node) => edit.discard(&node, take_part(&mut snapshot, &node)?),
+        PartChange::CancelTransfer(node) => edit.retire(&node, snapshot.incoming.remove(&node)?, Cause::NeverUsed),
+        PartChange::Release(node) => {
+            edit.retire(&node, take_part(&mut snapshot, &node)?, Cause::InSnapshots(vec![snapshot.id]))
+        }
     }
     edit.catalog.volumes.get_mut(volume)?.snapshots.insert(name.into(), snapshot);
     Some(())
@@ -195,10 +198,10 @@ pub fn record_transfer(edit: &mut Edit<'_>, volume: &str, node: &str, disk: Disk
         return;
     }
     let Some(new) = snapshot.incoming.remove(node) else { return };
-    let (name, old) = (name.clone(), take_part(snapshot, node));
+    let (name, id, old) = (name.clone(), snapshot.id, take_part(snapshot, node));
     snapshot.parts.insert(node.into(), ready_part(Disk { path: path.into(), ..new }));
     if let Some(old) = old {
-        edit.discard(node, old);
+        edit.retire(node, old, Cause::InSnapshots(vec![id]));
     }
     edit.event(StorageKind::SnapshotStored, volume, node, &name);
 }

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use super::create::is_finished;
 use super::resync_snapshots::{RESYNC_PREFIX, check_snapshots_are_finished};
+use super::tombstones::Cause;
 use super::{
     CatalogError, DiskId, Edit, Failure, MountState, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState, check_name,
     copy_set, group_members, has_lost_disk, holder, is_in_sync, is_online,
@@ -188,7 +189,7 @@ pub fn delete_snapshot(edit: &mut Edit<'_>, volume: &str, name: &str) -> Result<
     }
     edit.volume(volume)?.snapshots.remove(name);
     for (node, disk) in snapshot.disks() {
-        edit.discard(node, disk.clone());
+        edit.retire(node, disk.clone(), Cause::Deleted);
     }
     edit.event(StorageKind::SnapshotDeleted, volume, &node_list(&snapshot), name);
     if !is_finished(&snapshot) {
@@ -269,7 +270,7 @@ fn discard_part(edit: &mut Edit<'_>, volume: &str, id: u64, node: &str, reason: 
         return abandon(edit, volume, id, reason);
     }
     let Some(part) = snapshot.parts.remove(node) else { return };
-    edit.discard(node, part.disk);
+    edit.retire(node, part.disk, Cause::NeverUsed);
     edit.event(
         StorageKind::SnapshotFailed,
         volume,
@@ -305,7 +306,7 @@ fn abandon_one(edit: &mut Edit<'_>, volume: &str, id: u64, reason: &str) -> Opti
     record.failure = Some(Failure { operation: id, reason: reason.clone(), kind: None });
     edit.event(StorageKind::SnapshotFailed, volume, &node_list(&snapshot), &reason);
     for (node, disk) in snapshot.disks() {
-        edit.discard(node, disk.clone());
+        edit.retire(node, disk.clone(), Cause::NeverUsed);
     }
     Some(snapshot)
 }

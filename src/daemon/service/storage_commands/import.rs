@@ -14,7 +14,7 @@ use super::volume::{Outcome, Run, check_not_nested};
 use crate::host::error::RequestError;
 use crate::storage::import;
 use crate::storage::probe::{self, Needs};
-use crate::storage::volumes::definition;
+use crate::storage::volumes::{definition, lock_disk};
 
 /// The time after which the search in this node's pools counts as hung.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,10 +39,13 @@ impl Run<'_> {
         // A refused import leaves the disk unchanged.
         plan(&mut Edit::new(before, Timestamp::default(), 0), name, &found, &offers)?;
         self.manager.check_safety_level().await?;
+        // The removal of a former copy may be due.
+        let guard = lock_disk(&self.context.node, disk.id).await;
         let prepared = spawn_blocking(move || import::prepare(&disk, size)).await;
         found.generation = prepared.map_err(|_| RequestError::Interrupted)??;
         self.context.warn(warning);
         self.context.commit(Goal::Served, |edit| plan(edit, name, &found, &offers)).await?;
+        drop(guard);
 
         let state = self.waiter.until_served(true).await?;
         let volume = state.catalog().volume(name)?;

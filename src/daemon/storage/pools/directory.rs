@@ -19,6 +19,7 @@ use shimai_engine::pool_file::{DEFAULT_DIRECTORY, MARKER, THIN_SEPARATOR, id_in_
 use shimai_io::descriptor::Descriptor;
 use shimai_io::file_system_kind::{self, FileSystemId};
 use shimai_io::{clock, holes, reflink};
+use shimai_model::destruction::Permit;
 use shimai_pool_disks::directory::description_path;
 
 use super::{
@@ -315,13 +316,13 @@ impl DirectoryPool<'_> {
 
     pub(super) fn snapshot(&self, of: &Disk, new: &Disk) -> Result<String, PoolError> {
         if !self.exists(new)? {
-            self.remove(new)?;
+            self.remove_partial(new)?;
             let (source, partial) = (self.file(of), self.partial_file(new));
             let file = create_new(&partial)?;
             let cloned = open_clone_source(&source, &file)
                 .and_then(|origin| reflink::clone(&origin, &file, 0))
                 .map_err(failed("clone", &source));
-            cloned.and_then(|()| sync(&partial)).inspect_err(|_| drop(self.remove(new)))?;
+            cloned.and_then(|()| sync(&partial)).inspect_err(|_| drop(self.remove_partial(new)))?;
             fs::rename(&partial, self.file(new)).map_err(failed("rename", &partial))?;
         }
         self.finished_path(new)
@@ -340,9 +341,19 @@ impl DirectoryPool<'_> {
         file.sync_all().map_err(failed("write", &path))
     }
 
-    pub(super) fn remove(&self, disk: &Disk) -> Result<(), PoolError> {
+    pub(super) fn remove(&self, permit: &Permit<Disk>) -> Result<(), PoolError> {
+        let disk = permit.target();
+        self.remove_files(disk, vec![self.partial_file(disk), self.file(disk), description_path(&self.file(disk))])
+    }
+
+    /// Deletes what an unfinished build has left.
+    pub(super) fn remove_partial(&self, disk: &Disk) -> Result<(), PoolError> {
+        self.remove_files(disk, vec![self.partial_file(disk)])
+    }
+
+    fn remove_files(&self, disk: &Disk, paths: Vec<PathBuf>) -> Result<(), PoolError> {
         self.check_reachable()?;
-        for path in [self.partial_file(disk), self.file(disk), description_path(&self.file(disk))] {
+        for path in paths {
             match fs::symlink_metadata(&path) {
                 Ok(found) if found.is_file() => {
                     if path == self.file(disk) && is_locked(&path) {

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use shimai_cluster::catalog::{Disk, PoolUsage};
 use shimai_metadata::METADATA_BLOCK_BYTES;
 use shimai_metadata::superblock::UnverifiedSuperblock;
+use shimai_model::destruction::Permit;
 use shimai_pool_disks::lvm::{ID_TAG, run};
 
 use super::lvm_report::{self, LogicalVolume};
@@ -211,8 +212,17 @@ impl LvmPool<'_> {
         Ok(())
     }
 
-    pub(super) fn remove(&self, disk: &Disk) -> Result<(), PoolError> {
-        for volume in self.volumes_of(disk)? {
+    pub(super) fn remove(&self, permit: &Permit<Disk>) -> Result<(), PoolError> {
+        self.remove_volumes(self.volumes_of(permit.target())?)
+    }
+
+    /// Deletes what an unfinished build has left.
+    pub(super) fn remove_partial(&self, disk: &Disk) -> Result<(), PoolError> {
+        self.remove_volumes(self.volumes_of(disk)?.into_iter().filter(|it| it.name == partial_name(disk)).collect())
+    }
+
+    fn remove_volumes(&self, volumes: Vec<LogicalVolume>) -> Result<(), PoolError> {
+        for volume in volumes {
             if self.thin_pool.is_none() {
                 // This fails for an inactive volume, which is no reason to keep it.
                 let _ = erase_superblock(&self.device(&volume.name), volume.bytes);

@@ -34,6 +34,7 @@ use shimai_checksums::usable_bytes_for;
 use shimai_cluster::catalog::{Catalog, DEFAULT_POOL, Disk, DiskId, PoolKind, PoolUsage, Snapshot};
 use shimai_engine::offline::INITIAL_STRIPING;
 use shimai_metadata::layout::Striping;
+use shimai_model::destruction::Permit;
 use shimai_model::units::BLOCK_BYTES;
 
 use self::directory::DirectoryPool;
@@ -191,10 +192,10 @@ impl PoolStorage {
                 self.activate(source)?;
             }
             on_backend!(&backend, pool => {
-                pool.remove(disk)?;
+                pool.remove_partial(disk)?;
                 let built = pool.create_partial(disk, bytes, contents, progress).map_err(E::from).and_then(|path| prepare(&path));
                 // If this removal fails too, the disk's tombstone repeats it.
-                built.inspect_err(|_| drop(pool.remove(disk)))?;
+                built.inspect_err(|_| drop(pool.remove_partial(disk)))?;
                 pool.finish(disk)?;
             });
         }
@@ -251,8 +252,8 @@ impl PoolStorage {
     }
 
     /// Deletes a disk, whether finished or partial.
-    pub(crate) fn remove(&self, disk: &Disk) -> Result<(), PoolError> {
-        on_backend!(self.backend_owning(disk)?, pool => pool.remove(disk))
+    pub(crate) fn remove(&self, permit: &Permit<Disk>) -> Result<(), PoolError> {
+        on_backend!(self.backend_owning(permit.target())?, pool => pool.remove(permit))
     }
 }
 

@@ -28,6 +28,7 @@ mod reconciler;
 mod resync;
 mod scrub;
 mod scrub_records;
+mod spare_disks;
 mod transfer;
 mod verify;
 mod wait;
@@ -55,6 +56,7 @@ pub(crate) use self::fetch::Download;
 pub(crate) use self::freeze::BackupFreeze;
 pub(crate) use self::resync::{perform_resync_handler, resync_hook, resync_problem};
 pub(crate) use self::scrub_records::damaged_snapshots;
+pub(crate) use self::spare_disks::{PartCheck, PartDamage};
 pub(crate) use self::transfer::TransferError;
 pub(crate) use self::verify::verify_snapshots;
 pub(crate) use self::wait::{create_scheduled, update_exports, wait_until_finished};
@@ -110,6 +112,10 @@ pub(crate) enum Question {
     Arrive(barrier::Arrival),
     /// Freeze the file system until `node` has created a checkpoint. The reply says whether it was frozen.
     Freeze { volume: String, node: String, id: u64 },
+    /// Check and heal a ready part from this block on. Release 0.3.0 refuses this question and the next.
+    CheckPart { check: PartCheck, first: u64 },
+    /// The reply is this block of a disk that has a tombstone.
+    ReadSpare { disk: DiskId, block: u64 },
     /// The reply is the number of bytes copied.
     Progress { disk: DiskId },
     /// Update the exports. The reply is their URIs by snapshot name.
@@ -155,6 +161,8 @@ pub(crate) fn serve_call(node: Arc<Node>, question: Question, call: MemberCall) 
         Question::Capture { disk } => part::capture(&node, disk, call),
         Question::Arrive(arrival) => _ = spawn(barrier::serve(node, arrival, call)),
         Question::Freeze { volume, node: reader, id } => _ = spawn(freeze::serve(node, volume, reader, id, call)),
+        Question::CheckPart { check, first } => _ = spawn(check.serve(node, first, call)),
+        Question::ReadSpare { disk, block } => _ = spawn(spare_disks::serve_block(node, disk, block, call)),
         Question::Progress { disk } => member_calls::reply(call, Ok(part::copied_bytes(&node, disk))),
         Question::Read { volume, disk, offset } => transfer::serve(node, volume, disk, offset, call),
         Question::Checksums { volume, disk, blocks } => part_reader::serve(node, volume, disk, blocks, call),

@@ -7,6 +7,7 @@ use shimai_cluster::catalog::{self, Disk, StepResult};
 use shimai_cluster::state::ClusterState;
 use shimai_engine::offline::{MetadataLocation, check_resize};
 use shimai_metadata::layout::Placement;
+use shimai_model::destruction::{Objection, Proof, Reading, permit};
 use shimai_model::state::ConnectionState;
 use shimai_replica::event::Command;
 use tokio::time::timeout;
@@ -47,7 +48,7 @@ pub(super) async fn prepare(
     Ok(StepResult::Done)
 }
 
-/// Succeeds once the disk with the data from before a rollback is no longer needed.
+/// Succeeds once the disk with the data from before a rollback may get a tombstone.
 pub(super) async fn release_old_disk(task: &VolumeTask, state: &ClusterState, disk: Disk) -> Result<(), Unfinished> {
     confirm_stopped(&task.node, state, &task.name).await?;
     check_is_dispensable(task, state, disk).await.map_err(Unfinished::Failed)
@@ -73,17 +74,18 @@ async fn check_is_dispensable(
     Disk { path, .. }: Disk,
 ) -> Result<(), VolumeError> {
     let name = task.name.clone();
-    if files::was_promoted_alone(task.node.state_dir(), own_minor(task, state)?) {
-        return Err(VolumeError::WrittenAlone { path, name, node: task.node.name().to_owned() });
-    }
+    let is_as_new = !files::was_promoted_alone(task.node.state_dir(), own_minor(task, state)?);
     // The log lists a lost node as online for a while, so the Primary itself must reply.
-    let (manager, primary) = (task.manager()?, catalog::holder(state, &name));
-    if let Some(primary) = primary.filter(|_| catalog::has_good_copy(state, &name))
-        && probe(&manager, primary, &name).await.is_ok_and(|it| it.is_serving)
-    {
-        return Ok(());
+    let manager = task.manager()?;
+    let reading = match catalog::holder(state, &name).filter(|_| catalog::has_good_copy(state, &name)) {
+        Some(primary) if probe(&manager, primary, &name).await.is_ok_and(|it| it.is_serving) => Reading::Intact,
+        _ => Reading::Unread,
+    };
+    match permit((), Proof::Successor { reading, is_as_new }) {
+        Ok(_) => Ok(()),
+        Err(Objection::Older) => Err(VolumeError::WrittenAlone { path, name, node: task.node.name().to_owned() }),
+        Err(Objection::Damaged | Objection::Unread) => Err(VolumeError::OldDataKept { path, name }),
     }
-    Err(VolumeError::OldDataKept { path, name })
 }
 
 fn own_minor(task: &VolumeTask, state: &ClusterState) -> Result<u32, VolumeError> {

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use shimai_cluster::catalog::{CatalogError, Step};
+use shimai_cluster::catalog::{CatalogError, DiskId, Step};
 use shimai_engine::offline::OfflineError;
 use shimai_manager::consensus::ProposeError;
 
@@ -31,6 +31,18 @@ pub(super) enum VolumeError {
         "the old disk {path} may have the blocks that are damaged in {name}; it stays until you overwrite or repair them, and run `shimai verify --wait {name}`"
     )]
     FormerCopyKept { path: String, name: String },
+    #[error(
+        "the old disk {path} may have the blocks that are damaged in {name}@{snapshot}; it stays until you run `shimai snapshot delete {name} {snapshot}`"
+    )]
+    SpareDiskKept { path: String, name: String, snapshot: String },
+    #[error(
+        "the old disk {path} may have writes that a forced promotion of {name} gave up; to read or delete it, run `shimai volume import NAME --disk {id} --force` on its node"
+    )]
+    NewerDiskKept { path: String, name: String, id: DiskId },
+    #[error(
+        "the snapshot {snapshot} has damaged blocks that may be intact on {nodes}; start shimaid there, or add --force to leave those blocks unreadable"
+    )]
+    SourceDamaged { snapshot: String, nodes: String },
     #[error(
         "{path} has old data, and was promoted outside the cluster; copy out what you need, and run `shimai volume replace-disk {name} {node}`"
     )]

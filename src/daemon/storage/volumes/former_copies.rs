@@ -1,4 +1,4 @@
-//! Decides when the disk of a replaced or removed copy may be deleted.
+//! Finds out whether the copies of a volume still need the disk of a replaced or removed one.
 //!
 //! It can have the only intact version of a block. Damage on the remaining copy often shows only when the resync of the
 //! new disk reads it.
@@ -10,6 +10,7 @@ use shimai_api::view::ChecksumView;
 use shimai_cluster::catalog::{self, Disk, Volume};
 use shimai_cluster::state::ClusterState;
 use shimai_io::files;
+use shimai_model::destruction::Reading;
 
 use super::reconciler::VolumeTask;
 use super::steps::Unfinished;
@@ -17,30 +18,40 @@ use super::{VolumeError, blocking};
 use crate::host::volume_files;
 use crate::storage::probe::probe;
 
-/// Succeeds unless the disk was a copy, and the other copies may have bad blocks.
-pub(super) async fn check_is_not_needed(
+/// The condition of the copies that have taken the place of `disk`.
+pub(super) async fn read_copies(
     task: &VolumeTask,
     state: &ClusterState,
+    (name, volume): (&str, &Volume),
     disk: &Disk,
-) -> Result<(), Unfinished> {
+) -> Result<Reading, Unfinished> {
     if catalog::is_removal_deferred(state, disk) {
-        return Err(Unfinished::Waiting);
+        return Ok(Reading::Unread);
     }
-    let findings = match catalog::volume_of_former_copy(state, disk) {
-        Some(volume) => findings(task, state, volume).await?,
-        None => Vec::new(),
-    };
+    let findings = findings(task, state, name, volume).await?;
+    let is_needed = record(task, disk, if volume.has_checksums() { findings } else { Vec::new() }).await?;
+    Ok(if is_needed { Reading::Damaged } else { Reading::Intact })
+}
+
+/// Removes what this node has recorded about a disk that is gone.
+pub(super) async fn forget(task: &VolumeTask, disk: &Disk) -> Result<(), VolumeError> {
+    record(task, disk, Vec::new()).await.map(drop)
+}
+
+async fn record(task: &VolumeTask, disk: &Disk, findings: Vec<ChecksumView>) -> Result<bool, VolumeError> {
     let marker = volume_files::path(task.node.state_dir(), &task.name, &format!("{}.needed", disk.id));
-    let update = move || update_marker(&marker, &findings).map_err(|error| VolumeError::Write { path: marker, error });
-    if blocking(update).await? {
-        return Err(VolumeError::FormerCopyKept { path: disk.path.clone(), name: task.name.clone() }.into());
-    }
-    Ok(())
+    blocking(move || update_marker(&marker, &findings).map_err(|error| VolumeError::Write { path: marker, error }))
+        .await
 }
 
 /// What the checksums have found on the copies that are online and in sync. It is not empty.
-async fn findings(task: &VolumeTask, state: &ClusterState, volume: &Volume) -> Result<Vec<ChecksumView>, Unfinished> {
-    let (name, manager, mut found) = (&task.name, task.manager()?, Vec::new());
+async fn findings(
+    task: &VolumeTask,
+    state: &ClusterState,
+    name: &str,
+    volume: &Volume,
+) -> Result<Vec<ChecksumView>, Unfinished> {
+    let (manager, mut found) = (task.manager()?, Vec::new());
     for node in volume.copies.keys().filter(|it| catalog::is_in_sync(state, name, it) && catalog::is_online(state, it))
     {
         let copy = probe(&manager, node, name).await.ok().filter(|copy| copy.has_disk).ok_or(Unfinished::Waiting)?;

@@ -18,6 +18,8 @@ mod files;
 mod former_copies;
 mod in_place;
 mod reconciler;
+mod removal;
+mod source_check;
 mod start;
 mod steps;
 
@@ -28,12 +30,14 @@ pub(crate) use descriptions::keep_descriptions;
 pub(crate) use files::mark_promoted_alone;
 pub(crate) use reconciler::run;
 use shimai_cluster::catalog::DiskId;
+use shimai_control::Verb;
 use shimai_io::task::spawn_blocking;
 pub(crate) use start::before_start;
 
 use self::error::VolumeError;
 use super::node::Node;
-use crate::resources::resource_locks::ResourceLocks;
+use crate::host::reply_sink::ReplySink;
+use crate::resources::resource_locks::{ResourceGuard, ResourceLocks};
 
 /// What this node knows about its catalog volumes beyond the log.
 #[derive(Debug, Default)]
@@ -47,7 +51,9 @@ pub(crate) struct LocalVolumes {
     /// Serializes the work on each disk. That work blocks, so it can outlive the manager that began it.
     disk_locks: ResourceLocks,
     /// The removals that have begun, and whose result has not been collected.
-    removals: Mutex<BTreeMap<DiskId, steps::Removal>>,
+    removals: Mutex<BTreeMap<DiskId, removal::Removal>>,
+    /// For each discarded disk that a damaged snapshot needs, the id of that snapshot and the time of its check.
+    needed_spares: Mutex<BTreeMap<DiskId, (u64, tokio::time::Instant)>>,
     pub(crate) pool_calls: super::pools::PoolCalls,
 }
 
@@ -62,6 +68,11 @@ pub(crate) fn problem(node: &Node, name: &str) -> Option<String> {
 /// Returns the progress of the disk that this node is copying for a volume.
 pub(crate) fn percent(node: &Node, name: &str) -> Option<u8> {
     lock(&node.volumes.build_percents).get(name).copied()
+}
+
+/// Waits for the work on a disk, and excludes any other, including its removal.
+pub(crate) async fn lock_disk(node: &Node, disk: DiskId) -> ResourceGuard {
+    node.volumes.disk_locks.acquire(&disk.to_string(), Verb::Adjust, &ReplySink::discarding()).await
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -106,10 +106,11 @@ fn has_failed(state: &ClusterState, node: &Node, name: &str) -> bool {
 }
 
 /// The work of this node on one volume.
+#[derive(Clone)]
 pub(super) struct VolumeTask {
     pub(super) node: Arc<Node>,
     /// Weak, because a manager that has stopped must be able to release its store during a long step.
-    manager: Weak<Manager>,
+    pub(super) manager: Weak<Manager>,
     pub(super) name: String,
 }
 

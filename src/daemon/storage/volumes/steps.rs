@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::{Seek, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use shimai_cluster::catalog::{self, Disk, Source, Step, StepResult, StoppedDisk, Volume};
 use shimai_cluster::state::ClusterState;
@@ -13,17 +12,16 @@ use shimai_control::status::PeerStatus;
 use shimai_engine::has_abandoned_requests;
 use shimai_engine::offline::{MetadataLocation, create_initial_md, read_stopped_disk};
 use shimai_io::clock;
-use shimai_io::task::{spawn, spawn_blocking};
+use shimai_io::task::spawn_blocking;
 use shimai_io::watched::Watched;
 use shimai_model::state::{ConnectionState, Role};
 use shimai_model::units::SECTOR_BYTES;
 use shimai_replica::event::Command;
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::checksums::NewDisk;
 use super::reconciler::VolumeTask;
-use super::{VolumeError, backlog, blocking, file_system, files, in_place, lock};
+use super::{VolumeError, backlog, blocking, file_system, files, in_place, lock, lock_disk, removal, source_check};
 use crate::host::crash_point::crash_point;
 use crate::host::node::ShutdownPhase;
 use crate::host::reply_sink::ReplySink;
@@ -38,12 +36,6 @@ use crate::storage::snapshots;
 
 /// The bitmap slots on a new disk of a multi-copy volume: one for each other copy. [`disk_bytes`] leaves room for them.
 const MULTI_COPY_SLOTS: u32 = 4;
-
-/// How long the other steps of a volume wait for the removal of a disk, whose pool may hang.
-const REMOVAL_WAIT: Duration = Duration::from_millis(500);
-
-/// The removal of a disk, which runs in a task of its own.
-pub(super) type Removal = JoinHandle<Result<(), Unfinished>>;
 
 /// Why a step has no result yet. It is tried again in both cases.
 #[derive(Debug)]
@@ -114,7 +106,7 @@ pub(super) async fn perform(
         Step::PrepareHost { disk, size } => return backlog::prepare(task, state, disk, size).await,
         Step::DiscardOldDisk { disk } => backlog::release_old_disk(task, state, disk).await?,
         Step::InvalidateCopy { disk } => backlog::invalidate(task, state, disk).await?,
-        Step::RemoveDisk { disk } => remove(task, state, disk).await?,
+        Step::RemoveDisk { disk } => removal::remove(task, state, disk).await?,
         Step::ConfirmStopped { .. } => {
             confirm_stopped(&task.node, state, &task.name).await?;
             // The commit must know every client that the stop has disconnected.
@@ -136,7 +128,7 @@ pub(super) async fn in_pool<T: Send + 'static>(
     disk: Disk,
     work: impl FnOnce(&PoolStorage, &Disk) -> Result<T, VolumeError> + Send + 'static,
 ) -> Result<T, VolumeError> {
-    let guard = node.volumes.disk_locks.acquire(&disk.id.to_string(), Verb::Adjust, &ReplySink::discarding()).await;
+    let guard = lock_disk(node, disk.id).await;
     let (state_dir, state) = (node.state_dir().to_owned(), Arc::clone(state));
     blocking(move || {
         let _guard = guard;
@@ -186,6 +178,7 @@ async fn build(
     new: NewContents,
 ) -> Result<String, VolumeError> {
     let NewContents { operation, source, size, generation } = new;
+    source_check::heal_source(task, state, &source).await?;
     let (node, name, states) = (Arc::clone(&task.node), task.name.clone(), task.manager()?.consensus().state());
     let is_multi_copy = state.catalog().volumes.get(&name).is_some_and(Volume::will_be_multi_copy);
     let slots = if is_multi_copy { MULTI_COPY_SLOTS } else { 1 };
@@ -269,33 +262,6 @@ async fn exists(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Res
     }
     blocking(move || Path::new(&disk.path).try_exists().map_err(|error| VolumeError::Find { path: disk.path, error }))
         .await
-}
-
-async fn remove(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Result<(), Unfinished> {
-    if snapshots::is_busy(&task.node, disk.id) {
-        return Err(Unfinished::Waiting);
-    }
-    super::former_copies::check_is_not_needed(task, state, &disk).await?;
-    // After `volume delete --keep-disks`, a resource of any name can use a disk of a pool.
-    let uses_it = |running: Arc<RunningResource>| {
-        running.resource().volumes.iter().any(|volume| volume.disk.as_ref() == Some(&disk.path))
-    };
-    if let Some(user) = task.node.names().into_iter().find(|name| task.node.find(name).is_some_and(uses_it)) {
-        return Err(VolumeError::DiskInUse { path: disk.path, user }.into());
-    }
-    let (id, node, state) = (disk.id, Arc::clone(&task.node), Arc::clone(state));
-    let begun = lock(&task.node.volumes.removals).remove(&id);
-    let wait = if begun.is_some() { Duration::ZERO } else { REMOVAL_WAIT };
-    let mut removal = begun.unwrap_or_else(|| {
-        spawn(async move {
-            in_pool(&node, &state, disk, |pool, disk| Ok(pool.remove(disk)?)).await.map_err(Unfinished::Failed)
-        })
-    });
-    let Ok(ended) = timeout(wait, &mut removal).await else {
-        lock(&task.node.volumes.removals).insert(id, removal);
-        return Err(Unfinished::Waiting);
-    };
-    ended.unwrap_or(Err(Unfinished::Waiting))
 }
 
 /// Succeeds once the scheduler has stopped the resource. The lock excludes a start that is in progress, and

@@ -122,6 +122,9 @@ pub struct Disk {
 }
 
 /// The order to a node to delete a disk.
+///
+/// `epoch` and `snapshots` need no catalog level. No member rewrites a tombstone that it does not change, and a node that has
+/// not stored them deletes its disk as release 0.3.0 does.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -130,9 +133,15 @@ pub struct Tombstone {
     pub node: String,
     /// The disk to delete.
     pub disk: Disk,
-    /// The id of the volume with checksums of which the disk was a copy.
+    /// The id of the volume of which the disk was a copy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) copy_of: Option<u64>,
+    /// The epoch of that volume's grant when the disk stopped being a copy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) epoch: Option<u64>,
+    /// The ids of the snapshots of which the disk may have the only intact version of a block.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) snapshots: Vec<u64>,
 }
 
 /// A replicated volume.

@@ -97,6 +97,8 @@ pub enum StorageKind {
     VolumeImported,
     /// One member has rebuilt the cluster, which is the subject. The detail names the former members.
     ClusterRebuilt,
+    /// A disk that may have newer data stays in its pool, outside the catalog. The detail is its path.
+    DiskKept,
     /// An event that a later release reports.
     #[serde(other)]
     Unknown,
@@ -123,7 +125,7 @@ const fn kind_info(
 }
 
 #[rustfmt::skip]
-const KIND_INFO: [KindInfo; 41] = {
+const KIND_INFO: [KindInfo; 42] = {
     use {EventKind::{Failed, Started, Stopped}, StorageKind as S};
     [
         kind_info(S::DiskFailed, "disk-failed", Failed, "disk", "disk of {services} failed on {node}: {detail}"),
@@ -145,6 +147,7 @@ const KIND_INFO: [KindInfo; 41] = {
         kind_info(S::VolumeAdopted, "volume-adopted", Stopped, "adoption", "volume {services} adopted on {node}"),
         kind_info(S::VolumeImported, "volume-imported", Stopped, "import", "volume {services} imported on {node}: {detail}"),
         kind_info(S::ClusterRebuilt, "cluster-rebuilt", Stopped, "rebuild", "cluster {services} rebuilt on {node} without {detail}"),
+        kind_info(S::DiskKept, "disk-kept", Failed, "former disk", "disk of {services} that may have newer data kept on {node}: {detail}"),
         kind_info(S::OperationUndone, "operation-undone", Failed, "change", "change of volume {services} was undone: {detail}"),
         kind_info(S::DiskReplaced, "disk-replaced", Stopped, "disk replacement", "disk of {services} replaced on {node}"),
         kind_info(S::VolumeAttached, "volume-attached", Started, "attachment", "volume {services} attached on {node}"),
@@ -350,6 +353,7 @@ volume R deleted on N
 volume R adopted on N
 volume R imported on N: D
 cluster R rebuilt on N without D
+disk of R that may have newer data kept on N: D
 change of volume R was undone: D
 disk of R replaced on N
 volume R attached on N

@@ -1,0 +1,181 @@
+//! Reads a whole part of a snapshot, and heals it from *spare* disks: discarded ones that had the same or similar data.
+//!
+//! Invariant: a spare disk may differ from the snapshot, so its block is used only if it matches the part's own checksum.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use shimai_checksums::block_crc;
+use shimai_cluster::catalog::{CatalogError, Disk, DiskId};
+use shimai_cluster::report::timeline::StorageKind;
+use shimai_engine::offline::DiskImage;
+use shimai_io::task::spawn_blocking;
+use shimai_manager::Manager;
+use shimai_manager::consensus::MemberCall;
+use shimai_model::units::BLOCK_BYTES;
+
+use super::transfer::{TransferError, pool_of, ready_part};
+use super::{Question, SnapshotError, ask_online, healing, scrub_records};
+use crate::host::member_calls;
+use crate::storage::node::Node;
+use crate::storage::volumes::lock_disk;
+
+/// The blocks that one question checks: 64 MiB.
+const STEP_BLOCKS: u64 = 16_384;
+
+/// How long a node may take for one step, and for one block of a spare disk.
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+const BLOCK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The check of one part.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct PartCheck {
+    pub(crate) volume: String,
+    pub(crate) snapshot: String,
+    pub(crate) part: DiskId,
+    /// The spare disks, each after its node.
+    pub(crate) spares: Vec<(String, DiskId)>,
+}
+
+/// The damage that is left after a check.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct PartDamage {
+    /// The number of damaged blocks.
+    pub(crate) blocks: u64,
+    /// Whether a spare disk may have one of them, although it could not be used.
+    pub(crate) needs_spares: bool,
+}
+
+/// The damage in the blocks of one step, and the block at which the next step begins.
+type StepReply = (PartDamage, Option<u64>);
+
+/// What the spare disks that have replied hold at each byte offset.
+type Candidates = BTreeMap<u64, Vec<Vec<u8>>>;
+
+impl PartCheck {
+    /// Has `node` check its whole part. Returns `None` if `is_wanted` has cancelled that.
+    pub(crate) async fn run(
+        &self,
+        manager: &Weak<Manager>,
+        node: &str,
+        is_wanted: &(dyn Fn() -> bool + Sync),
+    ) -> Result<Option<PartDamage>, SnapshotError> {
+        let (mut total, mut first) = (PartDamage::default(), 0);
+        while is_wanted() {
+            let question = Question::CheckPart { check: self.clone(), first };
+            let (damage, next): StepReply = ask_online(manager, node, &question, STEP_TIMEOUT).await?;
+            total.blocks += damage.blocks;
+            total.needs_spares |= damage.needs_spares;
+            let Some(next) = next else { return Ok(Some(total)) };
+            first = next;
+        }
+        Ok(None)
+    }
+
+    /// Replies to `CheckPart`.
+    pub(super) async fn serve(self, node: Arc<Node>, first: u64, call: MemberCall) {
+        // The lock excludes a removal, and limits a hung pool to one thread.
+        let _guard = lock_disk(&node, self.part).await;
+        member_calls::reply(call, self.step(node, first).await.map_err(|error| CatalogError::new(error.to_string())));
+    }
+
+    async fn step(self, node: Arc<Node>, first: u64) -> Result<StepReply, TransferError> {
+        let (own, volume, part) = (Arc::clone(&node), self.volume.clone(), self.part);
+        let (disk, size) = spawn_blocking(move || ready_part(&own, &volume, part)).await??;
+        let (all, path) = (size.div_ceil(BLOCK_BYTES), disk.path.clone());
+        let blocks = first.min(all)..all.min(first.saturating_add(STEP_BLOCKS));
+        let next = Some(blocks.end).filter(|end| *end < all);
+        let failed = |source| TransferError::Read { path: disk.path.clone(), source };
+        let damaged = spawn_blocking(move || DiskImage::open(Path::new(&path), size)?.check(blocks)).await?;
+        let damaged = Vec::from_iter(damaged.map_err(failed)?.iter().map(|it| it.block));
+        if damaged.is_empty() {
+            return Ok((PartDamage::default(), next));
+        }
+        let (candidates, part) = (self.read_spares(&node, &damaged).await, disk.clone());
+        let left = spawn_blocking(move || self.heal(&node, (&part, size), &damaged, &candidates)).await?;
+        Ok((left.map_err(failed)?, next))
+    }
+
+    async fn read_spares(&self, node: &Node, blocks: &[u64]) -> Candidates {
+        let (manager, mut found) =
+            (node.try_manager().as_ref().map(Arc::downgrade).unwrap_or_default(), Candidates::new());
+        for (host, disk) in &self.spares {
+            for &block in blocks {
+                match ask_online(&manager, host, &Question::ReadSpare { disk: *disk, block }, BLOCK_TIMEOUT).await {
+                    Ok(data) => found.entry(block * BLOCK_BYTES).or_default().push(data),
+                    Err(SnapshotError::Call(member_calls::AskError::Refused(_))) => {}
+                    // A node that hangs must not cost its timeout for every block.
+                    Err(_) => break,
+                }
+            }
+        }
+        found
+    }
+
+    /// Heals the sorted `blocks` from the spare disks, and then from the other parts. It blocks.
+    fn heal(
+        &self,
+        node: &Arc<Node>,
+        (disk, size): (&Disk, u64),
+        blocks: &[u64],
+        candidates: &Candidates,
+    ) -> io::Result<PartDamage> {
+        let (mut image, mut lacking) = (DiskImage::open(Path::new(&disk.path), size)?, BTreeSet::new());
+        let span = blocks[0]..blocks[blocks.len() - 1] + 1;
+        let mut find = |range: Range<u64>, expected: u32| {
+            let replies = candidates.get(&range.start)?;
+            let mut versions = replies.iter().filter_map(|data| data.get(..(range.end - range.start) as usize));
+            let found = versions.find(|data| block_crc(data) == expected);
+            lacking.extend((found.is_none() && replies.len() == self.spares.len()).then_some(range.start));
+            found.map(<[u8]>::to_vec)
+        };
+        // The operator may have reused an adopted disk that a rollback has left behind.
+        let damaged = if disk.pool.is_some() { image.check(span.clone())? } else { Vec::new() };
+        if let Some(first) = damaged.first() {
+            let count = damaged.len() - image.repair(&damaged, &mut find)?.len();
+            if scrub_records::change(node, disk.id, |it| it.on_checked(&[], &[], count as u64)).has_first_healed {
+                let (snapshot, offset) = (&self.snapshot, first.offset());
+                let detail = format!("{count} in the snapshot {snapshot}, from byte {offset} on");
+                node.storage_reports.add(StorageKind::BlocksHealed, &self.volume, node.name(), &detail);
+            }
+        }
+        healing::heal(node, disk, blocks);
+        let left = image.check(span)?;
+        Ok(PartDamage {
+            blocks: left.len() as u64,
+            needs_spares: left.iter().any(|it| !lacking.contains(&it.offset())),
+        })
+    }
+}
+
+/// Replies to `ReadSpare`.
+pub(super) async fn serve_block(node: Arc<Node>, disk: DiskId, block: u64, call: MemberCall) {
+    let guard = lock_disk(&node, disk).await;
+    spawn_blocking(move || {
+        let _guard = guard;
+        member_calls::reply(call, read_block(&node, disk, block).map_err(|error| CatalogError::new(error.to_string())));
+    });
+}
+
+/// Reads a block of a disk that has a tombstone on this node. It is empty beyond the end of the disk. It blocks.
+fn read_block(node: &Node, disk: DiskId, block: u64) -> Result<Vec<u8>, TransferError> {
+    let state = node.try_manager().ok_or(TransferError::Cancelled)?.consensus().latest();
+    let tombstone = state.catalog().tombstones.get(&disk).filter(|it| it.node == node.name());
+    let disk = &tombstone.ok_or(TransferError::NoPart)?.disk;
+    if !Path::new(&disk.path).exists() {
+        pool_of(node, &state, disk)?.activate(disk)?;
+    }
+    let mut data = vec![0; BLOCK_BYTES as usize];
+    match File::open(&disk.path).and_then(|file| file.read_exact_at(&mut data, block.saturating_mul(BLOCK_BYTES))) {
+        Ok(()) => Ok(data),
+        Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(Vec::new()),
+        Err(source) => Err(TransferError::Read { path: disk.path.clone(), source }),
+    }
+}

@@ -1,0 +1,44 @@
+//! Checks a snapshot before a disk is built from it, if the build itself would not find every intact block.
+//!
+//! A build heals only from the online parts. A block that is bad in the new disk stays bad, even if the snapshot heals later.
+
+use shimai_cluster::catalog::{self, Source, Tombstone};
+use shimai_cluster::state::ClusterState;
+use shimai_io::watched::Watched;
+
+use super::VolumeError;
+use super::reconciler::VolumeTask;
+use crate::storage::probe::node_list;
+use crate::storage::snapshots::PartCheck;
+
+/// Heals the source from its spare disks. Fails an unforced rollback that would lack a block which an offline node may have.
+pub(super) async fn heal_source(task: &VolumeTask, state: &ClusterState, source: &Source) -> Result<(), VolumeError> {
+    let (Source::Snapshot { disk, .. } | Source::RemoteSnapshot { disk, .. }) = source else { return Ok(()) };
+    let found = state.catalog().volumes.iter().filter(|(_, it)| it.has_checksums()).find_map(|(name, volume)| {
+        volume.snapshots.iter().find_map(|(snapshot, record)| {
+            Some((name, snapshot, record, record.parts.iter().find(|(_, part)| part.disk.id == disk.id)?.0))
+        })
+    });
+    let operation = |state: &ClusterState| {
+        state.catalog().volumes.get(&task.name)?.operation.as_ref().map(|it| (it.id, it.needs_no_clients))
+    };
+    let Some(((name, snapshot, record, node), (_, is_unforced))) = found.zip(operation(state)) else { return Ok(()) };
+    let (online, offline): (Vec<&Tombstone>, Vec<_>) =
+        catalog::spare_disks(state.catalog(), record).into_iter().partition(|it| catalog::is_online(state, &it.node));
+    let holders = record.parts.keys().chain(offline.iter().map(|it| &it.node));
+    let nodes = node_list(holders.filter(|node| is_unforced && !catalog::is_online(state, node)));
+    if online.is_empty() && nodes.is_empty() {
+        return Ok(());
+    }
+    let spares = online.iter().map(|it| (it.node.clone(), it.disk.id)).collect();
+    let check = PartCheck { volume: name.clone(), snapshot: snapshot.clone(), part: disk.id, spares };
+    let states = task.manager()?.consensus().state();
+    let is_wanted = || operation(&states.current()) == operation(state);
+    match check.run(&task.manager, node, &is_wanted).await {
+        Ok(Some(damage)) if damage.blocks > 0 && !nodes.is_empty() => {
+            Err(VolumeError::SourceDamaged { snapshot: snapshot.clone(), nodes })
+        }
+        // The build reports a part that it cannot read, and the end of its operation.
+        _ => Ok(()),
+    }
+}
