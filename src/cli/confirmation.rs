@@ -66,13 +66,27 @@ fn force_losses(common: &Common, target: &Target) -> anyhow::Result<Result<Vec<S
             return Vec::from_iter(warning);
         }
         let report = reports.iter().find(|report| report.name == status.name && status.peers.len() < 2);
-        report.map_or_else(
+        let warnings = report.map_or_else(
             || vec![format!("{}: {UNKNOWN_LOSS}", status.name)],
             |report| force_warnings(status, report, now),
-        )
+        );
+        if warnings.is_empty() { Vec::from_iter(unfilled_disk_warning(common, status)) } else { warnings }
     };
     let known: Vec<String> = reply.statuses().flat_map(of_resource).collect();
     Ok(reply.incomplete_warning(target).map(|more| known.into_iter().chain(unknown.or(more)).collect()))
+}
+
+/// Warns of a blank disk of a catalog volume. Unlike a new resource of a `.res` file, that never needs a first forced promotion.
+fn unfilled_disk_warning(common: &Common, status: &ResourceStatus) -> Option<String> {
+    let (name, node) = (&status.name, &status.node_name);
+    let is_unfilled = status.is_granted
+        && status.role != Role::Primary
+        && status.volumes.iter().any(|volume| volume.disk == DiskState::Inconsistent)
+        && status.peers.iter().flat_map(|peer| &peer.volumes).all(|it| it.peer_disk != DiskState::UpToDate);
+    let view = is_unfilled.then(|| super::storage::fetch_view(&common.socket(), common.deadline(false)))?.ok()?;
+    view.volumes.iter().any(|volume| volume.name == *name).then(|| {
+        format!("{name}: the disk of {node} was never filled, so this discards the volume's data; see `shimai why {name}` first")
+    })
 }
 
 /// Prints `losses` and asks the user to confirm, unless there are none. Returns the exit code on refusal.

@@ -2,8 +2,10 @@
 
 use shimai_api::view::{CopyView, PoolView, StorageView, VolumeView};
 use shimai_cluster::catalog::{
-    Catalog, MountState, Operation, OperationKind, SnapshotState, Stage, Volume, format_size,
+    Catalog, MountState, Operation, OperationKind, SnapshotState, Stage, Volume, check_take_back, format_size,
+    is_online,
 };
+use shimai_cluster::state::ClusterState;
 
 use super::Warning;
 
@@ -86,6 +88,23 @@ pub fn explain(catalog: &Catalog, name: &str) -> Vec<Warning> {
     }
     found.extend(pending_removal(catalog, name));
     found
+}
+
+/// Offers the replaced disks of a volume that has lost its in-sync copies.
+#[doc(hidden)]
+pub fn explain_replaced_disks(state: &ClusterState, name: &str) -> Vec<Warning> {
+    let nodes = state.catalog().volumes.get(name).into_iter().flat_map(|volume| volume.copies.keys());
+    let offer = |node: &String| {
+        note(
+            name,
+            format!("no copy that is in sync is available, but {node} still has the disk that was replaced"),
+            "the old disk lacks the writes since its replacement; primary --force would serve the new disk, even if it is not filled",
+            format!(
+                "shimai volume replace-disk {name} {node} --undo    (on {node}, only if every up-to-date copy is lost for good)"
+            ),
+        )
+    };
+    nodes.filter(|node| is_online(state, node) && check_take_back(state, name, node).is_ok()).map(offer).collect()
 }
 
 /// Explains the changes of a volume's hosts that are in progress or due.

@@ -359,6 +359,9 @@ pub struct ReplaceDisk {
     /// The pool of the new disk. The default is that of the old one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
+    /// Take the old disk back, and give up the writes since it was replaced. Send this to the node with the disk.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub undo: bool,
 }
 
 /// Adds a copy or a diskless host, or moves a copy.

@@ -320,6 +320,12 @@ pub enum VolumeArguments {
         /// The pool for the new disk; by default that of the old one
         #[arg(long)]
         pool: Option<String>,
+        /// Take the old disk back, if no copy is left to fill the new one
+        #[arg(long, conflicts_with = "pool")]
+        undo: bool,
+        /// Do not ask for confirmation
+        #[arg(long, short = 'y', requires = "undo")]
+        yes: bool,
         #[command(flatten)]
         flags: VolumeFlags,
     },

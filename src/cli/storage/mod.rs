@@ -149,7 +149,7 @@ pub(super) fn fetch_view(socket: &Path, timeout: Option<Duration>) -> Result<Sto
     }
 }
 
-/// Asks for confirmation of a delete or a rollback without `--yes`, and returns whether the command may run.
+/// Asks for confirmation of a command that gives up data without `--yes`, and returns whether the command may run.
 fn confirm(common: &Common, command: &StorageArguments) -> Result<bool, ApiError> {
     let (name, warning, again) = match command {
         StorageArguments::Volume(VolumeArguments::Delete { name, keep_disks: false, yes: false, .. }) => {
@@ -168,6 +168,13 @@ fn confirm(common: &Common, command: &StorageArguments) -> Result<bool, ApiError
             let warning = format!("this stops the services on {volume} and returns its data to the snapshot {name}");
             (volume, warning, "snapshot rollback --yes")
         }
+        StorageArguments::Volume(VolumeArguments::ReplaceDisk { name, node, undo: true, yes: false, .. }) => (
+            name,
+            format!(
+                "this returns {name} to its old disk on {node}, and gives up the writes since that disk was replaced"
+            ),
+            "volume replace-disk --undo --yes",
+        ),
         _ => return Ok(true),
     };
     let view = fetch_view(&common.socket(), common.deadline(false))?;

@@ -69,7 +69,9 @@ fn volume(command: VolumeArguments, force: bool) -> Invocation {
         V::Import { name, pool, disk, nodes, bare, force, if_not_exists, flags } => flags
             .invoke(act!(ImportVolume { volume: name, pool, disk, nodes, bare, force }))
             .if_not_exists(if_not_exists),
-        V::ReplaceDisk { name, node, pool, flags } => flags.invoke(act!(ReplaceDisk { volume: name, node, pool })),
+        V::ReplaceDisk { name, node, pool, undo, flags, .. } => {
+            flags.invoke(act!(ReplaceDisk { volume: name, node, pool, undo }))
+        }
         V::AddCopy { name, node, is_asynchronous: asynchronous, diskless, site_of, new, if_not_exists, flags } => {
             let NewCopyArguments { pool, address } = new;
             let action = act!(AddCopy { volume: name, node, pool, asynchronous, diskless, site_of, address });

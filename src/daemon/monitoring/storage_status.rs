@@ -77,6 +77,7 @@ pub(crate) async fn explain(node: &Node, name: Option<&str>) -> Vec<Warning> {
     let discarded = catalog.tombstones.values().map(|tombstone| &tombstone.disk.volume);
     for volume in BTreeSet::from_iter(catalog.volumes.keys().chain(discarded)) {
         if is_selected(volume) {
+            found.extend(storage_text::explain_replaced_disks(&state, volume));
             found.extend(storage_text::explain(catalog, volume));
         }
     }

@@ -112,7 +112,7 @@ fn copies() -> Vec<Route> {
             .local(&["address"])
             .options(&["if-not-exists"]),
         change("DELETE", "/v1/volumes/{volume}/copies/{node}", A::RemoveCopy),
-        change("POST", "/v1/volumes/{volume}/copies/{node}/replace-disk", A::ReplaceDisk).optional(&["pool"]),
+        change("POST", "/v1/volumes/{volume}/copies/{node}/replace-disk", A::ReplaceDisk).optional(&["pool", "undo"]),
         change("POST", "/v1/volumes/{volume}/move-site", A::MoveSite).required(&["node"]),
     ]
 }

@@ -135,7 +135,7 @@ impl Survivor {
     }
 
     fn restart_volume(&self, edit: &mut Edit<'_>, name: &str, mut volume: Volume, copy: SurvivingCopy) {
-        let (disk, set) = (self.disk_of(&volume).unwrap_or_default(), self.copy_set(edit.state, name));
+        let (disk, set) = (self.disk_of(&volume).unwrap_or_default(), copy_set_around(edit.state, name, &self.node));
         // A client with a cache may have seen newer data, and the others may have formatted and used the volume.
         (volume.contents_id, volume.attachment, volume.clients) = (Some(edit.random()), None, Vec::new());
         volume.awaits_format = false;
@@ -156,14 +156,14 @@ impl Survivor {
         }
         edit.catalog.volumes.insert(name.into(), volume);
     }
+}
 
-    /// The hosts of a multi-copy volume, with this member's site as the serving one, and no removal in progress.
-    fn copy_set(&self, state: &ClusterState, name: &str) -> Option<CopySet> {
-        let mut set = copy_set(state, name)?.clone();
-        set.hosts.values_mut().for_each(|host| (host.is_leaving, host.replaced_by) = (false, None));
-        set.site = set.site_of(&self.node).unwrap_or(set.site);
-        Some(set)
-    }
+/// The hosts of a multi-copy volume, with the site of `node` as the serving one, and no removal in progress.
+pub(super) fn copy_set_around(state: &ClusterState, name: &str, node: &str) -> Option<CopySet> {
+    let mut set = copy_set(state, name)?.clone();
+    set.hosts.values_mut().for_each(|host| (host.is_leaving, host.replaced_by) = (false, None));
+    set.site = set.site_of(node).unwrap_or(set.site);
+    Some(set)
 }
 
 /// Replaces the IP addresses that `moves` lists in the replication addresses that volumes have stored for a node.

@@ -38,6 +38,7 @@ pub(super) async fn perform(context: &Context, state: Arc<ClusterState>, action:
         Action::SetVolume(request) => run.set(request).await?,
         Action::GrowVolume(request) => run.grow(request.size).await?,
         Action::DeleteVolume(request) => run.delete(request).await?,
+        Action::ReplaceDisk(request) if request.undo => run.take_back(request).await?,
         Action::ReplaceDisk(request) => run.replace_disk(&request.node, request.pool.as_deref()).await?,
         Action::Rollback(request) => run.roll_back(&request.snapshot, request.force).await?,
         Action::AddCopy(request) => run.add_copy(&api_conversion::new_copy(request)).await?,

@@ -330,6 +330,16 @@ impl Waiter<'_> {
         .await
     }
 
+    /// Waits until a node has stopped the volume and prepared its disk.
+    pub(super) async fn until_prepared(&self, node: &String) -> Result<Arc<ClusterState>, CatalogError> {
+        let name = self.name;
+        self.until(|state| match state.catalog().volume(name)?.is_unprepared(node) {
+            true => pending(format!("preparing the old disk of {name}"), [node], false),
+            false => Ok(None),
+        })
+        .await
+    }
+
     /// Waits a limited time until the online nodes have deleted the volume's discarded disks.
     pub(super) async fn until_disks_are_removed(&self) -> Result<Arc<ClusterState>, CatalogError> {
         let (name, start) = (self.name, Instant::now());

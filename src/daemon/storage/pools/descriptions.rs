@@ -1,6 +1,6 @@
 //! Stores the descriptions of a pool's disks, and lists the disks that the pool has.
 
-use shimai_cluster::catalog::DiskDescription;
+use shimai_cluster::catalog::{Disk, DiskDescription};
 use shimai_pool_disks::{self as pool_disks, FoundDisk};
 
 use super::{Backend, PoolError, PoolStorage, failed, lvm};
@@ -20,6 +20,14 @@ impl PoolStorage {
                 Ok(pool_disks::lvm::describe(&name, &volume.tags, description)?)
             }
         }
+    }
+
+    /// Like [`PoolStorage::scan`], but first activates `disk` if it exists, so that its metadata can be read.
+    pub(crate) fn scan_with(&self, disk: &Disk) -> Result<Vec<FoundDisk>, PoolError> {
+        if !self.is_directory() && self.exists(disk)? {
+            self.activate(disk)?;
+        }
+        self.scan()
     }
 
     /// Lists the finished disks, including those that the catalog does not have.

@@ -138,11 +138,23 @@ pub(super) async fn update_definition(node: &Node, name: &str) -> Result<(), Vol
     let Some(state) = node.try_manager().and_then(|manager| manager.current_state()) else {
         return Err(VolumeError::NoQuorum);
     };
+    if runs_on_replaced_disk(node, &state, name) {
+        // A new definition resets the records of the minor, which the replica writes again when it stops.
+        return Ok(());
+    }
     write_definition(node, &state, name).await?;
     if local_copy(&state, node, name).is_none() {
         return Ok(());
     }
     adjust_running(node, name, &out).await.map_err(|error| VolumeError::Adjust { name: name.to_owned(), error })
+}
+
+/// Whether the copy has been given another disk, and the scheduler has yet to stop its replica.
+fn runs_on_replaced_disk(node: &Node, state: &ClusterState, name: &str) -> bool {
+    let unprepared = local_copy(state, node, name).filter(|copy| copy.backlog.needs_preparation);
+    unprepared.zip(node.find(name)).is_some_and(|(copy, running)| {
+        running.resource().volumes.iter().any(|it| it.disk.as_ref().is_some_and(|path| *path != copy.disk.path))
+    })
 }
 
 async fn adjust_running(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {

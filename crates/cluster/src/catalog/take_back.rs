@@ -1,0 +1,101 @@
+//! Plans `volume replace-disk --undo`: a replaced disk becomes a copy again, because its successor can no longer be filled.
+//!
+//! The other copies have cleared bits for the successor, so no resync can continue from their bitmaps. They get new disks, and
+//! their old ones stay as former copies. The grant record is emptied, so only a forced grant serves the volume again.
+
+use super::advance::undo;
+use super::change::{check_managed, idle_volume};
+use super::survivor::copy_set_around;
+use super::users::replace_contents;
+use super::{
+    Backlog, Catalog, CatalogError, Disk, Edit, GrantChange, OperationKind, check_not_attached, has_good_copy, holder,
+    is_online,
+};
+use crate::state::ClusterState;
+use crate::state::timeline::StorageKind;
+use shimai_model::error_kind::ErrorKind;
+
+/// The former disks of a node's copy that have not been deleted yet.
+#[doc(hidden)]
+#[must_use]
+pub fn replaced_disks<'a>(catalog: &'a Catalog, name: &str, node: &str) -> Vec<&'a Disk> {
+    let Some(volume) = catalog.volumes.get(name).filter(|it| it.copies.contains_key(node)) else { return Vec::new() };
+    catalog
+        .tombstones
+        .values()
+        .filter(|it| it.node == node && it.copy_of == Some(volume.id))
+        .map(|it| &it.disk)
+        .collect()
+}
+
+/// Undoes a `replace-disk` on `node` that is not committed yet, and returns whether there was one.
+#[doc(hidden)]
+pub fn cancel_replacement(edit: &mut Edit<'_>, name: &str, node: &str) -> bool {
+    let operation = edit.catalog.volumes.get(name).and_then(|volume| volume.operation.as_ref());
+    let progress = operation.filter(|it| it.kind == OperationKind::Replace).and_then(|it| it.nodes.get(node));
+    let is_pending = progress.is_some_and(|it| it.new_disk.is_some());
+    if is_pending {
+        undo(edit, name, node, "an operator has cancelled the replacement");
+    }
+    is_pending
+}
+
+/// Checks that a node has a replaced disk, and that the volume has nothing better.
+///
+/// # Errors
+/// There is no such disk, or a good copy is online.
+#[doc(hidden)]
+pub fn check_take_back(state: &ClusterState, name: &str, node: &str) -> Result<(), CatalogError> {
+    if replaced_disks(state.catalog(), name, node).is_empty() {
+        return Err(no_disk(name, node));
+    }
+    if has_good_copy(state, name) {
+        let message = format!(
+            "cannot take back the old disk of {name} on {node}: an online copy is in sync, and has the later writes too"
+        );
+        return Err(CatalogError::new(message).next(format!("why {name}")));
+    }
+    Ok(())
+}
+
+fn no_disk(name: &str, node: &str) -> CatalogError {
+    CatalogError::of(ErrorKind::NotFound, format!("{node} has no replaced disk of {name}"))
+        .next(format!("volume show {name}"))
+}
+
+/// Makes `disk`, which has `size` bytes of data, the copy on `node` again, and the only one with data.
+///
+/// A lost holder may still have its lease, so the caller must wait for the end of that before it forces the grant.
+///
+/// # Errors
+/// [`check_take_back`] fails, or the volume is busy, attached or has a Primary.
+#[doc(hidden)]
+pub fn take_back(edit: &mut Edit<'_>, name: &str, node: &str, disk: &Disk, size: u64) -> Result<(), CatalogError> {
+    let (state, before) = (edit.state, idle_volume(edit, name)?);
+    check_take_back(state, name, node)?;
+    if let Some(primary) = holder(state, name).filter(|it| is_online(state, it)) {
+        let message = format!("cannot take back the old disk of {name} on {node} while {primary} is the Primary");
+        return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("node standby {primary}")));
+    }
+    check_not_attached(state, name, |_| true)?;
+    check_managed(edit, name, &before)?;
+    let tombstone = edit.catalog.tombstones.remove(&disk.id);
+    tombstone.filter(|it| it.node == node && it.copy_of == Some(before.id)).ok_or_else(|| no_disk(name, node))?;
+    let mut volume = before.clone();
+    for (host, copy) in &mut volume.copies {
+        edit.retire_copy(name, &before, host, copy);
+        let pool = copy.disk.pool.as_ref().unwrap_or(&before.pool);
+        copy.disk = if host == node { disk.clone() } else { edit.new_disk(name, pool) };
+        copy.backlog = Backlog { needs_preparation: true, ..Backlog::default() };
+    }
+    volume.diskless_hosts.values_mut().for_each(|host| host.backlog.needs_preparation = true);
+    volume.size = volume.size.max(size);
+    replace_contents(edit, &mut volume);
+    edit.change_grant(name, GrantChange::Clear);
+    if let Some(set) = copy_set_around(state, name, node) {
+        edit.change_grant(name, GrantChange::SetCopies { set });
+    }
+    edit.event(StorageKind::DiskReplaced, name, node, "");
+    edit.catalog.volumes.insert(name.into(), volume);
+    Ok(())
+}
