@@ -1,11 +1,13 @@
 //! What a node stores with each disk of its pools, so that the disk can be identified and imported without the cluster log.
 //!
-//! A description follows the log, so it can be older than the disk's data. Nothing that runs a volume reads it.
+//! A description follows the log, so it can be older than the disk's data. After `cluster rebuild` it can be newer than the
+//! log, so a node that has joined again keeps its descriptions until it has compared them (`returning_disks`).
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::copy_health::is_checked;
 use super::{Disk, DiskId, MountState, Snapshot, Volume, is_in_sync};
 use crate::state::ClusterState;
 use crate::state::catalog::transaction::grant_version;
@@ -75,6 +77,9 @@ impl DiskDescription {
 pub fn disk_descriptions(state: &ClusterState, node: &str) -> Vec<DiskDescription> {
     let mut all = Vec::new();
     for (name, volume) in &state.catalog().volumes {
+        if volume.copies.contains_key(node) && !is_checked(state, volume, node) {
+            continue;
+        }
         let copy = volume.copies.get(node).map(|copy| (&copy.disk, copy_role(state, name, volume)));
         let parts = volume.snapshots.iter().filter_map(|(name, snapshot)| {
             Some((&snapshot.parts.get(node).filter(|part| part.is_ready)?.disk, snapshot_role(name, snapshot)))

@@ -40,6 +40,7 @@ mod pools;
 mod resources;
 mod restores;
 mod resync_snapshots;
+mod returning_disks;
 mod schedule_settings;
 mod schedules;
 mod services;
@@ -102,6 +103,7 @@ pub use restores::{
 pub use resync_snapshots::{
     begin_resync_snapshot, due_resync_snapshot, finish_resync, has_resync_snapshot, has_resync_to_finish,
 };
+pub use returning_disks::ReturningDisk;
 pub use schedule_settings::{
     ScheduleSettings, change_schedule, delete_schedule, new_schedule, remove_schedule, set_schedule,
 };

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::absent_hosts::{backlog_step, record_backlog_step};
 use super::advance::{advance, undo};
+use super::returning_disks::{ReturningDisk, record_return};
 use super::{
     Catalog, CatalogError, Disk, Edit, Failure, MountState, Operation, OperationKind, Progress, Source, Stage,
     StoppedDisk, Volume, change, holder, resources,
@@ -55,7 +56,7 @@ pub enum Step {
         /// The id of the operation.
         operation: u64,
     },
-    /// Checks whether a node that has joined again still has its disk.
+    /// Checks whether a node that has joined again still has its disk, and whether that is newer than the log.
     CheckDisk {
         /// The disk of the node's copy.
         disk: Disk,
@@ -117,6 +118,14 @@ pub enum StepResult {
     Failed {
         /// The message for the operator.
         reason: String,
+    },
+    /// [`Step::CheckDisk`] has read the node's pool.
+    #[doc(hidden)]
+    Found {
+        /// The disk of the node's copy, if it exists.
+        listed: Option<Box<ReturningDisk>>,
+        /// The consistent copies of the same volume that the catalog does not have.
+        unlisted: Vec<ReturningDisk>,
     },
 }
 
@@ -204,6 +213,9 @@ pub fn record_step(edit: &mut Edit<'_>, node: &str, volume: &str, step: &Step, r
                 record_failure(edit, node, volume, reason);
             }
             (Step::CheckDisk { .. }, StepResult::DiskMissing) => change::refill_missing_disk(edit, volume, node),
+            (Step::CheckDisk { .. }, StepResult::Found { listed, unlisted }) => {
+                record_return(edit, volume, node, listed.as_deref(), unlisted);
+            }
             (Step::PrepareHost { .. } | Step::DiscardOldDisk { .. } | Step::InvalidateCopy { .. }, _) => {
                 record_backlog_step(edit, node, volume, step, result);
             }

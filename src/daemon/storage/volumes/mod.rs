@@ -19,6 +19,7 @@ mod former_copies;
 mod in_place;
 mod reconciler;
 mod removal;
+mod returning_disks;
 mod source_check;
 mod start;
 mod steps;

@@ -98,11 +98,7 @@ pub(super) async fn perform(
                 .await
                 .map_or_else(failed, |disk| StepResult::Inspected { disk }));
         }
-        Step::CheckDisk { disk } => {
-            if !exists(task, state, disk).await? {
-                return Ok(StepResult::DiskMissing);
-            }
-        }
+        Step::CheckDisk { disk } => return Ok(super::returning_disks::find(task, state, disk).await?),
         Step::PrepareHost { disk, size } => return backlog::prepare(task, state, disk, size).await,
         Step::DiscardOldDisk { disk } => backlog::release_old_disk(task, state, disk).await?,
         Step::InvalidateCopy { disk } => backlog::invalidate(task, state, disk).await?,
@@ -246,22 +242,6 @@ pub(super) async fn extend(
         }
     })
     .await
-}
-
-async fn exists(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Result<bool, VolumeError> {
-    if let Some(pool) = &disk.pool {
-        // On a machine that has only lost its cluster log, a missing pool may be unmounted, and must not be set up again.
-        let is_new = !files::has_used_pool(task.node.state_dir(), task.node.name(), pool, state.catalog());
-        let check = move |pool: &PoolStorage, disk: &Disk| -> Result<bool, VolumeError> {
-            if is_new {
-                pool.set_up()?;
-            }
-            Ok(pool.exists(disk)?)
-        };
-        return in_pool(&task.node, state, disk, check).await;
-    }
-    blocking(move || Path::new(&disk.path).try_exists().map_err(|error| VolumeError::Find { path: disk.path, error }))
-        .await
 }
 
 /// Succeeds once the scheduler has stopped the resource. The lock excludes a start that is in progress, and

@@ -64,3 +64,63 @@ fn history_changes_with_a_rebuild_and_a_force_but_not_with_a_rollback() {
     rebuild(&mut cluster, "a");
     assert!(forced != 0 && ![0, forced].contains(&history_id(&cluster.state, "data")));
 }
+
+/// What a node would read from the disk with this id.
+fn returning(cluster: &Cluster, id: DiskId, size: u64) -> ReturningDisk {
+    let description = disk_descriptions(&cluster.state, "b").into_iter().find(|it| it.disk.id == id);
+    ReturningDisk { id, path: format!("/pool/{id}"), size: Some(size), description }
+}
+
+fn join_b(cluster: &mut Cluster, listed: Option<ReturningDisk>, unlisted: Vec<ReturningDisk>) {
+    cluster.admit("b");
+    assert_eq!(disk_descriptions(&cluster.state, "b"), []);
+    let step = due_steps(&cluster.state, "b", "data").remove(0);
+    cluster.record("b", "data", &step, &StepResult::Found { listed: listed.map(Box::new), unlisted });
+}
+
+#[test]
+fn larger_disk_grows_a_rebuilt_volume_or_is_set_aside_after_a_force() {
+    for is_forced in [false, true] {
+        let mut cluster = Cluster::with_volume(NewVolume::default());
+        let disk = returning(&cluster, cluster.volume("data").copies["b"].disk.id, 16 * MIB);
+        rebuild(&mut cluster, "c");
+        if is_forced {
+            cluster.admit("a");
+            cluster.force_grant("a");
+        }
+        join_b(&mut cluster, Some(disk.clone()), Vec::new());
+        let (volume, is_listed) =
+            (cluster.volume("data"), cluster.state.catalog().disks().any(|(_, it)| it.id == disk.id));
+        assert_eq!((volume.size, is_listed), if is_forced { (8 * MIB, false) } else { (16 * MIB, true) });
+        assert_eq!((volume.is_unprepared("a"), volume.failure.is_some()), (!is_forced, is_forced));
+    }
+}
+
+#[test]
+fn disks_of_a_rollback_that_the_log_has_missed_are_set_aside() {
+    for has_old_disk in [false, true] {
+        let mut cluster = Cluster::with_volume(NewVolume::default());
+        cluster.add_snapshot("data", "s", &["a", "b"]);
+        let mut later = cluster.clone();
+        later.edit(|edit, offers| plan_rollback(edit, "data", "s", offers)).unwrap();
+        later.settle("data");
+        let [old, new] = [&cluster, &later].map(|it| returning(&later, it.volume("data").copies["b"].disk.id, 8 * MIB));
+        rebuild(&mut cluster, "c");
+        join_b(&mut cluster, has_old_disk.then(|| old.clone()), vec![new.clone()]);
+        assert!(cluster.state.catalog().disks().all(|(_, it)| ![old.id, new.id].contains(&it.id)));
+        assert!(cluster.volume("data").failure.as_ref().unwrap().reason.contains(&format!("--disk {}", new.id)));
+    }
+}
+
+#[test]
+fn rollback_deletes_no_disk_while_none_is_known_to_be_in_sync() {
+    let mut cluster = Cluster::with_volume(NewVolume::default());
+    cluster.add_snapshot("data", "s", &["a", "b"]);
+    rebuild(&mut cluster, "c");
+    ["a", "b"].into_iter().for_each(|node| cluster.admit(node));
+    cluster.edit(|edit, offers| plan_rollback(edit, "data", "s", offers)).unwrap();
+    while cluster.volume("data").operation.is_some() {
+        assert!(cluster.step("data"));
+    }
+    assert!(cluster.state.catalog().tombstones.is_empty() && cluster.in_sync("data") == ["a", "b"]);
+}

@@ -1,0 +1,56 @@
+//! Reads this node's disks of a volume after the node has joined again. The catalog compares them with its own record.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use shimai_cluster::catalog::{Disk, DiskRole, ReturningDisk, StepResult};
+use shimai_cluster::state::ClusterState;
+use shimai_engine::offline::read_found_metadata;
+use shimai_pool_disks::FoundDisk;
+
+use super::reconciler::VolumeTask;
+use super::steps::in_pool;
+use super::{VolumeError, blocking, files};
+use crate::storage::pools::PoolStorage;
+
+/// Looks for the disk of this node's copy, and for other copies of the volume in its pool. Fails if the pool is unreachable.
+pub(super) async fn find(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Result<StepResult, VolumeError> {
+    let Some(pool) = &disk.pool else { return blocking(move || find_adopted(disk)).await };
+    let (catalog, node) = (state.catalog(), task.node.name());
+    // On a machine that has only lost its cluster log, a missing pool may be unmounted, and must not be set up again.
+    let is_new = !files::has_used_pool(task.node.state_dir(), node, pool, catalog);
+    let scan = move |pool: &PoolStorage, disk: &Disk| {
+        if is_new {
+            pool.set_up()?;
+        }
+        Ok((pool.exists(disk)?, pool.scan_with(disk)?))
+    };
+    let ((exists, all), volume) = (in_pool(&task.node, state, disk.clone(), scan).await?, catalog.volume(&task.name)?);
+    let is_unlisted_copy = |found: &&FoundDisk| {
+        found.description.as_ref().is_some_and(|it| it.volume_id == volume.id && it.node == node)
+            && matches!(found.role(), Some(DiskRole::Copy { .. }))
+            && found.metadata.is_none_or(|it| it.is_consistent)
+            && catalog.disks().all(|(_, known)| known.id != found.id)
+    };
+    let listed = all.iter().find(|found| found.id == disk.id).map(returning);
+    let unread = exists.then(|| ReturningDisk { id: disk.id, path: disk.path, ..ReturningDisk::default() });
+    Ok(StepResult::Found {
+        listed: listed.or(unread).map(Box::new),
+        unlisted: all.iter().filter(is_unlisted_copy).map(returning).collect(),
+    })
+}
+
+fn returning(found: &FoundDisk) -> ReturningDisk {
+    let (path, size) = (found.path.display().to_string(), found.metadata.map(|it| it.size));
+    ReturningDisk { id: found.id, path, size, description: found.description.clone() }
+}
+
+/// An adopted disk has no description. It blocks.
+fn find_adopted(Disk { id, path, meta_disk, .. }: Disk) -> Result<StepResult, VolumeError> {
+    if !Path::new(&path).try_exists().map_err(|error| VolumeError::Find { path: path.clone(), error })? {
+        return Ok(StepResult::DiskMissing);
+    }
+    let size = read_found_metadata(Path::new(&path)).filter(|_| meta_disk.is_none()).map(|it| it.size);
+    let listed = ReturningDisk { id, path, size, description: None };
+    Ok(StepResult::Found { listed: Some(Box::new(listed)), unlisted: Vec::new() })
+}
