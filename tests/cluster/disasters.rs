@@ -87,6 +87,28 @@ fn rebuild_serves_a_stale_copy_only_by_force(rules: Rules) {
     assert_eq!(lab.size_and_fill("data").1, 2);
 }
 
+fn rebuild_keeps_the_size_and_the_backup_that_its_log_has_missed(rules: Rules) {
+    let mut lab = VolumeLab::under(rules);
+    lab.ok(0, "volume create data --size 2M --nodes bravo,charlie");
+    lab.kill(0);
+    lab.wait_for_members();
+    lab.wait_until_idle();
+    lab.ok(1, "volume grow data --size 4M");
+    lab.open(lab.primary("data"), "data").write(3 << 20, &[5; 4096]).unwrap();
+    let backup = format!("backup --keep 1 data {}", lab.scratch().display());
+    lab.ok(lab.primary("data"), &backup);
+    [1, 2].into_iter().for_each(|side| lab.kill(side));
+    lab.start(0, None);
+    lab.ok(0, "cluster rebuild --confirm lab");
+    lab.start(1, None);
+    join_again(&lab, 1);
+    lab.wait_for_output(1, "role data", "Secondary");
+    lab.ok(1, "primary --force --yes data");
+    assert!(lab.open(lab.primary("data"), "data").read(3 << 20, 4096).unwrap() == vec![5; 4096]);
+    assert_has(&lab.ok(1, &backup), "gave up: 000001");
+    assert!(lab.scratch().join("data/000001").exists());
+}
+
 fn destroyed_cluster_is_imported_in_place_from_a_stale_copy_by_force(rules: Rules) {
     let mut lab = lab_with_volume(rules);
     lab.ok(0, "node standby alpha --wait");
@@ -136,6 +158,7 @@ fn members_move_to_new_addresses_alone_and_all_at_once(rules: Rules) {
 under_both_rules!(
     former_majority_cannot_disturb_a_rebuilt_cluster_and_keeps_its_later_writes,
     rebuild_serves_a_stale_copy_only_by_force,
+    rebuild_keeps_the_size_and_the_backup_that_its_log_has_missed,
     destroyed_cluster_is_imported_in_place_from_a_stale_copy_by_force,
     members_move_to_new_addresses_alone_and_all_at_once,
 );

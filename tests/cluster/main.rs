@@ -31,6 +31,7 @@ mod crashes;
 mod daemon_replacement;
 mod disaster_database;
 mod disasters;
+mod discarded_disks;
 mod doc_cluster;
 mod drills;
 mod driver_api;

@@ -16,6 +16,7 @@ mod samples;
 mod scale;
 mod snapshot_parts;
 mod survivor;
+mod tombstones;
 mod transactions;
 mod users;
 

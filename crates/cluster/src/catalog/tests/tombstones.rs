@@ -1,0 +1,80 @@
+//! Tests of the successors of discarded disks, and of taking a replaced disk back.
+
+use super::*;
+
+fn commit(cluster: &mut Cluster) {
+    while cluster.volume("data").operation.is_some() {
+        assert!(cluster.step("data"));
+    }
+}
+
+/// A volume that a serves, and the disk of b whose replacement is still empty.
+fn with_replaced_disk(copies: usize) -> (Cluster, Disk) {
+    let mut cluster = Cluster::with_volume(NewVolume { copies: Some(copies), ..NewVolume::default() }).at_safety_level();
+    let old = cluster.volume("data").copies["b"].disk.clone();
+    assert!(cluster.grant("data", "a"));
+    cluster.drop_copy("b");
+    for is_cancelled in [true, false] {
+        cluster.edit(|edit, offers| plan_replace(edit, "data", "b", DEFAULT_POOL, offers)).unwrap();
+        let node = if is_cancelled { "b" } else { "a" };
+        assert_eq!(cluster.edit(|edit, _| Ok(cancel_replacement(edit, "data", node))), Ok(is_cancelled));
+    }
+    commit(&mut cluster);
+    (cluster, old)
+}
+
+fn was_forced(cluster: &Cluster, disk: &Disk) -> bool {
+    matches!(successor_of(&cluster.state, disk), Some(Successor::Copies { was_forced: true, .. }))
+}
+
+#[test]
+fn replaced_disk_stays_until_its_successor_is_filled_and_after_a_force() {
+    for copies in [2, 3] {
+        let (mut cluster, old) = with_replaced_disk(copies);
+        assert!(is_removal_deferred(&cluster.state, &old));
+        let (mut forced, replica) = (cluster.clone(), cluster.grantee("b"));
+        cluster.as_holder("data", |claim| GrantEntry::Count { claim, replica });
+        assert!(!is_removal_deferred(&cluster.state, &old) && !was_forced(&cluster, &old));
+        forced.force_grant("b");
+        assert!(was_forced(&forced, &old));
+    }
+}
+
+#[test]
+fn disk_is_taken_back_only_without_a_good_copy_and_the_other_disks_stay() {
+    for copies in [2, 3] {
+        let (mut cluster, old) = with_replaced_disk(copies);
+        let newer = cluster.volume("data").copies["a"].disk.clone();
+        for node in &["a", "c"][..copies - 1] {
+            assert!(cluster.edit(|edit, _| take_back(edit, "data", "b", &old, 0)).is_err());
+            cluster.lose(node);
+        }
+        cluster.edit(|edit, _| take_back(edit, "data", "b", &old, 0)).unwrap();
+        cluster.settle("data");
+        assert!(cluster.volume("data").copies["b"].disk == old && is_removal_deferred(&cluster.state, &newer));
+        cluster.force_grant("b");
+        assert!(was_forced(&cluster, &newer) && cluster.volume("data").is_unprepared("a"));
+    }
+}
+
+#[test]
+fn disks_that_a_rollback_does_not_save_wait_for_its_snapshot() {
+    let (mut cluster, old) = with_replaced_disk(3);
+    cluster.add_snapshot("data", "s", &["a"]);
+    cluster.lose("b");
+    cluster.edit(|edit, offers| plan_rollback(edit, "data", "s", offers)).unwrap();
+    commit(&mut cluster);
+    cluster.start("b");
+    let step = due_steps(&cluster.state, "b", "data").pop().unwrap();
+    cluster.record("b", "data", &step, &StepResult::Done);
+    assert_eq!(spare_disks(cluster.state.catalog(), &cluster.volume("data").snapshots["before-rollback-1"]).len(), 3);
+    assert!(matches!(successor_of(&cluster.state, &old), Some(Successor::Snapshots { .. })));
+    cluster.edit(|edit, _| delete_snapshot(edit, "data", "before-rollback-1")).unwrap();
+    assert!(successor_of(&cluster.state, &old).is_none());
+}
+
+#[test]
+fn stored_tombstone_keeps_its_successor() {
+    let stored = include_str!("../../../../../tests/compat/fixtures/catalog-tombstone.json").trim();
+    assert_eq!(serde_json::to_string(&serde_json::from_str::<Tombstone>(stored).unwrap()).unwrap(), stored);
+}
