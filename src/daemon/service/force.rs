@@ -35,7 +35,7 @@ pub(crate) async fn force(node: &Arc<Node>, request: &Request, out: &Arc<ReplySi
     let Some(running) = node.find(name).filter(|running| running.is_multi_copy()) else {
         record_rules(node, request, None).await?;
         operate::run_on_all(node, request, out).await?;
-        return cluster::force(node, name).await;
+        return force_grant(node, name, out).await;
     };
     running.volumes(request.volume)?;
     if running.resource().volumes.iter().any(|volume| volume.disk.is_none()) {
@@ -44,7 +44,7 @@ pub(crate) async fn force(node: &Arc<Node>, request: &Request, out: &Arc<ReplySi
     }
     check_force_has_effect(node, &running).await?;
     record_rules(node, request, Some(&running)).await?;
-    cluster::force(node, name).await?;
+    force_grant(node, name, out).await?;
     out.set_waiting_for(format!("the promotion of {name}"));
     if tokio::time::timeout(PROMOTION_TIMEOUT, wait_for_promotion(&running)).await.is_err() {
         out.send(Response::Text(format!(
@@ -53,6 +53,20 @@ pub(crate) async fn force(node: &Arc<Node>, request: &Request, out: &Arc<ReplySi
         .await;
     }
     Ok(())
+}
+
+/// Forces the grant. An overdue schedule runs directly after that, so a snapshot with newer data is protected first.
+async fn force_grant(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {
+    let keep = |edit: &mut Edit<'_>| catalog::keep_missed_snapshot(edit, name, node.name());
+    if let Some(manager) = node.try_manager()
+        && keep(&mut Edit::new(&manager.consensus().latest(), Timestamp::default(), 0)).is_some()
+        && let Some(snapshot) = manager.update_catalog(|edit| Ok(keep(edit))).await?
+    {
+        let note =
+            format!("the snapshot {name}@{snapshot} may have newer data than this copy, and stays until you delete it");
+        out.send(Response::Text(note)).await;
+    }
+    cluster::force(node, name).await
 }
 
 /// Refuses a force after which the resource would still not serve: constraints ban this site, or this node holds the grant already.

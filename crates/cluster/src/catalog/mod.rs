@@ -118,7 +118,9 @@ pub use snapshot_parts::{
     PartChange, PartPresence, change_parts, due_part_changes, nodes_moving_snapshots, record_transfer,
     snapshots_only_on,
 };
-pub use snapshot_retention::{PoolChange, SnapshotRetention, cancel_scheduled_snapshot, expired_snapshots};
+pub use snapshot_retention::{
+    PoolChange, SnapshotRetention, cancel_scheduled_snapshot, expired_snapshots, keep_missed_snapshot,
+};
 pub use snapshots::{
     Capture, advance_snapshots, begin_snapshot, delete_snapshot, has_stalled_snapshots, record_capture,
     record_lack_of_space, record_part, request_snapshot,
@@ -127,7 +129,11 @@ pub use steps::{Step, StepResult, begin_format, due_steps, record_step, volumes_
 pub use submission::{Repetition, Submission, Submitted, Target};
 pub use survivor::{SurvivingCopy, SurvivingDisk, Survivor, move_replication_addresses};
 pub use take_back::{cancel_replacement, check_take_back, replaced_disks, take_back};
-pub use tombstones::{Successor, is_former_copy, is_removal_deferred, spare_disks, successor_of, volume_of_former_copy};
-pub use users::{VolumeMounts, active_services, check_no_failed_stop, contents_id, history_id, is_running, updated_clients};
+pub use tombstones::{
+    Successor, is_former_copy, is_removal_deferred, spare_disks, successor_of, volume_of_former_copy,
+};
+pub use users::{
+    VolumeMounts, active_services, check_no_failed_stop, contents_id, history_id, is_running, updated_clients,
+};
 
 pub use crate::state::catalog::*;

@@ -76,6 +76,21 @@ pub fn cancel_scheduled_snapshot(edit: &mut Edit<'_>, volume: &str) -> bool {
     delete_snapshot(edit, volume, &name).is_ok()
 }
 
+/// Takes the newest snapshot of a volume from its schedule if the copy on `node` may lack its data, and returns its name.
+///
+/// After a forced promotion of that copy, `--keep` would replace the snapshot with one of older data.
+#[doc(hidden)]
+pub fn keep_missed_snapshot(edit: &mut Edit<'_>, volume: &str, node: &str) -> Option<String> {
+    let finished = edit.catalog.volumes.get_mut(volume)?.snapshots.iter_mut().filter(|(_, it)| is_finished(it));
+    let (name, newest) =
+        finished.filter(|(_, it)| !it.parts.contains_key(node)).max_by_key(|(_, it)| (it.at, it.sequence))?;
+    if !newest.is_scheduled || super::is_in_sync(edit.state, volume, node) {
+        return None;
+    }
+    (newest.is_scheduled, newest.series, newest.group) = Default::default();
+    Some(name.clone())
+}
+
 /// The usage of a pool on one node, before a scheduled snapshot was taken and at present.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]

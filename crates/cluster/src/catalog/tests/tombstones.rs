@@ -10,7 +10,8 @@ fn commit(cluster: &mut Cluster) {
 
 /// A volume that a serves, and the disk of b whose replacement is still empty.
 fn with_replaced_disk(copies: usize) -> (Cluster, Disk) {
-    let mut cluster = Cluster::with_volume(NewVolume { copies: Some(copies), ..NewVolume::default() }).at_safety_level();
+    let mut cluster =
+        Cluster::with_volume(NewVolume { copies: Some(copies), ..NewVolume::default() }).at_safety_level();
     let old = cluster.volume("data").copies["b"].disk.clone();
     assert!(cluster.grant("data", "a"));
     cluster.drop_copy("b");
@@ -71,6 +72,19 @@ fn disks_that_a_rollback_does_not_save_wait_for_its_snapshot() {
     assert!(matches!(successor_of(&cluster.state, &old), Some(Successor::Snapshots { .. })));
     cluster.edit(|edit, _| delete_snapshot(edit, "data", "before-rollback-1")).unwrap();
     assert!(successor_of(&cluster.state, &old).is_none());
+}
+
+#[test]
+fn scheduled_snapshot_that_a_forced_copy_has_missed_does_not_expire() {
+    let (mut cluster, _) = with_replaced_disk(2);
+    cluster.add_snapshot("data", "s", &["a"]);
+    cluster
+        .edit(|edit, _| edit.volume("data").map(|it| it.snapshots.get_mut("s").unwrap().is_scheduled = true))
+        .unwrap();
+    for (node, expired) in [("a", 1), ("b", 0)] {
+        cluster.edit(|edit, _| Ok(keep_missed_snapshot(edit, "data", node))).unwrap();
+        assert_eq!(expired_snapshots(cluster.volume("data"), 0).len(), expired);
+    }
 }
 
 #[test]
