@@ -119,7 +119,7 @@ fn paused(
         explanation(fact("an operator of this node"), rule, format!("shimai resume-sync {target}"))
     } else if held.dependency {
         explanation(
-            fact("another resync that must finish first (resync-after)"),
+            fact("another resync that must finish first (resync-after), or a nearly full thin pool"),
             "resyncs that share a disk or a link are done one after the other",
             "shimai status".to_owned(),
         )
