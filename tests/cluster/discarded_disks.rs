@@ -38,6 +38,22 @@ fn rollback_gives_up_no_block_that_an_absent_node_has() {
     assert!(lab.open(primary, "data@before-rollback-1").read(3 * BLOCK, 4096).unwrap() == vec![8; 4096]);
 }
 
+#[test]
+fn old_disk_stays_while_the_snapshot_that_replaces_it_has_lost_its_checksums() {
+    let mut lab = VolumeLab::new();
+    let (primary, disks) = create(&lab, "--size 4M");
+    lab.ok(2, "snapshot create data one");
+    lab.kill(1 - primary);
+    lab.wait_for_members();
+    lab.ok(2, "snapshot rollback data one --yes --force");
+    // The last block has the anchor, and the table lies before it.
+    let blocks = std::fs::metadata(&disks[primary]).unwrap().len() / BLOCK;
+    ((4 << 20) / BLOCK..blocks - 1).for_each(|block| damage(&disks[primary], block));
+    lab.start(1 - primary, None);
+    lab.wait_for_output(1 - primary, "status", "may have the blocks that are damaged in data@before-rollback-1");
+    assert!(disks[1 - primary].exists());
+}
+
 fn replaced_disk_is_taken_back_and_the_lost_primary_keeps_its_later_writes(rules: Rules) {
     let mut lab = VolumeLab::under(rules);
     let (primary, disks) = create(&lab, "--size 16M c-plan-ahead=0 resync-rate=250k c-max-rate=250k");

@@ -15,14 +15,13 @@ use serde::{Deserialize, Serialize};
 use shimai_checksums::block_crc;
 use shimai_cluster::catalog::{CatalogError, Disk, DiskId};
 use shimai_cluster::report::timeline::StorageKind;
-use shimai_engine::offline::DiskImage;
 use shimai_io::task::spawn_blocking;
 use shimai_manager::Manager;
 use shimai_manager::consensus::MemberCall;
 use shimai_model::units::BLOCK_BYTES;
 
 use super::transfer::{TransferError, pool_of, ready_part};
-use super::{Question, SnapshotError, ask_online, healing, scrub_records};
+use super::{Question, SnapshotError, ask_online, healing, part_table, scrub_records};
 use crate::host::member_calls;
 use crate::storage::node::Node;
 use crate::storage::volumes::lock_disk;
@@ -89,18 +88,21 @@ impl PartCheck {
     async fn step(self, node: Arc<Node>, first: u64) -> Result<StepReply, TransferError> {
         let (own, volume, part) = (Arc::clone(&node), self.volume.clone(), self.part);
         let (disk, size) = spawn_blocking(move || ready_part(&own, &volume, part)).await??;
-        let (all, path) = (size.div_ceil(BLOCK_BYTES), disk.path.clone());
+        let (all, own, part) = (size.div_ceil(BLOCK_BYTES), Arc::clone(&node), disk.clone());
         let blocks = first.min(all)..all.min(first.saturating_add(STEP_BLOCKS));
         let next = Some(blocks.end).filter(|end| *end < all);
         let failed = |source| TransferError::Read { path: disk.path.clone(), source };
-        let damaged = spawn_blocking(move || DiskImage::open(Path::new(&path), size)?.check(blocks)).await?;
+        let damaged = spawn_blocking(move || part_table::open(&own, &part, size)?.check(blocks)).await?;
         let damaged = Vec::from_iter(damaged.map_err(failed)?.iter().map(|it| it.block));
+        // Without its checksums, a block that can be read may still be damaged.
+        let needs_spares = scrub_records::of(&node, disk.id).has_lost_checksums;
         if damaged.is_empty() {
-            return Ok((PartDamage::default(), next));
+            return Ok((PartDamage { blocks: 0, needs_spares }, next));
         }
         let (candidates, part) = (self.read_spares(&node, &damaged).await, disk.clone());
         let left = spawn_blocking(move || self.heal(&node, (&part, size), &damaged, &candidates)).await?;
-        Ok((left.map_err(failed)?, next))
+        let left = left.map_err(failed)?;
+        Ok((PartDamage { needs_spares: needs_spares || left.needs_spares, ..left }, next))
     }
 
     async fn read_spares(&self, node: &Node, blocks: &[u64]) -> Candidates {
@@ -127,7 +129,7 @@ impl PartCheck {
         blocks: &[u64],
         candidates: &Candidates,
     ) -> io::Result<PartDamage> {
-        let (mut image, mut lacking) = (DiskImage::open(Path::new(&disk.path), size)?, BTreeSet::new());
+        let (mut image, mut lacking) = (part_table::open(node, disk, size)?, BTreeSet::new());
         let span = blocks[0]..blocks[blocks.len() - 1] + 1;
         let mut find = |range: Range<u64>, expected: u32| {
             let replies = candidates.get(&range.start)?;
