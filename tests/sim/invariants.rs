@@ -80,7 +80,7 @@ pub(crate) struct InvariantState {
     pub(crate) grows: Vec<bool>,
     /// By volume and node: the copy was in sync when it was invalidated, and the resync has not finished.
     is_invalidated_whole: Vec<[bool; 2]>,
-    /// The oracle's order at the moment when the node last stopped being in sync.
+    /// The oracle's order at the moment when the node last stopped being in sync, or waiting for a resync ID.
     in_sync_until: Vec<[u64; 2]>,
     /// True if a disk has failed or detached since both copies were last in sync. A refused connection may then have
     /// other causes than a split brain.
@@ -571,7 +571,8 @@ impl Simulation {
             self.invariants.sessions += 1;
             self.count(if new.is_connected() { "connections made" } else { "connections lost" });
         }
-        if old.is_some_and(|old| old.is_in_sync()) && !new.is_in_sync() {
+        let keeps_order = |it: VolumeState| it.is_in_sync() || it.connection == ConnectionState::WfSyncUuid;
+        if old.is_some_and(keeps_order) && !keeps_order(new) {
             self.invariants.in_sync_until[volume][node] = self.oracle.order;
         }
         let is_whole = &mut self.invariants.is_invalidated_whole[volume][node];
