@@ -51,6 +51,7 @@ fn block_that_no_part_has_stays_unreadable_through_a_transfer_and_a_rollback() {
     let lab = VolumeLab::new();
     create(&lab, "--size 4M");
     lab.ok(2, "snapshot create data one");
+    lab.fill("data", 8);
     for side in 0..2 {
         [9, 20 + side as u64].into_iter().for_each(|block| damage(&part(&lab, side), block));
     }
@@ -69,6 +70,7 @@ fn scrub_reports_a_damaged_snapshot_over_a_restart_and_heals_it_when_a_node_retu
     let mut lab = VolumeLab::new();
     create(&lab, "--size 4M");
     lab.ok(2, "snapshot create data one");
+    lab.fill("data", 8);
     lab.kill(1);
     lab.wait_for_members();
     damage(&part(&lab, 0), 9);
@@ -143,6 +145,7 @@ fn verify_heals_snapshots_and_fails_for_one_that_stays_damaged() {
     let lab = VolumeLab::new();
     create(&lab, "--size 4M");
     lab.ok(2, "snapshot create data one");
+    lab.fill("data", 8);
     let parts = [0, 1].map(|side| part(&lab, side));
     lose_checksums(&parts[1]);
     damage(&parts[1], 9);
@@ -153,4 +156,14 @@ fn verify_heals_snapshots_and_fails_for_one_that_stays_damaged() {
     parts.iter().for_each(|part| damage(part, 9));
     assert!(lab.refused(0, "verify --wait data").contains("damaged or unreadable: data@one"));
     assert_only_unreadable(&lab, 0, "data@one", 9);
+}
+
+#[test]
+fn block_that_no_part_has_is_healed_from_the_unchanged_volume() {
+    let lab = VolumeLab::new();
+    create(&lab, "--size 4M");
+    lab.ok(2, "snapshot create data one");
+    (0..2).for_each(|side| damage(&part(&lab, side), 9));
+    lab.ok(2, "verify --wait data");
+    (0..2).for_each(|side| assert_intact(&part(&lab, side)));
 }

@@ -1,9 +1,12 @@
-//! Heals damaged blocks of this node's part of a snapshot from the other parts.
+//! Heals damaged blocks of this node's part of a snapshot from the other parts, or from the volume itself.
 //!
 //! Invariant: only a disk of a pool is written, and only with data that matches the block's checksum. That comes from
 //! another part only if the disk's own table has none.
 
+use std::fs::File;
 use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use shimai_cluster::catalog::Disk;
@@ -66,7 +69,10 @@ fn try_heal(node: &Arc<Node>, disk: &Disk, blocks: &[u64]) -> Result<(), Transfe
     // The operator may have reused an adopted disk that a rollback has left behind.
     if disk.pool.is_some() && !damaged.is_empty() {
         let mut parts = PartReader::new(node, &disk)?;
-        match image.repair(&damaged, &mut |range, expected| parts.find_block(range, expected)) {
+        let mut find = |range: Range<u64>, expected| {
+            parts.find_block(range.clone(), expected).or_else(|| read_own_copy(node, &disk.volume, range))
+        };
+        match image.repair(&damaged, &mut find) {
             Ok(rest) => left = rest,
             Err(error) => tracing::warn!(resource = disk.volume, "cannot heal a snapshot: {error}"),
         }
@@ -87,6 +93,15 @@ fn try_heal(node: &Arc<Node>, disk: &Disk, blocks: &[u64]) -> Result<(), Transfe
         report(StorageKind::BlocksBad, bad.len(), bad[0]);
     }
     Ok(())
+}
+
+/// Reads this node's copy of the volume, which has a block of a snapshot until that is overwritten.
+fn read_own_copy(node: &Node, volume: &str, range: Range<u64>) -> Option<Vec<u8>> {
+    let state = node.try_manager()?.consensus().latest();
+    let path = &state.catalog().volumes.get(volume)?.copies.get(node.name())?.disk.path;
+    let mut data = vec![0; (range.end - range.start) as usize];
+    File::open(path).and_then(|file| file.read_exact_at(&mut data, range.start)).ok()?;
+    Some(data)
 }
 
 pub(super) fn snapshot_name(node: &Node, disk: &Disk) -> Option<String> {
