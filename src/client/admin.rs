@@ -180,8 +180,7 @@ fn is_daemon_running(socket: &Path) -> bool {
     let path = socket.with_file_name("shimaid.lock");
     let Ok(lock) = std::fs::metadata(&path) else { return false };
     let process = std::fs::read_to_string(&path).unwrap_or_default();
-    let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
-    locks.lines().any(|line| is_lock_of(line, &lock, process.trim()))
+    shimai_io::lock_table::find(|line| is_lock_of(line, &lock, process.trim()).then_some(())).is_some()
 }
 
 /// True if a `/proc/locks` line such as `3: FLOCK  ADVISORY  WRITE 4711 00:1a:1234 0 EOF` refers to `file`. Some file

@@ -155,22 +155,19 @@ fn attribute(queue: Option<&str>, name: &str) -> Option<u64> {
 pub(crate) fn lock_holder(descriptor: &Descriptor) -> Option<LockHolder> {
     let status = fstat(descriptor).ok()?;
     let file = format!("{:02x}:{:02x}:{}", major(status.st_dev), minor(status.st_dev), status.st_ino);
-    let table = fs::read_to_string("/proc/locks").ok()?;
-    let process = parse_lock_holder(&table, &file)?;
+    let process = super::lock_table::find(|line| parse_lock_holder(line, &file))?;
     let name = fs::read_to_string(format!("/proc/{process}/comm")).ok().map(|name| name.trim().to_owned());
     Some(LockHolder { process, name })
 }
 
 /// Extracts the process id from a line `1: FLOCK ADVISORY WRITE process major:minor:inode start end`. A waiter's line
 /// contains an arrow and does not match.
-fn parse_lock_holder(table: &str, file: &str) -> Option<i32> {
-    table.lines().find_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        match fields.as_slice() {
-            [_, "FLOCK", _, _, process, locked, ..] if *locked == file => process.parse().ok().filter(|id| *id > 0),
-            _ => None,
-        }
-    })
+fn parse_lock_holder(line: &str, file: &str) -> Option<i32> {
+    let fields: Vec<&str> = line.split_whitespace().collect();
+    match fields.as_slice() {
+        [_, "FLOCK", _, _, process, locked, ..] if *locked == file => process.parse().ok().filter(|id| *id > 0),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -183,8 +180,9 @@ mod tests {
                      2: FLOCK  ADVISORY  WRITE 4242 fe:00:77 0 EOF\n\
                      2: -> FLOCK  ADVISORY  WRITE 13 fe:00:78 0 EOF\n\
                      3: FLOCK  ADVISORY  WRITE -1 fe:00:79 0 EOF\nnonsense\n";
-        assert_eq!(parse_lock_holder(table, "fe:00:77"), Some(4242));
-        assert_eq!(parse_lock_holder(table, "fe:00:78"), None, "a process that waits for the lock is not its holder");
-        assert_eq!(parse_lock_holder(table, "fe:00:79"), None, "a process in another namespace has no PID here");
+        let holder = |file| table.lines().find_map(|line| parse_lock_holder(line, file));
+        assert_eq!(holder("fe:00:77"), Some(4242));
+        assert_eq!(holder("fe:00:78"), None, "a process that waits for the lock is not its holder");
+        assert_eq!(holder("fe:00:79"), None, "a process in another namespace has no PID here");
     }
 }

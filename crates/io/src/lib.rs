@@ -36,6 +36,8 @@ mod in_use;
 pub mod interfaces;
 pub mod io_flusher;
 pub mod listeners;
+#[doc(hidden)]
+pub mod lock_table;
 pub mod loop_device;
 pub mod mapped;
 pub mod namespace;
