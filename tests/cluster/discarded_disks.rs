@@ -54,6 +54,31 @@ fn old_disk_stays_while_the_snapshot_that_replaces_it_has_lost_its_checksums() {
     assert!(disks[1 - primary].exists());
 }
 
+#[test]
+fn removed_copy_stays_while_it_has_the_only_intact_block() {
+    let lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 4M --copies 3");
+    lab.wait_until_idle();
+    lab.fill("data", 7);
+    let (primary, disks) = (lab.primary("data"), lab.copies("data"));
+    let (removed, other) = ((primary + 1) % 3, (primary + 2) % 3);
+    [primary, other].into_iter().for_each(|side| damage(&disks[side], 9));
+    lab.ok(primary, &format!("volume remove-copy data {} --no-wait", NAMES[removed]));
+    lab.wait_for_output(primary, "status", &format!("the old disk {} may have", disks[removed].display()));
+    lab.open(primary, "data").write(9 * BLOCK, &read_at(&disks[removed], 9 * BLOCK, 4096)).unwrap();
+    // The times of scrubs have a resolution of one second.
+    until("a verify releases the old disk", WAIT_TIMEOUT, || {
+        lab.node(primary).shimai(&["verify", "--wait", "data"]);
+        lab.check_idle()
+    });
+    assert_eq!((lab.size_and_fill("data").1, disks[removed].exists()), (7, false));
+
+    lab.ok(0, "volume create plain --size 5M --copies 3 checksums=off");
+    lab.wait_until_idle();
+    lab.ok(0, "volume remove-copy plain charlie");
+    lab.wait_until_idle();
+}
+
 fn replaced_disk_is_taken_back_and_the_lost_primary_keeps_its_later_writes(rules: Rules) {
     let mut lab = VolumeLab::under(rules);
     let (primary, disks) = create(&lab, "--size 16M c-plan-ahead=0 resync-rate=250k c-max-rate=250k");

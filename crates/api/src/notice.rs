@@ -92,7 +92,9 @@ pub enum Note {
     DiskKept { path: String, node: String },
     #[error("deleted the volume {volume}")]
     VolumeDeleted { volume: String },
-    #[error("{node} is still deleting its disks; its pool may be slow or hung")]
+    #[error(
+        "{node} is still deleting its disks; it may be waiting for a check of the remaining data, or for a slow or hung pool"
+    )]
     RemovalSlow { node: String },
     #[error("{node} is offline, and deletes its disks when it returns")]
     RemovalDeferred { node: String },

@@ -18,6 +18,7 @@ use crate::monitoring::{health, summary};
 use crate::resources::rollout::{ActiveRollouts, PhaseRequest};
 use crate::resources::{multi_copy, nbd_ports};
 use crate::storage::forward::ForwardedJobs;
+use crate::storage::volumes::copy_reads;
 use crate::storage::{adopt, export_port, forward, probe, users};
 use crate::storage::{pools, schedules, snapshots};
 
@@ -38,6 +39,7 @@ enum Request {
     VolumeUsers(String),
     VolumeHost(probe::Needs),
     VolumeAdopt(String),
+    VolumeRead(copy_reads::CopyRead),
     Rollout(PhaseRequest),
     OnPrimary(forward::Question),
 }
@@ -63,6 +65,7 @@ impl Request {
             users::TOPIC => from_str(json).map(Self::VolumeUsers),
             probe::HOST_TOPIC => from_str(json).map(Self::VolumeHost),
             forward::TOPIC => from_str(json).map(Self::OnPrimary),
+            copy_reads::TOPIC => from_str(json).map(Self::VolumeRead),
             adopt::TOPIC => from_str(json).map(Self::VolumeAdopt),
             _ if text.starts_with(DEFINITION_REQUEST) => Ok(Self::Definition(text[DEFINITION_REQUEST.len()..].into())),
             _ if body.starts_with(nbd_ports::TABLE_REQUEST) => Ok(Self::NbdPorts),
@@ -122,6 +125,7 @@ fn dispatch(
                 probe::local_host(Arc::clone(&node), needs).await.map_err(|error| CatalogError::new(error.to_string())),
             )
         }),
+        R::VolumeRead(read) => in_task(async move { reply(call, read.serve(Arc::clone(&node)).await) }),
         R::VolumeAdopt(name) => {
             in_task(async move { reply(call, adopt::local_copy(&node, &name).await.map_err(Into::into)) })
         }

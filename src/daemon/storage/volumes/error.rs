@@ -9,6 +9,7 @@ use shimai_manager::consensus::ProposeError;
 
 use super::file_system::ToolError;
 use crate::host::error::RequestError;
+use crate::host::member_calls::AskError;
 use crate::storage::pools::PoolError;
 use crate::storage::snapshots::TransferError;
 
@@ -31,6 +32,8 @@ pub(super) enum VolumeError {
         "the old disk {path} may have the blocks that are damaged in {name}; it stays until you overwrite or repair them, and run `shimai verify --wait {name}`"
     )]
     FormerCopyKept { path: String, name: String },
+    #[error("the old disk {path} stays until another copy has been read, which has failed on {node}: {why}")]
+    CopyUnread { path: String, node: String, why: Box<AskError> },
     #[error(
         "the old disk {path} may have the blocks that are damaged in {name}@{snapshot}; it stays until you run `shimai snapshot delete {name} {snapshot}`"
     )]

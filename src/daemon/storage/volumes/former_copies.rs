@@ -1,7 +1,7 @@
 //! Finds out whether the copies of a volume still need the disk of a replaced or removed one.
 //!
-//! It can have the only intact version of a block. Damage on the remaining copy often shows only when the resync of the
-//! new disk reads it.
+//! It can have the only intact version of a block. Damage on the remaining copy often shows only when it is read:
+//! by the resync of the disk's replacement, or else on request (`copy_reads`).
 
 use std::path::Path;
 use std::{fs, io};
@@ -12,11 +12,12 @@ use shimai_cluster::state::ClusterState;
 use shimai_io::files;
 use shimai_model::destruction::Reading;
 
+use super::copy_reads::{self, CopyRead};
 use super::reconciler::VolumeTask;
 use super::steps::Unfinished;
 use super::{VolumeError, blocking};
-use crate::host::volume_files;
-use crate::storage::probe::probe;
+use crate::host::{member_calls, volume_files};
+use crate::storage::probe::{CALL_TIMEOUT, probe};
 
 /// The condition of the copies that have taken the place of `disk`.
 pub(super) async fn read_copies(
@@ -30,7 +31,42 @@ pub(super) async fn read_copies(
     }
     let findings = findings(task, state, name, volume).await?;
     let is_needed = record(task, disk, if volume.has_checksums() { findings } else { Vec::new() }).await?;
-    Ok(if is_needed { Reading::Damaged } else { Reading::Intact })
+    if is_needed {
+        return Ok(Reading::Damaged);
+    }
+    if catalog::is_in_sync(state, name, task.node.name()) {
+        // The resync that has filled this node's new disk has read every block.
+        return Ok(Reading::Intact);
+    }
+    Ok(read_one_copy(task, state, (name, volume), disk).await?)
+}
+
+/// Has the copies read one after the other, until one is intact. The Primary comes last, because clients read its disk.
+async fn read_one_copy(
+    task: &VolumeTask,
+    state: &ClusterState,
+    (name, volume): (&str, &Volume),
+    disk: &Disk,
+) -> Result<Reading, VolumeError> {
+    let (manager, question) = (task.manager()?, CopyRead { volume: name.into(), discarded: disk.id });
+    let (mut nodes, mut result) = (good_copies(state, name, volume), Ok(Reading::Unread));
+    nodes.sort_by_key(|node| catalog::holder(state, name) == Some(node));
+    for node in nodes {
+        match member_calls::ask(&manager, node, copy_reads::TOPIC, &question, CALL_TIMEOUT).await {
+            Ok(true) => return Ok(Reading::Intact),
+            Ok(false) => break,
+            Err(why) => {
+                result = Err(VolumeError::CopyUnread { path: disk.path.clone(), node: node.into(), why: Box::new(why) })
+            }
+        }
+    }
+    result
+}
+
+/// The nodes that are online and in sync.
+fn good_copies<'a>(state: &ClusterState, name: &str, volume: &'a Volume) -> Vec<&'a str> {
+    let nodes = volume.copies.keys().map(String::as_str);
+    nodes.filter(|it| catalog::is_in_sync(state, name, it) && catalog::is_online(state, it)).collect()
 }
 
 /// Removes what this node has recorded about a disk that is gone.
@@ -52,8 +88,7 @@ async fn findings(
     volume: &Volume,
 ) -> Result<Vec<ChecksumView>, Unfinished> {
     let (manager, mut found) = (task.manager()?, Vec::new());
-    for node in volume.copies.keys().filter(|it| catalog::is_in_sync(state, name, it) && catalog::is_online(state, it))
-    {
+    for node in good_copies(state, name, volume) {
         let copy = probe(&manager, node, name).await.ok().filter(|copy| copy.has_disk).ok_or(Unfinished::Waiting)?;
         found.push(copy.checksums.unwrap_or_default());
     }

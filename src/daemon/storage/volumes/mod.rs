@@ -10,6 +10,7 @@
 
 mod backlog;
 mod checksums;
+pub(crate) mod copy_reads;
 pub(crate) mod definition;
 mod descriptions;
 mod error;
@@ -55,6 +56,7 @@ pub(crate) struct LocalVolumes {
     removals: Mutex<BTreeMap<DiskId, removal::Removal>>,
     /// For each discarded disk that a damaged snapshot needs, the id of that snapshot and the time of its check.
     needed_spares: Mutex<BTreeMap<DiskId, (u64, tokio::time::Instant)>>,
+    copy_reads: Mutex<copy_reads::CopyReads>,
     pub(crate) pool_calls: super::pools::PoolCalls,
 }
 

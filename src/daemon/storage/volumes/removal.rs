@@ -99,10 +99,11 @@ async fn obtain_permit(task: &VolumeTask, state: &Arc<ClusterState>, disk: &Disk
         Some(Successor::Copies { name, volume, was_forced }) => {
             owner = name;
             let is_as_new = !was_forced || is_inconsistent(path.clone()).await?;
-            Proof::Successor {
-                reading: former_copies::read_copies(task, state, (name, volume), disk).await?,
-                is_as_new,
-            }
+            let reading = match is_as_new {
+                true => former_copies::read_copies(task, state, (name, volume), disk).await?,
+                false => Reading::Unread,
+            };
+            Proof::Successor { reading, is_as_new }
         }
         Some(Successor::Snapshots { name, volume, snapshots }) => {
             let reading;
