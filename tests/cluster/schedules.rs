@@ -241,6 +241,28 @@ fn each_schedule_keeps_its_own_snapshots_and_a_backup_reads_those_of_a_group() {
     assert_eq!(lab.size_and_fill("log").1, 5);
 }
 
+#[test]
+fn last_intact_snapshot_outlives_keep_until_a_newer_one_is_intact() {
+    let lab = VolumeLab::new();
+    // A scrub of this size takes more than one step.
+    let (_, disks) = crate::checksums::create(&lab, "--size 36M scrub-interval=off");
+    lab.ok(2, "schedule create data snapshot --every 1s --keep 1");
+    wait_for_volume(&lab, "a snapshot is taken", |volume| schedule(volume, "snapshot")["last-success"].is_u64());
+    lab.ok(2, "schedule create data snapshot --every 1d");
+    wait_for_volume(&lab, "the last run has ended", |volume| schedule(volume, "snapshot")["running-on"].is_null());
+    disks.iter().for_each(|disk| crate::checksums::damage(disk, 9));
+    lab.ok(2, "schedule create data snapshot --every 1s");
+    let mut kept = String::new();
+    wait_for_volume(&lab, "a run spares a snapshot", |volume| {
+        let error = schedule(volume, "snapshot")["last-error"].as_str().unwrap_or_default();
+        kept.extend(error.strip_prefix("kept data@").and_then(|rest| rest.split(' ').next()));
+        !kept.is_empty()
+    });
+    assert!(lab.open(0, &format!("data@{kept}")).read(0, 1 << 20).unwrap() == vec![7; 1 << 20]);
+    lab.fill("data", 8);
+    wait_for_volume(&lab, "it is deleted", |volume| items(&volume["snapshots"]).all(|it| it["name"] != *kept));
+}
+
 /// Keeps a file system frozen.
 struct Frozen<'a>(&'a FileSystem);
 

@@ -3,6 +3,7 @@
 //! A node first claims a run in the cluster log, and starts it when it sees its own claim there. So a claim whose
 //! outcome was unknown is still either run or void. `cluster::catalog` decides what is due, and where.
 
+mod last_intact;
 mod snapshot_job;
 
 use std::collections::BTreeMap;

@@ -114,6 +114,8 @@ pub struct SnapshotRetention {
     count_before: usize,
     /// The name of the snapshot that the run takes.
     newest: String,
+    /// The names of the snapshots that stay, because no newer one is known to be intact.
+    spared: Vec<String>,
 }
 
 impl SnapshotRetention {
@@ -121,7 +123,33 @@ impl SnapshotRetention {
     #[must_use]
     pub fn new(volume: &str, record: &Volume, series: SnapshotSeries, newest: &str) -> Self {
         let count_before = in_order(record, &series, None).len();
-        Self { volume: volume.into(), volume_id: record.id, series, count_before, newest: newest.into() }
+        Self {
+            volume: volume.into(),
+            volume_id: record.id,
+            series,
+            count_before,
+            newest: newest.into(),
+            spared: Vec::new(),
+        }
+    }
+
+    /// The schedule's snapshots of a volume with checksums, newest first, and its `--keep`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn checkable<'a>(&self, catalog: &'a Catalog) -> Option<(Vec<(&'a String, &'a Snapshot)>, usize)> {
+        let (record, keep) = self.find(catalog).filter(|(record, _)| record.has_checksums())?;
+        Some((in_order(record, &self.series, Some(&self.newest)).into_iter().rev().collect(), keep))
+    }
+
+    /// Excludes the snapshots with these names from all deletions.
+    #[doc(hidden)]
+    pub fn spare(&mut self, names: &[String]) {
+        self.spared.extend_from_slice(names);
+    }
+
+    /// The oldest of `all` that may be deleted early. That is the newest only if there is no other.
+    fn first_to_go<'a>(&self, all: &[(&'a String, &Snapshot)]) -> Option<&'a String> {
+        all.iter().take(all.len().max(2) - 1).map(|(name, _)| *name).find(|name| !self.spared.contains(name))
     }
 
     /// The volume and its `--keep`, unless the volume or the schedule has been deleted during the run.
@@ -153,7 +181,9 @@ impl SnapshotRetention {
     pub fn delete_expired(&self, edit: &mut Edit<'_>) {
         let Some((record, keep)) = self.find(&edit.catalog) else { return };
         for name in beyond(record, &self.series, keep, Some(&self.newest)) {
-            delete_with_group(edit, &self.volume, &name);
+            if !self.spared.contains(&name) {
+                delete_with_group(edit, &self.volume, &name);
+            }
         }
     }
 
@@ -170,7 +200,7 @@ impl SnapshotRetention {
     /// The snapshot to delete so that a rollback can save the data that it replaces, and the message.
     fn beyond_limit(&self, record: &Volume) -> Option<(String, String)> {
         let all = in_order(record, &self.series, Some(&self.newest));
-        let (name, _) = *all.first().filter(|(name, _)| all.len() > 1 || **name == self.newest)?;
+        let name = self.first_to_go(&all).filter(|name| all.len() > 1 || **name == self.newest)?;
         let volume = &self.volume;
         let message = format!(
             "deleted {volume}@{name} early, because a rollback needs one of the {SNAPSHOTS_MAX} snapshots that a volume can have; delete other snapshots, or lower --keep"
@@ -186,7 +216,7 @@ impl SnapshotRetention {
         stored.retain(|(_, it)| it.parts.get(node).is_some_and(|part| part.disk.pool.as_ref() == Some(pool)));
         // Without a new snapshot in the pool, nothing would take the place of the deleted one.
         stored.last().filter(|(name, _)| **name == self.newest)?;
-        let (name, has_older) = (stored[0].0, stored.len() > 1);
+        let (name, has_older) = (self.first_to_go(&stored)?, stored.len() > 1);
         if after.is_thin {
             let percent = after.used_percent;
             let is_due = percent >= THIN_PERCENT_HIGH && count > self.count_before

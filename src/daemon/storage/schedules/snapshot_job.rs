@@ -12,6 +12,7 @@ use shimai_cluster::status::Timestamp;
 use shimai_io::date;
 use shimai_manager::Manager;
 
+use super::last_intact;
 use crate::host::error::RequestError;
 use crate::host::membership;
 use crate::storage::node::Node;
@@ -44,11 +45,24 @@ pub(super) async fn run(
         let retention = SnapshotRetention::new(volume, record, id.series(owner, volume), &name);
         retentions.push((volume, retention, measure_before(&manager, record).await));
     }
+    let weak_manager = Arc::downgrade(&manager);
     drop(manager);
     let mut result = snapshots::create_scheduled(node, owner, &schedule.with, &name, id).await;
+    // The snapshots of a group have one name, and are deleted together.
+    let mut spared = Vec::new();
+    for (volume, retention, _) in &retentions {
+        let (names, error) = last_intact::find(&weak_manager, node.name(), volume, retention).await;
+        spared.extend(names);
+        result = result.and(error.map_or(Ok(()), |error| Err(error.into())));
+    }
+    if weak_manager.strong_count() == 0 {
+        // The search has ended early, and the next manager must not delete by its result.
+        return Err(RequestError::Interrupted);
+    }
     // This also runs after a failure, because a lowered `--keep` may be what makes room.
     let names: Vec<&str> = retentions.iter().map(|it| it.0).collect();
-    for (_, retention, pools) in &retentions {
+    for (_, retention, pools) in &mut retentions {
+        retention.spare(&spared);
         result = result.and(delete_old_snapshots(node, &names, retention, pools).await);
     }
     result.map(|()| name)

@@ -14,6 +14,7 @@
 mod barrier;
 mod checksums;
 mod chunk;
+mod condition;
 mod coordinator;
 mod entries;
 mod error;
@@ -51,6 +52,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 pub(crate) use self::checksums::{FilledDisk, SnapshotChecksums};
+pub(crate) use self::condition::Condition;
 pub(crate) use self::error::SnapshotError;
 pub(crate) use self::fetch::Download;
 pub(crate) use self::freeze::BackupFreeze;
@@ -94,7 +96,7 @@ pub(crate) struct Snapshots {
     /// Held during a step of a scrub or a verify, by part.
     check_turns: Turns,
     scrubs: scrub_records::ScrubRecords,
-    /// Notified when a reader has found lost checksums.
+    /// Notified when a reader has found lost checksums, or a schedule has begun a scrub.
     scrub_wanted: Arc<Notify>,
     /// When a question for the checksums of a part has last timed out.
     silent_parts: Mutex<BTreeMap<DiskId, Instant>>,
@@ -126,6 +128,8 @@ pub(crate) enum Question {
     Checksums { volume: String, disk: DiskId, blocks: std::ops::Range<u64> },
     /// Check and heal a ready part for a short time, from this block on. Members up to 0.3.0 refuse it as unsupported.
     Verify { volume: String, disk: DiskId, block: u64 },
+    /// The reply is the [`Condition`] of a part. With `scrubs`, an unread one is scrubbed now. Members up to 0.3.0 refuse it.
+    Condition { volume: String, disk: DiskId, version: u64, scrubs: bool },
 }
 
 /// Why a snapshot of a volume cannot be copied to this node, if so.
@@ -167,6 +171,11 @@ pub(crate) fn serve_call(node: Arc<Node>, question: Question, call: MemberCall) 
         Question::Read { volume, disk, offset } => transfer::serve(node, volume, disk, offset, call),
         Question::Checksums { volume, disk, blocks } => part_reader::serve(node, volume, disk, blocks, call),
         Question::Verify { volume, disk, block } => _ = spawn(verify::serve(node, volume, disk, block, call)),
+        Question::Condition { volume, disk, version, scrubs } => {
+            spawn(
+                async move { member_calls::reply(call, condition::of_part(node, (volume, disk), version, scrubs).await) },
+            );
+        }
         Question::Export { volume, version } => {
             spawn(async move {
                 member_calls::reply(

@@ -113,7 +113,9 @@ impl Scrubber {
                     let online = online.map(|(it, _)| it.clone()).collect();
                     pause = pause.min(self.retry_healing(node, disk, online, record.has_lost_checksums).await);
                 }
-                let Some(interval) = options.scrub_interval.filter(|_| !self.failed.contains_key(&disk.id)) else {
+                // A schedule begins scrubs even without an interval.
+                let interval = options.scrub_interval.or((record.position > 0).then_some(Duration::ZERO));
+                let Some(interval) = interval.filter(|_| !self.failed.contains_key(&disk.id)) else {
                     continue;
                 };
                 let due_in = record.due_in(snapshot.at.0, interval.as_secs(), clock::time_of_day().as_secs());
@@ -195,7 +197,7 @@ pub(super) async fn on_part<T: Send + 'static>(
 }
 
 /// Checks and heals the next `blocks` of a part. Returns whether the scrub has finished. It blocks.
-fn step(node: &Arc<Node>, disk: &Disk, blocks: u64) -> Result<bool, TransferError> {
+pub(super) fn step(node: &Arc<Node>, disk: &Disk, blocks: u64) -> Result<bool, TransferError> {
     let checked = check(node, disk, scrub_records::of(node, disk.id).position, blocks)?;
     scrub_records::change(node, disk.id, |record| match checked {
         Checked::Until(end) => record.position = end,

@@ -135,3 +135,14 @@ fn lost_snapshot_does_not_count_as_kept() {
     let snapshots = [("good".into(), snapshot(1, 1, true)), ("lost".into(), lost)].into();
     assert_eq!(expired_snapshots(&Volume { snapshots, ..Volume::default() }, 1), [""; 0]);
 }
+
+#[test]
+fn spared_snapshot_survives_keep_and_a_full_pool() {
+    let state = ClusterState::default();
+    let (mut edit, mut retention) = after_run(&state, 3, 2);
+    retention.spare(&["s1".into()]);
+    retention.delete_expired(&mut edit);
+    assert_eq!(names(&edit), "mine new s1 s3");
+    while retention.make_room(&mut edit, &change(usage(600, 110), usage(600, 10))).is_some() {}
+    assert_eq!(names(&edit), "mine new s1");
+}
