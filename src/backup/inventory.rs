@@ -67,14 +67,16 @@ impl Inventory {
     ) -> (Vec<ListedBackup>, Vec<ListedBackup>) {
         let (all, current) = (self.of_resource(identity, checkpoints), identity.description.history.as_deref());
         let last: BTreeMap<u64, u32> = all.iter().map(|it| (it.origin.series, it.number)).collect();
+        // A stale copy can track the checkpoint of an earlier backup, so only that of the last one is proof.
+        let is_untracked_end = |backup: &ListedBackup| {
+            last[&backup.origin.series] == backup.number
+                && !checkpoints.contains(&CheckpointId(backup.label.checkpoint))
+        };
         let ends_series = |backup: &&ListedBackup| match backup.history.as_deref() {
+            // No log records the promotions outside a cluster, but a stale disk lacks the backup's generation.
+            _ if is_untracked_end(backup) && !backup.origin.matches(identity) => true,
             Some(history) => Some(history) != current,
-            // A stale copy can track the checkpoint of an earlier backup, so only that of the last one is proof.
-            None => {
-                current.is_some_and(|it| it != FIRST_HISTORY)
-                    && last[&backup.origin.series] == backup.number
-                    && !checkpoints.contains(&CheckpointId(backup.label.checkpoint))
-            }
+            None => current.is_some_and(|it| it != FIRST_HISTORY) && is_untracked_end(backup),
         };
         let ended: BTreeSet<u64> = all.iter().filter(ends_series).map(|it| it.origin.series).collect();
         all.into_iter().partition(|backup| !ended.contains(&backup.origin.series))

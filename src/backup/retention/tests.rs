@@ -158,3 +158,13 @@ fn backups_from_before_a_rebuild_or_a_force_stay() {
         assert_eq!(check_latest_is_unambiguous(&backups.dir).is_err(), is_ambiguous);
     }
 }
+
+#[test]
+fn series_stays_outside_a_cluster_if_the_disk_never_had_its_last_generation() {
+    let taken_at = |series, generation| (1, Some(Origin::new(series, &identity("", None, &[generation]))));
+    for (generations, checkpoint, stays) in [([30, 10], 1, true), ([30, 20], 1, false), ([30, 10], 2, false)] {
+        let backups = Backups::new(&[taken_at(1, 10), taken_at(1, 20), taken_at(3, 30)]);
+        let left = backups.keep(1, &identity("", None, &generations), &[CheckpointId(checkpoint)]);
+        assert_eq!(left, if stays { vec![1, 2, 3] } else { vec![3] }, "{generations:?} {checkpoint}");
+    }
+}
