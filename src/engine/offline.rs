@@ -39,7 +39,7 @@ use self::device::{ExistingMetadata, MetadataDevice};
 #[doc(hidden)]
 pub use self::image::{DiskImage, Entries, OtherCopies, RegionRecovery};
 #[doc(hidden)]
-pub use self::import::{FoundMetadata, read_found_metadata, reset_for_import};
+pub use self::import::{FoundMetadata, read_found_metadata, read_found_metadata_at, reset_for_import};
 #[doc(hidden)]
 pub use self::initial::{INITIAL_STRIPING, create_initial_md, read_stopped_disk};
 #[doc(hidden)]

@@ -28,10 +28,16 @@ pub struct FoundMetadata {
 /// Reads the internal metadata of a disk without locking it. It blocks.
 #[doc(hidden)]
 pub fn read_found_metadata(path: &Path) -> Option<FoundMetadata> {
+    read_found_metadata_at(path, Placement::Internal)
+}
+
+/// Like [`read_found_metadata`], for metadata of any placement on the device `path`.
+#[doc(hidden)]
+pub fn read_found_metadata_at(path: &Path, placement: Placement) -> Option<FoundMetadata> {
     let (mut file, mut block) = (File::open(path).ok()?, [0; METADATA_BLOCK_BYTES]);
     let bytes = file.seek(SeekFrom::End(0)).ok()?;
-    file.read_exact_at(&mut block, superblock_offset(Placement::Internal, bytes)?).ok()?;
-    let (superblock, _) = UnverifiedSuperblock::decode(&block).ok()?.judge(Placement::Internal, bytes).ok()?;
+    file.read_exact_at(&mut block, superblock_offset(placement, bytes)?).ok()?;
+    let (superblock, _) = UnverifiedSuperblock::decode(&block).ok()?.judge(placement, bytes).ok()?;
     Some(FoundMetadata {
         size: superblock.effective_size_sectors * SECTOR_BYTES,
         is_consistent: superblock.flags.contains(DeviceFlags::CONSISTENT),

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use shimai_cluster::catalog::{Disk, DiskRole, ReturningDisk, StepResult};
 use shimai_cluster::state::ClusterState;
-use shimai_engine::offline::read_found_metadata;
+use shimai_engine::offline::read_found_metadata_at;
+use shimai_metadata::layout::Placement;
 use shimai_pool_disks::FoundDisk;
 
 use super::reconciler::VolumeTask;
@@ -50,7 +51,47 @@ fn find_adopted(Disk { id, path, meta_disk, .. }: Disk) -> Result<StepResult, Vo
     if !Path::new(&path).try_exists().map_err(|error| VolumeError::Find { path: path.clone(), error })? {
         return Ok(StepResult::DiskMissing);
     }
-    let size = read_found_metadata(Path::new(&path)).filter(|_| meta_disk.is_none()).map(|it| it.size);
+    let metadata = meta_disk.as_deref().map_or_else(|| Some((path.clone(), Placement::Internal)), parse_meta_disk);
+    let size = metadata
+        .and_then(|(device, placement)| read_found_metadata_at(Path::new(&device), placement))
+        .map(|it| it.size);
     let listed = ReturningDisk { id, path, size, description: None };
     Ok(StepResult::Found { listed: Some(Box::new(listed)), unlisted: Vec::new() })
+}
+
+/// Parses `"PATH"` or `"PATH" [INDEX]`, as `volume adopt` records external metadata.
+fn parse_meta_disk(text: &str) -> Option<(String, Placement)> {
+    let (escaped, index) = text.strip_prefix('"')?.rsplit_once('"')?;
+    let placement = match index.trim_matches([' ', '[', ']']) {
+        "" => Placement::FlexibleExternal,
+        index => Placement::Indexed(index.parse().ok()?),
+    };
+    Some((escaped.replace("\\\"", "\"").replace("\\\\", "\\"), placement))
+}
+
+#[cfg(test)]
+mod tests {
+    use shimai_engine::offline::{MetadataLocation, NewMetadata, create_md, dump_md, restore_md};
+    use shimai_metadata::layout::Format;
+
+    use super::*;
+
+    #[test]
+    fn adopted_disk_reports_the_size_in_its_external_metadata() {
+        for (index, placement, bytes) in
+            [("", Placement::FlexibleExternal, 1 << 20), (" [1]", Placement::Indexed(1), 256 << 20)]
+        {
+            let dir = tempfile::tempdir().unwrap();
+            let location = MetadataLocation { path: dir.path().join(r#"a\"b"#), placement };
+            std::fs::File::create(&location.path).unwrap().set_len(bytes).unwrap();
+            create_md(&location, &NewMetadata::plain(Format::V09, 1)).unwrap();
+            let dump = dump_md(&location, false).unwrap().replace("la-size-sect 0;", "la-size-sect 8192;");
+            restore_md(&location, &dump, true).unwrap();
+            let mut disk = Disk::default();
+            disk.path = dir.path().display().to_string();
+            disk.meta_disk = Some(format!(r#""{}/a\\\"b"{index}"#, disk.path));
+            let Ok(StepResult::Found { listed: Some(found), .. }) = find_adopted(disk) else { panic!("not found") };
+            assert_eq!(found.size, Some(4 << 20));
+        }
+    }
 }
