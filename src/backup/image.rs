@@ -34,7 +34,7 @@ impl NewImage<'_> {
             return backup.end_file(&head).map(|()| copied);
         }
         let (copied, head) = self.copy(export, &mut io::sink(), &[])?;
-        backup.start_file(&file_name(self.volume, ENCRYPTED), copied + self.label.tables() * CLUSTER_BYTES)?;
+        backup.start_file(&file_name(self.volume, ENCRYPTED), copied + 2 * self.label.tables() * CLUSTER_BYTES)?;
         let mut stored = Checksummed::new(&mut *backup);
         let mut encrypted = encrypt(self.recipients, &mut stored)?;
         let is_same = self.copy(export, &mut encrypted, &head)?.1 == head;

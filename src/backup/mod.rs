@@ -10,6 +10,8 @@
 #![allow(missing_docs, reason = "only the other packages of shimai use these items")]
 
 pub(crate) mod activity;
+mod chain;
+mod cluster_sums;
 mod create;
 mod directory;
 #[cfg_attr(not(feature = "full"), path = "demo_build/encryption.rs")]

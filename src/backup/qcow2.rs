@@ -2,24 +2,27 @@
 //! too.
 //!
 //! ```text
-//!   | header | L1 table | data … | its L2 table | data … | its L2 table | … | refcount blocks | refcount table |
+//!   | header | L1 table | data … | its L2 table | its checksums | data … | … | refcount blocks | refcount table |
 //! ```
 //!
 //! A header extension, which other readers skip, names the checkpoints and holds a CRC-32C over the size and over every
 //! cluster with its position. A second one says whose data it is. The reader supports only what the writer produces:
 //! 64 KiB clusters, no compression, no snapshots.
+//!
+//! The checksums of single clusters locate damage. They are in clusters that other readers see as free.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 
 use bytes::{Buf, BufMut};
-use crc32c::{crc32c, crc32c_append};
+use crc32c::{crc32c, crc32c_append, crc32c_combine};
 use serde::{Deserialize, Serialize};
 use shimai_control::identity::Description;
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
 pub use self::ImageLabel as Label;
+use super::cluster_sums;
 use super::header::{Header, decode_description, encode_description};
 use super::origin::Origin;
 
@@ -63,6 +66,14 @@ impl ImageLabel {
         self.bytes.div_ceil(TABLE_CLUSTERS * CLUSTER_BYTES)
     }
 
+    fn table_seed(&self, table: u64) -> u32 {
+        update_checksum(self.checksum(), table, &[])
+    }
+
+    fn cluster_bytes(&self, number: u64) -> u64 {
+        CLUSTER_BYTES.min(self.bytes - number * CLUSTER_BYTES)
+    }
+
     fn checksum(&self) -> u32 {
         crc32c(&[self.bytes, self.checkpoint, self.parent.unwrap_or(0), self.volumes].map(u64::to_be_bytes).concat())
     }
@@ -81,6 +92,32 @@ fn update_checksum(sum: u32, number: u64, data: &[u8]) -> u32 {
     crc32c_append(crc32c_append(sum, &number.to_be_bytes()), data)
 }
 
+/// A cluster that is damaged or unreadable, in an image whose other clusters can still be checked.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BadCluster {
+    #[error("its checksum is wrong for the block at byte {offset} of the volume")]
+    Damaged { offset: u64 },
+    #[error("cannot read the block at byte {offset} of the volume: {error}")]
+    Unreadable { offset: u64, error: io::Error },
+}
+
+impl From<BadCluster> for io::Error {
+    fn from(bad: BadCluster) -> Self {
+        match &bad {
+            BadCluster::Damaged { .. } => Self::new(io::ErrorKind::InvalidData, bad),
+            BadCluster::Unreadable { error, .. } => Self::new(error.kind(), bad),
+        }
+    }
+}
+
+/// The data of a cluster. It is empty for a zero cluster.
+pub(super) type ClusterData = Result<Vec<u8>, BadCluster>;
+
+/// Whether an error may concern only the bytes that were read: a bad sector, or a chunk that fails its decryption.
+fn is_local(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData || error.raw_os_error() == Some(libc::EIO)
+}
+
 /// Writes an image from its first cluster to its last.
 #[derive(Debug)]
 pub struct Writer<F> {
@@ -91,6 +128,8 @@ pub struct Writer<F> {
     l1: Vec<u64>,
     /// The index and entries of the L2 table that is being filled.
     l2: Option<(u64, Vec<u64>)>,
+    /// The checksum of each data cluster of that table.
+    cluster_sums: Vec<u32>,
     /// The size of the file so far, in clusters.
     clusters: u64,
     sum: u32,
@@ -101,7 +140,17 @@ impl<F: Write + Seek> Writer<F> {
     pub fn new(file: F, label: ImageLabel) -> Self {
         let clusters = 1 + label.tables().div_ceil(TABLE_CLUSTERS);
         let l1 = vec![0; label.tables() as usize];
-        Self { file, label, origin: None, description: None, l1, l2: None, clusters, sum: label.checksum() }
+        Self {
+            file,
+            label,
+            origin: None,
+            description: None,
+            l1,
+            l2: None,
+            cluster_sums: Vec::new(),
+            clusters,
+            sum: label.checksum(),
+        }
     }
 
     /// Adds cluster `number` of the volume. Numbers must increase. The volume's last cluster may be short.
@@ -118,6 +167,7 @@ impl<F: Write + Seek> Writer<F> {
         let entry = if data.is_empty() { ZERO } else { self.append(data)? | COPIED };
         self.l2.get_or_insert_with(|| (table, vec![0; TABLE_CLUSTERS as usize])).1
             [(number % TABLE_CLUSTERS) as usize] = entry;
+        self.cluster_sums.extend((!data.is_empty()).then(|| crc32c(data)));
         self.sum = update_checksum(self.sum, number, data);
         Ok(())
     }
@@ -168,11 +218,12 @@ impl<F: Write + Seek> Writer<F> {
     fn end_table(&mut self) -> io::Result<()> {
         let Some((table, entries)) = self.l2.take() else { return Ok(()) };
         self.l1[table as usize] = self.append(&encode_table(&entries))? | COPIED;
-        Ok(())
+        let sums = std::mem::take(&mut self.cluster_sums);
+        self.append(&cluster_sums::encode(self.label.table_seed(table), &sums)).map(drop)
     }
 
-    /// Appends the refcount blocks and table, with a count of 1 for every cluster, including their own. Returns the
-    /// table's offset and its size in clusters.
+    /// Appends the refcount blocks and table, with a count of 1 for every cluster but those with checksums, which `qemu-img check`
+    /// would report as leaked. Returns the table's offset and its size in clusters.
     fn append_refcounts(&mut self) -> io::Result<(u64, u64)> {
         const COUNTS: u64 = CLUSTER_BYTES / 2;
         let all = |blocks: u64| self.clusters + blocks + blocks.div_ceil(TABLE_CLUSTERS);
@@ -180,7 +231,14 @@ impl<F: Write + Seek> Writer<F> {
             .find(|blocks| blocks * COUNTS >= all(*blocks))
             .expect("a refcount block covers more clusters than it occupies");
         let all = all(blocks);
-        let block = |number: u64| self.append(&1u16.to_be_bytes().repeat(COUNTS.min(all - number * COUNTS) as usize));
+        let tables = self.l1.clone().into_iter().filter(|entry| *entry != 0);
+        let mut free = tables.map(|entry| (entry & !COPIED) / CLUSTER_BYTES + 1).peekable();
+        let block = |number: u64| {
+            let clusters = number * COUNTS..all.min((number + 1) * COUNTS);
+            self.append(&Vec::from_iter(
+                clusters.flat_map(|it| u16::from(free.next_if_eq(&it).is_none()).to_be_bytes()),
+            ))
+        };
         let mut table = (0..blocks).map(block).collect::<io::Result<Vec<_>>>()?;
         table.resize(blocks.next_multiple_of(TABLE_CLUSTERS) as usize, 0);
         Ok((self.append(&encode_table(&table))?, blocks.div_ceil(TABLE_CLUSTERS)))
@@ -234,12 +292,13 @@ impl<F: Read + Seek> Reader<F> {
     /// Reads the data of a cluster. Returns an empty vector for a zero cluster.
     pub fn read(&mut self, number: u64, cluster: Cluster) -> io::Result<Vec<u8>> {
         let Cluster::At(offset) = cluster else { return Ok(Vec::new()) };
-        read_at(&mut self.file, offset, CLUSTER_BYTES.min(self.label.bytes - number * CLUSTER_BYTES))
+        read_at(&mut self.file, offset, self.label.cluster_bytes(number))
     }
 
     /// Reads the whole image, and fails if a table is damaged or the checksum does not match.
     pub fn verify(&mut self) -> io::Result<()> {
-        (0..self.label.tables()).try_for_each(|table| self.scan(table, &mut |_, _| io::Result::Ok(())))?;
+        (0..self.label.tables())
+            .try_for_each(|table| self.scan(table, &mut |_, data| data.map(drop).map_err(io::Error::from)))?;
         self.end_scan()
     }
 
@@ -247,21 +306,44 @@ impl<F: Read + Seek> Reader<F> {
     pub(super) fn scan<E: From<io::Error>>(
         &mut self,
         table: u64,
-        visit: &mut dyn FnMut(u64, Vec<u8>) -> Result<(), E>,
+        visit: &mut dyn FnMut(u64, ClusterData) -> Result<(), E>,
     ) -> Result<(), E> {
         if table == 0 {
             self.scanned = (self.label.checksum(), 0);
         }
         let Some(&table_offset) = self.l1.get(table as usize).filter(|offset| **offset != 0) else { return Ok(()) };
-        for (number, cluster) in self.clusters(table)? {
-            if let Cluster::At(offset) = cluster {
-                self.advance_scan(offset)?;
-            }
-            let data = self.read(number, cluster)?;
-            self.scanned.0 = update_checksum(self.scanned.0, number, &data);
-            visit(number, data)?;
+        let clusters = self.clusters(table)?;
+        let count = clusters.iter().filter(|(_, it)| *it != Cluster::Zero).count();
+        let stored = match read_at(&mut self.file, table_offset + CLUSTER_BYTES, cluster_sums::encoded_bytes(count)) {
+            Err(error) if is_local(&error) => None,
+            bytes => cluster_sums::decode(self.label.table_seed(table), &bytes?),
+        };
+        let mut sums = stored.into_iter().flatten();
+        for (number, cluster) in clusters {
+            let expected = match cluster {
+                Cluster::At(offset) => self.advance_scan(offset).map(|()| sums.next())?,
+                Cluster::Zero => None,
+            };
+            visit(number, self.scan_cluster(number, cluster, expected)?)?;
         }
         Ok(self.advance_scan(table_offset)?)
+    }
+
+    /// Reads a cluster, and adds it to the checksum of the scan. For a bad one, its `expected` checksum is added instead.
+    fn scan_cluster(&mut self, number: u64, cluster: Cluster, expected: Option<u32>) -> io::Result<ClusterData> {
+        let offset = number * CLUSTER_BYTES;
+        let (bad, expected) = match (self.read(number, cluster), expected) {
+            (Ok(data), Some(sum)) if crc32c(&data) != sum => (BadCluster::Damaged { offset }, sum),
+            (Err(error), Some(sum)) if is_local(&error) => (BadCluster::Unreadable { offset, error }, sum),
+            (Err(error), _) => return Err(error),
+            (Ok(data), _) => {
+                self.scanned.0 = update_checksum(self.scanned.0, number, &data);
+                return Ok(Ok(data));
+            }
+        };
+        let before = update_checksum(self.scanned.0, number, &[]);
+        self.scanned.0 = crc32c_combine(before, expected, self.label.cluster_bytes(number) as usize);
+        Ok(Err(bad))
     }
 
     /// Offsets must increase, so that a small damaged file cannot take long to verify.
@@ -273,7 +355,7 @@ impl<F: Read + Seek> Reader<F> {
         }
     }
 
-    /// Fails unless the scan has read what was written.
+    /// Fails unless the scan has read what was written, apart from the bad clusters that it has reported.
     pub(super) fn end_scan(&self) -> io::Result<()> {
         if u64::from(self.scanned.0) == self.sum { Ok(()) } else { corruption_error("its checksum is wrong") }
     }

@@ -1,26 +1,27 @@
-//! Finds the backup that a location means, and writes it to an export. Each cluster comes from the newest image that has it.
+//! Finds the backup that a location means, and writes it to an export.
 //!
 //! Invariant: a write succeeds only if the checksums match for the very bytes that it has sent.
 
-use std::collections::BTreeMap;
 use std::fmt;
-use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use shimai_client::nbd::{Connection, ExportAddress};
 use shimai_control::backup_record::BackupSummary;
 use shimai_control::identity::Description;
 use shimai_io::date::date;
+use shimai_model::destruction::{Permit, Proof, Reading, permit};
 use shimai_model::ids::CheckpointId;
 use shimai_nbd::terms::EXCLUSIVE;
 
-use super::directory::{BackupDirectory, Image};
+pub use super::chain::BackedUpVolume;
+use super::chain::Piece;
+use super::directory::BackupDirectory;
 use super::encryption::Identities;
 use super::inventory::check_latest_is_unambiguous;
 use super::pipeline::Pipeline;
-use super::qcow2::{CLUSTER_BYTES, Cluster, TABLE_CLUSTERS};
+use super::qcow2::CLUSTER_BYTES;
 use super::{Location, Output};
 
 /// Adjacent clusters are sent in writes of this size.
@@ -35,29 +36,6 @@ pub struct OpenBackup {
     /// Releases before 0.3.0 wrote none.
     pub description: Description,
     pub volumes: Vec<BackedUpVolume>,
-}
-
-/// One volume of a backup.
-pub struct BackedUpVolume {
-    pub number: u16,
-    pub bytes: u64,
-    /// The newest comes first.
-    images: Vec<Image>,
-}
-
-impl BackedUpVolume {
-    /// The bytes that a restore writes, without zeroes. It reads only the tables of the images.
-    pub fn data_bytes(&mut self) -> Result<u64> {
-        let mut count = 0;
-        for table in 0..self.bytes.div_ceil(TABLE_CLUSTERS * CLUSTER_BYTES) {
-            let mut newest = BTreeMap::new();
-            for (place, reader) in self.images.iter_mut().rev() {
-                newest.extend(reader.clusters(table).with_context(|| place.clone())?);
-            }
-            count += newest.range(..self.bytes.div_ceil(CLUSTER_BYTES)).filter(|(_, it)| **it != Cluster::Zero).count();
-        }
-        Ok(count as u64 * CLUSTER_BYTES)
-    }
 }
 
 impl OpenBackup {
@@ -101,18 +79,15 @@ impl OpenBackup {
         check_latest_is_unambiguous(&BackupDirectory::open(self.directory.location.clone())?)
     }
 
-    /// Reads all images, and fails if one is damaged.
-    pub fn verify(&mut self) -> Result<()> {
-        let mut images = self.volumes.iter_mut().flat_map(|volume| &mut volume.images);
-        images.try_for_each(|(place, reader)| {
-            let verified = reader.verify().map_err(|error| match error.kind() {
-                io::ErrorKind::InvalidData => anyhow!(
-                    "{error}; restore a backup that does not need this file, or read the chain unchecked with `qemu-img convert`"
-                ),
-                _ => error.into(),
-            });
-            verified.with_context(|| format!("nothing was restored: {}", *place))
-        })
+    /// Reads all images, and permits overwriting a resource with them unless a needed block is damaged or unreadable.
+    pub fn verify(&mut self, warn: &dyn Fn(&str)) -> Result<Permit<()>> {
+        let read = self.volumes.iter_mut().try_for_each(|it| it.verify().map(|all| all.iter().for_each(|it| warn(it))));
+        let reading = if read.is_ok() { Reading::Intact } else { Reading::Unread };
+        // The operator has chosen this instant, so the age of the backup is no objection.
+        match permit((), Proof::Successor { reading, is_as_new: true }) {
+            Ok(permit) => Ok(permit),
+            Err(_) => Err(read.expect_err("only a failed read is an objection").context("nothing was restored")),
+        }
     }
 }
 
@@ -164,39 +139,27 @@ impl<'a> Target<'a> {
 
     /// Writes a volume of a backup, and makes it durable. `allowance` returns the bytes of data that may be written before
     /// its next call.
-    pub fn write_backup(&mut self, volume: &mut BackedUpVolume, allowance: &dyn Fn() -> Result<u64>) -> Result<()> {
-        let (size, mut allowed) = (volume.bytes, 0_u64);
-        // The volume may have been larger when an older image of the chain was taken.
-        for table in 0..volume.images.iter().map(|(_, it)| it.label.tables()).max().unwrap_or(0) {
-            // For each cluster that an image has decided: whether it was written, as opposed to being zero.
-            let mut has_data: Vec<Option<bool>> = vec![None; TABLE_CLUSTERS as usize];
-            for (place, reader) in &mut volume.images {
-                let scanned = reader.scan(table, &mut |number, mut data| {
-                    let (at, decided) = (number * CLUSTER_BYTES, &mut has_data[(number % TABLE_CLUSTERS) as usize]);
-                    if at >= size || decided.is_some() || !*decided.insert(!data.is_empty()) {
-                        return Ok(());
-                    }
-                    data.resize(CLUSTER_BYTES.min(size - at) as usize, 0);
-                    if allowed == 0 {
-                        // A pool counts only what has reached it.
-                        self.flush()?;
-                        allowed = allowance()?;
-                    }
-                    allowed = allowed.saturating_sub(CLUSTER_BYTES);
-                    self.write(at, &data)
-                });
-                scanned.map_err(|error| if error.is::<io::Error>() { error.context(place.clone()) } else { error })?;
-            }
-            let mut at = table * TABLE_CLUSTERS * CLUSTER_BYTES;
-            for run in has_data.chunk_by(|one, next| one == next) {
-                let end = at + run.len() as u64 * CLUSTER_BYTES;
-                if run[0] != Some(true) {
-                    self.write_zeroes(at..end.min(size))?;
+    pub fn write_backup(
+        &mut self,
+        _: &Permit<()>,
+        volume: &mut BackedUpVolume,
+        allowance: &dyn Fn() -> Result<u64>,
+    ) -> Result<()> {
+        let mut allowed = 0_u64;
+        volume.scan(&mut |piece| match piece {
+            Piece::Data(at, data) => {
+                if allowed == 0 {
+                    // A pool counts only what has reached it.
+                    self.flush()?;
+                    allowed = allowance()?;
                 }
-                at = end;
+                allowed = allowed.saturating_sub(CLUSTER_BYTES);
+                self.write(at, &data)
             }
-        }
-        volume.images.iter().try_for_each(|(place, reader)| reader.end_scan().with_context(|| place.clone()))?;
+            Piece::Zeroes(range) => self.write_zeroes(range),
+            Piece::Bad(place, bad) => Err(bad).context(place.clone()),
+            Piece::Replaced(_) => Ok(()),
+        })?;
         self.flush()
     }
 

@@ -99,7 +99,8 @@ fn damaged_backup_is_refused_before_its_volume_is_created() {
     let location = prepare(&lab, "--copies 2");
     write_at(&lab.scratch().join("backups/data/000001/volume-0.qcow2"), 1 << 20, &[0]);
     let error = lab.refused(0, &format!("volume create trial --from-backup {location}/data"));
-    assert!(error.contains("a backup that does not need this file") && lab.volume("trial").is_none(), "{error}");
+    let expected = "at byte 917504 of the volume; bad blocks of 64 KiB in all: 1; restore an earlier backup";
+    assert!(error.contains(expected) && lab.volume("trial").is_none(), "{error}");
 }
 
 #[test]

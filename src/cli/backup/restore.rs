@@ -7,6 +7,7 @@ use shimai_backup::restore::{OpenBackup, Target};
 use shimai_cluster::storage::RESTORE_NOTE;
 use shimai_control::backup_record::Step;
 use shimai_control::{Request, Response, Verb};
+use shimai_model::destruction::Permit;
 use shimai_model::state::Role;
 
 use super::take::Printer;
@@ -19,7 +20,7 @@ pub(crate) fn restore(common: &Common, options: &Restore) -> Result<u8> {
     let name = &options.resource;
     let mut backup = OpenBackup::find(&options.backup, name, common.added.identity.as_deref())?;
     if options.dry_run {
-        backup.verify()?;
+        backup.verify(&|warning| remark!("{warning}"))?;
         tell!("{backup} is intact");
         return Ok(0);
     }
@@ -33,8 +34,8 @@ pub(crate) fn restore(common: &Common, options: &Restore) -> Result<u8> {
     if let Err(exit) = confirmation::require_confirmation(&losses, "Restore it?", "restore --yes") {
         return Ok(exit);
     }
-    backup.verify()?;
-    let snapshot = run.write(&mut backup, takes_snapshot)?;
+    let permit = backup.verify(&|warning| remark!("{warning}"))?;
+    let snapshot = run.write(&permit, &mut backup, takes_snapshot)?;
     tell!("{name} was restored from {backup}");
     if let Some(snapshot) = snapshot {
         tell!("{}", api::Note::ReplacedDataSaved { volume: name.clone(), snapshot });
@@ -107,7 +108,12 @@ impl<'a> Restoration<'a> {
     }
 
     /// Overwrites the volumes, and returns the name of the snapshot that has the replaced data.
-    pub(crate) fn write(&self, backup: &mut OpenBackup, takes_snapshot: bool) -> Result<Option<String>> {
+    pub(crate) fn write(
+        &self,
+        permit: &Permit<()>,
+        backup: &mut OpenBackup,
+        takes_snapshot: bool,
+    ) -> Result<Option<String>> {
         let (name, daemon, printer) = (self.name, daemon(self.common), Printer::new("restore"));
         // The last check may be hours old.
         let (uris, report) = (self.exports(backup)?.0, |output| printer.print(output));
@@ -129,7 +135,7 @@ impl<'a> Restoration<'a> {
                     .context("nothing was restored; to restore without keeping the replaced data, add --no-snapshot")?
                     .snapshot;
             }
-            let written = target.and_then(|target| open.insert(target).write_backup(volume, &allowance));
+            let written = target.and_then(|target| open.insert(target).write_backup(permit, volume, &allowance));
             written.map_err(|error| self.failure(error, volume.number, id, snapshot.as_deref()))?;
         }
         // The daemon would undo a restore without a connection.

@@ -114,12 +114,12 @@ fn create_and_restore(
 
     let plain = &ChangeOptions::default();
     let mut result = Change::default();
-    if exists {
-        // An interrupted run has taken a part of the room already, so only the writes check it.
-        backup.verify()?;
-    } else {
+    // An interrupted run has taken a part of the room already, so only the writes check it.
+    if !exists {
         check_backup_fits(&daemon(common), &name, wanted.pool.clone(), &mut backup.volumes[0])?;
-        backup.verify()?;
+    }
+    let permit = backup.verify(&|warning| remark!("{warning}"))?;
+    if !exists {
         result = change(common, Action::CreateVolume(wanted.clone()), plain)?;
         check_backup_fits(&daemon(common), &name, None, &mut backup.volumes[0])
             .with_context(|| format!("{name} stays empty until you repeat the command or delete the volume"))?;
@@ -127,7 +127,7 @@ fn create_and_restore(
     // The later notes are about a Primary that may move now.
     result.notes.truncate(1);
     change(common, Action::MoveVolume(build!(MoveVolume { volume: name.clone(), node })), plain)?;
-    Restoration::new(common, &name)?.write(&mut backup, false)?;
+    Restoration::new(common, &name)?.write(&permit, &mut backup, false)?;
     result.notes.push(Note::BackupOutput { line: format!("{name} was restored from {backup}") }.into());
     let mount = wanted
         .mount
