@@ -145,6 +145,8 @@ impl<'a> Target<'a> {
         volume: &mut BackedUpVolume,
         allowance: &dyn Fn() -> Result<u64>,
     ) -> Result<()> {
+        // The volume may have grown since the backup, and must not mix two instants.
+        self.write_zeroes(volume.bytes..self.pipeline.connection.bytes)?;
         let mut allowed = 0_u64;
         volume.scan(&mut |piece| match piece {
             Piece::Data(at, data) => {

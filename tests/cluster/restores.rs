@@ -184,3 +184,19 @@ fn unfinished_restore_of_a_res_resource_is_reported_after_a_restart() {
     cluster.a.ok(&restore);
     assert!(!is_reported(&cluster.a));
 }
+
+#[test]
+fn restore_passes_over_a_replaced_damaged_block_and_zeroes_what_a_grow_has_added() {
+    let lab = VolumeLab::new();
+    let (primary, _) = crate::checksums::create(&lab, "--size 4M");
+    let (location, full) = (lab.scratch().display(), lab.scratch().join("data/000001/volume-0.qcow2"));
+    lab.ok(primary, &format!("backup data {location}"));
+    io(&lab, "data", "write -P 8 0 64k");
+    lab.ok(primary, &format!("backup data {location}"));
+    run(tool("qemu-img").arg("check").arg(&full));
+    write_at(&full, 2 << 16, &[0]);
+    lab.ok(0, "volume grow data --size 8M");
+    io(&lab, "data", "write -P 2 0 8M");
+    lab.wait_for_output(primary, &format!("restore --yes data {location}"), "data was restored");
+    ["8 0 64k", "7 64k 960k", "0 1M 7M"].iter().for_each(|it| io(&lab, "data", &format!("read -P {it}")));
+}
