@@ -31,6 +31,7 @@ use shimai_metadata::dump::{self, DumpError, GenerationLineError};
 use shimai_metadata::layout::{Format, Layout, LayoutError, Placement, Striping};
 use shimai_metadata::probe::Extent;
 use shimai_metadata::superblock::{DeviceFlags, Superblock, SuperblockError};
+use shimai_model::destruction::Proof;
 use shimai_model::units::BLOCK_BYTES;
 
 pub use self::check_resize::check_resize;
@@ -320,10 +321,10 @@ fn create_or_convert(location: &MetadataLocation, new: &NewMetadata) -> Result<C
 async fn create(device: &MetadataDevice, format: Format, new: &NewMetadata) -> Result<CommandOutput, OfflineError> {
     let max_peers = if format == Format::V08 { 1 } else { new.max_peers };
     let layout = device.layout(format, max_peers, new.striping, BLOCK_BYTES as u32)?;
-    device.check_free(&layout, new.force).await?;
+    let area = device.permit(&layout, device.check_free(&layout, new.force).await?)?;
     let mut superblock = Superblock::fresh(&layout);
     superblock.la_peer_max_bio_size = new.peer_max_bio_size;
-    device.write_all(&layout, &superblock, &[]).await?;
+    device.write_all(&area, &superblock, &[]).await?;
     Ok(CREATED.to_owned().into())
 }
 
@@ -388,8 +389,8 @@ pub fn restore_md(location: &MetadataLocation, text: &str, force: bool) -> Resul
         let layout = device.layout(old.format, old.max_peers, old.striping, old.bytes_per_bit)?;
         let superblock = dump.superblock_for(&layout);
         device.check_valid(&superblock)?;
-        device.check_free(&layout, force).await?;
-        device.write_all(&layout, &superblock, &dump.bitmap_for(&layout)).await?;
+        let area = device.permit(&layout, device.check_free(&layout, force).await?)?;
+        device.write_all(&area, &superblock, &dump.bitmap_for(&layout)).await?;
         let (stated, kept) = (old.effective_size_sectors, superblock.effective_size_sectors);
         let remarks = if stated == kept {
             String::new()
@@ -407,7 +408,7 @@ pub fn restore_md(location: &MetadataLocation, text: &str, force: bool) -> Resul
 pub fn wipe_md(location: &MetadataLocation) -> Result<String, OfflineError> {
     with_device(location, false, async |device| {
         let (_, layout) = device.read_superblock().await?;
-        device.remove_superblock(&layout).await?;
+        device.remove_superblock(&device.permit(&layout, Proof::Unwanted)?).await?;
         Ok("Wiping meta data...\nDRBD meta data block successfully wiped out.\n".to_owned())
     })
 }

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use shimai_metadata::layout::{Layout, Placement};
 use shimai_metadata::superblock::Superblock;
+use shimai_model::destruction::{Proof, Reading};
 use shimai_model::units::SECTOR_BYTES;
 use shimai_replica::event::RememberedSizes;
 
@@ -62,7 +63,9 @@ pub fn check_resize(
             (Ok((superblock, layout)), older) => {
                 // An interrupted move was nearly complete, so only the old superblock remains to be removed.
                 if let Some((_, (_, old))) = older
-                    && old.superblock >= superblock.effective_size_sectors * SECTOR_BYTES
+                    // Inside the volume, that block has the clients' data by now.
+                    && let is_as_new = old.superblock >= superblock.effective_size_sectors * SECTOR_BYTES
+                    && let Ok(old) = device.permit(&old, Proof::Successor { reading: Reading::Intact, is_as_new })
                 {
                     device.remove_superblock(&old).await?;
                 }
@@ -97,14 +100,15 @@ async fn move_to_end(
     let slots = device.read_bitmap(&superblock, old).await?;
     superblock.move_to(&new);
     device.check_valid(&superblock)?;
-    device.remove_superblock(&new).await?;
+    device.remove_superblock(&device.permit(&new, Proof::Absent)?).await?;
     keep(RememberedSizes { newest: size, older: Some(old_size) })?;
     let bytes = new.bitmap_words_bytes_for(superblock.effective_size_sectors);
     device.write_bitmap(&new, &slots, bytes).await?;
     device.write_log(&new, &log).await?;
     device.write_block(new.superblock, encode_without_magic(&superblock)).await?;
     device.write_superblock(&new, &superblock).await?;
-    device.remove_superblock(old).await?;
+    let reading = device.read_superblock().await.map(|_| Reading::Intact)?;
+    device.remove_superblock(&device.permit(old, Proof::Successor { reading, is_as_new: true })?).await?;
     keep(RememberedSizes::only(size))?;
     Ok(new)
 }

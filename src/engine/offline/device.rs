@@ -20,6 +20,7 @@ use shimai_metadata::layout::{Format, Layout, Placement, Striping, superblock_of
 use shimai_metadata::probe::{Contents, Extent, Finding, HEAD_BYTES, UNRECOGNISED, owner, probe};
 use shimai_metadata::scrub_record::ScrubRecord;
 use shimai_metadata::superblock::{MAGIC, Superblock, SuperblockCopy, SuperblockError, UnverifiedSuperblock};
+use shimai_model::destruction::{Permit, Proof, permit};
 use shimai_model::units::SECTOR_BYTES;
 
 use super::{MetadataLocation, OfflineError, layout_on};
@@ -261,7 +262,7 @@ impl MetadataDevice {
     ///
     /// `force` skips these checks, with two exceptions: contents that extend into the internal metadata area, and
     /// contents that occupy an external metadata device.
-    pub(super) async fn check_free(&self, layout: &Layout, force: bool) -> Result<(), OfflineError> {
+    pub(super) async fn check_free(&self, layout: &Layout, force: bool) -> Result<Proof, OfflineError> {
         let occupied = |found| Err(OfflineError::Occupied { path: self.path(), found });
         let ProbeResult { existing, contents, unreadable } = self.probe_contents(layout).await;
         if let Some(existing) = existing.filter(|_| !force) {
@@ -272,7 +273,7 @@ impl MetadataDevice {
         }
         // With `force`, unreadable areas may be overwritten.
         if force {
-            return Ok(());
+            return Ok(Proof::Unwanted);
         }
         match (unreadable, contents) {
             (Some(error), _) => return Err(error),
@@ -282,7 +283,7 @@ impl MetadataDevice {
         }
         match self.first_data(layout).await? {
             Some((name, at)) => occupied(Obstacle::DataAt(name, at)),
-            None => Ok(()),
+            None => Ok(Proof::Absent),
         }
     }
 
@@ -380,10 +381,15 @@ impl MetadataDevice {
         }
     }
 
+    /// Permits overwriting the metadata area of `layout`.
+    pub(super) fn permit<'a>(&self, layout: &'a Layout, proof: Proof) -> Result<Permit<&'a Layout>, OfflineError> {
+        permit(layout, proof).map_err(|_| OfflineError::Occupied { path: self.path(), found: Obstacle::Unknown })
+    }
+
     /// Writes complete new metadata. If `slots` is empty, the bitmap is all zeroes.
     pub(super) async fn write_all(
         &self,
-        layout: &Layout,
+        area: &Permit<&Layout>,
         superblock: &Superblock,
         slots: &[Vec<u64>],
     ) -> Result<(), OfflineError> {
@@ -392,7 +398,8 @@ impl MetadataDevice {
         self.copy.take();
         self.anchor.take();
         self.scrub.take();
-        self.remove_superblock(layout).await?;
+        self.remove_superblock(area).await?;
+        let layout = *area.target();
         bulk::zero_range(&self.file, layout.bitmap..layout.bitmap + layout.bitmap_bytes).await?;
         let bytes = layout.bitmap_words_bytes_for(superblock.effective_size_sectors);
         if !slots.is_empty() {
@@ -478,8 +485,8 @@ impl MetadataDevice {
     }
 
     /// Durably overwrites the superblock with zeroes.
-    pub(super) async fn remove_superblock(&self, layout: &Layout) -> Result<(), OfflineError> {
-        self.write(layout.superblock, vec![0; METADATA_BLOCK_BYTES].into()).await?;
+    pub(super) async fn remove_superblock(&self, area: &Permit<&Layout>) -> Result<(), OfflineError> {
+        self.write(area.target().superblock, vec![0; METADATA_BLOCK_BYTES].into()).await?;
         Ok(bulk::sync(&self.file).await?)
     }
 

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use shimai_metadata::layout::{Format, LayoutError, Placement, Striping};
 use shimai_metadata::superblock::{DeviceFlags, Superblock};
+use shimai_model::destruction::Proof;
 use shimai_model::generation_id::GenerationId;
 use shimai_model::units::{BLOCK_BYTES, SECTOR_BYTES};
 
@@ -37,7 +38,8 @@ pub fn create_initial_md(path: &Path, size: u64, generation: Option<u64>, slots:
             superblock.flags.insert(DeviceFlags::CONSISTENT);
             superblock.flags.insert(DeviceFlags::WAS_UP_TO_DATE);
         }
-        device.write_all(&layout, &superblock, &[]).await.map(|()| usable_bytes)
+        // The area lies behind the data of a disk that is still being built.
+        device.write_all(&device.permit(&layout, Proof::Absent)?, &superblock, &[]).await.map(|()| usable_bytes)
     })
 }
 
@@ -116,7 +118,7 @@ mod tests {
                 let (mut superblock, layout) = device.read_superblock().await?;
                 let mut slots = device.read_bitmap(&superblock, &layout).await?;
                 (slots[1][0], superblock.peers[2].bitmap_index) = (1, Some(owned_slot));
-                device.write_all(&layout, &superblock, &slots).await
+                device.write_all(&device.permit(&layout, Proof::Unwanted)?, &superblock, &slots).await
             });
             mark_slot_1.unwrap();
             assert_eq!(read_stopped_disk(&location).unwrap(), (0x1234_5678, is_clean));

@@ -12,6 +12,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use shimai_model::destruction::Permit;
 use shimai_model::units::{BLOCK_SECTORS, SECTOR_BYTES};
 use shimai_replica::snapshot::{DiskMark, FoundSnapshot};
 
@@ -251,11 +252,12 @@ impl StoreFile {
     }
 
     /// Deletes the file.
-    pub(super) fn remove(self) {
-        if let Err(error) = std::fs::remove_file(&self.path) {
+    pub(super) fn remove(permit: &Permit<&Self>) {
+        let Self { path, file, .. } = permit.target();
+        if let Err(error) = std::fs::remove_file(path) {
             // Truncate the file, or the next start would treat it as a complete snapshot.
-            let _ = self.file.set_len(0).and_then(|()| self.file.sync_data());
-            tracing::warn!(%error, path = %self.path.display(), "cannot remove an expired snapshot");
+            let _ = file.set_len(0).and_then(|()| file.sync_data());
+            tracing::warn!(%error, path = %path.display(), "cannot remove an expired snapshot");
         }
     }
 }

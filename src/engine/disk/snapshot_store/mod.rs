@@ -30,6 +30,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shimai_io::{clock, files};
+use shimai_model::destruction::{Proof, permit};
 use shimai_model::generation_id::GenerationId;
 use shimai_model::ids::{Ticket, VolumeNumber};
 use shimai_replica::event::Event;
@@ -307,8 +308,11 @@ impl SnapshotWorker {
                 return Ok(nothing);
             }
             Work::Other(StoreOperation::Remove) => {
-                if let Some(store) = self.stores.remove(&key) {
-                    store.remove();
+                // The replica decides that a snapshot has expired, was dropped, or is replaced.
+                if let Some(store) = self.stores.remove(&key)
+                    && let Ok(store) = permit(&store, Proof::Unwanted)
+                {
+                    StoreFile::remove(&store);
                     if let Err(error) = sync_directory(&self.directory) {
                         tracing::warn!(%error, "an expired snapshot may reappear after a power failure");
                     }

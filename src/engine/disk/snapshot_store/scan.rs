@@ -11,6 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use shimai_model::destruction::{Permit, Proof, Reading, permit};
 use shimai_replica::settings::Settings;
 
 use super::error::StoreError;
@@ -49,25 +50,6 @@ pub(super) fn parse_name(name: &str) -> Option<(&str, u16, u64, bool)> {
     (is_unusable || suffix == SUFFIX).then_some((resource, volume.parse().ok()?, number.parse().ok()?, is_unusable))
 }
 
-/// The classification of a snapshot file, which decides whether it is kept, deleted or renamed.
-#[derive(Debug)]
-enum FileState {
-    Complete(StoreFile),
-    /// A newer snapshot has superseded this one.
-    Obsolete(StoreFile),
-    Unfinished,
-    Unusable(StoreError),
-}
-
-/// The state of a volume's newer snapshot file, which determines what happens to an older one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum NewerFile {
-    /// The newer snapshot is complete, so it supersedes the older one.
-    Complete,
-    /// The newer snapshot is unusable, so it is unknown whether it superseded the older one.
-    Unusable,
-}
-
 /// Opens a resource's current snapshots. Deletes or renames all its other snapshot files.
 pub(super) fn scan(spec: &UndoSpec, settings: &Settings) -> ScanResult {
     let (directory, resource) = (directory(spec), &settings.name);
@@ -83,26 +65,32 @@ pub(super) fn scan(spec: &UndoSpec, settings: &Settings) -> ScanResult {
     for SnapshotFile { key, path, is_unusable } in files.iter().rev() {
         found.last.entry(key.0).or_insert(key.1);
         if *is_unusable {
-            newer.insert(key.0, NewerFile::Unusable);
-            remove_if_expired(path, spec.retention);
+            newer.insert(key.0, Reading::Damaged);
+            if has_expired(path, spec.retention) {
+                permit(path.as_path(), Proof::Unwanted).iter().for_each(remove);
+            }
             continue;
         }
-        match classify(path, newer.get(&key.0).copied()) {
-            FileState::Complete(store) => {
-                newer.insert(key.0, NewerFile::Complete);
-                found.stores.insert(*key, store);
+        // The condition of the volume's next newer file. If that is unusable, it may or may not have superseded this one.
+        let reading = newer.get(&key.0).copied().unwrap_or(Reading::Unread);
+        let opened =
+            if reading == Reading::Damaged { Err(StoreError::Superseded(path.clone())) } else { StoreFile::open(path) };
+        match opened {
+            Ok(Some(store)) => {
+                newer.insert(key.0, Reading::Intact);
+                if let Ok(superseded) = permit(&store, Proof::Successor { reading, is_as_new: true }) {
+                    tracing::info!(resource, path = %path.display(), "removed a superseded snapshot");
+                    StoreFile::remove(&superseded);
+                } else {
+                    found.stores.insert(*key, store);
+                }
             }
-            FileState::Obsolete(store) => {
-                tracing::info!(resource, path = %path.display(), "removed a superseded snapshot");
-                newer.insert(key.0, NewerFile::Complete);
-                store.remove();
-            }
-            FileState::Unfinished => {
+            Ok(None) => {
                 tracing::info!(resource, path = %path.display(), "removed an incomplete snapshot");
-                let _ = std::fs::remove_file(path);
+                permit(path.as_path(), Proof::Absent).iter().for_each(remove);
             }
-            FileState::Unusable(reason) => {
-                newer.insert(key.0, NewerFile::Unusable);
+            Err(reason) => {
+                newer.insert(key.0, Reading::Damaged);
                 mark_unusable(resource, path, &reason.to_string());
             }
         }
@@ -113,18 +101,6 @@ pub(super) fn scan(spec: &UndoSpec, settings: &Settings) -> ScanResult {
         tracing::warn!(resource, %error, "expired snapshots may reappear after a power failure");
     }
     found
-}
-
-fn classify(path: &Path, newer: Option<NewerFile>) -> FileState {
-    if newer == Some(NewerFile::Unusable) {
-        return FileState::Unusable(StoreError::Superseded(path.to_owned()));
-    }
-    match StoreFile::open(path) {
-        Ok(Some(store)) if newer.is_some() => FileState::Obsolete(store),
-        Ok(Some(store)) => FileState::Complete(store),
-        Ok(None) => FileState::Unfinished,
-        Err(reason) => FileState::Unusable(reason),
-    }
 }
 
 /// A file with a snapshot's name.
@@ -175,10 +151,13 @@ pub(super) fn mark_unusable(resource: &str, path: &Path, reason: &str) {
     }
 }
 
-/// Deletes an `.unusable` file if it has not been modified for `retention`.
-fn remove_if_expired(path: &Path, retention: Duration) {
+/// Whether a file has not been modified for `retention`.
+fn has_expired(path: &Path, retention: Duration) -> bool {
     let modified = path.metadata().and_then(|found| found.modified());
-    if modified.is_ok_and(|at| at.elapsed().is_ok_and(|age| age >= retention)) {
-        let _ = std::fs::remove_file(path);
-    }
+    modified.is_ok_and(|at| at.elapsed().is_ok_and(|age| age >= retention))
+}
+
+fn remove(file: &Permit<&Path>) {
+    // The next scan tries again.
+    let _ = std::fs::remove_file(file.target());
 }
