@@ -5,6 +5,7 @@
 
 mod cluster_layers;
 mod daemon_layers;
+mod destruction;
 mod docs;
 mod errors;
 mod files;

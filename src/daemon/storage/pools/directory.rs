@@ -19,7 +19,7 @@ use shimai_engine::pool_file::{DEFAULT_DIRECTORY, MARKER, THIN_SEPARATOR, id_in_
 use shimai_io::descriptor::Descriptor;
 use shimai_io::file_system_kind::{self, FileSystemId};
 use shimai_io::{clock, holes, reflink};
-use shimai_model::destruction::Permit;
+use shimai_model::destruction::{Permit, Proof, Reading, permit};
 use shimai_pool_disks::directory::description_path;
 
 use super::{
@@ -165,7 +165,7 @@ impl DirectoryPool<'_> {
     }
 
     fn lengthen(&self, file: &File, start: u64, end: u64) -> io::Result<()> {
-        if self.is_thin { file.set_len(end) } else { allocate(file, start, end) }
+        if self.is_thin { set_length(file, end) } else { allocate(file, start, end) }
     }
 
     /// Whether `path` is on the file system of the cluster log.
@@ -271,7 +271,7 @@ impl DirectoryPool<'_> {
             Contents::ForCloning(origin) => {
                 let file = create_new(&path)?;
                 open_clone_source(&self.file(origin), &file)
-                    .and_then(|_| file.set_len(bytes))
+                    .and_then(|_| set_length(&file, bytes))
                     .map_err(failed("create", &path))?;
                 return Ok(path);
             }
@@ -413,10 +413,21 @@ fn allocate(file: &File, start: u64, end: u64) -> io::Result<()> {
     let length = file.metadata()?.len();
     match fallocate(file, FallocateFlags::FALLOC_FL_KEEP_SIZE, start.cast_signed(), (end - start).cast_signed()) {
         // Without `fallocate` the file is sparse, and its holes are subtracted from the free space.
-        Ok(()) | Err(Errno::EOPNOTSUPP) => file.set_len(end),
+        Ok(()) | Err(Errno::EOPNOTSUPP) => set_length(file, end),
         // Truncating releases what was allocated beyond the end.
-        Err(errno) => file.set_len(length).and(Err(errno.into())),
+        Err(errno) => set_length(file, length).and(Err(errno.into())),
     }
+}
+
+/// Sets the length of a file. Like `lvextend`, it refuses to cut off data.
+pub(super) fn set_length(file: &File, length: u64) -> io::Result<()> {
+    let rest = match length >= file.metadata()?.len() {
+        true => Proof::Absent,
+        false => Proof::Successor { reading: Reading::Unread, is_as_new: false },
+    };
+    let file: Permit<&File> =
+        permit(file, rest).map_err(|_| io::Error::other("that would cut off the end of the disk"))?;
+    file.target().set_len(length)
 }
 
 /// Frees the preallocated extents of a file that have never been written.

@@ -337,3 +337,10 @@ fn thin_disk_takes_only_the_space_of_its_data_through_grow_activation_and_copy()
     assert!(storage.usage().is_ok_and(|usage| usage.is_thin && usage.free > 0));
     assert!(storage.risks(&Catalog::default(), "a").contains(&risks::Risk::ThinBesideLog));
 }
+
+#[test]
+fn file_of_a_disk_is_never_shortened() {
+    let file = tempfile::tempfile().unwrap();
+    assert_eq!([9, 9, 8].map(|length| super::directory::set_length(&file, length).is_ok()), [true, true, false]);
+    assert_eq!(file.metadata().unwrap().len(), 9);
+}

@@ -12,6 +12,7 @@ use shimai_cluster::state::ClusterState;
 use shimai_manager::Device;
 use shimai_manager::agents::{FileSystemError, device_contents, mounted_at, sync_device};
 use shimai_manager::program::{self, Program, ProgramExit};
+use shimai_model::destruction::{Permit, Proof, permit};
 use shimai_model::text::single_line;
 use shimai_model::units::SECTOR_BYTES;
 
@@ -80,7 +81,7 @@ pub(super) async fn format(task: &VolumeTask, state: &ClusterState, fs: &str) ->
         // The result decides whether this step is still due.
         return Err(Unfinished::Waiting);
     }
-    let formatted = attach_and_format(task, fs).await;
+    let formatted = async { make_file_system(task, &attach_unformatted(task).await?, fs).await }.await;
     let detached = detach_format_device(run_dir, name).await;
     Ok(formatted.map_err(|why| VolumeError::Format { name: name.clone(), why }).and(detached)?)
 }
@@ -110,24 +111,30 @@ async fn attach_format_device(task: &VolumeTask) -> Result<PathBuf, ToolError> {
     Ok(link)
 }
 
-async fn attach_and_format(task: &VolumeTask, fs: &str) -> Result<(), ToolError> {
+/// Attaches a device, and permits overwriting it if the volume has no file system yet.
+async fn attach_unformatted(task: &VolumeTask) -> Result<Permit<PathBuf>, ToolError> {
     let (node, name) = (&task.node, &task.name);
     let link = attach_format_device(task).await?;
     // The device fails when this node stops serving. So if the log confirms after the attach that the volume is still
     // unformatted, mkfs cannot overwrite a file system that another node has made, however long this node pauses.
-    let begin = |edit: &mut catalog::Edit<'_>| catalog::begin_format(edit, node.name(), name);
-    task.manager().map_err(|_| ToolError::ManagerStopped)?.update_catalog(begin).await?;
+    let begin = |edit: &mut catalog::Edit<'_>| catalog::begin_format(edit, node.name(), name).map(|()| Proof::Absent);
+    let proof = task.manager().map_err(|_| ToolError::ManagerStopped)?.update_catalog(begin).await?;
     crash_point("format:begun");
+    Ok(permit(link, proof).expect("absent data needs no successor"))
+}
+
+async fn make_file_system(task: &VolumeTask, device: &Permit<PathBuf>, fs: &str) -> Result<(), ToolError> {
+    let link = device.target();
     let has_checksums = task.manager().is_ok_and(|manager| task.has_checksums(&manager.consensus().latest()));
     match fs {
         // A discard frees nothing on a new disk, and a thin volume would be read in full.
-        "ext4" => run("mkfs.ext4", &["-q", "-F", "-e", "remount-ro", "-E", "nodiscard"], &link).await?,
+        "ext4" => run("mkfs.ext4", &["-q", "-F", "-e", "remount-ro", "-E", "nodiscard"], link).await?,
         // A write of less than a block would have to read the rest for the checksum.
-        "xfs" if has_checksums => run("mkfs.xfs", &["-q", "-f", "-K", "-s", "size=4096"], &link).await?,
-        "xfs" => run("mkfs.xfs", &["-q", "-f", "-K"], &link).await?,
+        "xfs" if has_checksums => run("mkfs.xfs", &["-q", "-f", "-K", "-s", "size=4096"], link).await?,
+        "xfs" => run("mkfs.xfs", &["-q", "-f", "-K"], link).await?,
         _ => return Err(ToolError::Unsupported { fs: fs.to_owned() }),
     }
-    let synced = tokio::time::timeout(PROGRAM_TIMEOUT, sync_device(&link)).await;
+    let synced = tokio::time::timeout(PROGRAM_TIMEOUT, sync_device(link)).await;
     synced.unwrap_or(Err(FileSystemError::TimedOut)).map_err(ToolError::Flush)
 }
 
