@@ -116,6 +116,7 @@ fn checksums_are_turned_on_under_load_with_a_node_down_and_off_again(rules: Rule
     lab.wait_for_members();
     let output = lab.ok(2, "volume set data checksums=on");
     assert!(output.contains("has checksums now") && output.contains("when it runs again"), "{output}");
+    assert!(lab.refused(2, "volume set data checksums=off").contains("is not running"));
     writer.wait_for(200, WAIT_TIMEOUT);
     lab.start(1 - primary, None);
     lab.wait_until_idle();

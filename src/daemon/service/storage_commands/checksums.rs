@@ -15,14 +15,28 @@ const PROBLEM_TIMEOUT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Run<'_> {
-    /// Fails if a running copy has bad blocks. Without checksums, it would serve their wrong data.
+    /// Fails if a copy has bad blocks, or cannot be asked. Without checksums, it would serve their wrong data.
     pub(super) async fn check_has_no_bad_blocks(&self) -> Result<(), CatalogError> {
         let (name, state) = (self.waiter.name, &self.waiter.before);
-        for node in state.catalog().volume(name)?.copies.keys().filter(|node| catalog::is_online(state, node)) {
+        let volume = state.catalog().volume(name)?;
+        for (node, _) in volume.copies.iter().filter(|(_, copy)| volume.has_checksums() && !copy.disk.is_unbuilt()) {
+            let unknown = || {
+                let message = format!(
+                    "the copy of {name} on {node} is not running, and may have damaged blocks that only its checksums reveal; start, replace or remove that copy first"
+                );
+                CatalogError::new(message).next(format!("why {name}"))
+            };
+            if !catalog::is_online(state, node) {
+                return Err(unknown());
+            }
             let status = probe(&self.manager, node, name).await.map_err(|why| {
                 let message = format!("cannot ask {node} whether its copy of {name} has damaged blocks: {why}");
                 CatalogError::of(why.kind(), message).next("node list")
             })?;
+            // A copy whose `checksum-disk` is lost starts only without checksums.
+            if !status.has_disk && !volume.options.contains_key(catalog::CHECKSUM_DISK_OPTION) {
+                return Err(unknown());
+            }
             if status.checksums.is_some_and(|it| it.bad_blocks > 0) {
                 let message = format!(
                     "the copy of {name} on {node} has damaged blocks, which would read as wrong data without checksums; overwrite them first, or accept them with `shimai repair`"
