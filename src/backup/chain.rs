@@ -30,17 +30,23 @@ pub struct BackedUpVolume {
 }
 
 impl BackedUpVolume {
-    /// The bytes that a restore writes, without zeroes. It reads only the tables of the images.
+    /// The bytes that a restore writes, without zeroes.
     pub fn data_bytes(&mut self) -> Result<u64> {
+        Ok(self.count_data_clusters(&|_| true)? * CLUSTER_BYTES)
+    }
+
+    /// Counts the clusters with data whose numbers `filter` accepts. It reads only the tables of the images.
+    pub(super) fn count_data_clusters(&mut self, filter: &dyn Fn(u64) -> bool) -> Result<u64> {
         let mut count = 0;
         for table in 0..self.bytes.div_ceil(TABLE_CLUSTERS * CLUSTER_BYTES) {
             let mut newest = BTreeMap::new();
             for (place, reader) in self.images.iter_mut().rev() {
                 newest.extend(reader.clusters(table).with_context(|| place.clone())?);
             }
-            count += newest.range(..self.bytes.div_ceil(CLUSTER_BYTES)).filter(|(_, it)| **it != Cluster::Zero).count();
+            let inside = newest.range(..self.bytes.div_ceil(CLUSTER_BYTES));
+            count += inside.filter(|(number, it)| **it != Cluster::Zero && filter(**number)).count() as u64;
         }
-        Ok(count as u64 * CLUSTER_BYTES)
+        Ok(count)
     }
 
     /// Reads all images, and fails if the volume needs a damaged part. Returns a warning for each image with other damage.

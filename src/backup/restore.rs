@@ -116,6 +116,22 @@ fn locate(location: &Location, resource: &str) -> Result<(BackupDirectory, u32, 
     Ok((BackupDirectory::open(parent)?, number, false))
 }
 
+/// Whether the export at `uri` has data wherever the backup has. Zeroes do not count, because a copy may store them as a hole.
+pub fn only_overwrites(backup: &mut BackedUpVolume, uri: &str) -> Result<bool> {
+    let pipeline = Pipeline::new(Connection::open_with_context(&uri.parse()?, "base:allocation")?, &drop);
+    let mut has_data = vec![false; pipeline.connection.bytes.div_ceil(CLUSTER_BYTES) as usize];
+    let mut target = Target { pipeline, pending: Vec::new(), pending_at: 0 };
+    let read = target.pipeline.read_extents(false, &mut |at, data| {
+        for (number, cluster) in (at / CLUSTER_BYTES..).zip(data.chunks(CLUSTER_BYTES as usize)) {
+            has_data[number as usize] = cluster.iter().any(|byte| *byte != 0);
+        }
+        Ok(())
+    });
+    target.close();
+    read?;
+    Ok(backup.count_data_clusters(&|number| has_data.get(number as usize) != Some(&true))? == 0)
+}
+
 /// The export that a restore overwrites.
 pub struct Target<'a> {
     pipeline: Pipeline<'a>,

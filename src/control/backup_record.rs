@@ -67,4 +67,7 @@ pub struct PoolRoom {
     pub bytes: u64,
     /// The bytes after which the restore must ask again.
     pub step_bytes: u64,
+    /// Whether a restore that only overwrites data may continue when `bytes` is 0.
+    #[serde(default)]
+    pub allows_overwrite: bool,
 }

@@ -52,6 +52,15 @@ fn restore_is_refused_or_stopped_before_it_fills_a_thin_pool() {
     free(&file_system);
     lab.ok(0, &restore);
     io(&lab, "trial", "read -P 1 0 8M");
+
+    io(&lab, "data", "write -P 2 0 8M");
+    io(&lab, "trial", "write -z -u 0 4M");
+    occupy(&file_system, available(&file_system) - 4 * MIB);
+    let in_place = |name| format!("restore --yes --no-snapshot {name} {}/data", lab.scratch().display());
+    lab.wait_for_output(lab.primary("data"), &in_place("data"), "data was restored");
+    io(&lab, "data", "read -P 1 0 8M");
+    assert!(lab.refused(lab.primary("trial"), &in_place("trial")).contains("is too full for a restore"));
+    io(&lab, "trial", "read -P 0 0 4M");
 }
 
 fn resync_pauses_before_it_fills_a_thin_pool_and_continues_with_room(rules: Rules) {

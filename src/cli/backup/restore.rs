@@ -117,8 +117,9 @@ impl<'a> Restoration<'a> {
         let (name, daemon, printer) = (self.name, daemon(self.common), Printer::new("restore"));
         // The last check may be hours old.
         let (uris, report) = (self.exports(backup)?.0, |output| printer.print(output));
-        let allowance = || room::allowance(&daemon, name);
-        allowance()?;
+        // A resource in a pool has one volume.
+        let only_overwrites = room::check_start(&daemon, name, &uris[0], &mut backup.volumes[0], takes_snapshot)?;
+        let allowance = || room::allowance(&daemon, name, only_overwrites);
         let id = if self.has_old_daemon { None } else { daemon.step(name, &Step::Begin(backup.summary.clone()))?.id };
         let (mut snapshot, mut open) = (None, None);
         for (uri, volume) in uris.iter().zip(&mut backup.volumes) {

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use shimai_api::{ApiError, ErrorKind};
 use shimai_backup::Daemon;
-use shimai_backup::restore::BackedUpVolume;
+use shimai_backup::restore::{BackedUpVolume, only_overwrites};
 use shimai_cluster::catalog::format_size;
 use shimai_control::backup_record::{PoolRoom, Step};
 
@@ -38,10 +38,26 @@ pub(crate) fn check_backup_fits(
     Err(ApiError::new(ErrorKind::NoSpace, message).into())
 }
 
+/// Fails unless a restore to the export at `uri` may begin. Returns true if it may only because it needs no new space.
+pub(super) fn check_start(
+    daemon: &Daemon,
+    name: &str,
+    uri: &str,
+    backup: &mut BackedUpVolume,
+    takes_snapshot: bool,
+) -> Result<bool> {
+    let Err(full) = allowance(daemon, name, false) else { return Ok(false) };
+    allowance(daemon, name, !takes_snapshot)?;
+    // An export that cannot be read proves nothing.
+    if only_overwrites(backup, uri).unwrap_or(false) { Ok(true) } else { Err(full) }
+}
+
 /// Returns the bytes that a restore may write before it calls this again. Fails if a pool has no room.
-pub(super) fn allowance(daemon: &Daemon, name: &str) -> Result<u64> {
+pub(super) fn allowance(daemon: &Daemon, name: &str, only_overwrites: bool) -> Result<u64> {
     let rooms = measure(daemon, name, None);
-    if let Some(PoolRoom { pool, node, .. }) = rooms.iter().find(|room| room.bytes == 0) {
+    if let Some(PoolRoom { pool, node, .. }) =
+        rooms.iter().find(|room| room.bytes == 0 && !(only_overwrites && room.allows_overwrite))
+    {
         let message =
             format!("the thin pool {pool} on {node} is too full for a restore; extend the pool, or delete snapshots");
         return Err(ApiError::new(ErrorKind::NoSpace, message).into());
