@@ -211,6 +211,7 @@ fn each_schedule_keeps_its_own_snapshots_and_a_backup_reads_those_of_a_group() {
     let names = |volume: &str, prefix: &str| -> Vec<String> {
         let volume = lab.volume(volume).unwrap();
         items(&volume["snapshots"])
+            .filter(|it| it["is-ready"] == true)
             .filter_map(|it| it["name"].as_str()?.strip_prefix(prefix))
             .map(str::to_owned)
             .collect()
@@ -218,9 +219,9 @@ fn each_schedule_keeps_its_own_snapshots_and_a_backup_reads_those_of_a_group() {
     let schedules = ["data snapshot --name both --with log --keep 2", "log snapshot --keep 1"];
     schedules.iter().for_each(|it| drop(lab.ok(2, &format!("schedule create {it} --every 1s"))));
     let mut seen = BTreeSet::new();
-    wait_for_volume(&lab, "four group snapshots have been taken", |_| {
+    wait_for_volume(&lab, "both schedules have run, and the group four times", |_| {
         seen.extend(names("data", "auto-both-"));
-        seen.len() >= 4
+        seen.len() >= 4 && !names("log", "auto-2").is_empty()
     });
     schedules.iter().for_each(|it| drop(lab.ok(2, &format!("schedule create {it} --every 1d"))));
     until("the last runs have ended", WAIT_TIMEOUT, || {

@@ -19,6 +19,9 @@ pub(super) const DAY_SECONDS: u64 = 24 * 3600;
 /// The number of characters of an error that are stored in the log.
 const ERROR_CHARACTERS_MAX: usize = 500;
 
+/// How long a snapshot schedule leaves the next claim to one that has waited longer.
+const YIELD_SECONDS: u64 = 2;
+
 /// The name of a job on the command line.
 #[must_use]
 pub fn job_name(job: JobKind) -> &'static str {
@@ -129,7 +132,18 @@ fn next_run(state: &ClusterState, volume: &str, node: &str, now: Timestamp) -> O
         JobKind::Backup => backup_runner(state, volume, schedule, runner, now) == Some(node),
     };
     let ready = record.all_schedules().filter(|(id, it)| claimed_by(state, it).is_none() && may_start(id.job, it));
-    ready.map(|(id, it)| (due_time(it, now), id)).min()
+    ready.map(|(id, it)| (start_time(state.catalog(), volume, id.job, it, now), id)).min()
+}
+
+/// The due time, or a little later for a snapshot schedule that has just run while another of its volumes has waited longer.
+/// The two can have different runners, and the one that sees the end of a run first would win every claim.
+fn start_time(catalog: &Catalog, volume: &str, job: JobKind, schedule: &Schedule, now: Timestamp) -> Timestamp {
+    let due = due_time(schedule, now);
+    let mut rivals = covered(volume, schedule).flat_map(|it| snapshot_schedules_of(catalog, it));
+    match schedule.last_success.filter(|end| job == JobKind::Snapshot && due <= *end && *end <= now) {
+        Some(end) if rivals.any(|(.., it)| due_time(it, now) < due) => Timestamp(end.0 + YIELD_SECONDS),
+        _ => due,
+    }
 }
 
 /// Whether a scheduled snapshot has to wait for a volume. One that no longer exists makes the run fail instead.

@@ -255,3 +255,17 @@ fn invalid_schedule_is_refused_with_the_flag() {
     }
     assert_eq!(new_schedule(JobKind::Snapshot, 60, None, None).unwrap().keep, Some(24));
 }
+
+#[test]
+fn overrunning_snapshot_schedule_yields_to_a_group_that_has_waited_longer() {
+    let mut state = cluster(&[JobKind::Snapshot]);
+    claim_on_all(&mut state, 1100);
+    change(&mut state, 1250, |edit| finish_job(edit, "data", JobKind::Snapshot, "b", &Ok(String::new())));
+    assert_eq!(next(&state, "b", 1250), Some((1200, JobKind::Snapshot)));
+    change(&mut state, 1250, |edit| {
+        let (created, with) = (Timestamp(CREATED), vec!["data".into()]);
+        let group = Schedule { every_seconds: 100, created, with, ..Schedule::default() };
+        edit.catalog.volumes.entry("log".into()).or_default().schedules.insert(JobKind::Snapshot, group);
+    });
+    assert_eq!(next(&state, "b", 1250), Some((1252, JobKind::Snapshot)));
+}
