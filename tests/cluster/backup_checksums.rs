@@ -1,9 +1,11 @@
 //! Backups and block status read a volume's disk without the replica, and must not pass its damage on.
 
-use crate::checksums::{BLOCK, create, damage};
+use crate::checksums::{BLOCK, create, damage, wait_until_healed};
 use crate::harness::disks::read_at;
 use crate::harness::tools::{run, tool};
 use crate::volume_lab::{Rules, VolumeLab};
+use shimai::cli::backup::qcow2::Reader;
+use std::fs::File;
 use std::path::PathBuf;
 
 /// Makes a different half of the first MiB a hole on each disk, as if its writes had been lost.
@@ -39,4 +41,27 @@ fn backup_and_sparse_copy_get_healed_data_or_fail() {
     disks.iter().for_each(|disk| damage(disk, 9));
     let error = lab.refused(primary, &backup("lost"));
     assert!(error.contains(&format!("the block at byte {} is damaged", 9 * BLOCK)), "{error}");
+}
+
+#[test]
+fn chain_of_a_third_copy_takes_up_a_block_that_is_healed_on_another() {
+    let mut lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 4M --copies 3");
+    lab.wait_until_idle();
+    lab.fill("data", 7);
+    let (primary, disks) = (lab.primary("data"), lab.copies("data"));
+    let (damaged, third) = ((primary + 1) % 3, (primary + 2) % 3);
+    let backup = format!("backup data {}", lab.scratch().display());
+    lab.ok(third, &backup);
+    // The crash leaves the block unverified, so a backup could have read it.
+    lab.kill(damaged);
+    damage(&disks[damaged], 9);
+    lab.start(damaged, None);
+    wait_until_healed(&disks[damaged], 9);
+    lab.wait_until_idle();
+    let output = lab.ok(third, &backup);
+    assert!(output.contains("000002: incremental"), "{output}");
+    let mut image = Reader::new(File::open(lab.scratch().join("data/000002/volume-0.qcow2")).unwrap()).unwrap();
+    let (number, cluster) = image.clusters(0).unwrap()[0];
+    assert!(number == 0 && image.read(number, cluster).unwrap() == vec![7; 1 << 16]);
 }
