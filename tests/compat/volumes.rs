@@ -161,3 +161,17 @@ fn stored_plain_and_encrypted_backups_are_described_and_intact() {
         site.run("alpha", &format!("restore --dry-run data {location} --identity test-identity"));
     }
 }
+
+#[test]
+fn stored_backup_has_its_history_and_the_checksums_of_its_blocks() {
+    let site = Site::with_fixture("checked-backups");
+    assert_eq!(site.json("alpha", "backups backups --json")[0]["description"]["history"], "0");
+    // The second backup has replaced this block.
+    let path = site.path("backups/data/000001/volume-0.qcow2");
+    let mut image = fs::read(&path).unwrap();
+    image[128 * KIB] ^= 1;
+    fs::write(path, image).unwrap();
+    site.run("alpha", "restore --dry-run data backups");
+    let error = site.try_run("alpha", "restore --dry-run data backups/data/000001", "").unwrap_err();
+    assert!(error.contains("the block at byte 0 of the volume"), "{error}");
+}
