@@ -119,10 +119,11 @@ fn checksums_are_turned_on_under_load_with_a_node_down_and_off_again(rules: Rule
     assert!(lab.refused(2, "volume set data checksums=off").contains("is not running"));
     writer.wait_for(200, WAIT_TIMEOUT);
     lab.start(1 - primary, None);
-    lab.wait_until_idle();
+    lab.wait_for_output(primary, "dstate data", "UpToDate/UpToDate");
     wait_for_view(&lab, "is-incomplete", false);
     assert!(lengths().iter().zip(&before).all(|(now, before)| now > before), "{before:?}");
     let ledger = writer.stop();
+    lab.wait_until_idle();
     ["healed-blocks", "bad-blocks"].into_iter().for_each(|key| wait_for_view(&lab, key, 0));
     lab.ok(2, "verify --wait data");
     damage(&disks[0], 600);
