@@ -29,6 +29,12 @@ const WRITE_BYTES: usize = 512 << 10;
 const WRITES_IN_FLIGHT_MAX: u64 = 8;
 const ZEROES_BYTES_MAX: u64 = 128 << 20;
 
+/// The data that a restore overwrites.
+pub struct ReplacedData(());
+
+/// The permission to overwrite a resource, which only [`OpenBackup::verify`] gives.
+pub type RestorePermit = Permit<ReplacedData>;
+
 /// A backup with all the images of its chains open.
 pub struct OpenBackup {
     directory: BackupDirectory,
@@ -80,11 +86,11 @@ impl OpenBackup {
     }
 
     /// Reads all images, and permits overwriting a resource with them unless a needed block is damaged or unreadable.
-    pub fn verify(&mut self, warn: &dyn Fn(&str)) -> Result<Permit<()>> {
+    pub fn verify(&mut self, warn: &dyn Fn(&str)) -> Result<RestorePermit> {
         let read = self.volumes.iter_mut().try_for_each(|it| it.verify().map(|all| all.iter().for_each(|it| warn(it))));
         let reading = if read.is_ok() { Reading::Intact } else { Reading::Unread };
         // The operator has chosen this instant, so the age of the backup is no objection.
-        match permit((), Proof::Successor { reading, is_as_new: true }) {
+        match permit(ReplacedData(()), Proof::Successor { reading, is_as_new: true }) {
             Ok(permit) => Ok(permit),
             Err(_) => Err(read.expect_err("only a failed read is an objection").context("nothing was restored")),
         }
@@ -157,7 +163,7 @@ impl<'a> Target<'a> {
     /// its next call.
     pub fn write_backup(
         &mut self,
-        _: &Permit<()>,
+        _: &RestorePermit,
         volume: &mut BackedUpVolume,
         allowance: &dyn Fn() -> Result<u64>,
     ) -> Result<()> {

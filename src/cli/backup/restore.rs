@@ -3,11 +3,10 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use shimai_api::{self as api, PrepareRestore, Reply, build};
-use shimai_backup::restore::{OpenBackup, Target};
+use shimai_backup::restore::{OpenBackup, RestorePermit, Target};
 use shimai_cluster::storage::RESTORE_NOTE;
 use shimai_control::backup_record::Step;
 use shimai_control::{Request, Response, Verb};
-use shimai_model::destruction::Permit;
 use shimai_model::state::Role;
 
 use super::take::Printer;
@@ -110,7 +109,7 @@ impl<'a> Restoration<'a> {
     /// Overwrites the volumes, and returns the name of the snapshot that has the replaced data.
     pub(crate) fn write(
         &self,
-        permit: &Permit<()>,
+        permit: &RestorePermit,
         backup: &mut OpenBackup,
         takes_snapshot: bool,
     ) -> Result<Option<String>> {
