@@ -26,6 +26,7 @@ use crate::healing::placeholder::replace_damaged;
 use crate::healing::{Origin, Place, Reader, Usage, bad_blocks, is_damaged};
 use crate::index::VolumeIndex;
 use crate::receiver::PeerReadKey;
+use crate::request::partial_blocks;
 use crate::request::read::split_key;
 use crate::rules::copy_reads;
 
@@ -59,7 +60,15 @@ pub(super) fn on_findings(resource: &mut Resource, pending: Pending, data: Bytes
     let origin = if let Pending::LocalRead(key) = pending { Origin::Client(key) } else { Origin::Disk(pending) };
     let range = SectorRange::from_bytes(start, data.len() as u64);
     let reader = Reader { origin, usage, place: Place::Local, range, data, findings };
+    resolve(resource, volume, reader);
+}
+
+fn resolve(resource: &mut Resource, volume: VolumeIndex, reader: Reader) {
+    let read = if let Origin::Client(key) = reader.origin { Some(key) } else { None };
     with_healing(resource, volume, |healing, cx| healing.resolve_read(cx, reader));
+    if let Some(key) = read {
+        partial_blocks::on_healing_begun(resource, key);
+    }
 }
 
 fn reply_to_peer(resource: &mut Resource, key: PeerReadKey, data: Bytes, findings: &[Finding]) {
@@ -86,7 +95,7 @@ pub(super) fn resolve_remote(resource: &mut Resource, volume: VolumeIndex, route
         }
     };
     let reader = Reader { origin, usage, place: Place::Peer(route), range, data: Bytes::new(), findings: Vec::new() };
-    with_healing(resource, volume, |healing, cx| healing.resolve_read(cx, reader));
+    resolve(resource, volume, reader);
     Some(())
 }
 

@@ -6,6 +6,7 @@ use shimai_model::ids::RequestId;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use shimai_model::units::{SECTOR_BYTES, Sector, SectorRange};
 
+use super::read::Requester;
 use super::write::{Content, WriteRequest};
 use crate::Resource;
 use crate::action::RequestError;
@@ -107,7 +108,7 @@ impl Resource {
         }
         self.resync.count_request(matches!(kind, RequestKind::Read(_)));
         match kind {
-            RequestKind::Read(range) => self.begin_read(id, volume, range),
+            RequestKind::Read(range) => self.begin_read(Requester::Client(id), volume, range),
             RequestKind::Flush => self.begin_flush(id, volume),
             RequestKind::Write { start, payload, fua } => {
                 let range = SectorRange::from_bytes(start, payload.len() as u64);

@@ -1,13 +1,17 @@
 //! Checks the blocks that a write changes only in part, before the write goes to any disk.
 //!
 //! Such a write cannot be read back from a damaged block, and its expected checksum would be lost. So the block is healed
-//! first, or the write fails. The check runs between steps 2 and 3, on a Primary whose own disk has checksums.
+//! first, or the write fails. The check runs between steps 2 and 3.
+//!
+//! A Primary that cannot read its own disk reads the block from a peer. It does so even while all copies seem to be in
+//! sync, because the only one with an intact block may just have lost its link.
 
 use bytes::Bytes;
 use shimai_checksums::{Finding, Request};
 use shimai_model::mutants::Mutant;
 use shimai_model::units::{BLOCK_SECTORS, BlockIndex, SectorRange};
 
+use super::read::Requester;
 use super::{Local, Write};
 use crate::Resource;
 use crate::action::RequestError;
@@ -16,7 +20,7 @@ use crate::disk::io::Pending;
 use crate::dispatch::healing::with_healing;
 use crate::event::DiskError;
 use crate::healing::{Origin, Place, Reader, Usage, is_damaged};
-use crate::index::WriteKey;
+use crate::index::{ReadPieceKey, WriteKey};
 use crate::volume::Owner;
 
 /// The progress of a write's check.
@@ -41,13 +45,47 @@ pub(super) fn begin_read(resource: &mut Resource, write: WriteKey) -> bool {
     let Some(block) = partial_blocks(range, local.device_sectors).nth(partial_check.passed.into()) else {
         return false;
     };
-    if local.checksums().is_none() || !resource.may_read_locally(volume, range) {
+    if !resource.may_read_locally(volume, range) {
+        return begin_remote_read(resource, write, block);
+    }
+    if local.checksums().is_none() {
         return false;
     }
     resource.requests.writes[write].partial_check.is_reading = true;
     let mut disk = resource.volumes[volume].parts(volume, &mut resource.pending, &mut resource.ready).disk;
     disk.request(&mut resource.out, Pending::ReadBeforeWrite(write), Request::ReadBeforeWrite(block));
     true
+}
+
+fn begin_remote_read(resource: &mut Resource, write: WriteKey, block: u64) -> bool {
+    let volume = resource.requests.writes[write].volume;
+    if !resource.volumes[volume].backing.checksums.options.is_enabled {
+        return false;
+    }
+    resource.requests.writes[write].partial_check.is_reading = true;
+    // The peer checks the whole block.
+    let range = SectorRange { start: BlockIndex(block).sector(), sectors: 1 };
+    resource.begin_read(Requester::PartialWrite(write), volume, range);
+    true
+}
+
+/// Takes the result of the read from a peer, which has healed the block if that was possible.
+pub(super) fn on_remote_read(resource: &mut Resource, write: WriteKey, is_damaged: bool) {
+    if is_damaged {
+        return fail(resource, write);
+    }
+    let state = &mut resource.requests.writes[write];
+    state.partial_check = PartialCheck { passed: state.partial_check.passed + 1, ..PartialCheck::default() };
+    // The read can end in the middle of a state change.
+    resource.ready.push_back((state.volume, Owner::Write(write)));
+    resource.out.needs_another_pass = true;
+}
+
+/// Lets the healing job of a read take its lock, if the read is the check of a write.
+pub(crate) fn on_healing_begun(resource: &mut Resource, read: ReadPieceKey) {
+    if let Requester::PartialWrite(write) = resource.requests.requester(read) {
+        wait_for_healing(resource, write);
+    }
 }
 
 /// This check would hide the mutants of the checksum layer's own check.
@@ -71,7 +109,7 @@ pub(crate) fn on_read(resource: &mut Resource, write: WriteKey, result: Result<(
     let is_intact = result.is_ok() && !findings.iter().any(is_damaged);
     if is_intact || !resource.may_read_locally(volume, range) {
         resource.requests.writes[write].partial_check =
-            PartialCheck { passed: partial_check.passed + 1, ..PartialCheck::default() };
+            PartialCheck { passed: partial_check.passed + u8::from(is_intact), ..PartialCheck::default() };
         resource.on_write_locked(write);
     } else if result.is_ok() && !partial_check.has_tried_healing {
         resource.requests.writes[write].partial_check =
@@ -82,15 +120,19 @@ pub(crate) fn on_read(resource: &mut Resource, write: WriteKey, result: Result<(
     }
 }
 
-/// Starts to heal the block, and moves the write behind the lock of that job. All waiting writes move with it, so that
-/// overlapping ones keep their order.
 fn heal_first(resource: &mut Resource, write: WriteKey, findings: Vec<Finding>) {
     let volume = resource.requests.writes[write].volume;
     let range = SectorRange { start: BlockIndex(findings[0].block).sector(), sectors: BLOCK_SECTORS };
     let (origin, usage, place) = (Origin::PartialWrite, Usage::Client, Place::Local);
     let reader = Reader { origin, usage, place, range, data: Bytes::new(), findings };
     with_healing(resource, volume, |healing, cx| healing.resolve_read(cx, reader));
+    wait_for_healing(resource, write);
+}
 
+/// Moves the write behind the lock of a healing job. All waiting writes move with it, so that overlapping ones keep their
+/// order.
+fn wait_for_healing(resource: &mut Resource, write: WriteKey) {
+    let volume = resource.requests.writes[write].volume;
     let Resource { requests, volumes, .. } = &*resource;
     let waits = |it: &Write| it.volume == volume && it.local == Local::Waiting && !it.has_range_lock(volumes);
     let mut moved: Vec<WriteKey> =

@@ -18,7 +18,7 @@ use shimai_wire::packet::{BlockAck, BlockId, BlockRequest, Packet, ReadReply};
 use super::conflicts::Kind;
 use super::reply::Frozen;
 use super::state::RequestState;
-use super::{Local, Net, Write};
+use super::{Local, Net, Write, partial_blocks};
 use crate::Resource;
 use crate::action::{Area, DiskOperation, RequestError};
 use crate::disk::error::Attempt;
@@ -62,10 +62,18 @@ struct Piece {
     remote_failed: bool,
 }
 
+/// What waits for a read.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Requester {
+    Client(RequestId),
+    /// A write that changes only a part of the block.
+    PartialWrite(WriteKey),
+}
+
 /// An application read in progress.
 #[derive(Debug)]
 pub(crate) struct Read {
-    id: RequestId,
+    requester: Requester,
     volume: VolumeIndex,
     pieces: Vec<Piece>,
     left: usize,
@@ -93,7 +101,7 @@ pub(crate) const fn split_key(key: ReadPieceKey) -> (ReadKey, usize) {
 }
 
 impl Resource {
-    pub(crate) fn begin_read(&mut self, id: RequestId, volume: VolumeIndex, range: SectorRange) {
+    pub(super) fn begin_read(&mut self, requester: Requester, volume: VolumeIndex, range: SectorRange) {
         let most = PIECE_BYTES.min(self.remote_read_bytes(volume)) / SECTOR_BYTES;
         let count = range.sectors.div_ceil(most);
         let pieces: Vec<_> = (0..count)
@@ -103,12 +111,12 @@ impl Resource {
                 Piece { range, state: PieceState::Waiting, local_failed: false, remote_failed: false }
             })
             .collect();
-        if pieces.is_empty() {
+        if let (Requester::Client(id), true) = (requester, pieces.is_empty()) {
             return self.reply(id, Ok(Vec::new()));
         }
         let left = pieces.len();
         assert!(left < 1 << 12, "a request is at most 64 MiB: 2048 pieces of 32 KiB");
-        let read = self.requests.reads.insert(Read { id, volume, pieces, left, failed: None });
+        let read = self.requests.reads.insert(Read { requester, volume, pieces, left, failed: None });
         for piece in 0..left {
             self.start_piece(read, piece);
         }
@@ -300,8 +308,17 @@ impl Resource {
             return;
         }
         let state = self.requests.reads.remove(read);
+        let id = match state.requester {
+            Requester::Client(id) => id,
+            Requester::PartialWrite(write) => {
+                // The write has its own rules for a copy that has failed as a whole.
+                let has_failed_copy = state.pieces.iter().any(|it| it.local_failed || it.remote_failed);
+                let is_damaged = state.failed == Some(RequestError::Disk) && !has_failed_copy;
+                return partial_blocks::on_remote_read(self, write, is_damaged);
+            }
+        };
         if let Some(error) = state.failed {
-            return self.reply(state.id, Err(error));
+            return self.reply(id, Err(error));
         }
         let seen: Vec<WriteKey> = state
             .pieces
@@ -316,10 +333,8 @@ impl Resource {
         });
         let bytes = bytes.collect();
         match seen.is_empty() {
-            true => self.reply(state.id, Ok(bytes)),
-            false => {
-                self.requests.deferred_reads.push(DeferredRead { id: state.id, volume: state.volume, bytes, seen })
-            }
+            true => self.reply(id, Ok(bytes)),
+            false => self.requests.deferred_reads.push(DeferredRead { id, volume: state.volume, bytes, seen }),
         }
     }
 
@@ -374,6 +389,10 @@ impl RequestState {
         Some(key(read, piece))
     }
 
+    pub(super) fn requester(&self, key: ReadPieceKey) -> Requester {
+        self.reads[split_key(key).0].requester
+    }
+
     pub(crate) fn read_volume(&self, key: ReadPieceKey) -> VolumeIndex {
         self.reads[split_key(key).0].volume
     }
@@ -381,7 +400,8 @@ impl RequestState {
     /// The number of application reads without a reply.
     pub(crate) fn reads_pending(&self, volume: VolumeIndex) -> usize {
         let late = self.deferred_reads.iter().filter(|read| read.volume == volume).count();
-        late + self.reads.iter().filter(|(_, read)| read.volume == volume).count()
+        let counts = |read: &Read| read.volume == volume && matches!(read.requester, Requester::Client(_));
+        late + self.reads.iter().filter(|(_, read)| counts(read)).count()
     }
 
     /// The number of read pieces requested from the peer and still outstanding.

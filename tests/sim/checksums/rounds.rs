@@ -274,10 +274,12 @@ impl<S: Copies> Driver<'_, S> {
     }
 
     fn partial_write(&mut self) -> Checked {
-        let Some(host) = self.primary_with_copy()? else { return Ok(()) };
+        let host = self.primary_with_copy()?.unwrap_or(self.sim.copy_hosts()[0]);
         // This also replaces the copy of the block that the checksum layer may have in memory.
         self.complete(Access::Write { fua: true }, span_of_block(self.focus))?;
-        self.separate_some(1000)?;
+        for other in self.secondaries()?.into_iter().filter(|other| *other != host) {
+            self.sim.separate(other, 2 * SECOND);
+        }
         self.rot_or_break(host, Place::Data);
         let sector = self.focus * BLOCK + self.rng.below(BLOCK);
         self.complete(Access::Write { fua: true }, (sector, sector + 1))?;

@@ -70,6 +70,37 @@ fn a_diskless_primary_heals_its_source_and_fails_only_a_block_that_no_copy_has()
     }
 }
 
+fn write_last_sector(lab: &mut Lab) -> Result<Vec<u8>, RequestError> {
+    let id = lab.request(RequestKind::Write { start: Sector(47), payload: vec![2; 512].into(), fua: false });
+    lab.await_reply(id)
+}
+
+#[test]
+fn partial_write_of_a_diskless_primary_fails_while_only_an_absent_copy_has_the_block() {
+    for mut lab in checked("dcc") {
+        lab.isolate(2);
+        lab.drop_copy(2);
+        damage(&mut lab, &[1]);
+        assert_eq!(write_last_sector(&mut lab), Err(RequestError::Disk));
+        lab.rejoin(2);
+        lab.count_copy(2);
+        assert_eq!(write_last_sector(&mut lab), Ok(Vec::new()));
+        let id = lab.begin_read(5);
+        assert_eq!(lab.await_reply(id), Ok([vec![1; 3584], vec![2; 512]].concat()));
+    }
+}
+
+#[test]
+fn partial_write_of_a_diskless_primary_heals_its_source_first_while_a_copy_is_absent() {
+    for mut lab in checked("dccc") {
+        lab.isolate(3);
+        lab.drop_copy(3);
+        damage(&mut lab, &[1]);
+        assert_eq!(write_last_sector(&mut lab), Ok(Vec::new()));
+        assert_eq!((*lab.stored(1, 5), status(&lab, 1).healed_blocks), (1, 1));
+    }
+}
+
 #[test]
 fn a_hung_copy_does_not_delay_healing_from_another_one() {
     for mut lab in checked("ccc") {
