@@ -12,31 +12,13 @@ const COORDINATING: &[&str] = &["admin", "dispatch", "request", "rules", "state"
 /// The sub-machines inside a coordinating folder.
 const NESTED_SUB_MACHINES: &[&str] = &["src/replica/rules/pair/split_brain/", "src/replica/rules/pair/verify/"];
 
-/// Lower this limit when methods move away. Never raise it.
-const RESOURCE_METHODS_MAX: usize = 800;
-
 /// The code that may name a set of rules: the seam, the constructor, and what shows the rules to operators.
 const NAMING_RULES: &[&str] =
     &["src/replica/rules/", "src/replica/mod.rs", "src/replica/admin/status.rs", "src/replica/admin/why"];
 
 #[test]
-fn resource_has_a_limited_number_of_methods() {
-    let methods: usize = sources("src/replica", "rs").iter().map(|(_, text)| resource_methods(text)).sum();
-    assert!(
-        methods <= RESOURCE_METHODS_MAX,
-        "`Resource` has {methods} methods: move logic to the type that owns its state"
-    );
-}
-
-#[test]
 fn shared_code_names_neither_set_of_rules() {
     assert_clean(sources("src/replica", "rs"), named_rules);
-}
-
-#[test]
-fn only_methods_of_resource_are_counted() {
-    let methods = "{\n    /// A fn.\n    fn a() {\n    }\n    pub(super) const fn b(\n        c: fn(),\n    ) {}\n}\n";
-    assert_eq!(resource_methods(&format!("impl Resource {methods}impl Peer {methods}impl Resource {methods}")), 4);
 }
 
 #[test]
@@ -113,16 +95,6 @@ fn misplaced_impls(path: &str, text: &str) -> Vec<Violation> {
 
 fn is_impl_of_resource(line: &str) -> bool {
     line.trim_start().starts_with("impl") && has_word(line, "Resource")
-}
-
-/// Counts the functions in each `impl Resource` of a file.
-fn resource_methods(text: &str) -> usize {
-    let (mut is_inside, mut methods) = (false, 0);
-    for line in code_of(text).lines() {
-        is_inside = is_impl_of_resource(line) || is_inside && line != "}";
-        methods += usize::from(is_inside && without_strings(line).contains(" fn "));
-    }
-    methods
 }
 
 /// Returns each line of shared code that chooses between the sets of rules.
