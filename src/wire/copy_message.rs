@@ -29,6 +29,8 @@ pub enum CopyMessage {
     Accepted,
     /// Copy to Primary: the resync is over, and the disk is consistent.
     Synced,
+    /// Primary to copy, with `Features::END_SESSION`: the sessions of all volumes end, and the connection stays open.
+    EndSession,
     /// Primary to copy: the `count` oldest pending writes are retired, and the copies in `lacking` do not have them.
     Retire { count: u32, lacking: u32 },
     /// Primary to copy, with `Features::LOG_EXTENTS`: a write to these activity log extents follows.
@@ -110,6 +112,7 @@ impl CopyMessage {
             Self::BeginSession(_) => "BeginSession",
             Self::Accepted => "Accepted",
             Self::Synced => "Synced",
+            Self::EndSession => "EndSession",
             Self::Retire { .. } => "Retire",
             Self::LogExtents { .. } => "LogExtents",
             Self::ClearBits { .. } => "ClearBits",
@@ -137,6 +140,7 @@ impl CopyMessage {
             }
             Self::Accepted => out.put_u8(2),
             Self::Synced => out.put_u8(3),
+            Self::EndSession => out.put_u8(12),
             Self::Retire { count, lacking } => {
                 out.put_u8(4);
                 out.put_u32(*count);
@@ -209,6 +213,7 @@ impl CopyMessage {
             9 => Self::Grown { sectors: number(body)?, capacity: number(body)? },
             10 => Self::DigestRequest { id: number(body)?, blocks: range(body)? },
             11 => Self::Digests { id: number(body)?, digests: std::mem::take(body) },
+            12 => Self::EndSession,
             16 => Self::LogExtents { extents: body.try_get_u32().ok()?..body.try_get_u32().ok()? },
             24 => Self::Findings { copies: body.try_get_u32().ok()?, ranges: ranges(body)? },
             25 => Self::SaveBlocks { id: number(body)?, blocks: range(body)? },
@@ -365,7 +370,7 @@ mod tests {
         prop_oneof![
             any_status(),
             any_begin_session(),
-            proptest::sample::select(vec![M::Accepted, M::Synced]),
+            proptest::sample::select(vec![M::Accepted, M::Synced, M::EndSession]),
             any::<(u32, u32)>().prop_map(|(count, lacking)| M::Retire { count, lacking }),
             any::<(u32, u32)>().prop_map(|(start, end)| M::LogExtents { extents: start..end }),
             (any_node(), vec(any_range(), 0..5)).prop_map(|(node, ranges)| M::ClearBits { node, ranges }),

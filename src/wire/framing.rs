@@ -82,6 +82,9 @@ impl Features {
     /// shimai only, offered by a resource that has or may get block checksums: healing messages may be sent.
     #[doc(hidden)]
     pub const HEALING: Self = Self(1 << 16);
+    /// shimai only, offered by a multi-copy resource: `EndSession` may be sent.
+    #[doc(hidden)]
+    pub const END_SESSION: Self = Self(1 << 15);
     /// shimai only: the node allocates no chunks of a thin volume for `Zeroes` that may deallocate.
     #[doc(hidden)]
     pub const THIN_ZEROES: Self = Self(1 << 21);

@@ -69,7 +69,10 @@ impl Rules {
     pub(crate) fn features(&self) -> Features {
         match self {
             Self::Pair(_) => Features::NONE,
-            Self::MultiCopy(_) => Features::MULTI_COPY.with(Features::LOG_EXTENTS).with(Features::COPY_RECOVERY),
+            Self::MultiCopy(_) => Features::MULTI_COPY
+                .with(Features::LOG_EXTENTS)
+                .with(Features::COPY_RECOVERY)
+                .with(Features::END_SESSION),
         }
     }
 

@@ -38,6 +38,10 @@ pub(super) enum Incoming {
 }
 
 impl Transfers {
+    pub(super) fn is_idle(&self) -> bool {
+        !self.is_sending() && !self.is_receiving()
+    }
+
     pub(super) fn is_sending(&self) -> bool {
         self.outgoing.is_some()
     }

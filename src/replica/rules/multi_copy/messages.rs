@@ -80,6 +80,7 @@ impl Resource {
             M::Retire { count, lacking } => self.with_copies(|copies, cx| {
                 copies.volumes[volume].received.on_retire(cx, volume, count, NodeSet(lacking))
             })?,
+            M::EndSession => self.on_end_session(peer),
             M::LogExtents { extents } => self.volumes[volume].on_log_extents(&mut self.out, extents),
             M::ClearBits { node, ranges } => self.on_clear_bits(volume, node, &ranges),
             M::Generation { generation, copies } => self.on_generation(volume, generation, NodeSet(copies))?,

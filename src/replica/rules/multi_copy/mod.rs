@@ -14,7 +14,7 @@
 //! |---|---|
 //! | `state`, `members`, `view`, `peers` | The state, the grant view, and the peers that follow it |
 //! | `link`, `messages`, `exchange` | `Status`, the packets that each side accepts, and bitmap transfers |
-//! | `primary`, `copy` | The two sides of a session |
+//! | `primary`, `copy`, `session_end` | The two sides of a session, and its end at a demotion |
 //! | `writes`, `received`, `gate` | Pending writes on the Primary and on a copy, and the reply gate |
 //! | `reach` | The minimum, and whether a Secondary would reach it |
 //! | `primary::clear_bits` | Clearing the bits that the copies keep for each other |
@@ -27,8 +27,8 @@
 //! | `witnesses`, `copy_reads` | What healing needs to know, and the reads that wait for it |
 //! | `states`, `report`, `status`, `lag`, `inspect` | What DRBD's states, the manager, operators and the simulator see |
 //!
-//! Invariants: a connection has at most one session per volume, which ends only with the connection. Every irregularity
-//! closes the connection, so no packet is ever late. The Primary takes every decision of a session.
+//! Invariants: a connection has at most one session per volume, which ends with the connection or while it is idle. Every
+//! irregularity closes the connection, so no write is ever late. The Primary takes every decision of a session.
 //!
 //! A message handler only records what has arrived. `settle_sessions` then takes each step whose conditions hold. It runs
 //! after `note_change`, and on every pass while a step waits for I/O (`Schedule::poll`).
@@ -59,6 +59,7 @@ mod remote_reads;
 mod report;
 mod resume;
 mod role;
+mod session_end;
 pub(crate) mod state;
 pub(super) mod states;
 mod status;

@@ -35,6 +35,10 @@ pub(super) struct RemoteReads {
 }
 
 impl RemoteReads {
+    pub(super) fn is_empty(&self) -> bool {
+        self.reads.is_empty() && self.resolving.is_empty()
+    }
+
     pub(super) fn begin_resolving(
         &mut self,
         peers: &mut Peers,

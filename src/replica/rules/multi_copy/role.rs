@@ -269,6 +269,7 @@ impl Resource {
         self.rules.copies_mut().earlier.last_epoch = self.rules.copies_mut().period.take().map(|period| period.epoch);
         self.rules.copies_mut().own_copy.on_period_ended();
         self.lease.set_lacks_copies(false);
+        self.end_idle_sessions();
         self.close_sessions("this node is being demoted", |_, _| true);
         for volume in self.volumes.indices() {
             self.volumes[volume].memory_marks = None;

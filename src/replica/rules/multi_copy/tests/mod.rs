@@ -56,6 +56,27 @@ fn acknowledged_write_is_on_every_copy() {
 }
 
 #[test]
+fn planned_moves_keep_every_connection() {
+    let sockets = |lab: &Lab| -> Vec<_> {
+        let peers = lab.nodes.iter().flat_map(|node| node.resource.peers.iter());
+        peers.map(|peer| peer.link().map(|link| link.data_socket())).collect()
+    };
+    for mut lab in labs("ccc").chain(labs("dcc")) {
+        lab.run_for(5 * SECOND);
+        let before = sockets(&lab);
+        assert!(before.iter().all(Option::is_some));
+        for (byte, next) in (1..).zip([1, 2, 0, 1, 0]) {
+            lab.write(5, byte);
+            lab.command(lab.holder(), Command::Secondary).unwrap();
+            lab.run_until_idle();
+            lab.promote(next);
+            lab.await_synchronized();
+            assert_eq!((lab.read(5), &sockets(&lab)), (byte, &before));
+        }
+    }
+}
+
+#[test]
 fn crashed_primary_is_resynced_only_where_digests_differ_or_it_cannot_read() {
     for mut lab in labs("ccc") {
         (0..BLOCKS).step_by(8).for_each(|block| lab.write(block, 1));
