@@ -154,3 +154,18 @@ fn conversion_is_undone_for_an_attached_fuse_device_and_restarts_a_mounted_one()
         "shimai volume move data alpha; grep kept /srv/data/file; echo new >/srv/data/file; sync /srv/data/file",
     );
 }
+
+#[test]
+fn attached_pair_replaces_its_dead_peer_and_then_moves_there() {
+    let mut cluster = with_volume(Rules::Pair);
+    cluster.sh(0, "shimai volume attach data");
+    cluster.power_off(1);
+    cluster.sh(0, &write("/dev/shimai/data", "alone"));
+    cluster.wait(0, "shimai volume replace-copy data bravo charlie");
+    assert_first_line(&cluster, 0, "alone");
+    cluster.sh(0, &write("/dev/shimai/data", "mirrored"));
+    cluster.sh(0, "shimai volume detach data");
+    let charlie = 1;
+    cluster.sh(charlie, "shimai volume attach data; shimai verify --wait data");
+    assert_first_line(&cluster, charlie, "mirrored");
+}

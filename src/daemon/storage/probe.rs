@@ -157,6 +157,7 @@ impl Needs {
 pub(crate) struct Host {
     objection: Option<CatalogError>,
     is_in_files: bool,
+    can_change_peer: bool,
     minors: Vec<u32>,
     ports: Vec<u16>,
     cannot_grow_ext4: bool,
@@ -234,6 +235,7 @@ async fn ask_for_offer(manager: &Manager, node: &str, needs: Option<Needs>, pool
     if let Some(needs) = needs {
         match member_calls::ask::<_, Host>(manager, node, HOST_TOPIC, &needs, CALL_TIMEOUT).await {
             Ok(host) => {
+                offer.can_change_peer = host.can_change_peer;
                 (offer.objection, offer.is_in_files, offer.minors, offer.ports) =
                     (host.objection, host.is_in_files, host.minors, host.ports)
             }
@@ -278,6 +280,7 @@ fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, devices::Fro
     }
     host.objection =
         host.objection.or_else(|| port_objection(node, needs)).or_else(|| socket_objection(node, &needs.name));
+    host.can_change_peer = true;
     host.cannot_grow_ext4 = effective_capabilities() & EXT4_GROWTH_CAPABILITY == 0;
     host.has_files = needs.directory.as_ref().is_some_and(|it| has_files(Path::new(it)));
     let own = volume_files::defined_names(node);

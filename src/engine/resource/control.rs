@@ -168,6 +168,10 @@ impl ResourceLoop {
         {
             ResyncHook::subscribe(handlers);
         }
+        if matches!(command, Command::Connect { .. }) {
+            // A pair may have got another peer, whose name reaches the manager with the facts.
+            self.reported_facts = None;
+        }
         if let Command::Detach { volume, .. } = &command {
             self.reasons.begin(id, *volume, DiskCommand::Detach);
         }

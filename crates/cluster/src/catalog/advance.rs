@@ -277,8 +277,12 @@ fn advance_replace(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operatio
     if is_online(state, &old_node) && (has_caught_up || !operation.nodes.contains_key(&old_node)) {
         return undo(edit, name, node, &format!("{old_node} is online again"));
     }
+    let is_lost_source = |it: &&String| old_node != *node && **it != old_node && !is_online(state, it);
+    if let Some(node) = volume.copies.keys().find(is_lost_source) {
+        return undo(edit, name, node, &format!("{node} went offline"));
+    }
     let is_held = state.grants.record(name).is_some_and(|record| record.holder.is_some());
-    // A move to another node stops the remaining copy too, so no new grant could end that of a lost holder.
+    // A move to another node may stop the remaining copy too, so no new grant could end that of a lost holder.
     if old_node != *node && is_in_sync(state, name, &old_node) && is_held && holder(state, name).is_none() {
         let reason = format!("{name} has lost its Primary; let the remaining copy become Primary first");
         return undo(edit, name, node, &reason);

@@ -186,23 +186,27 @@ pub fn plan_replace(
     let progress = successor(edit, name, pool, copy, Source::Peer);
     if old_node != node {
         let minor = free_minor(&edit.catalog, offers, node, copy.minor);
-        return plan_pair_move(edit, name, &volume, old_node, (node, Progress { minor, ..progress }));
+        return plan_pair_move(edit, name, &volume, old_node, (node, Progress { minor, ..progress }), offers);
     }
     let mut operation = new_operation(edit, OperationKind::Replace, volume.size);
     operation.nodes.insert(node.into(), progress);
     begin(edit, name, operation)
 }
 
-/// Plans the move of a two-copy volume's copy from `old` to `node`. A running pair cannot get another peer, so all of it stops.
+/// Plans the move of a two-copy volume's copy from `old` to `node`. The other copy stops too, unless it
+/// is the Primary and can take another peer.
 pub(super) fn plan_pair_move(
     edit: &mut Edit<'_>,
     name: &str,
     volume: &Volume,
     old: &str,
     (node, progress): (&str, Progress),
+    offers: &NodeOffers,
 ) -> Result<u64, CatalogError> {
     let mut operation = new_operation(edit, OperationKind::Replace, volume.size);
-    operation.nodes = prepared(volume.copies.keys().filter(|it| *it != old || is_online(edit.state, old)));
+    let keeps_serving = holder(edit.state, name).filter(|it| offers.get(*it).is_some_and(|it| it.can_change_peer));
+    let stops = |it: &&String| if *it == old { is_online(edit.state, old) } else { keeps_serving != Some(it.as_str()) };
+    operation.nodes = prepared(volume.copies.keys().filter(stops));
     operation.nodes.insert(node.into(), progress);
     begin(edit, name, operation)
 }

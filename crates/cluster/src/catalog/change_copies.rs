@@ -75,7 +75,7 @@ pub fn plan_add_copy(
     check_managed(edit, name, &volume)?;
     edit.require_copies_level();
     if let Some(old) = request.replaces.as_ref().filter(|old| !volume.is_multi_copy && !is_in_sync(state, name, old)) {
-        return plan_move_of_lost_copy(edit, name, &volume, old, (node, progress));
+        return plan_move_of_lost_copy(edit, name, &volume, old, (node, progress), offers);
     }
     let kind = if request.replaces.is_some() { OperationKind::ReplaceCopy } else { OperationKind::AddCopy };
     let mut operation = new_operation(edit, kind, volume.size);
@@ -110,13 +110,14 @@ fn plan_move_of_lost_copy(
     volume: &Volume,
     old: &str,
     (node, progress): (&str, Progress),
+    offers: &NodeOffers,
 ) -> Result<u64, CatalogError> {
     if !has_other_good_copy(edit.state, name, volume, old) {
         let message = format!("cannot replace the copy of {name} on {old}: no other copy is running and UpToDate");
         return Err(CatalogError::new(message).next(format!("why {name}")));
     }
     let node_id = volume.copies.get(old).map_or(0, |copy| copy.node_id);
-    plan_pair_move(edit, name, volume, old, (node, Progress { node_id, ..progress }))
+    plan_pair_move(edit, name, volume, old, (node, Progress { node_id, ..progress }), offers)
 }
 
 /// Adds the host that `progress` describes to a set, and checks the limits.

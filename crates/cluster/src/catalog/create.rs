@@ -48,6 +48,9 @@ pub struct NodeOffer {
     pub objection: Option<CatalogError>,
     /// Whether the node's `.res` files define a resource with the volume's name.
     pub is_in_files: bool,
+    /// Whether a pair that runs there can take another peer, as it can from release 0.4.0 on.
+    #[doc(hidden)]
+    pub can_change_peer: bool,
     /// The minor numbers that are taken there.
     pub minors: Vec<u32>,
     /// The TCP ports that are taken there.

@@ -422,8 +422,8 @@ impl Controller {
     }
 
     fn on_replica_status(&mut self, resource: String, status: ReplicaStatus) {
-        let had_data =
-            self.replicas.insert(resource.clone(), status.clone()).is_some_and(|former| !former.lacks_data());
+        let former = self.replicas.insert(resource.clone(), status.clone());
+        let had_data = former.as_ref().is_some_and(|former| !former.lacks_data());
         let has_lost_data =
             had_data && status.lacks_data() && !self.is_multi_copy(&resource) && !self.is_restarting(&resource);
         if has_lost_data && !status.is_serving && self.holder.epoch(&resource).is_some() {
@@ -433,6 +433,10 @@ impl Controller {
         self.check_disk_generations(&resource);
         let resource_state = self.resource_states.entry(resource.clone()).or_default();
         resource_state.is_peer_state_stale = false;
+        if former.is_some_and(|former| former.peer != status.peer) {
+            // The replica still expects the handshake of its former peer.
+            resource_state.sent_handshake = None;
+        }
         let generations = status.volumes.iter().map(|(number, volume)| Some((*number, volume.generation?)));
         let generations: Option<BTreeMap<u16, u64>> = generations.collect();
         let is_reached = |wanted: &mut BTreeMap<u16, u64>| {

@@ -18,6 +18,7 @@ mod file_system;
 mod files;
 mod former_copies;
 mod in_place;
+mod new_peer;
 mod reconciler;
 mod removal;
 mod returning_disks;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shimai_cluster::catalog::VolumeCopy;
+use shimai_cluster::catalog::{self, VolumeCopy};
 use shimai_cluster::state::ClusterState;
 use shimai_control::Verb;
 use shimai_engine::has_abandoned_requests;
@@ -15,7 +15,7 @@ use shimai_io::task::spawn_blocking;
 use shimai_metadata::layout::Placement;
 use tokio::time::Instant;
 
-use super::{VolumeError, blocking, definition, files, lock};
+use super::{VolumeError, blocking, definition, files, lock, new_peer};
 use crate::host::error::RequestError;
 use crate::host::membership::cluster_error;
 use crate::host::reply_sink::ReplySink;
@@ -146,7 +146,7 @@ pub(super) async fn update_definition(node: &Node, name: &str) -> Result<(), Vol
     if local_copy(&state, node, name).is_none() {
         return Ok(());
     }
-    adjust_running(node, name, &out).await.map_err(|error| VolumeError::Adjust { name: name.to_owned(), error })
+    adjust_running(node, &state, name, &out).await.map_err(|error| VolumeError::Adjust { name: name.to_owned(), error })
 }
 
 /// Whether the copy has been given another disk, and the scheduler has yet to stop its replica.
@@ -157,7 +157,7 @@ fn runs_on_replaced_disk(node: &Node, state: &ClusterState, name: &str) -> bool 
     })
 }
 
-async fn adjust_running(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {
+async fn adjust_running(node: &Node, state: &ClusterState, name: &str, out: &ReplySink) -> Result<(), RequestError> {
     let Some(running) = node.find(name).filter(|running| !running.is_finished()) else { return Ok(()) };
     let config = node.config_for(name)?;
     // Options that an operator has set on this node with `net-options` and the like stay in effect.
@@ -167,6 +167,9 @@ async fn adjust_running(node: &Node, name: &str, out: &ReplySink) -> Result<(), 
     // An adopted volume may have been started with a device name, which the catalog does not keep.
     for (wanted, now) in wanted.volumes.iter_mut().zip(&now.volumes) {
         wanted.device_name.clone_from(&now.device_name);
+    }
+    if let Some(former) = new_peer::replaced_peer(&now, &wanted) {
+        return new_peer::connect(&running, &wanted, catalog::is_in_sync(state, name, former)).await;
     }
     // What needs a restart applies from the next start.
     if now == wanted || adjust::needs_restart(&now, &wanted).is_some() {

@@ -254,6 +254,29 @@ fn blank_copy_does_not_count_as_the_second_one() {
 }
 
 #[test]
+fn primary_of_a_pair_stops_for_a_new_peer_only_in_an_older_release() {
+    for can_change_peer in [false, true] {
+        let mut cluster = Cluster::with_copies(2);
+        cluster.lose("b");
+        cluster.drop_copy("b");
+        let planned = cluster.edit(|edit, offers| {
+            let mut offers = offers.clone();
+            offers.values_mut().for_each(|offer| offer.can_change_peer = can_change_peer);
+            plan_add_copy(edit, "data", &instead_of("b", "c"), &offers)
+        });
+        planned.unwrap();
+        assert_eq!(cluster.volume("data").operation.as_ref().unwrap().nodes.contains_key("a"), !can_change_peer);
+
+        let mut without_source = cluster.clone();
+        without_source.lose("a");
+        without_source.finish();
+        assert_eq!(without_source.failure(), "a went offline");
+        cluster.finish();
+        assert!(cluster.volume("data").copies.keys().eq(["a", "c"]));
+    }
+}
+
+#[test]
 fn move_of_an_outdated_copy_of_a_pair_is_undone_if_that_catches_up() {
     let mut cluster = Cluster::with_copies(2);
     cluster.drop_copy("b");
