@@ -29,23 +29,11 @@ async fn commit_due_changes(manager: &Weak<Manager>) {
     loop {
         let (state, is_leader) = (states.current_and_update(), leadership.current_and_update().reign.is_some());
         let catalog = state.catalog();
-        let has_work = catalog.volumes.values().any(|volume| volume.operation.is_some())
-            || catalog::has_due_attachment_changes(&state)
-            || catalog.tombstones.values().any(|tombstone| !state.members.contains_key(&tombstone.node));
-        let has_work = has_work
-            || is_leader
-                && (catalog::has_requests_to_end(&state)
-                    || catalog::emptied_volumes(catalog).next().is_some()
-                    || catalog::spent_clone_snapshots(&state).next().is_some());
         let has_copy_changes = is_leader && catalog::has_due_copy_changes(&state);
-        if is_leader && has_work || has_copy_changes {
+        if is_leader && catalog::needs_leader_pass(&state) || has_copy_changes {
             let Some(manager) = manager.upgrade() else { return };
             let advance = |edit: &mut Edit<'_>| {
-                catalog::advance(edit);
-                catalog::advance_attachments(edit);
-                catalog::delete_spent_clone_snapshots(edit);
-                catalog::delete_emptied_volumes(edit);
-                catalog::end_requests(edit);
+                catalog::run_leader_pass(edit);
                 Ok(())
             };
             let advance_copies = |edit: &mut Edit<'_>| {

@@ -1,10 +1,11 @@
 //! The grant records that deleted volumes leave behind.
 //!
-//! A delete empties its own record, and removes those of earlier deletes. So their number does not grow.
+//! A delete empties the record, and the leader then removes it. A delete also removes those of earlier deletes, because a
+//! leader of release 0.3.0 does not.
 
 use std::collections::BTreeSet;
 
-use super::{Edit, GrantChange};
+use super::{Edit, GrantChange, SAFETY_LEVEL};
 use crate::scheduler::effective;
 use crate::state::ClusterState;
 
@@ -20,6 +21,10 @@ pub(crate) fn deleted_records(state: &ClusterState) -> BTreeSet<&str> {
         effective::volumes(configuration).values().for_each(|resource| _ = names.remove(resource.as_str()));
     }
     names
+}
+
+pub(super) fn has_removable_records(state: &ClusterState) -> bool {
+    state.required_level() >= SAFETY_LEVEL && !deleted_records(state).is_empty()
 }
 
 pub(super) fn remove_deleted_records(edit: &mut Edit<'_>) {
