@@ -6,7 +6,7 @@ use super::absent_hosts::{check_record_can_restart, is_left_out};
 use super::advance::advance;
 use super::attachments::check_not_attached;
 use super::change::{begin, check_copy_is_online, check_managed, free_minor, idle_volume, plan_pair_move, prepared};
-use super::copy_health::{good_copies, has_other_good_copy};
+use super::copy_health::{good_copies, has_other_good_copy, is_out_of_service};
 use super::copy_set::{configured_minimum, new_host, single_site, with_current_minimums};
 use super::create::{check_node, check_pool, check_pool_on, check_room, check_schedulable, new_operation};
 use super::node_choice::best_replacement;
@@ -328,7 +328,8 @@ fn check_enough_remain(
         return refuse(message, format!("volume set {name} quorum= quorum-minimum-redundancy="));
     }
     let good = good_copies(state, name, volume);
-    let left = in_site(false).filter(|(other, _)| good.contains(&other.as_str())).count();
+    let takes_writes = |other: &str| good.contains(&other) && !is_out_of_service(state, name, other);
+    let left = in_site(false).filter(|(other, _)| takes_writes(other)).count();
     // Removing a copy that is lost or outdated takes no redundancy away.
     let needed = if good.contains(&node) { set.minimum(site).max(2).min(copies) } else { 1 };
     if left < needed {

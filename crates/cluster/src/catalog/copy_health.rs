@@ -3,9 +3,11 @@
 //! That set is not enough to justify deleting the other disk. A copy stays in it while the space of a grow is resynced,
 //! and nothing removes a copy whose disk is lost while the volume has no Primary.
 
-use super::{Volume, copy_set, holder, is_asynchronous, is_in_sync, is_online};
+use super::resources::has_flag;
+use super::{Volume, copy_set, holder, is_asynchronous, is_in_sync, is_online, volume_service};
 use crate::state::ClusterState;
 use crate::state::storage::{StorageProblem, StorageReport};
+use crate::status::is_active;
 
 /// Whether the disk on a node is known not to be UpToDate, or may be missing because the node has joined again.
 pub(super) fn has_disk_problem(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> bool {
@@ -38,10 +40,19 @@ pub(super) fn good_copies<'a>(state: &ClusterState, name: &str, volume: &'a Volu
     volume.copies.keys().map(String::as_str).filter(is_good).collect()
 }
 
+/// Whether the copy of a served volume is stopped, or is about to be. Below its minimum, the Primary keeps such a copy in the
+/// in-sync set, although it can acknowledge no write.
+pub(super) fn is_out_of_service(state: &ClusterState, name: &str, node: &str) -> bool {
+    let Some(configuration) = state.configuration().filter(|_| holder(state, name).is_some()) else { return false };
+    let history = || state.status.nodes.get(node)?.history.get(&volume_service(configuration, name)?);
+    has_flag(configuration, node, "standby") || history().is_some_and(|records| !is_active(records))
+}
+
 /// Whether stopping the copy on `node` would not bring a multi-copy volume below its minimum.
 pub(super) fn can_spare(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> bool {
     let good = good_copies(state, name, volume);
-    copy_set(state, name).is_none_or(|set| !good.contains(&node) || good.len() > set.minimum(set.site))
+    let others = good.iter().filter(|other| **other != node && !is_out_of_service(state, name, other));
+    copy_set(state, name).is_none_or(|set| !good.contains(&node) || others.count() >= set.minimum(set.site))
 }
 
 /// The nodes of which none can stop without leaving a volume with fewer good synchronous copies than its minimum.
