@@ -43,6 +43,7 @@
 mod event;
 mod leader;
 mod orders;
+mod orphans;
 mod outage;
 mod pins;
 mod planning;
@@ -297,6 +298,7 @@ impl Controller {
                 self.drive_holder(HolderEvent::Tick);
                 self.report_stray_volumes();
                 self.forget_deleted_volumes();
+                self.settle_orphans();
             }
             self.settle_outage();
             self.drive_executor(node::Event::Tick);
@@ -340,7 +342,7 @@ impl Controller {
         if let Entry::Report(report) = entry {
             self.drive_executor(node::Event::Recorded(report));
             if let Some(configuration) = self.state.configuration() {
-                self.executor.forget_deleted(configuration, report);
+                self.executor.forget_deleted(configuration, report, self.state.joins_of(&self.node, self.incarnation));
             }
         }
         match entry {

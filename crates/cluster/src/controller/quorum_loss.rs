@@ -293,6 +293,7 @@ impl Controller {
                     node::Action::Report(report) => {
                         self.actions.push(Action::Result(report.clone()));
                         self.self_stop_state.record_result(now, &report);
+                        self.note_self_stop_result(&report);
                         transition.handle(now, transition::Event::Report(&report), &mut wanted);
                         executor.handle(now, date, node::Event::Recorded(&report), &mut done);
                     }

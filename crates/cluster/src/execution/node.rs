@@ -141,16 +141,47 @@ impl Executor {
         Self { services, ..Self::new(self.node.clone(), self.incarnation) }
     }
 
-    /// After a cleanup, forgets that deleted resources ran here, so that their names can be used again.
-    pub(crate) fn forget_deleted(&mut self, configuration: &Configuration, report: &Report) {
+    /// After a cleanup, forgets that deleted resources ran here, so that their names can be used again. `joins` is the
+    /// node's join count while it is online.
+    pub(crate) fn forget_deleted(&mut self, configuration: &Configuration, report: &Report, joins: Option<u64>) {
         let Report::Cleanup { service: cleaned, node } = report else { return };
         if node.as_ref().is_some_and(|node| *node != self.node) {
             return;
         }
         let resources = ResourceIndex::of(configuration);
-        for (name, service) in &mut self.services {
+        for (name, service) in self.services.iter_mut().filter(|(_, it)| !it.is_missing_from_log(joins)) {
             if cleaned.as_ref().is_none_or(|cleaned| cleaned == name) && resources.root(name).is_none() {
                 service.forget_start();
+            }
+        }
+    }
+
+    /// Notes that another executor has stopped a service.
+    pub(crate) fn on_stopped_elsewhere(&mut self, name: &str) {
+        self.services.get_mut(name).into_iter().for_each(ServiceOperations::forget_start);
+    }
+
+    /// Reports the services that run here although they were deleted while this node was away. No plan probes a deleted
+    /// service, but the scheduler stops one that has a history. The reports follow with the next event.
+    pub(crate) fn report_orphans(
+        &mut self,
+        (now, date): (Instant, Timestamp),
+        configuration: &Configuration,
+        joins: u64,
+    ) {
+        if !self.services.values().any(|service| service.is_missing_from_log(Some(joins))) {
+            return;
+        }
+        let resources = ResourceIndex::of(configuration);
+        // The stops of orphans have no order, so a volume is reported only after its mount has stopped.
+        let in_use: BTreeSet<String> =
+            self.services.values().filter_map(|it| Some(it.used_volume()?.to_owned())).collect();
+        let last_call = &mut self.last_call;
+        let mut context = NodeContext { node: &self.node, incarnation: self.incarnation, last_call, now, date };
+        for (name, service) in &mut self.services {
+            let is_awaited = service.used_volume().is_none() && in_use.contains(name);
+            if service.is_missing_from_log(Some(joins)) && resources.root(name).is_none() && !is_awaited {
+                service.report_running(&mut context, name, joins);
             }
         }
     }

@@ -79,6 +79,8 @@ pub(super) struct ServiceOperations {
     proposed_at: Option<Instant>,
     /// The agent and parameters of the start. The stop uses them too, even if the configuration has changed.
     started: Option<(String, BTreeMap<String, String>)>,
+    /// The node's join count when the last reported call was planned.
+    joins: Option<u64>,
     activity: Activity,
     /// Whether the last start or monitor has failed. The next stop is then a recovery, which the agent cannot refuse.
     has_failed: bool,
@@ -118,6 +120,36 @@ impl ServiceOperations {
 
     pub(super) fn forget_start(&mut self) {
         (self.started, self.activity) = (None, Activity::Unknown);
+    }
+
+    /// Whether the service may run, and has had no result since the join number `joins`, which cleared its history.
+    /// `None` means that the node has yet to join again.
+    pub(super) fn is_missing_from_log(&self, joins: Option<u64>) -> bool {
+        self.started.is_some() && self.joins.is_some_and(|own| joins.is_none_or(|joins| own < joins))
+    }
+
+    /// The volume that the service was started on, such as that of a mount.
+    pub(super) fn used_volume(&self) -> Option<&str> {
+        self.started.as_ref()?.1.get("volume")?.split('/').next()
+    }
+
+    /// Reports a probe that has found the service running, unless a call is still to report its own result.
+    pub(super) fn report_running(&mut self, context: &mut NodeContext<'_>, name: &str, joins: u64) {
+        let is_idle = self.running.is_none() && self.queue.is_empty() && self.pause.is_none();
+        let Some((agent, parameters)) = self.started.clone().filter(|_| is_idle) else { return };
+        let probe = AgentCall {
+            service: name.into(),
+            agent,
+            operation: "monitor".into(),
+            interval: Duration::ZERO,
+            timeout: Duration::ZERO,
+            parameters,
+            meta: BTreeMap::new(),
+            check_level: None,
+        };
+        let result_context = ResultContext { joins: Some(joins), ..ResultContext::of(code::NOT_RUNNING) };
+        let number = context.next_call();
+        self.report(context, None, number, &probe, &result_context, (AgentResult::of(code::OK), Duration::ZERO));
     }
 
     pub(super) fn set_pause(&mut self, pause: Option<Pause>) {
@@ -313,6 +345,7 @@ impl ServiceOperations {
         };
         let (node, service) = (context.node.to_owned(), call.service.clone());
         let (incarnation, reason, joins) = (context.incarnation, reply.reason, result_context.joins);
+        self.joins = self.joins.max(joins);
         self.unrecorded.push_back(Report::Operation {
             node,
             service,

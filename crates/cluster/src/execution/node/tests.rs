@@ -381,3 +381,35 @@ fn rejoining_node_cancels_its_monitors() {
     scenario.advance(10);
     assert_eq!(scenario.actions(), [""; 0]);
 }
+
+#[test]
+fn services_deleted_during_an_absence_are_reported_once_and_a_volume_after_its_mount() {
+    let mut scenario = Scenario::new();
+    let run = |scenario: &mut Scenario, call: AgentCall, joins| {
+        let terms = ResultContext { joins: Some(joins), ..ResultContext::of(code::OK) };
+        scenario.request(NodeOperation::Call { call, terms, delay: Duration::ZERO });
+        scenario.end_call(scenario.executor.last_call, code::OK);
+        scenario.commit_reports();
+    };
+    let check = |scenario: &mut Scenario, joins, expected: &[&str]| {
+        scenario.executor.report_orphans((at(0), Timestamp(0)), &Configuration::default(), joins);
+        scenario.handle(Event::Tick);
+        let reported = scenario.actions.iter().filter_map(|action| match action {
+            Action::Report(Report::Operation { service, .. }) => Some(service.as_str()),
+            _ => None,
+        });
+        assert_eq!(Vec::from_iter(reported), expected);
+        scenario.commit_reports();
+    };
+    let mount = AgentCall { parameters: [("volume".into(), "data".into())].into(), ..call("mount", "start", 0) };
+    for start in [call("data", "start", 0), call("address", "start", 0), mount] {
+        run(&mut scenario, start, 1);
+    }
+    check(&mut scenario, 1, &[]);
+    scenario.executor.on_stopped_elsewhere("address");
+    scenario.executor.forget_deleted(&Configuration::default(), &Report::Cleanup { service: None, node: None }, None);
+    check(&mut scenario, 2, &["mount"]);
+    check(&mut scenario, 2, &[]);
+    run(&mut scenario, call("mount", "stop", 0), 2);
+    check(&mut scenario, 2, &["data"]);
+}

@@ -161,7 +161,8 @@ impl Cluster {
             self.running.retain(|(service, _), _| tree::find(&configuration.services, service).is_some());
         }
         for node_index in 0..2 {
-            self.executors[node_index].forget_deleted(&configuration, report);
+            let joins = self.state.status.nodes.values().nth(node_index).map(|node| node.joins);
+            self.executors[node_index].forget_deleted(&configuration, report, joins);
             self.drive_executor(node_index, node::Event::Recorded(report));
         }
         self.drive_transition(transition::Event::Report(report));
