@@ -17,9 +17,9 @@ use super::kept_snapshots::commit_delete_data;
 use super::tombstones::Cause;
 use super::users::{objection, replace_contents};
 use super::{
-    Backlog, Edit, Failure, GrantChange, MountState, OldData, Operation, OperationKind, Progress, Snapshot,
-    SnapshotPart, SnapshotState, Source, Stage, Volume, VolumeCopy, copy_set, format_size, holder, is_in_sync,
-    is_online, resources,
+    Backlog, CatalogError, Edit, Failure, GrantChange, MountState, OldData, Operation, OperationKind, Progress,
+    Snapshot, SnapshotPart, SnapshotState, Source, Stage, Volume, VolumeCopy, copy_set, format_size, holder,
+    is_in_sync, is_online, resources,
 };
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
@@ -73,6 +73,17 @@ fn advance_operation(edit: &mut Edit<'_>, name: &str, volume: Volume, operation:
             commit_rollback(edit, name, volume, &operation, (&snapshot, saved_as))
         }
         OperationKind::Grow | OperationKind::RemoveCopy | OperationKind::Delete { .. } => {}
+    }
+}
+
+/// Advances the operation that a command has just begun. An immediate undo refuses the command, whose request has no record
+/// yet in which it could fail.
+pub(super) fn advance_new(edit: &mut Edit<'_>, name: &str) -> Result<(), CatalogError> {
+    let begun = edit.volume(name)?.operation.as_ref().map(|operation| (operation.id, operation.kind.clone()));
+    advance(edit);
+    match begun.zip(edit.catalog.volumes.get(name).and_then(|volume| volume.failure.as_ref())) {
+        Some(((id, kind), failure)) if failure.operation == id => Err(super::undone(name, &kind, &failure.reason)),
+        _ => Ok(()),
     }
 }
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::absent_hosts::{check_enough_take_part, check_record_can_restart, is_left_out, lost_primary};
-use super::advance::{advance, replaced_copy, undo};
+use super::advance::{advance_new, replaced_copy, undo};
 use super::attachments::check_not_attached;
 use super::change_copies::will_leave;
 use super::copy_health::{can_spare, has_disk_problem, has_other_good_copy};
@@ -272,7 +272,7 @@ pub fn plan_delete(edit: &mut Edit<'_>, name: &str, keeps_disks: bool) -> Result
     let mut operation = new_operation(edit, OperationKind::Delete { keeps_disks }, volume.size);
     operation.nodes = prepared(volume.hosts().map(|(node, _)| node));
     let id = begin(edit, name, operation)?;
-    advance(edit);
+    advance_new(edit, name)?;
     Ok(Some(id))
 }
 

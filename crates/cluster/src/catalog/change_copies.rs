@@ -3,7 +3,7 @@
 //! A function that returns an error may have changed the edit, which the caller then drops.
 
 use super::absent_hosts::{check_record_can_restart, is_left_out};
-use super::advance::advance;
+use super::advance::advance_new;
 use super::attachments::check_not_attached;
 use super::change::{begin, check_copy_is_online, check_managed, free_minor, idle_volume, plan_pair_move, prepared};
 use super::copy_health::{good_copies, has_other_good_copy, is_out_of_service};
@@ -88,7 +88,7 @@ pub fn plan_add_copy(
     operation.nodes.insert(node.into(), progress);
     let id = begin(edit, name, operation)?;
     // A diskless host has no step to report.
-    advance(edit);
+    advance_new(edit, name)?;
     Ok(id)
 }
 

@@ -24,7 +24,7 @@ pub fn request_outcome(state: &ClusterState, record: &RequestRecord) -> Option<R
     let Some(volume) = state.catalog().volumes.get(name) else {
         return match record.goal {
             Goal::Committed => Some(Ok(())),
-            _ => failed(format!("the volume {name} was deleted in the meantime")),
+            _ => Some(Err(deleted(name))),
         };
     };
     if volume.operation.as_ref().is_some_and(|operation| Some(operation.id) == record.work) {
@@ -67,7 +67,12 @@ pub fn request_outcome(state: &ClusterState, record: &RequestRecord) -> Option<R
 /// The id of what a request that has just been planned waits for.
 pub(super) fn awaited_work(goal: &Goal, volume: &Volume) -> Option<u64> {
     match goal {
-        Goal::Committed | Goal::Served | Goal::HostReady { .. } => Some(volume.operation.as_ref()?.id),
+        Goal::Committed | Goal::Served => Some(volume.operation.as_ref()?.id),
+        // A request that joins a replacement can meet the operation of another command.
+        Goal::HostReady { .. } => {
+            let adds_host = |it: &&Operation| it.nodes.keys().any(|node| volume.host(node).is_none());
+            Some(volume.operation.as_ref().filter(adds_host)?.id)
+        }
         Goal::Attached => Some(volume.attachment.as_ref()?.id),
         Goal::Detached => Some(volume.attachment.as_ref()?.detach?.id),
         Goal::ServicesChanged => Some(volume.mount.as_ref()?.check?.id),
@@ -114,6 +119,10 @@ fn services_outcome(
     (!is_stopping && is_served(state, name, volume)).then_some(Ok(()))
 }
 
+pub(super) fn deleted(name: &str) -> CatalogError {
+    CatalogError::of(ErrorKind::Failed, format!("the volume {name} was deleted in the meantime"))
+}
+
 fn failed(message: String) -> Option<Result<(), CatalogError>> {
     Some(Err(CatalogError::of(ErrorKind::Failed, message)))
 }
@@ -129,10 +138,14 @@ fn snapshot_outcome(
         return (is_finished(snapshot) && group.iter().all(|(_, it)| is_finished(it))).then_some(Ok(()));
     }
     let name = record.object.as_deref().unwrap_or_default();
-    match stored.failure.as_ref().filter(|it| Some(it.operation) == record.work) {
-        Some(failure) => Some(Err(CatalogError::of(failure.kind.unwrap_or(ErrorKind::Failed), &failure.reason))),
-        None => failed(format!("the snapshot {volume}@{name} was removed before it was finished")),
-    }
+    let error = match stored.failure.as_ref().filter(|it| Some(it.operation) == record.work) {
+        Some(failure) => CatalogError::of(failure.kind.unwrap_or(ErrorKind::Failed), &failure.reason),
+        None => CatalogError::of(
+            ErrorKind::Failed,
+            format!("the snapshot {volume}@{name} was removed before it was finished"),
+        ),
+    };
+    Some(Err(error.next(format!("volume show {volume}"))))
 }
 
 /// A volume that an operator has disabled needs nothing more.

@@ -17,6 +17,7 @@ mod absent_hosts;
 mod advance;
 mod advance_copies;
 mod attachments;
+mod awaited_request;
 mod change;
 mod change_copies;
 mod clone_snapshots;
@@ -67,6 +68,7 @@ pub use attachments::{
     advance_attachments, attachable_epoch, check_not_attached, end_attachment, has_due_attachment_changes, plan_attach,
     plan_detach, record_device, record_formatted, refuse_detach,
 };
+pub use awaited_request::AwaitedRequest;
 pub use change::{plan_delete, plan_grow, plan_replace, plan_rollback, record_adoption};
 pub use change_copies::{
     check_site_is_known, choose_replacement, copy_pool, plan_add_copy, plan_convert, plan_convert_to_multi_copy,

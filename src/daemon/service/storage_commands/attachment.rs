@@ -18,7 +18,7 @@ impl Run<'_> {
         let plan = |edit: &mut Edit<'_>, offers: &NodeOffers| {
             let is_new_host = edit.volume(name)?.host(node).is_none();
             let stays_unformatted = request.will_format && edit.volume(name)?.awaits_format;
-            let id = catalog::plan_attach(edit, name, (node, request.owner.as_deref()), offers)?;
+            catalog::plan_attach(edit, name, (node, request.owner.as_deref()), offers)?;
             edit.volume(name)?.awaits_format = stays_unformatted;
             if is_new_host {
                 check_new_host(edit, name, &build!(NewCopy { node: node.into() }))?;
@@ -26,7 +26,7 @@ impl Run<'_> {
             if !request.force {
                 catalog::check_copies_agree(edit.state, name, node)?;
             }
-            Ok(id)
+            Ok(())
         };
         // No node is asked before the previous attachment has ended, because its node may be dead.
         let since = Instant::now();
@@ -34,7 +34,7 @@ impl Run<'_> {
             let state = self.manager.writable_state().await?;
             let trial = plan(&mut Edit::new(&state, Timestamp::default(), 0), &NodeOffers::new());
             match trial {
-                Ok(_) => break state,
+                Ok(()) => break state,
                 Err(error) => Manager::wait_if_transient(error, since).await?,
             }
         };
@@ -46,8 +46,8 @@ impl Run<'_> {
             let needs = Needs::of_new_host(name, volume, None, false);
             offers.insert(node.into(), probe::offer(&self.manager, node, Some(needs), None).await);
         }
-        let id = self.context.commit(Goal::Attached, |edit| plan(edit, &offers)).await?;
-        let after = self.until_goal(Goal::Attached, Some(id), format!("attaching {name} on {node}")).await?;
+        let ((), awaited) = self.begin(Goal::Attached, Some(node), |edit| plan(edit, &offers)).await?;
+        let after = self.waiter.until_ended(&awaited).await?;
         if !volume.is_multi_copy && after.catalog().volume(name)?.is_multi_copy {
             self.context.note(Note::ConvertedToMultiCopy { volume: name.into() });
         }
@@ -60,13 +60,12 @@ impl Run<'_> {
 
     pub(super) async fn detach(&self, request: &DetachVolume) -> Outcome {
         let (name, only) = (self.waiter.name, (request.node.as_deref(), request.owner.as_deref()));
-        let planned = self.context.commit(Goal::Detached, |edit| catalog::plan_detach(edit, name, only, request.force));
-        let Some(attachment) = planned.await? else {
+        let planned = self.begin(Goal::Detached, None, |edit| catalog::plan_detach(edit, name, only, request.force));
+        let (Some(catalog::Attachment { node, .. }), awaited) = planned.await? else {
             self.context.note(Note::Unchanged);
             return Ok(());
         };
-        let (node, work) = (attachment.node, attachment.detach.map(|it| it.id));
-        self.until_goal(Goal::Detached, work, format!("detaching {name} from {node}")).await?;
+        self.waiter.until_ended(&awaited).await?;
         self.waiter.until_unused_host_is_removed(&node).await;
         self.context.note(Note::Detached { volume: name.into(), node });
         Ok(())
@@ -74,8 +73,10 @@ impl Run<'_> {
 
     pub(super) async fn move_primary(&self, request: &MoveVolume) -> Outcome {
         let (name, node) = (self.waiter.name, &request.node);
-        self.context.commit(Goal::NodeServes, |edit| catalog::plan_move(edit, name, node, request.force)).await?;
-        let state = self.until_goal(Goal::NodeServes, None, format!("moving {name} to {node}")).await?;
+        let ((), awaited) = self
+            .begin(Goal::NodeServes, Some(node), |edit| catalog::plan_move(edit, name, node, request.force))
+            .await?;
+        let state = self.waiter.until_ended(&awaited).await?;
         if !self.context.has_changed() {
             self.context.note(Note::Unchanged);
         }

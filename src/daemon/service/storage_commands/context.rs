@@ -94,6 +94,21 @@ impl Context {
         self.lock().record
     }
 
+    /// Corrects the result of a handler that has seen only a later state than the one in which its request ended.
+    pub(super) fn recorded_result(&self, result: Result<(), CatalogError>) -> Result<(), CatalogError> {
+        let Some(state) = self.node.try_manager().map(|manager| manager.consensus().latest()) else { return result };
+        let record = self.record().and_then(|id| state.catalog().request(id));
+        // The handler of a saved request may do more than its record covers.
+        let Some(record) = record.filter(|it| it.ended.is_some() && it.goal != Goal::Saved) else { return result };
+        let is_deleted = record.volume.as_ref().is_some_and(|name| !state.catalog().volumes.contains_key(name));
+        match (&record.error, result) {
+            (Some(recorded), _) => Err(recorded.clone()),
+            (None, _) if is_deleted || record.goal == Goal::SnapshotReady => Ok(()),
+            // An error is about what follows the change, such as a start.
+            (None, result) => result,
+        }
+    }
+
     /// Completes with the id of the operation when a caller that does not wait can get its reply.
     pub(super) async fn until_detached(&self) -> u64 {
         self.detached.notified().await;

@@ -2,7 +2,7 @@
 //! and `convert`.
 
 use shimai_api::{Note, Warning};
-use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, NewCopy, NodeOffers, OperationKind};
+use shimai_cluster::catalog::{self, AwaitedRequest, CatalogError, Edit, Goal, NewCopy, NodeOffers};
 use shimai_cluster::state::ClusterState;
 
 use super::volume::{Outcome, Run};
@@ -16,11 +16,11 @@ impl Run<'_> {
         let (name, before, node) = (self.waiter.name, &self.waiter.before, &request.node);
         let was_multi_copy = before.catalog().volume(name)?.is_multi_copy;
         let old = request.replaces.as_deref();
-        if old.is_none_or(|old| replacement_of(before, name, old) != Some(node)) {
-            self.commit_new_host(request).await?;
+        let awaited = if old.is_none_or(|old| replacement_of(before, name, old) != Some(node)) {
+            self.commit_new_host(request).await?
         } else {
-            self.context.commit(goal_of(request), |_| Ok(())).await?;
-        }
+            self.begin(goal_of(request), Some(node), |_| Ok(())).await?.1
+        };
         let state = self.manager.consensus().latest();
         if !was_multi_copy && state.catalog().volume(name)?.is_multi_copy {
             self.context.note(Note::ConvertedToMultiCopy { volume: name.into() });
@@ -31,12 +31,12 @@ impl Run<'_> {
             return Ok(());
         }
         if !was_multi_copy {
-            self.waiter.until_served(false).await?;
+            self.waiter.until_served().await?;
         }
-        let state = match request.is_diskless {
-            true => self.waiter.until_connected(node).await?,
-            false => self.waiter.until_filled(node).await?,
-        };
+        if request.is_diskless {
+            self.waiter.until_connected(node).await?;
+        }
+        let state = self.waiter.until_ended(&awaited).await?;
         let (volume, node) = (name.to_owned(), node.clone());
         self.context.note(match old {
             Some(old) => Note::CopyMoved { volume, old: old.into(), node },
@@ -51,7 +51,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn commit_new_host(&self, request: &NewCopy) -> Outcome {
+    async fn commit_new_host(&self, request: &NewCopy) -> Result<AwaitedRequest, CatalogError> {
         let (name, before) = (self.waiter.name, &self.waiter.before);
         let (volume, old) = (before.catalog().volume(name)?, request.replaces.as_deref());
         let mut request = request.clone();
@@ -72,10 +72,9 @@ impl Run<'_> {
             }
             plan_add(edit, name, &request, &offers)
         };
-        let id = self.context.commit(goal_of(&request), plan).await?;
-        self.finish(id, &if old.is_some() { OperationKind::ReplaceCopy } else { OperationKind::AddCopy })
-            .await
-            .map(drop)
+        let (_, awaited) = self.begin(goal_of(&request), Some(&request.node), plan).await?;
+        self.finish(&awaited).await?;
+        Ok(awaited)
     }
 
     /// Whether the volume is a served pair, and every member can convert it without stopping its services.
@@ -87,20 +86,20 @@ impl Run<'_> {
 
     pub(super) async fn remove_copy(&self, node: &str) -> Outcome {
         let name = self.waiter.name;
-        self.context.commit(Goal::HostRemoved, |edit| catalog::plan_remove_copy(edit, name, node)).await?;
-        self.waiter.until_host_is_removed(node).await?;
+        let ((), awaited) =
+            self.begin(Goal::HostRemoved, Some(node), |edit| catalog::plan_remove_copy(edit, name, node)).await?;
+        self.waiter.until_ended(&awaited).await?;
         self.context.note(Note::HostRemoved { volume: name.into(), node: node.into() });
         self.until_removed(node).await?;
         self.note_copies();
         Ok(())
     }
 
-    /// Waits until a host and its disks are gone, and the volume is served as before. Reports what else has happened to its data.
+    /// Waits until the disks of a removed host are gone, and the volume is served as before. Reports what else has happened to its data.
     async fn until_removed(&self, node: &str) -> Outcome {
         let (name, before) = (self.waiter.name, &self.waiter.before);
-        self.waiter.until_host_is_removed(node).await?;
         if catalog::holder(before, name).is_some() {
-            self.waiter.until_served(false).await?;
+            self.waiter.until_served().await?;
         }
         if !before.catalog().volume(name)?.snapshots.is_empty() && self.manager.supports_safety_level().await {
             self.waiter.until_snapshots_have_left(node).await?;
@@ -137,7 +136,7 @@ impl Run<'_> {
         let name = self.waiter.name;
         let site = self.context.commit(Goal::SiteServes, |edit| catalog::plan_move_site(edit, name, node)).await?;
         self.waiter.until_site_serves(site).await?;
-        let state = self.waiter.until_served(false).await?;
+        let state = self.waiter.until_served().await?;
         self.context.note(Note::SiteMoved { volume: name.into(), node: node.into() });
         self.note_where_served(&state, state.catalog().volume(name)?).await;
         Ok(())
@@ -157,13 +156,13 @@ impl Run<'_> {
             volume.is_multi_copy = true;
             definition::check(name, &volume).map(|()| id)
         };
-        let Some(id) = self.context.commit(self.served_as_before(), plan).await? else {
+        let (Some(_), awaited) = self.begin(self.served_as_before(), None, plan).await? else {
             self.context.note(Note::Unchanged);
             return Ok(());
         };
-        self.finish(id, &OperationKind::Convert).await?;
+        self.finish(&awaited).await?;
         if catalog::holder(&self.waiter.before, name).is_some() {
-            self.waiter.until_served(false).await?;
+            self.waiter.until_served().await?;
         }
         let volume = name.to_owned();
         self.context.note(if is_multi_copy {

@@ -44,10 +44,10 @@ impl Run<'_> {
         let prepared = spawn_blocking(move || import::prepare(&disk, size)).await;
         found.generation = prepared.map_err(|_| RequestError::Interrupted)??;
         self.context.warn(warning);
-        self.context.commit(Goal::Served, |edit| plan(edit, name, &found, &offers)).await?;
+        let ((), awaited) = self.begin(Goal::Served, None, |edit| plan(edit, name, &found, &offers)).await?;
         drop(guard);
 
-        let state = self.waiter.until_served(true).await?;
+        let state = self.waiter.until_ended(&awaited).await?;
         let volume = state.catalog().volume(name)?;
         self.context.note(Note::Imported {
             volume: name.into(),

@@ -98,7 +98,7 @@ pub(super) async fn run_once(context: &Arc<Context>, action: &Action) -> Result<
     }
     let error = match result {
         Err(error) if !context.is_admitted() && error.kind() != ErrorKind::OutcomeUnknown => error,
-        result => return result,
+        result => return context.recorded_result(result),
     };
     // A request with the same key may have been committed meanwhile.
     let state = context.manager().await?.consensus().latest();
@@ -138,8 +138,9 @@ pub(super) async fn join(context: &Context, state: &ClusterState, record: Option
     context.note(Note::Unchanged);
     let Some(id) = record else { return Ok(()) };
     context.join(id);
-    if context.options.no_wait || request_record(state, id)?.ended.is_some() {
-        return Ok(());
+    let record = request_record(state, id)?;
+    if context.options.no_wait || record.ended.is_some() {
+        return record.error.clone().map_or(Ok(()), Err);
     }
     let state = wait_for_request(&context.node, id, &context.out).await?;
     catalog::request_outcome(&state, request_record(&state, id)?).unwrap_or(Ok(()))

@@ -2,7 +2,7 @@
 
 use shimai_api::action::SetVolume;
 use shimai_api::{Note, Warning};
-use shimai_cluster::catalog::{self, CatalogError, Edit, Goal};
+use shimai_cluster::catalog::{self, CatalogError, Edit};
 use shimai_cluster::status::Timestamp;
 
 use super::volume::{Outcome, Run, check_not_nested};
@@ -14,8 +14,8 @@ pub(super) fn are_named(request: &SetVolume) -> bool {
     request.mount.is_some() || request.vip.is_some()
 }
 
-/// Plans the changes of the mount and the virtual IP. Returns the id under which the volume records the failure of a new mount.
-pub(super) fn plan(edit: &mut Edit<'_>, request: &SetVolume) -> Result<Option<u64>, CatalogError> {
+/// Plans the changes of the mount and the virtual IP.
+pub(super) fn plan(edit: &mut Edit<'_>, request: &SetVolume) -> Outcome {
     let name = &request.volume;
     if let Some(vip) = request.vip.as_deref() {
         catalog::plan_address(edit, name, Some(vip).filter(|vip| !vip.is_empty()))?;
@@ -24,13 +24,13 @@ pub(super) fn plan(edit: &mut Edit<'_>, request: &SetVolume) -> Result<Option<u6
         None | Some("") if request.fs.is_some() || request.mkfs => {
             Err(CatalogError::usage("--fs and --mkfs need --mount DIR"))
         }
-        None => Ok(None),
-        Some("") => catalog::plan_unmount(edit, name).map(|()| None),
+        None => Ok(()),
+        Some("") => catalog::plan_unmount(edit, name),
         Some(directory) => {
-            let id = catalog::plan_mount(edit, name, (directory, request.fs.as_deref()), request.mkfs)?;
+            catalog::plan_mount(edit, name, (directory, request.fs.as_deref()), request.mkfs)?;
             let others = edit.catalog.volumes.iter().filter(|(other, _)| *other != name);
             let others = others.filter_map(|(name, it)| Some((name.as_str(), it.mount.as_ref()?.directory.as_str())));
-            check_not_nested(directory, others).map(|()| id)
+            check_not_nested(directory, others)
         }
     }
 }
@@ -65,10 +65,10 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Waits until the new services run and the old ones have stopped. `check` is the result of [`plan`].
-    pub(super) async fn finish_services(&self, check: Option<u64>) -> Outcome {
+    /// Waits until the new services run and the old ones have stopped.
+    pub(super) async fn finish_services(&self, request: &catalog::AwaitedRequest) -> Outcome {
         let name = self.waiter.name;
-        let state = self.until_goal(Goal::ServicesChanged, check, format!("changing the services of {name}")).await?;
+        let state = self.waiter.until_ended(request).await?;
         let (old, new) = (self.waiter.before.catalog().volume(name)?, state.catalog().volume(name)?);
         if let Some(mount) = old.mount.as_ref().filter(|_| new.mount.is_none()) {
             self.context.note(Note::MountRemoved { volume: name.into(), directory: mount.directory.clone() });

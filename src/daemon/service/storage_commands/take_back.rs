@@ -53,7 +53,7 @@ impl Run<'_> {
             CatalogError::new(format!("{name} has its old disk again, but is not promoted: {error}"))
                 .next(format!("primary --force {name}"))
         })?;
-        let state = self.waiter.until_served(false).await?;
+        let state = self.waiter.until_served().await?;
         self.note_where_served(&state, state.catalog().volume(name)?).await;
         Ok(())
     }

@@ -8,7 +8,7 @@ use shimai_api::action::{CreateVolume, DeleteVolume, SetVolume};
 use shimai_api::{Action, ErrorKind, Note, Warning};
 use shimai_api_conversion as api_conversion;
 use shimai_cluster::catalog::{
-    self, CatalogError, Edit, Goal, MountState, NewVolume, NodeOffers, OperationKind, Origin, Source, Volume,
+    self, AwaitedRequest, CatalogError, Edit, Goal, MountState, NewVolume, NodeOffers, Origin, Source, Volume,
 };
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
@@ -158,13 +158,13 @@ impl<'a> Run<'a> {
             if wanted.awaits_restore {
                 catalog::await_restore(edit, &mut volume);
             }
-            let id = catalog::plan_create(edit, request, origin, volume, &offers)?;
+            catalog::plan_create(edit, request, origin, volume, &offers)?;
             catalog::change_labels(edit, name, None, &wanted.labels)?;
-            Ok((id, resync_targets(edit.volume(name)?)))
+            Ok(resync_targets(edit.volume(name)?))
         };
-        let (id, targets) = self.context.commit(Goal::Served, plan).await?;
-        self.finish(id, &OperationKind::Create).await?;
-        let state = self.waiter.until_served(true).await?;
+        let (targets, awaited) = self.begin(Goal::Served, None, plan).await?;
+        self.finish(&awaited).await?;
+        let state = self.waiter.until_ended(&awaited).await?;
         let volume = state.catalog().volume(name)?;
         let nodes = volume.copies.keys().cloned().collect();
         self.context.note(Note::VolumeCreated { volume: name.into(), size: volume.size, nodes });
@@ -282,7 +282,8 @@ impl<'a> Run<'a> {
             if rebuilds {
                 edit.require_copies_level();
             }
-            Ok((rebuilds && sites.len() > 1, services::plan(edit, request)?))
+            services::plan(edit, request)?;
+            Ok(rebuilds && sites.len() > 1)
         };
         if request.options.get(definition::CHECKSUMS).is_some_and(|it| it == "off") {
             self.check_has_no_bad_blocks().await?;
@@ -292,7 +293,7 @@ impl<'a> Run<'a> {
             self.check_services(request).await?;
         }
         let goal = if changes_services { Goal::ServicesChanged } else { Goal::Saved };
-        let (cannot_rebuild, check) = self.context.commit(goal, change).await?;
+        let (cannot_rebuild, awaited) = self.begin(goal, None, change).await?;
         match (self.context.has_changed(), options.is_empty()) {
             (false, _) => self.context.note(Note::Unchanged),
             (true, true) if request.labels.is_empty() => {}
@@ -300,7 +301,7 @@ impl<'a> Run<'a> {
             (true, false) => self.context.note(Note::OptionsSaved { volume: name.into() }),
         }
         if changes_services {
-            self.finish_services(check).await?;
+            self.finish_services(&awaited).await?;
         }
         if request.options.get(definition::CHECKSUMS).is_some_and(|it| it == "on")
             && self.context.has_changed()
@@ -322,12 +323,13 @@ impl<'a> Run<'a> {
         let trial = catalog::plan_grow(&mut Edit::new(&state, Timestamp::default(), 0), name, size, &offers);
         trial.err().filter(|error| !error.is_transient).map_or(Ok(()), Err)?;
         self.check_file_system_can_grow().await?;
-        let planned = self.context.commit(Goal::Served, |edit| catalog::plan_grow(edit, name, size, &offers)).await?;
+        let (planned, awaited) =
+            self.begin(Goal::Served, None, |edit| catalog::plan_grow(edit, name, size, &offers)).await?;
         self.context.set_changed(planned.is_some());
-        if let Some(id) = planned {
-            self.finish(id, &OperationKind::Grow).await?;
+        if planned.is_some() {
+            self.finish(&awaited).await?;
         }
-        let state = self.waiter.until_served(true).await?;
+        let state = self.waiter.until_ended(&awaited).await?;
         let volume = state.catalog().volume(name)?;
         self.context.note(Note::VolumeSize { volume: name.into(), size: volume.size });
         if let Some(mount) = volume.mount.clone() {
@@ -360,15 +362,14 @@ impl<'a> Run<'a> {
         trial.err().filter(|error| !error.is_transient).map_or(Ok(()), Err)?;
         self.check_users(users::Action::Rollback, is_forced).await?;
         let plan = |edit: &mut Edit<'_>| {
-            let (id, saved_as) =
+            let (_, saved_as) =
                 self.plan_checked(edit, is_forced, |edit| catalog::plan_rollback(edit, name, snapshot, &offers))?;
-            Ok((id, saved_as, resync_targets(edit.volume(name)?)))
+            Ok((saved_as, resync_targets(edit.volume(name)?)))
         };
-        let (id, saved_as, targets) = self.context.commit(self.served_as_before(), plan).await?;
-        let mut state =
-            self.finish(id, &OperationKind::Rollback { snapshot: snapshot.into(), saved_as: saved_as.clone() }).await?;
+        let ((saved_as, targets), awaited) = self.begin(self.served_as_before(), None, plan).await?;
+        let mut state = self.finish(&awaited).await?;
         if catalog::holder(before, name).is_some() {
-            state = self.waiter.until_served(false).await?;
+            state = self.waiter.until_served().await?;
         }
         let volume = state.catalog().volume(name)?;
         self.context.note(Note::RolledBack { volume: name.into(), snapshot: snapshot.into() });
@@ -389,9 +390,9 @@ impl<'a> Run<'a> {
         let needs = old.is_none().then(|| Needs::of_new_host(name, volume, None, false));
         let offers =
             probe::offers(&self.manager, before, needs.as_ref(), |it| (it == node).then(|| pool.to_owned())).await;
-        let id =
-            self.context.commit(Goal::Committed, |edit| catalog::plan_replace(edit, name, node, pool, &offers)).await?;
-        self.finish(id, &OperationKind::Replace).await?;
+        let (_, awaited) =
+            self.begin(Goal::Committed, None, |edit| catalog::plan_replace(edit, name, node, pool, &offers)).await?;
+        self.finish(&awaited).await?;
         self.context.note(Note::DiskReplaced { volume: name.into(), node: node.into() });
         if let Some(adopted) = old.filter(|copy| copy.disk.pool.is_none()) {
             self.context.note(Note::DiskKept { path: adopted.disk.path.clone(), node: node.into() });
@@ -420,8 +421,8 @@ impl<'a> Run<'a> {
         }
         self.check_users(users::Action::Delete, is_forced).await?;
         let plan = |edit: &mut Edit<'_>| self.plan_checked(edit, is_forced, plan_delete);
-        if let Some(id) = self.context.commit(Goal::Committed, plan).await? {
-            self.finish(id, &OperationKind::Delete { keeps_disks }).await?;
+        if let (Some(_), awaited) = self.begin(Goal::Committed, None, plan).await? {
+            self.finish(&awaited).await?;
         }
         let state = self.waiter.until_disks_are_removed().await?;
         self.context.note(Note::VolumeDeleted { volume: name.into() });
@@ -470,22 +471,25 @@ impl<'a> Run<'a> {
         Ok(probe::offers(&self.manager, &self.waiter.before, None, pool_on).await)
     }
 
-    /// Waits until the request that has just been committed reaches its goal. `work` is what it has planned.
-    pub(super) async fn until_goal(
+    /// Commits a plan, and returns its request too. `node` is the host that the goal is about.
+    pub(super) async fn begin<T: Send>(
         &self,
         goal: Goal,
-        work: Option<u64>,
-        activity: String,
-    ) -> Result<Arc<ClusterState>, CatalogError> {
-        let mut record = self.context.submission.record.clone();
-        (record.id, record.goal, record.work) = (self.context.record().unwrap_or_default(), goal, work);
-        self.waiter.until_request_ends(&record, &activity).await
+        node: Option<&str>,
+        mut plan: impl FnMut(&mut Edit<'_>) -> Result<T, CatalogError> + Send,
+    ) -> Result<(T, AwaitedRequest), CatalogError> {
+        // The record of an evacuation does not have the results of its steps.
+        let (name, gets_record) = (self.waiter.name, !self.context.is_admitted());
+        let plan = |edit: &mut Edit<'_>| Ok((plan(edit)?, AwaitedRequest::new(edit, name, node, &goal)));
+        let (value, mut request) = self.context.commit(goal.clone(), plan).await?;
+        request.id = self.context.record().filter(|_| gets_record);
+        Ok((value, request))
     }
 
     /// Waits for an operation that has just been planned. If it is undone, also waits until its new disks are gone.
-    pub(super) async fn finish(&self, id: u64, kind: &OperationKind) -> Result<Arc<ClusterState>, CatalogError> {
+    pub(super) async fn finish(&self, request: &AwaitedRequest) -> Result<Arc<ClusterState>, CatalogError> {
         crash_point("command:planned");
-        let result = self.waiter.until_committed(id, kind).await;
+        let result = self.waiter.until_committed(request).await;
         if result.is_err() && self.manager.current_state().is_some() {
             // The first error is the one that the operator needs.
             let _ = self.waiter.until_disks_are_removed().await;

@@ -1,14 +1,16 @@
 //! Waits for the nodes to carry out a committed operation, and reports the progress to the client.
+//!
+//! Not here: the result of a request, which comes from its record (`catalog::AwaitedRequest`).
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use shimai_api::{ErrorKind, Id, Note};
 use shimai_cluster::catalog::{
-    self, CatalogError, MountState, Operation, OperationKind, Source, Stage, Volume, enabled_services, has_reached,
+    self, AwaitedRequest, CatalogError, Goal, MountState, Operation, OperationKind, RequestRecord, Source, Stage,
+    Volume, enabled_services, has_reached,
 };
 use shimai_cluster::effective;
-use shimai_cluster::report::timeline::StorageKind;
 use shimai_cluster::state::ClusterState;
 use shimai_control::Response;
 use shimai_io::watched::WatchReceiver;
@@ -60,11 +62,11 @@ pub(crate) async fn wait_for_request(
         }
         let activity = record.obstacle.clone().unwrap_or_else(|| format!("waiting for the operation {}", Id(id)));
         let volume = record.volume.as_ref().and_then(|name| state.catalog().volumes.get(name));
-        let Some(volume) = volume.filter(|_| record.goal != catalog::Goal::SnapshotReady) else {
+        let Some(volume) = volume.filter(|_| record.goal != Goal::SnapshotReady) else {
             return pending(activity, [], true);
         };
         if let Some(operation) = &volume.operation {
-            return operation_progress(name, operation);
+            return Ok(Some(operation_progress(name, operation)));
         }
         waiter.check_start(state, volume)?;
         let has_long_step =
@@ -85,11 +87,17 @@ struct Pending {
     is_transfer: bool,
 }
 
+impl Pending {
+    fn new<'a>(activity: String, nodes: impl IntoIterator<Item = &'a String>, is_unbounded: bool) -> Self {
+        Self { activity, nodes: nodes.into_iter().cloned().collect(), is_unbounded, is_transfer: false }
+    }
+}
+
 /// `Ok(None)` means that the wait is over.
 type Check = Result<Option<Pending>, CatalogError>;
 
 fn pending<'a>(activity: String, nodes: impl IntoIterator<Item = &'a String>, is_unbounded: bool) -> Check {
-    Ok(Some(Pending { activity, nodes: nodes.into_iter().cloned().collect(), is_unbounded, is_transfer: false }))
+    Ok(Some(Pending::new(activity, nodes, is_unbounded)))
 }
 
 /// Waits on behalf of one command on one volume.
@@ -102,74 +110,105 @@ pub(super) struct Waiter<'a> {
 }
 
 impl Waiter<'_> {
-    /// Waits until an operation is committed. Fails with the reason if it was undone.
-    pub(super) async fn until_committed(
-        &self,
-        id: u64,
-        kind: &OperationKind,
-    ) -> Result<Arc<ClusterState>, CatalogError> {
-        let name = self.name;
-        // The id of a new volume is that of its first operation.
-        let own_id =
-            self.before.catalog().volumes.get(name).filter(|_| *kind != OperationKind::Create).map_or(id, |it| it.id);
-        self.until(|state| {
-            let Some(volume) = state.catalog().volumes.get(name).filter(|volume| volume.id == own_id) else {
-                return match kind {
-                    OperationKind::Delete { .. } => Ok(None),
-                    OperationKind::Create => Err(self.creation_failure(state)),
-                    _ => Err(self.deleted()),
-                };
-            };
-            if let Some(failure) = volume.failure.as_ref().filter(|failure| failure.operation == id) {
-                return Err(catalog::undone(name, kind, &failure.reason));
-            }
-            let Some(operation) = volume.operation.as_ref().filter(|operation| operation.id == id) else {
-                return Ok(None);
-            };
-            // A failed stop undoes an operation that replaces the data.
-            if operation.has_reached(Stage::Prepared) && !kind.replaces_data() {
-                self.check_failures(state, volume, |operation| matches!(operation, "stop" | "demote"))?;
-            }
-            operation_progress(name, operation)
+    /// Waits until the operation of a request is committed, or the request has failed.
+    pub(super) async fn until_committed(&self, request: &AwaitedRequest) -> Result<Arc<ClusterState>, CatalogError> {
+        self.until(|state| match request.commit_outcome(state) {
+            Some(result) => result.map(|()| None),
+            None => self.progress(state, &request.record).map(Some),
         })
         .await
     }
 
-    /// Waits until the volume has a Primary, its file system exists, and its mount and its address have started. With
-    /// `awaits_growth`, also until a mounted file system has grown.
-    pub(super) async fn until_served(&self, awaits_growth: bool) -> Result<Arc<ClusterState>, CatalogError> {
-        let name = self.name;
-        self.until(|state| {
-            let volume = state.catalog().volumes.get(name).ok_or_else(|| self.deleted())?;
-            self.check_start(state, volume)?;
-            let services = enabled_services(state, name, volume);
-            let Some(own) = services.first() else { return Ok(None) };
-            let primary = catalog::holder(state, name).filter(|node| has_reached(state, node, own, "promote"));
-            let Some(primary) = primary.map(str::to_owned) else {
-                return pending(format!("starting {name}"), volume.copies.keys(), false);
-            };
-            let mount_state = volume.mount.as_ref().map(|mount| mount.state);
-            if volume.needs_resize {
-                // Each copy of a multi-copy volume first zeroes the added range, which on LVM means reading or writing it.
-                return pending(format!("resizing {name} on {primary}"), [&primary], volume.is_multi_copy);
-            }
-            if mount_state == Some(MountState::Unformatted) {
-                return pending(format!("creating the file system of {name} on {primary}"), [&primary], true);
-            }
-            if let Some(service) =
-                services.iter().skip(1).find(|service| !has_reached(state, &primary, service, "start"))
-            {
-                return pending(format!("starting {service}"), [&primary], false);
-            }
-            if awaits_growth
-                && mount_state == Some(MountState::NeedsGrow)
-                && services.contains(&catalog::mount_service(name))
-            {
-                return pending(format!("growing the file system of {name} on {primary}"), [&primary], true);
-            }
-            Ok(None)
+    /// Waits for the result of a request.
+    pub(super) async fn until_ended(&self, request: &AwaitedRequest) -> Result<Arc<ClusterState>, CatalogError> {
+        self.until(|state| match request.outcome(state) {
+            Some(result) => result.map(|()| None),
+            None => self.progress(state, &request.record).map(Some),
         })
         .await
+    }
+
+    /// What a running request waits for. Fails if that needs an operator, because an action of the scheduler has failed.
+    fn progress(&self, state: &ClusterState, record: &RequestRecord) -> Result<Pending, CatalogError> {
+        let (name, node) = (self.name, record.object.as_deref().unwrap_or_default());
+        let volume = state.catalog().volume(name)?;
+        let check_stop = || self.check_failures(state, volume, |operation| matches!(operation, "stop" | "demote"));
+        if let Some(operation) = volume.operation.as_ref().filter(|it| Some(it.id) == record.work) {
+            // A failed stop undoes an operation that replaces the data.
+            if operation.has_reached(Stage::Prepared) && !operation.kind.replaces_data() {
+                check_stop()?;
+            }
+            return Ok(operation_progress(name, operation));
+        }
+        let primary = catalog::holder(state, name).map(str::to_owned);
+        let removal = |node: &str| match primary.as_deref() == Some(node) {
+            true => Pending::new(format!("moving {name} away from {node}"), [], false),
+            false => Pending::new(format!("removing {node} from {name}"), [], false),
+        };
+        let is_formatting = volume.mount.as_ref().is_some_and(|mount| mount.state == MountState::Unformatted);
+        let on_primary = |activity| Pending::new(activity, &primary, is_formatting && primary.is_some());
+        let check_services = || self.check_start(state, volume).and_then(|()| check_stop());
+        match &record.goal {
+            Goal::HostReady { replaces: Some(old) } if catalog::is_leaving(state, name, old) => {
+                check_stop().map(|()| removal(old))
+            }
+            Goal::HostReady { .. } => {
+                self.check_failures(state, volume, |operation| operation == "start")?;
+                Ok(Pending::new(format!("filling the copy of {name} on {node}"), &record.object, false))
+            }
+            Goal::HostRemoved => check_stop().map(|()| removal(node)),
+            // The node of an attachment reports the result itself.
+            Goal::Attached => Ok(on_primary(format!("attaching {name} on {node}"))),
+            Goal::Detached => {
+                let node = volume.attachment.as_ref().map_or(node, |attachment| &attachment.node);
+                Ok(on_primary(format!("detaching {name} from {node}")))
+            }
+            Goal::NodeServes => check_services().map(|()| on_primary(format!("moving {name} to {node}"))),
+            Goal::ServicesChanged => check_services().map(|()| on_primary(format!("changing the services of {name}"))),
+            _ => {
+                Ok(self.start_progress(state, volume, true)?.unwrap_or_else(|| on_primary(format!("starting {name}"))))
+            }
+        }
+    }
+
+    /// Waits until a volume that a committed change has stopped or moved is served again.
+    pub(super) async fn until_served(&self) -> Result<Arc<ClusterState>, CatalogError> {
+        self.until(|state| {
+            let volume = state.catalog().volumes.get(self.name).ok_or_else(|| self.deleted())?;
+            self.start_progress(state, volume, false)
+        })
+        .await
+    }
+
+    /// What the volume lacks of a Primary, its file system, its mount and its address. With `awaits_growth`, a mounted file
+    /// system must also have grown.
+    fn start_progress(&self, state: &ClusterState, volume: &Volume, awaits_growth: bool) -> Check {
+        let name = self.name;
+        self.check_start(state, volume)?;
+        let services = enabled_services(state, name, volume);
+        let Some(own) = services.first() else { return Ok(None) };
+        let primary = catalog::holder(state, name).filter(|node| has_reached(state, node, own, "promote"));
+        let Some(primary) = primary.map(str::to_owned) else {
+            return pending(format!("starting {name}"), volume.copies.keys(), false);
+        };
+        let mount_state = volume.mount.as_ref().map(|mount| mount.state);
+        if volume.needs_resize {
+            // Each copy of a multi-copy volume first zeroes the added range, which on LVM means reading or writing it.
+            return pending(format!("resizing {name} on {primary}"), [&primary], volume.is_multi_copy);
+        }
+        if mount_state == Some(MountState::Unformatted) {
+            return pending(format!("creating the file system of {name} on {primary}"), [&primary], true);
+        }
+        if let Some(service) = services.iter().skip(1).find(|service| !has_reached(state, &primary, service, "start")) {
+            return pending(format!("starting {service}"), [&primary], false);
+        }
+        if awaits_growth
+            && mount_state == Some(MountState::NeedsGrow)
+            && services.contains(&catalog::mount_service(name))
+        {
+            return pending(format!("growing the file system of {name} on {primary}"), [&primary], true);
+        }
+        Ok(None)
     }
 
     /// Waits a limited time until the online copies are in sync, so that the next command finds the volume redundant. The
@@ -196,28 +235,6 @@ impl Waiter<'_> {
         self.node.try_manager().map(|manager| lagging(&manager.consensus().latest())).unwrap_or_default()
     }
 
-    /// Waits until a resync has filled a new copy, and a synchronous one is in the in-sync set.
-    pub(super) async fn until_filled(&self, node: &String) -> Result<Arc<ClusterState>, CatalogError> {
-        let name = self.name;
-        self.until(|state| {
-            let volume = state.catalog().volumes.get(name).ok_or_else(|| self.deleted())?;
-            if !volume.copies.contains_key(node) || catalog::is_leaving(state, name, node) {
-                return Err(CatalogError::of(
-                    ErrorKind::Failed,
-                    format!("the copy of {name} on {node} was removed in the meantime"),
-                ));
-            }
-            self.check_failures(state, volume, |operation| operation == "start")?;
-            let is_ready =
-                if catalog::is_asynchronous(state, name, node) { catalog::is_filled } else { catalog::is_in_sync };
-            match is_ready(state, name, node) {
-                true => Ok(None),
-                false => pending(format!("filling the copy of {name} on {node}"), [node], false),
-            }
-        })
-        .await
-    }
-
     /// Waits until a new diskless host of the serving site has reached a copy, so that it can be promoted.
     pub(super) async fn until_connected(&self, node: &String) -> Result<Arc<ClusterState>, CatalogError> {
         let name = self.name;
@@ -237,30 +254,6 @@ impl Waiter<'_> {
         .await
     }
 
-    /// Waits for the result of a request. The catalog lacks its record while a member runs release 0.2.0.
-    pub(super) async fn until_request_ends(
-        &self,
-        record: &catalog::RequestRecord,
-        activity: &str,
-    ) -> Result<Arc<ClusterState>, CatalogError> {
-        self.until(|state| {
-            if let Some(result) = catalog::request_outcome(state, state.catalog().request(record.id).unwrap_or(record))
-            {
-                return result.map(|()| None);
-            }
-            let volume = state.catalog().volume(self.name)?;
-            // The node of an attachment reports the result itself.
-            if !matches!(record.goal, catalog::Goal::Attached | catalog::Goal::Detached) {
-                self.check_start(state, volume)?;
-                self.check_failures(state, volume, |operation| matches!(operation, "stop" | "demote"))?;
-            }
-            let primary = catalog::holder(state, self.name).map(str::to_owned);
-            let is_formatting = volume.mount.as_ref().is_some_and(|mount| mount.state == MountState::Unformatted);
-            pending(activity.to_owned(), &primary, is_formatting && primary.is_some())
-        })
-        .await
-    }
-
     /// Waits a limited time for the removal of the diskless host that an attachment has left, so that the next command finds the
     /// volume idle.
     pub(super) async fn until_unused_host_is_removed(&self, node: &str) {
@@ -274,22 +267,6 @@ impl Waiter<'_> {
         };
         // The change itself has succeeded, whatever ends this wait.
         let _ = timeout(SYNC_TIMEOUT, self.until(check)).await;
-    }
-
-    /// Waits until a host that is leaving has been removed.
-    pub(super) async fn until_host_is_removed(&self, node: &str) -> Result<Arc<ClusterState>, CatalogError> {
-        let name = self.name;
-        self.until(|state| {
-            let volume = state.catalog().volumes.get(name).ok_or_else(|| self.deleted())?;
-            self.check_failures(state, volume, |operation| matches!(operation, "stop" | "demote"))?;
-            let activity = match volume.host(node) {
-                None => return Ok(None),
-                Some(_) if catalog::holder(state, name) == Some(node) => format!("moving {name} away from {node}"),
-                Some(_) => format!("removing {node} from {name}"),
-            };
-            pending(activity, [], false)
-        })
-        .await
     }
 
     /// Waits until the copies have the snapshots of a removed host, as far as the online nodes can achieve that.
@@ -461,18 +438,9 @@ impl Waiter<'_> {
     fn deleted(&self) -> CatalogError {
         CatalogError::of(ErrorKind::Failed, format!("the volume {} was deleted in the meantime", self.name))
     }
-
-    /// An undone creation leaves no record, so only the timeline has the reason.
-    fn creation_failure(&self, state: &ClusterState) -> CatalogError {
-        let mut events = state.timeline.after(self.before.timeline.last());
-        match events.rfind(|event| event.storage() == Some((StorageKind::OperationUndone, self.name))) {
-            Some(event) => catalog::undone(self.name, &OperationKind::Create, &event.detail),
-            None => self.deleted(),
-        }
-    }
 }
 
-fn operation_progress(name: &str, operation: &Operation) -> Check {
+fn operation_progress(name: &str, operation: &Operation) -> Pending {
     let at = |stage: Stage| operation.nodes.iter().filter(move |(_, it)| it.stage == stage).map(|(node, _)| node);
     if operation.has_reached(Stage::Prepared) {
         let activity = if operation.kind == OperationKind::Create {
@@ -480,7 +448,7 @@ fn operation_progress(name: &str, operation: &Operation) -> Check {
         } else {
             format!("stopping {name}")
         };
-        return pending(activity, at(Stage::Prepared), false);
+        return Pending::new(activity, at(Stage::Prepared), false);
     }
     let activity = match operation
         .nodes
@@ -490,5 +458,5 @@ fn operation_progress(name: &str, operation: &Operation) -> Check {
         true => format!("copying the snapshot to the new disks of {name}"),
         false => format!("allocating the disks of {name}"),
     };
-    pending(activity, at(Stage::Planned), true)
+    Pending::new(activity, at(Stage::Planned), true)
 }

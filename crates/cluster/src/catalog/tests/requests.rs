@@ -113,3 +113,28 @@ fn labels_are_checked_and_raise_the_level() {
     }
     assert!(cluster.volume("data").labels.is_empty() && cluster.state.required_level() == SAFETY_LEVEL);
 }
+
+#[test]
+fn undone_rollback_does_not_succeed_when_a_later_command_has_cleared_its_failure() {
+    for (is_recorded, expected) in [(true, ErrorKind::Failed), (false, ErrorKind::OutcomeUnknown)] {
+        let mut cluster = Cluster::with_volume(NewVolume::default());
+        cluster.add_snapshot("data", "good", &["a", "b"]);
+        let roll_back = |edit: &mut Edit<'_>, offers: &NodeOffers| {
+            let submission = Submission { needs_record: is_recorded, ..submission(None, Target::Other) };
+            let id =
+                submission.plan(edit, &Goal::Committed, |edit| plan_rollback(edit, "data", "good", offers))?.record;
+            let mut request = AwaitedRequest::new(edit, "data", None, &Goal::Committed);
+            request.id = id;
+            Ok(request)
+        };
+        let first = cluster.edit(roll_back).unwrap();
+        assert_eq!((first.id.is_some(), first.commit_outcome(&cluster.state)), (is_recorded, None));
+        cluster.lose("b");
+        cluster.advance();
+        cluster.start("b");
+        let second = cluster.edit(roll_back).unwrap();
+        cluster.settle("data");
+        let results = [first, second].map(|it| it.commit_outcome(&cluster.state).unwrap().map_err(|it| it.kind()));
+        assert_eq!(results, [Err(expected), Ok(())]);
+    }
+}
