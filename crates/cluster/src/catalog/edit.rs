@@ -182,6 +182,8 @@ impl<'a> Edit<'a> {
         let volumes = changes(&before.volumes, &after.volumes);
         let moves = |name: &String| bans::differs(before.volumes.get(name), after.volumes.get(name));
         let added = after.tombstones.iter().filter(|(id, it)| before.tombstones.get(*id) != Some(*it));
+        let [old_requests, new_requests] =
+            [before, after].map(|catalog| BTreeMap::from_iter(catalog.requests.iter().map(|it| (it.id, it))));
         let transaction = Transaction {
             id,
             base: before.version,
@@ -199,12 +201,12 @@ impl<'a> Edit<'a> {
             grants: self.grants,
             events: self.events,
             voting: self.voting,
-            requests: after.requests.iter().filter(|it| before.request(it.id) != Some(*it)).cloned().collect(),
+            requests: after.requests.iter().filter(|it| old_requests.get(&it.id) != Some(it)).cloned().collect(),
             removed_requests: before
                 .requests
                 .iter()
                 .map(|it| it.id)
-                .filter(|id| after.request(*id).is_none())
+                .filter(|id| !new_requests.contains_key(id))
                 .collect(),
             kept_services,
             level: self.level,

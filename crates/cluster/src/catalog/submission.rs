@@ -3,10 +3,12 @@
 //! The transaction is a compare-and-swap on the whole catalog, so of two requests with one key, only one is planned.
 //!
 //! The key of a creation is stored with the volume or snapshot, and is free again when that is deleted. Any other key is
-//! stored in the request's record, and is free again when the request has failed or its record has expired.
+//! stored in the request's record, and is free again when the request has failed or its record has expired. The record of a
+//! request that destroys data expires after a day at the earliest.
 
 use super::{Catalog, CatalogError, Edit, Goal, RequestKey, RequestRecord};
 use crate::state::timeline::StorageKind;
+use crate::status::Timestamp;
 use shimai_model::error_kind::ErrorKind;
 
 /// The longest idempotency key. A name of the Container Storage Interface has up to 128 bytes.
@@ -14,6 +16,22 @@ const KEY_BYTES_MAX: usize = 256;
 
 /// The number of ended requests that are kept. Every transaction copies their records.
 pub(super) const ENDED_MAX: usize = 128;
+
+/// The commands whose repetition could destroy newer data or a newer copy, as [`RequestRecord::command`] stores them.
+const DESTRUCTIVE_COMMANDS: [&str; 6] = [
+    "snapshot rollback",
+    "snapshot delete",
+    "volume delete",
+    "volume replace-disk",
+    "volume replace-copy",
+    "volume remove-copy",
+];
+
+/// How long the key of such a command is kept after its success.
+pub(super) const KEY_SECONDS: u64 = 24 * 3600;
+
+/// The limit on those keys. Their records then have about 1.5 MB.
+pub(super) const KEPT_KEYS_MAX: usize = 4096;
 
 /// The limit on running requests. It allows a few for each volume.
 const RUNNING_MAX: usize = 1024;
@@ -184,18 +202,30 @@ impl Submission {
             let subject = record.volume.as_deref().or(record.object.as_deref()).unwrap_or(node);
             edit.event(StorageKind::ChangeRequested, subject, node, &format!("{} ({})", record.caller, record.command));
         }
-        let (id, requests) = (record.id, &mut edit.catalog.requests);
+        let (id, now, requests) = (record.id, edit.now, &mut edit.catalog.requests);
         let ended = requests.iter().filter(|it| it.ended.is_some()).count();
         if requests.len() - ended >= RUNNING_MAX && !matches!(goal, Goal::Saved | Goal::Committed) {
             let message = format!("{RUNNING_MAX} operations are running, which is the limit");
             return Err(CatalogError::of(ErrorKind::Busy, message).next("operation list"));
         }
-        // Records expire in the order of their ends, whatever the clocks of the members showed.
-        for _ in ENDED_MAX..ended {
-            let oldest = requests.iter().find(|it| it.ended.is_some()).map(|it| it.id);
-            requests.retain(|it| Some(it.id) != oldest);
+        if must_keep_key(&record, now) && requests.iter().filter(|it| must_keep_key(it, now)).count() >= KEPT_KEYS_MAX {
+            let message = format!(
+                "{KEPT_KEYS_MAX} requests with a key have deleted or replaced data within a day, which is the limit; try again later, or omit the key"
+            );
+            return Err(CatalogError::of(ErrorKind::Busy, message).next("operation list"));
         }
+        // Records expire in the order of their ends, whatever the clocks of the members showed.
+        let may_expire = |it: &RequestRecord| it.ended.is_some() && !must_keep_key(it, now);
+        let surplus = requests.iter().filter(|it| may_expire(it)).count().saturating_sub(ENDED_MAX);
+        requests.extract_if(.., |it| may_expire(it)).take(surplus).for_each(drop);
         requests.push(record);
         Ok(Some(id))
     }
+}
+
+fn must_keep_key(record: &RequestRecord, now: Timestamp) -> bool {
+    record.key.is_some()
+        && record.error.is_none()
+        && record.ended.is_none_or(|ended| now.0.saturating_sub(ended.0) <= KEY_SECONDS)
+        && DESTRUCTIVE_COMMANDS.contains(&record.command.as_str())
 }

@@ -1,7 +1,7 @@
 //! Idempotency keys, expected ids, labels and the records of requests.
 
 use super::*;
-use crate::catalog::submission::ENDED_MAX;
+use crate::catalog::submission::{ENDED_MAX, KEPT_KEYS_MAX, KEY_SECONDS};
 use shimai_model::error_kind::ErrorKind;
 
 fn submission(key: Option<&str>, target: Target) -> Submission {
@@ -85,6 +85,25 @@ fn ended_records_expire_but_running_ones_and_the_key_of_a_volume_stay() {
         assert_eq!(found, Ok(Some(Repetition { record })));
         cluster.settle("data");
     }
+}
+
+#[test]
+fn key_of_a_rollback_lasts_a_day_and_is_refused_beyond_the_limit() {
+    let cluster = Cluster::new();
+    let mut edit = Edit::new(&cluster.state, Timestamp(0), 1);
+    let submit = |edit: &mut Edit<'_>, command: &str, key: &str| {
+        let mut request = submission(Some(key), Target::Other);
+        request.record.command = command.into();
+        request.plan(edit, &Goal::Saved, |_| Ok(())).map(drop).map_err(|error| error.kind())
+    };
+    submit(&mut edit, "snapshot rollback", "ticket").unwrap();
+    for (now, repetition) in [(KEY_SECONDS, Err(ErrorKind::Conflict)), (KEY_SECONDS + 1, Ok(()))] {
+        edit.now = Timestamp(now);
+        (0..ENDED_MAX + 2).for_each(|index| submit(&mut edit, "volume set", &format!("{now}-{index}")).unwrap());
+        assert_eq!(submit(&mut edit, "snapshot rollback", "ticket"), repetition);
+    }
+    edit.catalog.requests = vec![edit.catalog.requests.pop().unwrap(); KEPT_KEYS_MAX];
+    assert_eq!(["volume delete", "volume set"].map(|it| submit(&mut edit, it, "next")), [Err(ErrorKind::Busy), Ok(())]);
 }
 
 #[test]
