@@ -171,6 +171,14 @@ pub(crate) const FULL: &[Step] = &[
         },
     },
     Step {
+        name: "operations",
+        heading: "20,000 simulated clusters in which volumes come and go (SHIMAI_OPERATIONS_SEEDS, SHIMAI_SIM_BASE)",
+        work: Work::Cargo {
+            arguments: &["test", "--locked", "--release", "--test", "sim", "volumes_come_and_go", "--", "--nocapture"],
+            environment: &[("SHIMAI_OPERATIONS_SEEDS", "20000")],
+        },
+    },
+    Step {
         name: "catalog-mutants",
         heading: "mutants that the catalog's model must find",
         work: Work::Cargo {

@@ -133,6 +133,9 @@ impl Simulation {
 
     /// Sends one request to a host, if it is Primary.
     pub(super) fn send_request(&mut self, host: HostId, chosen: Option<Chosen>) {
+        if self.runs_deleted_volume(host) {
+            return;
+        }
         let volume = if chosen.is_some() { 0 } else { self.any_volume() };
         let Some(replica) = self.running(host).filter(|it| it.resource.role() == Role::Primary) else { return };
         let (tenure, sectors) = (replica.resource.tenure(), replica.resource.device_sectors(volume));
@@ -213,6 +216,7 @@ impl Simulation {
             return self.fail("requests", format_args!("{} replies twice to request {}", NAMES[host], id.0));
         };
         let parts = match result {
+            _ if self.runs_deleted_volume(host) => return,
             Ok(parts) => parts,
             Err(error) if self.profile.latency_limit.is_some() => {
                 return self

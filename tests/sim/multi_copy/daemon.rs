@@ -20,7 +20,7 @@ use crate::profile::{MICROSECOND, MILLISECOND, SECOND};
 /// The interval of Raft's heartbeats and timers. It is as long as the shortest election timeout allows, to save events.
 const TICK: u64 = 100 * MILLISECOND;
 /// The interval after which an entry that has not been applied yet is proposed again.
-const RETRY_INTERVAL: u64 = 400 * MILLISECOND;
+pub(super) const RETRY_INTERVAL: u64 = 400 * MILLISECOND;
 
 #[derive(Debug)]
 pub(super) enum DaemonInput {

@@ -111,7 +111,7 @@ impl Storage {
         self.devices.len() - self.layouts.len() + volume
     }
 
-    fn is_idle(&self, volume: usize) -> bool {
+    pub(super) fn is_idle(&self, volume: usize) -> bool {
         self.devices[volume].is_idle() && self.devices[self.metadata_device(volume)].is_idle()
     }
 

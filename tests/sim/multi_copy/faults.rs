@@ -108,7 +108,7 @@ impl Simulation {
         }
     }
 
-    fn any_host(&mut self) -> HostId {
+    pub(super) fn any_host(&mut self) -> HostId {
         self.rng.below(self.hosts.len() as u64) as HostId
     }
 

@@ -132,6 +132,10 @@ impl Simulation {
         if self.profile.checksums.is_some() && self.hosts[source].starts > 1 && self.faults.injected > 1 {
             self.allow_rollback_to_hints();
         }
+        self.give_up_lost_writes(source);
+    }
+
+    pub(super) fn give_up_lost_writes(&mut self, source: HostId) {
         let Some((lost_up_to, _)) = self.hosts[source].excuses.lost_cache else { return };
         let mut has_lost_writes = false;
         for (cells, stamps) in self.ledger.cells.iter_mut().zip(&self.hosts[source].storage.stamps) {
@@ -355,7 +359,7 @@ impl Simulation {
             Some("a copy is not synchronized")
         } else if copies.set.site_of(NAMES[holder]) != Some(copies.set.site) {
             Some("the wrong site serves")
-        } else if !self.is_operator_done() {
+        } else if !self.profile.has_operations() && !self.is_operator_done() {
             Some("a change does not end")
         } else if !wanted.eq(counted) {
             Some("the in-sync set is not the copies of the site")
@@ -390,8 +394,11 @@ impl Simulation {
 
     /// R5: all copies have the same size and the same bytes.
     pub(super) fn check_copies_are_equal(&mut self) {
-        let Some(copies) = self.log.copies() else { return };
-        let hosts: Vec<HostId> = copies.set.copies().map(|(node, _)| host_of(node)).collect();
+        let hosts: Vec<HostId> = match self.log.copies() {
+            Some(copies) => copies.set.copies().map(|(node, _)| host_of(node)).collect(),
+            None if self.profile.has_operations() && self.failure.is_none() => self.log.members.clone(),
+            None => return,
+        };
         for (volume, other) in (0..self.profile.volumes).flat_map(|it| hosts[1..].iter().map(move |host| (it, *host))) {
             let (pair, names) = ([hosts[0], other], [NAMES[hosts[0]], NAMES[other]]);
             let sizes = pair.map(|host| self.running(host).map_or(0, |it| it.resource.device_sectors(volume)));

@@ -3,7 +3,7 @@
 //! This log reaches up to the highest entry that any member has committed, which may be more than a given member knows.
 
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use shimai_cluster::catalog::{Edit, GrantChange};
 use shimai_cluster::grants::{CopyRecord, GrantEntry, Record};
@@ -46,12 +46,20 @@ impl Log {
         let mut log = Self::default();
         log.append(Payload::Voters((0..profile.hosts).collect()));
         log.append(Payload::Command(Entry::Found { name: "demo".into(), charter: Charter { number: 1, random: 1 } }));
-        let has_arbiter = profile.set.hosts.len() == 2 && !desired.has_spare;
+        let has_arbiter = profile.set.hosts.len() == 2 && !desired.has_spare && !profile.has_operations();
         for (host, node) in NAMES[..profile.hosts].iter().enumerate() {
             let kind = if has_arbiter && host == 2 { MemberKind::Arbiter } else { MemberKind::Node };
             let (addresses, fingerprint) = (Vec::new(), String::new());
             let member = Member { number: host as u64 + 1, kind, addresses, fingerprint, incarnation: None };
             log.append(Payload::Command(Entry::Admit { node: (*node).into(), member }));
+        }
+        if profile.has_operations() {
+            let mut edit = Edit::new(log.state(), Timestamp(0), 1);
+            edit.require_safety_level();
+            edit.configure("property set stonith-enabled=false", "no fencing").expect("the command is valid");
+            let entry = edit.into_entry(1, NAMES[0]).expect("the edit changes the configuration");
+            log.append(Payload::Command(entry));
+            return log;
         }
         let nodes = profile.set.copies().filter(|(_, it)| it.site == 0).map(|(node, _)| node.to_owned()).collect();
         let seed = GrantChange::Seed { nodes, generation: base_generation(profile) };
@@ -104,6 +112,11 @@ impl Log {
         &self.states.last().expect("the log has an initial state").0
     }
 
+    /// The state after each entry.
+    pub(super) fn states(&self) -> impl Iterator<Item = &ClusterState> {
+        self.states.iter().map(|(state, _)| &**state)
+    }
+
     pub(super) fn after(&self, index: usize) -> (Arc<ClusterState>, bool) {
         self.states[index].clone()
     }
@@ -122,7 +135,8 @@ impl Log {
 }
 
 fn record_in(state: &ClusterState) -> &Record {
-    state.grants.record(RESOURCE).expect("the first log has a grant record")
+    static NO_VOLUME: LazyLock<Record> = LazyLock::new(Record::default);
+    state.grants.record(RESOURCE).unwrap_or(&NO_VOLUME)
 }
 
 impl Simulation {
@@ -136,6 +150,9 @@ impl Simulation {
             let (slot, before) = (&raft.store.log[self.log.len()], Arc::clone(self.log.state()));
             let (true, Payload::Command(entry)) = (self.log.apply(Rc::clone(slot)), &slot.payload) else { continue };
             self.note(|| format!("LOG {}", describe_entry(entry)));
+            if self.profile.has_operations() && before.catalog().version != self.log.state().catalog().version {
+                self.on_catalog_changed(&before);
+            }
             if record_in(&before).version != self.log.record().version {
                 self.log.refresh();
                 self.on_record_changed(&before, entry);
@@ -178,6 +195,10 @@ impl Simulation {
     fn check_grant(&mut self, before: &Record, node: &str) {
         self.count(if before.holder.is_some() { "failovers" } else { "grants after a release" });
         self.check_lease_has_expired(before);
+        if self.profile.has_operations() && self.log.copies().is_none() {
+            // The replica of a pair does not report its source.
+            self.give_up_lost_writes(host_of(node));
+        }
         let is_diskless = self.log.copies().and_then(|it| it.set.hosts.get(node)).is_some_and(|it| it.is_diskless);
         if !before.counted.contains_key(node) && !is_diskless {
             self.count(super::restarts::GRANTS_BEHIND);

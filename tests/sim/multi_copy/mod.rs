@@ -21,6 +21,7 @@
 //! faults, operator      injected faults and admin commands
 //! lasting               disks and links that stay hung, slow or far away
 //! changes               adding, removing and replacing copies
+//! operations            runs in which the catalog creates, changes and deletes volumes
 //! attachments           `volume attach` and `volume detach`
 //! alone                 promotion without the cluster
 //! ```
@@ -46,6 +47,7 @@ mod ledger;
 mod log;
 pub(crate) mod mutants;
 mod network;
+mod operations;
 mod operator;
 pub(crate) mod profile;
 mod replica;

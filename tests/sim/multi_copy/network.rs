@@ -124,7 +124,8 @@ impl Simulation {
 
     fn on_dial(&mut self, host: HostId, run: u32, peer: usize, to: HostId) {
         let is_reachable = !self.is_blocked(host, to) && !self.is_blocked(to, host);
-        let listener = self.hosts[to].replica.as_ref().filter(|it| is_reachable && it.peer_index(host).is_some());
+        let is_open = is_reachable && self.hosts[host].pool.volume == self.hosts[to].pool.volume;
+        let listener = self.hosts[to].replica.as_ref().filter(|it| is_open && it.peer_index(host).is_some());
         let Some(their_run) = listener.map(|replica| replica.run) else {
             let delay = if is_reachable { self.latency(to, host) } else { self.rng.spread(10 * MILLISECOND, SECOND) };
             return self.send_event(host, run, delay, Event::DialFailed { peer, reason: "no answer".into() });

@@ -21,6 +21,7 @@ use shimai_wire::packet::ReplicationProtocol;
 use super::daemon::{DaemonInput, Queue, queue_delay};
 use super::simulation::{HostId, Input, NAMES, RESOURCE, Simulation, host_of};
 use crate::cluster::faulty_disks::automatic_timeouts;
+use crate::contents::SECTOR;
 use crate::profile::MILLISECOND;
 use crate::rng::mix;
 
@@ -250,11 +251,13 @@ impl Simulation {
                 self.note(|| format!("{}: runs {}", NAMES[host], handler.name()));
                 let delay = self.rng.spread(MILLISECOND, 300 * MILLISECOND);
                 let has_failed = self.faults.is_active && self.profile.has_delays && self.rng.chance(100);
+                // A pair would stay StandAlone until an operator connects it.
+                let has_failed = has_failed && !self.profile.has_operations();
                 self.send_event(host, run, delay, Event::HandlerEnded { id, exit: Some(u8::from(has_failed)) });
             }
             Action::TellLoss(lost) => {
-                assert!(self.log.copies().is_none(), "a multi-copy resource reports no losses");
-                let node = NAMES[if lost == LostCopy::Own { host } else { 1 - host }].to_owned();
+                let Some(peer) = self.peer_of_pair(host) else { return };
+                let node = if lost == LostCopy::Own { NAMES[host].to_owned() } else { peer };
                 self.notify_manager(host, ManagerEvent::Word(ReplicaEvent::Lost { resource: resource(), node }));
             }
             Action::TellOvertaken { floor } => {
@@ -263,13 +266,19 @@ impl Simulation {
             Action::Log { level, sentence } => self.on_log_line(host, level, &sentence),
             Action::MissHandler { .. } | Action::NoteGeneration { .. } => {}
             Action::TellReturn { .. } => {
-                let node = NAMES[1 - host].to_owned();
+                let Some(node) = self.peer_of_pair(host) else { return };
                 self.notify_manager(host, ManagerEvent::Word(ReplicaEvent::Back { resource: resource(), node }));
             }
             Action::Store { volume, ticket, snapshot, operation } => {
                 self.perform_store((host, run), ticket, (volume, snapshot), &operation)
             }
         }
+    }
+
+    fn peer_of_pair(&self, host: HostId) -> Option<String> {
+        let replica = self.hosts[host].replica.as_ref()?;
+        assert!(!replica.resource.is_multi_copy(), "a multi-copy resource reports no losses");
+        Some(replica.peers[0].name.clone())
     }
 
     /// Sends an event to one start of a replica.
@@ -295,6 +304,7 @@ impl Simulation {
         }
         let Some(replica) = &mut self.hosts[host].replica else {
             return match Indices::default().action_for(order) {
+                VolumeAction::Up { .. } if self.profile.has_operations() => self.begin_gated_start(host, ticket),
                 VolumeAction::Up { .. } => self.start_replica(host, ticket),
                 VolumeAction::Down => self.complete_order(host, ticket, Ok(())),
                 action if action.holds_when_down() => self.complete_order(host, ticket, Ok(())),
@@ -315,7 +325,7 @@ impl Simulation {
         }
     }
 
-    fn complete_order(&mut self, host: HostId, ticket: Option<Ticket>, result: Result<(), String>) {
+    pub(super) fn complete_order(&mut self, host: HostId, ticket: Option<Ticket>, result: Result<(), String>) {
         if let Some(ticket) = ticket {
             self.notify_manager(host, ManagerEvent::Done { ticket, result });
         }
@@ -512,13 +522,14 @@ impl Simulation {
         }
     }
 
-    fn settings(&mut self, host: HostId) -> Settings {
+    pub(super) fn settings(&mut self, host: HostId) -> Settings {
         let mut seed = [0; 32];
         seed.chunks_mut(8).for_each(|chunk| chunk.copy_from_slice(&self.rng.next().to_be_bytes()));
         let set = &self.hosts[host].definition;
         let volume = |volume: usize| VolumeSettings {
             number: VolumeNumber(volume as u16),
             minor: volume as u32,
+            size_sectors: self.hosts[host].pool.size / SECTOR,
             backing_device: set.has_copy(NAMES[host]).then(|| format!("/dev/disk{volume}")),
             ..self.profile.volume.clone()
         };

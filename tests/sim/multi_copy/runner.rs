@@ -1,5 +1,7 @@
 //! Runs multi-copy simulations from startup through faults to recovery, for one seed or many.
 
+use std::fmt::Display;
+
 use super::checksums::ROUNDS;
 use super::device::{DISKLESS_TAKEOVERS, TAKEOVERS};
 use super::invariants::{LEFT_DISKS, RESYNCED_DISKS};
@@ -15,7 +17,7 @@ use crate::runner::{FAILURES_MAX, Outcome, catch_panic, cpu_seconds, env_number,
 const SEEDS: u64 = if cfg!(debug_assertions) { 4 } else { 500 };
 /// The time limit for recovery. It allows for several consecutive agent timeouts.
 const RECOVERY_TIMEOUT: u64 = 90 * SECOND;
-const POLL_INTERVAL: u64 = 100 * MILLISECOND;
+pub(super) const POLL_INTERVAL: u64 = 100 * MILLISECOND;
 /// What every test must count, and how often per 1000 seeds.
 const COMMON_COVERAGE: [(&str, u64); 7] = [
     ("records that retire extents", 1000),
@@ -28,6 +30,10 @@ const COMMON_COVERAGE: [(&str, u64); 7] = [
 ];
 
 pub(crate) fn run(profile: Profile, verbose: bool) -> Outcome {
+    run_with(profile, verbose, run_phases)
+}
+
+pub(super) fn run_with(profile: Profile, verbose: bool, run_phases: fn(&mut Simulation)) -> Outcome {
     let mut sim = Simulation::new(profile, verbose);
     let panic = catch_panic(|| run_phases(&mut sim));
     Outcome {
@@ -148,12 +154,21 @@ pub(super) fn run_until_serving(sim: &mut Simulation) {
 
 /// Runs until `blocker` finds no reason to wait. R5 is violated if that takes too long.
 pub(super) fn run_until(sim: &mut Simulation, blocker: impl Fn(&mut Simulation) -> Option<&'static str>) {
+    wait_for(sim, "R5", blocker);
+}
+
+/// Like `run_until`, for another invariant.
+pub(super) fn wait_for<T: Display>(
+    sim: &mut Simulation,
+    invariant: &'static str,
+    blocker: impl Fn(&mut Simulation) -> Option<T>,
+) {
     let deadline = sim.now + RECOVERY_TIMEOUT;
     while sim.failure.is_none()
         && let Some(what) = blocker(sim)
     {
         if sim.now > deadline {
-            sim.fail("R5", format_args!("{what}: {}", sim.describe()));
+            sim.fail(invariant, format_args!("{what}: {}", sim.describe()));
         }
         sim.run(POLL_INTERVAL);
     }

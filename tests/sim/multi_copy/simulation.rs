@@ -20,6 +20,7 @@ use super::invariants::Excuses;
 use super::ledger::Ledger;
 use super::log::Log;
 use super::network::{Network, NetworkEvent};
+use super::operations::{History, Pool, Tasks};
 use super::operator::Operator;
 use super::profile::{Profile, Step};
 use super::replica::{Replica, ReplicaInput};
@@ -92,6 +93,10 @@ pub(super) enum Scheduled {
     /// A few requests during a step of a session.
     ExtraBurst,
     Operator,
+    /// The storage tasks of a daemon run.
+    Tasks(HostId),
+    /// An operator gives a command on the catalog.
+    Command,
     TimedFault,
     Step(Step),
     Repair(Repair),
@@ -117,6 +122,8 @@ pub(super) struct Host {
     pub(super) device: Device,
     pub(super) alone: Alone,
     pub(super) undo: Undo,
+    pub(super) pool: Pool,
+    pub(super) tasks: Tasks,
 }
 
 pub(super) struct Simulation {
@@ -138,6 +145,7 @@ pub(super) struct Simulation {
     pub(super) watch: Watch,
     pub(super) faults: Faults,
     pub(super) operator: Operator,
+    pub(super) history: History,
     pub(super) failure: Option<Failure>,
     pub(super) events: u64,
     pub(super) hash: u64,
@@ -167,6 +175,8 @@ impl Simulation {
             device: Device::default(),
             alone: Alone::default(),
             undo: Undo::default(),
+            pool: Pool::default(),
+            tasks: Tasks::default(),
         };
         Self {
             hosts: (0..profile.hosts).map(host).collect(),
@@ -184,6 +194,7 @@ impl Simulation {
             watch: Watch::new(profile.checksums, profile.volumes),
             faults: Faults::default(),
             operator,
+            history: History::default(),
             failure: None,
             events: 0,
             hash: profile.seed,
@@ -226,6 +237,8 @@ impl Simulation {
             Scheduled::Burst => self.on_burst(),
             Scheduled::ExtraBurst => self.on_extra_burst(),
             Scheduled::Operator => self.run_operator(),
+            Scheduled::Tasks(host) => self.run_tasks(host),
+            Scheduled::Command => self.on_command_due(),
             Scheduled::TimedFault => self.arm_fault(),
             Scheduled::Step(step) => self.run_step(step),
             Scheduled::Repair(repair) => self.repair(repair),
@@ -326,6 +339,7 @@ impl Simulation {
     pub(super) fn stop_manager(&mut self, host: HostId) {
         if let Some(daemon) = self.hosts[host].daemon.take() {
             self.hosts[host].store = daemon.raft.store;
+            self.hosts[host].tasks = Tasks::default();
         }
     }
 
