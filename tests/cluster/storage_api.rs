@@ -188,6 +188,21 @@ fn evacuation_outlives_its_client_and_its_daemon_and_a_watch_follows_it() {
 }
 
 #[test]
+fn evacuation_waits_while_the_only_node_that_can_take_a_copy_is_down() {
+    let mut lab = VolumeLab::new();
+    lab.ok(0, "volume create one --size 4M --nodes alpha,bravo --multi-copy");
+    lab.kill(2);
+    lab.start(2, Some("build-disk:before"));
+    lab.wait_for_output(2, "volume set one --label a=b", "saved the labels");
+    lab.wait_until_idle();
+    let id = id_of(&json(&lab, 0, "node evacuate alpha --no-wait")["operation"]);
+    lab.wait_for_output(0, &format!("operation show {id}"), "no other node can take");
+    lab.kill(2);
+    lab.start(2, None);
+    assert_eq!(json(&lab, 0, &format!("operation wait {id}"))["state"], "succeeded");
+}
+
+#[test]
 fn cancelled_evacuation_moves_no_further_volume() {
     let lab = &VolumeLab::new();
     for name in ["one", "two"] {

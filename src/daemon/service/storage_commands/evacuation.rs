@@ -4,13 +4,14 @@
 //! plans again. Each step is a checked transaction of its own, so two daemons that overlap for a moment do no harm.
 //! While a member is too old for records, an evacuation outlives only its client.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use shimai_api::{ChangeOptions, ErrorKind, Id, Note, Warning};
 use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, NewCopy, RequestRecord, Submission};
 use shimai_cluster::effective;
-use shimai_cluster::state::ClusterState;
+use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_cluster::status::Timestamp;
 use shimai_cluster::storage::StorageReport;
 use shimai_io::watched::Watched;
@@ -124,7 +125,14 @@ async fn resume(node: &Arc<Node>, id: u64) -> Outcome {
         Ok(record.object.clone().filter(|_| record.goal == own))
     };
     let Some(old) = manager.update_catalog(claim).await? else { return Ok(()) };
-    let changes = plan(&manager, &old).await;
+    let before = reachable_nodes(&manager);
+    let changes = plan(&manager, &old).await.map_err(|error| {
+        let state = manager.consensus().latest();
+        let mut others = state.members.iter().filter(|(node, it)| it.kind == MemberKind::Node && **node != old);
+        // The absent node may be the only one that can take a copy.
+        let lacks_node = others.any(|(node, _)| !before.contains_key(node)) || reachable_nodes(&manager) != before;
+        if lacks_node && state.members.contains_key(&old) { error.with_kind(ErrorKind::Unavailable) } else { error }
+    });
     drop(manager);
     record_end(&context, async { run(&context, &old, changes?).await }.await).await
 }
@@ -142,7 +150,7 @@ async fn record_end(context: &Context, result: Outcome) -> Outcome {
     use ErrorKind as K;
     let Some(id) = context.record() else { return result };
     if let Err(error) = &result
-        && matches!(error.kind(), K::Busy | K::NoQuorum | K::OutcomeUnknown | K::Unfinished)
+        && matches!(error.kind(), K::Busy | K::NoQuorum | K::OutcomeUnknown | K::Unavailable | K::Unfinished)
     {
         set_obstacle(context, Some(&error.message)).await;
         let message = format!("the evacuation is delayed, and continues without this command: {error}");
@@ -183,7 +191,25 @@ async fn plan(manager: &Arc<Manager>, old: &str) -> Result<Changes, CatalogError
     }
 }
 
+/// Runs a plan. If a node is lost or returns meanwhile, a failure says nothing about the next attempt.
 async fn run(context: &Context, old: &str, changes: Changes) -> Outcome {
+    let before = reachable_nodes(&*context.manager().await?);
+    match change_volumes(context, old, changes).await {
+        Err(error) if reachable_nodes(&*context.manager().await?) != before => {
+            Err(error.with_kind(ErrorKind::Unavailable))
+        }
+        result => result,
+    }
+}
+
+/// The nodes that are online and connected, each with its number of joins.
+fn reachable_nodes(manager: &Manager) -> BTreeMap<String, u64> {
+    let (state, missing) = (manager.consensus().latest(), manager.missing());
+    let nodes = state.status.nodes.iter().filter(|(node, status)| status.is_member && !missing.contains(node));
+    nodes.map(|(node, status)| (node.clone(), status.joins)).collect()
+}
+
+async fn change_volumes(context: &Context, old: &str, changes: Changes) -> Outcome {
     for (name, replacement) in &changes {
         let state = context.manager().await?.writable_state().await?;
         let run = Run::new(context, name, Arc::clone(&state)).await?;
