@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::absent_hosts::{check_enough_take_part, check_record_can_restart, is_left_out, lost_primary};
 use super::advance::{advance_new, replaced_copy, undo};
 use super::attachments::check_not_attached;
-use super::change_copies::will_leave;
+use super::change_copies::check_no_copy_leaves;
 use super::copy_health::{can_spare, has_disk_problem, has_other_good_copy};
 use super::copy_set::last_forced_epoch;
 use super::create::{
@@ -112,10 +112,7 @@ pub fn plan_rollback(
     let last = volume.snapshots.keys().filter_map(|it| it.strip_prefix(ROLLBACK_PREFIX)?.parse::<u32>().ok()).max();
     let saved_as = format!("{ROLLBACK_PREFIX}{}", u64::from(last.unwrap_or(0)) + 1);
     // The replaced data is kept on one node, which must stay.
-    if let Some(node) = volume.copies.keys().find(|node| will_leave(edit.state, name, node)) {
-        let message = format!("the copy of {name} on {node} is being removed; try again when that has finished");
-        return Err(CatalogError::of(ErrorKind::Busy, message).next(format!("volume show {name}")));
-    }
+    check_no_copy_leaves(edit.state, name, &volume)?;
     let kind = OperationKind::Rollback { snapshot: snapshot.into(), saved_as: saved_as.clone() };
     let mut operation = new_operation(edit, kind, source.size);
     for (node, copy) in &volume.copies {

@@ -170,6 +170,12 @@ pub(super) fn will_leave(state: &ClusterState, name: &str, node: &str) -> bool {
     host.is_some_and(|host| host.is_leaving || host.replaced_by.is_some())
 }
 
+pub(super) fn check_no_copy_leaves(state: &ClusterState, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+    let Some(node) = volume.copies.keys().find(|node| will_leave(state, name, node)) else { return Ok(()) };
+    let message = format!("the copy of {name} on {node} is being removed; try again when that has finished");
+    Err(CatalogError::of(ErrorKind::Busy, message).next(show(name)))
+}
+
 /// Refuses to remove the only copy that has a snapshot. An offline node is removed, and keeps its parts until it returns.
 fn check_snapshots_stay(
     state: &ClusterState,
@@ -388,6 +394,8 @@ pub fn plan_convert(edit: &mut Edit<'_>, name: &str) -> Result<u64, CatalogError
         let message = format!("cannot convert {name}: it must have two synchronous copies, and no other host");
         return Err(CatalogError::usage(message).next(show(name)));
     }
+    // A pair has no copy set, which is the only record of a removal.
+    check_no_copy_leaves(edit.state, name, &volume)?;
     begin_conversion(edit, name, &volume)
 }
 

@@ -157,3 +157,18 @@ fn run_with_operations_is_deterministic() {
     let [first, second] = [0, 1].map(|_| run(1, false));
     assert_eq!((first.hash, first.events), (second.hash, second.events));
 }
+
+fn run_regression_seed(seed: u64) {
+    let failure = run(seed, false).failure;
+    assert!(failure.is_none(), "{failure:?}");
+}
+
+#[test]
+fn undone_rollback_fails_on_a_member_that_was_cut_off() {
+    run_regression_seed(230);
+}
+
+#[test]
+fn replacement_of_the_only_copy_ends_although_a_conversion_is_requested() {
+    run_regression_seed(818);
+}
