@@ -15,7 +15,7 @@ use super::change::check_copy_is_online;
 use super::copy_health::good_copies;
 use super::tombstones::Cause;
 use super::{
-    CatalogError, Edit, MountState, OldData, Operation, Step, StepResult, Volume, VolumeCopy, copy_set,
+    CatalogError, Edit, MountState, OldData, Operation, SAFETY_LEVEL, Step, StepResult, Volume, VolumeCopy, copy_set,
     is_asynchronous, is_in_sync, is_online,
 };
 use crate::state::ClusterState;
@@ -99,6 +99,15 @@ pub(super) fn lost_primary(name: &str) -> CatalogError {
 pub(super) fn defer_growth(edit: &mut Edit<'_>, name: &str, volume: &mut Volume, operation: &Operation) {
     for (node, copy) in volume.copies.iter_mut().filter(|(node, _)| !operation.nodes.contains_key(*node)) {
         defer(edit, name, &volume.pool, (node, copy));
+    }
+}
+
+/// Gives a backlog to the copy of a pair that was lost between the commit of a grow and the resize. It may still run with the
+/// old size, which makes the Primary refuse it and stay StandAlone until a host has been prepared.
+pub(super) fn defer_missed_resize(state: &ClusterState, name: &str, volume: &mut Volume, primary: &str) {
+    if state.required_level() >= SAFETY_LEVEL && !volume.is_multi_copy && has_good_copy(state, name) {
+        let behind = volume.copies.iter_mut().filter(|(node, _)| *node != primary && !is_in_sync(state, name, node));
+        behind.for_each(|(_, copy)| copy.backlog.needs_preparation = true);
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::absent_hosts::{backlog_step, record_backlog_step};
+use super::absent_hosts::{backlog_step, defer_missed_resize, record_backlog_step};
 use super::advance::{advance, undo};
 use super::returning_disks::{ReturningDisk, record_return};
 use super::{
@@ -245,7 +245,10 @@ fn record_success(edit: &mut Edit<'_>, node: &str, name: &str, step: &Step, resu
         (Step::CheckDisk { .. }, StepResult::Done) => {
             volume.copies.get_mut(node)?.member = edit.state.members.get(node)?.number
         }
-        (Step::Resize { .. }, StepResult::Done) => volume.needs_resize = false,
+        (Step::Resize { .. }, StepResult::Done) => {
+            volume.needs_resize = false;
+            defer_missed_resize(edit.state, name, volume, node);
+        }
         (Step::GrowFileSystem { .. }, StepResult::Done) => volume.mount.as_mut()?.state = MountState::Ready,
         _ => return None,
     }

@@ -172,3 +172,8 @@ fn undone_rollback_fails_on_a_member_that_was_cut_off() {
 fn replacement_of_the_only_copy_ends_although_a_conversion_is_requested() {
     run_regression_seed(818);
 }
+
+#[test]
+fn pair_connects_again_after_its_secondary_has_missed_the_resize() {
+    run_regression_seed(899);
+}
