@@ -161,7 +161,7 @@ impl Inner {
         let (state, voters) = (self.state.current(), ballots::count(sets.iter().flatten().copied()));
         let (mut leaderless, mut has_nearer_peer) = (BTreeMap::new(), false);
         for (name, member) in state.members.iter().filter(|(_, member)| voters.contains_key(&member.number)) {
-            if let Some(peer) = peers.get(name).filter(|peer| peer.is_up() && !peer.has_leader) {
+            if let Some(peer) = peers.get(name).filter(|peer| peer.is_leaderless()) {
                 leaderless.insert(member.number, round_trips.get(&member.number).copied().unwrap_or_default());
                 has_nearer_peer |= peer.distance.is_some_and(|distance| self.is_much_nearer(distance));
             }

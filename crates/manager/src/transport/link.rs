@@ -102,8 +102,8 @@ struct TransportLinkState {
     /// When the first request since the last reply was queued.
     requested_at: Option<Instant>,
     last_contact: Option<Instant>,
-    /// The reply to the last ping on the current connection.
-    reported: PingReply,
+    /// The reply to the last ping on the current connection. `None` before the first one.
+    reported: Option<PingReply>,
     /// Kept while the link is down.
     round_trips: Option<RoundTrips>,
     has_failed: bool,
@@ -122,7 +122,7 @@ impl MemberLink {
                 queue,
                 requested_at,
                 last_contact,
-                reported: PingReply::default(),
+                reported: None,
                 round_trips: None,
                 has_failed: false,
             }),
@@ -178,8 +178,11 @@ impl MemberLink {
             since: link_state.since,
         });
         status.last_contact = status.last_contact.max(link_state.last_contact);
-        status.has_leader |= link_state.reported.has_leader;
-        status.distance = status.distance.max(link_state.reported.distance);
+        if let Some(reported) = link_state.reported {
+            status.has_replied = true;
+            status.has_leader |= reported.has_leader;
+            status.distance = status.distance.max(reported.distance);
+        }
     }
 
     /// Keeps the link connected, reconnecting with exponential backoff.
@@ -224,7 +227,7 @@ impl MemberLink {
             link_state.since = if was_up { clock::now() } else { link_state.since };
             link_state.state = state;
         }
-        (link_state.queue, link_state.requested_at, link_state.reported) = (None, None, PingReply::default());
+        (link_state.queue, link_state.requested_at, link_state.reported) = (None, None, None);
         link_state.has_failed = true;
         was_up
     }
@@ -389,7 +392,7 @@ impl MemberLink {
 
     fn on_ping_reply(&self, reply: PingReply, round_trip: Duration) {
         let mut link_state = lock_ignoring_poison(&self.link_state);
-        (link_state.state, link_state.reported) = (PathState::Up { round_trip }, reply);
+        (link_state.state, link_state.reported) = (PathState::Up { round_trip }, Some(reply));
         link_state.round_trips.iter_mut().for_each(|round_trips| round_trips.record(round_trip));
     }
 
@@ -399,6 +402,29 @@ impl MemberLink {
         let link_state = lock_ignoring_poison(&self.link_state);
         let due = (link_state.last_contact? + pause).min(requested_at + ROUND_TRIP_AGE_MAX);
         let is_rising = link_state.round_trips.as_ref().is_some_and(RoundTrips::is_rising);
-        Some(due.since(clock::now())).filter(|rest| link_state.reported.has_leader && !is_rising && !rest.is_zero())
+        let has_leader = link_state.reported?.has_leader;
+        Some(due.since(clock::now())).filter(|rest| has_leader && !is_rising && !rest.is_zero())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peer_is_leaderless_only_after_it_has_said_so_on_this_connection() {
+        let link = MemberLink::new(([127, 0, 0, 1], 1).into(), Lane::Urgent);
+        let is_leaderless = || {
+            let mut status = PeerLinkStatus::default();
+            link.add_to(&mut status);
+            status.is_leaderless()
+        };
+        for _ in 0..2 {
+            link.set_up("b", mpsc::channel(1).0, Duration::ZERO);
+            assert!(!is_leaderless());
+            link.on_ping_reply(PingReply { has_leader: false, distance: None }, Duration::ZERO);
+            assert!(is_leaderless());
+            link.set_down("b", String::new());
+        }
     }
 }

@@ -143,6 +143,8 @@ pub(super) struct PeerLinkStatus {
     pub(super) paths: Vec<PathStatus>,
     /// When the last message from the member arrived.
     pub(super) last_contact: Option<Instant>,
+    /// Whether the member has replied to a ping on a connection that is still up.
+    has_replied: bool,
     /// Whether the member reports that it is, or follows, a healthy leader.
     pub(super) has_leader: bool,
     /// The round-trip time to a majority of the votes that the member reports, while it is connected.
@@ -152,6 +154,11 @@ pub(super) struct PeerLinkStatus {
 }
 
 impl PeerLinkStatus {
+    /// Whether the member is reachable, and has reported that it has no leader.
+    pub(super) fn is_leaderless(&self) -> bool {
+        self.has_replied && !self.has_leader
+    }
+
     pub(super) fn is_up(&self) -> bool {
         self.paths.iter().any(|path| matches!(path.state, PathState::Up { .. }))
     }
