@@ -1,16 +1,15 @@
 //! The daemon's startup, main loop and shutdown. Only one daemon runs per run directory.
 
-use std::fs::{DirBuilder, File};
+use std::fs::DirBuilder;
 use std::io::{IsTerminal, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use nix::fcntl::{Flock, FlockArg};
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::{AccessFlags, Pid, access, getppid};
@@ -18,7 +17,7 @@ use sd_notify::NotifyState;
 use shimai_control::replacement::HANDOVER_FILE;
 use shimai_engine::shared_port::SharedPort;
 use shimai_io::task::{boxed, spawn};
-use shimai_io::{backend, descriptor_limit, listeners, unix};
+use shimai_io::{backend, descriptor_limit, exit_helper, listeners};
 use shimai_model::text::printable;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -26,6 +25,7 @@ use super::devices::{self, Devices};
 use super::member;
 use crate::host::arguments::{Arguments, Invocation};
 use crate::host::certificates::Certificates;
+use crate::host::instance_lock::take_instance_lock;
 use crate::host::journald::{JournaldFormat, JournaldWriter};
 use crate::host::log_fields::EscapedFields;
 use crate::host::log_filter;
@@ -79,42 +79,6 @@ pub fn run_invocation(invocation: Invocation) -> ExitCode {
 fn report(error: &anyhow::Error) -> ExitCode {
     let _ = writeln!(std::io::stderr(), "shimaid: {}", printable(&format!("{error:#}")));
     ExitCode::FAILURE
-}
-
-/// The instance lock, which makes this the only daemon in its run directory. Dropping it removes the admin socket and
-/// releases the lock.
-struct InstanceLock {
-    _lock: Flock<File>,
-    socket: PathBuf,
-}
-
-impl Drop for InstanceLock {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.socket);
-    }
-}
-
-/// Takes the instance lock and binds the admin socket. The lock comes first, so an existing socket can only be a dead
-/// daemon's.
-fn take_instance_lock(run_dir: &Path) -> anyhow::Result<(InstanceLock, OwnedFd)> {
-    std::fs::create_dir_all(run_dir)
-        .with_context(|| format!("cannot create the run directory {}", run_dir.display()))?;
-    let path = run_dir.join("shimaid.lock");
-    let options = File::options().create(true).truncate(false).write(true).read(true).open(&path);
-    let file = options.with_context(|| format!("cannot open {}", path.display()))?;
-    let Ok(mut lock) = Flock::lock(file, FlockArg::LockExclusiveNonblock) else {
-        let holder = std::fs::read_to_string(&path).unwrap_or_default();
-        bail!(
-            "another shimaid (process {}) is using {}; give this one its own --run-dir",
-            holder.trim(),
-            run_dir.display()
-        );
-    };
-    lock.set_len(0)?;
-    writeln!(lock, "{}", std::process::id())?;
-    let socket = run_dir.join("control.sock");
-    let listener = unix::listener(&socket)?;
-    Ok((InstanceLock { _lock: lock, socket }, listener))
 }
 
 /// Creates the state directory with mode 0700, or checks that the existing one is writable.
@@ -183,6 +147,7 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
     let certificates = Certificates::of(&arguments)?;
     let (_instance_lock, listener) = take_instance_lock(&arguments.run_dir)?;
     prepare_state_dir(&arguments.state_dir)?;
+    exit_helper::watch_threads().context("cannot start the control threads")?;
     let is_up_wanted = arguments.up;
     tracing::info!("node {name}, run directory {}", arguments.run_dir.display());
     let runtime = tokio::runtime::Builder::new_multi_thread()

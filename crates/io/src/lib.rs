@@ -27,6 +27,8 @@ pub mod descriptor;
 pub mod descriptor_limit;
 pub mod device_stack;
 mod exclusive;
+#[doc(hidden)]
+pub mod exit_helper;
 pub mod file_system;
 pub mod file_system_kind;
 pub mod files;
@@ -55,6 +57,8 @@ pub mod task;
 pub mod tcp;
 pub mod terminal;
 mod thin;
+#[doc(hidden)]
+pub mod thread_state;
 pub mod ublk;
 pub mod unix;
 pub mod veth;

@@ -7,6 +7,7 @@ pub(super) mod config_files;
 pub(super) mod crash_point;
 pub(super) mod error;
 pub(super) mod init_process;
+pub(super) mod instance_lock;
 pub(super) mod journald;
 pub(super) mod log_fields;
 pub(super) mod log_filter;

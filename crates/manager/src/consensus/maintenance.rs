@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Inner;
 use shimai_cluster::limits;
+use shimai_io::exit_helper::KeepLocks;
 use shimai_io::priority_thread::run_at_normal_priority;
 use shimai_io::task::spawn_blocking;
 use shimai_io::watched::Watched;
@@ -60,7 +61,10 @@ impl Inner {
             sleep(CHECK_INTERVAL).await;
             let (log, machine) = (self.log.clone(), self.machine.clone());
             // The check waits for a write in progress. With two timeouts, a pause of this process does not look like a hung disk.
-            let mut check = spawn_blocking(move || log.repair().and_then(|()| machine.repair()));
+            let mut check = spawn_blocking(move || {
+                let _locks = KeepLocks::begin();
+                log.repair().and_then(|()| machine.repair())
+            });
             let checked = match timeout(HANG_TIMEOUT / 2, &mut check).await {
                 Err(_) => timeout(HANG_TIMEOUT / 2, check).await,
                 checked => checked,

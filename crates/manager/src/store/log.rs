@@ -19,6 +19,7 @@ use super::journal::{Journal, LogChange, LogEntry};
 use super::{LogShared, Types, create_folder, lock_folder, lock_ignoring_poison};
 use shimai_cluster::limits::element_count;
 use shimai_cluster::state::Entry;
+use shimai_io::exit_helper::KeepLocks;
 use shimai_io::task::spawn_blocking;
 
 /// The maximum size of one batch of entries sent to a member. It is small, because a heartbeat waits behind it.
@@ -73,6 +74,7 @@ impl LogStore {
     async fn write(&self, changes: Vec<LogChange>) -> io::Result<()> {
         let shared = Arc::clone(&self.shared);
         let mut written = spawn_blocking(move || {
+            let _locks = KeepLocks::begin();
             let is_purge = matches!(changes[..], [LogChange::Purge(_)]);
             let mut journal = lock_ignoring_poison(&shared.journal);
             shared.repair(&mut journal)?;

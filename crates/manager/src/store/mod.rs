@@ -34,6 +34,7 @@ pub(crate) use journal::StoreHeader;
 use journal::{Journal, LogChange, LogEntry, MemoryLog};
 pub(crate) use log::LogStore;
 use shimai_cluster::state::{Charter, Entry, Incarnation, Refusal};
+use shimai_io::exit_helper::KeepLocks;
 use shimai_io::random::random_u64;
 pub use state_machine::AppliedEntry;
 pub(crate) use state_machine::StateMachine;
@@ -175,6 +176,7 @@ impl Store {
     /// # Errors
     /// The store is missing, locked, damaged, copied or from another cluster, or it cannot be written.
     pub(crate) fn open(dir: &Path, cluster: &str) -> Result<Self, StoreError> {
+        let _locks = KeepLocks::begin();
         let (lock, path) = (lock_directory(dir)?, dir.join("log"));
         let (mut journal, mut log) = read_log(dir)?;
         if log.header.cluster != cluster {
@@ -209,6 +211,7 @@ impl Store {
         dead: Option<String>,
         machine: StateMachine,
     ) -> Result<Self, StoreError> {
+        let _locks = KeepLocks::begin();
         let (lock, path) = (lock_directory(dir)?, dir.join("log"));
         let (mut journal, mut log) = read_log(dir)?;
         journal.activate(log.header.epoch).map_err(StoreError::at(&path, "write"))?;

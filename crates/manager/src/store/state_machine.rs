@@ -21,6 +21,7 @@ use super::snapshot::{SnapshotFile, SnapshotImage};
 use super::spare_state::SpareState;
 use super::{StoreError, Types, from_json, lock_ignoring_poison};
 use shimai_cluster::state::{ClusterState, Entry, LeaderId, Refusal};
+use shimai_io::exit_helper::KeepLocks;
 use shimai_io::priority_thread::run_at_normal_priority;
 use shimai_io::task::spawn_blocking;
 use shimai_io::watched::Watched;
@@ -165,6 +166,10 @@ fn storage_error(verb: ErrorVerb) -> impl Fn(io::Error) -> StorageError<u64> {
 
 /// Runs disk I/O on a blocking thread.
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    let work = || {
+        let _locks = KeepLocks::begin();
+        work()
+    };
     spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 

@@ -1,0 +1,70 @@
+//! Allows one daemon per run directory.
+
+use std::fs::File;
+use std::io::Write;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use nix::fcntl::{Flock, FlockArg};
+use nix::unistd::Pid;
+use shimai_io::thread_state::{Activity, ThreadState};
+use shimai_io::{clock, unix};
+
+/// How long a daemon that has ended may take to close its files.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// The instance lock, which makes this the only daemon in its run directory. Dropping it removes the admin socket and
+/// releases the lock.
+pub(crate) struct InstanceLock {
+    _lock: Flock<File>,
+    socket: PathBuf,
+}
+
+impl Drop for InstanceLock {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.socket);
+    }
+}
+
+/// Takes the instance lock and binds the admin socket. The lock comes first, so an existing socket can only be a dead
+/// daemon's.
+pub(crate) fn take_instance_lock(run_dir: &Path) -> anyhow::Result<(InstanceLock, OwnedFd)> {
+    std::fs::create_dir_all(run_dir)
+        .with_context(|| format!("cannot create the run directory {}", run_dir.display()))?;
+    let path = run_dir.join("shimaid.lock");
+    let options = File::options().create(true).truncate(false).write(true).read(true).open(&path);
+    let file = options.with_context(|| format!("cannot open {}", path.display()))?;
+    let mut lock = lock(file, &path, run_dir)?;
+    lock.set_len(0)?;
+    writeln!(lock, "{}", std::process::id())?;
+    let socket = run_dir.join("control.sock");
+    let listener = unix::listener(&socket)?;
+    Ok((InstanceLock { _lock: lock, socket }, listener))
+}
+
+fn lock(mut file: File, path: &Path, run_dir: &Path) -> anyhow::Result<Flock<File>> {
+    let deadline = clock::now() + RELEASE_TIMEOUT;
+    loop {
+        file = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+            Ok(lock) => return Ok(lock),
+            Err((file, _)) => file,
+        };
+        let holder = std::fs::read_to_string(path).unwrap_or_default();
+        let holder = holder.trim();
+        let state = holder.parse().ok().map(Pid::from_raw).and_then(|process| ThreadState::of(process, process));
+        match state.map(|state| state.activity) {
+            None | Some(Activity::Exited) if clock::now() < deadline => clock::pause(RETRY_DELAY),
+            Some(Activity::Exited) => bail!(
+                "the previous shimaid (process {holder}) has ended, but still waits for a hung disk; repair that disk, or restart the machine"
+            ),
+            _ => bail!(
+                "another shimaid (process {}) is using {}; give this one its own --run-dir",
+                holder,
+                run_dir.display()
+            ),
+        }
+    }
+}
