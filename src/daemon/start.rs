@@ -190,6 +190,7 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
     crate::resources::open_ports::warnings(&node).iter().for_each(|warning| tracing::warn!("{warning}"));
     spawn(crate::resources::storage_reports::publish(Arc::clone(&node)));
     spawn(crate::service::storage_commands::continue_evacuations(Arc::clone(&node)));
+    spawn(crate::resources::thread_watch::run(Arc::clone(&node)));
     spawn(feed_systemd_watchdog());
     let _device_socket = devices::listen(Arc::clone(&node))?;
     let manager_slot = node.manager.write().await;

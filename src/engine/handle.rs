@@ -218,10 +218,12 @@ pub(super) struct ResourceMailbox {
     pub(super) is_closed: Arc<AtomicBool>,
     /// The progress of the clients' writes and reads.
     pub(super) progress: [super::meter::ProgressMark; 2],
+    pub(super) liveness: Arc<super::liveness::Liveness>,
 }
 
 impl ResourceMailbox {
     pub(super) fn try_send(&self, message: Control) -> Result<(), EngineError> {
+        self.liveness.on_posting();
         self.mailbox.post(message).map_err(|_| EngineError::Busy(MESSAGES_MAX))?;
         if self.is_closed.load(Ordering::SeqCst) {
             self.close();
@@ -287,8 +289,12 @@ impl ResourceHandle {
         }
         let system = |action| move |source| EngineError::System { action, source };
         let mailbox = Mailbox::new(MESSAGES_MAX).map_err(system("create a message queue"))?;
-        let resource_mailbox =
-            ResourceMailbox { mailbox, is_closed: Arc::new(AtomicBool::new(false)), progress: Default::default() };
+        let resource_mailbox = ResourceMailbox {
+            mailbox,
+            is_closed: Arc::new(AtomicBool::new(false)),
+            progress: Default::default(),
+            liveness: Arc::default(),
+        };
         let name = spec.settings.name.clone();
         let (ready, started) = mpsc::channel();
         let theirs = resource_mailbox.clone();
@@ -589,7 +595,28 @@ impl ResourceHandle {
     /// Whether the thread has ended, or only waits for the requests that it has left on a hung disk.
     #[must_use]
     pub fn is_finished(&self) -> bool {
-        self.mailbox.is_closed.load(Ordering::SeqCst) || self.thread.as_ref().is_none_or(JoinHandle::is_finished)
+        self.mailbox.is_closed.load(Ordering::SeqCst) || self.has_exited()
+    }
+
+    /// The thread's id and the time of the oldest message that it has not read, if there is one.
+    #[doc(hidden)]
+    pub fn unread_message(&self) -> Option<(nix::unistd::Pid, shimai_model::time::Instant)> {
+        self.mailbox.liveness.unread_message().filter(|_| !self.is_finished())
+    }
+
+    /// Gives up a thread that hangs, and disconnects its NBD clients. The thread then counts as finished. It keeps its disks
+    /// locked, and exits as in a crash if it ever continues.
+    #[doc(hidden)]
+    pub fn abandon(&self) {
+        self.mailbox.liveness.shut_down_sockets();
+        self.mailbox.close();
+        self.mailbox.mailbox.waker().wake();
+    }
+
+    /// Whether the thread no longer exists.
+    #[doc(hidden)]
+    pub fn has_exited(&self) -> bool {
+        self.thread.as_ref().is_none_or(JoinHandle::is_finished)
     }
 
     fn next_id(&self) -> CommandId {
@@ -622,6 +649,7 @@ fn run(
             }
         }
     }
+    resource_mailbox.liveness.on_thread_started();
     let close_on_drop = CloseOnDrop(resource_mailbox.clone());
     let span = tracing::info_span!("resource", name = %spec.settings.name);
     let _entered = span.enter();
@@ -654,6 +682,7 @@ mod tests {
             mailbox: Mailbox::new(1).expect("a mailbox can be created"),
             is_closed: Arc::new(AtomicBool::new(false)),
             progress: Default::default(),
+            liveness: Arc::default(),
         };
         let deliver = |resource_mailbox: &ResourceMailbox| {
             let resource_mailbox = resource_mailbox.clone();

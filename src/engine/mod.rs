@@ -27,6 +27,7 @@ mod framing;
 pub mod handle;
 mod handlers;
 mod inbox;
+mod liveness;
 mod manager_events;
 mod meter;
 mod nbd;
@@ -61,6 +62,8 @@ pub use disk::snapshot_store::SnapshotHeader;
 #[doc(hidden)]
 pub use handle::Inspection;
 pub use handle::{EngineError, ReplyCallback, ResourceHandle};
+#[doc(hidden)]
+pub use liveness::is_resource_thread;
 pub use manager_events::ManagerEvent;
 pub use nbd::access::{AllowedClient, AllowedClientError, NbdTls};
 #[doc(hidden)]

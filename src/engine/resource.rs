@@ -32,6 +32,7 @@ mod undo;
 mod volume_snapshots;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -160,6 +161,7 @@ impl ResourceLoop {
         let mut links =
             PeerLinks::new(&spec.peers, spec.link_tls.clone(), timeout, pool.clone()).map_err(EngineError::Listen)?;
         let mut nbd = NbdServer::new(&spec.nbd, &spec.nbd_passed, spec.nbd_limits, spec.nbd_tls.clone(), pool.clone())?;
+        nbd.share_sockets(mailbox.liveness.clone());
         nbd.shared_port = extensions.shared_port;
         nbd.registry.clone_from(&extensions.clients);
         nbd.registry.set_waker(mailbox.mailbox.waker().clone());
@@ -235,6 +237,10 @@ impl ResourceLoop {
             let deadline = self.resource.next_deadline();
             let timeout = if self.events.is_empty() { self.wait_timeout(deadline) } else { Some(Duration::ZERO) };
             self.wait(timeout, &mut completions)?;
+            if self.mailbox.is_closed.load(Ordering::SeqCst) {
+                // The daemon has given up this thread.
+                return Ok(());
+            }
             self.resync_budget.update(self.now, &mut self.resource);
             if deadline.is_some_and(|deadline| deadline <= self.now) {
                 self.events.push_back(Event::Timer);

@@ -146,7 +146,12 @@ mod tests {
 
     fn new_mailbox() -> ResourceMailbox {
         let mailbox = Mailbox::new(16).expect("a mailbox can be created");
-        ResourceMailbox { mailbox, is_closed: Arc::new(AtomicBool::new(false)), progress: Default::default() }
+        ResourceMailbox {
+            mailbox,
+            is_closed: Arc::new(AtomicBool::new(false)),
+            progress: Default::default(),
+            liveness: Arc::default(),
+        }
     }
 
     /// Drains the mailbox, and returns the number of notifications in it.

@@ -121,15 +121,25 @@ impl Descriptor {
         self.0.writes_need_worker.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn identity(&self) -> Identity {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn identity(&self) -> Identity {
         Identity(Arc::downgrade(&self.0))
     }
 }
 
 /// Recognizes a [`Descriptor`] without keeping it open. Its number is not enough, because the kernel reuses numbers.
-pub(crate) struct Identity(Weak<Inner>);
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Identity(Weak<Inner>);
 
 impl Identity {
+    /// The descriptor, if it is still open.
+    #[must_use]
+    pub fn upgrade(&self) -> Option<Descriptor> {
+        self.0.upgrade().map(Descriptor)
+    }
+
     pub(crate) fn is(&self, descriptor: &Descriptor) -> bool {
         std::ptr::eq(self.0.as_ptr(), Arc::as_ptr(&descriptor.0))
     }

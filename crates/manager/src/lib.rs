@@ -222,6 +222,11 @@ impl Manager {
         let _ = self.copy_reports.send((resource.to_owned(), report));
     }
 
+    /// Reports a replica that will never reply to a client again. Repeat this until the manager has stopped the resource.
+    pub fn report_failed_replica(&self, resource: &str) {
+        let _ = self.requests.send(MemberRequest::ReplicaFailed { resource: resource.to_owned() });
+    }
+
     /// Forces the grant for a replicated resource to this node: its data is declared good, and the other copies are
     /// discarded.
     ///

@@ -68,6 +68,12 @@ pub(crate) enum RequestError {
         /// The resource name.
         name: String,
     },
+    /// The resource's thread was given up, and has not exited.
+    #[error("the thread of {name} hangs on this node; check its disk, or restart shimaid")]
+    ThreadHangs {
+        /// The resource name.
+        name: String,
+    },
     /// The daemon is shutting down.
     #[error("shimaid is shutting down and brings up no more resources")]
     ShuttingDown,
@@ -187,6 +193,7 @@ impl RequestError {
             | Self::System { .. }
             | Self::TimedOut { .. }
             | Self::ThreadExited { .. }
+            | Self::ThreadHangs { .. }
             | Self::ShuttingDown
             | Self::Cluster { .. }
             | Self::Interrupted => EXIT_EXECUTION,

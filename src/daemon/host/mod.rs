@@ -16,4 +16,5 @@ pub(super) mod membership;
 pub(super) mod node;
 pub(super) mod otlp;
 pub(super) mod reply_sink;
+pub(super) mod stall;
 pub(super) mod volume_files;

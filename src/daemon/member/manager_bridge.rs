@@ -53,6 +53,7 @@ fn start_request(
             spawn_and_reply(done, start(Arc::clone(node), resource, ManagerLink { words: events.clone(), has_grants }));
         }
         (VolumeAction::Down, _) => spawn_and_reply(done, stop(Arc::clone(node), resource)),
+        (action, Ok(running)) if action.holds_when_down() && running.has_died() => send_result(done, Ok(())),
         (VolumeAction::Tell(event), Ok(running)) => send_result(done, running.send_event(event)),
         (VolumeAction::Command(command), Ok(running)) => spawn_and_reply(done, running.begin_command(command)),
         (action, Err(_)) if action.holds_when_down() && node.find(&resource).is_none() => send_result(done, Ok(())),
@@ -74,6 +75,8 @@ fn spawn_and_reply(
 async fn start(node: Arc<Node>, name: String, manager_link: ManagerLink) -> Result<(), RequestError> {
     let out = ReplySink::discarding();
     let _guard = node.resource_locks.acquire(&name, Verb::Up, &out).await;
+    // The preparation would wait for the lock of the disk.
+    node.refuse_hung(&name)?;
     crate::storage::volumes::before_start(&node, &name).await?;
     let config = node.config_for(&name)?;
     if node.has_grants(&name) != Some(manager_link.has_grants) {

@@ -21,8 +21,9 @@ pub(crate) async fn has_grants(node: &Node, resource: &str) -> Option<bool> {
 /// Refuses a manual `up`, `down`, `primary` or `secondary` that would bypass the cluster manager.
 pub(crate) async fn refuse_manual_command(node: &Node, request: &Request, name: &str) -> Result<(), RequestError> {
     let is_running = node.has_grants(name).is_some();
+    let has_died = node.find(name).is_some_and(|running| running.has_died());
     let (what, next) = match (request.verb, has_grants(node, name).await) {
-        (Verb::Up, Some(_)) if !is_running => ("brings it up", format!("why {name}")),
+        (Verb::Up, Some(_)) if !is_running || has_died => ("brings it up", format!("why {name}")),
         (Verb::Down, Some(_)) if is_running => ("brings it down", format!("node standby {}", node.name())),
         (Verb::Primary, Some(true)) if request.options.force && is_running && request.resource.is_some() => {
             return Ok(());

@@ -40,6 +40,8 @@ pub(crate) struct Node {
     /// The NBD listening sockets passed in by socket activation, each with its name.
     activated_sockets: Vec<(String, Descriptor)>,
     running: Mutex<BTreeMap<String, Arc<RunningResource>>>,
+    /// The resources whose threads were given up. Such a thread keeps its disks and ports, and removes its socket when it exits.
+    hung: Mutex<Vec<Arc<RunningResource>>>,
     /// The error of each resource's last failed `up`. A failed `up` leaves no other state that `why` could inspect.
     up_failures: Mutex<BTreeMap<String, String>>,
     /// The `resync-after` ordering between resources.
@@ -83,6 +85,7 @@ impl Node {
             below: Arc::new(below),
             activated_sockets,
             running: Mutex::default(),
+            hung: Mutex::default(),
             up_failures: Mutex::default(),
             resync_order: ResyncOrder::default(),
             handler_calls: broadcast::Sender::new(HANDLER_CALLS_MAX),
@@ -187,6 +190,21 @@ impl Node {
         }
     }
 
+    /// Keeps a resource from starting again before this thread has exited.
+    pub(super) fn remember_hung(&self, running: &Arc<RunningResource>) {
+        self.hung.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(running));
+    }
+
+    /// Fails while a thread of the resource that was given up still exists.
+    pub(crate) fn refuse_hung(&self, name: &str) -> Result<(), RequestError> {
+        let mut hung = self.hung.lock().unwrap_or_else(PoisonError::into_inner);
+        hung.retain(|running| !running.has_exited());
+        match hung.iter().any(|running| running.name() == name) {
+            true => Err(RequestError::ThreadHangs { name: name.to_owned() }),
+            false => Ok(()),
+        }
+    }
+
     /// Waits until every resource that is starting has been registered. No more can start once shutdown has begun.
     pub(crate) async fn wait_for_starts(&self) {
         let _starting = self.starting.write().await;
@@ -254,6 +272,7 @@ impl Node {
         if self.shutdown_phase.current() != ShutdownPhase::NotRequested {
             return Err(RequestError::ShuttingDown);
         }
+        self.refuse_hung(&resource.name)?;
         self.refuse_resync_cycle(config, &resource)?;
         let multi_copy = super::multi_copy::prepare_start(self, config, &resource)?;
         let mut seed = [0; 32];

@@ -403,6 +403,7 @@ pub(crate) async fn bring_down(node: &Node, name: &str, out: &ReplySink) -> Resu
         match running.command(Command::Down).await {
             // `NotUp`: another request stopped the resource before it could reply.
             Ok(()) | Err(RequestError::NotUp { .. }) => running.stop_gracefully().await?,
+            Err(RequestError::ThreadExited { .. }) => {}
             Err(error) => return Err(error),
         }
     }

@@ -48,6 +48,10 @@ pub(crate) struct RunningResource {
     configured: Mutex<Configured>,
     /// Whether a stop was requested, so that the thread's exit is expected.
     is_stopping: AtomicBool,
+    /// Whether the thread was found to hang. It gets no more events from the cluster manager, and so no lease.
+    is_hung: AtomicBool,
+    /// Ends the waits for the replies that such a thread owes.
+    is_abandoned: watch::Sender<bool>,
 }
 
 /// The configuration of a running resource, which can change while it runs.
@@ -81,7 +85,15 @@ impl RunningResource {
             overrides: Vec::new(),
             checksums: Vec::new(),
         });
-        Ok(Self { handle, state_dir, rules, configured, is_stopping: AtomicBool::new(false) })
+        Ok(Self {
+            handle,
+            state_dir,
+            rules,
+            configured,
+            is_stopping: AtomicBool::new(false),
+            is_hung: AtomicBool::new(false),
+            is_abandoned: watch::Sender::new(false),
+        })
     }
 
     /// Records that the replica has accepted new options. Volumes in `attached` keep their attach-time options until
@@ -206,6 +218,9 @@ impl RunningResource {
 
     /// Sends an event from the cluster manager to the replica.
     pub(crate) fn send_event(&self, event: Event) -> Result<(), RequestError> {
+        if self.is_hung.load(Ordering::SeqCst) {
+            return Err(RequestError::ThreadHangs { name: self.name().to_owned() });
+        }
         self.handle.tell(event).map_err(|error| self.unreachable(error))
     }
 
@@ -213,7 +228,7 @@ impl RunningResource {
     pub(crate) async fn set_peer_addresses(&self, peers: Vec<PeerAddresses>) -> Result<(), RequestError> {
         let (reply, outcome) = channel();
         self.handle.tune(peers, reply).map_err(|error| self.unreachable(error))?;
-        outcome.await.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(RequestError::Refused)
+        self.reply(outcome).await?.map_err(RequestError::Refused)
     }
 
     /// Opens, locks and attaches a volume's backing store.
@@ -285,9 +300,19 @@ impl RunningResource {
         outcome: oneshot::Receiver<Result<(), Refusal>>,
     ) -> Result<(), RequestError> {
         let mut cancel_guard = CancelOnDrop { handle: &self.handle, id: Some(id) };
-        let result = outcome.await;
+        let result = self.reply(outcome).await;
         cancel_guard.id = None;
-        result.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(RequestError::Refused)
+        result?.map_err(RequestError::Refused)
+    }
+
+    /// Waits for a reply of the thread, until the thread exits or is given up.
+    async fn reply<T>(&self, receiver: oneshot::Receiver<T>) -> Result<T, RequestError> {
+        let mut is_abandoned = self.is_abandoned.subscribe();
+        let reply = tokio::select! {
+            reply = receiver => reply.ok(),
+            _ = is_abandoned.wait_for(|it| *it) => None,
+        };
+        reply.ok_or_else(|| self.unreachable(EngineError::NotRunning))
     }
 
     /// Converts an engine error. If the thread has exited, the result says whether that was requested (`NotUp`) or not
@@ -305,7 +330,7 @@ impl RunningResource {
         let (sender, receiver) = oneshot::channel();
         let requested = self.handle.status(Box::new(move |status| drop(sender.send(status))));
         requested.map_err(|error| self.unreachable(error))?;
-        receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
+        self.reply(receiver).await
     }
 
     /// What is notable about the attached stores, of one volume or all. Empty if the resource has ended.
@@ -340,7 +365,7 @@ impl RunningResource {
         let (sender, receiver) = oneshot::channel();
         let requested = self.handle.request_resume(request(Box::new(move |reply| drop(sender.send(reply)))));
         requested.map_err(|error| self.unreachable(error))?;
-        receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
+        self.reply(receiver).await
     }
 
     /// The id of this node's unbroken period as Primary, under which local block devices may be served.
@@ -353,7 +378,7 @@ impl RunningResource {
         let (sender, receiver) = oneshot::channel();
         let requested = self.handle.split_brain(ranges_max, Box::new(move |report| drop(sender.send(report))));
         requested.map_err(|error| self.unreachable(error))?;
-        receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
+        self.reply(receiver).await
     }
 
     /// Waits for a volume's verify, or inspects or repairs what it found.
@@ -372,7 +397,7 @@ impl RunningResource {
         let (sender, receiver) = oneshot::channel();
         let requested = self.handle.differences(ranges_max, Box::new(move |all| drop(sender.send(all))));
         requested.map_err(|error| self.unreachable(error))?;
-        receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
+        self.reply(receiver).await
     }
 
     /// Follows the size of the differences in bytes. The channel closes when the resource's thread ends.
@@ -399,7 +424,7 @@ impl RunningResource {
     pub(crate) async fn undo(&self, volume: usize, show: bool) -> Result<(), RequestError> {
         let (reply, outcome) = channel();
         self.handle.undo(volume, show, reply).map_err(|error| self.unreachable(error))?;
-        outcome.await.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(RequestError::Refused)
+        self.reply(outcome).await?.map_err(RequestError::Refused)
     }
 
     /// Makes a checkpoint and exports its images.
@@ -410,7 +435,7 @@ impl RunningResource {
     ) -> Result<(), RequestError> {
         let (reply, outcome) = channel();
         self.handle.make_checkpoint(id, since, reply).map_err(|error| self.unreachable(error))?;
-        outcome.await.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(RequestError::Refused)
+        self.reply(outcome).await?.map_err(RequestError::Refused)
     }
 
     pub(crate) async fn checkpoints(&self) -> Result<Vec<CheckpointStatus>, RequestError> {
@@ -418,7 +443,7 @@ impl RunningResource {
         self.handle
             .checkpoints(Box::new(move |all| drop(sender.send(all))))
             .map_err(|error| self.unreachable(error))?;
-        receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
+        self.reply(receiver).await
     }
 
     pub(crate) fn release_images(&self, id: CheckpointId) -> Result<(), RequestError> {
@@ -436,7 +461,7 @@ impl RunningResource {
         let (reply, outcome) = channel();
         self.handle.stop_gracefully(reply)?;
         // No reply means that another request has already stopped the thread.
-        if let Ok(Err(refusal)) = outcome.await {
+        if let Ok(Err(refusal)) = self.reply(outcome).await {
             self.is_stopping.store(false, Ordering::SeqCst);
             return Err(RequestError::Refused(refusal));
         }
@@ -464,6 +489,26 @@ impl RunningResource {
     /// Whether the thread has exited without a stop request.
     pub(crate) fn has_died(&self) -> bool {
         self.is_finished() && !self.is_stopping()
+    }
+
+    /// The thread's id and the time of the oldest message that it has not read, if there is one.
+    pub(super) fn unread_message(&self) -> Option<(nix::unistd::Pid, shimai_model::time::Instant)> {
+        self.handle.unread_message()
+    }
+
+    pub(super) fn withhold_leases(&self) {
+        self.is_hung.store(true, Ordering::SeqCst);
+    }
+
+    /// Makes a hung thread count as exited, and disconnects its clients.
+    pub(super) fn abandon(&self) {
+        self.handle.abandon();
+        self.is_abandoned.send_replace(true);
+    }
+
+    /// Whether the thread no longer exists.
+    pub(super) fn has_exited(&self) -> bool {
+        self.handle.has_exited()
     }
 
     /// Makes the thread panic, as a violated invariant would.
@@ -506,7 +551,7 @@ impl RunningResource {
         }
         let (sender, receiver) = oneshot::channel();
         self.request_copies(CopyRequest::Status(Box::new(move |status| drop(sender.send(status)))))?;
-        receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
+        self.reply(receiver).await
     }
 
     /// Adds new peers, gives the others their options, and sets `on-no-quorum`.

@@ -202,7 +202,7 @@ async fn find_explanations(node: &Node, request: &Request, out: &mut WhyOutput<'
     };
     for name in names {
         let explanations = match node.find(&name) {
-            Some(running) if running.has_died() => vec![why_ended(&name)],
+            Some(running) if running.has_died() => vec![why_ended(&name, node.has_grants(&name).is_some())],
             Some(running) => {
                 running.volumes(request.volume)?;
                 let status = restrict_to_volume(running.status().await?, request.volume);
@@ -267,13 +267,13 @@ async fn print_cluster_warnings(
 }
 
 /// Explains a resource whose thread died from an internal error.
-fn why_ended(name: &str) -> Explanation {
+fn why_ended(name: &str, is_managed: bool) -> Explanation {
     Explanation {
         fact: RequestError::ThreadExited { name: name.to_owned() }.to_string(),
         rule:
             "an internal error stops the resource immediately; acknowledged writes are on the disks, as after a crash"
                 .into(),
-        command: Some(format!("shimai up {name}")),
+        command: Some(if is_managed { "shimai status".to_owned() } else { format!("shimai up {name}") }),
     }
 }
 

@@ -39,6 +39,7 @@ use super::registry::ClientRegistry;
 use super::unaligned::{UnalignedWork, WriteSerializer, align};
 use super::zeroing::ZeroingQueue;
 use crate::handle::EngineError;
+use crate::liveness::Liveness;
 use crate::shared_port::Negotiated;
 use crate::specification::{NbdLimits, NbdListen};
 use crate::stream;
@@ -120,6 +121,7 @@ pub(crate) struct NbdServer {
     /// The daemon's port for all resources. Its clients arrive through [`Self::adopt_client`].
     pub(crate) shared_port: Option<SocketAddr>,
     pub(crate) registry: Arc<ClientRegistry>,
+    liveness: Arc<Liveness>,
     tls: Option<NbdTls>,
     is_accepting: bool,
     next_client: u64,
@@ -170,6 +172,7 @@ impl NbdServer {
             listeners,
             shared_port: None,
             registry: Arc::default(),
+            liveness: Arc::default(),
             tls,
             is_accepting: true,
             next_client: 0,
@@ -314,7 +317,15 @@ impl NbdServer {
             return None;
         }
         self.next_client += 1;
-        Some(NbdClient::new(self.next_client, socket.into(), host, tls, &self.pool, &self.clients.limits, now))
+        let socket = socket.into();
+        self.liveness.add_socket(&socket);
+        Some(NbdClient::new(self.next_client, socket, host, tls, &self.pool, &self.clients.limits, now))
+    }
+
+    /// Lets another thread shut down the server's own listeners and all future connections.
+    pub(crate) fn share_sockets(&mut self, liveness: Arc<Liveness>) {
+        self.listeners.iter().filter(|it| !it.is_inherited).for_each(|it| liveness.add_socket(&it.socket));
+        self.liveness = liveness;
     }
 
     /// Returns whether another client can be admitted. If there are too many, it evicts those that have been

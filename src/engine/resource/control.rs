@@ -36,6 +36,7 @@ impl ResourceLoop {
     pub(super) fn on_mailbox_ready(&mut self) {
         self.is_polling = false;
         let mut messages = Vec::new();
+        self.mailbox.liveness.on_mailbox_read();
         self.mailbox.mailbox.drain(&mut messages);
         for message in messages {
             self.on_control(message);

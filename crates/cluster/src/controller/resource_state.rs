@@ -24,6 +24,7 @@ use shimai_model::time::Instant;
 
 mod comparison;
 mod copies;
+mod failure;
 mod restart;
 
 pub(super) use copies::GrantViews;
@@ -48,6 +49,8 @@ pub const FORCE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct ResourceState {
     /// Whether the resource is up on this node.
     is_up: bool,
+    /// Whether the replica has ended or hangs, and no plan has stopped the resource since.
+    has_failed: bool,
     /// The service's name if the resource has no grants. An operator then promotes it, and the plan follows.
     unprotected_service: Option<String>,
     /// Whether the promotion is complete and the replica serves clients.
@@ -92,6 +95,9 @@ impl Controller {
         let waiting_call = WaitingCall { number, started_at: self.now, timeout: call.timeout };
         let resource_state = self.resource_states.entry(resource.clone()).or_default();
         let reply = match call.operation.as_str() {
+            "monitor" | "demote" if resource_state.has_failed => {
+                Some(AgentResult::because(code::FAILED, failure::REASON))
+            }
             "monitor" => {
                 // A forcibly promoted replica may serve before the plan promotes it. That is not a monitor failure.
                 let changes_role =
@@ -106,21 +112,14 @@ impl Controller {
             "start" => {
                 let has_grants = has_grants(&call.parameters);
                 resource_state.unprotected_service = (!has_grants).then_some(call.service);
+                resource_state.has_failed = false;
                 resource_state.multi_copy.on_start();
                 self.send_tracked_order(OrderPurpose::Start(waiting_call), resource, Order::Start { has_grants });
                 None
             }
             "stop" => {
-                (resource_state.is_up, resource_state.is_serving, resource_state.restart) = (false, false, None);
-                if resource_state.unprotected_service.is_none() {
-                    // There may be a promotion that the plan does not know of. The resource needs a new one after it
-                    // starts again.
-                    self.send_order(&resource, Order::Abdicate);
-                    self.drive_holder(HolderEvent::Release { resource: resource.clone() });
-                }
-                // The disk state is not valid for the next start.
-                self.replicas.remove(&resource);
-                self.stop_multi_copy(&resource);
+                resource_state.has_failed = false;
+                self.give_up_replica(&resource);
                 self.send_tracked_order(OrderPurpose::Call(waiting_call), resource, Order::Stop);
                 None
             }
@@ -401,6 +400,9 @@ impl Controller {
         | ReplicaEvent::Back { resource, .. }
         | ReplicaEvent::Overtaken { resource, .. }
         | ReplicaEvent::Facts { resource, .. }) = &event;
+        if self.resource_states.get(resource).is_some_and(|it| it.has_failed) {
+            return;
+        }
         self.poll_scope.touch(self.now, resource);
         match event {
             ReplicaEvent::Lost { resource, node } => {

@@ -218,6 +218,11 @@ impl Executor {
         }
     }
 
+    /// Makes the recurring operations that `matches` accepts due now.
+    pub(crate) fn hasten_monitors(&mut self, now: Instant, matches: &dyn Fn(&AgentCall) -> bool) {
+        self.services.values_mut().for_each(|service| service.hasten_monitors(now, matches));
+    }
+
     /// Restarts the timeout of a running call if `may_extend` accepts the call, and returns whether it did.
     pub(crate) fn extend(&mut self, now: Instant, number: i64, may_extend: &dyn Fn(&AgentCall) -> bool) -> bool {
         self.services.values_mut().any(|service| service.extend(now, number, may_extend))

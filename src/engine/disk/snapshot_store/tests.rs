@@ -325,8 +325,12 @@ fn file_name_encodes_resource_volume_and_number() {
 fn store_refuses_to_use_the_reserved_space() {
     let directory = tempfile::tempdir().unwrap();
     let snapshots = directory.path().join("snapshots");
-    let mailbox =
-        ResourceMailbox { mailbox: Mailbox::new(1).unwrap(), is_closed: Arc::default(), progress: Default::default() };
+    let mailbox = ResourceMailbox {
+        mailbox: Mailbox::new(1).unwrap(),
+        is_closed: Arc::default(),
+        progress: Default::default(),
+        liveness: Arc::default(),
+    };
     let mut worker = SnapshotWorker {
         directory: snapshots.clone(),
         stores: BTreeMap::new(),

@@ -240,3 +240,23 @@ fn granted_copy_that_was_reverted_releases_the_grant_and_leaves_the_peer_in_sync
     let record = fixture.state.grants.record("data").unwrap();
     assert!(!fixture.status.is_serving && record.holder.is_none() && record.counted.contains_key("b"));
 }
+
+#[test]
+fn failed_replica_loses_its_grant_and_fails_its_monitors_until_it_is_stopped() {
+    let mut fixture = Fixture::granted(None);
+    let monitor = |fixture: &mut Fixture| {
+        fixture.call(9, "monitor");
+        fixture.controller.local_results.pop_back().unwrap().1
+    };
+    fixture.controller.on_replica_failed("data");
+    // The last event of the replica arrives late.
+    fixture.change_disk(|_| ());
+    assert!(!fixture.controller.holds_grant("data") && !fixture.controller.replicas.contains_key("data"));
+    assert_eq!(monitor(&mut fixture), AgentResult::because(code::FAILED, failure::REASON));
+    for (operation, expected) in [("stop", code::NOT_RUNNING), ("start", code::OK)] {
+        fixture.call(2, operation);
+        fixture.controller.on_replica_failed("data");
+        fixture.advance(Duration::from_secs(1));
+        assert_eq!(monitor(&mut fixture), AgentResult::of(expected));
+    }
+}

@@ -118,6 +118,10 @@ impl ServiceOperations {
         Self { started: self.started.clone(), activity: self.activity, ..Self::default() }
     }
 
+    pub(super) fn hasten_monitors(&mut self, now: Instant, matches: &dyn Fn(&AgentCall) -> bool) {
+        self.recurring.values_mut().filter(|monitor| matches(&monitor.call)).for_each(|monitor| monitor.due = now);
+    }
+
     pub(super) fn forget_start(&mut self) {
         (self.started, self.activity) = (None, Activity::Unknown);
     }
