@@ -179,6 +179,8 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
 }
 
 async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow::Result<()> {
+    // It ends before the runtime, whose shutdown makes timers on other threads panic.
+    let _panics = host::fatal::FatalPanics::begin();
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut sighup = signal(SignalKind::hangup())?;
@@ -191,7 +193,7 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
     spawn(crate::resources::storage_reports::publish(Arc::clone(&node)));
     spawn(crate::service::storage_commands::continue_evacuations(Arc::clone(&node)));
     spawn(crate::resources::thread_watch::run(Arc::clone(&node)));
-    spawn(feed_systemd_watchdog());
+    spawn(member::watchdog::run(Arc::clone(&node)));
     let _device_socket = devices::listen(Arc::clone(&node))?;
     let manager_slot = node.manager.write().await;
     let server = spawn(server::serve(Arc::clone(&node), listener));
@@ -256,16 +258,6 @@ fn on_sighup(node: &Node, http_server: &HttpServer) {
     );
     node.certificates.reload(node.arguments());
     http_server.reload();
-}
-
-/// Sends systemd's `WatchdogSec=` keep-alives while the control threads run. Resources are not checked, because one
-/// hung disk must not get all of them killed.
-async fn feed_systemd_watchdog() {
-    let Some(limit) = sd_notify::watchdog_enabled() else { return };
-    loop {
-        let _ = sd_notify::notify(&[NotifyState::Watchdog]);
-        tokio::time::sleep(limit / 4).await;
-    }
 }
 
 async fn up_all(node: Arc<Node>) {

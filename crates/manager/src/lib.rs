@@ -47,6 +47,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nix::unistd::{Pid, gettid};
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use admin::{AdminError, Progress};
@@ -220,6 +221,18 @@ impl Manager {
     /// Passes the report of a multi-copy replica to the controller. The reports of one resource must be passed in order.
     pub fn report_copies(&self, resource: &str, report: CopyReport) {
         let _ = self.copy_reports.send((resource.to_owned(), report));
+    }
+
+    /// Has the controller's thread reply with its id. A manager that has stopped drops `reply`.
+    #[doc(hidden)]
+    pub fn ping_controller(&self, reply: oneshot::Sender<Pid>) {
+        let _ = self.requests.send(MemberRequest::Ping { reply });
+    }
+
+    /// Like [`Self::ping_controller`], for the thread of the cluster log.
+    #[doc(hidden)]
+    pub fn ping_consensus(&self, reply: oneshot::Sender<Pid>) {
+        self.consensus.runtime().spawn(boxed(async { _ = reply.send(gettid()) }));
     }
 
     /// Reports a replica that will never reply to a client again. Repeat this until the manager has stopped the resource.

@@ -6,6 +6,7 @@ pub(super) mod certificates;
 pub(super) mod config_files;
 pub(super) mod crash_point;
 pub(super) mod error;
+pub(super) mod fatal;
 pub(super) mod init_process;
 pub(super) mod instance_lock;
 pub(super) mod journald;

@@ -28,12 +28,17 @@ pub(crate) async fn run(
     events: UnboundedSender<ReplicaEvent>,
 ) {
     let (sender, mut receiver) = unbounded_channel();
+    let (ping_sender, mut pings) = unbounded_channel();
+    node.order_pings.send_replace(Some(ping_sender));
     loop {
         tokio::select! {
             Some(event) = receiver.recv() => {
                 if events.send(to_replica_event(&node, event)).is_err() {
                     return;
                 }
+            }
+            Some(ping) = pings.recv() => {
+                let _ = ping.send(nix::unistd::gettid());
             }
             request = requests.recv() => match request {
                 Some(request) => start_request(&node, request, &sender),

@@ -15,6 +15,7 @@ mod readiness;
 pub(super) mod rebuild;
 pub(super) mod replacement;
 pub(super) mod volume_definitions;
+pub(super) mod watchdog;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -3,6 +3,8 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
+use tokio::sync::{mpsc, watch};
+
 use crate::member::member_recovery::StoreRecovery;
 use crate::monitoring;
 
@@ -14,6 +16,8 @@ pub(crate) struct Node {
     pub(crate) recovery: StoreRecovery,
     pub(crate) replacement: super::replacement::Replacement,
     pub(super) readiness: super::readiness::Readiness,
+    /// Reaches the thread that passes the manager's orders to the volumes.
+    pub(super) order_pings: watch::Sender<Option<mpsc::UnboundedSender<super::watchdog::Ping>>>,
     /// Each `node evacuate` that runs for a client holds a read lock, so that this daemon does not also resume it.
     pub(crate) evacuations: tokio::sync::RwLock<()>,
 }
@@ -31,6 +35,7 @@ impl Node {
         Self {
             below: Arc::new(below),
             evacuations: tokio::sync::RwLock::default(),
+            order_pings: watch::Sender::new(None),
             recovery: StoreRecovery::default(),
             replacement: super::replacement::Replacement::new(),
             readiness: super::readiness::Readiness::default(),

@@ -106,6 +106,8 @@ pub(super) enum MemberRequest {
     ConfirmPeerOff { reply: oneshot::Sender<Result<(), RequestRefusal>> },
     /// The daemon is exiting, and nothing that would need fencing runs here.
     StopSelfFencing { reply: oneshot::Sender<()> },
+    /// Asks for the id of the controller's thread, as a sign of progress.
+    Ping { reply: oneshot::Sender<nix::unistd::Pid> },
     /// The thread of a replica has ended or was given up.
     ReplicaFailed { resource: String },
     /// The daemon is being replaced.
@@ -458,6 +460,7 @@ impl MemberTask {
             MemberRequest::Force { resource, reply } => self.force(&resource, reply),
             MemberRequest::ConfirmPeerOff { reply } => self.confirm_peer_off(reply),
             MemberRequest::Replacement(request) => self.on_replacement_request(request),
+            MemberRequest::Ping { reply } => _ = reply.send(nix::unistd::gettid()),
             MemberRequest::ReplicaFailed { resource } => self.controller.on_replica_failed(&resource),
             MemberRequest::StopSelfFencing { reply } => {
                 self.stop_self_fencing();
