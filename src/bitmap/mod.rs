@@ -53,7 +53,7 @@ impl Bitmap {
         let words = words_for(blocks);
         Self {
             blocks,
-            words: (0..slots).map(|_| vec![0; words]).collect(),
+            words: (0..slots).map(|_| clear_words(words)).collect(),
             counts: (0..slots).map(|_| BitCounts::new(words)).collect(),
             dirty: DirtyPages::new(page::count(blocks, slots)),
             stored_slots: slots,
@@ -91,6 +91,7 @@ impl Bitmap {
         self.blocks = blocks;
         let (words, pages) = (self.words(), page::count(blocks, self.stored_slots));
         for (bits, counts) in self.words.iter_mut().zip(&mut self.counts) {
+            reserve(bits, words);
             bits.resize(words, 0);
             bits.shrink_to_fit();
             counts.resize(words);
@@ -216,6 +217,20 @@ impl Bitmap {
         }
         self.dirty.check(self.page_count());
     }
+}
+
+/// Makes room for `words` in all. A failed allocation would abort the daemon, whereas a panic ends only the volume.
+fn reserve(bits: &mut Vec<u64>, words: usize) {
+    let reserved = bits.try_reserve_exact(words.saturating_sub(bits.len()));
+    assert!(reserved.is_ok(), "there is no memory for a bitmap of {words} words");
+}
+
+/// Only `vec!` leaves the pages untouched, so a trial allocation comes first.
+fn clear_words(words: usize) -> Vec<u64> {
+    let mut trial = Vec::new();
+    reserve(&mut trial, words);
+    drop(std::hint::black_box(trial));
+    vec![0; words]
 }
 
 /// Words of 64 bits that hold `blocks` bits.

@@ -7,7 +7,7 @@
 
 use shimai_model::mutants::Mutant;
 
-use super::{Bitmap, PAGE_BYTES, page};
+use super::{Bitmap, PAGE_BYTES, page, reserve};
 
 impl Bitmap {
     /// A bitmap with one slot, which has the bits of all slots of this one.
@@ -49,7 +49,10 @@ impl Bitmap {
         let union = self.union();
         let copy = |source: &Option<usize>| {
             let (bitmap, slot) = source.map_or((&union, 0), |slot| (&*self, slot));
-            (bitmap.words[slot].clone(), bitmap.counts[slot].clone())
+            let mut words = Vec::new();
+            reserve(&mut words, self.words());
+            words.extend(&bitmap.words[slot]);
+            (words, bitmap.counts[slot].clone())
         };
         (self.words, self.counts) = sources.iter().map(copy).unzip();
         self.is_shared = is_shared;

@@ -246,3 +246,9 @@ fn pages_of_an_extent_hold_its_bits_in_all_slots() {
         }
     }
 }
+
+#[test]
+fn bitmap_beyond_the_memory_panics_and_does_not_abort() {
+    assert!(std::panic::catch_unwind(|| Bitmap::new(1 << 62, 1)).is_err());
+    assert!(std::panic::catch_unwind(|| Bitmap::new(1, 1).resize(1 << 62, false)).is_err());
+}

@@ -29,6 +29,8 @@ mod handlers;
 mod inbox;
 mod liveness;
 mod manager_events;
+#[doc(hidden)]
+pub mod memory;
 mod meter;
 mod nbd;
 pub mod offline;

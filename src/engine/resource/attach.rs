@@ -4,6 +4,7 @@ use shimai_control::refusal::ConfigurationRefusal;
 use shimai_io::block_file::{BlockFile, Punted};
 use shimai_model::ids::CommandId;
 use shimai_model::state::DiskState;
+use shimai_model::units::SECTOR_BYTES;
 use shimai_replica::event::{Command, Event};
 use shimai_replica::refusal::{Code, Refusal};
 
@@ -13,6 +14,7 @@ use crate::disk::backing::{OpenStores, open_checksum_disk};
 use crate::disk::diskless_reasons::DiskCommand;
 use crate::disk::size_record;
 use crate::handle::{Control, ReplyCallback};
+use crate::memory;
 
 impl ResourceLoop {
     pub(super) fn begin_attach(&mut self, id: CommandId, volume: usize, force: bool, callback: ReplyCallback) {
@@ -44,8 +46,10 @@ impl ResourceLoop {
         let checkpoints = self.checkpoints_file(volume);
         let checksum_disk = self.checksums.own_disk(volume);
         let inspect = self.store_inspector(volume, force);
+        let check_memory = self.memory_check(volume);
         let helper = std::thread::Builder::new().name("attach".to_owned()).spawn(move || {
             let opened = OpenStores::open(&paths, direct, timeout).and_then(|opened| {
+                check_memory(&opened)?;
                 if let Some(test) = test {
                     test.run(&opened)?;
                 }
@@ -71,6 +75,19 @@ impl ResourceLoop {
                 ConfigurationRefusal::OutOfMemory,
                 format!("cannot start a helper thread: {error}"),
             ))),
+        }
+    }
+
+    /// Returns a function that refuses a disk whose bitmaps would not fit into memory. It blocks.
+    fn memory_check(&self, volume: usize) -> impl FnOnce(&OpenStores) -> Result<(), Refusal> + use<> {
+        let settings = &self.spec.settings;
+        let (name, node, limit) =
+            (settings.name.clone(), settings.node_name.clone(), settings.volumes[volume].size_sectors);
+        let slots = if self.multi_copy.is_some() { memory::MULTI_COPY_SLOTS.into() } else { 1 };
+        move |opened| {
+            let size = opened.data.size().min(if limit == 0 { u64::MAX } else { limit.saturating_mul(SECTOR_BYTES) });
+            memory::check(&name, &node, memory::bitmap_bytes(size, slots), 0)
+                .map_err(|lack| Refusal::configuration(ConfigurationRefusal::OutOfMemory, lack.to_string()))
         }
     }
 

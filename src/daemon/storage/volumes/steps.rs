@@ -10,6 +10,7 @@ use shimai_cluster::state::ClusterState;
 use shimai_control::Verb;
 use shimai_control::status::PeerStatus;
 use shimai_engine::has_abandoned_requests;
+use shimai_engine::memory::MULTI_COPY_SLOTS;
 use shimai_engine::offline::{MetadataLocation, create_initial_md, read_stopped_disk};
 use shimai_io::clock;
 use shimai_io::task::spawn_blocking;
@@ -33,9 +34,6 @@ use crate::storage::pools::{
     Contents, HungPool, PoolStorage, RESPONSE_TIMEOUT, adopted_disk_bytes, disk_bytes, extended_bytes,
 };
 use crate::storage::snapshots;
-
-/// The bitmap slots on a new disk of a multi-copy volume: one for each other copy. [`disk_bytes`] leaves room for them.
-const MULTI_COPY_SLOTS: u32 = 4;
 
 /// Why a step has no result yet. It is tried again in both cases.
 #[derive(Debug)]
