@@ -7,6 +7,7 @@ pub(super) mod backups;
 pub(super) mod export_port;
 pub(super) mod forward;
 pub(super) mod import;
+mod memory;
 pub(super) mod node;
 pub(super) mod operations;
 pub(super) mod pools;

@@ -127,17 +127,24 @@ pub(crate) struct Needs {
     port: Option<u16>,
     /// The IP address for that port. `None` means the member's own.
     ip: Option<IpAddr>,
+    /// The size and the rules, which decide how much memory a copy takes.
+    size: u64,
+    is_multi_copy: bool,
 }
 
 impl Needs {
     pub(crate) fn of(name: &str, volume: &Volume) -> Self {
         Self {
-            name: name.into(),
             fs: volume.mount.as_ref().map(|mount| mount.fs.clone()),
             directory: volume.mount.as_ref().map(|mount| mount.directory.clone()),
             vip: volume.vip.clone(),
-            ..Self::default()
+            ..Self::of_size(name, volume.size, volume.is_multi_copy)
         }
+    }
+
+    /// What a copy needs to have this size under these rules.
+    pub(crate) fn of_size(name: &str, size: u64, is_multi_copy: bool) -> Self {
+        Self { name: name.into(), size, is_multi_copy, ..Self::default() }
     }
 
     /// What an existing volume needs on a new host. A host in another site need not be on the network of the virtual IP.
@@ -156,6 +163,8 @@ impl Needs {
 #[serde(default)]
 pub(crate) struct Host {
     objection: Option<CatalogError>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lack_of_memory: Option<CatalogError>,
     is_in_files: bool,
     can_change_peer: bool,
     minors: Vec<u32>,
@@ -236,6 +245,7 @@ async fn ask_for_offer(manager: &Manager, node: &str, needs: Option<Needs>, pool
         match member_calls::ask::<_, Host>(manager, node, HOST_TOPIC, &needs, CALL_TIMEOUT).await {
             Ok(host) => {
                 offer.can_change_peer = host.can_change_peer;
+                offer.lack_of_memory = host.lack_of_memory;
                 (offer.objection, offer.is_in_files, offer.minors, offer.ports) =
                     (host.objection, host.is_in_files, host.minors, host.ports)
             }
@@ -281,6 +291,10 @@ fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, devices::Fro
     host.objection =
         host.objection.or_else(|| port_objection(node, needs)).or_else(|| socket_objection(node, &needs.name));
     host.can_change_peer = true;
+    host.lack_of_memory = node.try_manager().and_then(|manager| {
+        super::memory::check(&manager.consensus().latest(), node.name(), &needs.name, needs.size, needs.is_multi_copy)
+            .err()
+    });
     host.cannot_grow_ext4 = effective_capabilities() & EXT4_GROWTH_CAPABILITY == 0;
     host.has_files = needs.directory.as_ref().is_some_and(|it| has_files(Path::new(it)));
     let own = volume_files::defined_names(node);

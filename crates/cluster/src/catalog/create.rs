@@ -46,6 +46,8 @@ pub struct NodeOffer {
     pub usage: PoolUsage,
     /// Why the node cannot take the disk at all.
     pub objection: Option<CatalogError>,
+    /// Why the node could not run a copy, even if the pool has room for it.
+    pub lack_of_memory: Option<CatalogError>,
     /// Whether the node's `.res` files define a resource with the volume's name.
     pub is_in_files: bool,
     /// Whether a pair that runs there can take another peer, as it can from release 0.4.0 on.
@@ -298,7 +300,8 @@ pub(super) fn check_has_source(operation: &Operation, snapshot: &Snapshot) -> Re
     .next("node list"))
 }
 
-/// Checks that a pool on a node can take `bytes` more, and returns its free space after the disks that are still to be built.
+/// Checks that a pool on a node can take `bytes` more, and that the node has the memory. Returns the pool's free space after the
+/// disks that are still to be built.
 pub(super) fn check_room(
     catalog: &Catalog,
     offers: &NodeOffers,
@@ -325,15 +328,24 @@ pub(super) fn check_room(
         false if free < needed => {
             format!("the pool {pool} on {node} has {} free, but {} are needed", format_size(free), format_size(needed))
         }
-        _ => return Ok(free),
+        true if offer.usage.free < metadata_bytes(promised + bytes) => {
+            let (free, needed) = (format_size(offer.usage.free), format_size(metadata_bytes(promised + bytes)));
+            format!("the thin pool {pool} on {node} has {free} free, but the metadata alone needs {needed}")
+        }
+        _ => return offer.lack_of_memory.clone().map_or(Ok(free), Err),
     };
     Err(CatalogError::of(ErrorKind::NoSpace, message).next("pool list"))
 }
 
 /// The free space that a disk for `bytes` of data needs.
 pub(super) fn room_for_disk(bytes: u64) -> u64 {
-    // The metadata takes one bit per 4 KiB for each of four peers, and the disk is rounded up.
-    bytes + bytes / 8192 + (1 << 20)
+    // The disk is rounded up.
+    bytes + metadata_bytes(bytes) + (1 << 20)
+}
+
+/// The metadata takes one bit per 4 KiB for each of four peers. It is written at once, so a thin pool must have that space.
+fn metadata_bytes(bytes: u64) -> u64 {
+    bytes / 8192
 }
 
 pub(super) fn new_mount(

@@ -61,6 +61,9 @@ impl Run<'_> {
         let beside = old.or(request.site_of.as_deref());
         let is_remote =
             request.is_asynchronous || beside.is_some_and(|host| catalog::is_asynchronous(before, name, host));
+        if old.is_none_or(|old| catalog::is_in_sync(before, name, old)) {
+            self.check_memory_for_conversion().await?;
+        }
         let needs = Needs::of_new_host(name, volume, request.address, is_remote);
         let pool = request.pool.as_deref().unwrap_or_else(|| catalog::copy_pool(volume, old));
         let pool_on = |node: &str| (node == request.node && !request.is_diskless).then(|| pool.to_owned());
@@ -75,6 +78,17 @@ impl Run<'_> {
         let (_, awaited) = self.begin(goal_of(&request), Some(&request.node), plan).await?;
         self.finish(&awaited).await?;
         Ok(awaited)
+    }
+
+    /// Fails if a copy of a pair lacks the memory for the multi-copy rules. Its own step finds that only after the Primary has stopped.
+    async fn check_memory_for_conversion(&self) -> Outcome {
+        let (name, before) = (self.waiter.name, &self.waiter.before);
+        let volume = before.catalog().volume(name)?;
+        for node in volume.copies.keys().filter(|node| !volume.is_multi_copy && catalog::is_online(before, node)) {
+            let offer = probe::offer(&self.manager, node, Some(Needs::of_size(name, volume.size, true)), None).await;
+            offer.lack_of_memory.map_or(Ok(()), Err)?;
+        }
+        Ok(())
     }
 
     /// Whether the volume is a served pair, and every member can convert it without stopping its services.
@@ -143,6 +157,9 @@ impl Run<'_> {
     }
 
     pub(super) async fn convert(&self, is_multi_copy: bool) -> Outcome {
+        if is_multi_copy {
+            self.check_memory_for_conversion().await?;
+        }
         let name = self.waiter.name;
         let converts_in_place = self.can_convert_in_place().await;
         let plan = |edit: &mut Edit<'_>| {

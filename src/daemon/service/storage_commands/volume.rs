@@ -317,7 +317,10 @@ impl<'a> Run<'a> {
 
     async fn grow(&self, size: u64) -> Outcome {
         let name = self.waiter.name;
-        let offers = self.offers_for_copies(false).await?;
+        let volume = self.waiter.before.catalog().volume(name)?;
+        let pool_on = |node: &str| volume.copies.get(node)?.disk.pool.clone();
+        let needs = Needs::of_size(name, size, volume.is_multi_copy);
+        let offers = probe::offers(&self.manager, &self.waiter.before, Some(&needs), pool_on).await;
         // A node may have been lost while it was asked.
         let state = self.manager.consensus().latest();
         let trial = catalog::plan_grow(&mut Edit::new(&state, Timestamp::default(), 0), name, size, &offers);
@@ -351,7 +354,7 @@ impl<'a> Run<'a> {
             users::check(self.waiter.node, name, users::Action::Rollback, is_forced).await?;
             crate::storage::schedules::yield_to_rollback(self.waiter.node, name, snapshot).await?;
         }
-        let offers = self.offers_for_copies(true).await?;
+        let offers = self.offers_for_copies().await?;
         // The operator should not stop the users for a rollback that cannot work.
         let trial = catalog::plan_rollback(
             &mut Edit::new(&self.manager.consensus().latest(), Timestamp::default(), 0),
@@ -404,7 +407,7 @@ impl<'a> Run<'a> {
         let (keeps_disks, is_forced) = (request.keep_disks, request.force);
         let (name, before) = (self.waiter.name, &self.waiter.before);
         let needs_new_disks = request.keep_snapshots && !before.catalog().volume(name)?.snapshots.is_empty();
-        let offers = if needs_new_disks { self.offers_for_copies(true).await? } else { NodeOffers::new() };
+        let offers = if needs_new_disks { self.offers_for_copies().await? } else { NodeOffers::new() };
         let plan_delete = |edit: &mut Edit<'_>| match request.keep_snapshots {
             true if keeps_disks => {
                 Err(CatalogError::usage("a delete keeps either the disks or the snapshots, not both"))
@@ -462,12 +465,10 @@ impl<'a> Run<'a> {
         Ok(planned)
     }
 
-    /// Asks the nodes of the copies for the room in their pools. With `needs_new_disks`, an adopted copy needs room in the volume's pool.
-    async fn offers_for_copies(&self, needs_new_disks: bool) -> Result<NodeOffers, CatalogError> {
+    /// Asks the nodes of the copies for the room in their pools. An adopted copy needs room in the volume's pool.
+    async fn offers_for_copies(&self) -> Result<NodeOffers, CatalogError> {
         let volume = self.waiter.before.catalog().volume(self.waiter.name)?;
-        let pool_on = |node: &str| {
-            volume.copies.get(node)?.disk.pool.clone().or_else(|| needs_new_disks.then(|| volume.pool.clone()))
-        };
+        let pool_on = |node: &str| volume.copies.get(node)?.disk.pool.clone().or_else(|| Some(volume.pool.clone()));
         Ok(probe::offers(&self.manager, &self.waiter.before, None, pool_on).await)
     }
 

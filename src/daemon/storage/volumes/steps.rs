@@ -81,6 +81,9 @@ pub(super) async fn perform(
     {
         return Ok(failed(VolumeError::Pool(hung.into())));
     }
+    if let Err(lack) = check_memory(task, state, step) {
+        return Ok(failed(lack.into()));
+    }
     match step.clone() {
         Step::BuildDisk { operation, disk, source, size, generation } => {
             let built = build(task, state, disk, NewContents { operation, source, size, generation }).await;
@@ -113,6 +116,17 @@ pub(super) async fn perform(
         _ => return Err(VolumeError::UnknownStep { step: Box::new(step.clone()) }.into()),
     }
     Ok(StepResult::Done)
+}
+
+/// Fails a step before the commit if this node could not run the volume afterwards.
+fn check_memory(task: &VolumeTask, state: &ClusterState, step: &Step) -> Result<(), catalog::CatalogError> {
+    let Some(volume) = state.catalog().volumes.get(&task.name) else { return Ok(()) };
+    let size = match step {
+        Step::BuildDisk { size, .. } | Step::ExtendDisk { size, .. } => *size,
+        Step::InspectStoppedDisk { .. } => volume.size,
+        _ => return Ok(()),
+    };
+    crate::storage::memory::check(state, task.node.name(), &task.name, size, volume.will_be_multi_copy())
 }
 
 /// Runs blocking work on a disk that shimai has created, with its pool.
