@@ -9,13 +9,13 @@ use crate::volume_lab::{ALL_NAMES, VolumeLab, items};
 use crate::writer::{Writer, local_connector};
 use std::time::Duration;
 
-fn start_writer(lab: &VolumeLab) -> Writer {
+pub(crate) fn start_writer(lab: &VolumeLab) -> Writer {
     let writer = Writer::start((0..lab.nodes.len()).map(|side| local_connector(lab.socket(side, "data"))).collect(), 1);
     writer.wait_for(200, WAIT_TIMEOUT);
     writer
 }
 
-fn check_data(lab: &VolumeLab, writer: Writer) {
+pub(crate) fn check_data(lab: &VolumeLab, writer: Writer) {
     let ledger = writer.stop();
     lab.wait_until_idle();
     let copy = lab.copies("data").remove(0);
