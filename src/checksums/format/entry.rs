@@ -49,6 +49,10 @@ pub enum Verdict {
 }
 
 impl Entry {
+    /// The hint of a block whose entry could not be read after a crash. It only shows that the block is unused since then.
+    #[doc(hidden)]
+    pub const LOST_HINT: Self = Self::Hint(0);
+
     /// The verdict for data with this checksum.
     #[must_use]
     pub fn verdict(self, crc: u32) -> Verdict {

@@ -8,10 +8,10 @@ use shimai_model::mutants::Mutant;
 use super::regions::Contents;
 use super::transfers::Purpose;
 use super::{Span, Table};
-use crate::Notice;
 use crate::format::map::PAGE_RECORDS;
 use crate::format::page::Page;
 use crate::interface::{Io, Poll, Wait};
+use crate::{Entry, Notice};
 
 /// The most audits at a time. Each adds 256 KiB to the cache.
 const RUNNING_MAX: usize = 8;
@@ -118,33 +118,49 @@ impl Table {
         }
     }
 
+    /// Takes a region's table, which is empty if the read has failed.
     pub(super) fn on_region_read(&mut self, region: u64, bytes: &[u8]) {
         let state = &mut self.regions[region];
         let (pages, found) = Page::decode_region(&self.anchor, region, bytes, state.zero_blocks);
         let is_recovery = std::mem::replace(&mut state.contents, Contents::Current) == Contents::Unrecovered;
         // Pages that were never written count as 0 in both digests.
-        let mut is_intact = std::mem::replace(&mut state.digest, found) == found;
+        let (mut expected, mut is_intact) = (std::mem::replace(&mut state.digest, found), true);
         let numbers = self.anchor.geometry.pages_of_region(region);
-        for (number, stored) in numbers.clone().zip(pages) {
+        let blocks = self.anchor.blocks_of_region(region);
+        // A failed read says nothing against the pages that an earlier audit has left in memory.
+        let is_kept = |number: &u64| bytes.is_empty() && self.cache.get(*number).is_some_and(|slot| slot.is_verified);
+        let kept: Vec<u64> = numbers.clone().filter(is_kept).collect();
+        for (number, mut stored) in numbers.clone().zip(pages) {
+            if is_recovery && bytes.is_empty() {
+                stored.update(&blocks, |_, _| Entry::LOST_HINT);
+            }
             match &mut self.cache.slot(number).page {
+                // After a failed read, the disk may hold anything until this page is written.
+                Some(cached) if cached.digest == 0 => {
+                    (cached.digest, expected) = (stored.digest, expected.wrapping_add(stored.digest));
+                }
                 Some(cached) => is_intact &= std::mem::replace(&mut cached.digest, stored.digest) == stored.digest,
                 None => self.insert_page(number, stored),
             }
             self.cache.slot(number).is_verified = true;
         }
-        let blocks = self.anchor.blocks_of_region(region);
+        is_intact &= expected == found;
         if is_recovery || !is_intact {
             for number in numbers {
+                let is_kept = kept.contains(&number);
                 let page = self.cache.slot(number).page.as_mut().expect("all pages were just added");
                 page.update(&blocks, |_, entry| match is_recovery {
                     true if Mutant::SureAfterCrash.active() => entry,
                     true => entry.after_crash(),
+                    false if is_kept => entry,
                     false => entry.after_table_damage(),
                 });
                 self.mark_dirty(region, number);
             }
         }
-        if !is_recovery && !is_intact {
+        // The digest of an open region is not known.
+        let is_damaged = if is_recovery { bytes.is_empty() } else { !is_intact };
+        if is_damaged {
             self.notices.push_back(Notice::TableDamaged(blocks));
         }
     }

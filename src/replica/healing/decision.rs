@@ -52,6 +52,7 @@ fn decide_for(copy: usize, reports: &[BlockReport], is_crash_witness: impl Fn(us
             || Mutant::HintHealsFromAnyCopy.active()
     };
     let sources = || others().filter(|(other, it)| !is_damaged(it) && has_flushed_writes(*other, it));
+    let good = common_crc(sources().filter(|(_, it)| matches!(it.entry, Entry::Sure(_))));
     // The copy itself counts too: its disk may have returned wrong data only for a while.
     let is_found = |crc: u32| crc != 0 && reports.iter().any(|it| it.crc == crc) && !Mutant::NoHealByChecksum.active();
     match (own.entry, agreed) {
@@ -60,11 +61,11 @@ fn decide_for(copy: usize, reports: &[BlockReport], is_crash_witness: impl Fn(us
         (Entry::Bad(crc), _) if is_found(crc) => Decision::Heal(crc),
         // An unreadable block without a sure checksum has nothing that could contradict the other copies.
         (Entry::Bad(0), _) if own.crc == ZERO_CRC => {
-            let good = common_crc(sources().filter(|(_, it)| matches!(it.entry, Entry::Sure(_))));
             good.or_else(|| common_crc(sources())).map_or(Decision::Unresolved, Decision::Heal)
         }
         (Entry::Bad(_), _) => Decision::Unresolved,
         _ if others().any(|(_, it)| it.crc == own.crc && !is_damaged(it)) => Decision::Confirm,
+        (Entry::LOST_HINT, _) if good.is_some() => good.map_or(Decision::Unresolved, Decision::Heal),
         (Entry::Hint(crc), _) if sources().any(|(_, it)| it.crc == crc) => Decision::Heal(crc),
         _ if others().any(|(_, it)| is_witness(it)) => Decision::Undecided,
         _ => Decision::Unresolved,
@@ -115,6 +116,15 @@ mod tests {
         assert_eq!(decided(&reports), [Unresolved, Good]);
         assert_eq!(decide(&reports, |_, _| true), [Heal(1), Good]);
         assert_eq!(decided(&[current(Hint(1), 9), current(Unknown, 1)]), [Heal(1), Confirm]);
+    }
+
+    #[test]
+    fn block_whose_hint_is_lost_takes_the_checked_data_of_a_crash_witness() {
+        let lost = current(Entry::LOST_HINT, 9);
+        assert_eq!(decided(&[lost, marked(Sure(1), 1)]), [Unresolved, Good]);
+        assert_eq!(decide(&[lost, marked(Sure(1), 1)], |_, _| true), [Heal(1), Good]);
+        assert_eq!(decide(&[lost, marked(Unknown, 1)], |_, _| true), [Unresolved; 2]);
+        assert_eq!(decide(&[lost, marked(Sure(1), 1), marked(Unknown, 9)], |_, _| true)[0], Confirm);
     }
 
     #[test]

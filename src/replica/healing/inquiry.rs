@@ -193,7 +193,9 @@ impl Inquiry {
             Decision::Unresolved | Decision::Undecided => {
                 *was_current || matches!(block.entry, Entry::Bad(1..)) || is_crash_witness
             }
-            Decision::Heal(crc) => block.entry == Entry::Hint(*crc) && !was_current && is_crash_witness,
+            Decision::Heal(crc) => {
+                [Entry::Hint(*crc), Entry::LOST_HINT].contains(&block.entry) && !was_current && is_crash_witness
+            }
             Decision::Good | Decision::Confirm => false,
         })
     }
