@@ -63,6 +63,7 @@ impl Context<'_> {
     pub(super) fn try_read(&mut self, blocks: Range<u64>) -> Poll<Result<Bytes, IoFailed>> {
         match self.held.data.take() {
             Some(result) => Ok(result),
+            None if self.shared.has_other_copy && self.table.skips_any(blocks.clone()) => Ok(Err(IoFailed)),
             None => Err(self.start(IoId::Data, Io::read(blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES))),
         }
     }

@@ -171,7 +171,7 @@ impl Layer {
     }
 
     /// Sets whether another copy gets every write. A partial write to an unreadable block then gives up the rest of that
-    /// block, which is healed afterwards. Otherwise such a write fails.
+    /// block, which is healed afterwards. Otherwise such a write fails, and no read skips a block that fails slowly.
     pub fn set_has_other_copy(&mut self, has_other_copy: bool) {
         self.shared.has_other_copy = has_other_copy;
     }

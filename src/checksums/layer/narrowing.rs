@@ -5,11 +5,13 @@
 //! ```
 //!
 //! A *probe* reads a distant block. If that fails too, the whole disk has failed, and so does the request. A disk can take
-//! seconds for each error, so the range is not bisected, which would read a bad sector many times.
+//! seconds for each error, so the range is not bisected, which would read a bad sector many times. A block whose
+//! read has failed that slowly is not read again for a while, so that healing and resyncs do not stall the disk each time.
 
 use std::ops::Range;
 
 use bytes::Bytes;
+use shimai_model::time::Instant;
 use shimai_model::units::BLOCK_BYTES;
 
 use super::context::Context;
@@ -20,6 +22,8 @@ use crate::interface::{IoFailed, Poll};
 pub(super) struct NarrowingRead {
     stage: Stage,
     data: Vec<u8>,
+    /// When the read of the current block began.
+    since: Option<Instant>,
     /// The blocks for which the result has zeroes, in ascending order.
     pub(super) unreadable: Vec<u64>,
 }
@@ -53,7 +57,9 @@ impl NarrowingRead {
                 }
                 Stage::Single if next == blocks.end => return Ok(std::mem::take(&mut self.data).into()),
                 Stage::Single => {
-                    let result = cx.try_read(next..next + 1)?;
+                    let since = *self.since.get_or_insert(cx.table.now);
+                    let result = cx.try_read(next..next + 1)?.inspect_err(|_| cx.table.on_block_failed(next, since));
+                    self.since = None;
                     self.data.extend_from_slice(result.as_deref().unwrap_or(&[0; BLOCK_BYTES as usize]));
                     self.unreadable.extend(result.is_err().then_some(next));
                     if next + 1 == blocks.end && !self.unreadable.is_empty() { Stage::Probe } else { Stage::Single }

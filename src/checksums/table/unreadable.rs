@@ -4,6 +4,7 @@
 //! passing error the entry checks the block as before.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use shimai_model::time::Instant;
@@ -14,10 +15,18 @@ use crate::Entry;
 /// The time after which the count of new unreadable blocks starts again.
 const COUNT_PERIOD: Duration = Duration::from_secs(3600);
 
+/// How long a disk must take to fail a block for the block to be skipped. Such a disk serves no other request meanwhile.
+const SLOW_FAILURE: Duration = Duration::from_secs(1);
+
+/// How long such a block is skipped. This is longer than a Primary keeps a stalling copy away.
+const SKIP_PERIOD: Duration = Duration::from_secs(600);
+
 #[derive(Debug, Default)]
 pub(crate) struct Unreadable {
     /// The entry that each block had when its read failed.
     entries: BTreeMap<u64, Entry>,
+    /// The blocks that failed slowly, each with the time at which it is read again.
+    skipped: BTreeMap<u64, Instant>,
     count: u64,
     counted_since: Instant,
     has_count_changed: bool,
@@ -51,6 +60,22 @@ impl Unreadable {
 }
 
 impl Table {
+    /// Records that the read of one block, which began at `since`, has failed.
+    pub(crate) fn on_block_failed(&mut self, block: u64, since: Instant) {
+        if self.now.since(since) >= SLOW_FAILURE {
+            self.unreadable.skipped.retain(|_, until| *until > self.now);
+            self.unreadable.skipped.insert(block, self.now + SKIP_PERIOD);
+        }
+    }
+
+    /// True if one of the blocks counts as unreadable without another attempt.
+    #[inline]
+    pub(crate) fn skips_any(&self, blocks: Range<u64>) -> bool {
+        let Unreadable { skipped, entries, .. } = &self.unreadable;
+        !entries.is_empty()
+            && skipped.range(blocks).any(|(block, until)| *until > self.now && entries.contains_key(block))
+    }
+
     /// Lists a block whose read has failed.
     pub(crate) fn list_unreadable(&mut self, block: u64, entry: Entry) {
         self.unreadable.insert(self.now, block, entry);
@@ -68,6 +93,7 @@ impl Table {
         let listed = self.unreadable.entries.range(span.blocks.clone()).map(|(block, _)| *block);
         for block in listed.filter(|block| !failed.contains(block)).collect::<Vec<_>>() {
             self.unreadable.entries.remove(&block);
+            self.unreadable.skipped.remove(&block);
             if !self.has_bad_entry(&self.span(block..block + 1)) {
                 self.bad_blocks.remove(&block);
             }

@@ -1,5 +1,7 @@
 //! One scenario for each rule that the seeded runs do not pin down.
 
+use std::time::Duration;
+
 use shimai_model::ids::Ticket;
 
 use super::rig::*;
@@ -225,6 +227,32 @@ fn failed_read_is_narrowed_to_its_unreadable_blocks() {
     assert_eq!(*rig.layer.bad_blocks(), [3].into());
     assert!(rig.check(1).is_none() && rig.check(3).is_some());
     assert_eq!(rig.layer.take_unreadable_count(), None);
+}
+
+#[test]
+fn block_that_fails_slowly_is_not_read_again_for_ten_minutes_beside_another_copy() {
+    let mut rig = written(0);
+    rig.layer.set_has_other_copy(true);
+    rig.unreadable.insert(1);
+    rig.submit(Request::Data(Io::read(bytes_of(1..2))));
+    while rig.step() {
+        rig.now = rig.now + Duration::from_secs(1);
+    }
+    rig.finish().unwrap();
+    rig.unreadable.clear();
+    assert_eq!((rig.check(1), rig.check(2)), (Some(Entry::Bad(crc(1))), None));
+    rig.now = rig.now + Duration::from_secs(600);
+    assert_eq!(rig.check(1), None);
+}
+
+#[test]
+fn table_that_is_unreadable_after_a_crash_is_reported() {
+    let mut rig = written(0);
+    rig.run(write(bytes_of(2..3), 2));
+    rig.restart();
+    rig.unreadable.insert(rig.anchor.table_bytes().start / BLOCK);
+    assert_eq!(rig.check(1), Some(Entry::LOST_HINT));
+    assert!(std::iter::from_fn(|| rig.layer.take_notice()).any(|it| it == Notice::TableDamaged(0..16)));
 }
 
 #[test]

@@ -120,12 +120,21 @@ impl ChecksumDriver<'_> {
     /// Called at the end of each event.
     #[inline]
     pub(crate) fn settle(&mut self) {
+        if self.resource.volumes[self.volume].checksums().is_some_and(|layer| layer.has_had_unreadable_blocks()) {
+            self.report_other_copy();
+        }
         let Some(state) = self.state().filter(|state| state.has_work()) else { return };
         state.settle();
         if state.is_changing() {
             self.resource.run_backing(self.volume, Backing::advance_table);
         }
         self.resource.out.needs_another_pass |= self.deliver();
+    }
+
+    #[cold]
+    fn report_other_copy(&mut self) {
+        let has_other_copy = has_other_good_copy(self.resource, self.volume);
+        self.state().into_iter().for_each(|state| state.set_has_other_copy(has_other_copy));
     }
 
     /// Fails every request that the layer holds. Its operations on the disk stay in flight.
@@ -142,8 +151,7 @@ impl ChecksumDriver<'_> {
         match task {
             ChecksumTask::Io(id) => {
                 if result.is_err() {
-                    let has_other_copy = has_other_good_copy(self.resource, volume);
-                    self.state().into_iter().for_each(|state| state.set_has_other_copy(has_other_copy));
+                    self.report_other_copy();
                 }
                 if let Some(Err(error)) = self.state().map(|state| state.on_io(now, id, result)) {
                     self.resource.on_metadata_error(volume, &error);
