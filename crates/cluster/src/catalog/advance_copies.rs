@@ -18,18 +18,20 @@ use super::attachments::unused_host;
 use super::change::prepared;
 use super::change_copies::add_host;
 use super::copy_health::good_copies;
-use super::copy_set::{is_multi_copy_option, last_forced_epoch, seed, single_site, with_current_minimums};
+use super::copy_set::{
+    discarding_force, is_multi_copy_option, last_forced_epoch, seed, single_site, with_current_minimums,
+};
 use super::create::{is_finished, new_operation};
-use super::resync_snapshots::RESYNC_PREFIX;
+use super::resync_snapshots::{RESYNC_PREFIX, finish_resync};
 use super::{
-    Edit, GrantChange, OldData, Operation, OperationKind, Stage, Volume, copy_set, delete_snapshot, is_in_sync,
-    is_leaving, is_online, resources,
+    Edit, GrantChange, OldData, Operation, OperationKind, SAFETY_LEVEL, Stage, Volume, copy_set, delete_snapshot,
+    is_in_sync, is_leaving, is_online, resources,
 };
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
 use shimai_model::copies::CopySet;
 
-/// A change of a multi-copy volume that the leader has to commit.
+/// A change of a volume's copies that the leader has to commit.
 enum DueChange<'a> {
     /// The set with its new minimums, or with an unused diskless host as leaving.
     Set(CopySet),
@@ -37,6 +39,8 @@ enum DueChange<'a> {
     Uncount(&'a str),
     /// A leaving host is no longer needed.
     Remove(&'a str),
+    /// The copy of a pair that a forced grant had discarded is in sync again.
+    Resynced(&'a str),
 }
 
 /// Whether [`advance_copies`] may have anything to do.
@@ -57,12 +61,18 @@ pub fn advance_copies(edit: &mut Edit<'_>) {
                 operation.nodes = prepared([&node.to_owned()]);
                 edit.catalog.volumes.insert(name.clone(), Volume { operation: Some(operation), ..volume.clone() });
             }
+            Some(DueChange::Resynced(node)) => finish_resync(edit, state, name, node),
             Some(DueChange::Remove(_)) | None => {}
         }
     }
 }
 
-fn due_change<'a>(state: &'a ClusterState, name: &str, volume: &Volume) -> Option<DueChange<'a>> {
+fn due_change<'a>(state: &'a ClusterState, name: &str, volume: &'a Volume) -> Option<DueChange<'a>> {
+    if !volume.is_multi_copy {
+        let discarded = volume.copies.iter().filter(|(node, copy)| discarding_force(state, name, node, copy).is_some());
+        let node = discarded.map(|(node, _)| node).find(|node| is_in_sync(state, name, node))?;
+        return (state.required_level() >= SAFETY_LEVEL).then_some(DueChange::Resynced(node));
+    }
     let set = copy_set(state, name).filter(|_| !volume.copies.is_empty())?;
     let mut updated = with_current_minimums(state, name, volume, set);
     if let Some(host) = unused_host(state, name, volume).and_then(|node| updated.hosts.get_mut(node)) {
@@ -124,7 +134,11 @@ pub(super) fn advance_add(edit: &mut Edit<'_>, name: &str, mut volume: Volume, o
 
 fn leave_pair_rules(edit: &mut Edit<'_>, name: &str, volume: &mut Volume, operation: &Operation) {
     volume.is_multi_copy = true;
-    volume.copies.values_mut().for_each(|copy| copy.forced_epoch = last_forced_epoch(edit.state, name));
+    for (node, copy) in &mut volume.copies {
+        if is_in_sync(edit.state, name, node) || discarding_force(edit.state, name, node, copy).is_none() {
+            copy.forced_epoch = last_forced_epoch(edit.state, name);
+        }
+    }
     defer_restart(edit, name, volume, operation, OldData::OfPair);
 }
 

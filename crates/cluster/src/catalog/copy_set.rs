@@ -36,6 +36,12 @@ pub(super) fn last_forced_epoch(state: &ClusterState, volume: &str) -> u64 {
     state.grants.record(volume).and_then(|record| record.forced.last()).map_or(0, |forced| forced.epoch)
 }
 
+/// The epoch of the last forced grant that has discarded the copy on `node`, unless a resync has overwritten that copy since.
+pub(super) fn discarding_force(state: &ClusterState, volume: &str, node: &str, copy: &VolumeCopy) -> Option<u64> {
+    let forced = &state.grants.record(volume)?.forced;
+    forced.iter().rfind(|it| it.epoch > copy.forced_epoch && it.lost.contains(node)).map(|it| it.epoch)
+}
+
 pub(super) fn new_host(node_id: u8, site: u8, is_diskless: bool) -> CopyHost {
     let mut host = CopyHost::default();
     (host.node_id, host.site, host.is_diskless) = (node_id, site, is_diskless);

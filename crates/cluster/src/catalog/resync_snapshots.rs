@@ -7,7 +7,7 @@
 //!
 //! Nothing writes to the disk at that time, so the snapshot is `Taken` from the start and needs no Primary.
 
-use super::copy_set::last_forced_epoch;
+use super::copy_set::{discarding_force, last_forced_epoch};
 use super::create::is_finished;
 use super::{
     CatalogError, Disk, Edit, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState, Volume, copy_set, delete_snapshot,
@@ -43,8 +43,8 @@ fn resync_snapshot_name(state: &ClusterState, volume: &str, node: &str) -> Optio
     let (set, record) = copy_set(state, volume).zip(state.grants.record(volume))?;
     let entry = state.catalog().volumes.get(volume)?;
     let copy = entry.copies.get(node).filter(|copy| copy.disk.pool.is_some())?;
-    if let Some(forced) = record.forced.iter().rfind(|it| it.epoch > copy.forced_epoch && it.lost.contains(node)) {
-        return Some(format!("{FORCE_PREFIX}{}-{node}", forced.epoch));
+    if let Some(epoch) = discarding_force(state, volume, node, copy) {
+        return Some(format!("{FORCE_PREFIX}{epoch}-{node}"));
     }
     let serving = record.holder.as_ref().and_then(|holder| set.site_of(&holder.node)).unwrap_or(set.site);
     (set.site_of(node)? != serving).then(|| [RESYNC_PREFIX, node].concat())

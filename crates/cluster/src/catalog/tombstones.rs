@@ -3,7 +3,7 @@
 //! A tombstone only makes a removal due. The disk's node deletes the disk when it has found the [`Successor`] readable and at
 //! least as new.
 
-use super::copy_set::last_forced_epoch;
+use super::copy_set::{discarding_force, last_forced_epoch};
 use super::{
     Catalog, Disk, DiskId, Edit, OldData, Snapshot, Tombstone, Volume, VolumeCopy, holder, is_asynchronous, is_in_sync,
 };
@@ -18,7 +18,7 @@ pub(super) enum Cause {
     Deleted,
     /// It was never a copy with data, or a part of a finished snapshot.
     NeverUsed,
-    /// Other copies continue the volume with this id, whose grant has this epoch.
+    /// Other copies continue the volume with this id. They had all its writes under the grant with this epoch.
     OtherCopies { volume: u64, epoch: u64 },
     /// The snapshots with these ids have its data on other disks.
     InSnapshots(Vec<u64>),
@@ -42,7 +42,11 @@ impl Cause {
                 saved.filter(|(_, it)| !it.parts.contains_key(node)).map(|(_, it)| it.id).collect(),
             );
         }
-        Self::OtherCopies { volume: volume.id, epoch: state.grants.record(name).map_or(0, |record| record.epoch) }
+        let epoch = match discarding_force(state, name, node, copy).filter(|_| !is_in_sync(state, name, node)) {
+            Some(forced) => forced - 1,
+            None => state.grants.record(name).map_or(0, |record| record.epoch),
+        };
+        Self::OtherCopies { volume: volume.id, epoch }
     }
 }
 

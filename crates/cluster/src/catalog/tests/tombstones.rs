@@ -42,6 +42,22 @@ fn replaced_disk_stays_until_its_successor_is_filled_and_after_a_force() {
 }
 
 #[test]
+fn copy_that_a_force_has_discarded_is_kept_when_it_is_replaced_before_its_resync() {
+    for is_resynced in [false, true] {
+        let mut cluster = Cluster::with_volume(NewVolume::default()).at_safety_level();
+        let old = cluster.volume("data").copies["b"].disk.clone();
+        cluster.force_grant("a");
+        if is_resynced {
+            cluster.count("b");
+            cluster.drop_copy("b");
+        }
+        cluster.edit(|edit, offers| plan_replace(edit, "data", "b", DEFAULT_POOL, offers)).unwrap();
+        commit(&mut cluster);
+        assert_eq!(was_forced(&cluster, &old), !is_resynced);
+    }
+}
+
+#[test]
 fn disk_is_taken_back_only_without_a_good_copy_and_the_other_disks_stay() {
     for copies in [2, 3] {
         let (mut cluster, old) = with_replaced_disk(copies);
