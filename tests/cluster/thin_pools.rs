@@ -63,6 +63,20 @@ fn restore_is_refused_or_stopped_before_it_fills_a_thin_pool() {
     io(&lab, "trial", "read -P 0 0 4M");
 }
 
+#[test]
+fn disk_is_replaced_in_its_thin_pool_only_if_both_disks_fit() {
+    let (file_system, lab) = start(Rules::Pair);
+    lab.ok(0, "volume create data --size 100M --pool thin --nodes alpha,bravo");
+    io(&lab, "data", "write -P 1 0 16M");
+    occupy(&file_system, available(&file_system) - 14 * MIB);
+    let replace = format!("volume replace-disk data {}", NAMES[1 - lab.primary("data")]);
+    assert!(lab.refused(0, &replace).contains("has no room for the new disk beside the old one"));
+    free(&file_system);
+    lab.ok(0, &replace);
+    lab.wait_until_idle();
+    io(&lab, "data", "read -P 1 0 16M");
+}
+
 fn resync_pauses_before_it_fills_a_thin_pool_and_continues_with_room(rules: Rules) {
     let (file_system, lab) = start(rules);
     lab.ok(0, "volume create data --size 16M --nodes alpha,bravo c-plan-ahead=0 resync-rate=2M");

@@ -351,6 +351,10 @@ impl DirectoryPool<'_> {
         self.remove_files(disk, vec![self.partial_file(disk)])
     }
 
+    pub(super) fn allocated_bytes(&self, disk: &Disk) -> Option<u64> {
+        fs::metadata(self.file(disk)).ok().map(|file| file.blocks() * 512)
+    }
+
     fn remove_files(&self, disk: &Disk, paths: Vec<PathBuf>) -> Result<(), PoolError> {
         self.check_reachable()?;
         for path in paths {

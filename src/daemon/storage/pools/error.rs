@@ -58,6 +58,10 @@ pub(crate) enum PoolError {
     ThinDirectoryFull { name: String, percent: u8 },
     #[error("the copy would fill the thin pool {name}; extend the pool, or delete snapshots")]
     WouldFill { name: String },
+    #[error(
+        "the thin pool {name} has no room for the new disk beside the old one, which stays until the new one is filled; extend the pool, or name another with --pool"
+    )]
+    NoRoomBesideOldDisk { name: String },
     #[error("pool {} has no thin snapshots", .pool)]
     NoThinSnapshots { pool: String },
     #[error("{name} is not the logical volume that shimai created; remove or rename it by hand")]
@@ -83,6 +87,7 @@ impl PoolError {
             Self::NoRoom { .. }
             | Self::ThinDirectoryFull { .. }
             | Self::ThinPoolFull { .. }
+            | Self::NoRoomBesideOldDisk { .. }
             | Self::WouldFill { .. } => ErrorKind::NoSpace,
             Self::Replicated(_) | Self::NoDirectory(_) | Self::DaemonDirectory { .. } | Self::NotThinPool { .. } => {
                 ErrorKind::Invalid

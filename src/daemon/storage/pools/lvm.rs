@@ -204,6 +204,12 @@ impl LvmPool<'_> {
         Ok(())
     }
 
+    /// The space that an active thin volume takes.
+    pub(super) fn allocated_bytes(&self, disk: &Disk) -> Option<u64> {
+        let volume = self.volumes_of(disk).ok()?.pop()?;
+        Some((volume.bytes as f64 * volume.data_percent? / 100.0) as u64)
+    }
+
     pub(super) fn activate(&self, disk: &Disk) -> Result<(), PoolError> {
         let name = volume_name(disk);
         if !self.device(&name).exists() {

@@ -22,6 +22,8 @@ pub(super) struct LogicalVolume {
     pub(super) has_failed: bool,
     /// The used percentages of a thin pool's data and metadata. `None` while the pool is inactive.
     pub(super) used_percent: Option<(f64, f64)>,
+    /// The allocated percentage of an active thin volume.
+    pub(super) data_percent: Option<f64>,
 }
 
 /// The row of `vgs`.
@@ -65,6 +67,7 @@ pub(super) fn logical_volumes(output: &[u8]) -> Result<Vec<LogicalVolume>, Repor
             is_thin_pool: attributes.first() == Some(&b't'),
             zeroes_new_chunks: attributes.get(7) == Some(&b'z'),
             has_failed: matches!(attributes.get(8), Some(b'F' | b'D' | b'M')),
+            data_percent: percent(row, "data_percent")?,
             used_percent: percent(row, "data_percent")?.zip(percent(row, "metadata_percent")?),
         })
     };

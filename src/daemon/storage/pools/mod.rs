@@ -232,6 +232,19 @@ impl PoolStorage {
         on_backend!(self.backend_owning(new)?, pool => pool.snapshot(of, new))
     }
 
+    /// Fails if this pool is thin, has the disk `old`, and cannot take its data a second time.
+    pub(crate) fn check_room_beside(&self, old: &Disk) -> Result<(), PoolError> {
+        let is_shared =
+            old.pool.as_ref() == Some(&self.name) && self.kinds.get(&self.name).is_some_and(|it| it.is_thin());
+        if is_shared
+            && let Some(needed) = on_backend!(self.backend_owning(old)?, pool => pool.allocated_bytes(old))
+            && self.usage()?.bulk_room().is_some_and(|room| room < needed)
+        {
+            return Err(PoolError::NoRoomBesideOldDisk { name: self.name.clone() });
+        }
+        Ok(())
+    }
+
     /// Grows a disk to at least `bytes`.
     pub(crate) fn extend(&self, disk: &Disk, bytes: u64) -> Result<(), PoolError> {
         on_backend!(self.backend_owning(disk)?, pool => pool.extend(disk, bytes))

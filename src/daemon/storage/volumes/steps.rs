@@ -5,7 +5,7 @@ use std::io::{Seek, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
 
-use shimai_cluster::catalog::{self, Disk, Source, Step, StepResult, StoppedDisk, Volume};
+use shimai_cluster::catalog::{self, Disk, OperationKind, Source, Step, StepResult, StoppedDisk, Volume};
 use shimai_cluster::state::ClusterState;
 use shimai_control::Verb;
 use shimai_control::status::PeerStatus;
@@ -195,7 +195,11 @@ async fn build(
         Source::RemoteSnapshot { disk, .. } => Some(snapshots::Download::start(&node, &*task.manager()?, state, disk)?),
         _ => None,
     };
+    let is_replace = |it: &&Volume| it.operation.as_ref().is_some_and(|it| it.kind == OperationKind::Replace);
+    let replaced = state.catalog().volumes.get(&name).filter(is_replace).and_then(|it| it.copies.get(node.name()));
+    let replaced = replaced.map(|copy| copy.disk.clone());
     in_pool(&task.node, state, disk, move |pool, disk| {
+        replaced.iter().try_for_each(|old| pool.check_room_beside(old))?;
         let (contents, total) = match &source {
             Source::Snapshot { disk, bytes } => (Contents::CopyOf { disk, bytes: *bytes }, *bytes),
             Source::RemoteSnapshot { bytes, .. } => (Contents::Blank, *bytes),
