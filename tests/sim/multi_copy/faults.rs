@@ -198,6 +198,8 @@ impl Simulation {
             }
             Fault::Lag => self.hosts[host].daemon.iter_mut().for_each(|daemon| daemon.stalled_until = until),
             Fault::Move => self.change_settings(|desired| desired.promoted = Some(host)),
+            // The command warns that this stops the volume, which fails the device of a diskless host.
+            Fault::Standby if self.profile.has_attachments && self.log.members.iter().eq([&host]) => {}
             Fault::Standby => {
                 self.change_settings(|desired| desired.standby = Some(host));
                 self.after(duration, Scheduled::Repair(Repair::Standby));
