@@ -49,7 +49,7 @@ pub enum Verdict {
 }
 
 impl Entry {
-    /// The hint of a block whose entry could not be read after a crash. It only shows that the block is unused since then.
+    /// The hint of a block whose entry is lost. It only shows that the block is unused since the attach.
     #[doc(hidden)]
     pub const LOST_HINT: Self = Self::Hint(0);
 

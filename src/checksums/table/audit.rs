@@ -48,6 +48,30 @@ impl Audits {
     }
 }
 
+/// Where a page was before an audit read it.
+#[derive(Clone, Copy, Debug)]
+enum Origin {
+    /// Only on the disk, so its blocks are unused since the attach.
+    NeverLoaded,
+    Evicted,
+    Cached,
+    /// In memory, and checked by an earlier audit.
+    Verified,
+}
+
+impl Origin {
+    /// The entry of a block whose region's table is unreadable, or else has a wrong digest (rule 5).
+    fn after_damage(self, entry: Entry, is_unreadable: bool) -> Entry {
+        match self {
+            Self::NeverLoaded if !entry.is_bad() => Entry::LOST_HINT,
+            // A failed read says nothing against the pages in memory.
+            Self::Verified if is_unreadable => entry,
+            Self::Cached if is_unreadable => entry.after_crash(),
+            _ => entry.after_table_damage(),
+        }
+    }
+}
+
 impl Table {
     /// Succeeds if no entry of a fetched span can stem from a lost table write.
     pub(crate) fn verify(&mut self, span: &Span) -> Poll {
@@ -118,6 +142,15 @@ impl Table {
         }
     }
 
+    fn origin(&self, page: u64) -> Origin {
+        match self.cache.get(page).filter(|slot| slot.page.is_some()) {
+            Some(slot) if slot.is_verified => Origin::Verified,
+            Some(_) => Origin::Cached,
+            None if self.cache.was_loaded(page) => Origin::Evicted,
+            None => Origin::NeverLoaded,
+        }
+    }
+
     /// Takes a region's table, which is empty if the read has failed.
     pub(super) fn on_region_read(&mut self, region: u64, bytes: &[u8]) {
         let state = &mut self.regions[region];
@@ -127,13 +160,8 @@ impl Table {
         let (mut expected, mut is_intact) = (std::mem::replace(&mut state.digest, found), true);
         let numbers = self.anchor.geometry.pages_of_region(region);
         let blocks = self.anchor.blocks_of_region(region);
-        // A failed read says nothing against the pages that an earlier audit has left in memory.
-        let is_kept = |number: &u64| bytes.is_empty() && self.cache.get(*number).is_some_and(|slot| slot.is_verified);
-        let kept: Vec<u64> = numbers.clone().filter(is_kept).collect();
-        for (number, mut stored) in numbers.clone().zip(pages) {
-            if is_recovery && bytes.is_empty() {
-                stored.update(&blocks, |_, _| Entry::LOST_HINT);
-            }
+        let origins: Vec<Origin> = numbers.clone().map(|number| self.origin(number)).collect();
+        for (number, stored) in numbers.clone().zip(pages) {
             match &mut self.cache.slot(number).page {
                 // After a failed read, the disk may hold anything until this page is written.
                 Some(cached) if cached.digest == 0 => {
@@ -144,22 +172,18 @@ impl Table {
             }
             self.cache.slot(number).is_verified = true;
         }
-        is_intact &= expected == found;
-        if is_recovery || !is_intact {
-            for number in numbers {
-                let is_kept = kept.contains(&number);
+        // The digest of an open region is not known.
+        let is_damaged = if is_recovery { bytes.is_empty() } else { !is_intact || expected != found };
+        if is_recovery || is_damaged {
+            for (number, origin) in numbers.zip(origins) {
                 let page = self.cache.slot(number).page.as_mut().expect("all pages were just added");
-                page.update(&blocks, |_, entry| match is_recovery {
-                    true if Mutant::SureAfterCrash.active() => entry,
-                    true => entry.after_crash(),
-                    false if is_kept => entry,
-                    false => entry.after_table_damage(),
+                page.update(&blocks, |_, entry| {
+                    let entry = if is_damaged { origin.after_damage(entry, bytes.is_empty()) } else { entry };
+                    if is_recovery && !Mutant::SureAfterCrash.active() { entry.after_crash() } else { entry }
                 });
                 self.mark_dirty(region, number);
             }
         }
-        // The digest of an open region is not known.
-        let is_damaged = if is_recovery { bytes.is_empty() } else { !is_intact };
         if is_damaged {
             self.notices.push_back(Notice::TableDamaged(blocks));
         }

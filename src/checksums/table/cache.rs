@@ -42,6 +42,8 @@ pub(super) struct Cache {
     slots: Slab<Slot>,
     /// For each page of the table, its key in `slots` plus one, or 0.
     keys: Vec<u32>,
+    /// For each page of the table, whether it has been in memory since the attach.
+    was_loaded: Vec<bool>,
     /// The pages in memory that are not leaving, the next candidate for eviction first.
     order: VecDeque<u64>,
     leaving: usize,
@@ -120,6 +122,13 @@ impl Cache {
     pub(super) fn insert(&mut self, number: u64, page: Page) {
         self.slot(number).page = Some(page);
         self.order.push_back(number);
+        self.was_loaded.resize(self.keys.len(), false);
+        self.was_loaded[number as usize] = true;
+    }
+
+    /// If false, no request has used an entry of this page since the attach.
+    pub(super) fn was_loaded(&self, number: u64) -> bool {
+        self.was_loaded.get(number as usize) == Some(&true)
     }
 
     #[inline]

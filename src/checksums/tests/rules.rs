@@ -256,6 +256,22 @@ fn table_that_is_unreadable_after_a_crash_is_reported() {
 }
 
 #[test]
+fn unreadable_table_of_a_closed_region_leaves_hints_for_unused_blocks() {
+    let mut rig = written(0);
+    rig.restart();
+    rig.unreadable.insert(rig.anchor.table_bytes().start / BLOCK);
+    assert_eq!((rig.check(1), rig.layer.take_notice()), (Some(Entry::LOST_HINT), Some(Notice::TableDamaged(0..16))));
+}
+
+#[test]
+fn page_in_memory_keeps_its_checksums_when_another_page_is_unreadable() {
+    let mut rig = written(0);
+    rig.restart();
+    rig.unreadable.insert(rig.anchor.table_bytes().start / BLOCK + 1);
+    assert_eq!([1, 9, 1].map(|block| rig.check(block)), [None, Some(Entry::LOST_HINT), None]);
+}
+
+#[test]
 fn block_that_becomes_readable_again_has_kept_its_hint() {
     let mut rig = written(0);
     rig.run(write(bytes_of(2..3), 2));

@@ -25,7 +25,7 @@ pub(crate) enum Round {
     Separated,
     /// A block rots and is then marked, but not changed, so a stale copy still has its data.
     RotBeforeResync,
-    /// A block at rest rots, and all nodes lose power.
+    /// A block at rest rots, its checksum may become unreadable, and all nodes lose power.
     RotAtRest,
     /// A block rots where no copy can heal it, and nodes crash while it is read and written.
     RotAndCrashes,
@@ -167,6 +167,9 @@ impl<S: Copies> Driver<'_, S> {
             self.rot_or_break(host, Place::Data)
         } else {
             self.rot(host, Place::Data)
+        }
+        if self.rng.chance(300) {
+            self.change_sector(host, Place::Table, false);
         }
         self.crash(1000, true);
         self.recover()?;
