@@ -10,7 +10,8 @@ const FIELDS_MAX: usize = 20;
 const COORDINATING: &[&str] = &["admin", "dispatch", "request", "rules", "state"];
 
 /// The sub-machines inside a coordinating folder.
-const NESTED_SUB_MACHINES: &[&str] = &["src/replica/rules/pair/split_brain/", "src/replica/rules/pair/verify/"];
+const NESTED_SUB_MACHINES: &[&str] =
+    &["src/replica/rules/pair/split_brain/", "src/replica/rules/pair/verify/", "src/replica/rules/multi_copy/verify/"];
 
 /// The code that may name a set of rules: the seam, the constructor, and what shows the rules to operators.
 const NAMING_RULES: &[&str] =

@@ -259,12 +259,10 @@ impl Resource {
         match (self.sole_peer(), request) {
             (_, DifferenceRequest::Scrub) => healing::with_healing(self, volume, |it, cx| it.begin_scrub(cx, id)),
             (_, DifferenceRequest::AcceptBadBlocks) => healing::accept_bad_blocks(self, volume, id),
-            (_, DifferenceRequest::Inspect) if self.is_multi_copy() => {
-                self.with_copies(|copies, cx| copies.begin_inspection(cx, id, volume))
-            }
+            (_, DifferenceRequest::Inspect) if self.is_multi_copy() => self.inspect_copies(id, volume),
             (_, DifferenceRequest::RepairCopies { from, keeps_undo }) => match self.rules {
                 Rules::Pair(_) => self.out.reply_to_command(id, Err(needs_serving_primary(&self.settings.name, None))),
-                Rules::MultiCopy(ref mut copies) => copies.begin_repair(&mut self.out, id, volume, from, keeps_undo),
+                Rules::MultiCopy(_) => self.repair_copies(id, volume, from, keeps_undo),
             },
             (None, _) if self.is_multi_copy() => self.refuse_two_copy_command(id, "verify"),
             (None, _) => self.out.reply_to_command(id, Err(StateRefusal::NoNetConfig.into())),

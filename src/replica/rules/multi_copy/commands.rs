@@ -86,59 +86,56 @@ impl Resource {
         if matches!(command, C::Secondary | C::StepDown | C::Abdicate | C::Down) {
             self.cancel_promotion();
         }
-        let result = match command {
-            C::Primary { force } => return self.begin_multi_copy_promotion(id, force),
-            C::Secondary => return self.commands.begin_demotion(&mut self.out, self.role, &self.volumes, id),
-            C::StepDown => {
-                self.commands.demotion_with_open_clients = Some(id);
-                return self.commands.begin_demotion(&mut self.out, self.role, &self.volumes, id);
-            }
-            C::Abdicate => return self.revoke_tenure(id),
-            C::Down => return self.commands.begin_down(&mut self.out, self.role, &self.lease, &self.volumes, id),
-            C::Part { .. } => {
-                self.close_sessions_as_copy();
-                return self.commands.awaiting_drain.push(id);
-            }
-            C::Attach { volume, facts } => return self.attach_copy(id, VolumeIndex(volume), facts),
-            C::Detach { volume, force: false } => return self.detach_copy(id, VolumeIndex(volume)),
-            C::Detach { volume, force: true } => return self.detach(id, VolumeIndex(volume), true),
-            C::Connect { discard_my_data: false, .. } => return self.connect_copies(id),
-            C::Disconnect { .. } => return self.disconnect_copies(id),
-            C::Invalidate { volume } => return self.invalidate_copy(id, VolumeIndex(volume)),
-            C::Verify { volume, start, stop } => self.rules.copies_mut().begin_verify(
-                self.out.now,
-                &self.volumes[VolumeIndex(volume)],
-                VolumeIndex(volume),
-                start,
-                stop,
-            ),
-            C::Resize { volume, sectors, assume_peer_has_space, .. } => {
-                return self.with_copies(|copies, cx| {
-                    copies.begin_grow(cx, id, VolumeIndex(volume), sectors, assume_peer_has_space)
-                });
-            }
-            C::PauseSync { volume } => self.set_pause(VolumeIndex(volume), true),
-            C::ResumeSync { volume } => self.set_pause(VolumeIndex(volume), false),
-            C::SuspendIo => self.set_suspended(true),
-            C::ResumeIo => self.set_suspended(false),
-            C::ForgetSnapshot { volume } => self.forget_snapshot(VolumeIndex(volume)),
-            C::Checkpoint(checkpoint) => self.create_checkpoint(checkpoint),
-            C::ForgetCheckpoint(checkpoint) => {
-                self.delete_checkpoint(checkpoint);
-                Ok(())
-            }
-            C::WaitConnect => return self.commands.wait_connect.push(id),
-            C::WaitSync { volume } => return self.commands.wait_sync.push((VolumeIndex(volume), id)),
-            C::Adjust { peers, volumes, handlers, suspend_without_data } => {
-                self.on_adjust(id, peers, volumes, handlers, suspend_without_data)
-            }
-            C::Connect { discard_my_data: true, .. } | C::InvalidateRemote { .. } | C::Resolve { .. } => {
-                return self.refuse_two_copy_command(id, "invalidate");
-            }
-            C::NewCurrentUuid { .. } | C::Outdate { .. } | C::Vouch { .. } => {
-                return self.refuse_two_copy_command(id, "why");
-            }
-        };
+        let result =
+            match command {
+                C::Primary { force } => return self.begin_multi_copy_promotion(id, force),
+                C::Secondary => return self.commands.begin_demotion(&mut self.out, self.role, &self.volumes, id),
+                C::StepDown => {
+                    self.commands.demotion_with_open_clients = Some(id);
+                    return self.commands.begin_demotion(&mut self.out, self.role, &self.volumes, id);
+                }
+                C::Abdicate => return self.revoke_tenure(id),
+                C::Down => return self.commands.begin_down(&mut self.out, self.role, &self.lease, &self.volumes, id),
+                C::Part { .. } => {
+                    self.close_sessions_as_copy();
+                    return self.commands.awaiting_drain.push(id);
+                }
+                C::Attach { volume, facts } => return self.attach_copy(id, VolumeIndex(volume), facts),
+                C::Detach { volume, force: false } => return self.detach_copy(id, VolumeIndex(volume)),
+                C::Detach { volume, force: true } => return self.detach(id, VolumeIndex(volume), true),
+                C::Connect { discard_my_data: false, .. } => return self.connect_copies(id),
+                C::Disconnect { .. } => return self.disconnect_copies(id),
+                C::Invalidate { volume } => return self.invalidate_copy(id, VolumeIndex(volume)),
+                C::Verify { volume, start, stop } => self.rules.copies().require_serving_primary().and_then(|()| {
+                    self.with_copy_verify(VolumeIndex(volume), |verify, cx| verify.begin(cx, start, stop))
+                }),
+                C::Resize { volume, sectors, assume_peer_has_space, .. } => {
+                    return self.with_copies(|copies, cx| {
+                        copies.begin_grow(cx, id, VolumeIndex(volume), sectors, assume_peer_has_space)
+                    });
+                }
+                C::PauseSync { volume } => self.set_pause(VolumeIndex(volume), true),
+                C::ResumeSync { volume } => self.set_pause(VolumeIndex(volume), false),
+                C::SuspendIo => self.set_suspended(true),
+                C::ResumeIo => self.set_suspended(false),
+                C::ForgetSnapshot { volume } => self.forget_snapshot(VolumeIndex(volume)),
+                C::Checkpoint(checkpoint) => self.create_checkpoint(checkpoint),
+                C::ForgetCheckpoint(checkpoint) => {
+                    self.delete_checkpoint(checkpoint);
+                    Ok(())
+                }
+                C::WaitConnect => return self.commands.wait_connect.push(id),
+                C::WaitSync { volume } => return self.commands.wait_sync.push((VolumeIndex(volume), id)),
+                C::Adjust { peers, volumes, handlers, suspend_without_data } => {
+                    self.on_adjust(id, peers, volumes, handlers, suspend_without_data)
+                }
+                C::Connect { discard_my_data: true, .. } | C::InvalidateRemote { .. } | C::Resolve { .. } => {
+                    return self.refuse_two_copy_command(id, "invalidate");
+                }
+                C::NewCurrentUuid { .. } | C::Outdate { .. } | C::Vouch { .. } => {
+                    return self.refuse_two_copy_command(id, "why");
+                }
+            };
         self.out.reply_to_command(id, result);
     }
 

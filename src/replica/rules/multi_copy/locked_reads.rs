@@ -97,7 +97,10 @@ impl Resource {
                 None => self.end_locked_read(id, None),
             },
             Purpose::Serve { .. } => self.read_locked_range(id, read),
-            Purpose::Repair => self.read_copy_of(self.rules.copies().repair_source(read.volume, id), id, read),
+            Purpose::Repair => {
+                let source = self.rules.copies().volumes[read.volume].verify.repair_source(id, self.settings.node_id);
+                self.read_copy_of(source, id, read);
+            }
             Purpose::Sample(node) => self.read_copy_of(Some(node), id, read),
         }
     }
@@ -133,15 +136,12 @@ impl Resource {
         let read = self.rules.copies_mut().locked_reads.reads.remove(&id).expect("a locked read ends once");
         match read.purpose {
             Purpose::Repair => return self.on_repair_data(id, read, data),
-            Purpose::Sample(node) => self.rules.copies_mut().on_sample_read(&mut self.out, read, node, data),
+            Purpose::Sample(node) => {
+                let offset = read.range.start.byte();
+                self.with_copy_verify(read.volume, |verify, cx| verify.on_sample_read(cx, offset, node, data));
+            }
             Purpose::OwnResync => return self.with_copies(|copies, cx| copies.on_run_read(cx, id, read, data)),
-            Purpose::Compare | Purpose::HealAndCompare => self.rules.copies_mut().on_own_blocks_read(
-                &mut self.out,
-                &self.volumes[read.volume],
-                read.volume,
-                id,
-                data.as_deref(),
-            ),
+            Purpose::Compare | Purpose::HealAndCompare => self.on_own_blocks_read(read.volume, id, data.as_deref()),
             Purpose::Serve { peer, socket, request } => {
                 self.send_digests(read.volume, (peer, socket), request, data.as_deref())
             }

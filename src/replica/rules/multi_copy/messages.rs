@@ -52,14 +52,10 @@ impl Resource {
             M::Accepted => self.with_copies(|copies, cx| copies.on_session_accepted(cx, volume, peer))?,
             M::Synced => self.on_synced(volume, peer)?,
             M::Grown { sectors, capacity } => self.rules.copies_mut().on_grown(volume, peer, sectors, capacity),
-            M::Digests { id, digests } => self.rules.copies_mut().on_digests(
-                &mut self.out,
-                &self.volumes[volume],
-                volume,
-                self.peers[peer].settings.node_id,
-                id,
-                digests,
-            ),
+            M::Digests { id, digests } => {
+                let node = self.rules.copies().node_of(peer);
+                self.with_copy_verify(volume, |verify, cx| verify.on_digests(cx, node, id, digests));
+            }
             M::Findings { ref ranges, .. } if ranges.iter().any(|it| it.end > DEVICE_BYTES_MAX / BLOCK_BYTES) => {
                 return Err(Unexpected);
             }
@@ -67,7 +63,8 @@ impl Resource {
                 self.rules.copies_mut().on_findings(volume, peer, NodeSet(copies), ranges)?
             }
             M::BlocksSaved { id, is_ok } => {
-                self.with_copies(|copies, cx| copies.on_blocks_saved(cx.out, volume, copies.node_of(peer), id, is_ok))
+                let node = self.rules.copies().node_of(peer);
+                self.with_copy_verify(volume, |verify, cx| verify.on_blocks_saved(cx, node, id, is_ok));
             }
             _ if !self.rules.copies().is_copy_of(volume, peer) => return Err(Unexpected),
             M::SaveBlocks { id, blocks } => {

@@ -22,8 +22,8 @@
 //! | `diskless`, `remote_reads` | A Primary that reads another node's copy |
 //! | `own_copy` | A Primary that has lost its disk, and the resync of that disk |
 //! | `resume` | The source with which the next daemon continues a promotion |
-//! | `grow`, `verify`, `findings`, `verify::repair`, `locked_reads` | Resize, verify and repair |
-//! | `suspects`, `verify::recheck`, `undo` | Findings that outlast a session, and when a copy keeps an undo snapshot |
+//! | `grow`, `verify`, `verify_steps`, `findings`, `locked_reads` | Resize, verify and repair |
+//! | `suspects`, `undo` | Findings that outlast a session, and when a copy keeps an undo snapshot |
 //! | `witnesses`, `copy_reads` | What healing needs to know, and the reads that wait for it |
 //! | `states`, `report`, `status`, `lag`, `inspect` | What DRBD's states, the manager, operators and the simulator see |
 //!
@@ -66,6 +66,7 @@ mod status;
 mod suspects;
 mod undo;
 mod verify;
+mod verify_steps;
 mod view;
 mod witnesses;
 mod writes;
@@ -214,10 +215,7 @@ impl Resource {
             for volume in self.volumes.indices() {
                 self.settle_grow(volume);
                 self.with_copies(|copies, cx| copies.settle_clear_bits(cx, volume));
-                self.with_copies(|copies, cx| copies.settle_suspects(cx, volume));
                 self.settle_verify(volume);
-                let is_blocked = self.is_blocked(volume);
-                self.with_copies(|copies, cx| copies.settle_repair(cx, volume, is_blocked));
             }
             self.with_copies(|copies, cx| copies.settle_gate(cx));
         }

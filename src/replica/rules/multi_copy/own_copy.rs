@@ -213,7 +213,7 @@ impl MultiCopyState {
             self.end_grow(cx.out, volume, Err(StateRefusal::IsDiskless.into()));
             let state = &mut self.volumes[volume];
             state.commits.cancel();
-            state.verify.end_majority_repair(cx.out, Err(StateRefusal::IsDiskless.into()));
+            state.verify.end_repair(cx.out, Err(StateRefusal::IsDiskless.into()));
             state.verify.forget();
         }
         true

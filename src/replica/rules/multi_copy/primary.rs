@@ -348,7 +348,8 @@ impl MultiCopyState {
             }
             self.update_extent_limit(&cx.volumes[volume], volume);
             self.abort_grow(cx.out, &cx.volumes[volume], volume, peer);
-            self.drop_findings_with(cx.out, &cx.volumes[volume], volume, peer);
+            let node = self.node_of(peer);
+            self.with_verify(cx, volume, |verify, cx| verify.on_session_ended(cx, node, peer));
         }
     }
 

@@ -24,7 +24,6 @@ use super::resume::InheritedSources;
 use super::role::{Period, Promotion};
 use super::undo::UndoWork;
 use super::verify::Verify;
-use super::verify::samples::Samples;
 use super::writes::PendingWrites;
 use crate::index::{IndexVec, PeerIndex, VolumeIndex};
 use crate::settings::{PeerSettings, Settings};
@@ -174,7 +173,6 @@ pub(super) struct CopyVolume {
     pub(super) writes: PendingWrites,
     pub(super) comparisons: Comparisons,
     pub(super) verify: Verify,
-    pub(super) samples: Samples,
     pub(super) undo: UndoWork,
 }
 

@@ -175,7 +175,8 @@ impl MultiCopyState {
         }
         let (id, is_ok) = (request.id, result.is_ok());
         if cx.role == Role::Primary {
-            self.on_blocks_saved(cx.out, volume, self.node_id, id, is_ok);
+            let node = self.node_id;
+            self.with_verify(cx, volume, |verify, cx| verify.on_blocks_saved(cx, node, id, is_ok));
         } else {
             cx.send_copy_message(volume, request.peer, CopyMessage::BlocksSaved { id, is_ok });
         }
