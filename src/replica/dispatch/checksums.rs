@@ -66,15 +66,10 @@ impl<'a> ChecksumDriver<'a> {
     /// Starts a request that changes no data. Without a table, its reply is [`Outcome::Done`].
     pub fn query(&mut self, now: Instant, id: u64, request: Request, actions: &mut Vec<Action>) {
         self.enter(now, actions, |resource, volume| {
-            let state = &mut resource.volumes[volume];
-            if !state.has_disk() {
-                state.backing.checksums.replies.push_back((id, Err(timeout::abandoned("the disk is gone"))));
-            } else if state.checksums().is_none() {
-                state.backing.checksums.replies.push_back((id, Ok(Outcome::Done)));
-            } else {
-                let mut disk = state.parts(volume, &mut resource.pending, &mut resource.ready).disk;
-                disk.request(&mut resource.out, Pending::Checksums(volume, ChecksumTask::Query(id)), request);
-            }
+            let has_disk = resource.volumes[volume].has_disk();
+            resource.with_backing(volume, |backing, cx| {
+                backing.checksums.queries.begin(cx.out, has_disk.then_some(&mut cx.disk), id, request);
+            });
         });
     }
 
@@ -83,8 +78,8 @@ impl<'a> ChecksumDriver<'a> {
         local
             .backing
             .checksums
-            .replies
-            .pop_front()
+            .queries
+            .take_reply()
             .or_else(|| Some((local.healing.take_resolved()?, Ok(Outcome::Done))))
     }
 
@@ -204,7 +199,7 @@ impl ChecksumDriver<'_> {
         let (resource, volume) = (&mut *self.resource, self.volume);
         let (result, findings) = match (&resource.pending[ticket].pending, result) {
             (Pending::Checksums(_, ChecksumTask::Query(id)), result) => {
-                resource.volumes[volume].backing.checksums.replies.push_back((*id, result));
+                resource.volumes[volume].backing.checksums.queries.reply(*id, result);
                 (Ok(Bytes::new()), Vec::new())
             }
             (Pending::SourceRead(key), Ok(Outcome::Holes(holes))) => {

@@ -59,7 +59,7 @@ pub(super) fn begin_read(resource: &mut Resource, write: WriteKey) -> bool {
 
 fn begin_remote_read(resource: &mut Resource, write: WriteKey, block: u64) -> bool {
     let volume = resource.requests.writes[write].volume;
-    if !resource.volumes[volume].backing.checksums.options.is_enabled {
+    if !resource.volumes[volume].backing.checksums.options().is_enabled {
         return false;
     }
     resource.requests.writes[write].partial_check.is_reading = true;

@@ -233,7 +233,7 @@ impl Backing {
             superblock,
         });
         disk.writer.bitmap_check = BitmapCheck::new(additions.bitmap);
-        disk.adopt_anchor(additions.anchor, &self.checksums.options);
+        disk.adopt_anchor(additions.anchor, self.checksums.options());
         cx.disk.checkpoints.restore(disk);
         Ok(replay)
     }

@@ -8,8 +8,9 @@
 //! delivers the completions.
 
 mod placement;
+mod queries;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use shimai_checksums::{Amendment, Anchor, ChecksumOptions, Io, IoFailed, IoId, Layer, Notice, Outcome, Request};
@@ -19,6 +20,7 @@ use shimai_model::time::Instant;
 use shimai_model::units::{BLOCK_BYTES, SECTOR_BYTES, SectorRange};
 
 use self::placement::Stage;
+use self::queries::Queries;
 use super::io::{LocalDisk, Pending};
 use crate::action::{Action, Area, DiskOperation};
 use crate::event::DiskError;
@@ -42,8 +44,15 @@ pub(crate) enum ChecksumTask {
 /// The checksum state of a volume that outlives its disk.
 #[derive(Debug, Default)]
 pub(crate) struct VolumeChecksums {
-    pub(crate) options: ChecksumOptions,
-    pub(crate) replies: VecDeque<(u64, Result<Outcome, DiskError>)>,
+    options: ChecksumOptions,
+    pub(crate) queries: Queries,
+}
+
+impl VolumeChecksums {
+    #[inline]
+    pub(crate) fn options(&self) -> &ChecksumOptions {
+        &self.options
+    }
 }
 
 /// The checksum state of an attached disk.
