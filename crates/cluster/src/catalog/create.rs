@@ -314,6 +314,11 @@ pub(super) fn check_room(
     if let Some(objection) = &offer.objection {
         return Err(objection.clone());
     }
+    // Only the nodes that needed a disk when the command began have measured their pools.
+    if offer.usage == PoolUsage::default() {
+        let message = format!("another command has changed the copy on {node} in the meantime; repeat this command");
+        return Err(CatalogError::of(ErrorKind::Busy, message));
+    }
     let is_unbuilt = |progress: &Progress| {
         progress.stage == Stage::Planned
             && progress.new_disk.as_ref().is_some_and(|disk| disk.pool.as_deref() == Some(pool))

@@ -157,6 +157,18 @@ fn rollback_stops_the_volume_last_and_saves_only_disks_that_are_known_to_be_equa
 }
 
 #[test]
+fn pool_that_was_not_measured_is_not_reported_as_full() {
+    let mut cluster = Cluster::with_volume(NewVolume::default());
+    cluster.add_snapshot("data", "s", &["a", "b"]);
+    let result = cluster.edit(|edit, offers| {
+        let mut offers = offers.clone();
+        offers.insert("b".into(), NodeOffer::default());
+        plan_rollback(edit, "data", "s", &offers)
+    });
+    assert!(result.unwrap_err().to_string().contains("has changed the copy on b in the meantime"));
+}
+
+#[test]
 fn clone_goes_where_the_snapshot_is_and_is_never_formatted() {
     let mut cluster = Cluster::with_volume(mounted());
     cluster.add_snapshot("data", "s", &["b"]);
