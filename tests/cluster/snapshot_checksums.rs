@@ -2,6 +2,7 @@
 
 use crate::checksums::{assert_only_unreadable, create, damage, wait_until_healed};
 use crate::harness::disks::{read_at, write_at};
+use crate::harness::wait::{SHORT, until};
 use crate::pools::FileSystem;
 use crate::snapshot_transfers::parts_in;
 use crate::volume_lab::{Rules, VolumeLab, under_both_rules};
@@ -166,4 +167,15 @@ fn block_that_no_part_has_is_healed_from_the_unchanged_volume() {
     (0..2).for_each(|side| damage(&part(&lab, side), 9));
     lab.ok(2, "verify --wait data");
     (0..2).for_each(|side| assert_intact(&part(&lab, side)));
+}
+
+#[test]
+fn deleted_volume_leaves_no_records_of_its_snapshots() {
+    let lab = VolumeLab::new();
+    create(&lab, "--size 4M");
+    lab.ok(2, "snapshot create data one");
+    let file = lab.pool_directory(0).join("../../snapshot-scrubs.json");
+    until("the part is recorded", SHORT, || if file.exists() { Ok(()) } else { Err("there is no file".to_owned()) });
+    lab.ok(2, "volume delete data --yes --force");
+    until("the record is gone", SHORT, || std::fs::read_to_string(&file).map_or(Ok(()), Err));
 }

@@ -42,6 +42,7 @@ const EXEMPT: &[(&str, &str, &str)] = &[
     ("snapshot_store/file.rs", "create", "a partial header"),
     ("snapshot_store/file.rs", "open", "a torn record"),
     ("snapshot_store/file.rs", "append", "a partial record"),
+    ("snapshots/scrub_records.rs", "write_file", "records of deleted parts"),
     ("volumes/file_system.rs", "detach_format_device", "a link"),
     ("volumes/files.rs", "remove", "a file of the state directory"),
     ("volumes/former_copies.rs", "update_marker", "a marker"),

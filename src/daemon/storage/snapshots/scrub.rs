@@ -95,11 +95,12 @@ impl Scrubber {
         self.failed.retain(|_, at| at.elapsed() < RETRY_DELAY);
         self.tried.retain(|disk, _| scrub_records::of(node, *disk).is_damaged());
         let inspected = std::mem::take(&mut self.inspected);
-        let mut pause = RETRY_DELAY;
+        let (mut pause, mut parts) = (RETRY_DELAY, BTreeSet::new());
         for (name, volume) in state.catalog().volumes.iter().filter(|(_, it)| !it.snapshots.is_empty()) {
             let options =
                 ChecksumConfig::parse(|option| volume.options.get(&["disk", option].join(".")).map(String::as_str));
             for (_, snapshot, disk) in Vec::from_iter(ready_parts(state, name, node.name())) {
+                parts.insert(disk.id.to_string());
                 let record = scrub_records::of(node, disk.id);
                 if volume.has_checksums() && !record.has_had_table {
                     self.inspected.insert(disk.id);
@@ -124,6 +125,10 @@ impl Scrubber {
                     self.failed.insert(disk.id, Instant::now());
                 }
             }
+        }
+        if scrub_records::has_others_than(node, &parts) {
+            let node = Arc::clone(node);
+            let _ = spawn_blocking(move || scrub_records::save(&node)).await;
         }
         pause
     }

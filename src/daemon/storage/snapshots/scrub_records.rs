@@ -3,6 +3,8 @@
 //! Without the file, scrubs start again and find the bad blocks again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
 use std::sync::{Mutex, OnceLock};
 
 use serde::{Deserialize, Serialize};
@@ -125,11 +127,25 @@ pub(super) fn save(node: &Node) {
     }
     let (path, records) = (node.state_dir().join(FILE), lock(&node.snapshots.scrubs.records).clone());
     if records != *saved {
-        match shimai_io::files::replace(&path, &serde_json::to_vec(&records).expect("all keys are text")) {
+        match write_file(&path, &records) {
             Ok(()) => *saved = records,
             Err(error) => tracing::warn!("cannot write {}: {error}", path.display()),
         }
     }
+}
+
+/// A node without records has no file.
+fn write_file(path: &Path, records: &BTreeMap<String, ScrubRecord>) -> io::Result<()> {
+    if !records.is_empty() {
+        return shimai_io::files::replace(path, &serde_json::to_vec(records).expect("all keys are text"));
+    }
+    std::fs::remove_file(path)
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+/// True if there is a record of a disk that is not among these parts.
+pub(super) fn has_others_than(node: &Node, parts: &BTreeSet<String>) -> bool {
+    lock(&node.snapshots.scrubs.records).keys().any(|disk| !parts.contains(disk))
 }
 
 /// This node's parts in which damage was found.
