@@ -265,13 +265,15 @@ pub fn version(state: &ClusterState) -> u64 {
 #[doc(hidden)]
 pub fn operation_view(state: &ClusterState, record: &RequestRecord) -> OperationView {
     let RequestRecord { id, command, volume, object, caller, key, started, ended, obstacle, .. } = record.clone();
-    let (state, error) = match catalog::request_outcome(state, record) {
+    let outcome = catalog::request_outcome(state, record);
+    let activity = outcome.is_none().then(|| catalog::Activity::of_request(state, record).text);
+    let (state, error) = match outcome {
         None => (OperationState::Running, None),
         Some(Ok(())) => (OperationState::Succeeded, None),
         Some(Err(error)) => (OperationState::Failed, Some(api_error(error))),
     };
     let (id, key, started, ended) = (Id(id), key.map(|key| key.text), started.0, ended.map(|at| at.0));
-    build!(OperationView { id, command, volume, object, caller, key, state, started, ended, obstacle, error })
+    build!(OperationView { id, command, volume, object, caller, key, state, started, ended, activity, obstacle, error })
 }
 
 #[doc(hidden)]

@@ -84,10 +84,10 @@ fn operations(operations: &[OperationView]) -> String {
             it.state.to_string(),
             it.caller.clone(),
             words.join(" "),
-            it.obstacle.clone().unwrap_or_else(|| or_none(&it.error)),
+            it.activity.clone().or_else(|| it.obstacle.clone()).unwrap_or_else(|| or_none(&it.error)),
         ]
     };
-    table(["OPERATION", "STARTED", "STATE", "CALLER", "COMMAND", "ERROR"], operations.iter().map(row))
+    table(["OPERATION", "STARTED", "STATE", "CALLER", "COMMAND", "DETAIL"], operations.iter().map(row))
 }
 
 fn pools(pools: &[PoolView]) -> String {

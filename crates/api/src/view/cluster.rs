@@ -105,6 +105,9 @@ pub struct OperationView {
     pub started: u64,
     /// When its end was recorded.
     pub ended: Option<u64>,
+    /// What it waits for while it is running, for people.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub activity: Option<String>,
     /// What delays a running evacuation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<String>,

@@ -6,7 +6,7 @@
 use super::create::is_finished;
 use super::moves::is_moving;
 use super::{
-    CatalogError, Edit, Goal, MountState, Operation, OperationKind, RequestRecord, Volume, address_service, holder,
+    Activity, CatalogError, Edit, Goal, Operation, OperationKind, RequestRecord, Volume, address_service, holder,
     is_asynchronous, is_filled, is_in_sync, is_running, mount_service, volume_service,
 };
 use crate::scheduler::effective;
@@ -37,10 +37,10 @@ pub fn request_outcome(state: &ClusterState, record: &RequestRecord) -> Option<R
         Goal::HostReady { .. } if volume.host(node).is_none() => {
             return failed(format!("the copy of {name} on {node} was removed in the meantime"));
         }
+        Goal::HostReady { .. } if !volume.copies.contains_key(node) => is_connected(state, name, volume, node),
         Goal::HostReady { replaces } => {
             let is_ready = if is_asynchronous(state, name, node) { is_filled } else { is_in_sync };
-            (!volume.copies.contains_key(node) || is_ready(state, name, node))
-                && replaces.as_ref().is_none_or(|old| volume.host(old).is_none())
+            is_ready(state, name, node) && replaces.as_ref().is_none_or(|old| volume.host(old).is_none())
         }
         Goal::HostRemoved => volume.host(node).is_none(),
         Goal::SiteServes if is_asynchronous(state, name, node) => {
@@ -48,6 +48,7 @@ pub fn request_outcome(state: &ClusterState, record: &RequestRecord) -> Option<R
         }
         Goal::SiteServes => {
             holder(state, name).is_some_and(|primary| !is_asynchronous(state, name, primary))
+                && !volume.copies.keys().any(|it| is_asynchronous(state, name, it) && is_in_sync(state, name, it))
                 && is_served(state, name, volume)
         }
         Goal::NodeServes if is_moving(state, name) => false,
@@ -150,17 +151,16 @@ fn snapshot_outcome(
 
 /// A volume that an operator has disabled needs nothing more.
 fn is_served(state: &ClusterState, name: &str, volume: &Volume) -> bool {
-    let services = enabled_services(state, name, volume);
-    let Some((own, others)) = services.split_first() else { return true };
-    let has_work = volume.mount.as_ref().is_some_and(|mount| match mount.state {
-        MountState::Unformatted => true,
-        MountState::NeedsGrow => others.contains(&mount_service(name)),
-        MountState::Ready => false,
-    });
-    let serves = |node: &str| {
-        has_reached(state, node, own, "promote") && others.iter().all(|it| has_reached(state, node, it, "start"))
-    };
-    !has_work && !volume.needs_resize && holder(state, name).is_some_and(serves)
+    Activity::of_start(state, name, volume, true).is_none()
+}
+
+/// Whether a diskless host has reached a copy, so that it can be promoted, or is not expected to.
+fn is_connected(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> bool {
+    // The host proposes the attribute before it reports its start.
+    let is_barred = state.attribute(node, &effective::diskless_attribute(name)).is_some();
+    let runs = |own: &String| ["start", "promote", "demote"].iter().any(|it| has_reached(state, node, own, it));
+    is_asynchronous(state, name, node)
+        || enabled_services(state, name, volume).first().is_none_or(|own| runs(own) && !is_barred)
 }
 
 /// Whether [`end_requests`] has anything to do.

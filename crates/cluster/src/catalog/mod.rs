@@ -14,6 +14,7 @@
 //! Not here: disks and processes (`daemon`), and proposing entries (`manager`). `docs/dev/volumes.md` has the protocol.
 
 mod absent_hosts;
+mod activity;
 mod advance;
 mod advance_copies;
 mod attachments;
@@ -62,6 +63,7 @@ mod users;
 mod writers;
 
 pub use absent_hosts::has_good_copy;
+pub use activity::Activity;
 pub use advance::advance;
 pub use advance_copies::{advance_copies, has_due_copy_changes};
 pub use attachments::{

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use shimai_api::{Action, ApiError, Change, ChangeOptions, ErrorKind, Id, Note, Warning};
-use shimai_cluster::catalog::{CatalogError, Edit, Goal, Submission};
+use shimai_cluster::catalog::{CatalogError, Edit, Goal, Submission, request_outcome};
 use shimai_cluster::state::ClusterState;
 use shimai_manager::{Manager, export_tls};
 use shimai_watch::storage_view::{self, api_error, operation_view, volume_view};
@@ -99,13 +99,13 @@ impl Context {
         let Some(state) = self.node.try_manager().map(|manager| manager.consensus().latest()) else { return result };
         let record = self.record().and_then(|id| state.catalog().request(id));
         // The handler of a saved request may do more than its record covers.
-        let Some(record) = record.filter(|it| it.ended.is_some() && it.goal != Goal::Saved) else { return result };
+        let Some(record) = record.filter(|it| it.goal != Goal::Saved) else { return result };
         let is_deleted = record.volume.as_ref().is_some_and(|name| !state.catalog().volumes.contains_key(name));
-        match (&record.error, result) {
-            (Some(recorded), _) => Err(recorded.clone()),
-            (None, _) if is_deleted || record.goal == Goal::SnapshotReady => Ok(()),
-            // An error is about what follows the change, such as a start.
-            (None, result) => result,
+        match request_outcome(&state, record) {
+            Some(Err(recorded)) => Err(recorded),
+            Some(Ok(())) if is_deleted || record.goal == Goal::SnapshotReady => Ok(()),
+            // An error is about what follows the change, such as a start, or the request is still running.
+            _ => result,
         }
     }
 

@@ -33,9 +33,6 @@ impl Run<'_> {
         if !was_multi_copy {
             self.waiter.until_served().await?;
         }
-        if request.is_diskless {
-            self.waiter.until_connected(node).await?;
-        }
         let state = self.waiter.until_ended(&awaited).await?;
         let (volume, node) = (name.to_owned(), node.clone());
         self.context.note(match old {
@@ -148,9 +145,9 @@ impl Run<'_> {
 
     pub(super) async fn move_site(&self, node: &str) -> Outcome {
         let name = self.waiter.name;
-        let site = self.context.commit(Goal::SiteServes, |edit| catalog::plan_move_site(edit, name, node)).await?;
-        self.waiter.until_site_serves(site).await?;
-        let state = self.waiter.until_served().await?;
+        let (_, awaited) =
+            self.begin(Goal::SiteServes, Some(node), |edit| catalog::plan_move_site(edit, name, node)).await?;
+        let state = self.waiter.until_ended(&awaited).await?;
         self.context.note(Note::SiteMoved { volume: name.into(), node: node.into() });
         self.note_where_served(&state, state.catalog().volume(name)?).await;
         Ok(())
@@ -178,9 +175,7 @@ impl Run<'_> {
             return Ok(());
         };
         self.finish(&awaited).await?;
-        if catalog::holder(&self.waiter.before, name).is_some() {
-            self.waiter.until_served().await?;
-        }
+        self.waiter.until_ended(&awaited).await?;
         let volume = name.to_owned();
         self.context.note(if is_multi_copy {
             Note::ConvertedToMultiCopy { volume }

@@ -370,10 +370,8 @@ impl<'a> Run<'a> {
             Ok((saved_as, resync_targets(edit.volume(name)?)))
         };
         let ((saved_as, targets), awaited) = self.begin(self.served_as_before(), None, plan).await?;
-        let mut state = self.finish(&awaited).await?;
-        if catalog::holder(before, name).is_some() {
-            state = self.waiter.until_served().await?;
-        }
+        self.finish(&awaited).await?;
+        let state = self.waiter.until_ended(&awaited).await?;
         let volume = state.catalog().volume(name)?;
         self.context.note(Note::RolledBack { volume: name.into(), snapshot: snapshot.into() });
         if volume.snapshots.contains_key(&saved_as) {

@@ -5,12 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shimai_api::{ErrorKind, Id, Note};
+use shimai_api::{ErrorKind, Note};
 use shimai_cluster::catalog::{
-    self, AwaitedRequest, CatalogError, Goal, MountState, Operation, OperationKind, RequestRecord, Source, Stage,
-    Volume, enabled_services, has_reached,
+    self, Activity, AwaitedRequest, CatalogError, Goal, RequestRecord, Stage, Volume, enabled_services,
 };
-use shimai_cluster::effective;
 use shimai_cluster::state::ClusterState;
 use shimai_control::Response;
 use shimai_io::watched::WatchReceiver;
@@ -57,47 +55,16 @@ pub(crate) async fn wait_for_request(
     let waiter = Waiter { node, out, name, before: Arc::clone(&before) };
     let check = |state: &ClusterState| {
         let record = request_record(state, id)?;
-        if catalog::request_outcome(state, record).is_some() {
-            return Ok(None);
-        }
-        let activity = record.obstacle.clone().unwrap_or_else(|| format!("waiting for the operation {}", Id(id)));
-        let volume = record.volume.as_ref().and_then(|name| state.catalog().volumes.get(name));
-        let Some(volume) = volume.filter(|_| record.goal != Goal::SnapshotReady) else {
-            return pending(activity, [], true);
-        };
-        if let Some(operation) = &volume.operation {
-            return Ok(Some(operation_progress(name, operation)));
-        }
-        waiter.check_start(state, volume)?;
-        let has_long_step =
-            volume.needs_resize || volume.mount.as_ref().is_some_and(|it| it.state != MountState::Ready);
-        pending(activity, volume.copies.keys(), has_long_step && catalog::holder(state, name).is_some())
+        catalog::request_outcome(state, record).map_or_else(|| waiter.progress(state, record), |_| Ok(None))
     };
     waiter.until(check).await
 }
 
-/// What a command is still waiting for.
-struct Pending {
-    activity: String,
-    /// The nodes that have work to do.
-    nodes: Vec<String>,
-    /// Whether the time depends on the amount of data, so that it has no limit.
-    is_unbounded: bool,
-    /// Whether the work is the transfer of snapshots, whose progress and problems concern no other command.
-    is_transfer: bool,
-}
-
-impl Pending {
-    fn new<'a>(activity: String, nodes: impl IntoIterator<Item = &'a String>, is_unbounded: bool) -> Self {
-        Self { activity, nodes: nodes.into_iter().cloned().collect(), is_unbounded, is_transfer: false }
-    }
-}
-
 /// `Ok(None)` means that the wait is over.
-type Check = Result<Option<Pending>, CatalogError>;
+type Check = Result<Option<Activity>, CatalogError>;
 
 fn pending<'a>(activity: String, nodes: impl IntoIterator<Item = &'a String>, is_unbounded: bool) -> Check {
-    Ok(Some(Pending::new(activity, nodes, is_unbounded)))
+    Ok(Some(Activity::new(activity, nodes, is_unbounded)))
 }
 
 /// Waits on behalf of one command on one volume.
@@ -114,7 +81,7 @@ impl Waiter<'_> {
     pub(super) async fn until_committed(&self, request: &AwaitedRequest) -> Result<Arc<ClusterState>, CatalogError> {
         self.until(|state| match request.commit_outcome(state) {
             Some(result) => result.map(|()| None),
-            None => self.progress(state, &request.record).map(Some),
+            None => self.progress(state, &request.record),
         })
         .await
     }
@@ -123,51 +90,35 @@ impl Waiter<'_> {
     pub(super) async fn until_ended(&self, request: &AwaitedRequest) -> Result<Arc<ClusterState>, CatalogError> {
         self.until(|state| match request.outcome(state) {
             Some(result) => result.map(|()| None),
-            None => self.progress(state, &request.record).map(Some),
+            None => self.progress(state, &request.record),
         })
         .await
     }
 
     /// What a running request waits for. Fails if that needs an operator, because an action of the scheduler has failed.
-    fn progress(&self, state: &ClusterState, record: &RequestRecord) -> Result<Pending, CatalogError> {
-        let (name, node) = (self.name, record.object.as_deref().unwrap_or_default());
-        let volume = state.catalog().volume(name)?;
+    fn progress(&self, state: &ClusterState, record: &RequestRecord) -> Check {
+        if let Some(volume) = record.volume.as_ref().and_then(|name| state.catalog().volumes.get(name)) {
+            self.check_actions(state, volume, record)?;
+        }
+        Ok(Some(Activity::of_request(state, record)))
+    }
+
+    fn check_actions(&self, state: &ClusterState, volume: &Volume, record: &RequestRecord) -> Result<(), CatalogError> {
         let check_stop = || self.check_failures(state, volume, |operation| matches!(operation, "stop" | "demote"));
         if let Some(operation) = volume.operation.as_ref().filter(|it| Some(it.id) == record.work) {
             // A failed stop undoes an operation that replaces the data.
-            if operation.has_reached(Stage::Prepared) && !operation.kind.replaces_data() {
-                check_stop()?;
-            }
-            return Ok(operation_progress(name, operation));
+            let needs_stop = operation.has_reached(Stage::Prepared) && !operation.kind.replaces_data();
+            return if needs_stop { check_stop() } else { Ok(()) };
         }
-        let primary = catalog::holder(state, name).map(str::to_owned);
-        let removal = |node: &str| match primary.as_deref() == Some(node) {
-            true => Pending::new(format!("moving {name} away from {node}"), [], false),
-            false => Pending::new(format!("removing {node} from {name}"), [], false),
-        };
-        let is_formatting = volume.mount.as_ref().is_some_and(|mount| mount.state == MountState::Unformatted);
-        let on_primary = |activity| Pending::new(activity, &primary, is_formatting && primary.is_some());
-        let check_services = || self.check_start(state, volume).and_then(|()| check_stop());
         match &record.goal {
-            Goal::HostReady { replaces: Some(old) } if catalog::is_leaving(state, name, old) => {
-                check_stop().map(|()| removal(old))
+            Goal::HostReady { replaces: Some(old) } if catalog::is_leaving(state, self.name, old) => check_stop(),
+            Goal::HostReady { .. } => self.check_failures(state, volume, |operation| operation == "start"),
+            Goal::HostRemoved => check_stop(),
+            Goal::Attached | Goal::Detached | Goal::SnapshotReady => Ok(()),
+            Goal::NodeServes | Goal::SiteServes | Goal::ServicesChanged => {
+                self.check_start(state, volume).and_then(|()| check_stop())
             }
-            Goal::HostReady { .. } => {
-                self.check_failures(state, volume, |operation| operation == "start")?;
-                Ok(Pending::new(format!("filling the copy of {name} on {node}"), &record.object, false))
-            }
-            Goal::HostRemoved => check_stop().map(|()| removal(node)),
-            // The node of an attachment reports the result itself.
-            Goal::Attached => Ok(on_primary(format!("attaching {name} on {node}"))),
-            Goal::Detached => {
-                let node = volume.attachment.as_ref().map_or(node, |attachment| &attachment.node);
-                Ok(on_primary(format!("detaching {name} from {node}")))
-            }
-            Goal::NodeServes => check_services().map(|()| on_primary(format!("moving {name} to {node}"))),
-            Goal::ServicesChanged => check_services().map(|()| on_primary(format!("changing the services of {name}"))),
-            _ => {
-                Ok(self.start_progress(state, volume, true)?.unwrap_or_else(|| on_primary(format!("starting {name}"))))
-            }
+            _ => self.check_start(state, volume),
         }
     }
 
@@ -175,40 +126,9 @@ impl Waiter<'_> {
     pub(super) async fn until_served(&self) -> Result<Arc<ClusterState>, CatalogError> {
         self.until(|state| {
             let volume = state.catalog().volumes.get(self.name).ok_or_else(|| self.deleted())?;
-            self.start_progress(state, volume, false)
+            self.check_start(state, volume).map(|()| Activity::of_start(state, self.name, volume, false))
         })
         .await
-    }
-
-    /// What the volume lacks of a Primary, its file system, its mount and its address. With `awaits_growth`, a mounted file
-    /// system must also have grown.
-    fn start_progress(&self, state: &ClusterState, volume: &Volume, awaits_growth: bool) -> Check {
-        let name = self.name;
-        self.check_start(state, volume)?;
-        let services = enabled_services(state, name, volume);
-        let Some(own) = services.first() else { return Ok(None) };
-        let primary = catalog::holder(state, name).filter(|node| has_reached(state, node, own, "promote"));
-        let Some(primary) = primary.map(str::to_owned) else {
-            return pending(format!("starting {name}"), volume.copies.keys(), false);
-        };
-        let mount_state = volume.mount.as_ref().map(|mount| mount.state);
-        if volume.needs_resize {
-            // Each copy of a multi-copy volume first zeroes the added range, which on LVM means reading or writing it.
-            return pending(format!("resizing {name} on {primary}"), [&primary], volume.is_multi_copy);
-        }
-        if mount_state == Some(MountState::Unformatted) {
-            return pending(format!("creating the file system of {name} on {primary}"), [&primary], true);
-        }
-        if let Some(service) = services.iter().skip(1).find(|service| !has_reached(state, &primary, service, "start")) {
-            return pending(format!("starting {service}"), [&primary], false);
-        }
-        if awaits_growth
-            && mount_state == Some(MountState::NeedsGrow)
-            && services.contains(&catalog::mount_service(name))
-        {
-            return pending(format!("growing the file system of {name} on {primary}"), [&primary], true);
-        }
-        Ok(None)
     }
 
     /// Waits a limited time until the online copies are in sync, so that the next command finds the volume redundant. The
@@ -235,25 +155,6 @@ impl Waiter<'_> {
         self.node.try_manager().map(|manager| lagging(&manager.consensus().latest())).unwrap_or_default()
     }
 
-    /// Waits until a new diskless host of the serving site has reached a copy, so that it can be promoted.
-    pub(super) async fn until_connected(&self, node: &String) -> Result<Arc<ClusterState>, CatalogError> {
-        let name = self.name;
-        self.until(|state| {
-            let volume = state.catalog().volumes.get(name).ok_or_else(|| self.deleted())?;
-            self.check_failures(state, volume, |operation| operation == "start")?;
-            let is_expected = volume.host(node).is_some() && !catalog::is_asynchronous(state, name, node);
-            let services = enabled_services(state, name, volume);
-            let Some(own) = services.first().filter(|_| is_expected) else { return Ok(None) };
-            // The host proposes the attribute before it reports its start.
-            let is_barred = state.attribute(node, &effective::diskless_attribute(name)).is_some();
-            match has_reached(state, node, own, "start") && !is_barred {
-                true => Ok(None),
-                false => pending(format!("connecting {node} to the copies of {name}"), [node], false),
-            }
-        })
-        .await
-    }
-
     /// Waits a limited time for the removal of the diskless host that an attachment has left, so that the next command finds the
     /// volume idle.
     pub(super) async fn until_unused_host_is_removed(&self, node: &str) {
@@ -271,40 +172,7 @@ impl Waiter<'_> {
 
     /// Waits until the copies have the snapshots of a removed host, as far as the online nodes can achieve that.
     pub(super) async fn until_snapshots_have_left(&self, old: &str) -> Result<Arc<ClusterState>, CatalogError> {
-        let name = self.name;
-        self.until(|state| {
-            let nodes = Vec::from_iter(catalog::nodes_moving_snapshots(state, name, old));
-            let activity = format!("moving the snapshots of {name} away from {old}");
-            Ok((!nodes.is_empty()).then_some(Pending { activity, nodes, is_unbounded: false, is_transfer: true }))
-        })
-        .await
-    }
-
-    /// Waits until the Primary and the whole in-sync set are in a site.
-    pub(super) async fn until_site_serves(&self, site: u8) -> Result<Arc<ClusterState>, CatalogError> {
-        let name = self.name;
-        self.until(|state| {
-            let (volume, set) =
-                state.catalog().volumes.get(name).zip(catalog::copy_set(state, name)).ok_or_else(|| self.deleted())?;
-            if set.site != site {
-                return Err(CatalogError::of(
-                    ErrorKind::Failed,
-                    format!("{name} was moved to another site in the meantime"),
-                ));
-            }
-            self.check_failures(state, volume, |operation| matches!(operation, "stop" | "demote" | "promote"))?;
-            let is_there = |node: &str| set.site_of(node) == Some(site);
-            let is_settled = volume.copies.keys().all(|node| is_there(node) || !catalog::is_in_sync(state, name, node));
-            if is_settled && catalog::holder(state, name).is_some_and(is_there) {
-                return Ok(None);
-            }
-            pending(
-                format!("moving {name} to the other site"),
-                volume.copies.keys().filter(|node| is_there(node)),
-                false,
-            )
-        })
-        .await
+        self.until(|state| Ok(Activity::of_snapshot_transfer(state, self.name, old))).await
     }
 
     /// Waits until a node has stopped the volume and prepared its disk.
@@ -351,8 +219,8 @@ impl Waiter<'_> {
             let mut states = manager.consensus().state();
             let state = states.current_and_update();
             let Some(pending) = check(&state)? else { return Ok(state) };
-            if activity != pending.activity {
-                (activity, activity_since) = (pending.activity.clone(), Instant::now());
+            if activity != pending.text {
+                (activity, activity_since) = (pending.text.clone(), Instant::now());
                 self.out.set_waiting_for(activity.clone());
             }
             if Instant::now() >= report_at {
@@ -378,7 +246,7 @@ impl Waiter<'_> {
 
     /// Sends the progress of the slowest node to the client, and returns whether a node is copying data. The error is what
     /// currently prevents progress.
-    async fn report_progress(&self, manager: &Manager, pending: &Pending) -> Result<bool, CatalogError> {
+    async fn report_progress(&self, manager: &Manager, pending: &Activity) -> Result<bool, CatalogError> {
         let mut problem = manager.current_state().is_none().then(|| "this node has no quorum".to_owned());
         let mut percents = Vec::new();
         for node in &pending.nodes {
@@ -388,7 +256,7 @@ impl Waiter<'_> {
                 problem = problem.or(own.map(|why| format!("{node}: {why}")));
             }
         }
-        let (sentence, percent) = (pending.activity.clone(), percents.into_iter().min().map(f64::from));
+        let (sentence, percent) = (pending.text.clone(), percents.into_iter().min().map(f64::from));
         self.out.send(Response::Progress { sentence, percent, rate_bytes_per_s: None, seconds_left: None }).await;
         problem.map_or(Ok(percent.is_some()), |why| Err(self.unfinished(&why)))
     }
@@ -438,25 +306,4 @@ impl Waiter<'_> {
     fn deleted(&self) -> CatalogError {
         CatalogError::of(ErrorKind::Failed, format!("the volume {} was deleted in the meantime", self.name))
     }
-}
-
-fn operation_progress(name: &str, operation: &Operation) -> Pending {
-    let at = |stage: Stage| operation.nodes.iter().filter(move |(_, it)| it.stage == stage).map(|(node, _)| node);
-    if operation.has_reached(Stage::Prepared) {
-        let activity = if operation.kind == OperationKind::Create {
-            format!("starting {name}")
-        } else {
-            format!("stopping {name}")
-        };
-        return Pending::new(activity, at(Stage::Prepared), false);
-    }
-    let activity = match operation
-        .nodes
-        .values()
-        .any(|it| matches!(it.source, Source::Snapshot { .. } | Source::RemoteSnapshot { .. }))
-    {
-        true => format!("copying the snapshot to the new disks of {name}"),
-        false => format!("allocating the disks of {name}"),
-    };
-    Pending::new(activity, at(Stage::Planned), true)
 }
