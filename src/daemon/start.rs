@@ -191,7 +191,6 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
     spawn(telemetry::export(Arc::clone(&node)));
     crate::resources::open_ports::warnings(&node).iter().for_each(|warning| tracing::warn!("{warning}"));
     spawn(crate::resources::storage_reports::publish(Arc::clone(&node)));
-    spawn(crate::service::storage_commands::continue_evacuations(Arc::clone(&node)));
     spawn(crate::resources::thread_watch::run(Arc::clone(&node)));
     spawn(member::watchdog::run(Arc::clone(&node)));
     let _device_socket = devices::listen(Arc::clone(&node))?;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use shimai_api::build;
-use shimai_api::view::{ClusterView, LostAttachmentView, MemberView};
-use shimai_cluster::catalog;
+use shimai_api::view::{ClusterView, LostAttachmentView, MemberView, NodeState};
+use shimai_cluster::catalog::{self, MemberState};
 use shimai_cluster::state::{ClusterState, Member, MemberKind};
 
 use super::storage_view::attachment_view;
@@ -71,8 +71,19 @@ fn member_view(state: &ClusterState, facts: &MemberFacts, name: &String, member:
         is_online: if is_arbiter { !facts.missing.contains(name) } else { catalog::is_online(state, name) },
         is_leader: facts.leader.as_ref() == Some(name),
         is_voter: facts.votes.get(name).is_some_and(|votes| *votes > 0),
+        storage: catalog::member_state(state, name).map(node_state),
         is_being_replaced,
         addresses: member.addresses.iter().map(ToString::to_string).collect(),
         attributes: configured.map(|node| node.attributes.clone()).unwrap_or_default(),
     })
+}
+
+const fn node_state(state: MemberState) -> NodeState {
+    match state {
+        MemberState::Storing => NodeState::Storing,
+        MemberState::AttachOnly => NodeState::AttachOnly,
+        MemberState::Restarting => NodeState::Restarting,
+        MemberState::Leaving => NodeState::Leaving,
+        MemberState::Gone => NodeState::Gone,
+    }
 }

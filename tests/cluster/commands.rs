@@ -53,8 +53,11 @@ fn user_of_a_volume_follows_it_and_commands_wait_for_that() {
     fails("resource move files bravo --wait", "has not taken effect: files: Started on alpha");
     let listing = lab.run(ARBITER, "node");
     let rows: Vec<String> = listing.lines().map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
-    let expected =
-        ["alpha online data (Promoted), files -", "bravo standby - standby=on", "charlie online (arbiter) - -"];
+    let expected = [
+        "alpha online storing data (Promoted), files -",
+        "bravo standby storing - standby=on",
+        "charlie online (arbiter) - - -",
+    ];
     assert_eq!(rows[1..], expected, "{listing}");
     assert!(lab.run(0, "stonith status").contains("no fence devices"));
 

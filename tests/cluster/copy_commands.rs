@@ -18,7 +18,7 @@ const CREATE: &str = "volume create data --size 4M c-min-rate=0 resync-rate=50M"
 
 impl VolumeLab {
     /// Waits until `data` is ready with copies on exactly these nodes, and returns its description.
-    fn wait_for_copies(&self, nodes: &str) -> Value {
+    pub(crate) fn wait_for_copies(&self, nodes: &str) -> Value {
         until(&format!("data is ready on {nodes}"), WAIT_TIMEOUT, || {
             let volume = self.volume("data").expect("the volume exists");
             let is_there = items(&volume["copies"]).filter_map(|copy| copy["node"].as_str()).eq(nodes.split(' '));

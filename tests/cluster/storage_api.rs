@@ -203,6 +203,44 @@ fn evacuation_waits_while_the_only_node_that_can_take_a_copy_is_down() {
 }
 
 #[test]
+fn copies_follow_the_states_of_the_nodes_through_a_restart_of_every_daemon() {
+    let mut lab = VolumeLab::with_nodes(4);
+    let states =
+        |lab: &VolumeLab| Value::from_iter(items(&json(lab, 1, "node list")["nodes"]).map(|it| it["storage"].clone()));
+    check(
+        &lab,
+        &[
+            ("node state charlie attach-only", "changed"),
+            ("node state delta attach-only", "changed"),
+            ("node state delta attach-only", "unchanged"),
+            ("node state delta away", "invalid"),
+            ("node state delta gone", "refused"),
+            ("node state echo leaving", "not-found"),
+            ("volume create data --size 2M --copies 3", "refused"),
+            ("volume create data --size 2M --multi-copy", "changed"),
+            ("node state bravo restarting", "changed"),
+        ],
+    );
+    lab.fill("data", 7);
+    assert!(lab.refused(2, "node state alpha leaving").contains("charlie only attaches volumes"));
+    assert_eq!(states(&lab), serde_json::json!(["leaving", "restarting", "attach-only", "attach-only"]));
+    (0..4).for_each(|side| lab.kill(side));
+    (0..4).for_each(|side| lab.start(side, None));
+    lab.wait_for_members();
+    lab.wait_until_idle();
+    lab.ok(1, "node state charlie storing");
+    lab.wait_for_copies("bravo charlie");
+
+    lab.ok(1, "node state delta storing");
+    lab.kill(2);
+    lab.wait_for_members();
+    assert!(lab.ok(0, "node state charlie gone").contains("from charlie to delta"));
+    assert_eq!(states(&lab), serde_json::json!(["leaving", "storing", "gone", "storing"]));
+    assert_eq!(lab.size_and_fill("data"), (2 << 20, 7));
+    lab.assert_copies_equal("data");
+}
+
+#[test]
 fn cancelled_evacuation_moves_no_further_volume() {
     let lab = &VolumeLab::new();
     for name in ["one", "two"] {

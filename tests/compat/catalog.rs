@@ -65,6 +65,21 @@ fn stored_chain_continues_incrementally_and_becomes_a_new_volume() {
     assert_image(&site.read_volume("again"), &triple(2));
 }
 
+/// The level cannot be raised without that node, so the evacuation has no record.
+#[test]
+fn lost_node_is_evacuated_at_the_released_catalog_level() {
+    let mut site = start_fixture("volumes", &COPY_NODES);
+    site.wait_for_members();
+    site.retry("alpha", "volume create pair --size 1M --nodes alpha,bravo checksums=off");
+    for name in ["files", "triple"] {
+        site.retry("alpha", &format!("volume delete {name} --yes --force"));
+    }
+    site.stop("bravo");
+    assert!(site.retry("alpha", "node evacuate bravo").contains("from bravo to echo"));
+    assert!(!site.run("alpha", "operation list").contains("node evacuate"));
+    assert!(site.try_run("alpha", "node state bravo gone", "").unwrap_err().contains("no reply from bravo"));
+}
+
 /// Compares the cluster's configuration and volumes with what the release has printed before it stopped.
 pub(crate) fn assert_catalog(site: &Site, released: &[Value]) {
     let configuration = site.text("configuration").replace("@DIR@/mount", site.path("mount").to_str().unwrap());

@@ -45,7 +45,7 @@ fn released(site: &Site, name: &str) -> Value {
 
 #[test]
 fn cluster_restarts_with_its_votes_volumes_exports_and_encrypted_backup() {
-    let site = start_fixture("level-3", &ALL_MEMBERS);
+    let mut site = start_fixture("level-3", &ALL_MEMBERS);
     site.wait_for_members();
     let state: Value = serde_json::from_str(&read_records(&site.path("alpha/state/cluster/snapshot"))[1]).unwrap();
     assert_eq!([&state["grants"]["level"], &state["grants"]["catalog"]["voters_max"]], [3, 3]);
@@ -74,6 +74,11 @@ fn cluster_restarts_with_its_votes_volumes_exports_and_encrypted_backup() {
     assert_image(&site.read_volume("triple"), &first_contents());
     site.retry("alpha", "snapshot rollback pair first --yes");
     assert_image(&site.read_volume("pair"), &first_contents());
+
+    // The rollback has raised the catalog level, which would be impossible now.
+    site.stop(NEW_NODE);
+    site.retry("alpha", &format!("node state {NEW_NODE} restarting"));
+    assert_eq!(site.json("alpha", "node list --json")["nodes"][3]["storage"], "restarting");
 }
 
 /// A daemon that discarded the stored tables would compute new checksums from the damaged data, and serve that data.

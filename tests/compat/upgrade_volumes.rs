@@ -62,6 +62,8 @@ fn upgrade_from(version: &str, level: u32) {
         if site.programs.is_empty() {
             break;
         }
+        let refusal = site.try_run("bravo", "node state bravo attach-only", "").unwrap_err();
+        assert!(refusal.contains("0.4.0 or later on alpha"), "{refusal}");
         // alpha runs the release and bravo the current programs. Each is the Primary, for commands from either version.
         for (primary, other) in [("alpha", "bravo"), ("bravo", "alpha")] {
             VOLUMES.iter().for_each(|volume| move_primary(&site, volume, primary));
@@ -74,6 +76,8 @@ fn upgrade_from(version: &str, level: u32) {
     let ledgers = clients.map(Client::stop);
     run_commands(&site, NEW_NODE, "upgraded", 3);
 
+    site.run("alpha", "node state bravo attach-only");
+    assert_eq!(site.json("alpha", "node list --json")["nodes"][1]["storage"], "attach-only");
     assert_eq!(member_numbers(&site.json("alpha", "cluster status --json")), numbers, "a member had to join again");
     for (volume, ledger) in VOLUMES.into_iter().zip(ledgers) {
         assert_ledger(volume, &site.read_volume(volume), &ledger);

@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Id;
-use crate::view::{Job, PoolKind};
+use crate::view::{Job, NodeState, PoolKind};
 
 /// A change of pools, volumes, snapshots or schedules.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -55,6 +55,8 @@ pub enum Action {
     ConvertVolume(ConvertVolume),
     /// The command `node evacuate`.
     EvacuateNode(EvacuateNode),
+    /// The command `node state`.
+    SetNodeState(SetNodeState),
     /// The command `snapshot create`.
     CreateSnapshot(CreateSnapshot),
     /// The command `snapshot delete`.
@@ -113,6 +115,7 @@ impl Action {
             Self::DetachVolume(it) => ("volume detach", Some(&it.volume), it.node.as_deref()),
             Self::ConvertVolume(it) => ("volume convert", Some(&it.volume), None),
             Self::EvacuateNode(it) => ("node evacuate", None, Some(&it.node)),
+            Self::SetNodeState(it) => ("node state", None, Some(&it.node)),
             Self::CreateSnapshot(it) => ("snapshot create", Some(&it.volume), Some(&it.snapshot)),
             Self::DeleteSnapshot(it) => ("snapshot delete", Some(&it.volume), Some(&it.snapshot)),
             Self::Rollback(it) => ("snapshot rollback", Some(&it.volume), Some(&it.snapshot)),
@@ -487,6 +490,17 @@ pub struct ConvertVolume {
 pub struct EvacuateNode {
     /// The node that gives up its copies.
     pub node: String,
+}
+
+/// Sets what the cluster does with the storage of a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct SetNodeState {
+    /// The node's name.
+    pub node: String,
+    /// The new state, which is required. With `leaving` or `gone`, the operation ends when the node has no volumes.
+    pub state: Option<NodeState>,
 }
 
 /// Takes a snapshot on every copy at the same instant.

@@ -134,6 +134,8 @@ pub enum Note {
     ConvertedToMultiCopy { volume: String },
     #[error("no volume of the cluster's log has {node} as a host")]
     Evacuated { node: String },
+    #[error("{node} now has the state {state}")]
+    NodeStateSet { node: String, state: String },
     #[error("created the snapshot {volume}@{snapshot}")]
     SnapshotCreated { volume: String, snapshot: String },
     #[error("  {node}: {uri}")]

@@ -13,7 +13,7 @@ use super::consensus::{CallError, ProposeError};
 use super::member::message::ROLLOUT;
 use super::status::now;
 use crate::Boxed;
-use shimai_cluster::catalog::{COPIES_LEVEL, CatalogError, Edit, SAFETY_LEVEL, can_apply, is_online};
+use shimai_cluster::catalog::{COPIES_LEVEL, CatalogError, Edit, MEMBERS_LEVEL, SAFETY_LEVEL, can_apply, is_online};
 use shimai_cluster::state::{ClusterState, Entry, MemberKind};
 use shimai_io::random::random_u64;
 use shimai_io::watched::Watched;
@@ -87,6 +87,9 @@ impl Manager {
                 // A new catalog starts at the highest level, because the level cannot be raised later while a node is down.
                 if state.catalog().version == 0 && self.supports_safety_level().await {
                     edit.require_safety_level();
+                    if self.supports_members_level().await {
+                        edit.require_members_level();
+                    }
                 }
                 change(&mut edit)?;
                 let level = edit.level().max(1);
@@ -196,6 +199,13 @@ impl Manager {
         Box::pin(async move { self.check_members_support_catalog(&self.consensus.latest(), SAFETY_LEVEL).await })
     }
 
+    /// Like [`supports_safety_level`](Self::supports_safety_level), for [`Edit::require_members_level`].
+    pub fn supports_members_level(&self) -> Boxed<'_, bool> {
+        Box::pin(async move {
+            self.check_member_levels(&self.consensus.latest(), MEMBERS_LEVEL, Instant::now()).await.is_ok()
+        })
+    }
+
     fn supports_safety_level_boxed(&self) -> Boxed<'_, bool> {
         Box::pin(async move {
             let state = self.consensus.latest();
@@ -269,9 +279,10 @@ fn check_levels(needed: u32, replies: Vec<(&str, Result<Vec<u8>, CallError>)>) -
             Err(_) => silent.push(member),
         }
     }
+    let release = if needed >= MEMBERS_LEVEL { "0.4.0" } else { "0.3.0" };
     let message = match (outdated.join(", "), silent.join(", ")) {
         (nodes, _) if !nodes.is_empty() && needed >= SAFETY_LEVEL => {
-            format!("this change needs shimai 0.3.0 or later on {nodes}; upgrade there first")
+            format!("this change needs shimai {release} or later on {nodes}; upgrade there first")
         }
         (nodes, _) if !nodes.is_empty() && needed >= COPIES_LEVEL => {
             format!("volumes with more than two copies need a newer shimai on {nodes}; upgrade there first")
@@ -281,7 +292,7 @@ fn check_levels(needed: u32, replies: Vec<(&str, Result<Vec<u8>, CallError>)>) -
         }
         (_, nodes) if !nodes.is_empty() && needed >= SAFETY_LEVEL => {
             format!(
-                "this change needs shimai 0.3.0 or later on every member, but there is no reply from {nodes}; start shimaid there"
+                "this change needs shimai {release} or later on every member, but there is no reply from {nodes}; start shimaid there"
             )
         }
         (_, nodes) if !nodes.is_empty() && needed >= COPIES_LEVEL => {
@@ -327,5 +338,9 @@ mod tests {
         assert_eq!(check(COPIES_LEVEL, Ok(b"2".to_vec())), Ok(()));
         let outdated = check(SAFETY_LEVEL, Ok(b"2".to_vec())).unwrap_err();
         assert_eq!(outdated, "this change needs shimai 0.3.0 or later on old; upgrade there first");
+        assert_eq!(
+            check(MEMBERS_LEVEL, Ok(b"4".to_vec())).unwrap_err(),
+            "this change needs shimai 0.4.0 or later on new; upgrade there first"
+        );
     }
 }

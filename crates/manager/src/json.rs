@@ -147,6 +147,7 @@ impl Manager {
 fn nodes(state: &ClusterState, overview: &Overview) -> Value {
     let configured = effective::written(state).nodes;
     let nodes = overview.members.iter().map(|member| {
+        let storage = shimai_cluster::catalog::member_state(state, &member.name).map(|it| it.name());
         let contact = if member.is_heard { "online" } else { "offline" };
         let state = overview.nodes.iter().find(|it| it.name == member.name).map_or(contact, |it| it.state.as_str());
         let here = overview.services.iter().filter(|it| it.nodes.contains(&member.name));
@@ -154,7 +155,7 @@ fn nodes(state: &ClusterState, overview: &Overview) -> Value {
         let attributes = configured.iter().find(|it| it.name == member.name).map(|it| it.attributes.clone());
         json!({
             "name": member.name, "state": state, "is-arbiter": member.is_arbiter, "is-voter": member.is_voter,
-            "resources": resources, "attributes": attributes.unwrap_or_default(),
+            "resources": resources, "attributes": attributes.unwrap_or_default(), "storage": storage,
         })
     });
     nodes.collect()

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, FromArgMatches};
-use shimai_api::action::EvacuateNode;
+use shimai_api::action::{EvacuateNode, SetNodeState};
 use shimai_api::view::{StorageView, VolumeView};
 use shimai_api::{
     self as api, Action, ApiError, Client, ClientError, ErrorKind, OperationQuery, Reply, Request, Selection, Watch,
@@ -83,29 +83,39 @@ pub(super) fn perform(arguments: &Arguments, command: &StorageArguments) -> u8 {
     }
 }
 
-/// Runs the command of the cluster manager's groups that works on the catalog, `node evacuate NODE`. `None` for any other.
+/// Runs a command of the cluster manager's groups that works on the catalog: `node evacuate` or `node state`. `None` for any other.
 pub(super) fn perform_group_command(arguments: &Arguments, words: &[String]) -> Option<u8> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let rest = words.strip_prefix(&["node", "evacuate"])?;
-    let grammar =
-        ChangeFlags::augment_args(clap::Command::new("evacuate").no_binary_name(true).arg(clap::Arg::new("node")));
-    let matches = grammar.try_get_matches_from(rest).ok();
-    Some(
-        match matches.and_then(|it| ChangeFlags::from_arg_matches(&it).ok().zip(it.get_one::<String>("node").cloned()))
-        {
-            Some((flags, node)) => {
-                run(&arguments.common, &flags.invoke(Action::EvacuateNode(build!(EvacuateNode { node }))))
-            }
-            None => {
-                let message =
-                    "this command takes one node; usage: node evacuate NODE [--no-wait] [--key TEXT] [--json]";
-                output::print_error(
-                    &ApiError::new(ErrorKind::Invalid, message),
-                    Format { json: rest.contains(&"--json") },
-                )
-            }
-        },
-    )
+    let usage = match words[..] {
+        ["node", "evacuate", ..] => {
+            "this command takes one node; usage: node evacuate NODE [--no-wait] [--key TEXT] [--json]"
+        }
+        ["node", "state", ..] => {
+            "this command takes a node and a state; usage: node state NODE storing|attach-only|restarting|leaving|gone [--no-wait] [--key TEXT] [--json]"
+        }
+        _ => return None,
+    };
+    Some(match node_invocation(&words) {
+        Some(invocation) => run(&arguments.common, &invocation),
+        None => {
+            output::print_error(&ApiError::new(ErrorKind::Invalid, usage), Format { json: words.contains(&"--json") })
+        }
+    })
+}
+
+fn node_invocation(words: &[&str]) -> Option<Invocation> {
+    let grammar = clap::Command::new("node").args(["verb", "node", "state"].map(clap::Arg::new));
+    let matches = ChangeFlags::augment_args(grammar).try_get_matches_from(words).ok()?;
+    let word = |name: &str| matches.get_one::<String>(name).map(String::as_str);
+    let node = word("node")?.to_owned();
+    let action = match (word("verb")?, word("state")) {
+        ("evacuate", None) => Action::EvacuateNode(build!(EvacuateNode { node })),
+        ("state", Some(state)) => {
+            Action::SetNodeState(build!(SetNodeState { node, state: serde_json::from_value(state.into()).ok()? }))
+        }
+        _ => return None,
+    };
+    Some(ChangeFlags::from_arg_matches(&matches).ok()?.invoke(action))
 }
 
 /// Sends the request, shows its progress, prints the result and returns the exit code.

@@ -18,8 +18,6 @@ pub(crate) struct Node {
     pub(super) readiness: super::readiness::Readiness,
     /// Reaches the thread that passes the manager's orders to the volumes.
     pub(super) order_pings: watch::Sender<Option<mpsc::UnboundedSender<super::watchdog::Ping>>>,
-    /// Each `node evacuate` that runs for a client holds a read lock, so that this daemon does not also resume it.
-    pub(crate) evacuations: tokio::sync::RwLock<()>,
 }
 
 impl Deref for Node {
@@ -34,7 +32,6 @@ impl Node {
     pub(crate) fn new(below: monitoring::node::Node) -> Self {
         Self {
             below: Arc::new(below),
-            evacuations: tokio::sync::RwLock::default(),
             order_pings: watch::Sender::new(None),
             recovery: StoreRecovery::default(),
             replacement: super::replacement::Replacement::new(),

@@ -432,6 +432,20 @@ pub(crate) async fn replacement_offers(
     Ok(offers(manager, state, Some(&Needs::of_new_host(name, volume, None, false)), pool_on).await)
 }
 
+/// Fails if a copy of a pair lacks the memory for the multi-copy rules. Its own step finds that only after the Primary has stopped.
+pub(crate) async fn check_memory_for_conversion(
+    manager: &Manager,
+    state: &ClusterState,
+    name: &str,
+) -> Result<(), CatalogError> {
+    let volume = state.catalog().volume(name)?;
+    for node in volume.copies.keys().filter(|node| !volume.is_multi_copy && catalog::is_online(state, node)) {
+        let offer = offer(manager, node, Some(Needs::of_size(name, volume.size, true)), None).await;
+        offer.lack_of_memory.map_or(Ok(()), Err)?;
+    }
+    Ok(())
+}
+
 /// Whether a mount on `directory` would hide anything.
 pub(crate) fn has_files(directory: &Path) -> bool {
     std::fs::read_dir(directory).into_iter().flatten().flatten().any(|entry| entry.file_name() != "lost+found")

@@ -28,6 +28,7 @@ fn cluster() -> Vec<Route> {
         list::<MemberView>("/v1/nodes", R::Nodes).named("ListNodes", "Lists the members."),
         item::<MemberView>("/v1/nodes/{node}", R::Nodes).named("GetNode", "Returns one member."),
         change("POST", "/v1/nodes/{node}/evacuate", A::EvacuateNode),
+        change("POST", "/v1/nodes/{node}/state", A::SetNodeState).required(&["state"]),
         list::<OperationView>("/v1/operations", R::Operations)
             .named("ListOperations", "Lists the running and the recent operations.")
             .optional(&["volume"]),

@@ -62,6 +62,9 @@ pub struct MemberView {
     pub is_arbiter: bool,
     /// Whether the member takes part in the cluster.
     pub is_online: bool,
+    /// What the cluster does with the member's storage. An arbiter has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub storage: Option<NodeState>,
     /// Whether the member is the Raft leader.
     pub is_leader: bool,
     /// Whether the member has a vote.
@@ -80,6 +83,23 @@ pub struct MemberView {
     pub is_needed_for_quorum: bool,
     /// The volumes whose copy on the member should be in sync, and is not.
     pub out_of_sync: Vec<String>,
+}
+
+/// What the cluster does with the storage of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum NodeState {
+    /// The node gets new copies.
+    Storing,
+    /// The node keeps its copies, and gets no new ones. It can attach volumes.
+    AttachOnly,
+    /// The node's copies are not rebuilt. The state ends when the node has returned.
+    Restarting,
+    /// The node gets no copies or attachments, and its copies move away one by one.
+    Leaving,
+    /// The node is offline and does not return, so all its copies are rebuilt at once.
+    Gone,
 }
 
 /// A change that a caller has asked for.

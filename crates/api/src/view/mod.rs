@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 pub use self::activity::{ActivityView, HostActivity, LinkView, SyncProgress, TrafficView, WhyView};
 pub use self::checksums::ChecksumView;
 pub use self::cluster::{
-    ClusterView, HealthProblem, HealthStatus, HealthView, LostAttachmentView, MemberView, OperationState, OperationView,
+    ClusterView, HealthProblem, HealthStatus, HealthView, LostAttachmentView, MemberView, NodeState, OperationState,
+    OperationView,
 };
 pub use self::export::ExportView;
 pub use self::pool::{PoolKind, PoolUsage, PoolView};

@@ -11,6 +11,8 @@ use crate::state::ClusterState;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Activity {
     pub text: String,
+    /// The volume that the work is about, if the request is about a node.
+    pub volume: Option<String>,
     /// The nodes that do the work.
     pub nodes: Vec<String>,
     /// Whether the time depends on the amount of data, so that it has no limit.
@@ -31,7 +33,7 @@ impl Activity {
         let object = record.object.as_deref().unwrap_or_default();
         let Some((name, volume)) = record.volume.as_ref().and_then(|it| state.catalog().volumes.get_key_value(it))
         else {
-            return Self::new(record.obstacle.clone().unwrap_or_else(|| format!("evacuating {object}")), [], true);
+            return super::evacuation::activity(state, object, record);
         };
         if let Some(operation) = volume.operation.as_ref().filter(|it| Some(it.id) == record.work) {
             return Self::of_operation(name, operation);

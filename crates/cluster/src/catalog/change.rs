@@ -14,6 +14,7 @@ use super::create::{
     check_has_source, check_node, check_pool, check_pool_on, check_room, check_unused_name, finished_snapshot,
     is_finished, new_operation, source_on,
 };
+use super::member_states::check_stores;
 use super::resync_snapshots::check_snapshots_are_finished;
 use super::size::checked_size;
 use super::tombstones::ROLLBACK_PREFIX;
@@ -23,6 +24,7 @@ use super::{
     SNAPSHOTS_MAX, Source, Stage, Volume, VolumeCopy, format_size, has_lost_disk, holder, is_asynchronous, is_filled,
     is_in_sync, is_online, resources,
 };
+use crate::configuration::Configuration;
 use crate::state::timeline::StorageKind;
 use shimai_model::error_kind::ErrorKind;
 
@@ -182,6 +184,7 @@ pub fn plan_replace(
     check_room(&edit.catalog, offers, (pool, node), volume.stored_bytes(volume.size))?;
     let progress = successor(edit, name, pool, copy, Source::Peer);
     if old_node != node {
+        check_stores(state, node)?;
         let minor = free_minor(&edit.catalog, offers, node, copy.minor);
         return plan_pair_move(edit, name, &volume, old_node, (node, Progress { minor, ..progress }), offers);
     }
@@ -371,7 +374,11 @@ pub(super) fn check_copy_is_online(edit: &Edit<'_>, name: &str, node: &str) -> R
 }
 
 pub(super) fn check_managed(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), CatalogError> {
-    if resources::is_managed(&edit.configuration(), name, volume) {
+    check_managed_in(&edit.configuration(), name, volume)
+}
+
+pub(super) fn check_managed_in(configuration: &Configuration, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+    if resources::is_managed(configuration, name, volume) {
         return Ok(());
     }
     let message = format!("the cluster cannot stop {name}: it is unmanaged or in maintenance");

@@ -9,6 +9,7 @@ use super::change::{begin, check_copy_is_online, check_managed, free_minor, idle
 use super::copy_health::{good_copies, has_other_good_copy, is_out_of_service};
 use super::copy_set::{configured_minimum, new_host, single_site, with_current_minimums};
 use super::create::{check_node, check_pool, check_pool_on, check_room, check_schedulable, new_operation};
+use super::member_states::check_stores;
 use super::node_choice::best_replacement;
 use super::resync_snapshots::RESYNC_PREFIX;
 use super::{
@@ -66,6 +67,7 @@ pub fn plan_add_copy(
         progress.stage = Stage::Prepared;
     } else {
         let pool = request.pool.as_deref().unwrap_or_else(|| copy_pool(&volume, request.replaces.as_deref()));
+        check_stores(state, node)?;
         check_pool(&edit.catalog, pool)?;
         check_pool_on(&edit.catalog, pool, node)?;
         check_room(&edit.catalog, offers, (pool, node), volume.stored_bytes(volume.size))?;

@@ -3,6 +3,7 @@
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::member_states::check_stays;
 use super::node_choice::{choose_nodes, may_get_late_copy};
 use super::size::checked_size;
 use super::{
@@ -507,8 +508,9 @@ pub(super) fn check_schedulable(
     configuration: &Configuration,
     node: &str,
 ) -> Result<(), CatalogError> {
-    if resources::has_flag(configuration, node, "standby") || state.leaving.contains(node) {
-        return Err(CatalogError::new(format!("{node} is in standby or is leaving the cluster")).next("node list"));
+    check_stays(state, node)?;
+    if resources::has_flag(configuration, node, "standby") {
+        return Err(CatalogError::new(format!("{node} is in standby")).next("node list"));
     }
     if configuration.options.is_maintained || resources::has_flag(configuration, node, "maintenance") {
         return Err(CatalogError::new(format!("{node} is in maintenance, so the cluster starts nothing there"))

@@ -7,7 +7,7 @@ use crate::commands::{self, limits};
 use crate::configuration::Configuration;
 use crate::scheduler::{bans, effective};
 use crate::state::catalog::kept_services::KeptServices;
-use crate::state::catalog::transaction::{COPIES_LEVEL, SAFETY_LEVEL, Transaction, grant_version};
+use crate::state::catalog::transaction::{COPIES_LEVEL, MEMBERS_LEVEL, SAFETY_LEVEL, Transaction, grant_version};
 use crate::state::log_command::LogCommand;
 use crate::state::storage::StorageEvent;
 use crate::state::timeline::StorageKind;
@@ -97,6 +97,11 @@ impl<'a> Edit<'a> {
     /// level, and such a program cannot be a member once the change is committed.
     pub fn require_safety_level(&mut self) {
         self.level = self.level.max(SAFETY_LEVEL);
+    }
+
+    /// Like [`require_safety_level`](Self::require_safety_level), for [`MEMBERS_LEVEL`].
+    pub fn require_members_level(&mut self) {
+        self.level = self.level.max(MEMBERS_LEVEL);
     }
 
     /// Whether the cluster or this change already requires [`SAFETY_LEVEL`], so that the change may use its fields.
@@ -208,6 +213,7 @@ impl<'a> Edit<'a> {
                 .map(|it| it.id)
                 .filter(|id| !new_requests.contains_key(id))
                 .collect(),
+            members: changes(&before.members, &after.members),
             kept_services,
             level: self.level,
         };

@@ -20,6 +20,9 @@ pub fn request_outcome(state: &ClusterState, record: &RequestRecord) -> Option<R
     if record.ended.is_some() {
         return Some(record.error.clone().map_or(Ok(()), Err));
     }
+    if let Goal::Evacuated { .. } = record.goal {
+        return super::is_evacuated(state, record.object.as_deref()?).then_some(Ok(()));
+    }
     let (name, node) = (record.volume.as_deref()?, record.object.as_deref().unwrap_or_default());
     let Some(volume) = state.catalog().volumes.get(name) else {
         return match record.goal {

@@ -29,6 +29,7 @@ mod create;
 mod deleted_records;
 mod description;
 mod edit;
+mod evacuation;
 mod exports;
 mod goals;
 mod import;
@@ -36,6 +37,7 @@ mod in_place;
 mod kept_snapshots;
 mod labels;
 mod leader_pass;
+mod member_states;
 mod moves;
 mod node_choice;
 mod placement;
@@ -88,6 +90,10 @@ pub use create::{NodeOffer, NodeOffers, Origin, check_new_volume, check_unused_n
 pub(crate) use deleted_records::deleted_records;
 pub use description::{DiskDescription, DiskRole, disk_descriptions};
 pub use edit::Edit;
+pub use evacuation::{
+    HostMove, check_snapshots_have_left, evacuated_nodes, host_move, host_moves, is_evacuated, needs_replacement,
+    plan_host_move,
+};
 pub use exports::{NewExport, export_volume, unexport_volume};
 pub use goals::{
     enabled_services, end_request, end_requests, has_reached, has_requests_to_end, request_outcome, undone,
@@ -97,6 +103,7 @@ pub use in_place::{has_dependent_services, in_place_operation, may_stop_in_place
 pub use kept_snapshots::{delete_emptied_volumes, emptied_volumes, plan_delete_data};
 pub use labels::change_labels;
 pub use leader_pass::{needs_leader_pass, run_leader_pass};
+pub use member_states::{cancel_evacuation, rebuild_delay, set_member_state};
 pub use moves::{check_copies_agree, move_objection, plan_move};
 pub use node_choice::crowded_zone;
 pub use placement::{check_configuration, check_site_is_allowed};

@@ -9,7 +9,10 @@ use std::collections::BTreeMap;
 use super::change_copies::will_leave;
 use super::copy_set::site_minimum;
 use super::create::{PAIR, check_node, check_pool_on, check_room, check_schedulable, copy_count};
-use super::{CatalogError, Edit, NewVolume, NodeOffers, Snapshot, Volume, copy_pool, is_online};
+use super::member_states::check_stores;
+use super::{
+    CatalogError, Edit, MemberState, NewVolume, NodeOffers, Snapshot, Volume, copy_pool, is_online, member_state,
+};
 use crate::configuration::Configuration;
 use crate::scheduler::effective;
 use crate::state::voting::ZONE_ATTRIBUTE;
@@ -28,6 +31,7 @@ struct Candidates {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
     is_offline: bool,
+    is_restarting: bool,
     lacks_snapshot: bool,
     free: Reverse<u64>,
     volumes: usize,
@@ -43,6 +47,7 @@ impl Candidates {
                     objections.extend(check_node(edit.state, node).err());
                     nodes.push(Candidate {
                         is_offline: !is_online(edit.state, node),
+                        is_restarting: member_state(edit.state, node) == Some(MemberState::Restarting),
                         lacks_snapshot: snapshot.is_some_and(|snapshot| !snapshot.parts.contains_key(node)),
                         // Small differences in free space are noise, and must not outweigh the number of volumes.
                         free: Reverse(free >> 26),
@@ -76,7 +81,8 @@ pub fn crowded_zone(state: &ClusterState, name: &str) -> Option<(String, Vec<Str
     let mut zones: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for node in configuration.nodes.iter().map(|node| &node.name) {
         let has_copy = volume.copies.contains_key(node) && !will_leave(state, name, node);
-        let is_possible = has_copy || state.catalog().has_pool_on(&volume.pool, node);
+        let is_possible =
+            has_copy || state.catalog().has_pool_on(&volume.pool, node) && check_stores(state, node).is_ok();
         if let Some(zone) = zone_of(&configuration, node).filter(|_| is_possible) {
             zones.entry(zone).or_default().extend(has_copy.then(|| node.clone()));
         }
@@ -99,8 +105,9 @@ fn free_space(
     size: u64,
     offers: &NodeOffers,
 ) -> Result<u64, CatalogError> {
+    check_stores(edit.state, node)?;
     // A node is often put in standby before it is shut down, so that is no objection here.
-    if may_get_late_copy(edit, node) && !edit.state.leaving.contains(node) {
+    if may_get_late_copy(edit, node) {
         return check_pool_on(&edit.catalog, pool, node).map(|()| 0);
     }
     check_node(edit.state, node)?;

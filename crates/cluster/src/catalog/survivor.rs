@@ -126,6 +126,7 @@ impl Survivor {
             end_request(edit, request.id, Err(CatalogError::of(ErrorKind::Failed, reason)));
         }
         edit.catalog.tombstones.retain(|_, tombstone| tombstone.node == self.node);
+        edit.catalog.members.clear();
         for (name, copy) in self.copies(state) {
             match edit.catalog.volumes.remove(&name) {
                 Some(volume) => self.restart_volume(edit, &name, volume, copy),

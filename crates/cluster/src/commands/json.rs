@@ -293,7 +293,7 @@ mod tests {
 
     #[test]
     fn every_query_of_the_configuration_has_json_without_secrets() {
-        for spec in COMMANDS.iter().filter(|spec| !["help", "node evacuate"].contains(&spec.path)) {
+        for spec in COMMANDS.iter().filter(|spec| !["help", "node evacuate", "node state"].contains(&spec.path)) {
             for output in ["", spec.example].iter().filter_map(|rest| query(&format!("{} {rest}", spec.path))) {
                 assert!(!output.expect(spec.path).to_string().contains("sesame"), "{}", spec.path);
             }

@@ -7,6 +7,7 @@ use super::draft::Draft;
 use super::error::{CommandError, Inapplicable};
 use crate::configuration::{Configuration, Role, Service, ServiceKind, tree};
 use crate::scheduler::volume_definitions;
+use crate::state::catalog::{MemberState, member_state};
 use crate::state::{ClusterState, MemberKind};
 use crate::status::plan::Plan;
 
@@ -48,7 +49,7 @@ pub fn node_list(
     plan: &Plan,
     is_reachable: impl Fn(&str) -> bool,
 ) -> String {
-    let mut rows = vec![["NODE", "STATE", "RESOURCES", "ATTRIBUTES"].map(str::to_owned)];
+    let mut rows = vec![["NODE", "STATE", "STORAGE", "RESOURCES", "ATTRIBUTES"].map(str::to_owned)];
     let mut notes = Vec::new();
     let listed = |items: Vec<String>, separator| if items.is_empty() { "-".to_owned() } else { items.join(separator) };
     for (name, member) in &state.members {
@@ -67,6 +68,7 @@ pub fn node_list(
         rows.push([
             name.clone(),
             node_state.into(),
+            member_state(state, name).map_or("-", MemberState::name).into(),
             listed(resources.collect(), ", "),
             listed(attributes.collect(), " "),
         ]);
@@ -78,10 +80,10 @@ pub fn node_list(
             .flat_map(|it| volume_definitions::undefined_resources(&it.attributes));
         notes.extend(undefined.map(|resource| format!("the volume {resource} is not defined for {name}")));
     }
-    let [first, second, third] = [0, 1, 2].map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
-    let lines = rows.iter().map(|[node, state, resources, attributes]| {
-        [format!("{node:first$}"), format!("{state:second$}"), format!("{resources:third$}"), attributes.clone()]
-            .join("  ")
+    let widths = [0, 1, 2, 3].map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
+    let lines = rows.iter().map(|[padded @ .., attributes]| {
+        let cells = padded.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}"));
+        cells.chain([attributes.clone()]).collect::<Vec<_>>().join("  ")
     });
     lines.chain(notes).collect::<Vec<_>>().join("\n")
 }
@@ -106,9 +108,9 @@ mod tests {
             plan.fates.push(Placement { service: service.into(), before: place.clone(), after: place, reason: None });
         }
         let expected = "\
-NODE  STATE    RESOURCES             ATTRIBUTES
-a     online   data (Promoted), web  rack=7
-b     standby  -                     standby=on";
+NODE  STATE    STORAGE  RESOURCES             ATTRIBUTES
+a     online   storing  data (Promoted), web  rack=7
+b     standby  storing  -                     standby=on";
         assert_eq!(node_list(&state, &configuration, &plan, |_| true), expected);
     }
 

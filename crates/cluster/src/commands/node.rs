@@ -104,6 +104,12 @@ pub(super) fn evacuate(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Re
     Ok(HandlerOutcome::Text(format!("nothing was moved; run `shimai node evacuate {node}` on a member")))
 }
 
+/// Like [`evacuate`], for `node state NODE STATE`.
+pub(super) fn state(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let (node, state) = (draft.node(cursor.next("a node")?)?, cursor.next("a state")?.text);
+    Ok(HandlerOutcome::Text(format!("nothing was changed; run `shimai node state {node} {state}` on a member")))
+}
+
 /// Handles the command `node maintenance NODE...`.
 pub(super) fn maintenance(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     switch(

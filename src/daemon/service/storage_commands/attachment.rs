@@ -7,10 +7,10 @@ use shimai_cluster::status::Timestamp;
 use shimai_manager::Manager;
 use tokio::time::Instant;
 
-use super::copies::check_new_host;
 use super::volume::{Outcome, Run};
 use crate::storage::probe::{self, Needs};
 use crate::storage::users;
+use crate::storage::volumes::definition::check_new_host;
 
 impl Run<'_> {
     pub(super) async fn attach(&self, request: &AttachVolume) -> Outcome {

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use shimai_api::{Action, ApiError, Change, ChangeOptions, ErrorKind, Id, Note, Warning};
-use shimai_cluster::catalog::{CatalogError, Edit, Goal, Submission, request_outcome};
+use shimai_cluster::catalog::{CatalogError, Edit, Goal, SAFETY_LEVEL, Submission, request_outcome};
 use shimai_cluster::state::ClusterState;
 use shimai_manager::{Manager, export_tls};
 use shimai_watch::storage_view::{self, api_error, operation_view, volume_view};
@@ -65,9 +65,18 @@ impl Context {
 
     async fn commit_any(&self, goal: Goal, plan: Plan<'_>) -> Result<(), CatalogError> {
         let (manager, is_admitted) = (self.manager().await?, self.is_admitted());
+        // The level cannot be raised while a member is down, which is when an operator needs `node state`.
+        let is_one_below = manager.consensus().latest().required_level() == SAFETY_LEVEL;
+        let raises_level = is_one_below && manager.missing().is_empty() && manager.supports_members_level().await;
+        let mut plan = |edit: &mut Edit<'_>| {
+            if raises_level {
+                edit.require_members_level();
+            }
+            plan(edit)
+        };
         let change = |edit: &mut Edit<'_>| match is_admitted {
             true => plan(edit).map(|()| (edit.has_changes(), None)),
-            false => self.submission.plan(edit, &goal, &mut *plan).map(|it| (it.has_changes, it.record)),
+            false => self.submission.plan(edit, &goal, &mut plan).map(|it| (it.has_changes, it.record)),
         };
         let (has_changes, record) = manager.update_catalog(change).await?;
         let mut result = self.lock();

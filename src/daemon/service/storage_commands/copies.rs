@@ -2,8 +2,9 @@
 //! and `convert`.
 
 use shimai_api::{Note, Warning};
-use shimai_cluster::catalog::{self, AwaitedRequest, CatalogError, Edit, Goal, NewCopy, NodeOffers};
+use shimai_cluster::catalog::{self, AwaitedRequest, CatalogError, Edit, Goal, NewCopy};
 use shimai_cluster::state::ClusterState;
+use shimai_cluster::status::Timestamp;
 
 use super::volume::{Outcome, Run};
 use super::wait::pending_removal;
@@ -59,7 +60,7 @@ impl Run<'_> {
         let is_remote =
             request.is_asynchronous || beside.is_some_and(|host| catalog::is_asynchronous(before, name, host));
         if old.is_none_or(|old| catalog::is_in_sync(before, name, old)) {
-            self.check_memory_for_conversion().await?;
+            probe::check_memory_for_conversion(&self.manager, before, name).await?;
         }
         let needs = Needs::of_new_host(name, volume, request.address, is_remote);
         let pool = request.pool.as_deref().unwrap_or_else(|| catalog::copy_pool(volume, old));
@@ -70,22 +71,12 @@ impl Run<'_> {
             if converts_in_place {
                 edit.require_safety_level();
             }
-            plan_add(edit, name, &request, &offers)
+            catalog::plan_add_copy(edit, name, &request, &offers)?;
+            definition::check_new_host(edit, name, &request)
         };
         let (_, awaited) = self.begin(goal_of(&request), Some(&request.node), plan).await?;
         self.finish(&awaited).await?;
         Ok(awaited)
-    }
-
-    /// Fails if a copy of a pair lacks the memory for the multi-copy rules. Its own step finds that only after the Primary has stopped.
-    async fn check_memory_for_conversion(&self) -> Outcome {
-        let (name, before) = (self.waiter.name, &self.waiter.before);
-        let volume = before.catalog().volume(name)?;
-        for node in volume.copies.keys().filter(|node| !volume.is_multi_copy && catalog::is_online(before, node)) {
-            let offer = probe::offer(&self.manager, node, Some(Needs::of_size(name, volume.size, true)), None).await;
-            offer.lack_of_memory.map_or(Ok(()), Err)?;
-        }
-        Ok(())
     }
 
     /// Whether the volume is a served pair, and every member can convert it without stopping its services.
@@ -102,6 +93,33 @@ impl Run<'_> {
         self.waiter.until_ended(&awaited).await?;
         self.context.note(Note::HostRemoved { volume: name.into(), node: node.into() });
         self.until_removed(node).await?;
+        self.note_copies();
+        Ok(())
+    }
+
+    /// Reports where an evacuation has moved the host `old`, and waits for what follows that as the other commands do.
+    pub(super) async fn finish_move(&self, old: &str) -> Outcome {
+        let (name, state) = (self.waiter.name, self.manager.consensus().latest());
+        let before = self.waiter.before.catalog().volume(name)?;
+        let Some(after) = state.catalog().volumes.get(name).filter(|it| it.id == before.id) else { return Ok(()) };
+        if after.is_multi_copy && !before.is_multi_copy {
+            self.context.note(Note::ConvertedToMultiCopy { volume: name.into() });
+        }
+        let added = after.copies.keys().find(|node| before.copies.contains_key(old) && before.host(node).is_none());
+        let new = added.or_else(|| replacement_of(&self.waiter.before, name, old));
+        if let Some(node) = new.filter(|_| !after.is_multi_copy && catalog::holder(&self.waiter.before, name).is_some())
+        {
+            // A pair drops a lost copy before its successor is filled.
+            let goal = Goal::HostReady { replaces: None };
+            let filled = AwaitedRequest::new(&Edit::new(&state, Timestamp::default(), 0), name, Some(node), &goal);
+            self.waiter.until_ended(&filled).await?;
+        }
+        self.context.note(match new.cloned() {
+            Some(node) => Note::CopyMoved { volume: name.into(), old: old.into(), node },
+            None => Note::HostRemoved { volume: name.into(), node: old.into() },
+        });
+        super::warnings::warn_of_shared_zone(self.context, &state, name);
+        self.until_removed(old).await?;
         self.note_copies();
         Ok(())
     }
@@ -155,7 +173,7 @@ impl Run<'_> {
 
     pub(super) async fn convert(&self, is_multi_copy: bool) -> Outcome {
         if is_multi_copy {
-            self.check_memory_for_conversion().await?;
+            probe::check_memory_for_conversion(&self.manager, &self.waiter.before, self.waiter.name).await?;
         }
         let name = self.waiter.name;
         let converts_in_place = self.can_convert_in_place().await;
@@ -194,28 +212,10 @@ impl Run<'_> {
     }
 }
 
-/// Plans a new host, and checks that the volume's options are valid with it.
-pub(super) fn plan_add(
-    edit: &mut Edit<'_>,
-    name: &str,
-    request: &NewCopy,
-    offers: &NodeOffers,
-) -> Result<u64, CatalogError> {
-    let id = catalog::plan_add_copy(edit, name, request, offers)?;
-    check_new_host(edit, name, request).map(|()| id)
-}
-
-pub(super) fn check_new_host(edit: &mut Edit<'_>, name: &str, request: &NewCopy) -> Outcome {
-    let mut volume = edit.volume(name)?.clone();
-    volume.is_multi_copy = volume.will_be_multi_copy();
-    definition::check_address_family(edit.state, name, &volume, request)?;
-    definition::check(name, &volume).map_err(|error| error.next(format!("volume show {name}")))
-}
-
 fn goal_of(request: &NewCopy) -> Goal {
     Goal::HostReady { replaces: request.replaces.clone() }
 }
 
-pub(super) fn replacement_of<'a>(state: &'a ClusterState, name: &str, old: &str) -> Option<&'a String> {
+fn replacement_of<'a>(state: &'a ClusterState, name: &str, old: &str) -> Option<&'a String> {
     catalog::copy_set(state, name)?.hosts.get(old)?.replaced_by.as_ref()
 }

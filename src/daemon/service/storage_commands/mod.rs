@@ -36,7 +36,6 @@ use shimai_io::task::spawn;
 use shimai_watch::storage_view::api_error;
 
 use self::context::Context;
-pub(crate) use self::evacuation::continue_evacuations;
 pub(super) use self::wait::wait_for_request;
 use super::Caller;
 use crate::host::error::RequestError;
@@ -79,7 +78,8 @@ async fn dispatch(context: &Arc<Context>, state: Arc<ClusterState>, action: &Act
         Action::DeleteSnapshot(request) => snapshot::delete(context, request).await,
         Action::SetSchedule(request) => schedule::set(context, &state, request).await,
         Action::DeleteSchedule(request) => schedule::delete(context, request).await,
-        Action::EvacuateNode(request) => to_the_end(evacuation::start(Arc::clone(context), request.node.clone())).await,
+        Action::EvacuateNode(request) => evacuation::evacuate(context, state, &request.node).await,
+        Action::SetNodeState(request) => evacuation::set_state(context, state, request).await,
         Action::CancelOperation(request) => evacuation::cancel(context, request.id).await,
         _ => volume::perform(context, state, action).await,
     }

@@ -477,7 +477,7 @@ impl<'a> Run<'a> {
         node: Option<&str>,
         mut plan: impl FnMut(&mut Edit<'_>) -> Result<T, CatalogError> + Send,
     ) -> Result<(T, AwaitedRequest), CatalogError> {
-        // The record of an evacuation does not have the results of its steps.
+        // Only the first commit of a request gets a record.
         let (name, gets_record) = (self.waiter.name, !self.context.is_admitted());
         let plan = |edit: &mut Edit<'_>| Ok((plan(edit)?, AwaitedRequest::new(edit, name, node, &goal)));
         let (value, mut request) = self.context.commit(goal.clone(), plan).await?;

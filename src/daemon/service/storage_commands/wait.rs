@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shimai_api::{ErrorKind, Note};
+use shimai_api::{ErrorKind, Id, Note};
 use shimai_cluster::catalog::{
     self, Activity, AwaitedRequest, CatalogError, Goal, RequestRecord, Stage, Volume, enabled_services,
 };
@@ -93,6 +93,25 @@ impl Waiter<'_> {
             None => self.progress(state, &request.record),
         })
         .await
+    }
+
+    /// Waits for the result of an evacuation, or until the leader reports that no volume can move.
+    pub(super) async fn until_evacuated(&self, id: u64) -> Result<Arc<ClusterState>, CatalogError> {
+        let check = |state: &ClusterState| {
+            let record = request_record(state, id)?;
+            match (catalog::request_outcome(state, record), &record.obstacle) {
+                (Some(result), _) => result.map(|()| None),
+                (None, Some(error)) => Err(CatalogError::of(
+                    ErrorKind::Unfinished,
+                    format!("the evacuation is delayed, and continues without this command: {error}"),
+                )),
+                (None, None) => self.progress(state, record),
+            }
+        };
+        self.until(check).await.map_err(|error| match error.kind() {
+            ErrorKind::Unfinished => error.next(format!("operation wait {}", Id(id))),
+            _ => error,
+        })
     }
 
     /// What a running request waits for. Fails if that needs an operator, because an action of the scheduler has failed.
@@ -250,7 +269,7 @@ impl Waiter<'_> {
         let mut problem = manager.current_state().is_none().then(|| "this node has no quorum".to_owned());
         let mut percents = Vec::new();
         for node in &pending.nodes {
-            if let Ok(probe) = probe(manager, node, self.name).await {
+            if let Ok(probe) = probe(manager, node, pending.volume.as_deref().unwrap_or(self.name)).await {
                 percents.extend(probe.percent.or(probe.transfer_percent.filter(|_| pending.is_transfer)));
                 let own = if pending.is_transfer { probe.transfer_problem } else { probe.problem };
                 problem = problem.or(own.map(|why| format!("{node}: {why}")));

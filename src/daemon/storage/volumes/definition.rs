@@ -135,6 +135,14 @@ pub(crate) fn check(name: &str, volume: &Volume) -> Result<(), CatalogError> {
         .map_err(|error| invalid(error.to_string()))
 }
 
+/// Checks that the definition of a volume loads with the host that `edit` has planned.
+pub(crate) fn check_new_host(edit: &mut catalog::Edit<'_>, name: &str, request: &NewCopy) -> Result<(), CatalogError> {
+    let mut volume = edit.volume(name)?.clone();
+    volume.is_multi_copy = volume.will_be_multi_copy();
+    check_address_family(edit.state, name, &volume, request)?;
+    check(name, &volume).map_err(|error| error.next(format!("volume show {name}")))
+}
+
 fn check_pair_options(volume: &Volume) -> Result<(), CatalogError> {
     if let Some(key) = volume.options.keys().find(|key| catalog::is_multi_copy_option(key)) {
         let option = key.trim_start_matches("options.");

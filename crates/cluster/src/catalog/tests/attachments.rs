@@ -10,7 +10,7 @@ use crate::status::plan::Task;
 
 impl Cluster {
     /// The volume `data` with so many copies, which `a` serves.
-    fn served_by_a(copies: usize) -> Self {
+    pub(super) fn served_by_a(copies: usize) -> Self {
         let mut cluster = Self::of(&["a", "b", "c", "d"]);
         let request = NewVolume { copies: Some(copies), ..request("data") };
         cluster.plan(&request, Origin::Blank { size: 8 * MIB }).unwrap();
@@ -21,7 +21,7 @@ impl Cluster {
         cluster
     }
 
-    fn attached_on_a(copies: usize) -> Self {
+    pub(super) fn attached_on_a(copies: usize) -> Self {
         let mut cluster = Self::served_by_a(copies);
         let id = cluster.attach("a", Some("db")).unwrap();
         let epoch = attachable_epoch(&cluster.state, "data").unwrap();
@@ -29,7 +29,7 @@ impl Cluster {
         cluster
     }
 
-    fn report_success(&mut self, node: &str, operation: &str) {
+    pub(super) fn report_success(&mut self, node: &str, operation: &str) {
         self.edits += 1;
         let (call, operation, interval) = (self.edits.cast_signed(), operation.into(), Duration::ZERO);
         let (at, told, peer, joins, ticket, reason, took) = Default::default();
@@ -40,7 +40,7 @@ impl Cluster {
         assert!(self.apply(&Entry::Report(report)));
     }
 
-    fn commit_edit(&mut self, change: impl FnOnce(&mut Edit<'_>)) {
+    pub(super) fn commit_edit(&mut self, change: impl FnOnce(&mut Edit<'_>)) {
         let change = |edit: &mut Edit<'_>, _: &NodeOffers| {
             change(edit);
             Ok(())
@@ -48,7 +48,7 @@ impl Cluster {
         self.edit(change).unwrap();
     }
 
-    fn attach(&mut self, node: &str, owner: Option<&str>) -> Result<u64, CatalogError> {
+    pub(super) fn attach(&mut self, node: &str, owner: Option<&str>) -> Result<u64, CatalogError> {
         self.edit(|edit, offers| plan_attach(edit, "data", (node, owner), offers))
     }
 

@@ -73,7 +73,7 @@ fn invalid_create_is_refused_with_the_cause() {
     assert_refused(cluster.plan(&request("more"), Origin::Blank { size: 600 * MIB }), "on b has 424 MiB free");
     cluster.configure("node standby a");
     cluster.lose("b");
-    assert_refused(cluster.plan(&request("more"), BLANK), "a is in standby or is leaving the cluster\nb is offline");
+    assert_refused(cluster.plan(&request("more"), BLANK), "a is in standby\nb is offline");
     cluster.offers.get_mut("c").unwrap().is_in_files = true;
     assert_refused(cluster.plan(&request("more"), BLANK), ".res file on c");
 }

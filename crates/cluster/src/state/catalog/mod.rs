@@ -5,6 +5,7 @@ mod checksums;
 mod error;
 mod export;
 pub(crate) mod kept_services;
+pub(crate) mod members;
 mod requests;
 mod restore;
 mod schedule;
@@ -16,10 +17,13 @@ pub use attachment::{Attachment, DetachRequest, LostAttachment, attachment, pinn
 pub use checksums::CHECKSUM_DISK_OPTION;
 pub use error::{CatalogError, check_name};
 pub use export::{EXPORT_PORT, VolumeExport};
+pub use members::{MemberState, is_being_evacuated, member_state, running_evacuations};
 pub use requests::{Goal, RequestKey, RequestRecord};
 pub use restore::{NewestBackup, Restore, RestoreStage};
 pub use schedule::{JobKind, Schedule, ScheduleId, SnapshotGroup, SnapshotSeries};
-pub use transaction::{CATALOG_ATTRIBUTE, CATALOG_LEVEL, COPIES_LEVEL, GrantChange, SAFETY_LEVEL, can_apply};
+pub use transaction::{
+    CATALOG_ATTRIBUTE, CATALOG_LEVEL, COPIES_LEVEL, GrantChange, MEMBERS_LEVEL, SAFETY_LEVEL, can_apply,
+};
 pub use types::{
     Backlog, Catalog, ContentsCheck, DEFAULT_POOL, Disk, DiskId, Failure, Mount, MountState, OldData, Operation,
     OperationKind, PendingClone, Pool, PoolKind, PoolUsage, Progress, SNAPSHOTS_MAX, Snapshot, SnapshotPart,

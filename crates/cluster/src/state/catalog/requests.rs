@@ -80,9 +80,9 @@ pub enum Goal {
     Detached,
     /// The volume's mount and address run if it has them, and have stopped otherwise.
     ServicesChanged,
-    /// The daemon that moves the node's copies has recorded the end.
+    /// The node is no host of any volume, and its snapshots are on other nodes.
     Evacuated {
-        /// The member that moves them.
+        /// The member of release 0.3.0 that moves the copies. If it is empty or lost, a leader of any release does.
         runner: String,
         /// The incarnation of its daemon.
         incarnation: Incarnation,

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::kept_services::KeptServices;
+use super::members::MemberRecord;
 use super::{Catalog, DiskId, Pool, RequestRecord, Tombstone, Volume};
 use crate::state::log_command::LogCommand;
 use crate::state::storage::StorageEvent;
@@ -19,13 +20,16 @@ use shimai_model::copies::CopySet;
 pub const CATALOG_ATTRIBUTE: &str = "#catalog";
 
 /// The version of the catalog's format that this program applies. Release 0.1.0 has level 0.
-pub const CATALOG_LEVEL: u32 = 3;
+pub const CATALOG_LEVEL: u32 = 4;
 
 /// The level that every member needs once the cluster has a multi-copy resource. Any other catalog needs level 1.
 pub const COPIES_LEVEL: u32 = 2;
 
 /// The level of the fields and operations that release 0.3.0 added to protect data from commands. Release 0.2.0 has level 2.
 pub const SAFETY_LEVEL: u32 = 3;
+
+/// The level of the members' records, which release 0.4.0 added.
+pub const MEMBERS_LEVEL: u32 = 4;
 
 /// The number of transaction ids that are kept. A proposer reads the state long before that many others have committed.
 const RECENT_MAX: usize = 256;
@@ -93,6 +97,9 @@ pub(crate) struct Transaction {
     pub(crate) requests: Vec<RequestRecord>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) removed_requests: Vec<u64>,
+    /// The changed records of members. `None` removes one.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) members: BTreeMap<String, Option<MemberRecord>>,
     /// The resources that the entry's configuration leaves out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) kept_services: Option<KeptServices>,
@@ -136,6 +143,7 @@ impl Transaction {
         let is_replaced = |id| self.removed_requests.contains(&id) || self.requests.iter().any(|it| it.id == id);
         catalog.requests.retain(|record| !is_replaced(record.id));
         catalog.requests.extend(self.requests);
+        update(&mut catalog.members, self.members);
         update(&mut catalog.pools, self.pools);
         update(&mut catalog.volumes, self.volumes);
         catalog.tombstones.retain(|id, _| !self.removed_tombstones.contains(id));

@@ -59,6 +59,9 @@ pub struct Catalog {
     /// The running and the recent requests, in the order of their last changes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub requests: Vec<RequestRecord>,
+    /// The records of members, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) members: BTreeMap<String, super::members::MemberRecord>,
 }
 
 /// A place where nodes allocate disks.

@@ -1,0 +1,184 @@
+//! Moves the volumes away from a node that is leaving or gone, or whose copy is rebuilt.
+//!
+//! The progress is read from the cluster state alone, so any leader continues where the previous one has stopped.
+
+use std::collections::BTreeSet;
+
+use super::change::check_managed_in;
+use super::change_copies::will_leave;
+use super::copy_health::is_out_of_service;
+use super::create::{check_node, check_schedulable};
+use super::{
+    Activity, CatalogError, Edit, NewCopy, NodeOffers, OperationKind, RequestRecord, SAFETY_LEVEL, Volume,
+    check_not_attached, choose_replacement, copy_set, enabled_services, has_good_copy, has_lost_disk, holder,
+    is_being_evacuated, is_in_sync, is_leaving, is_online, plan_add_copy, plan_remove_copy, running_evacuations,
+    snapshots_only_on,
+};
+use crate::state::ClusterState;
+
+/// How far a node is with giving up one volume.
+#[doc(hidden)]
+#[derive(Debug)]
+pub enum HostMove {
+    /// The leader has to call [`plan_host_move`].
+    Due,
+    /// The nodes are working on it.
+    Running(Activity),
+    /// It cannot continue for now.
+    Blocked(CatalogError),
+}
+
+/// The nodes that are [being evacuated](is_being_evacuated).
+#[doc(hidden)]
+#[must_use]
+pub fn evacuated_nodes(state: &ClusterState) -> BTreeSet<&str> {
+    let declared = state.catalog().members.keys().map(String::as_str).filter(|node| is_being_evacuated(state, node));
+    declared.chain(running_evacuations(state).map(|(node, _)| node)).collect()
+}
+
+/// The volumes that a node has yet to give up.
+#[doc(hidden)]
+pub fn host_moves<'a>(state: &'a ClusterState, node: &'a str) -> impl Iterator<Item = (&'a str, HostMove)> {
+    state.catalog().volumes.keys().filter_map(move |name| Some((name.as_str(), host_move(state, name, node)?)))
+}
+
+/// Whether the evacuation of a node is complete.
+#[doc(hidden)]
+#[must_use]
+pub fn is_evacuated(state: &ClusterState, node: &str) -> bool {
+    host_moves(state, node).next().is_none() && check_snapshots_have_left(state, node).is_ok()
+}
+
+/// Checks that an online node has no snapshot that every other node lacks.
+///
+/// # Errors
+/// The message names the snapshots.
+#[doc(hidden)]
+pub fn check_snapshots_have_left(state: &ClusterState, old: &str) -> Result<(), CatalogError> {
+    let snapshots = snapshots_only_on(state, old).join(", ");
+    if snapshots.is_empty() || !is_online(state, old) {
+        return Ok(());
+    }
+    Err(CatalogError::new(format!("only {old} has the snapshots {snapshots}, and no online node can take them"))
+        .next("why"))
+}
+
+/// How far `old` is with giving up the volume `name`. `None` if nothing is left to do.
+#[doc(hidden)]
+#[must_use]
+pub fn host_move(state: &ClusterState, name: &str, old: &str) -> Option<HostMove> {
+    let volume = state.catalog().volumes.get(name)?;
+    let is_joining =
+        volume.operation.as_ref().is_some_and(|it| it.nodes.contains_key(old) || it.late_nodes.contains_key(old));
+    if volume.host(old).is_none() && !is_joining {
+        return work_after_removal(state, name, volume, old).map(HostMove::Running);
+    }
+    if let Some(operation) = &volume.operation {
+        let is_own = will_leave(state, name, old)
+            || operation.kind == OperationKind::Create
+            || operation.nodes.values().any(|it| it.replaces.as_deref() == Some(old));
+        return Some(match is_own {
+            true => HostMove::Running(Activity::of_operation(name, operation)),
+            false => HostMove::Blocked(transient(CatalogError::busy(name, operation.kind.command()))),
+        });
+    }
+    if will_leave(state, name, old) {
+        return Some(departure(state, name, volume, old).map_or_else(HostMove::Blocked, HostMove::Running));
+    }
+    // A volume has one replacement at a time.
+    if let Some(new) = unfinished_replacement(state, name).filter(|new| *new != old && volume.copies.contains_key(old))
+    {
+        return Some(filling(state, name, volume, new).map_or_else(HostMove::Blocked, HostMove::Running));
+    }
+    Some(check_not_attached(state, name, |node| node == old).map_or_else(HostMove::Blocked, |()| HostMove::Due))
+}
+
+fn transient(error: CatalogError) -> CatalogError {
+    CatalogError { is_transient: true, ..error }
+}
+
+fn unfinished_replacement<'a>(state: &'a ClusterState, name: &str) -> Option<&'a str> {
+    copy_set(state, name)?.hosts.values().find_map(|host| host.replaced_by.as_deref())
+}
+
+/// What a host waits for whose replacement or removal is committed.
+fn departure(state: &ClusterState, name: &str, volume: &Volume, old: &str) -> Result<Activity, CatalogError> {
+    state.configuration().map_or(Ok(()), |configuration| check_managed_in(configuration, name, volume))?;
+    let Some(new) = unfinished_replacement(state, name).filter(|_| !is_leaving(state, name, old)) else {
+        return Ok(Activity::of_removal(state, name, old));
+    };
+    let is_disabled = enabled_services(state, name, volume).is_empty();
+    if is_disabled || holder(state, name).is_none() && !has_good_copy(state, name) {
+        let message =
+            format!("{old} is still a host of {name}, whose new copy is filled only while the volume is served");
+        return Err(CatalogError {
+            is_transient: !is_disabled,
+            ..CatalogError::new(message).next(format!("why {name}"))
+        });
+    }
+    filling(state, name, volume, new)
+}
+
+/// The first resync of the copy on `node`, or why there is none.
+fn filling(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> Result<Activity, CatalogError> {
+    check_node(state, node).map_err(transient)?;
+    state.configuration().map_or(Ok(()), |configuration| check_schedulable(state, configuration, node))?;
+    let services = enabled_services(state, name, volume);
+    let mut failures = state.status.nodes[node].failures.iter();
+    if has_lost_disk(state, name, node)
+        || failures.any(|it| it.operation == "start" && services.first() == Some(&it.service))
+    {
+        let message = format!("the new copy of {name} on {node} has failed");
+        return Err(transient(CatalogError::new(message).next(format!("why {name}"))));
+    }
+    Ok(Activity::of_new_host(state, name, volume, node))
+}
+
+/// The resync of a pair, which drops a lost copy before its successor is filled, and the transfer of snapshots.
+fn work_after_removal(state: &ClusterState, name: &str, volume: &Volume, old: &str) -> Option<Activity> {
+    let had_copy = || state.catalog().tombstones.values().any(|it| it.node == old && it.copy_of == Some(volume.id));
+    let behind = volume.copies.keys().find(|node| !volume.is_multi_copy && !is_in_sync(state, name, node));
+    let target =
+        behind.filter(|node| holder(state, name).is_some() && had_copy() && !is_out_of_service(state, name, node));
+    let transfer =
+        || Activity::of_snapshot_transfer(state, name, old).filter(|_| state.required_level() >= SAFETY_LEVEL);
+    target.and_then(|node| filling(state, name, volume, node).ok()).or_else(transfer)
+}
+
+/// Whether [`plan_host_move`] chooses a node, and so needs offers.
+#[doc(hidden)]
+#[must_use]
+pub fn needs_replacement(state: &ClusterState, name: &str, old: &str) -> bool {
+    let has_copy = state.catalog().volumes.get(name).is_some_and(|volume| volume.copies.contains_key(old));
+    has_copy && unfinished_replacement(state, name) != Some(old)
+}
+
+/// Plans a move that is [due](HostMove::Due), and returns the new copy. A diskless host or an unfinished replacement is only
+/// removed.
+///
+/// # Errors
+/// No node can take the copy, or the volume cannot be changed now.
+#[doc(hidden)]
+pub fn plan_host_move(
+    edit: &mut Edit<'_>,
+    name: &str,
+    old: &str,
+    offers: &NodeOffers,
+) -> Result<Option<NewCopy>, CatalogError> {
+    if !needs_replacement(edit.state, name, old) {
+        return plan_remove_copy(edit, name, old).map(|()| None);
+    }
+    let request = choose_replacement(edit, name, old, offers)?;
+    plan_add_copy(edit, name, &request, offers).map(|_| Some(request))
+}
+
+/// What the request `record` for the evacuation of `node` waits for.
+pub(super) fn activity(state: &ClusterState, node: &str, record: &RequestRecord) -> Activity {
+    let running = host_moves(state, node).find_map(|(name, found)| match found {
+        HostMove::Running(activity) => Some(Activity { volume: Some(name.into()), ..activity }),
+        HostMove::Due | HostMove::Blocked(_) => None,
+    });
+    running.unwrap_or_else(|| {
+        Activity::new(record.obstacle.clone().unwrap_or_else(|| format!("evacuating {node}")), [], true)
+    })
+}

@@ -1,0 +1,133 @@
+//! Changes the [state of a node](MemberState), and decides what follows from it for new and for lost copies.
+//!
+//! Not here: moving the copies (`evacuation`).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::create::check_node;
+use super::{
+    CatalogError, Edit, MEMBERS_LEVEL, MemberState, Volume, end_request, has_lost_disk, is_online, member_state,
+    running_evacuations,
+};
+use crate::state::ClusterState;
+use crate::state::catalog::members::{Absence, MemberRecord, current_record};
+use crate::status::Timestamp;
+use shimai_model::error_kind::ErrorKind;
+
+/// How long a new leader observes a loss itself before it relies on the recorded time. After a power failure the nodes start
+/// minutes apart, and their clocks may be wrong.
+const OBSERVATION_MIN: Duration = Duration::from_secs(300);
+
+/// The records as the leader has to store them at the time `now`.
+pub(super) fn due_records(state: &ClusterState, now: Timestamp) -> BTreeMap<String, MemberRecord> {
+    let (catalog, mut records) = (state.catalog(), BTreeMap::new());
+    let offline = state.status.nodes.keys().filter(|node| !is_online(state, node));
+    for node in catalog.members.keys().chain(offline).filter(|_| state.required_level() >= MEMBERS_LEVEL) {
+        let hosted = || catalog.volumes.values().filter(|volume| volume.host(node).is_some());
+        let mut record = current_record(state, node);
+        if !is_online(state, node)
+            && (matches!(record.absence, Some(Absence::Restarting { .. }))
+                || hosted().any(|it| it.rebuild_after_seconds.is_some()))
+        {
+            record.offline_since.get_or_insert(now);
+        }
+        if !state.members.contains_key(node) {
+            record.absence.take_if(|absence| matches!(absence, Absence::Restarting { .. }));
+        }
+        if state.members.contains_key(node) || hosted().next().is_some() {
+            store(&mut records, node, record);
+        }
+    }
+    records
+}
+
+fn store(records: &mut BTreeMap<String, MemberRecord>, node: &str, record: MemberRecord) {
+    match record == (MemberRecord { member: record.member, ..MemberRecord::default() }) {
+        true => records.remove(node),
+        false => records.insert(node.to_owned(), record),
+    };
+}
+
+/// Plans `node state`. The states `storing` and `attach-only` cancel an evacuation.
+///
+/// # Errors
+/// The name is not that of a node, an online node would be gone, or a leaving node would restart.
+#[doc(hidden)]
+pub fn set_member_state(edit: &mut Edit<'_>, node: &str, wanted: MemberState) -> Result<(), CatalogError> {
+    let (state, mut record) = (edit.state, current_record(edit.state, node));
+    check_node(state, node)
+        .or_else(|error| if error.kind() == ErrorKind::Unavailable { Ok(()) } else { Err(error) })?;
+    match wanted {
+        MemberState::Storing | MemberState::AttachOnly => {
+            cancel_evacuation(edit, node);
+            (record.is_attach_only, record.absence) = (wanted == MemberState::AttachOnly, None);
+        }
+        MemberState::Restarting => {
+            check_stays(state, node)?;
+            record.absence = Some(Absence::Restarting { daemon: state.start_of(node) });
+        }
+        MemberState::Leaving => record.absence = Some(Absence::Leaving),
+        MemberState::Gone if is_online(state, node) => {
+            let message = format!("{node} is online, so it is not gone");
+            return Err(CatalogError::new(message).next(format!("node state {node} leaving")));
+        }
+        MemberState::Gone => record.absence = Some(Absence::Gone),
+    }
+    store(&mut edit.catalog.members, node, record);
+    if !edit.catalog.members.is_empty() {
+        edit.require_members_level();
+    }
+    Ok(())
+}
+
+/// Returns a node to the state that it had before its evacuation. A copy that is being moved still moves.
+#[doc(hidden)]
+pub fn cancel_evacuation(edit: &mut Edit<'_>, node: &str) {
+    for (_, request) in running_evacuations(edit.state).filter(|(evacuated, _)| *evacuated == node) {
+        end_request(edit, request.id, Err(CatalogError::of(ErrorKind::Failed, "the evacuation was cancelled")));
+    }
+    let mut record = current_record(edit.state, node);
+    record.absence.take_if(|absence| matches!(absence, Absence::Leaving | Absence::Gone));
+    store(&mut edit.catalog.members, node, record);
+}
+
+/// Refuses to give anything to a node that is leaving or gone.
+pub(super) fn check_stays(state: &ClusterState, node: &str) -> Result<(), CatalogError> {
+    let Some(found) = member_state(state, node).filter(|it| it.is_departing()).map(MemberState::name) else {
+        return Ok(());
+    };
+    let message = format!("{node} has the state {found}, so it gives up its volumes");
+    Err(CatalogError::new(message).next(format!("node state {node} storing")))
+}
+
+/// Refuses a new copy on a node whose state allows none.
+pub(super) fn check_stores(state: &ClusterState, node: &str) -> Result<(), CatalogError> {
+    check_stays(state, node)?;
+    if current_record(state, node).is_attach_only {
+        let message = format!("{node} only attaches volumes, and gets no copies");
+        return Err(CatalogError::new(message).next(format!("node state {node} storing")));
+    }
+    Ok(())
+}
+
+/// How long a leader observes a lost copy before it replaces that copy. `None` unless the copy is lost and `rebuild-after` applies.
+///
+/// A disk that is still in the in-sync set is not lost: it may be the last good copy.
+#[doc(hidden)]
+#[must_use]
+pub fn rebuild_delay(
+    state: &ClusterState,
+    (name, volume): (&str, &Volume),
+    node: &str,
+    now: Timestamp,
+) -> Option<Duration> {
+    let limit = Duration::from_secs(volume.rebuild_after_seconds?);
+    if is_online(state, node) {
+        return has_lost_disk(state, name, node).then_some(limit);
+    }
+    let has_expired =
+        current_record(state, node).offline_since.is_some_and(|since| now.0.saturating_sub(since.0) >= limit.as_secs());
+    (member_state(state, node) != Some(MemberState::Restarting))
+        .then(|| if has_expired { limit.min(OBSERVATION_MIN) } else { limit })
+}

@@ -1,0 +1,138 @@
+//! The states of members, and the placement, evacuation and rebuilds that follow from them.
+
+use std::time::Duration;
+
+use super::copies::{assert_refused, on};
+use super::*;
+use crate::state::catalog::transaction::Transaction;
+use MemberState::{AttachOnly, Gone, Leaving, Restarting, Storing};
+
+impl Cluster {
+    pub(super) fn declare(&mut self, node: &str, wanted: MemberState) -> Result<(), CatalogError> {
+        self.edit(|edit, _| set_member_state(edit, node, wanted))
+    }
+
+    /// Runs the leader's pass, which must not change the state of a node, and continues from a snapshot.
+    fn state_of(&mut self, node: &str) -> Option<MemberState> {
+        let before = member_state(&self.state, node);
+        self.commit_edit(run_leader_pass);
+        self.state = serde_json::from_str(&serde_json::to_string(&self.state).unwrap()).unwrap();
+        assert_eq!((member_state(&self.state, node), needs_leader_pass(&self.state)), (before, false));
+        before
+    }
+
+    fn move_away(&mut self, node: &str) -> Option<String> {
+        assert!(matches!(host_move(&self.state, "data", node), Some(HostMove::Due)));
+        let new = self.edit(|edit, offers| plan_host_move(edit, "data", node, offers)).unwrap();
+        self.finish();
+        new.map(|new| new.node)
+    }
+
+    fn progress(&self, node: &str) -> Result<String, String> {
+        match host_move(&self.state, "data", node) {
+            Some(HostMove::Running(activity)) => Ok(activity.text),
+            Some(HostMove::Blocked(error)) => Err(error.message),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn only_a_storing_node_gets_a_copy_whether_it_is_online_or_not() {
+    for (state, is_online) in
+        [(AttachOnly, true), (AttachOnly, false), (Leaving, true), (Leaving, false), (Gone, false)]
+    {
+        let mut cluster = Cluster::new();
+        if !is_online {
+            cluster.lose("a");
+        }
+        cluster.declare("a", state).unwrap();
+        let mut create = |request| cluster.plan(&request, Origin::Blank { size: MIB }).map_err(|it| it.next.unwrap());
+        assert_eq!(create(NewVolume { copies: Some(3), ..request("data") }), Err("node state a storing".into()));
+        assert!(create(NewVolume { nodes: vec!["a".into(), "b".into()], ..request("data") }).is_err());
+        create(NewVolume { preferred_node: Some("a".into()), ..request("data") }).unwrap();
+        cluster.settle("data");
+        assert!(cluster.in_sync("data") == ["b", "c"] && cluster.plan_add(&on("a")).is_err());
+        assert_eq!(cluster.attach("a", None).is_ok(), (state, is_online) == (AttachOnly, true));
+    }
+}
+
+#[test]
+fn return_of_a_node_ends_its_restart_but_only_a_new_machine_ends_its_departure() {
+    let mut cluster = Cluster::new();
+    cluster.declare("a", AttachOnly).and_then(|()| cluster.declare("a", Restarting)).unwrap();
+    assert_eq!(cluster.state_of("a"), Some(Restarting));
+    assert_refused(cluster.declare("a", Gone), "is online");
+    cluster.start("a");
+    assert_eq!(cluster.state_of("a"), Some(AttachOnly));
+    cluster.lose("a");
+    cluster.declare("a", Gone).unwrap();
+    assert_eq!(cluster.state_of("a"), Some(Gone));
+    cluster.start("a");
+    assert_eq!(cluster.state_of("a"), Some(Leaving));
+    assert_refused(cluster.declare("a", Restarting), "gives up its volumes");
+    cluster.admit("a");
+    assert_eq!(cluster.state_of("a"), Some(AttachOnly));
+    assert!(cluster.apply(&Entry::Leave { node: "a".into() }) && cluster.apply(&Entry::Dismiss { node: "a".into() }));
+    assert!(cluster.state_of("a").is_none() && cluster.state.catalog().members.is_empty());
+}
+
+#[test]
+fn time_until_a_rebuild_outlasts_the_leader_and_does_not_apply_to_a_restart() {
+    let mut cluster = Cluster::with_copies(3);
+    let delay = |cluster: &Cluster, now| {
+        rebuild_delay(&cluster.state, ("data", cluster.volume("data")), "c", Timestamp(now))
+            .as_ref()
+            .map(Duration::as_secs)
+    };
+    cluster.commit_edit(|edit| edit.volume("data").unwrap().rebuild_after_seconds = Some(3600));
+    cluster.lose("c");
+    cluster.state_of("c");
+    assert_eq!((delay(&cluster, 9000), cluster.state.required_level()), (Some(3600), COPIES_LEVEL));
+    cluster.declare("c", Restarting).unwrap();
+    assert_eq!((cluster.state_of("c"), delay(&cluster, 9000)), (Some(Restarting), None));
+    cluster.declare("c", Storing).unwrap();
+    assert_eq!([0, 3600, 3601].map(|now| delay(&cluster, now)), [3600, 3600, 300].map(Some));
+    cluster.start("c");
+    assert_eq!((cluster.state_of("c"), delay(&cluster, 9000)), (Some(Storing), None));
+    assert!(cluster.state.catalog().members.is_empty());
+}
+
+#[test]
+fn evacuation_chooses_again_when_the_node_of_the_new_copy_is_gone() {
+    let mut cluster = Cluster::with_copies(3);
+    cluster.declare("c", Leaving).and_then(|()| cluster.declare("d", Restarting)).unwrap();
+    assert_eq!(cluster.move_away("c").unwrap(), "e");
+    assert_eq!(cluster.progress("c").unwrap(), "filling the copy of data on e");
+    cluster.lose("e");
+    assert_eq!(cluster.progress("c").unwrap_err(), "e is offline");
+    cluster.declare("e", Gone).unwrap();
+    assert_eq!((cluster.move_away("e"), cluster.move_away("c")), (None, Some("f".into())));
+    cluster.count("f");
+    assert_eq!(cluster.progress("c").unwrap(), "removing c from data");
+    cluster.drop_copy("c");
+    assert!(is_evacuated(&cluster.state, "c") && cluster.in_sync("data") == ["a", "b", "f"]);
+    assert_eq!(Vec::from_iter(evacuated_nodes(&cluster.state)), ["c", "e"]);
+}
+
+#[test]
+fn attached_volume_stays_on_a_leaving_node_until_it_is_detached() {
+    let mut cluster = Cluster::attached_on_a(3);
+    cluster.declare("a", Leaving).unwrap();
+    assert_eq!(cluster.progress("a").unwrap_err(), "data is attached on a for db; detach it first");
+    let id = cluster.attach("a", Some("db")).unwrap();
+    cluster.commit_edit(|edit| end_attachment(edit, "data", id, None));
+    assert_eq!(cluster.move_away("a").unwrap(), "d");
+}
+
+#[test]
+fn stored_records_of_level_4_keep_every_field_and_are_absent_while_unused() {
+    let stored = include_str!("../../../../../tests/compat/fixtures/member-states.json");
+    samples::assert_survives::<Transaction>("member-states.json", stored.as_bytes());
+    let mut cluster = Cluster::of(&["a", "b", "c", "d", "e"]);
+    assert!(!serde_json::to_string(&(cluster.state.catalog(), Transaction::default())).unwrap().contains("members"));
+    cluster.lose("d");
+    serde_json::from_str::<Transaction>(stored).unwrap().apply(&mut cluster.state);
+    let states = ["a", "b", "c", "d", "e"].map(|node| cluster.state_of(node).unwrap());
+    assert_eq!(states, [AttachOnly, Restarting, Leaving, Gone, Storing]);
+}

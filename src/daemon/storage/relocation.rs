@@ -1,0 +1,271 @@
+//! The leader moves copies to other nodes: those of a node that is leaving or gone, and those that `rebuild-after` gives up.
+//!
+//! It keeps only timers in memory. Not here: what is due, and how a move is planned (`catalog::evacuation`).
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, HostMove, MemberState, NodeOffers, OperationKind};
+use shimai_cluster::state::ClusterState;
+use shimai_cluster::status::Timestamp;
+use shimai_io::clock;
+use shimai_io::watched::WatchReceiver;
+use shimai_manager::Manager;
+use shimai_model::error_kind::ErrorKind;
+use tokio::time::{Instant, sleep};
+
+use super::probe::replacement_offers;
+use super::volumes::definition;
+
+/// How often the leader looks at the time while a copy waits.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The shortest time between two passes over the catalog.
+pub(crate) const PASS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The first pause after a refused and after an undone move. The latter may have restarted the services of a pair.
+const REFUSAL_DELAY: Duration = Duration::from_secs(1);
+const UNDO_DELAY: Duration = Duration::from_secs(30);
+
+/// How often those pauses double.
+const DOUBLINGS_MAX: u32 = 5;
+
+/// How long an obstacle that usually passes by itself is not reported.
+const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs until the manager ends.
+pub(crate) async fn run(manager: &Weak<Manager>) {
+    let watch = |manager: Arc<Manager>| (manager.consensus().state(), manager.consensus().leadership());
+    let Some((mut states, mut leadership)) = manager.upgrade().map(watch) else { return };
+    let mut relocator = Relocator::default();
+    loop {
+        let (state, is_leader) = (states.current_and_update(), leadership.current_and_update().reign.is_some());
+        match manager.upgrade().filter(|_| is_leader) {
+            Some(manager) => relocator.run_pass(&manager, &state).await,
+            None => relocator = Relocator::default(),
+        }
+        let has_timers = !relocator.lost_since.is_empty()
+            || !relocator.attempts.is_empty()
+            || catalog::running_evacuations(&state).next().is_some();
+        drop(state);
+        sleep(PASS_INTERVAL).await;
+        tokio::select! {
+            result = states.changed() => if result.is_err() { return },
+            result = leadership.changed() => if result.is_err() { return },
+            () = sleep(POLL_INTERVAL), if has_timers => {}
+        }
+    }
+}
+
+/// A volume and one of its hosts.
+type Host = (String, String);
+
+/// Whether a move is still wanted in a later state.
+type Condition<'a> = &'a (dyn Fn(&ClusterState) -> bool + Sync);
+
+/// The timers of the moves.
+#[derive(Default)]
+pub(crate) struct Relocator {
+    lost_since: BTreeMap<Host, Instant>,
+    attempts: BTreeMap<Host, Attempt>,
+    /// Since when no volume has been moving away from each evacuated node.
+    blocked_since: BTreeMap<String, Instant>,
+}
+
+/// The last attempt to move a host.
+struct Attempt {
+    at: Instant,
+    /// The result of [`circumstances`] at that time.
+    circumstances: (Vec<(u64, Option<MemberState>)>, Vec<u64>),
+    /// The number of earlier attempts under those circumstances.
+    repeats: u32,
+    refusal: Option<CatalogError>,
+}
+
+/// The online nodes and the requests for evacuations. After a change of them, an earlier failure says nothing about the next attempt.
+fn circumstances(state: &ClusterState) -> (Vec<(u64, Option<MemberState>)>, Vec<u64>) {
+    let online = state.status.nodes.iter().filter(|(_, status)| status.is_member);
+    let nodes = online.map(|(node, status)| (status.joins, catalog::member_state(state, node))).collect();
+    (nodes, catalog::running_evacuations(state).map(|(_, request)| request.id).collect())
+}
+
+impl Attempt {
+    /// Fails with the result of this attempt until the next one is due. A planned move that is due again was undone.
+    fn check_pause(&self, state: &ClusterState, name: &str) -> Result<(), CatalogError> {
+        let first = if self.refusal.is_some() { REFUSAL_DELAY } else { UNDO_DELAY };
+        if self.at.elapsed() >= first * (1 << self.repeats.min(DOUBLINGS_MAX)) {
+            return Ok(());
+        }
+        let failure = state.catalog().volume(name)?.failure.as_ref();
+        let reason = failure.map_or("its new copy was removed", |failure| &failure.reason);
+        Err(self.refusal.clone().unwrap_or_else(|| catalog::undone(name, &OperationKind::ReplaceCopy, reason)))
+    }
+}
+
+impl Relocator {
+    async fn run_pass(&mut self, manager: &Arc<Manager>, state: &ClusterState) {
+        self.rebuild_lost_copies(manager, state).await;
+        let nodes = catalog::evacuated_nodes(state);
+        for &node in &nodes {
+            if !has_other_runner(manager, state, node) {
+                let result = self.evacuate(manager, node, &|state| catalog::is_being_evacuated(state, node)).await;
+                record_obstacle(manager, state, node, result.err().map(|error| error.message)).await;
+            }
+        }
+        self.blocked_since.retain(|node, _| nodes.contains(node.as_str()));
+        self.attempts.retain(|host, _| {
+            let is_host = state.catalog().volumes.get(&host.0).is_some_and(|volume| volume.host(&host.1).is_some());
+            is_host && (nodes.contains(host.1.as_str()) || self.lost_since.contains_key(host))
+        });
+    }
+
+    async fn rebuild_lost_copies(&mut self, manager: &Arc<Manager>, state: &ClusterState) {
+        let (known, now) = (std::mem::take(&mut self.lost_since), Timestamp(clock::time_of_day().as_secs()));
+        for (name, volume) in &state.catalog().volumes {
+            for node in volume.copies.keys() {
+                let delay = |state: &ClusterState| catalog::rebuild_delay(state, (name, volume), node, now);
+                let Some(limit) = delay(state) else { continue };
+                let host = (name.clone(), node.clone());
+                let since = known.get(&host).copied().unwrap_or_else(Instant::now);
+                self.lost_since.insert(host, since);
+                if since.elapsed() >= limit {
+                    // The attempt logs its failure.
+                    let _ = self.attempt(manager, name, node, &|state| delay(state).is_some()).await;
+                }
+            }
+        }
+    }
+
+    /// Begins the next move away from a node, or all of them if it is gone. Fails if no volume can move.
+    pub(crate) async fn evacuate(
+        &mut self,
+        manager: &Arc<Manager>,
+        node: &str,
+        is_wanted: Condition<'_>,
+    ) -> Result<(), CatalogError> {
+        let state = manager.consensus().latest();
+        let moves = Vec::from_iter(catalog::host_moves(&state, node));
+        let is_gone = catalog::member_state(&state, node) == Some(MemberState::Gone);
+        let mut is_moving = moves.iter().any(|(_, it)| matches!(it, HostMove::Running(_)));
+        let mut obstacles = Vec::new();
+        for (name, found) in moves {
+            match found {
+                HostMove::Due if is_gone || !is_moving => match self.attempt(manager, name, node, is_wanted).await {
+                    Ok(()) => is_moving = true,
+                    Err(obstacle) => obstacles.push(obstacle),
+                },
+                HostMove::Blocked(obstacle) => obstacles.push(obstacle),
+                HostMove::Due | HostMove::Running(_) => {}
+            }
+        }
+        if is_moving || obstacles.is_empty() {
+            self.blocked_since.remove(node);
+            return if is_moving { Ok(()) } else { catalog::check_snapshots_have_left(&state, node) };
+        }
+        let has_lasted =
+            self.blocked_since.entry(node.into()).or_insert_with(Instant::now).elapsed() >= TRANSIENT_TIMEOUT;
+        obstacles
+            .into_iter()
+            .find(|it| has_lasted || !(it.is_transient || it.kind() == ErrorKind::Busy))
+            .map_or(Ok(()), Err)
+    }
+
+    async fn attempt(
+        &mut self,
+        manager: &Arc<Manager>,
+        name: &str,
+        node: &str,
+        is_wanted: Condition<'_>,
+    ) -> Result<(), CatalogError> {
+        let is_due = |state: &ClusterState| {
+            is_wanted(state) && matches!(catalog::host_move(state, name, node), Some(HostMove::Due))
+        };
+        let (state, host) = (manager.consensus().latest(), (name.to_owned(), node.to_owned()));
+        if !is_due(&state) {
+            return Ok(());
+        }
+        let circumstances = circumstances(&state);
+        let previous = self.attempts.get(&host).filter(|it| it.circumstances == circumstances);
+        previous.map_or(Ok(()), |it| it.check_pause(&state, name))?;
+        let refusal = match commit_move(manager, &state, (name, node), &is_due).await {
+            Ok(false) => return Ok(()),
+            result => result.err(),
+        };
+        match &refusal {
+            None => tracing::warn!(resource = name, "moving the volume away from {node}"),
+            Some(_) if previous.is_some_and(|it| it.refusal == refusal) => {}
+            Some(error) => tracing::warn!(resource = name, "cannot move the volume away from {node}: {error}"),
+        }
+        let repeats = previous
+            .filter(|it| it.refusal.is_some() == refusal.is_some())
+            .map_or(0, |it| it.repeats.saturating_add(1));
+        self.attempts.insert(host, Attempt { at: Instant::now(), circumstances, repeats, refusal: refusal.clone() });
+        refusal.map_or(Ok(()), Err)
+    }
+}
+
+/// Returns false if the move is no longer due.
+async fn commit_move(
+    manager: &Arc<Manager>,
+    state: &ClusterState,
+    (name, node): (&str, &str),
+    is_due: Condition<'_>,
+) -> Result<bool, CatalogError> {
+    let offers = offers_for_move(manager, state, name, node).await?;
+    let plan = |edit: &mut Edit<'_>| {
+        if !is_due(edit.state) {
+            return Ok(false);
+        }
+        plan_move(edit, name, node, &offers).map(|()| true).map_err(|mut error| {
+            // Waiting for one volume would delay all others.
+            if std::mem::take(&mut error.is_transient) { error.with_kind(ErrorKind::Busy) } else { error }
+        })
+    };
+    manager.update_catalog(plan).await
+}
+
+/// Asks the nodes what [`plan_move`] needs to know.
+pub(crate) async fn offers_for_move(
+    manager: &Arc<Manager>,
+    state: &ClusterState,
+    name: &str,
+    old: &str,
+) -> Result<NodeOffers, CatalogError> {
+    if !catalog::needs_replacement(state, name, old) {
+        return Ok(NodeOffers::new());
+    }
+    if catalog::is_in_sync(state, name, old) {
+        super::probe::check_memory_for_conversion(manager, state, name).await?;
+    }
+    replacement_offers(manager, state, name, old).await
+}
+
+/// Plans the move of a host, and checks that the volume's definition loads afterwards.
+pub(crate) fn plan_move(edit: &mut Edit<'_>, name: &str, old: &str, offers: &NodeOffers) -> Result<(), CatalogError> {
+    catalog::plan_host_move(edit, name, old, offers)?.map_or(Ok(()), |new| definition::check_new_host(edit, name, &new))
+}
+
+/// Whether a daemon of release 0.3.0 is evacuating the node.
+fn has_other_runner(manager: &Manager, state: &ClusterState, node: &str) -> bool {
+    catalog::running_evacuations(state).any(|(evacuated, request)| {
+        matches!(&request.goal, Goal::Evacuated { runner, incarnation }
+            if evacuated == node && state.start_of(runner) == Some(*incarnation) && !manager.missing().contains(runner))
+    })
+}
+
+/// Shows in the requests of `state` what delays the evacuation of a node.
+async fn record_obstacle(manager: &Manager, state: &ClusterState, node: &str, obstacle: Option<String>) {
+    let outdated =
+        catalog::running_evacuations(state).filter(|(evacuated, it)| *evacuated == node && it.obstacle != obstacle);
+    let ids = Vec::from_iter(outdated.map(|(_, request)| request.id));
+    let record = |edit: &mut Edit<'_>| {
+        let requests = edit.catalog.requests.iter_mut().filter(|it| ids.contains(&it.id) && it.ended.is_none());
+        requests.for_each(|request| request.obstacle.clone_from(&obstacle));
+        Ok(())
+    };
+    if !ids.is_empty() {
+        // The next pass stores it again.
+        let _ = manager.update_catalog(record).await;
+    }
+}
