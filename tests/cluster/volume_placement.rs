@@ -41,6 +41,16 @@ fn single_copy_is_grown_rolled_back_served_elsewhere_moved_and_replicated() {
 }
 
 #[test]
+fn primaries_spread_when_volumes_are_created_and_when_their_node_is_lost() {
+    let (mut lab, names) = (VolumeLab::new(), ["one", "two", "three", "four"]);
+    names.iter().for_each(|name| drop(lab.ok(0, &format!("volume create {name} --size 1M --copies 3"))));
+    lab.wait_until_idle();
+    assert_eq!(names.map(|name| lab.primary(name)), [0, 1, 2, 0]);
+    lab.kill(0);
+    assert_eq!(names.map(|name| lab.primary(name)), [1, 1, 2, 2]);
+}
+
+#[test]
 fn copies_stay_in_different_zones_through_an_evacuation() {
     let lab = VolumeLab::with_nodes(4);
     for (node, zone) in ALL_NAMES.into_iter().zip(["east", "east", "west", "west"]) {

@@ -1,7 +1,8 @@
 //! Chooses the nodes for the copies of a new volume, and for a copy that moves.
 //!
-//! In this order, it prefers online nodes, the caller's node, the zones with the fewest copies of the volume, nodes that have the snapshot of a
-//! clone, the most free space, and the fewest volumes. All nodes without a zone count as one zone.
+//! In this order, it prefers online nodes, the caller's node, the zones with the fewest copies of the volume, nodes that are not
+//! restarting, nodes that have the snapshot of a clone, the most free space per copy, and the fewest copies. All nodes without a
+//! zone count as one zone.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -33,7 +34,8 @@ struct Candidate {
     is_offline: bool,
     is_restarting: bool,
     lacks_snapshot: bool,
-    free: Reverse<u64>,
+    /// A new disk takes nothing from a thin pool, so by free space alone the largest pool would get every copy.
+    free_per_copy: Reverse<u64>,
     volumes: usize,
     node: String,
 }
@@ -45,13 +47,14 @@ impl Candidates {
             match free_space(edit, &configuration, (pool, node), volume.stored_bytes(volume.size), offers) {
                 Ok(free) => {
                     objections.extend(check_node(edit.state, node).err());
+                    let volumes = edit.catalog.volumes.values().filter(|it| has_or_gets_copy(it, node)).count();
                     nodes.push(Candidate {
                         is_offline: !is_online(edit.state, node),
                         is_restarting: member_state(edit.state, node) == Some(MemberState::Restarting),
                         lacks_snapshot: snapshot.is_some_and(|snapshot| !snapshot.parts.contains_key(node)),
                         // Small differences in free space are noise, and must not outweigh the number of volumes.
-                        free: Reverse(free >> 26),
-                        volumes: edit.catalog.volumes.values().filter(|it| it.copies.contains_key(node)).count(),
+                        free_per_copy: Reverse((free >> 26 << 26) / (volumes as u64 + 1)),
+                        volumes,
                         node: node.clone(),
                     });
                 }
@@ -68,6 +71,11 @@ impl Candidates {
         let free = self.nodes.iter().filter(|it| !taken.contains(&it.node));
         free.min_by_key(|it| (it.is_offline, neighbours(&it.node), *it)).map(|it| it.node.clone())
     }
+}
+
+fn has_or_gets_copy(volume: &Volume, node: &str) -> bool {
+    let progress = volume.operation.as_ref().and_then(|operation| operation.nodes.get(node));
+    volume.copies.contains_key(node) || progress.is_some_and(|progress| progress.new_disk.is_some())
 }
 
 fn zone_of<'a>(configuration: &'a Configuration, node: &str) -> Option<&'a str> {

@@ -125,6 +125,7 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
     if let Some(configuration) = state.configuration() {
         super::misconfiguration::mark(configuration, &mut status);
     }
+    super::spreading::mark(state, &mut status);
     // A newly admitted member that has never started runs nothing, so it need not be fenced.
     for (name, _) in state.members.iter().filter(|(_, member)| member.incarnation.is_none()) {
         status.nodes.entry(name.clone()).or_default();

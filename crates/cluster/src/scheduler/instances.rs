@@ -33,6 +33,7 @@ impl Scheduler<'_> {
         self.distribute_instances(clone);
         if is_promotable {
             self.choose_promoted(clone);
+            self.count_primary(clone);
         }
     }
 

@@ -33,6 +33,7 @@ mod placement;
 mod plan_builder;
 mod promotion;
 mod shutdown;
+mod spreading;
 mod transitions;
 pub mod volume_definitions;
 pub(crate) mod volume_users;
@@ -72,6 +73,8 @@ pub(super) struct Scheduler<'a> {
     refused_stops: Vec<(PartIndex, NodeIndex)>,
     /// The outermost resources that stay on a node for that reason.
     kept_on: BTreeSet<(PartIndex, NodeIndex)>,
+    /// The names of the volumes whose Primaries are counted (`spreading`).
+    catalog_volumes: BTreeSet<&'a str>,
     steps: ActionGraph,
 }
 
@@ -113,6 +116,7 @@ impl<'a> Scheduler<'a> {
             failcounts_to_clear,
             refused_stops: Vec::new(),
             kept_on: BTreeSet::new(),
+            catalog_volumes: spreading::marked_volumes(status),
             steps,
         };
         scheduler.expand();

@@ -37,6 +37,8 @@ pub(super) struct NodeInfo {
     pub(super) capacity: BTreeMap<String, i64>,
     /// The number of services assigned to the node in this run. On equal scores, the node with fewer wins.
     pub(super) load: usize,
+    /// The number of the catalog's volumes that this run has promoted on the node so far.
+    pub(super) primaries: usize,
 }
 
 impl NodeInfo {
@@ -63,6 +65,7 @@ impl NodeInfo {
             attributes: BTreeMap::new(),
             capacity: node.capacity.clone(),
             load: 0,
+            primaries: 0,
         };
         if let Some(status) = status {
             let is_member = status.is_member && status.has_manager;

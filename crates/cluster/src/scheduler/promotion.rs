@@ -241,11 +241,17 @@ impl Scheduler<'_> {
             }
         };
         let has_fixed = instances.iter().any(|instance| is_fixed(*instance));
+        let is_spread = self.is_spread(clone);
+        let load = |instance: &PartIndex| is_spread.then(|| self.spreading_key(*instance));
         let mut order = instances;
         order.sort_by(|one, other| {
             let by_priority = rank(*other).cmp(&rank(*one));
             let by_role = self[*other].role.cmp(&self[*one].role);
-            by_priority.then(by_role).then_with(|| self.compare_instances(*one, *other, &colocation_scores))
+            let by_load = load(one).cmp(&load(other));
+            by_priority
+                .then(by_role)
+                .then(by_load)
+                .then_with(|| self.compare_instances(*one, *other, &colocation_scores))
         });
         order.sort_by_cached_key(|instance| {
             let has = |limit| self.has_promotion_limit(*instance, limit);

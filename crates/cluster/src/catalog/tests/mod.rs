@@ -16,6 +16,7 @@ mod restores;
 mod samples;
 mod scale;
 mod snapshot_parts;
+mod spreading;
 mod survivor;
 mod tombstones;
 mod transactions;
