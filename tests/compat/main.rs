@@ -15,6 +15,7 @@ mod class_parameters;
 mod client;
 mod cluster_store;
 mod commands;
+mod deleted_volumes;
 mod http_api;
 mod interfaces;
 mod json_output;

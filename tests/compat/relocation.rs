@@ -61,7 +61,9 @@ pub(crate) fn read_records(path: &Path) -> Vec<String> {
     let (bytes, mut at, mut records) = (fs::read(path).unwrap(), 0, Vec::new());
     while at < bytes.len() {
         let length = u32::from_le_bytes(bytes[at + 4..at + 8].try_into().unwrap()) as usize;
-        records.push(String::from_utf8(bytes[at + RECORD_HEADER_BYTES..][..length].to_vec()).unwrap());
+        // A running daemon may be appending the last record.
+        let Some(payload) = bytes[at + RECORD_HEADER_BYTES..].get(..length) else { break };
+        records.push(String::from_utf8(payload.to_vec()).unwrap());
         at += (RECORD_HEADER_BYTES + length).next_multiple_of(RECORD_HEADER_BYTES);
     }
     records

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Incarnation, LeaderId, restart_window};
 use crate::agents::result::is_expected;
-use crate::configuration::Configuration;
 use crate::configuration::score::Score;
+use crate::configuration::{Configuration, tree};
 use crate::fencing::unfencing::{self, JUST_JOINED, NOT_UNFENCED};
 use crate::status::{FailureCount, JoinState, NodeStatus, OperationRecord, Status, Timestamp};
 
@@ -210,6 +210,19 @@ pub(crate) fn apply(status: &mut Status, configuration: Option<&Configuration>, 
             }
         }
     }
+}
+
+/// Drops the call numbers of deleted services whose history the applied `report` has cleared.
+///
+/// A node proposes the results of a service one by one, so a late duplicate would be that of the stop. It leaves an orphan,
+/// which the scheduler cleans up again. A member below catalog level 4 would refuse it instead.
+pub(super) fn forget_deleted(status: &mut Status, configuration: &Configuration, report: &Report) {
+    let (Report::Joined { node, .. } | Report::Cleanup { node: Some(node), .. }) = report else { return };
+    let Some(NodeStatus { calls, history, .. }) = status.nodes.get_mut(node) else { return };
+    let configured = tree::roots(&configuration.services);
+    // The name of a unique clone's instance ends with its number.
+    let is_configured = |name: &str| configured.contains_key(name.split_once(':').map_or(name, |(id, _)| id));
+    calls.retain(|name, _| history.contains_key(name) || is_configured(name));
 }
 
 /// Clears the status of a node, except for its join count.

@@ -354,6 +354,9 @@ impl ClusterState {
                 self.timeline.on_report(&self.status, report);
                 let configuration = self.revisions.last().map(|revision| &revision.configuration);
                 history::apply(&mut self.status, configuration, report);
+                if let Some(configuration) = configuration.filter(|_| self.grants.level() >= catalog::MEMBERS_LEVEL) {
+                    history::forget_deleted(&mut self.status, configuration, report);
+                }
                 Ok(())
             }
             Entry::Fencing(fencing) => {

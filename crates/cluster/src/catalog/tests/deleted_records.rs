@@ -68,6 +68,22 @@ fn records_stay_while_a_member_may_run_an_earlier_release() {
     assert_eq!((crate::catalog::deleted_records(&cluster.state).len(), cluster.state.required_level()), (2, 1));
 }
 
+#[test]
+fn call_numbers_go_with_a_deleted_volume_once_every_member_drops_them() {
+    for (level, left) in [(SAFETY_LEVEL, 1), (MEMBERS_LEVEL, 0)] {
+        let mut cluster = Cluster::served_by_a(2);
+        cluster.state.grants.raise_level(level);
+        let calls_after_cleanup = |cluster: &mut Cluster| {
+            cluster.apply(&Entry::Report(Report::Cleanup { service: Some("data".into()), node: Some("a".into()) }));
+            cluster.start("b");
+            ["a", "b"].map(|node| cluster.state.status.nodes[node].calls.len())
+        };
+        assert_eq!(calls_after_cleanup(&mut cluster), [1, 1]);
+        cluster.delete_now("data");
+        assert_eq!(calls_after_cleanup(&mut cluster), [left; 2]);
+    }
+}
+
 #[cfg_attr(feature = "mutants", test)]
 #[cfg_attr(not(feature = "mutants"), expect(dead_code, reason = "it needs the mutants"))]
 fn suite_finds_every_mutant() {
