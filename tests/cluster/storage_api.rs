@@ -248,6 +248,10 @@ fn cancelled_evacuation_moves_no_further_volume() {
     }
     lab.fill("one", 7);
     lab.ok(0, "volume set one c-plan-ahead=0 resync-rate=4k");
+    let id = id_of(&json(lab, 0, "volume add-copy one charlie --no-wait")["operation"]);
+    lab.wait_for_output(1, &format!("operation show {id}"), "filling the copy of one on charlie");
+    check(lab, &[(&format!("operation cancel {id}"), "changed"), (&format!("operation wait {id}"), "failed")]);
+    lab.wait_until_idle();
     let id = id_of(&json(lab, 0, "node evacuate alpha --no-wait")["operation"]);
     lab.wait_for_output(0, "volume show one", "replaced-by:charlie");
     assert_eq!(id_of(&json(lab, 1, "node evacuate alpha --no-wait")["operation"]), id);

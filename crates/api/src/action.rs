@@ -597,7 +597,7 @@ pub struct DeleteSchedule {
     pub name: Option<String>,
 }
 
-/// Ends an evacuation after its current volume.
+/// Undoes a running operation, or ends an evacuation after its current volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 #[non_exhaustive]

@@ -38,6 +38,8 @@ pub enum Note {
     Started { id: Id },
     #[error("cancelled the operation {id}; a copy that is being moved still moves")]
     Cancelled { id: Id },
+    #[error("cancelled the operation {id}; the nodes remove what it has built")]
+    Undone { id: Id },
     #[error("pool {pool} is ready on {}", .nodes.join(", "))]
     PoolReady { pool: String, nodes: Vec<String> },
     #[error("deleted pool {pool}; its directory or volume group is unchanged")]

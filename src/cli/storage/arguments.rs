@@ -605,7 +605,7 @@ pub enum OperationArguments {
     Show(OperationId),
     /// Wait until an operation has ended, and fail if it has failed
     Wait(OperationId),
-    /// End an evacuation after its current volume
+    /// Undo a running operation, or end an evacuation after its current volume
     Cancel(OperationId),
 }
 

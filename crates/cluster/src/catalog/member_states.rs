@@ -82,8 +82,7 @@ pub fn set_member_state(edit: &mut Edit<'_>, node: &str, wanted: MemberState) ->
 }
 
 /// Returns a node to the state that it had before its evacuation. A copy that is being moved still moves.
-#[doc(hidden)]
-pub fn cancel_evacuation(edit: &mut Edit<'_>, node: &str) {
+pub(super) fn cancel_evacuation(edit: &mut Edit<'_>, node: &str) {
     for (_, request) in running_evacuations(edit.state).filter(|(evacuated, _)| *evacuated == node) {
         end_request(edit, request.id, Err(CatalogError::of(ErrorKind::Failed, "the evacuation was cancelled")));
     }

@@ -19,6 +19,7 @@ mod advance;
 mod advance_copies;
 mod attachments;
 mod awaited_request;
+mod cancellation;
 mod change;
 mod change_copies;
 mod clone_snapshots;
@@ -73,6 +74,7 @@ pub use attachments::{
     plan_detach, record_device, record_formatted, refuse_detach,
 };
 pub use awaited_request::AwaitedRequest;
+pub use cancellation::cancel_request;
 pub use change::{plan_delete, plan_grow, plan_replace, plan_rollback, record_adoption};
 pub use change_copies::{
     check_site_is_known, choose_replacement, copy_pool, plan_add_copy, plan_convert, plan_convert_to_multi_copy,
@@ -103,7 +105,7 @@ pub use in_place::{has_dependent_services, in_place_operation, may_stop_in_place
 pub use kept_snapshots::{delete_emptied_volumes, emptied_volumes, plan_delete_data};
 pub use labels::change_labels;
 pub use leader_pass::{needs_leader_pass, run_leader_pass};
-pub use member_states::{cancel_evacuation, rebuild_delay, set_member_state};
+pub use member_states::{rebuild_delay, set_member_state};
 pub use moves::{check_copies_agree, move_objection, plan_move};
 pub use node_choice::crowded_zone;
 pub use placement::{check_configuration, check_site_is_allowed};

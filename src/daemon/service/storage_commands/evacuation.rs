@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use shimai_api::action::SetNodeState;
 use shimai_api::view::NodeState;
-use shimai_api::{ErrorKind, Id, Note, Warning};
+use shimai_api::{ErrorKind, Note, Warning};
 use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, HostMove, MemberState};
 use shimai_cluster::effective;
 use shimai_cluster::state::{ClusterState, Incarnation};
@@ -18,7 +18,6 @@ use super::volume::{Outcome, Run};
 use super::wait::Waiter;
 use super::{repetition, to_the_end};
 use crate::host::crash_point::crash_point;
-use crate::service::views::request_record;
 use crate::storage::relocation::{self, Relocator};
 
 /// Runs `node state`.
@@ -75,21 +74,6 @@ pub(super) async fn evacuate(context: &Arc<Context>, before: Arc<ClusterState>, 
         to_the_end(evacuate_without_record(Arc::clone(context), old.to_owned())).await?;
     }
     finish(context, before, old).await
-}
-
-/// Runs `operation cancel`.
-pub(super) async fn cancel(context: &Context, id: Id) -> Outcome {
-    let plan = |edit: &mut Edit<'_>| {
-        let record = request_record(edit.state, id.0)?;
-        if !matches!(record.goal, Goal::Evacuated { .. }) {
-            return Err(CatalogError::usage("only `node evacuate` can be cancelled").next("operation list"));
-        }
-        record.object.iter().filter(|_| record.ended.is_none()).for_each(|node| catalog::cancel_evacuation(edit, node));
-        Ok(())
-    };
-    context.commit(Goal::Saved, plan).await?;
-    context.note(if context.has_changed() { Note::Cancelled { id } } else { Note::Unchanged });
-    Ok(())
 }
 
 fn running_request(state: &ClusterState, node: &str) -> Option<u64> {

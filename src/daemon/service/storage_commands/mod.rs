@@ -30,7 +30,7 @@ mod warnings;
 use std::sync::Arc;
 
 use shimai_api::{Action, ApiError, Change, ChangeOptions, Id, Note, PrepareRestore, build};
-use shimai_cluster::catalog::{self, CatalogError};
+use shimai_cluster::catalog::{self, CatalogError, Edit, Goal};
 use shimai_cluster::state::ClusterState;
 use shimai_io::task::spawn;
 use shimai_watch::storage_view::api_error;
@@ -38,6 +38,7 @@ use shimai_watch::storage_view::api_error;
 use self::context::Context;
 pub(super) use self::wait::wait_for_request;
 use super::Caller;
+use super::views::request_record;
 use crate::host::error::RequestError;
 use crate::host::reply_sink::ReplySink;
 use crate::node::Node;
@@ -80,9 +81,21 @@ async fn dispatch(context: &Arc<Context>, state: Arc<ClusterState>, action: &Act
         Action::DeleteSchedule(request) => schedule::delete(context, request).await,
         Action::EvacuateNode(request) => evacuation::evacuate(context, state, &request.node).await,
         Action::SetNodeState(request) => evacuation::set_state(context, state, request).await,
-        Action::CancelOperation(request) => evacuation::cancel(context, request.id).await,
+        Action::CancelOperation(request) => cancel(context, request.id).await,
         _ => volume::perform(context, state, action).await,
     }
+}
+
+/// Runs `operation cancel`.
+async fn cancel(context: &Context, id: Id) -> Result<(), CatalogError> {
+    let plan = |edit: &mut Edit<'_>| {
+        let record = request_record(edit.state, id.0)?;
+        catalog::cancel_request(edit, record)?;
+        Ok(if record.volume.is_some() { Note::Undone { id } } else { Note::Cancelled { id } })
+    };
+    let note = context.commit(Goal::Saved, plan).await?;
+    context.note(if context.has_changed() { note } else { Note::Unchanged });
+    Ok(())
 }
 
 /// Runs a handler in a task that continues if the client disconnects.

@@ -157,3 +157,78 @@ fn undone_rollback_does_not_succeed_when_a_later_command_has_cleared_its_failure
         assert_eq!(results, [Err(expected), Ok(())]);
     }
 }
+
+/// Records the request that `plan` begins on `data` and `object`.
+fn submit<T>(
+    cluster: &mut Cluster,
+    goal: &Goal,
+    object: &str,
+    plan: impl FnOnce(&mut Edit<'_>, &NodeOffers) -> Result<T, CatalogError>,
+) -> u64 {
+    let target = if *goal == Goal::SnapshotReady { Target::NewSnapshot } else { Target::Other };
+    let mut submission = Submission { needs_record: true, ..submission(None, target) };
+    submission.record.object = Some(object.into());
+    cluster.edit(|edit, offers| submission.plan(edit, goal, |edit| plan(edit, offers))).unwrap().record.unwrap()
+}
+
+fn cancel(cluster: &mut Cluster, id: u64) -> Result<(), CatalogError> {
+    cluster.edit(|edit, _| cancel_request(edit, edit.state.catalog().request(id).unwrap()))
+}
+
+#[test]
+fn cancelled_request_fails_and_leaves_the_disks_as_they_were() {
+    type Plan = fn(&mut Edit<'_>, &NodeOffers) -> Result<(), CatalogError>;
+    let replace: Plan = |edit, offers| plan_add_copy(edit, "data", &copies::instead_of("c", "d"), offers).map(drop);
+    let cases: [(Goal, usize, Plan); 6] = [
+        (Goal::Served, 2, |edit, offers| plan_grow(edit, "data", 16 * MIB, offers).map(drop)),
+        (Goal::Served, 5, |edit, offers| plan_rollback(edit, "data", "old", offers).map(drop)),
+        (Goal::Committed, 2, |edit, _| plan_delete(edit, "data", false).map(drop)),
+        (Goal::SnapshotReady, 0, |edit, _| request_snapshot(edit, "data", "d", false).map(drop)),
+        (Goal::HostReady { replaces: None }, 1, |edit, offers| {
+            plan_add_copy(edit, "data", &copies::on("d"), offers).map(drop)
+        }),
+        (Goal::HostReady { replaces: Some("c".into()) }, 1, replace),
+    ];
+    for (goal, steps_max, plan) in cases {
+        for steps in 0..=steps_max {
+            let mut cluster = Cluster::served_by_a(3);
+            cluster.add_snapshot("data", "old", &NODES);
+            let before = cluster.volume("data").clone();
+            let id = submit(&mut cluster, &goal, "d", plan);
+            (0..steps).for_each(|_| assert!(cluster.step("data")));
+            cancel(&mut cluster, id).unwrap();
+            cluster.finish();
+            assert_eq!(outcome(&cluster, id), Some(Err(ErrorKind::Failed)), "{goal:?} after {steps}");
+            assert_eq!(Volume { failure: None, ..cluster.volume("data").clone() }, before);
+        }
+    }
+}
+
+#[test]
+fn cancelled_attachment_is_detached_by_its_node() {
+    let mut cluster = Cluster::served_by_a(2);
+    let id = submit(&mut cluster, &Goal::Attached, "b", |edit, offers| plan_attach(edit, "data", ("b", None), offers));
+    assert_eq!((cancel(&mut cluster, id), outcome(&cluster, id)), (Ok(()), Some(Err(ErrorKind::Failed))));
+    assert!(attachment(&cluster.state, "data").unwrap().detach.is_some_and(|it| !it.is_forced));
+}
+
+#[test]
+fn committed_grow_is_not_cancelled_and_says_what_it_waits_for() {
+    let mut cluster = Cluster::served_by_a(2);
+    let id = submit(&mut cluster, &Goal::Served, "", |edit, offers| plan_grow(edit, "data", 16 * MIB, offers));
+    assert!(cluster.step("data") && cluster.step("data"));
+    copies::assert_refused(cancel(&mut cluster, id), "what remains: resizing data on a");
+    cluster.finish();
+    assert_eq!((cancel(&mut cluster, id), outcome(&cluster, id)), (Ok(()), Some(Ok(()))));
+}
+
+#[test]
+fn request_for_a_diskless_host_runs_until_that_host_has_started() {
+    let (mut cluster, host) = (Cluster::served_by_a(3), NewCopy { is_diskless: true, ..copies::on("d") });
+    let id = submit(&mut cluster, &Goal::HostReady { replaces: None }, "d", |edit, offers| {
+        plan_add_copy(edit, "data", &host, offers)
+    });
+    assert_eq!(outcome(&cluster, id), None);
+    cluster.report_success("d", "start");
+    assert_eq!(outcome(&cluster, id), Some(Ok(())));
+}
