@@ -161,6 +161,19 @@ fn evacuation_of_a_stopped_volume_fails_while_the_node_still_has_its_copy() {
 }
 
 #[test]
+fn grow_is_undone_while_the_link_to_an_online_copy_is_down() {
+    let lab = VolumeLab::new();
+    lab.ok(0, &format!("{CREATE} --nodes alpha,bravo --multi-copy"));
+    lab.ok(0, "volume add-copy data charlie --async");
+    lab.ok(2, "disconnect data");
+    lab.assert_refused(0, "volume grow data --size 8M", "was undone, and data is unchanged");
+    lab.ok(2, "connect data");
+    assert_eq!(lab.size_and_fill("data").0, 4 * MIB);
+    lab.ok(0, "volume grow data --size 8M");
+    assert_eq!(lab.size_and_fill("data").0, 8 * MIB);
+}
+
+#[test]
 fn volume_is_deleted_although_a_node_cannot_record_its_stop() {
     let lab = VolumeLab::new();
     lab.ok(0, &format!("{CREATE} --nodes alpha,bravo"));

@@ -27,9 +27,15 @@ fn change_beyond_the_memory_or_the_pool_is_refused_and_disturbs_nothing() {
         assert!(message.contains(expected), "{line}: {message}");
     };
     check("volume grow data --size 15T", "the metadata alone needs");
-    // The offer is for a pair, so only the step of the new node finds this lack.
+    lab.ok(0, "volume create thin --size 8M --pool thin --nodes alpha --copies 1");
+    lab.ok(0, "volume add-copy thin charlie --diskless");
     limit_memory(&lab, 2, 110);
-    check("volume add-copy large charlie", "of memory on charlie");
+    for line in
+        ["volume add-copy large charlie", "volume add-copy large charlie --diskless", "volume grow thin --size 512G"]
+    {
+        check(line, "of memory on charlie");
+    }
+    lab.ok(0, "volume delete thin --yes");
     limit_memory(&lab, 1, 100);
     for line in [
         "volume grow data --size 4T",

@@ -147,6 +147,11 @@ impl Needs {
         Self { name: name.into(), size, is_multi_copy, ..Self::default() }
     }
 
+    /// The same needs after the conversion of a pair.
+    pub(crate) fn as_multi_copy(&self) -> Self {
+        Self { is_multi_copy: true, ..self.clone() }
+    }
+
     /// What an existing volume needs on a new host. A host in another site need not be on the network of the virtual IP.
     pub(crate) fn of_new_host(name: &str, volume: &Volume, address: Option<SocketAddr>, is_remote: bool) -> Self {
         Self {
@@ -429,7 +434,9 @@ pub(crate) async fn replacement_offers(
     catalog::check_site_is_known(state, name, old)?;
     let volume = state.catalog().volume(name)?;
     let pool_on = |node: &str| volume.host(node).is_none().then(|| catalog::copy_pool(volume, Some(old)).to_owned());
-    Ok(offers(manager, state, Some(&Needs::of_new_host(name, volume, None, false)), pool_on).await)
+    let needs = Needs::of_new_host(name, volume, None, false);
+    let needs = if catalog::is_in_sync(state, name, old) { needs.as_multi_copy() } else { needs };
+    Ok(offers(manager, state, Some(&needs), pool_on).await)
 }
 
 /// Fails if a copy of a pair lacks the memory for the multi-copy rules. Its own step finds that only after the Primary has stopped.

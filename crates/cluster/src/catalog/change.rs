@@ -69,6 +69,8 @@ pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers
         }
         operation.nodes.insert(node.clone(), Progress::default());
     }
+    // A diskless Primary has the bitmaps in memory too.
+    volume.diskless_hosts.keys().find_map(|node| offers.get(node)?.lack_of_memory.clone()).map_or(Ok(()), Err)?;
     check_enough_take_part(edit.state, name, &volume, &operation)?;
     if holder(edit.state, name).is_some_and(|node| !is_online(edit.state, node)) {
         return Err(lost_primary(name));

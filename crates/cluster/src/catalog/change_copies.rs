@@ -63,7 +63,10 @@ pub fn plan_add_copy(
         ..Progress::default()
     };
     if request.is_diskless {
-        offers.get(node).and_then(|offer| offer.objection.clone()).map_or(Ok(()), Err)?;
+        offers
+            .get(node)
+            .and_then(|offer| offer.objection.clone().or_else(|| offer.lack_of_memory.clone()))
+            .map_or(Ok(()), Err)?;
         progress.stage = Stage::Prepared;
     } else {
         let pool = request.pool.as_deref().unwrap_or_else(|| copy_pool(&volume, request.replaces.as_deref()));

@@ -43,7 +43,8 @@ impl Run<'_> {
             self.check_users(users::Action::NewWriter, request.force).await?;
         }
         if volume.host(node).is_none() {
-            let needs = Needs::of_new_host(name, volume, None, false);
+            probe::check_memory_for_conversion(&self.manager, &state, name).await?;
+            let needs = Needs::of_new_host(name, volume, None, false).as_multi_copy();
             offers.insert(node.into(), probe::offer(&self.manager, node, Some(needs), None).await);
         }
         let ((), awaited) = self.begin(Goal::Attached, Some(node), |edit| plan(edit, &offers)).await?;

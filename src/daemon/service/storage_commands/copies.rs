@@ -59,10 +59,11 @@ impl Run<'_> {
         let beside = old.or(request.site_of.as_deref());
         let is_remote =
             request.is_asynchronous || beside.is_some_and(|host| catalog::is_asynchronous(before, name, host));
+        let mut needs = Needs::of_new_host(name, volume, request.address, is_remote);
         if old.is_none_or(|old| catalog::is_in_sync(before, name, old)) {
+            needs = needs.as_multi_copy();
             probe::check_memory_for_conversion(&self.manager, before, name).await?;
         }
-        let needs = Needs::of_new_host(name, volume, request.address, is_remote);
         let pool = request.pool.as_deref().unwrap_or_else(|| catalog::copy_pool(volume, old));
         let pool_on = |node: &str| (node == request.node && !request.is_diskless).then(|| pool.to_owned());
         let offers = probe::offers(&self.manager, before, Some(&needs), pool_on).await;

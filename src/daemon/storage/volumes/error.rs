@@ -113,6 +113,8 @@ pub(super) enum VolumeError {
     },
     #[error("{name} grows when the copy on {} is connected again", .peer)]
     CopyDisconnected { name: String, peer: String },
+    #[error("the link to the copy of {name} on {peer} is down; connect that copy, or put its node in standby")]
+    LinkDown { name: String, peer: String },
     #[error("cannot resize {name}: {error}")]
     Resize {
         name: String,

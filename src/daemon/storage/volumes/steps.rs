@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{Seek, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use shimai_cluster::catalog::{self, Disk, OperationKind, Source, Step, StepResult, StoppedDisk, Volume};
 use shimai_cluster::state::ClusterState;
@@ -18,7 +19,7 @@ use shimai_io::watched::Watched;
 use shimai_model::state::{ConnectionState, Role};
 use shimai_model::units::SECTOR_BYTES;
 use shimai_replica::event::Command;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::checksums::NewDisk;
 use super::reconciler::VolumeTask;
@@ -34,6 +35,10 @@ use crate::storage::pools::{
     Contents, HungPool, PoolStorage, RESPONSE_TIMEOUT, adopted_disk_bytes, disk_bytes, extended_bytes,
 };
 use crate::storage::snapshots;
+
+/// How long a grow waits for a link. It covers the default `connect-int`.
+const LINK_TIMEOUT: Duration = Duration::from_secs(15);
+const LINK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why a step has no result yet. It is tried again in both cases.
 #[derive(Debug)]
@@ -89,7 +94,10 @@ pub(super) async fn perform(
             let built = build(task, state, disk, NewContents { operation, source, size, generation }).await;
             return Ok(built.map_or_else(failed, |path| StepResult::Built { path }));
         }
-        Step::ExtendDisk { disk, size, .. } => {
+        Step::ExtendDisk { disk, size, operation } => {
+            if let Err(error) = require_links(task, state, operation).await {
+                return Ok(failed(error));
+            }
             return Ok(extend(task, state, disk, size).await.map_or_else(failed, |()| StepResult::Done));
         }
         Step::InspectStoppedDisk { .. } => {
@@ -127,6 +135,28 @@ fn check_memory(task: &VolumeTask, state: &ClusterState, step: &Step) -> Result<
         _ => return Ok(()),
     };
     crate::storage::memory::check(state, task.node.name(), &task.name, size, volume.will_be_multi_copy())
+}
+
+/// Fails on the Primary if it stays disconnected from a copy that takes part in the grow `id`. The resize needs those links, and
+/// comes after the commit.
+async fn require_links(task: &VolumeTask, state: &ClusterState, id: u64) -> Result<(), VolumeError> {
+    let (name, deadline) = (&task.name, Instant::now() + LINK_TIMEOUT);
+    let Some(running) = task.node.find(name).filter(|_| catalog::holder(state, name) == Some(task.node.name())) else {
+        return Ok(());
+    };
+    loop {
+        let (peers, state) = (running.status().await?.peers, task.manager()?.consensus().latest());
+        let operation = state.catalog().volume(name)?.operation.as_ref().filter(|it| it.id == id);
+        let takes_part = |peer: &PeerStatus| operation.is_some_and(|it| it.nodes.contains_key(&peer.name));
+        let Some(peer) = peers.into_iter().find(|it| it.connection < ConnectionState::Connected && takes_part(it))
+        else {
+            return Ok(());
+        };
+        if Instant::now() >= deadline {
+            return Err(VolumeError::LinkDown { name: name.clone(), peer: peer.name });
+        }
+        sleep(LINK_POLL_INTERVAL).await;
+    }
 }
 
 /// Runs blocking work on a disk that shimai has created, with its pool.
