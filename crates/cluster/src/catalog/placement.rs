@@ -1,5 +1,6 @@
 //! Checks changes of volumes against the location constraints, and changes of the configuration against the attachments.
 
+use super::copy_health::{good_copies, is_out_of_service};
 use super::writers::{Writer, check_new_services};
 use super::{CatalogError, copy_set, is_online, volume_service};
 use crate::configuration::score::Score;
@@ -8,6 +9,7 @@ use crate::scheduler::{Scheduler, bans, effective, pins, schedule};
 use crate::state::ClusterState;
 use crate::status::plan::{Action, Task};
 use crate::status::{Status, Timestamp};
+use shimai_model::error_kind::ErrorKind;
 
 /// Refuses to change the site of a multi-copy volume to that of `node`, if location constraints ban its promotion on every host there.
 ///
@@ -38,7 +40,8 @@ fn status(state: &ClusterState) -> Status {
 }
 
 /// Refuses a new configuration that would give a volume a second writer, or that asks to move or stop an attached volume. The
-/// scheduler would leave that volume where it is, and the operator would wait in vain.
+/// scheduler would leave that volume where it is, and the operator would wait in vain. Also refuses to stop the last copy
+/// that the device of a diskless host can use.
 ///
 /// # Errors
 /// The message names the volume and its writer.
@@ -54,15 +57,20 @@ pub fn check_configuration(state: &ClusterState, after: &Configuration, now: Tim
     if attached.is_empty() {
         return Ok(());
     }
-    let known = demotions_without_pins(state, &before, now);
-    let mut demotions = demotions_without_pins(state, after, now);
-    demotions.retain(|it| !known.contains(it));
+    let (known, planned) = (actions_without_pins(state, &before, now), actions_without_pins(state, after, now));
     let is_new_move = |it: &&Location| it.is_temporary && it.score == Score::ALWAYS && !before.locations.contains(it);
     let moves: Vec<&Location> = after.locations.iter().filter(is_new_move).collect();
     let mut dependents = effective::dependents(&effective::compiled(after));
     for (name, attachment) in attached {
         let Some(service) = volume_service(after, name) else { continue };
-        let is_demoted = demotions.iter().any(|it| it.service == service && it.node == attachment.node);
+        let has = |actions: &[Action], task: Task, node: &str| {
+            actions.iter().any(|it| it.task == task && it.service == service && it.node == node)
+        };
+        let is_demoted = has(&planned, Task::Demote, &attachment.node) && !has(&known, Task::Demote, &attachment.node);
+        let mut sources = good_copies(state, name, &volumes[name]);
+        sources.retain(|node| !is_out_of_service(state, name, node));
+        let stops_all = |actions: &[Action]| sources.iter().all(|node| has(actions, Task::Stop, node));
+        let loses_sources = stops_all(&planned) && !stops_all(&known);
         let mut bound = dependents.remove(name).unwrap_or_default();
         bound.push(service);
         let mut moved = moves
@@ -72,12 +80,19 @@ pub fn check_configuration(state: &ClusterState, after: &Configuration, now: Tim
         if is_demoted || moved.any(|it| bound.contains(&it)) {
             return Err(Writer::Attachment(attachment).refusal(name));
         }
+        if loses_sources {
+            let (node, sources) = (&attachment.node, sources.join(", "));
+            let message = format!(
+                "this would stop {name} on {sources}, and its device on {node} has no other in-sync copy; let another copy resync, or detach it first"
+            );
+            return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("volume detach {name}")));
+        }
     }
     Ok(())
 }
 
-/// The demotions that a configuration would cause if attachments only outweighed preferences.
-fn demotions_without_pins(state: &ClusterState, written: &Configuration, now: Timestamp) -> Vec<Action> {
+/// The demotions and stops that a configuration would cause if attachments only outweighed preferences.
+fn actions_without_pins(state: &ClusterState, written: &Configuration, now: Timestamp) -> Vec<Action> {
     let (mut configuration, mut status) = (effective::compiled(written), status(state));
     bans::add_bans(&mut configuration, state);
     let prefix = effective::promotion_limit_attribute("");
@@ -86,5 +101,9 @@ fn demotions_without_pins(state: &ClusterState, written: &Configuration, now: Ti
             *value = pins::PROMOTED_FIRST.into();
         }
     }
-    schedule(&configuration, &status, now).actions.into_iter().filter(|action| action.task == Task::Demote).collect()
+    schedule(&configuration, &status, now)
+        .actions
+        .into_iter()
+        .filter(|action| matches!(action.task, Task::Demote | Task::Stop))
+        .collect()
 }

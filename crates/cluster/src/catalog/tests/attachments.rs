@@ -93,6 +93,24 @@ fn configuration_that_would_take_the_role_is_refused_and_has_no_effect_if_it_com
 }
 
 #[test]
+fn last_running_copy_of_a_volume_that_is_attached_elsewhere_is_not_stopped() {
+    let mut cluster = Cluster::served_by_a(3);
+    cluster.attach("d", None).unwrap();
+    cluster.report_success("a", "demote");
+    assert!(cluster.grant("data", "d"));
+    cluster.report_success("d", "promote");
+    cluster.count("a");
+    assert!(cluster.accepts_command("node standby a b") && !cluster.accepts_command("node standby a b c"));
+    cluster.configure("node standby a");
+    cluster.lose("b");
+    assert!(
+        !cluster.accepts_command("node standby c")
+            && !cluster.accepts_command("constraint location data-clone avoids c")
+    );
+    assert!(cluster.accepts_command("node standby b") && cluster.accepts_command("node unstandby a"));
+}
+
+#[test]
 fn operation_that_would_take_the_role_is_refused() {
     let mut cluster = Cluster::attached_on_a(3);
     cluster.add_snapshot("data", "old", &NODES);
