@@ -100,6 +100,10 @@ pub enum Note {
     RemovalSlow { node: String },
     #[error("{node} is offline, and deletes its disks when it returns")]
     RemovalDeferred { node: String },
+    #[error(
+        "{node} keeps its disk of {volume} unless that is Inconsistent, because it may have writes that a forced promotion has discarded; `shimai why {volume}` shows how to import it while {node} is online"
+    )]
+    DiskKeptAfterForce { volume: String, node: String },
     #[error("exported {volume} to {client} as its only writer")]
     Exported { volume: String, client: String },
     #[error("exported {volume} to {client} for shared writing")]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shimai_api::build;
-use shimai_cluster::catalog::{SurvivingCopy, SurvivingDisk, Survivor};
+use shimai_cluster::catalog::{SurvivingCopy, SurvivingDisk, Survivor, replaced_disks};
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_config::{Config, MemoryFiles};
 use shimai_io::date::date;
@@ -171,6 +171,7 @@ async fn inspect(node: &Node, state: &ClusterState) -> Survivor {
 }
 
 fn findings(state: &ClusterState, survivor: &Survivor) -> Vec<String> {
+    let node = &survivor.node;
     let line = |(name, copy): (String, SurvivingCopy)| match copy {
         SurvivingCopy::InSync => format!(
             "{name}: this copy was in sync when this node last had quorum; it lacks acknowledged writes if the other members went on after that"
@@ -180,6 +181,9 @@ fn findings(state: &ClusterState, survivor: &Survivor) -> Vec<String> {
         ),
         SurvivingCopy::Behind | SurvivingCopy::InFiles { is_in_sync: false } => format!(
             "WARNING: {name}: this copy was not in sync, and may lack acknowledged writes; it is served only after `shimai primary --force {name}`"
+        ),
+        SurvivingCopy::Inconsistent if !replaced_disks(state.catalog(), &name, node).is_empty() => format!(
+            "WARNING: {name}: the new disk of this copy was not filled, so it is not served; after the rebuild, `shimai volume replace-disk {name} {node} --undo` serves the old disk, without the writes since its replacement"
         ),
         SurvivingCopy::Inconsistent => format!(
             "WARNING: {name}: this copy is Inconsistent, so it is blank or a mixture of old and new blocks; it is not served, so use a snapshot or a backup"

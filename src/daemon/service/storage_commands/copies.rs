@@ -157,7 +157,7 @@ impl Run<'_> {
         }
         let mut discarded = state.catalog().tombstones.values().filter(|it| it.node == node && it.disk.volume == name);
         if discarded.any(|it| !catalog::is_online(&state, node) || !catalog::is_removal_deferred(&state, &it.disk)) {
-            self.context.note(pending_removal(&state, node));
+            self.context.note(pending_removal(&state, name, node));
         }
         Ok(())
     }

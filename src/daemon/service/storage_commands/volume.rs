@@ -432,7 +432,7 @@ impl<'a> Run<'a> {
         }
         let absent: BTreeSet<&String> =
             state.catalog().tombstones.values().filter(|it| it.disk.volume == name).map(|it| &it.node).collect();
-        absent.iter().for_each(|node| self.context.note(pending_removal(&state, node)));
+        absent.iter().for_each(|node| self.context.note(pending_removal(&state, name, node)));
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use shimai_api::{ErrorKind, Id, Note};
 use shimai_cluster::catalog::{
-    self, Activity, AwaitedRequest, CatalogError, Goal, RequestRecord, Stage, Volume, enabled_services,
+    self, Activity, AwaitedRequest, CatalogError, Goal, RequestRecord, Stage, Successor, Volume, enabled_services,
 };
 use shimai_cluster::state::ClusterState;
 use shimai_control::Response;
@@ -38,8 +38,13 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 const FAILED_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The note for a node that has not deleted its old disks when a command ends.
-pub(super) fn pending_removal(state: &ClusterState, node: &str) -> Note {
+pub(super) fn pending_removal(state: &ClusterState, volume: &str, node: &str) -> Note {
     let node = node.to_owned();
+    let mut own = state.catalog().tombstones.values().filter(|it| it.node == node && it.disk.volume == volume);
+    if own.any(|it| matches!(catalog::successor_of(state, &it.disk), Some(Successor::Copies { was_forced: true, .. })))
+    {
+        return Note::DiskKeptAfterForce { volume: volume.into(), node };
+    }
     if catalog::is_online(state, &node) { Note::RemovalSlow { node } } else { Note::RemovalDeferred { node } }
 }
 
