@@ -2,8 +2,10 @@
 
 use super::Controller;
 use crate::scheduler::effective;
+use crate::state::grants::reach::Reach;
 use crate::state::history::Report;
 use crate::state::storage::{self, StorageReport};
+use crate::state::{ClusterState, differences};
 use crate::status::code;
 
 impl Controller {
@@ -13,7 +15,11 @@ impl Controller {
         let Some((configuration, joins)) = self.state.configuration().zip(joins) else { return };
         self.executor.report_orphans((self.now, self.date), configuration, joins);
         for resource in self.deleted_volumes_with_reports() {
+            self.propose_attribute(&differences::attribute(&resource), None);
             self.propose_attribute(&storage::attribute(&resource), None);
+        }
+        for name in leftover_attributes(&self.state, &self.node, |resource| self.is_up(resource)) {
+            self.propose_attribute(&name, None);
         }
     }
 
@@ -43,5 +49,32 @@ impl Controller {
             names.retain(|name| configured.values().all(|resource| resource != name));
         }
         names
+    }
+}
+
+/// The attributes with which a node has limited its promotion for resources that are down and have no grant record.
+fn leftover_attributes(state: &ClusterState, node: &str, is_up: impl Fn(&str) -> bool) -> Vec<String> {
+    let prefixes = [effective::diskless_attribute(""), Reach::attribute("")];
+    let is_leftover = |name: &&String| {
+        prefixes
+            .iter()
+            .find_map(|it| name.strip_prefix(it))
+            .is_some_and(|resource| state.grants.record(resource).is_none() && !is_up(resource))
+    };
+    state.status.nodes.get(node).into_iter().flat_map(|it| it.attributes.keys()).filter(is_leftover).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::Sample;
+
+    #[test]
+    fn promotion_limits_are_leftovers_only_without_a_grant_record() {
+        let mut sample = Sample::new("");
+        for name in ["#diskless-data", "#diskless-old", "#reach-data", "#reach-old", "reach-old"] {
+            sample.report(Report::Attribute { node: "a".into(), name: name.into(), value: Some("true".into()) });
+        }
+        assert_eq!(leftover_attributes(&sample.state, "a", |_| false), ["#diskless-old", "#reach-old"]);
     }
 }
