@@ -16,6 +16,7 @@
 //! checkpoints, history, zones    checks of checkpoints and of the clients' history
 //! checksums                      block checksums and silent damage, for this simulator and for multi_copy
 //! crash_image                    a disk's state after a power loss
+//! member                         a cluster manager on a model Raft log, for cluster and multi_copy
 //! cluster                        the same pair under the cluster manager
 //! multi_copy                     separate: two to six hosts under the multi-copy rules and the cluster manager
 //! protocol                       separate: explores every order of steps in a small model of the generations
@@ -43,6 +44,7 @@ mod inspect;
 mod invariants;
 mod known_failures;
 mod links;
+mod member;
 mod multi_copy;
 mod mutants;
 mod nbd;

@@ -10,6 +10,7 @@ use shimai_cluster::address::holder::{self, Action, AddressHolder};
 use shimai_cluster::address::{Lease, LinkState};
 use shimai_cluster::agent::{AgentCall, AgentResult};
 use shimai_cluster::controller::Event;
+use shimai_cluster::grants::FailoverMethod;
 use shimai_cluster::status::code;
 use shimai_model::time::Instant;
 
@@ -40,12 +41,14 @@ impl Process {
             }
             "start" => {
                 let start = Some((number, self.clock));
-                self.address = Some(AddressLease { holder: None, until: self.clock, start, joins: self.joins() });
+                self.local.address = Some(AddressLease { holder: None, until: self.clock, start, joins: self.joins() });
                 self.renew_address(sim);
             }
-            "monitor" if is_present && self.address.is_some() => self.end_call(sim, number, AgentResult::of(code::OK)),
+            "monitor" if is_present && self.local.address.is_some() => {
+                self.end_call(sim, number, AgentResult::of(code::OK))
+            }
             operation => {
-                (self.address, sim.hosts[self.host].address_until) = (None, sim.now);
+                (self.local.address, sim.hosts[self.host].address_until) = (None, sim.now);
                 self.end_call(
                     sim,
                     number,
@@ -59,8 +62,8 @@ impl Process {
         let lasts = |address_lease: &&AddressLease| {
             address_lease.until > self.clock || (address_lease.start.is_some() && address_lease.joins == self.joins())
         };
-        let until = self.address.as_ref().filter(lasts).and_then(|_| self.lease_end(sim));
-        let event = self.address.as_mut().zip(until).map_or(holder::Event::Timer, |(address_lease, until)| {
+        let until = self.local.address.as_ref().filter(lasts).and_then(|_| self.lease_end(sim));
+        let event = self.local.address.as_mut().zip(until).map_or(holder::Event::Timer, |(address_lease, until)| {
             address_lease.until = until.max(address_lease.until);
             holder::Event::Extended(address_lease.until)
         });
@@ -72,7 +75,7 @@ impl Process {
     }
 
     fn notify_holder(&mut self, sim: &mut ClusterSimulation, event: holder::Event) {
-        let Some(address_lease) = &mut self.address else { return };
+        let Some(address_lease) = &mut self.local.address else { return };
         let mut actions = Vec::new();
         if let Some(holder) = &mut address_lease.holder {
             holder.handle(self.clock, event, &mut actions);
@@ -106,7 +109,7 @@ impl Process {
     }
 
     fn on_attempt(&mut self, sim: &mut ClusterSimulation, result: Result<(), String>) {
-        let Some(address_lease) = &mut self.address else { return };
+        let Some(address_lease) = &mut self.local.address else { return };
         address_lease.holder.take_if(|_| result.is_err());
         if let Some((call, _)) =
             address_lease.start.take_if(|(_, since)| result.is_ok() || self.clock.since(*since) >= RETRY_PERIOD)
@@ -124,7 +127,7 @@ impl Process {
 
     /// Returns the time until which the address may be held, or `None` without a majority.
     fn lease_end(&self, sim: &ClusterSimulation) -> Option<Instant> {
-        let last_contact = match self.freezes_without_quorum(sim) {
+        let last_contact = match sim.profile.means == Some(FailoverMethod::Fencing) {
             true => Some(self.clock),
             false => self
                 .raft

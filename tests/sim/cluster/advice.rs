@@ -5,6 +5,7 @@ use shimai_cluster::configuration::Role;
 use shimai_cluster::{effective, schedule, why};
 
 use super::simulation::{ClusterSimulation, DATA, NAMES};
+use crate::member::date;
 
 /// The commands that a daemon refuses for a cluster-managed volume.
 const MANUAL_COMMANDS: [&str; 3] = ["shimai secondary ", "shimai down ", "shimai resume-io "];
@@ -22,33 +23,32 @@ impl ClusterSimulation {
                 );
             }
         }
-        let committed = self.invariants.committed();
+        let committed = self.log.len();
         if std::mem::replace(&mut self.invariants.explained, committed) == committed
             || self.recovery_blocker().is_none()
         {
             return;
         }
-        let state = self.invariants.after(committed - 1).0;
+        let state = self.log.after(committed - 1).0;
         let configuration = effective::configuration(&state);
         let has_quorum = !committed.is_multiple_of(8);
         let status = effective::status(&state, has_quorum);
-        let fates = schedule(&configuration, &status, self.date()).fates;
+        let fates = schedule(&configuration, &status, date(self.now)).fates;
         if has_quorum && fates.iter().any(|fate| fate.after.role == Role::Promoted && !fate.after.nodes.is_empty()) {
             return;
         }
         self.pair.count("checks: the manager's advice");
-        let text = why(&configuration, &status, self.date(), "data").unwrap_or_default();
+        let text = why(&configuration, &status, date(self.now), "data").unwrap_or_default();
         let next = text.lines().find_map(|line| line.trim().strip_prefix("next: ")).unwrap_or_default();
         // No constraint in these runs blocks the volume, so advice to inspect constraints is not a remedy.
-        let remedies = match self.invariants.record() {
+        let remedies = match self.record() {
             _ if !has_quorum => &["quorum explain"][..],
             None => &["primary --force"],
             Some(_) => &["primary --force", "resource cleanup", "stonith confirm"],
         };
         let is_ineffective = |host: usize| {
             next.contains(&format!("unstandby {}", NAMES[host]))
-                && (self.desired.standby != Some(host) && self.desired.is_applied(&state)
-                    || !self.invariants.is_in_sync_set(host))
+                && (self.desired.standby != Some(host) && self.desired.is_applied(&state) || !self.is_in_sync_set(host))
         };
         if !remedies.iter().any(|remedy| next.contains(remedy)) || (0..DATA).any(is_ineffective) {
             self.fail(

@@ -218,7 +218,7 @@ impl Cluster for ClusterSimulation {
     }
 
     fn state_after(&self, index: usize) -> Option<Arc<ClusterState>> {
-        (index < self.invariants.committed()).then(|| self.invariants.after(index).0)
+        (index < self.log.len()).then(|| self.log.after(index).0)
     }
 
     fn daemon(&self, host: usize) -> Option<DaemonView<'_>> {

@@ -43,7 +43,7 @@ fn invariants_hold_with_a_distant_arbiter() {
 fn service_resumes_in_time_when_a_distant_arbiter_has_the_deciding_vote() {
     run_seeds(|sim| {
         run_until_stable(sim, 2 * SECOND);
-        let holder = sim.invariants.record().and_then(|record| record.holder.as_ref()).map(|it| host_of(&it.node));
+        let holder = sim.record().and_then(|record| record.holder.as_ref()).map(|it| host_of(&it.node));
         let victim = sim.rng.below(DATA as u64) as HostId;
         let lost_at = sim.now;
         sim.kill(victim, true);

@@ -1,14 +1,14 @@
 //! The faults of a cluster simulation: their kinds, frequencies and repairs.
 
-use shimai_cluster::grants::FailoverMethod;
+use shimai_cluster::grants::{FailoverMethod, TwoNodeEvent};
 use shimai_replica::settings::{Congestion, Fencing, ReadBalancing};
 use shimai_wire::packet::ReplicationProtocol;
 
 use super::process::Input;
-use super::raft::Store;
 use super::simulation::{ClusterSimulation, DATA, FenceRequest, Host, HostId, NAMES, Repair, ScheduledEvent};
 use super::{learners, operator};
 use crate::contents::{BLOCK, CLIENT_BLOCKS};
+use crate::member::raft::Store;
 use crate::profile::{self, MICROSECOND, MILLISECOND, SECOND};
 use crate::rng::Rng;
 
@@ -380,7 +380,7 @@ pub(crate) fn inject(sim: &mut ClusterSimulation, fault: Fault) {
                 sim.note(|| format!("{}'s store is restored from a copy", NAMES[any]));
                 sim.hosts[any].store = sim.hosts[any].store_backup.clone();
                 // The store's header marks it as a copy, unless all other members can detect that themselves.
-                let latest = sim.invariants.state().members[NAMES[any]].incarnation;
+                let latest = sim.log.state().members[NAMES[any]].incarnation;
                 let knows = |host: &Host| {
                     host.process.as_ref().is_some_and(|process| {
                         process.state.members.get(NAMES[any]).is_some_and(|member| member.incarnation == latest)
@@ -464,7 +464,8 @@ fn execute_fence(sim: &mut ClusterSimulation, request: FenceRequest) {
     }
     if sim.hosts[request.by].starts == request.incarnation.counter {
         let delay = sim.rng.spread(MILLISECOND, 4 * SECOND);
-        sim.send_input(request.by, delay, Input::FenceRequest(request));
+        let event = TwoNodeEvent::Fenced { request: request.request, is_confirmed: request.is_confirmed };
+        sim.send_input(request.by, delay, Input::TwoNode(event));
     }
 }
 

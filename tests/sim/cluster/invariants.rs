@@ -1,33 +1,24 @@
 //! The cluster's invariants, checked in addition to those of the pair. Their numbers come from `docs/dev/grants.md`.
-//!
-//! The reference is the log up to the highest entry that any member has committed, which may be more than a given
-//! member knows.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shimai_cluster::grants::{self, Record};
-use shimai_cluster::history::Report;
-use shimai_cluster::state::{Charter, ClusterState, Entry, LeaderId, Member, MemberKind};
+use shimai_cluster::state::Entry;
 use shimai_cluster::voting::VotingChange;
 use shimai_model::state::{ConnectionState, Role};
 
 use super::learners;
 use super::operator::DesiredSettings;
-use super::raft::{self, LogEntry, Payload, Raft, Store};
 use super::replica::RESOURCE;
 use super::simulation::{ClusterSimulation, DATA, HostId, NAMES, TRIO, host_of};
 use crate::contents::CLIENT_BLOCKS;
+use crate::member::log::{CommittedLog, describe_entry};
+use crate::member::raft::{Payload, Raft};
 use crate::profile::SECOND;
 
 #[derive(Default)]
 pub(crate) struct Invariants {
-    log: Vec<Rc<LogEntry>>,
-    /// The state after each entry, and whether the entry changed it. Members share these states, because applying
-    /// depends only on the log.
-    states: Vec<(Arc<ClusterState>, bool)>,
     /// For each grant epoch, the host and incarnation that replied to clients under it.
     served: BTreeMap<u64, (HostId, u64)>,
     /// Whether each replica has been Primary since it was last granted the volume.
@@ -36,89 +27,30 @@ pub(crate) struct Invariants {
     pub(crate) explained: usize,
 }
 
-impl Invariants {
-    /// Creates the initial log of a founded and configured cluster.
-    pub(crate) fn new(hosts: usize, desired: DesiredSettings) -> Self {
-        let (mut invariants, slot) =
-            (Self::default(), |payload| Rc::new(LogEntry { by: LeaderId::default(), payload }));
-        invariants.apply(slot(Payload::Voters((0..hosts.min(TRIO)).collect())));
-        invariants.apply(slot(Payload::Command(Entry::Found {
-            name: "demo".into(),
-            charter: Charter { number: 1, random: 1 },
-        })));
-        for (host, node) in NAMES[..hosts].iter().enumerate() {
-            let kind = if host < DATA || hosts > TRIO { MemberKind::Node } else { MemberKind::Arbiter };
-            let (addresses, fingerprint) = (Vec::new(), String::new());
-            let member = Member { number: host as u64 + 1, kind, addresses, fingerprint, incarnation: None };
-            invariants.apply(slot(Payload::Command(Entry::Admit { node: (*node).into(), member })));
-        }
-        invariants.apply(slot(Payload::Command(desired.entry(invariants.state()))));
-        if hosts > TRIO {
-            let limit = VotingChange::Limit(Some(if hosts < 9 { 3 } else { 5 }));
-            invariants.apply(slot(Payload::Command(learners::voting_entry(invariants.state(), limit))));
-        }
-        invariants
+/// Creates the log of a founded and configured cluster.
+pub(super) fn initial_log(hosts: usize, desired: DesiredSettings) -> CommittedLog {
+    let mut log = CommittedLog::new(&NAMES[..hosts], hosts.min(TRIO), (hosts == TRIO).then_some(DATA));
+    log.append(desired.entry(log.state()));
+    if hosts > TRIO {
+        let limit = VotingChange::Limit(Some(if hosts < 9 { 3 } else { 5 }));
+        log.append(learners::voting_entry(log.state(), limit));
     }
+    log
+}
 
-    pub(super) fn voters(&self) -> BTreeSet<HostId> {
-        raft::voters(&self.log)
-    }
-
-    /// The leader that wrote the last committed entry.
-    pub(super) fn last_leader(&self) -> LeaderId {
-        self.log.last().expect("the log has initial entries").by
-    }
-
-    /// Returns the store of a member that has the whole log.
-    pub(crate) fn store(&self) -> Store {
-        Store { log: self.log.clone(), committed: self.log.len(), epoch: self.state().charter, ..Store::default() }
-    }
-
-    pub(crate) fn state(&self) -> &ClusterState {
-        &self.states.last().expect("the log has an initial state").0
-    }
-
-    pub(crate) fn after(&self, index: usize) -> (Arc<ClusterState>, bool) {
-        self.states[index].clone()
-    }
-
-    pub(crate) fn committed(&self) -> usize {
-        self.log.len()
-    }
-
+impl ClusterSimulation {
     pub(crate) fn record(&self) -> Option<&Record> {
-        self.state().grants.record(RESOURCE)
+        self.log.state().grants.record(RESOURCE)
     }
 
     pub(crate) fn is_in_sync_set(&self, host: HostId) -> bool {
         self.record().is_some_and(|record| record.counted.contains_key(NAMES[host]))
     }
 
-    fn apply(&mut self, slot: Rc<LogEntry>) -> bool {
-        let mut state = self.states.last().map(|(state, _)| Arc::clone(state)).unwrap_or_default();
-        let is_change =
-            matches!(&slot.payload, Payload::Command(entry) if Arc::make_mut(&mut state).apply(slot.by, entry).is_ok());
-        self.log.push(slot);
-        self.states.push((state, is_change));
-        is_change
-    }
-}
-
-impl ClusterSimulation {
-    /// Checks that a node that continues alone has every committed entry (C11).
-    pub(crate) fn on_rewritten(&mut self, store: &Store) {
-        let log = &self.invariants.log;
-        if store.log.len() < log.len() || !log.iter().zip(&store.log).all(|(one, other)| Rc::ptr_eq(one, other)) {
-            self.fail("C11", "the voters were rewritten without the entries committed in their epoch");
-        }
-    }
-
     /// Extends the reference log with a member's newly committed entries, and checks them.
     pub(crate) fn on_committed(&mut self, raft: &Raft) {
-        let (known, committed) = (self.invariants.log.len(), raft.committed);
-        if (1..=known).contains(&committed)
-            && !Rc::ptr_eq(&raft.store.log[committed - 1], &self.invariants.log[committed - 1])
-        {
+        let (known, committed) = (self.log.len(), raft.committed);
+        if self.log.differs_from(raft) {
             self.fail("C11", format_args!("the logs diverge at entry {committed}"));
         }
         for slot in raft.store.log.iter().take(committed).skip(known) {
@@ -126,13 +58,13 @@ impl ClusterSimulation {
                 self.note(|| format!("LOG the voters are {voters:?}"));
                 self.pair.count(learners::VOTER_CHANGES);
             }
-            let before = self.invariants.record().cloned().unwrap_or_default();
-            let (true, Payload::Command(entry)) = (self.invariants.apply(slot.clone()), &slot.payload) else {
+            let before = self.record().cloned().unwrap_or_default();
+            let (true, Payload::Command(entry)) = (self.log.apply(slot.clone()), &slot.payload) else {
                 continue;
             };
             self.note(|| format!("LOG {}", describe_entry(entry)));
             match entry {
-                Entry::Arm { .. } if raft::voters(&self.invariants.log).len() != 2 => {
+                Entry::Arm { .. } if self.log.voters().len() != 2 => {
                     self.fail("C11", "a node without a vote may continue alone")
                 }
                 Entry::Grant { entry: grants::GrantEntry::Grant { judged: checked, .. }, .. }
@@ -152,7 +84,7 @@ impl ClusterSimulation {
     /// Checks a change of the grant record. C8: only nodes in the in-sync set get a grant, and epochs grow by one. C1:
     /// no grant before the previous lease has expired.
     fn check_record(&mut self, before: &Record) {
-        let after = self.invariants.record().cloned().unwrap_or_default();
+        let after = self.record().cloned().unwrap_or_default();
         if let Some(holder) = after.holder.as_ref().filter(|_| after.epoch != before.epoch) {
             self.pair.count("grants");
             let other = 1 - host_of(&holder.node);
@@ -202,9 +134,7 @@ impl ClusterSimulation {
     ///
     /// The resync of space that a resize adds is not decided by generations, and overwrites no earlier data.
     pub(crate) fn check_source(&mut self) {
-        let Some(host) =
-            (0..DATA).find(|host| self.invariants.is_in_sync_set(*host) && !self.invariants.is_in_sync_set(1 - host))
-        else {
+        let Some(host) = (0..DATA).find(|host| self.is_in_sync_set(*host) && !self.is_in_sync_set(1 - host)) else {
             return;
         };
         let is_target = |volume| {
@@ -221,7 +151,7 @@ impl ClusterSimulation {
 
     /// C7: every copy in the in-sync set has all acknowledged writes.
     fn check_in_sync_set(&mut self) {
-        let counts = |host: &HostId| self.invariants.is_in_sync_set(*host);
+        let counts = |host: &HostId| self.is_in_sync_set(*host);
         let lacks = |(host, volume): (HostId, usize)| {
             let views = [0, 1].map(|on| &self.pair.nodes[on].disks[volume].view);
             let is_discarded = self.pair.oracle.copies[volume][1 - host].is_discarded;
@@ -246,7 +176,7 @@ impl ClusterSimulation {
         if *self.invariants.served.entry(epoch).or_insert(by) != by {
             self.fail("C8", format_args!("{name} serves under another node's grant {epoch}"));
         }
-        if self.invariants.record().is_some_and(|record| record.epoch > epoch) && self.is_reliable(host) {
+        if self.record().is_some_and(|record| record.epoch > epoch) && self.is_reliable(host) {
             self.fail("C1", format_args!("{name} replies under superseded grant {epoch}"));
         }
         self.check_in_sync_set();
@@ -256,7 +186,7 @@ impl ClusterSimulation {
     /// C12: returns the reason why the cluster has not recovered yet. Recovered means that one node serves and has the
     /// virtual IP, both are in the in-sync set, and all clients get replies.
     pub(crate) fn recovery_blocker(&self) -> Option<&'static str> {
-        let Some(record) = self.invariants.record() else { return Some("no grant was ever issued") };
+        let Some(record) = self.record() else { return Some("no grant was ever issued") };
         let Some(holder) = record.holder.as_ref().map(|it| host_of(&it.node)) else {
             return Some("no node holds the grant");
         };
@@ -275,7 +205,7 @@ impl ClusterSimulation {
             (self.pair.operator.to_grow.is_empty(), "a volume does not grow"),
             (record.counted.len() == DATA, "not everybody counts"),
             (has_address(holder) && !has_address(1 - holder), "the address is not where it belongs"),
-            (self.desired.is_applied(self.invariants.state()) && self.hosts.iter().all(is_idle), "plans do not end"),
+            (self.desired.is_applied(self.log.state()) && self.hosts.iter().all(is_idle), "plans do not end"),
         ];
         invariants.into_iter().find(|(holds, _)| !holds).map(|(_, what)| what)
     }
@@ -284,19 +214,5 @@ impl ClusterSimulation {
         if let Err(what) = (0..CLIENT_BLOCKS).try_for_each(|block| self.history.judge(block)) {
             self.fail("linearizability", what);
         }
-    }
-}
-
-fn describe_entry(entry: &Entry) -> String {
-    match entry {
-        Entry::Configure { revision, .. } => revision.sentence.clone(),
-        Entry::Report(Report::Operation { node, service, record, .. }) => {
-            format!(
-                "{} {:?} of {service} on {node}: {} for {}",
-                record.operation, record.interval, record.code, record.expected
-            )
-        }
-        Entry::Grant { entry, .. } => format!("{entry:X?}"),
-        _ => format!("{entry:?}"),
     }
 }

@@ -77,15 +77,15 @@ pub(super) fn move_vote(sim: &mut ClusterSimulation, host: HostId) {
         0 => VotingChange::Limit(Some(*sim.rng.pick(&[3, 5]))),
         choice => VotingChange::Votes { node: NAMES[host].into(), votes: (choice > 1).then_some(0) },
     };
-    let entry = voting_entry(sim.invariants.state(), change);
+    let entry = voting_entry(sim.log.state(), change);
     sim.send_input(host, 0, Input::Configure(entry));
 }
 
 /// Cuts the leader, the holder and most learners off the others. That side has most members, but no majority of the votes.
 pub(super) fn isolate_leader(sim: &mut ClusterSimulation, end: u64) {
-    let leader = sim.invariants.last_leader().member as HostId;
-    let holder = sim.invariants.record().and_then(|record| record.holder.as_ref()).map(|it| host_of(&it.node));
-    let voters = sim.invariants.voters();
+    let leader = sim.log.last_leader().member as HostId;
+    let holder = sim.record().and_then(|record| record.holder.as_ref()).map(|it| host_of(&it.node));
+    let voters = sim.log.voters();
     let is_with_leader = |host| host == leader || Some(host) == holder || host >= DATA && !voters.contains(&host);
     cut_network(sim, |from, to| (is_with_leader(from) != is_with_leader(to)).then_some(end));
 }
@@ -101,7 +101,7 @@ pub(super) fn stop_half(sim: &mut ClusterSimulation) {
     wait_for_voters(sim);
     let before = sessions(sim);
     for stopped in 0..members / 2 {
-        let (voters, takes_voter) = (sim.invariants.voters(), stopped < 3);
+        let (voters, takes_voter) = (sim.log.voters(), stopped < 3);
         let running = (DATA..members).filter(|host| sim.hosts[*host].process.is_some());
         let victim = running.max_by_key(|host| voters.contains(host) == takes_voter).expect("half of them still run");
         sim.kill(victim, true);
@@ -119,7 +119,7 @@ pub(super) fn stop_half(sim: &mut ClusterSimulation) {
 pub(super) fn wait_for_voters(sim: &mut ClusterSimulation) {
     let deadline = sim.now + SETTLE_TIMEOUT;
     while sim.profile.members.is_some() && sim.pair.failure.is_none() {
-        let (state, voters) = (sim.invariants.state(), sim.invariants.voters());
+        let (state, voters) = (sim.log.state(), sim.log.voters());
         let mut running: BTreeSet<HostId> =
             (0..sim.hosts.len()).filter(|it| sim.hosts[*it].process.is_some()).collect();
         let are_online = running.iter().all(|host| is_online(state, NAMES[*host]));

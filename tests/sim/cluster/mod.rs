@@ -8,14 +8,12 @@
 //! faults, operator           injected faults, admin commands
 //! faulty_disks               disks that stay hung or slow
 //! invariants, history        the checks
-//! process, two_node          one daemon's state machines and I/O
+//! process, two_node          the timers and the I/O of a `crate::member`
 //! replica, address, fencing  what a daemon manages
-//! power                      the fencing state machine and its device
 //! replacement                planned replacements of a daemon
 //! attachments                `volume attach` and `volume detach`
 //! outage                     outages without other faults
 //! learners                   large clusters, in which few members vote
-//! raft                       the model log
 //! clients                    applications
 //! ```
 //!
@@ -37,9 +35,7 @@ mod invariants;
 mod learners;
 mod operator;
 mod outage;
-pub(crate) mod power;
 mod process;
-pub(crate) mod raft;
 mod replacement;
 mod replica;
 pub(crate) mod runner;

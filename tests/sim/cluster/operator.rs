@@ -59,7 +59,7 @@ pub(crate) fn run_operator(sim: &mut ClusterSimulation) {
     let next = sim.now + sim.rng.spread(20 * MILLISECOND, 1000 * MILLISECOND);
     sim.schedule(next, ScheduledEvent::Operator);
     sim.check_why();
-    if sim.invariants.record().is_none() {
+    if sim.record().is_none() {
         return force(sim, 0);
     }
     submit_settings(sim);
@@ -90,8 +90,8 @@ fn reconnect_unfinished(sim: &mut ClusterSimulation, host: HostId) {
 }
 
 pub(crate) fn submit_settings(sim: &mut ClusterSimulation) {
-    if !sim.desired.is_applied(sim.invariants.state()) {
-        let (host, entry) = (sim.rng.below(DATA as u64) as HostId, sim.desired.entry(sim.invariants.state()));
+    if !sim.desired.is_applied(sim.log.state()) {
+        let (host, entry) = (sim.rng.below(DATA as u64) as HostId, sim.desired.entry(sim.log.state()));
         sim.send_input(host, 0, Input::Configure(entry));
     }
 }
@@ -101,7 +101,7 @@ pub(crate) fn discard_data(sim: &mut ClusterSimulation, host: HostId) {
     let is_old = |facts: VolumeState| {
         facts.disk >= DiskState::Outdated && facts.role == Role::Secondary && !facts.is_connected()
     };
-    if !sim.invariants.is_in_sync_set(host)
+    if !sim.is_in_sync_set(host)
         && (0..sim.pair.volumes()).all(|volume| sim.pair.facts(host, volume).is_some_and(is_old))
     {
         sim.pair.count("promotions that accepted data loss");
@@ -113,8 +113,7 @@ pub(crate) fn discard_data(sim: &mut ClusterSimulation, host: HostId) {
 
 /// Types `invalidate` or `invalidate-remote` on `host`, if a Primary serves and both copies are in sync.
 pub(crate) fn invalidate_secondary(sim: &mut ClusterSimulation, host: HostId) {
-    let is_in_sync =
-        |host| sim.pair.facts(host, 0).is_some_and(|facts| facts.is_in_sync()) && sim.invariants.is_in_sync_set(host);
+    let is_in_sync = |host| sim.pair.facts(host, 0).is_some_and(|facts| facts.is_in_sync()) && sim.is_in_sync_set(host);
     let Some(primary) = sim.pair.primary().filter(|_| (0..DATA).all(is_in_sync)) else { return };
     sim.pair.count("copies invalidated");
     // The reconnect resyncs the other volumes too. If disks fail during that, their short history can force a full resync.
@@ -128,12 +127,9 @@ pub(crate) fn invalidate_secondary(sim: &mut ClusterSimulation, host: HostId) {
 fn resolve(sim: &mut ClusterSimulation, host: HostId) {
     let is_standalone = sim.pair.facts(host, 0).is_some_and(|facts| facts.connection == ConnectionState::StandAlone);
     // `primary --force` blocks until it is granted or times out. Meanwhile the operator does not discard the forced copy.
-    let is_waiting = !sim.invariants.is_in_sync_set(host) && sim.now < sim.forcing_until[host];
+    let is_waiting = !sim.is_in_sync_set(host) && sim.now < sim.forcing_until[host];
     if is_standalone && sim.pair.operator.has_discarded_data && !is_waiting {
-        sim.pair.command(
-            host,
-            Command::Connect { discard_my_data: !sim.invariants.is_in_sync_set(host), without_undo: false },
-        );
+        sim.pair.command(host, Command::Connect { discard_my_data: !sim.is_in_sync_set(host), without_undo: false });
     }
 }
 

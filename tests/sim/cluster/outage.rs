@@ -50,7 +50,7 @@ fn isolate_primary(sim: &mut ClusterSimulation, host: HostId) {
         sim.fail("C14", format_args!("{} keeps its remote clients without a lease", NAMES[host]));
     }
     sim.run(end.saturating_sub(sim.now));
-    let has_address = sim.hosts[host].process.as_ref().is_some_and(|it| it.address.is_some());
+    let has_address = sim.hosts[host].process.as_ref().is_some_and(|it| it.local.address.is_some());
     if end - start > 15 * SECOND && (primary(sim, host).is_some() || has_address) {
         sim.fail("C14", format_args!("{} has not stopped its services without quorum", NAMES[host]));
     }

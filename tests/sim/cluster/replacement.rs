@@ -11,11 +11,11 @@ use shimai_model::time::Instant;
 
 use super::faults::Profile;
 use super::process::Process;
-use super::raft::Payload;
 use super::replica::RESOURCE;
 use super::runner::run_until_stable;
 use super::simulation::{ClusterSimulation, DATA, HostId, NAMES, Repair, ScheduledEvent};
 use crate::device::TAKEOVERS;
+use crate::member::raft::Payload;
 use crate::profile::{MILLISECOND, SECOND};
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,11 +27,12 @@ impl ClusterSimulation {
     /// Runs `replace-daemon` on a host.
     pub(crate) fn replace_daemon(&mut self, host: HostId) {
         let (now, is_paused) = (self.clock(host), self.is_paused(host));
-        let is_ready =
-            |process: &&mut Box<Process>| !is_paused && process.handover.is_none() && !process.controller.is_resuming();
+        let is_ready = |process: &&mut Box<Process>| {
+            !is_paused && process.local.handover.is_none() && !process.controller.is_resuming()
+        };
         if let Some(process) = self.hosts[host].process.as_mut().filter(is_ready) {
             process.controller.begin_replacement_step(ReplacementStep::Announce);
-            process.handover = Some((ReplacementStep::Announce, now, now + REPLACEMENT_TIMEOUT));
+            process.local.handover = Some((ReplacementStep::Announce, now, now + REPLACEMENT_TIMEOUT));
         }
     }
 
@@ -48,12 +49,12 @@ impl ClusterSimulation {
     /// B4: no other node has held a grant within a tenure.
     pub(crate) fn check_tenure(&mut self, host: HostId, permit: &Permit) {
         let is_foreign = |index: usize| {
-            let (state, _) = self.invariants.after(index);
+            let (state, _) = self.log.after(index);
             let record =
                 state.grants.record(RESOURCE).filter(|record| (permit.tenure..permit.epoch).contains(&record.epoch));
             record.and_then(|record| record.holder.as_ref()).is_some_and(|holder| holder.node != NAMES[host])
         };
-        if permit.tenure < permit.epoch && (0..self.invariants.committed()).any(is_foreign) {
+        if permit.tenure < permit.epoch && (0..self.log.len()).any(is_foreign) {
             self.fail("B4", format_args!("{} continues tenure {} after another holder", NAMES[host], permit.tenure));
         }
     }
@@ -61,7 +62,7 @@ impl ClusterSimulation {
 
 impl Process {
     pub(crate) fn continue_handover(&mut self, sim: &mut ClusterSimulation) {
-        let Some((step, since, deadline)) = self.handover else {
+        let Some((step, since, deadline)) = self.local.handover else {
             // The daemon removes the file when it has taken over.
             sim.hosts[self.host].handover_deadline.take_if(|_| !self.controller.is_resuming());
             return;
@@ -76,12 +77,12 @@ impl Process {
             }
         } else if is_late {
             self.controller.begin_replacement_step(ReplacementStep::Cancel);
-            self.handover = None;
+            self.local.handover = None;
         } else if is_done && self.may_hand_over(sim) {
             sim.note(|| format!("{}: hands over", NAMES[self.host]));
             sim.pair.count("daemons replaced");
             sim.hosts[self.host].handover_deadline = Some(deadline);
-            if self.address.take().is_some() && sim.hosts[self.host].address_until > sim.now {
+            if self.local.address.take().is_some() && sim.hosts[self.host].address_until > sim.now {
                 sim.hosts[self.host].address_until = sim.when(self.host, deadline);
             }
             if self.host < DATA {
@@ -89,7 +90,7 @@ impl Process {
                 sim.pair.nodes[self.host].process.iter_mut().for_each(|process| process.resource.pause_promotion());
             }
             self.controller.begin_replacement_step(ReplacementStep::Release);
-            self.handover = Some((ReplacementStep::Release, self.clock, deadline));
+            self.local.handover = Some((ReplacementStep::Release, self.clock, deadline));
         }
     }
 
@@ -129,8 +130,7 @@ fn expect(sim: &ClusterSimulation, holds: bool, what: &str) {
 fn replacing_each_daemon_of_a_healthy_cluster_moves_and_stops_nothing() {
     for seed in crate::runner::sample(1..=30) {
         let (mut sim, holder) = serving(seed);
-        let (entries, tenure) =
-            (sim.invariants.committed(), sim.hosts[holder].replica.permit.as_ref().map(|it| it.tenure));
+        let (entries, tenure) = (sim.log.len(), sim.hosts[holder].replica.permit.as_ref().map(|it| it.tenure));
         for host in [holder, 1 - holder, holder] {
             let starts = sim.hosts[host].starts;
             sim.replace_daemon(host);
@@ -148,7 +148,7 @@ fn replacing_each_daemon_of_a_healthy_cluster_moves_and_stops_nothing() {
             Payload::Command(Entry::Report(Report::Operation { record, .. })) => record.operation != "monitor",
             _ => false,
         };
-        let log = sim.invariants.store().log;
+        let log = sim.log.store().log;
         expect(&sim, !log[entries..].iter().any(|entry| is_disruption(&entry.payload)), "only monitors ran");
     }
 }

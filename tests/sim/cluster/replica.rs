@@ -59,7 +59,7 @@ impl Replica {
 
 impl Process {
     pub(crate) fn order(&self, sim: &mut ClusterSimulation, request: VolumeRequest) {
-        if matches!(&request.order, Order::Permit(permit) if permit.ends > self.renewed_at + LeaseTiming::ORDINARY.lease())
+        if matches!(&request.order, Order::Permit(permit) if permit.ends > self.local.renewed_at + LeaseTiming::ORDINARY.lease())
         {
             sim.fail("C1", format_args!("{} holds a lease longer than the lease duration", NAMES[self.host]));
         }

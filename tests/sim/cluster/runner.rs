@@ -64,7 +64,7 @@ pub(super) fn run_until_stable(sim: &mut ClusterSimulation, stable_time: u64) {
         let Some(what) = sim.recovery_blocker() else { continue };
         since = sim.now;
         if sim.now > deadline {
-            let (record, pair) = (sim.invariants.record().cloned(), describe(&sim.pair));
+            let (record, pair) = (sim.record().cloned(), describe(&sim.pair));
             sim.fail("C12", format_args!("{what}: {pair}; {record:X?}"));
         }
     }

@@ -9,21 +9,21 @@ use std::fmt::Display;
 use std::sync::LazyLock;
 
 use shimai_cluster::fencing::call::FenceCall;
-use shimai_cluster::grants::QuorumMark;
+use shimai_cluster::grants::{QuorumMark, TwoNodeEvent};
 use shimai_cluster::state::{Charter, Incarnation};
-use shimai_cluster::status::Timestamp;
 use shimai_model::time::Instant;
 
 use super::clients::{self, Client};
 use super::faults::{self, Fault, Profile};
 use super::fencing;
 use super::history::History;
-use super::invariants::Invariants;
+use super::invariants::{Invariants, initial_log};
 use super::operator::{self, DesiredSettings};
 use super::process::{Input, Process};
-use super::raft::Store;
 use super::replica::Replica;
 use crate::clock::Clock;
+use crate::member::log::CommittedLog;
+use crate::member::raft::Store;
 use crate::profile::{MILLISECOND, SECOND};
 use crate::rng::{Rng, mix};
 
@@ -158,6 +158,7 @@ pub(crate) struct ClusterSimulation {
     pub(crate) clients: Vec<Client>,
     pub(crate) rng: Rng,
     pub(crate) profile: Profile,
+    pub(crate) log: CommittedLog,
     pub(crate) invariants: Invariants,
     pub(crate) history: History,
     pub(crate) desired: DesiredSettings,
@@ -178,13 +179,13 @@ impl ClusterSimulation {
         let mut rng = Rng::new(profile.seed);
         let desired = DesiredSettings { fences: profile.fences, ..DesiredSettings::default() };
         let members = if profile.means.is_some() { DATA } else { profile.members.unwrap_or(TRIO) };
-        let invariants = Invariants::new(members, desired);
+        let log = initial_log(members, desired);
         let mut sim = Self {
             now: 0,
             order: 0,
             queue: BTreeMap::new(),
             queued: 0,
-            hosts: (0..members).map(|_| Host { store: invariants.store(), ..Host::default() }).collect(),
+            hosts: (0..members).map(|_| Host { store: log.store(), ..Host::default() }).collect(),
             pair: crate::simulation::Simulation::new(profile.pair_profile(), verbose),
             collected_events: 0,
             arbiter_clock: Clock::new(rng.within(900, 1100), rng.within(SECOND, 1000 * SECOND)),
@@ -193,7 +194,8 @@ impl ClusterSimulation {
             clients: Vec::new(),
             rng,
             profile,
-            invariants,
+            log,
+            invariants: Invariants::default(),
             history: History::default(),
             desired,
             untrusted: None,
@@ -246,7 +248,8 @@ impl ClusterSimulation {
             }
             ScheduledEvent::ReadMark { host, start } => {
                 let has_failed = self.rng.below(20) == 0;
-                self.deliver(host, Some(start), Input::Marked(self.hosts[1 - host].mark.0.filter(|_| !has_failed)));
+                let other = self.hosts[1 - host].mark.0.filter(|_| !has_failed);
+                self.deliver(host, Some(start), Input::TwoNode(TwoNodeEvent::Marked { other }));
             }
         }
     }
@@ -302,10 +305,6 @@ impl ClusterSimulation {
 
     pub(crate) fn is_reliable(&self, host: HostId) -> bool {
         !self.clock_of(host).is_frozen && self.now >= self.hosts[host].unreliable_until
-    }
-
-    pub(crate) fn date(&self) -> Timestamp {
-        Timestamp(1_800_000_000 + self.now / SECOND)
     }
 
     /// Marks a host's store as untrusted, so that it will be replaced.
@@ -388,17 +387,6 @@ impl ClusterSimulation {
         if let Some(mut process) = target.process.take() {
             process.handle(self, input);
             self.hosts[host].process = Some(process);
-        }
-    }
-
-    pub(crate) fn send_message(&mut self, from: HostId, to: HostId, delay: u64, input: Input) {
-        if !self.control_cut.contains(&(from, to)) {
-            let at = self.now
-                + delay
-                + self.distance(from, to)
-                + self.rng.spread(MILLISECOND / 10, 2 * MILLISECOND)
-                + self.random_delay(80, 2 * SECOND);
-            self.schedule(at, ScheduledEvent::Input { host: to, start: None, input: Box::new(input) });
         }
     }
 

@@ -3,62 +3,16 @@
 use shimai_cluster::fencing::call::{FenceCall, FenceResult};
 use shimai_cluster::fencing::device::FenceVerb;
 use shimai_cluster::fencing::machine::Event;
-use shimai_cluster::fencing::report::Confirmation;
-use shimai_cluster::history::Report;
-use shimai_cluster::state::Entry;
 
-use super::daemon::{Daemon, DaemonInput};
+use super::daemon::DaemonInput;
 use super::faults::Repair;
 use super::simulation::{HostId, Input, Scheduled, Simulation, host_of};
-use crate::cluster::power::PowerAction;
 use crate::profile::{MILLISECOND, SECOND};
 
 /// The delay after which a fenced host is powered on anyway, in case the fencing node died first.
 const POWER_ON_DELAY: u64 = 4 * SECOND;
 /// The longest time that a call takes to reach the switch, and its result to return.
 pub(super) const SWITCH_LATENCY: u64 = 400 * MILLISECOND;
-
-impl Daemon {
-    pub(super) fn notify_fencing(&mut self, sim: &mut Simulation, event: Event) {
-        for action in self.power.handle(self.clock, event) {
-            match action {
-                PowerAction::Call(call) => {
-                    let delay = sim.rng.spread(MILLISECOND, SWITCH_LATENCY);
-                    sim.after(delay, Scheduled::PowerSwitch { host: self.host, start: self.incarnation.counter, call });
-                }
-                PowerAction::Confirmed(confirmation) => self.on_fenced(sim, confirmation),
-                PowerAction::Failed(node) => self.end_fencing(sim, &node),
-            }
-        }
-    }
-
-    /// Passes an applied log entry to the fencing state machine.
-    pub(super) fn apply_to_fencing(&mut self, sim: &mut Simulation, entry: &Entry, is_change: bool) {
-        match entry {
-            Entry::Report(Report::Fenced { node, .. }) => self.end_fencing(sim, node),
-            Entry::Start { node, incarnation } if is_change => {
-                self.notify_fencing(sim, Event::Heard { node: node.clone(), incarnation: *incarnation });
-            }
-            _ => {}
-        }
-    }
-
-    /// C5: the incarnation that is confirmed as fenced has ended.
-    fn on_fenced(&mut self, sim: &mut Simulation, Confirmation { node, incarnation, .. }: Confirmation) {
-        sim.count("nodes fenced");
-        if sim.hosts[host_of(&node)].daemon.as_ref().is_some_and(|it| Some(it.incarnation) == incarnation) {
-            sim.fail("C5", format_args!("{node} is confirmed as fenced but still runs"));
-        }
-        let report = Report::Fenced { node, daemon: incarnation, at: sim.date() };
-        self.propose_until_applied(sim, Entry::Report(report));
-    }
-
-    fn end_fencing(&mut self, sim: &mut Simulation, node: &str) {
-        if let Some(event) = self.power.decline(node) {
-            sim.send_input(self.host, 0, Input::Daemon(DaemonInput::Event(Box::new(event))));
-        }
-    }
-}
 
 impl Simulation {
     /// Executes a call of the fence agent from incarnation `start` of the daemon on `host`.

@@ -363,7 +363,7 @@ impl Simulation {
             Some("a change does not end")
         } else if !wanted.eq(counted) {
             Some("the in-sync set is not the copies of the site")
-        } else if self.log.voters() < self.hosts.len() {
+        } else if self.log.voters().len() < self.hosts.len() {
             Some("a member has no vote")
         } else if !self.hosts.iter().all(is_idle) {
             Some("plans do not end")

@@ -1,14 +1,12 @@
 //! The committed log, and the checks of its entries: C1, C8 and C11 of `docs/dev/grants.md`, M1 and M2.
-//!
-//! This log reaches up to the highest entry that any member has committed, which may be more than a given member knows.
 
+use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
 use shimai_cluster::catalog::{Edit, GrantChange};
 use shimai_cluster::grants::{CopyRecord, GrantEntry, Record};
-use shimai_cluster::history::Report;
-use shimai_cluster::state::{Charter, ClusterState, Entry, LeaderId, Member, MemberKind};
+use shimai_cluster::state::{ClusterState, Entry};
 use shimai_cluster::status::Timestamp;
 use shimai_model::copies::CopyGenerations;
 
@@ -16,14 +14,12 @@ use super::disks::base_generation;
 use super::operator::Desired;
 use super::profile::{Origin, Profile};
 use super::simulation::{HostId, NAMES, RESOURCE, Simulation, host_of};
-use crate::cluster::raft::{self, LogEntry, Payload, Raft, Store};
+use crate::member::log::{CommittedLog, describe_entry};
+use crate::member::raft::{Payload, Raft};
 
 #[derive(Default)]
 pub(super) struct Log {
-    entries: Vec<Rc<LogEntry>>,
-    /// The state after each entry, and whether the entry changed it. Members share these states, because applying
-    /// depends only on the log.
-    states: Vec<(Arc<ClusterState>, bool)>,
+    committed: CommittedLog,
     /// The in-sync set in the last state.
     pub(super) members: Vec<HostId>,
     /// The generations in the last state, once the resource follows the multi-copy rules.
@@ -40,25 +36,26 @@ pub(super) fn grant_changes(state: &ClusterState, changes: impl IntoIterator<Ite
     edit.into_entry(state.catalog().version + 1, NAMES[0]).expect("the edit changes a grant record")
 }
 
+impl Deref for Log {
+    type Target = CommittedLog;
+
+    fn deref(&self) -> &CommittedLog {
+        &self.committed
+    }
+}
+
 impl Log {
     /// Creates the log of a founded and configured cluster.
     pub(super) fn new(profile: &Profile, desired: Desired) -> Self {
-        let mut log = Self::default();
-        log.append(Payload::Voters((0..profile.hosts).collect()));
-        log.append(Payload::Command(Entry::Found { name: "demo".into(), charter: Charter { number: 1, random: 1 } }));
         let has_arbiter = profile.set.hosts.len() == 2 && !desired.has_spare && !profile.has_operations();
-        for (host, node) in NAMES[..profile.hosts].iter().enumerate() {
-            let kind = if has_arbiter && host == 2 { MemberKind::Arbiter } else { MemberKind::Node };
-            let (addresses, fingerprint) = (Vec::new(), String::new());
-            let member = Member { number: host as u64 + 1, kind, addresses, fingerprint, incarnation: None };
-            log.append(Payload::Command(Entry::Admit { node: (*node).into(), member }));
-        }
+        let committed = CommittedLog::new(&NAMES[..profile.hosts], profile.hosts, has_arbiter.then_some(2));
+        let mut log = Self { committed, ..Self::default() };
         if profile.has_operations() {
             let mut edit = Edit::new(log.state(), Timestamp(0), 1);
             edit.require_safety_level();
             edit.configure("property set stonith-enabled=false", "no fencing").expect("the command is valid");
             let entry = edit.into_entry(1, NAMES[0]).expect("the edit changes the configuration");
-            log.append(Payload::Command(entry));
+            log.committed.append(entry);
             return log;
         }
         let nodes = profile.set.copies().filter(|(_, it)| it.site == 0).map(|(node, _)| node.to_owned()).collect();
@@ -69,56 +66,15 @@ impl Log {
             Origin::Blank => vec![GrantChange::Clear, set_copies],
             Origin::Pair => vec![seed],
         };
-        log.append(Payload::Command(grant_changes(log.state(), changes)));
-        log.append(Payload::Command(desired.entry(log.state())));
+        log.committed.append(grant_changes(log.committed.state(), changes));
+        log.committed.append(desired.entry(log.committed.state()));
         log.refresh();
         log
-    }
-
-    fn append(&mut self, payload: Payload) {
-        self.apply(Rc::new(LogEntry { by: LeaderId::default(), payload }));
-    }
-
-    fn apply(&mut self, slot: Rc<LogEntry>) -> bool {
-        let mut state = self.states.last().map(|(state, _)| Arc::clone(state)).unwrap_or_default();
-        let is_change = match &slot.payload {
-            Payload::Command(entry) => Arc::make_mut(&mut state).apply(slot.by, entry).is_ok(),
-            Payload::Blank | Payload::Voters(_) => false,
-        };
-        self.entries.push(slot);
-        self.states.push((state, is_change));
-        is_change
     }
 
     fn refresh(&mut self) {
         self.members = self.record().counted.keys().map(|node| host_of(node)).collect();
         self.generations = self.copies().map(|copies| copies.generations(self.record()));
-    }
-
-    /// The store of a member that has the whole log.
-    pub(super) fn store(&self) -> Store {
-        Store { log: self.entries.clone(), committed: self.len(), epoch: self.state().charter, ..Store::default() }
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.entries.len()
-    }
-
-    pub(super) fn voters(&self) -> usize {
-        raft::voters(&self.entries).len()
-    }
-
-    pub(super) fn state(&self) -> &Arc<ClusterState> {
-        &self.states.last().expect("the log has an initial state").0
-    }
-
-    /// The state after each entry.
-    pub(super) fn states(&self) -> impl Iterator<Item = &ClusterState> {
-        self.states.iter().map(|(state, _)| &**state)
-    }
-
-    pub(super) fn after(&self, index: usize) -> (Arc<ClusterState>, bool) {
-        self.states[index].clone()
     }
 
     pub(super) fn record(&self) -> &Record {
@@ -142,13 +98,14 @@ fn record_in(state: &ClusterState) -> &Record {
 impl Simulation {
     /// Extends the log with a member's newly committed entries, and checks them.
     pub(super) fn on_committed(&mut self, raft: &Raft) {
-        let shared = raft.committed.min(self.log.len()).checked_sub(1);
-        if shared.is_some_and(|last| !Rc::ptr_eq(&raft.store.log[last], &self.log.entries[last])) {
+        if self.log.differs_from(raft) {
             self.fail("C11", "two members have committed different entries");
         }
         while self.log.len() < raft.committed {
             let (slot, before) = (&raft.store.log[self.log.len()], Arc::clone(self.log.state()));
-            let (true, Payload::Command(entry)) = (self.log.apply(Rc::clone(slot)), &slot.payload) else { continue };
+            let (true, Payload::Command(entry)) = (self.log.committed.apply(Rc::clone(slot)), &slot.payload) else {
+                continue;
+            };
             self.note(|| format!("LOG {}", describe_entry(entry)));
             if self.profile.has_operations() && before.catalog().version != self.log.state().catalog().version {
                 self.on_catalog_changed(&before);
@@ -238,16 +195,5 @@ impl Simulation {
         if has_begun && self.profile.is_fault_free() && !entry.is_leaving && !is_replaced {
             self.fail("M2", format_args!("{node} is dropped although it is healthy and has no replacement"));
         }
-    }
-}
-
-fn describe_entry(entry: &Entry) -> String {
-    match entry {
-        Entry::Configure { revision, .. } => revision.sentence.clone(),
-        Entry::Report(Report::Operation { node, record, .. }) => {
-            format!("{} {:?} on {node}: {} for {}", record.operation, record.interval, record.code, record.expected)
-        }
-        Entry::Grant { entry, .. } => format!("{entry:X?}"),
-        _ => format!("{entry:?}"),
     }
 }

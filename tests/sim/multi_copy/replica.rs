@@ -117,7 +117,7 @@ impl Simulation {
             ReplicaInput::Order { .. } if self.hosts[host].daemon.is_none() => {}
             ReplicaInput::Order { ticket, order } => self.execute(host, ticket, *order),
             ReplicaInput::View { run, view } if current == Some(run) => {
-                let latest = self.hosts[host].daemon.as_ref().and_then(|daemon| daemon.view.as_ref());
+                let latest = self.hosts[host].daemon.as_ref().and_then(|daemon| daemon.local.view.as_ref());
                 let is_skipped = latest.is_some_and(|latest| latest.number > view.number) && self.rng.coin();
                 if !is_skipped && self.running(host).is_some_and(|replica| !replica.is_starting()) {
                     self.give_view(host, *view);
@@ -292,7 +292,7 @@ impl Simulation {
 
     fn send_to_manager(&mut self, host: HostId, input: DaemonInput) {
         let Some(mut daemon) = self.hosts[host].daemon.take() else { return };
-        let delay = queue_delay(self, &mut daemon.arrivals[Queue::Events as usize]);
+        let delay = queue_delay(self, &mut daemon.local.arrivals[Queue::Events as usize]);
         self.hosts[host].daemon = Some(daemon);
         self.send_input(host, delay, Input::Daemon(input));
     }
@@ -435,7 +435,7 @@ impl Simulation {
         }
         let ticket = replica.starting.take().flatten();
         self.command(host, Command::Connect { discard_my_data: false, without_undo: false }, AfterReply::Nothing);
-        if let Some(view) = self.hosts[host].daemon.as_ref().and_then(|daemon| daemon.view.clone()) {
+        if let Some(view) = self.hosts[host].daemon.as_ref().and_then(|daemon| daemon.local.view.clone()) {
             self.give_view(host, view);
         }
         self.complete_order(host, ticket, Ok(()));

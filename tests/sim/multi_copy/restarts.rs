@@ -136,8 +136,8 @@ impl Simulation {
     pub(super) fn replace_daemon(&mut self, host: HostId) {
         let is_paused = self.is_paused(host);
         let daemon = self.hosts[host].daemon.as_mut();
-        if let Some(daemon) = daemon.filter(|it| !is_paused && !it.is_replaced && !it.controller.is_resuming()) {
-            daemon.is_replaced = true;
+        if let Some(daemon) = daemon.filter(|it| !is_paused && !it.local.is_replaced && !it.controller.is_resuming()) {
+            daemon.local.is_replaced = true;
             daemon.controller.begin_replacement_step(ReplacementStep::Announce);
             self.wait(host, Wait::Announcement(self.now + STEP_TIMEOUT));
         }
@@ -158,7 +158,7 @@ impl Simulation {
         match wait {
             _ if is_paused => self.wait(host, wait),
             Wait::Announcement(until) if until <= now => {
-                daemon.is_replaced = false;
+                daemon.local.is_replaced = false;
                 daemon.controller.begin_replacement_step(ReplacementStep::Cancel);
             }
             Wait::Announcement(_) if is_done && is_awaited => {

@@ -6,7 +6,6 @@ use std::fmt::Display;
 
 use shimai_cluster::fencing::call::FenceCall;
 use shimai_cluster::state::Incarnation;
-use shimai_cluster::status::Timestamp;
 use shimai_model::copies::CopySet;
 use shimai_model::time::Instant;
 
@@ -29,7 +28,7 @@ use super::two_node::{QuorumBlock, TwoNodeOperation};
 use super::undo::Undo;
 use crate::checksums::watch::Watch;
 use crate::clock::Clock;
-use crate::cluster::raft::Store;
+use crate::member::raft::Store;
 use crate::profile::SECOND;
 use crate::rng::{Rng, mix};
 use crate::simulation::Failure;
@@ -300,10 +299,6 @@ impl Simulation {
 
     pub(super) fn clock(&self, host: HostId) -> Instant {
         self.hosts[host].clock.read(self.now)
-    }
-
-    pub(super) fn date(&self) -> Timestamp {
-        Timestamp(1_800_000_000 + self.now / SECOND)
     }
 
     pub(super) fn is_paused(&self, host: HostId) -> bool {

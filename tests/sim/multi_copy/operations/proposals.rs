@@ -6,7 +6,8 @@ use shimai_cluster::catalog::{self, CatalogError, Edit};
 use shimai_cluster::state::{ClusterState, Entry};
 
 use super::commands::WaitingCommand;
-use crate::multi_copy::daemon::{DaemonInput, RETRY_INTERVAL};
+use crate::member::{RETRY_INTERVAL, date};
+use crate::multi_copy::daemon::DaemonInput;
 use crate::multi_copy::simulation::{HostId, Input, NAMES, Simulation};
 
 /// A change of the catalog. That of a command returns what the command then waits for.
@@ -64,7 +65,7 @@ impl Simulation {
 
     /// Returns `None` if the change is refused or changes nothing.
     fn begin_attempt(&mut self, host: HostId, state: &ClusterState, change: &Change) -> Option<Attempt> {
-        let (id, mut edit) = (self.rng.next(), Edit::new(state, self.date(), self.rng.next()));
+        let (id, mut edit) = (self.rng.next(), Edit::new(state, date(self.now), self.rng.next()));
         let command = change(&mut edit).inspect_err(|error| {
             self.note(|| format!("{}: REFUSED {error}", NAMES[host]));
             self.count("commands refused");

@@ -13,7 +13,7 @@ use shimai_cluster::state::{Charter, Entry, Incarnation, LeaderId};
 use shimai_manager::consensus::RaftTiming;
 use shimai_model::mutants::Mutant;
 
-use super::simulation::HostId;
+use super::HostId;
 use crate::profile::MILLISECOND;
 use crate::rng::Rng;
 
@@ -31,6 +31,7 @@ pub(crate) struct LogEntry {
 }
 
 #[derive(Debug, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "nearly every entry is a command")]
 pub(crate) enum Payload {
     /// The empty entry that starts a leader's term.
     Blank,
@@ -129,7 +130,7 @@ struct Progress {
     last_contact: Option<u64>,
 }
 
-type Outbox = Vec<(HostId, Message)>;
+pub(crate) type Outbox = Vec<(HostId, Message)>;
 
 impl Raft {
     pub(crate) fn start(me: HostId, members: usize, store: Store, now: u64, rng: &mut Rng) -> Self {
