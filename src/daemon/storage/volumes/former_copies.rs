@@ -7,10 +7,8 @@ use std::path::Path;
 use std::{fs, io};
 
 use shimai_api::view::ChecksumView;
-use shimai_cluster::catalog::{self, Disk, Volume};
-use shimai_cluster::state::ClusterState;
+use shimai_cluster::catalog::{Disk, Volume};
 use shimai_io::files;
-use shimai_model::destruction::Reading;
 
 use super::copy_reads::{self, CopyRead};
 use super::reconciler::VolumeTask;
@@ -19,54 +17,27 @@ use super::{VolumeError, blocking};
 use crate::host::{member_calls, volume_files};
 use crate::storage::probe::{CALL_TIMEOUT, probe};
 
-/// The condition of the copies that have taken the place of `disk`.
-pub(super) async fn read_copies(
+/// Whether the checksums of the copies on `nodes` have found damage, for which `disk` must stay.
+pub(super) async fn is_needed(
     task: &VolumeTask,
-    state: &ClusterState,
     (name, volume): (&str, &Volume),
+    nodes: &[&str],
     disk: &Disk,
-) -> Result<Reading, Unfinished> {
-    if catalog::is_removal_deferred(state, disk) {
-        return Ok(Reading::Unread);
-    }
-    let findings = findings(task, state, name, volume).await?;
-    let is_needed = record(task, disk, if volume.has_checksums() { findings } else { Vec::new() }).await?;
-    if is_needed {
-        return Ok(Reading::Damaged);
-    }
-    if catalog::is_in_sync(state, name, task.node.name()) {
-        // The resync that has filled this node's new disk has read every block.
-        return Ok(Reading::Intact);
-    }
-    Ok(read_one_copy(task, state, (name, volume), disk).await?)
-}
-
-/// Has the copies read one after the other, until one is intact. The Primary comes last, because clients read its disk.
-async fn read_one_copy(
-    task: &VolumeTask,
-    state: &ClusterState,
-    (name, volume): (&str, &Volume),
-    disk: &Disk,
-) -> Result<Reading, VolumeError> {
-    let (manager, question) = (task.manager()?, CopyRead { volume: name.into(), discarded: disk.id });
-    let (mut nodes, mut result) = (good_copies(state, name, volume), Ok(Reading::Unread));
-    nodes.sort_by_key(|node| catalog::holder(state, name) == Some(node));
+) -> Result<bool, Unfinished> {
+    let (manager, mut found) = (task.manager()?, Vec::new());
     for node in nodes {
-        match member_calls::ask(&manager, node, copy_reads::TOPIC, &question, CALL_TIMEOUT).await {
-            Ok(true) => return Ok(Reading::Intact),
-            Ok(false) => break,
-            Err(why) => {
-                result = Err(VolumeError::CopyUnread { path: disk.path.clone(), node: node.into(), why: Box::new(why) })
-            }
-        }
+        let copy = probe(&manager, node, name).await.ok().filter(|copy| copy.has_disk).ok_or(Unfinished::Waiting)?;
+        found.push(copy.checksums.unwrap_or_default());
     }
-    result
+    drop(manager);
+    Ok(record(task, disk, if volume.has_checksums() { found } else { Vec::new() }).await?)
 }
 
-/// The nodes that are online and in sync.
-fn good_copies<'a>(state: &ClusterState, name: &str, volume: &'a Volume) -> Vec<&'a str> {
-    let nodes = volume.copies.keys().map(String::as_str);
-    nodes.filter(|it| catalog::is_in_sync(state, name, it) && catalog::is_online(state, it)).collect()
+/// Has `node` read its copy, and returns whether that has finished.
+pub(super) async fn read_copy(task: &VolumeTask, name: &str, node: &str, disk: &Disk) -> Result<bool, VolumeError> {
+    let (manager, question) = (task.manager()?, CopyRead { volume: name.into(), discarded: disk.id });
+    let reply = member_calls::ask(&manager, node, copy_reads::TOPIC, &question, CALL_TIMEOUT).await;
+    reply.map_err(|why| VolumeError::CopyUnread { path: disk.path.clone(), node: node.into(), why: Box::new(why) })
 }
 
 /// Removes what this node has recorded about a disk that is gone.
@@ -78,21 +49,6 @@ async fn record(task: &VolumeTask, disk: &Disk, findings: Vec<ChecksumView>) -> 
     let marker = volume_files::path(task.node.state_dir(), &task.name, &format!("{}.needed", disk.id));
     blocking(move || update_marker(&marker, &findings).map_err(|error| VolumeError::Write { path: marker, error }))
         .await
-}
-
-/// What the checksums have found on the copies that are online and in sync. It is not empty.
-async fn findings(
-    task: &VolumeTask,
-    state: &ClusterState,
-    name: &str,
-    volume: &Volume,
-) -> Result<Vec<ChecksumView>, Unfinished> {
-    let (manager, mut found) = (task.manager()?, Vec::new());
-    for node in good_copies(state, name, volume) {
-        let copy = probe(&manager, node, name).await.ok().filter(|copy| copy.has_disk).ok_or(Unfinished::Waiting)?;
-        found.push(copy.checksums.unwrap_or_default());
-    }
-    if found.is_empty() { Err(Unfinished::Waiting) } else { Ok(found) }
 }
 
 /// Returns whether the disk is needed. The marker has the time of the last scrub after which a copy had bad blocks.

@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shimai_cluster::catalog::{self, Disk, Snapshot, Successor, Volume};
+use shimai_cluster::catalog::{self, Disk, RemovalCheck, RemovalFindings, Successor};
 use shimai_cluster::state::ClusterState;
 use shimai_engine::offline::read_found_metadata;
 use shimai_io::task::spawn;
 use shimai_io::watched::Watched;
-use shimai_model::destruction::{Objection, Permit, Proof, Reading, permit};
+use shimai_model::destruction::{Objection, Permit, Reading, permit};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
@@ -64,7 +64,7 @@ async fn prove_and_delete(task: VolumeTask, state: Arc<ClusterState>, disk: Disk
     let permit = obtain_permit(&task, &state, &disk).await?;
     let (states, before) = (task.manager()?.consensus().state(), Arc::clone(&state));
     let delete = move |pool: &PoolStorage, disk: &Disk| {
-        let is_valid = is_proof_current(&before, &states.current(), disk);
+        let is_valid = catalog::is_proof_current(&before, &states.current(), disk);
         if is_valid {
             pool.remove(&permit)?;
         }
@@ -77,94 +77,57 @@ async fn prove_and_delete(task: VolumeTask, state: Arc<ClusterState>, disk: Disk
     Ok(former_copies::forget(&task, &disk).await?)
 }
 
-/// Whether a proof from the state `before` still holds. An operator may have taken the disk back, or forced a grant.
-fn is_proof_current(before: &ClusterState, now: &ClusterState, disk: &Disk) -> bool {
-    let [old, new] = [before, now].map(|state| {
-        let record = match catalog::successor_of(state, disk) {
-            Some(Successor::Copies { name, .. }) => state.grants.record(name),
-            _ => None,
-        };
-        (state.catalog().tombstones.get(&disk.id), record.map(|it| (it.epoch, &it.counted)))
-    });
-    old == new
-}
-
+/// Performs the checks that the catalog asks for.
 async fn obtain_permit(task: &VolumeTask, state: &Arc<ClusterState>, disk: &Disk) -> Result<Permit<Disk>, Unfinished> {
-    let (path, mut owner, mut damaged_snapshot) = (disk.path.clone(), task.name.as_str(), None);
-    let proof = match catalog::successor_of(state, disk) {
-        None => Proof::Unwanted,
-        Some(_) if !in_pool(&task.node, state, disk.clone(), |pool, disk| Ok(pool.exists(disk)?)).await? => {
-            Proof::Absent
-        }
-        Some(Successor::Copies { name, volume, was_forced }) => {
-            owner = name;
-            let is_as_new = !was_forced || is_inconsistent(path.clone()).await?;
-            let reading = match is_as_new {
-                true => former_copies::read_copies(task, state, (name, volume), disk).await?,
-                false => Reading::Unread,
-            };
-            Proof::Successor { reading, is_as_new }
-        }
-        Some(Successor::Snapshots { name, volume, snapshots }) => {
-            let reading;
-            (reading, damaged_snapshot) = read_snapshots(task, state, (name, volume), &snapshots, disk).await;
-            owner = name;
-            Proof::Successor { reading, is_as_new: true }
+    let known = lock(&task.node.volumes.needed_spares).get(&disk.id).copied();
+    let damaged_snapshot = known.filter(|(_, at)| at.elapsed() < RECHECK_DELAY).map(|(id, _)| id);
+    let (mut found, mut unread) = (RemovalFindings { damaged_snapshot, ..Default::default() }, Unfinished::Waiting);
+    let (proof, damaged) = loop {
+        match found.next_check(state, task.node.name(), disk) {
+            RemovalCheck::Exists => {
+                found.exists = Some(in_pool(&task.node, state, disk.clone(), |pool, it| Ok(pool.exists(it)?)).await?);
+            }
+            RemovalCheck::IsInconsistent => found.is_inconsistent = Some(is_inconsistent(disk.path.clone()).await?),
+            RemovalCheck::HasBadBlocks { name, volume, nodes } => {
+                found.has_bad_blocks = Some(former_copies::is_needed(task, (name, volume), &nodes, disk).await?);
+            }
+            RemovalCheck::ReadCopy { name, node } => {
+                let reply = former_copies::read_copy(task, name, node, disk).await;
+                found.copies.insert(node.into(), reply.map_err(|error| unread = error.into()).ok());
+            }
+            RemovalCheck::ReadPart { name, snapshot, node, part } => {
+                let spares = vec![(task.node.name().to_owned(), disk.id)];
+                let check = PartCheck { volume: name.into(), snapshot: snapshot.into(), part, spares };
+                found.parts.insert(part, read_part(task, node, check).await);
+            }
+            RemovalCheck::Done { proof, damaged } => break (proof, damaged),
         }
     };
-    let name = owner.to_owned();
-    permit(disk.clone(), proof).map_err(|objection| match (objection, damaged_snapshot) {
-        (Objection::Unread, _) => Unfinished::Waiting,
+    if let Some((_, id)) = damaged.filter(|(_, id)| Some(*id) != damaged_snapshot) {
+        lock(&task.node.volumes.needed_spares).insert(disk.id, (id, Instant::now()));
+    }
+    let name = match catalog::successor_of(state, disk) {
+        Some(Successor::Copies { name, .. } | Successor::Snapshots { name, .. }) => name.to_owned(),
+        None => task.name.clone(),
+    };
+    let path = disk.path.clone();
+    permit(disk.clone(), proof).map_err(|objection| match (objection, damaged) {
+        (Objection::Unread, _) => unread,
         (Objection::Older, _) => VolumeError::NewerDiskKept { path, name, id: disk.id }.into(),
         (Objection::Damaged, None) => VolumeError::FormerCopyKept { path, name }.into(),
-        (Objection::Damaged, Some(snapshot)) => VolumeError::SpareDiskKept { path, name, snapshot }.into(),
+        (Objection::Damaged, Some((it, _))) => VolumeError::SpareDiskKept { path, name, snapshot: it.into() }.into(),
     })
+}
+
+async fn read_part(task: &VolumeTask, node: &str, check: PartCheck) -> Reading {
+    match check.run(&task.manager, node, &|| true).await {
+        Ok(Some(PartDamage { needs_spares: false, .. })) => Reading::Intact,
+        Ok(Some(_)) => Reading::Damaged,
+        Ok(None) | Err(_) => Reading::Unread,
+    }
 }
 
 /// Whether the metadata can be read, and shows a disk that a resync had not filled.
 async fn is_inconsistent(path: String) -> Result<bool, VolumeError> {
     blocking(move || Ok(read_found_metadata(Path::new(&path)).is_some_and(|it| !it.is_consistent))).await
-}
-
-/// Has one part of each snapshot read, and healed from `disk`. Also returns the name of a snapshot that still needs the disk.
-async fn read_snapshots(
-    task: &VolumeTask,
-    state: &ClusterState,
-    (name, volume): (&str, &Volume),
-    snapshots: &[(&String, &Snapshot)],
-    disk: &Disk,
-) -> (Reading, Option<String>) {
-    let known = lock(&task.node.volumes.needed_spares).get(&disk.id).copied();
-    let known = known.filter(|(_, at)| at.elapsed() < RECHECK_DELAY).map(|(id, _)| id);
-    if let Some((snapshot, _)) = snapshots.iter().find(|(_, it)| Some(it.id) == known) {
-        return (Reading::Damaged, Some((*snapshot).clone()));
-    }
-    if !snapshots.iter().all(|(_, it)| it.parts.keys().any(|node| catalog::is_online(state, node))) {
-        return (Reading::Unread, None);
-    }
-    for &(snapshot, record) in snapshots {
-        let mut parts = Vec::from_iter(record.parts.iter().filter(|(node, _)| catalog::is_online(state, node)));
-        // The pool of a node that has lost its copy may hang.
-        parts.sort_by_key(|(node, _)| !volume.copies.contains_key(*node) || catalog::has_lost_disk(state, name, node));
-        let mut reading = Reading::Unread;
-        for (node, part) in parts {
-            let spares = vec![(task.node.name().to_owned(), disk.id)];
-            let check = PartCheck { volume: name.into(), snapshot: snapshot.clone(), part: part.disk.id, spares };
-            match check.run(&task.manager, node, &|| true).await {
-                Ok(Some(PartDamage { needs_spares: false, .. })) => {
-                    reading = Reading::Intact;
-                    break;
-                }
-                Ok(Some(_)) => reading = Reading::Damaged,
-                Ok(None) | Err(_) => {}
-            }
-        }
-        if reading == Reading::Damaged {
-            lock(&task.node.volumes.needed_spares).insert(disk.id, (record.id, Instant::now()));
-        }
-        if reading != Reading::Intact {
-            return (reading, Some(snapshot.clone()));
-        }
-    }
-    (Reading::Intact, None)
 }

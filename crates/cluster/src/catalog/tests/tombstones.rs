@@ -1,6 +1,7 @@
 //! Tests of the successors of discarded disks, and of taking a replaced disk back.
 
 use super::*;
+use shimai_model::destruction::{Objection, permit};
 
 fn commit(cluster: &mut Cluster) {
     while cluster.volume("data").operation.is_some() {
@@ -107,4 +108,34 @@ fn scheduled_snapshot_that_a_forced_copy_has_missed_does_not_expire() {
 fn stored_tombstone_keeps_its_successor() {
     let stored = include_str!("../../../../../tests/compat/fixtures/catalog-tombstone.json").trim();
     assert_eq!(serde_json::to_string(&serde_json::from_str::<Tombstone>(stored).unwrap()).unwrap(), stored);
+}
+
+#[test]
+fn removed_copy_goes_only_when_another_was_read_without_damage() {
+    let mut cluster = Cluster::with_copies(3).at_safety_level();
+    let old = cluster.volume("data").copies["c"].disk.clone();
+    cluster.remove("c").unwrap();
+    cluster.lose("c");
+    cluster.drop_copy("c");
+    for (has_bad_blocks, reply, expected) in [
+        (false, Some(true), ("b", Ok(()))),
+        (false, Some(false), ("b", Err(Objection::Unread))),
+        (false, None, ("ba", Err(Objection::Unread))),
+        (true, None, ("", Err(Objection::Damaged))),
+    ] {
+        let (mut found, mut asked) = (RemovalFindings::default(), String::new());
+        let proof = loop {
+            match found.next_check(&cluster.state, "c", &old) {
+                RemovalCheck::Exists => found.exists = Some(true),
+                RemovalCheck::HasBadBlocks { .. } => found.has_bad_blocks = Some(has_bad_blocks),
+                RemovalCheck::ReadCopy { node, .. } => {
+                    asked += node;
+                    found.copies.insert(node.into(), reply);
+                }
+                RemovalCheck::Done { proof, .. } => break proof,
+                check => panic!("{check:?}"),
+            }
+        };
+        assert_eq!((asked.as_str(), permit((), proof).map(drop)), expected);
+    }
 }
