@@ -301,7 +301,7 @@ async fn run_membership_command(
         MembershipCommand::Invite { node: name } => running_manager(node).await?.invite(name).map_err(failure)?,
         MembershipCommand::Leave { node: name, is_forced } => {
             let manager = running_manager(node).await?;
-            let notes = super::storage_commands::check_departure(&manager.consensus().latest(), &name, is_forced)
+            let notes = shimai_cluster::catalog::check_departure(&manager.consensus().latest(), &name, is_forced)
                 .map_err(|error| Failure { kind: error.kind(), error: error.into() })?;
             let text = manager.dismiss(&name, is_forced).await.map_err(failure)?;
             [vec![text], notes].concat().join("\n")

@@ -28,6 +28,7 @@ mod copy_health;
 mod copy_set;
 mod create;
 mod deleted_records;
+mod departure;
 mod description;
 mod edit;
 mod evacuation;
@@ -91,6 +92,7 @@ pub use copy_set::{
 };
 pub use create::{NodeOffer, NodeOffers, Origin, check_new_volume, check_unused_name, copy_count, plan_create};
 pub(crate) use deleted_records::deleted_records;
+pub use departure::check_departure;
 pub use description::{DiskDescription, DiskRole, disk_descriptions};
 pub use edit::Edit;
 pub use evacuation::{

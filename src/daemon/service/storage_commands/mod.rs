@@ -110,38 +110,3 @@ pub(super) async fn prepare_restore(node: &Arc<Node>, check: &PrepareRestore) ->
     let warnings = users::prepare_restore(node, &check.resource, check.force).await.map_err(api_error)?;
     Ok(build!(Change { warnings: warnings.into_iter().map(Into::into).collect() }))
 }
-
-/// Refuses an unforced `cluster leave` of a node that has the only in-sync copy of a volume, or the only part of a snapshot.
-/// Otherwise returns a note for each loss.
-pub(crate) fn check_departure(state: &ClusterState, node: &str, is_forced: bool) -> Result<Vec<String>, CatalogError> {
-    for name in state.catalog().volumes.keys().filter(|_| !is_forced) {
-        catalog::check_not_attached(state, name, |attached| attached == node)?;
-    }
-    let mut notes = Vec::new();
-    for (name, volume) in state.catalog().volumes.iter().filter(|(_, volume)| volume.copies.contains_key(node)) {
-        if !is_forced && !volume.copies.keys().any(|other| other != node && catalog::is_in_sync(state, name, other)) {
-            let message = format!(
-                "{node} has the only copy of {name} that is in sync; let the other copy resync, or add --force"
-            );
-            return Err(CatalogError::new(message).next(format!("why {name}")));
-        }
-        notes.push(match volume.is_multi_copy {
-            true => format!(
-                "{name} has lost a copy; give it a new one with `shimai volume replace-copy {name} {node} NODE`"
-            ),
-            false => format!("{name} has lost a copy; give it a new one with `shimai volume replace-disk {name} NODE`"),
-        });
-    }
-    let snapshots = catalog::snapshots_only_on(state, node);
-    if !is_forced && !snapshots.is_empty() {
-        let snapshots = snapshots.join(", ");
-        let message = format!("only {node} has the snapshots {snapshots}; move or delete them first, or add --force");
-        return Err(CatalogError::new(message).next(format!("node evacuate {node}")));
-    }
-    notes.extend(snapshots.iter().map(|snapshot| format!("WARNING: the snapshot {snapshot} is lost with {node}")));
-    for (name, _) in state.catalog().volumes.iter().filter(|(_, volume)| volume.diskless_hosts.contains_key(node)) {
-        notes
-            .push(format!("{name} has lost a diskless host; remove it with `shimai volume remove-copy {name} {node}`"));
-    }
-    Ok(notes)
-}

@@ -1,0 +1,43 @@
+//! Decides whether `cluster leave` may remove a node that has volumes or snapshots.
+
+use super::{CatalogError, check_not_attached, is_in_sync, snapshots_only_on};
+use crate::state::ClusterState;
+
+/// Refuses an unforced `cluster leave` of a node that has the only in-sync copy of a volume, or the only part of a snapshot.
+/// Otherwise returns a note for each loss.
+///
+/// # Errors
+/// The node has an attachment, or data that no other node has.
+#[doc(hidden)]
+pub fn check_departure(state: &ClusterState, node: &str, is_forced: bool) -> Result<Vec<String>, CatalogError> {
+    for name in state.catalog().volumes.keys().filter(|_| !is_forced) {
+        check_not_attached(state, name, |attached| attached == node)?;
+    }
+    let mut notes = Vec::new();
+    for (name, volume) in state.catalog().volumes.iter().filter(|(_, volume)| volume.copies.contains_key(node)) {
+        if !is_forced && !volume.copies.keys().any(|other| other != node && is_in_sync(state, name, other)) {
+            let message = format!(
+                "{node} has the only copy of {name} that is in sync; let the other copy resync, or add --force"
+            );
+            return Err(CatalogError::new(message).next(format!("why {name}")));
+        }
+        notes.push(match volume.is_multi_copy {
+            true => format!(
+                "{name} has lost a copy; give it a new one with `shimai volume replace-copy {name} {node} NODE`"
+            ),
+            false => format!("{name} has lost a copy; give it a new one with `shimai volume replace-disk {name} NODE`"),
+        });
+    }
+    let snapshots = snapshots_only_on(state, node);
+    if !is_forced && !snapshots.is_empty() {
+        let snapshots = snapshots.join(", ");
+        let message = format!("only {node} has the snapshots {snapshots}; move or delete them first, or add --force");
+        return Err(CatalogError::new(message).next(format!("node evacuate {node}")));
+    }
+    notes.extend(snapshots.iter().map(|snapshot| format!("WARNING: the snapshot {snapshot} is lost with {node}")));
+    for (name, _) in state.catalog().volumes.iter().filter(|(_, volume)| volume.diskless_hosts.contains_key(node)) {
+        notes
+            .push(format!("{name} has lost a diskless host; remove it with `shimai volume remove-copy {name} {node}`"));
+    }
+    Ok(notes)
+}
