@@ -107,7 +107,8 @@ pub(super) fn check_can_serve(edit: &Edit<'_>, name: &str, node: &str) -> Result
             format!("why {name}"),
         );
     }
-    let message = if will_leave(state, name, node) {
+    let is_replaced = stopping.is_some_and(|it| it.nodes.values().any(|new| new.replaces.as_deref() == Some(node)));
+    let message = if is_replaced || will_leave(state, name, node) {
         format!("{node} is being removed from {name}; try again when that has finished")
     } else if volume.copies.contains_key(node) && !is_in_sync(state, name, node) {
         format!("the copy of {name} on {node} is not in sync; try again when its resync has finished")

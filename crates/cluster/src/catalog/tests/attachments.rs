@@ -66,6 +66,14 @@ impl Cluster {
 }
 
 #[test]
+fn node_cannot_attach_while_the_replacement_of_its_copy_is_built() {
+    let mut cluster = Cluster::served_by_a(3);
+    cluster.plan_add(&copies::instead_of("a", "d")).unwrap();
+    copies::assert_refused(cluster.attach("a", None), "a is being removed from data");
+    cluster.attach("b", None).unwrap();
+}
+
+#[test]
 fn configuration_that_would_take_the_role_is_refused_and_has_no_effect_if_it_commits() {
     for copies in [2, 3] {
         for command in [
