@@ -314,8 +314,12 @@ fn check_enough_remain(
     let refuse = |message: String, next: String| Err(CatalogError::new(message).next(next));
     // A blank copy cannot stand in for one that has the data.
     let has_data = |other: &str| is_filled(state, name, other) || !is_filled(state, name, node);
-    // A volume with one copy must be able to give up a second one that was never filled.
-    let may_leave_one = volume.is_multi_copy && !is_filled(state, name, node) && state.required_level() >= SAFETY_LEVEL;
+    // A volume with one copy must be able to give up a second one that was never filled, and a replacement that is lost.
+    let is_lost_replacement = !is_in_sync(state, name, node)
+        && copy_set(state, name)
+            .is_some_and(|it| it.hosts.values().any(|old| old.replaced_by.as_deref() == Some(node)));
+    let is_dispensable = is_lost_replacement || !is_filled(state, name, node);
+    let may_leave_one = volume.is_multi_copy && is_dispensable && state.required_level() >= SAFETY_LEVEL;
     if staying().filter(|(other, host)| !host.is_diskless && has_data(other)).count() + usize::from(may_leave_one) < 2 {
         let message = format!("cannot remove the copy of {name} on {node}: a volume needs at least two copies");
         return refuse(message, format!("volume replace-copy {name} {node} NODE"));

@@ -437,3 +437,15 @@ fn copy_keeps_a_snapshot_during_an_asynchronous_resync_and_after_a_force() {
     cluster.edit(|edit, _| delete_snapshot(edit, "data", "before-force-5-a")).unwrap();
     assert_eq!(due(&cluster, "a"), None, "the discarded data is gone");
 }
+
+#[test]
+fn replacement_of_the_only_copy_can_be_removed_when_it_is_lost_after_its_resync() {
+    let mut cluster = Cluster::with_copies(1);
+    cluster.add(&instead_of("a", "b"));
+    cluster.fill("b");
+    cluster.lose("b");
+    assert_refused(cluster.plan_add(&instead_of("b", "c")), "volume remove-copy data b");
+    cluster.remove("b").unwrap();
+    cluster.finish();
+    assert_eq!(cluster.hosts_and_minimum(), ("a".into(), 1));
+}
