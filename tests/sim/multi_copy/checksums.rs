@@ -145,7 +145,7 @@ impl Copies for Simulation {
     }
 
     fn add_count(&mut self, what: &'static str, times: u64) {
-        *self.counts.entry(what).or_default() += times;
+        *self.counts.entry(what.into()).or_default() += times;
     }
 
     fn report(&mut self, failure: Failure) {

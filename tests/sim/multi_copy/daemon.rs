@@ -8,11 +8,11 @@ use shimai_cluster::fencing::machine;
 use shimai_cluster::fencing::report::Confirmation;
 use shimai_cluster::grants::{FailoverMethod, LeaseTiming, TwoNodeAction, TwoNodeEvent};
 use shimai_cluster::state::{Entry, Incarnation, LeaderId};
-use shimai_model::copies::{CopyReport, GrantView};
+use shimai_model::copies::CopyReport;
 
 use super::fencing::SWITCH_LATENCY;
 use super::replica::ReplicaInput;
-use super::simulation::{HostId, Input, NAMES, RESOURCE, Scheduled, Simulation, host_of};
+use super::simulation::{HostId, Input, NAMES, Scheduled, Simulation, host_of};
 use crate::member::log::CommittedLog;
 use crate::member::{Envelope, Environment, Member};
 use crate::profile::{MICROSECOND, MILLISECOND, SECOND};
@@ -50,8 +50,6 @@ pub(super) type Daemon = Member<Simulation>;
 pub(super) struct Local {
     /// True while `replace-daemon` runs.
     pub(super) is_replaced: bool,
-    /// The latest view, which a replica gets when its start has finished.
-    pub(super) view: Option<GrantView>,
     /// The arrival time of the last message in each [`Queue`].
     pub(super) arrivals: [u64; 3],
 }
@@ -81,11 +79,11 @@ impl Daemon {
             DaemonInput::Message(it) => self.on_other_epoch(sim, it.epoch, &it.message),
             DaemonInput::Event(event) => self.notify_controller(sim, *event),
             DaemonInput::Report(report) => {
-                self.controller.on_copy_report(RESOURCE, *report);
+                self.controller.on_copy_report(sim.resource, *report);
                 self.needs_look = true;
             }
             DaemonInput::Propose(entry) => self.propose(sim, entry),
-            DaemonInput::Force => self.force(sim, RESOURCE),
+            DaemonInput::Force => self.force(sim, sim.resource),
             DaemonInput::Fencing(event) => self.notify_fencing(sim, *event),
             DaemonInput::TwoNode(event) => self.notify_two_node(sim, event),
             DaemonInput::Tick => self.on_tick(sim),
@@ -126,9 +124,11 @@ impl Daemon {
         let event = if self.watch_peer(sim) { TwoNodeEvent::Lost } else { TwoNodeEvent::Tick };
         self.notify_two_node(sim, event);
         self.propose_again(sim);
-        if sim.hosts[self.host].replica.as_ref().is_some_and(|replica| replica.is_starting()) {
-            sim.send_input(self.host, 0, Input::Replica(ReplicaInput::ContinueStart));
-        }
+        sim.for_each_resource(|sim| {
+            if sim.hosts[self.host].replica.as_ref().is_some_and(|replica| replica.is_starting()) {
+                sim.send_input(self.host, 0, Input::Replica(ReplicaInput::ContinueStart));
+            }
+        });
     }
 
     fn catch_up(&mut self, sim: &mut Simulation) {
@@ -207,19 +207,21 @@ impl Environment for Simulation {
         for action in actions {
             match action {
                 Action::Touch => self.hosts[host].has_run_agent = true,
-                Action::Order { ticket, order, .. } => {
-                    daemon.send_to_replica(self, Queue::Orders, ReplicaInput::Order { ticket, order: Box::new(order) });
-                }
+                Action::Order { resource, ticket, order } => self.with_resource(&resource, |sim| {
+                    daemon.send_to_replica(sim, Queue::Orders, ReplicaInput::Order { ticket, order: Box::new(order) });
+                }),
                 Action::Log(level, message) => self.note(|| format!("{}: manager [{level:?}] {message}", NAMES[host])),
                 action => daemon.perform(self, action),
             }
         }
-        for (_, view) in daemon.controller.take_grant_views() {
-            if let (Some(view), Some(replica)) = (&view, &self.hosts[host].replica) {
-                let input = ReplicaInput::View { run: replica.run, view: Box::new(view.clone()) };
-                daemon.send_to_replica(self, Queue::Views, input);
-            }
-            daemon.local.view = view;
+        for (resource, view) in daemon.controller.take_grant_views() {
+            self.with_resource(&resource, |sim| {
+                if let (Some(view), Some(replica)) = (&view, &sim.hosts[host].replica) {
+                    let input = ReplicaInput::View { run: replica.run, view: Box::new(view.clone()) };
+                    daemon.send_to_replica(sim, Queue::Views, input);
+                }
+                sim.hosts[host].view = view;
+            });
         }
     }
 

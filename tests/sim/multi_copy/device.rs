@@ -5,6 +5,7 @@
 //! - B2: when a device is taken over, the Primary's source has every acknowledged write.
 //! - B3: the node is then Primary.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shimai_cluster::controller::{CRASH_RESUME_TIMEOUT, Resumption};
@@ -12,7 +13,7 @@ use shimai_model::state::Role;
 use shimai_model::time::Instant;
 use shimai_replica::{Resource, ResumeRecord};
 
-use super::simulation::{HostId, NAMES, RESOURCE, Simulation, host_of};
+use super::simulation::{HostId, NAMES, Simulation, host_of};
 
 /// How long a restarted replica may wait for its proof.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(8);
@@ -49,9 +50,13 @@ impl Simulation {
     pub(super) fn take_resumption(&mut self, host: HostId) -> Option<Resumption> {
         let (now, device) = (self.clock(host), &mut self.hosts[host].device);
         let planned = device.handover_deadline.take().filter(|deadline| now < *deadline);
-        let grant = device.resumable_grant().filter(|_| self.profile.claims_after_crash || planned.is_some());
-        let grants = grant.map(|grant| (RESOURCE.to_owned(), grant)).into_iter().collect();
-        (planned.is_some() || grant.is_some())
+        let mut grants = BTreeMap::new();
+        if self.profile.claims_after_crash || planned.is_some() {
+            self.for_each_resource(|sim| {
+                grants.extend(sim.hosts[host].device.resumable_grant().map(|grant| (sim.resource.to_owned(), grant)))
+            });
+        }
+        (planned.is_some() || !grants.is_empty())
             .then(|| Resumption::new(planned.is_some(), planned.unwrap_or(now + CRASH_RESUME_TIMEOUT), grants))
     }
 

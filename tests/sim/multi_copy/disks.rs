@@ -281,7 +281,8 @@ impl Simulation {
         self.hosts[host].storage = storage;
         self.hosts[host].alone.writes.clear();
         self.hosts[host].undo.on_disks_replaced();
-        self.ledger.may_resync_all = true;
+        // With operations, the catalog shows which disks need a full resync.
+        self.ledger.may_resync_all |= !self.profile.has_operations();
     }
 }
 

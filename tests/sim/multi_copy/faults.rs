@@ -138,6 +138,9 @@ impl Simulation {
         self.note(|| {
             format!("FAULT {fault:?} on {} ({}) for {} ms", NAMES[host], NAMES[other], duration / MILLISECOND)
         });
+        if self.profile.has_operations() {
+            self.count(format!("fault: {fault:?}"));
+        }
         if self.now < self.faults.busy_until {
             self.count("faults during another fault");
         }
@@ -218,6 +221,7 @@ impl Simulation {
             Fault::ReplaceCopy => self.begin_addition(Some(host)),
             Fault::RemoveCopy => self.begin_removal(host),
             Fault::ChangeSite => self.change_site(),
+            Fault::ThreadDeath => self.kill_thread(host),
             Fault::Grow => self.grow(),
         }
     }

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use shimai_model::copies::{CopyReport, CopyState, DiskFitness, DiskMatch};
+use shimai_model::copies::{CopyReport, CopySet, CopyState, DiskFitness, DiskMatch};
 use shimai_model::state::{DiskState, Role};
 use shimai_replica::action::LogLevel;
 
@@ -186,9 +186,20 @@ impl Simulation {
             }
         }
         // Every byte on a connection comes from a correct peer.
-        if sentence.contains("-> ProtocolError") || sentence.contains("unexpected or invalid") {
+        let is_invalid = sentence.contains("-> ProtocolError") || sentence.contains("unexpected or invalid");
+        let may_be_outdated = sentence.contains("-> ProtocolError") || sentence.contains("BeginSession");
+        if is_invalid && !(may_be_outdated && self.is_known_by_former_id(host)) {
             self.fail("protocol", format_args!("{}: {sentence}", NAMES[host]));
         }
+    }
+
+    /// Whether a host was removed and added again, and a Primary still has its former node id. The host refuses that session.
+    fn is_known_by_former_id(&self, host: HostId) -> bool {
+        let id_in = |set: &CopySet| set.hosts.get(NAMES[host]).map(|it| it.node_id);
+        let primaries =
+            self.hosts.iter().filter_map(|it| it.replica.as_ref()).filter(|it| it.resource.role() == Role::Primary);
+        let mut ids = primaries.filter_map(|it| id_in(&it.view.as_ref()?.set));
+        self.profile.has_operations() && ids.any(|id| Some(id) != id_in(&self.hosts[host].definition))
     }
 
     /// Checks R1 and R2 on every member of the in-sync set.
@@ -312,8 +323,11 @@ impl Simulation {
     /// needed a full resync.
     pub(super) fn check_resync_extent(&mut self, host: HostId, volume: usize, (start, end): Span) {
         let end = end.min(self.profile.data_bytes / SECTOR);
-        if self.ledger.may_resync_all || self.ledger.is_corrupted || start >= end {
+        if self.ledger.may_resync_all || self.ledger.is_corrupted || start >= end || self.runs_deleted_volume(host) {
             return;
+        }
+        if self.profile.has_operations() && !self.ledger.may_resync_extents && !self.log.members.contains(&host) {
+            self.count("writes to a returning copy that R4 has checked");
         }
         let (first, last) = (start / BLOCK, (end - 1) / BLOCK);
         let is_expected = if self.ledger.may_resync_extents {
@@ -363,9 +377,9 @@ impl Simulation {
             Some("a change does not end")
         } else if !wanted.eq(counted) {
             Some("the in-sync set is not the copies of the site")
-        } else if self.log.voters().len() < self.hosts.len() {
+        } else if self.log.voters().len() < self.log.state().members.len() {
             Some("a member has no vote")
-        } else if !self.hosts.iter().all(is_idle) {
+        } else if !self.log.state().members.keys().all(|node| is_idle(&self.hosts[host_of(node)])) {
             Some("plans do not end")
         } else {
             None

@@ -20,6 +20,8 @@ use crate::member::raft::{Payload, Raft};
 #[derive(Default)]
 pub(super) struct Log {
     committed: CommittedLog,
+    /// The resource that the other fields are about.
+    pub(super) resource: &'static str,
     /// The in-sync set in the last state.
     pub(super) members: Vec<HostId>,
     /// The generations in the last state, once the resource follows the multi-copy rules.
@@ -49,13 +51,9 @@ impl Log {
     pub(super) fn new(profile: &Profile, desired: Desired) -> Self {
         let has_arbiter = profile.set.hosts.len() == 2 && !desired.has_spare && !profile.has_operations();
         let committed = CommittedLog::new(&NAMES[..profile.hosts], profile.hosts, has_arbiter.then_some(2));
-        let mut log = Self { committed, ..Self::default() };
+        let mut log = Self { committed, resource: RESOURCE, ..Self::default() };
         if profile.has_operations() {
-            let mut edit = Edit::new(log.state(), Timestamp(0), 1);
-            edit.require_safety_level();
-            edit.configure("property set stonith-enabled=false", "no fencing").expect("the command is valid");
-            let entry = edit.into_entry(1, NAMES[0]).expect("the edit changes the configuration");
-            log.committed.append(entry);
+            log.committed.append(super::operations::first_transaction(profile, log.committed.state()));
             return log;
         }
         let nodes = profile.set.copies().filter(|(_, it)| it.site == 0).map(|(node, _)| node.to_owned()).collect();
@@ -72,17 +70,22 @@ impl Log {
         log
     }
 
+    pub(super) fn swap_resource(&mut self, other: &mut Self) {
+        std::mem::swap(self, other);
+        std::mem::swap(&mut self.committed, &mut other.committed);
+    }
+
     fn refresh(&mut self) {
         self.members = self.record().counted.keys().map(|node| host_of(node)).collect();
         self.generations = self.copies().map(|copies| copies.generations(self.record()));
     }
 
     pub(super) fn record(&self) -> &Record {
-        record_in(self.state())
+        record_in(self.state(), self.resource)
     }
 
     pub(super) fn copies(&self) -> Option<&CopyRecord> {
-        self.state().grants.copies(RESOURCE)
+        self.state().grants.copies(self.resource)
     }
 
     pub(super) fn holder(&self) -> Option<HostId> {
@@ -90,9 +93,9 @@ impl Log {
     }
 }
 
-fn record_in(state: &ClusterState) -> &Record {
+fn record_in<'a>(state: &'a ClusterState, resource: &str) -> &'a Record {
     static NO_VOLUME: LazyLock<Record> = LazyLock::new(Record::default);
-    state.grants.record(RESOURCE).unwrap_or(&NO_VOLUME)
+    state.grants.record(resource).unwrap_or(&NO_VOLUME)
 }
 
 impl Simulation {
@@ -107,19 +110,21 @@ impl Simulation {
                 continue;
             };
             self.note(|| format!("LOG {}", describe_entry(entry)));
-            if self.profile.has_operations() && before.catalog().version != self.log.state().catalog().version {
-                self.on_catalog_changed(&before);
-            }
-            if record_in(&before).version != self.log.record().version {
-                self.log.refresh();
-                self.on_record_changed(&before, entry);
-            }
+            self.for_each_resource(|sim| {
+                if sim.profile.has_operations() && before.catalog().version != sim.log.state().catalog().version {
+                    sim.on_catalog_changed(&before);
+                }
+                if record_in(&before, sim.resource).version != sim.log.record().version {
+                    sim.log.refresh();
+                    sim.on_record_changed(&before, entry);
+                }
+            });
         }
     }
 
     fn on_record_changed(&mut self, before: &ClusterState, entry: &Entry) {
         let state = Arc::clone(self.log.state());
-        let (old, new) = (record_in(before), record_in(&state));
+        let (old, new) = (record_in(before, self.resource), record_in(&state, self.resource));
         let number = self.log.copies().map(|copies| copies.number);
         self.note(|| format!("RECORD epoch {} number {number:?} in sync {:?}", new.epoch, new.counted.keys()));
         match entry {
@@ -138,13 +143,14 @@ impl Simulation {
             }
             _ => {}
         }
-        let merge_epoch = |state: &ClusterState| state.grants.copies(RESOURCE).map_or(0, |it| it.merge_epoch);
+        let merge_epoch = |state: &ClusterState| state.grants.copies(self.resource).map_or(0, |it| it.merge_epoch);
         if merge_epoch(&state) > merge_epoch(before) {
             self.count("slot merges");
         }
         self.log.last_holder = self.log.holder().or(self.log.last_holder);
         self.note_members();
         self.check_members();
+        self.check_attachment();
         self.maybe_trigger_fault(150);
     }
 
@@ -181,7 +187,7 @@ impl Simulation {
     /// M1: no `Drop` goes below the minimum, unless that copy has lost its data. M2: while nothing fails, a copy is
     /// dropped only if it leaves and its replacement is in the in-sync set.
     fn check_drop(&mut self, before: &ClusterState, node: &str) {
-        let (Some(copies), Some(holder)) = (before.grants.copies(RESOURCE), self.log.holder()) else { return };
+        let (Some(copies), Some(holder)) = (before.grants.copies(self.resource), self.log.holder()) else { return };
         self.count("copies dropped from the in-sync set");
         let site = copies.set.site_of(NAMES[holder]).expect("the holder is a host of the resource");
         let minimum = if copies.is_minimum_waived { 1 } else { copies.set.minimum(site) };
@@ -189,7 +195,8 @@ impl Simulation {
             self.fail("M1", format_args!("dropping {node} leaves fewer than {minimum} copies"));
         }
         let entry = &copies.set.hosts[node];
-        let is_replaced = entry.replaced_by.as_ref().is_some_and(|new| record_in(before).counted.contains_key(new));
+        let is_replaced =
+            entry.replaced_by.as_ref().is_some_and(|new| record_in(before, self.resource).counted.contains_key(new));
         // A node that joins the cluster late at the first start is dropped like a failed one.
         let has_begun = self.faults.injected > 0;
         if has_begun && self.profile.is_fault_free() && !entry.is_leaving && !is_replaced {

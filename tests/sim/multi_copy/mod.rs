@@ -7,6 +7,7 @@
 //! profile               the parameters of a run, drawn from its seed
 //! scripts               runs with a fixed sequence of faults
 //! simulation            event queue and hosts
+//! resources             a second resource on the same hosts
 //! log                   the committed log, and the checks of its entries
 //! daemon, replica       the two state machines of a host, and their I/O
 //! fencing, two_node     fence devices; two voters and their quorum disk
@@ -51,6 +52,7 @@ mod operations;
 mod operator;
 pub(crate) mod profile;
 mod replica;
+mod resources;
 mod restarts;
 pub(crate) mod runner;
 mod scripts;

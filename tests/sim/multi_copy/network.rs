@@ -85,6 +85,13 @@ pub(super) struct Network {
     delays: [[(u64, u64); NAMES.len()]; NAMES.len()],
 }
 
+impl Network {
+    pub(super) fn swap_connections(&mut self, other: &mut Self) {
+        std::mem::swap(&mut self.ends, &mut other.ends);
+        std::mem::swap(&mut self.unflushed, &mut other.unflushed);
+    }
+}
+
 impl Simulation {
     fn network_event(&mut self, delay: u64, event: NetworkEvent) {
         self.after(delay, Scheduled::Network(event));

@@ -9,7 +9,7 @@ use shimai_model::ids::{NodeId, VolumeNumber};
 use shimai_replica::settings::{Congestion, OnIoError, PeerSettings, ResyncSettings, VolumeSettings};
 
 use super::lasting::Lasting;
-use super::operations::Command;
+use super::operations::Options;
 use super::simulation::NAMES;
 use crate::activity_log::{LogScale, draw_log_scale};
 use crate::checksums::Checksums;
@@ -79,6 +79,8 @@ pub(crate) enum Fault {
     /// The replication links between the sites deliver nothing for a while.
     CutSites,
     ChangeSite,
+    /// The thread of a replica panics, and its daemon runs on. Only runs with operations have this.
+    ThreadDeath,
 }
 
 /// A fault of a script.
@@ -222,8 +224,8 @@ pub(crate) struct Profile {
     /// The longest time between two bursts of requests.
     pub(crate) gap: u64,
     pub(crate) burst_max: u64,
-    /// The commands on the catalog to choose from. With any, the run begins without a volume, and `set` is unused.
-    pub(super) commands: Vec<Command>,
+    /// With any commands, the run begins without a volume, and `set` is unused.
+    pub(super) operations: Options,
     /// The faults to choose from.
     pub(crate) faults: Vec<Fault>,
     /// The number of faults at random times, and the number right after a change of state.
@@ -412,7 +414,7 @@ impl Profile {
 
     /// True if the catalog defines the volume.
     pub(super) fn has_operations(&self) -> bool {
-        !self.commands.is_empty()
+        !self.operations.commands.is_empty()
     }
 
     /// True if nothing fails in this run.
@@ -479,7 +481,7 @@ impl Profile {
             timed_faults: rng.within(1, 5),
             triggered_faults: rng.within(0, 4),
             script: Vec::new(),
-            commands: Vec::new(),
+            operations: Options::default(),
             horizon: rng.spread(SECOND / 2, 4 * SECOND),
             duration: rng.spread(200 * MILLISECOND, 3 * SECOND),
             latency_limit: None,

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use shimai_cluster::catalog;
 use shimai_cluster::controller::Event as ManagerEvent;
 use shimai_cluster::controller::volumes::{Order, ReplicaEvent};
 use shimai_cluster::grants::Permit;
@@ -19,7 +20,7 @@ use shimai_replica::{LostCopy, MultiCopyOptions, Resource, TenureFacts};
 use shimai_wire::packet::ReplicationProtocol;
 
 use super::daemon::{DaemonInput, Queue, queue_delay};
-use super::simulation::{HostId, Input, NAMES, RESOURCE, Simulation, host_of};
+use super::simulation::{HostId, Input, NAMES, Simulation, host_of};
 use crate::cluster::faulty_disks::automatic_timeouts;
 use crate::contents::SECTOR;
 use crate::profile::MILLISECOND;
@@ -117,7 +118,7 @@ impl Simulation {
             ReplicaInput::Order { .. } if self.hosts[host].daemon.is_none() => {}
             ReplicaInput::Order { ticket, order } => self.execute(host, ticket, *order),
             ReplicaInput::View { run, view } if current == Some(run) => {
-                let latest = self.hosts[host].daemon.as_ref().and_then(|daemon| daemon.local.view.as_ref());
+                let latest = self.hosts[host].view.as_ref();
                 let is_skipped = latest.is_some_and(|latest| latest.number > view.number) && self.rng.coin();
                 if !is_skipped && self.running(host).is_some_and(|replica| !replica.is_starting()) {
                     self.give_view(host, *view);
@@ -193,7 +194,7 @@ impl Simulation {
         let Some(replica) = &mut self.hosts[host].replica else { return };
         let facts = replica.resource.tenure_facts();
         if replica.facts.as_ref() != Some(&facts) {
-            let event = ReplicaEvent::Facts { resource: RESOURCE.into(), facts: replica.indices.facts(&facts) };
+            let event = ReplicaEvent::Facts { resource: self.resource.into(), facts: replica.indices.facts(&facts) };
             replica.facts = Some(facts);
             self.notify_manager(host, ManagerEvent::Word(event));
         }
@@ -222,7 +223,8 @@ impl Simulation {
     }
 
     fn perform(&mut self, host: HostId, run: u32, action: Action) {
-        let resource = || RESOURCE.to_owned();
+        let name = self.resource;
+        let resource = || name.to_owned();
         match action {
             Action::Disk { volume, ticket, operation } => self.begin_disk(host, volume, ticket, operation),
             Action::ReleaseDisk { volume } => self.release_disk(host, volume),
@@ -251,8 +253,7 @@ impl Simulation {
                 self.note(|| format!("{}: runs {}", NAMES[host], handler.name()));
                 let delay = self.rng.spread(MILLISECOND, 300 * MILLISECOND);
                 let has_failed = self.faults.is_active && self.profile.has_delays && self.rng.chance(100);
-                // A pair would stay StandAlone until an operator connects it.
-                let has_failed = has_failed && !self.profile.has_operations();
+                let has_failed = if self.profile.has_operations() { self.does_handler_fail(host) } else { has_failed };
                 self.send_event(host, run, delay, Event::HandlerEnded { id, exit: Some(u8::from(has_failed)) });
             }
             Action::TellLoss(lost) => {
@@ -306,7 +307,10 @@ impl Simulation {
             return match Indices::default().action_for(order) {
                 VolumeAction::Up { .. } if self.profile.has_operations() => self.begin_gated_start(host, ticket),
                 VolumeAction::Up { .. } => self.start_replica(host, ticket),
-                VolumeAction::Down => self.complete_order(host, ticket, Ok(())),
+                VolumeAction::Down => {
+                    self.hosts[host].tasks.volume.dead_thread = None;
+                    self.complete_order(host, ticket, Ok(()));
+                }
                 action if action.holds_when_down() => self.complete_order(host, ticket, Ok(())),
                 _ => self.complete_order(host, ticket, Err("the resource is down".into())),
             };
@@ -353,12 +357,7 @@ impl Simulation {
         match (replica.commands.remove(&id), result) {
             (None, _) => self.fail("commands", format_args!("{} replies twice to a command", NAMES[host])),
             (Some(AfterReply::End(ticket)), Ok(())) => {
-                for next in std::mem::take(&mut replica.commands).into_values() {
-                    if let AfterReply::Complete(ticket) | AfterReply::End(ticket) = next {
-                        self.complete_order(host, ticket, Err("the resource is down".into()));
-                    }
-                }
-                self.end_replica(host, false);
+                self.end_thread(host);
                 self.complete_order(host, ticket, Ok(()));
             }
             (Some(AfterReply::Complete(ticket) | AfterReply::End(ticket)), result) => {
@@ -378,7 +377,7 @@ impl Simulation {
         self.update_definition(host);
         let state = self.hosts[host].daemon.as_ref().map(|daemon| &daemon.state);
         let is_alone = self.hosts[host].alone.is_active;
-        let is_multi_copy = is_alone || state.is_some_and(|state| state.grants.copies(RESOURCE).is_some());
+        let is_multi_copy = is_alone || state.is_some_and(|state| state.grants.copies(self.resource).is_some());
         let settings = self.settings(host);
         let peers = settings.peers.clone();
         let indices = Indices {
@@ -435,7 +434,7 @@ impl Simulation {
         }
         let ticket = replica.starting.take().flatten();
         self.command(host, Command::Connect { discard_my_data: false, without_undo: false }, AfterReply::Nothing);
-        if let Some(view) = self.hosts[host].daemon.as_ref().and_then(|daemon| daemon.local.view.clone()) {
+        if let Some(view) = self.hosts[host].view.clone() {
             self.give_view(host, view);
         }
         self.complete_order(host, ticket, Ok(()));
@@ -443,11 +442,15 @@ impl Simulation {
 
     /// Attaches each disk that works and has no I/O of an earlier process in flight.
     pub(super) fn attach_disks(&mut self, host: HostId) {
+        // The Primary of a pair keeps its role without a disk only while it is attached.
+        let is_pinned = self.log.copies().is_none()
+            && !self.log.members.contains(&host)
+            && catalog::pinned_node(self.log.state(), self.resource).is_some();
         for volume in 0..self.profile.volumes {
             let state = &mut self.hosts[host];
             let Some(replica) = state.replica.as_mut().filter(|it| !it.holds[volume]) else { continue };
             let is_bare = replica.disk(volume) == DiskState::Diskless
-                && (replica.resource.role() != Role::Primary || replica.report.is_own_copy_behind);
+                && (replica.resource.role() != Role::Primary || replica.report.is_own_copy_behind || is_pinned);
             // The engine tests the speed of a disk before it attaches it again.
             let is_fast = self.now >= state.storage.slow_until;
             if is_bare && is_fast && state.definition.has_copy(NAMES[host]) && state.storage.is_available(volume) {
@@ -456,6 +459,17 @@ impl Simulation {
                 self.command(host, Command::Attach { volume, facts }, AfterReply::Nothing);
             }
         }
+    }
+
+    /// Ends a replica while its daemon runs on, and fails the orders that wait for it.
+    pub(super) fn end_thread(&mut self, host: HostId) {
+        let Some(replica) = &mut self.hosts[host].replica else { return };
+        for next in std::mem::take(&mut replica.commands).into_values() {
+            if let AfterReply::Complete(ticket) | AfterReply::End(ticket) = next {
+                self.complete_order(host, ticket, Err("the resource is down".into()));
+            }
+        }
+        self.end_replica(host, false);
     }
 
     /// Removes a host's replica, and closes its sockets.
@@ -469,7 +483,7 @@ impl Simulation {
     /// Takes the definition of the resource from the host's applied log, if that lists the host.
     fn update_definition(&mut self, host: HostId) {
         let state = &mut self.hosts[host];
-        let copies = state.daemon.as_ref().and_then(|daemon| daemon.state.grants.copies(RESOURCE));
+        let copies = state.daemon.as_ref().and_then(|daemon| daemon.state.grants.copies(self.resource));
         if let Some(copies) = copies.filter(|it| it.set.hosts.contains_key(NAMES[host]) && it.set != state.definition) {
             state.definition = copies.set.clone();
         }
@@ -535,7 +549,7 @@ impl Simulation {
         };
         let handlers = [Handler::BeforeResyncTarget, Handler::AfterResyncTarget].map(|it| (it, "true".to_owned()));
         Settings {
-            name: RESOURCE.into(),
+            name: self.resource.into(),
             node_name: NAMES[host].into(),
             node_id: node_id(set, NAMES[host]),
             volumes: (0..self.profile.volumes).map(volume).collect(),

@@ -176,15 +176,18 @@ impl Simulation {
                 self.crash(host, false, POLL_INTERVAL);
             }
             Wait::Conversion if daemon.state.grants.copies(RESOURCE).is_some() => {
-                self.take_restart_step(host, RestartStep::Start)
+                self.take_restart_step(host, RestartStep::Start);
             }
             _ => self.wait(host, wait),
         }
     }
 
-    fn take_restart_step(&mut self, host: HostId, step: RestartStep) {
-        let is_due = self.hosts[host].daemon.as_mut().is_some_and(|it| it.controller.take_restart_step(RESOURCE, step));
+    /// Returns whether the step was due.
+    pub(super) fn take_restart_step(&mut self, host: HostId, step: RestartStep) -> bool {
+        let is_due =
+            self.hosts[host].daemon.as_mut().is_some_and(|it| it.controller.take_restart_step(self.resource, step));
         self.note(|| format!("{}: {step:?} of a restart is due: {is_due}", NAMES[host]));
+        is_due
     }
 
     /// Stops both replicas of a pair, the holder's first. Some runs then wait for longer than a monitor's interval.
@@ -214,7 +217,7 @@ impl Simulation {
         let (Some(holder), promotion) = (self.log.holder(), self.promotion()) else { return };
         if self.rng.chance(300) {
             self.stop_in_place(holder);
-            (0..2).for_each(|host| self.take_restart_step(host, RestartStep::Start));
+            (0..2).for_each(|host| _ = self.take_restart_step(host, RestartStep::Start));
             run_until_serving(self);
         }
         self.stop_in_place(holder);

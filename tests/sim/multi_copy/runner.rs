@@ -41,7 +41,7 @@ pub(super) fn run_with(profile: Profile, verbose: bool, run_phases: fn(&mut Simu
         hash: sim.hash,
         events: sim.events,
         virtual_time: sim.now,
-        counts: sim.counts.into_iter().map(|(what, count)| (what.to_owned(), count)).collect(),
+        counts: sim.counts.into_iter().map(|(what, count)| (what.into_owned(), count)).collect(),
         timeline: sim.timeline.unwrap_or_default(),
     }
 }

@@ -1,12 +1,13 @@
 //! The state of a run: one event queue in true time, and hosts with their own clocks.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::fmt::Display;
 
 use shimai_cluster::fencing::call::FenceCall;
 use shimai_cluster::state::Incarnation;
-use shimai_model::copies::CopySet;
+use shimai_model::copies::{CopySet, GrantView};
 use shimai_model::time::Instant;
 
 use super::alone::Alone;
@@ -96,6 +97,8 @@ pub(super) enum Scheduled {
     Tasks(HostId),
     /// An operator gives a command on the catalog.
     Command,
+    /// An operator cancels a request.
+    Cancellation,
     TimedFault,
     Step(Step),
     Repair(Repair),
@@ -105,8 +108,10 @@ pub(super) struct Host {
     pub(super) clock: Clock,
     pub(super) daemon: Option<Box<Daemon>>,
     pub(super) replica: Option<Box<Replica>>,
-    /// The inputs that wait while the daemon is paused, or `None` if it runs.
-    backlog: Option<Vec<Input>>,
+    /// The daemon's latest view, which a replica gets when its start has finished.
+    pub(super) view: Option<GrantView>,
+    /// The inputs that wait while the daemon is paused, each after its resource, or `None` if it runs.
+    backlog: Option<Vec<(&'static str, Input)>>,
     pub(super) store: Store,
     pub(super) starts: u64,
     /// True if an agent has been called since power-on.
@@ -127,10 +132,14 @@ pub(super) struct Host {
 
 pub(super) struct Simulation {
     pub(super) profile: Profile,
+    /// The name of the selected resource.
+    pub(super) resource: &'static str,
+    /// Holds the fields of the other resource. Its remaining fields are unused.
+    pub(super) unselected: Option<Box<Self>>,
     pub(super) now: u64,
     /// The time, sequence number and slot of each scheduled event. The events are large, so they stay in `slots`.
     queue: BinaryHeap<Reverse<(u64, u32, u32)>>,
-    slots: Vec<Option<Scheduled>>,
+    slots: Vec<Option<(&'static str, Scheduled)>>,
     free_slots: Vec<u32>,
     sequence: u32,
     pub(super) rng: Rng,
@@ -148,7 +157,7 @@ pub(super) struct Simulation {
     pub(super) failure: Option<Failure>,
     pub(super) events: u64,
     pub(super) hash: u64,
-    pub(super) counts: BTreeMap<&'static str, u64>,
+    pub(super) counts: BTreeMap<Cow<'static, str>, u64>,
     /// The timeline, if the run is verbose.
     pub(super) timeline: Option<Vec<String>>,
 }
@@ -162,6 +171,7 @@ impl Simulation {
             clock: Clock::new(rng.within(900, 1100), rng.within(SECOND, 1000 * SECOND)),
             daemon: None,
             replica: None,
+            view: None,
             backlog: None,
             store: log.store(),
             starts: 0,
@@ -179,6 +189,8 @@ impl Simulation {
         };
         Self {
             hosts: (0..profile.hosts).map(host).collect(),
+            resource: RESOURCE,
+            unselected: None,
             now: 0,
             queue: BinaryHeap::new(),
             slots: Vec::new(),
@@ -205,22 +217,24 @@ impl Simulation {
 
     /// Runs for `duration`, or until an invariant is violated.
     pub(super) fn run(&mut self, duration: u64) {
-        let end = self.now + duration;
+        let (end, selected) = (self.now + duration, self.resource);
         while self.failure.is_none() {
             let Some(&Reverse((at, _, slot))) = self.queue.peek().filter(|Reverse((at, ..))| *at < end) else {
                 self.now = end;
-                return;
+                break;
             };
             self.queue.pop();
             self.free_slots.push(slot);
             (self.now, self.events, self.hash) = (at, self.events + 1, mix(self.hash ^ at));
-            let event = self.slots[slot as usize].take().expect("a queued slot has an event");
+            let (resource, event) = self.slots[slot as usize].take().expect("a queued slot has an event");
+            self.select(resource);
             self.dispatch(event);
             self.count_down_to_fault();
             if self.events > EVENTS_MAX {
                 self.fail("livelock", format_args!("{EVENTS_MAX} events: {}", self.describe()));
             }
         }
+        self.select(selected);
     }
 
     fn dispatch(&mut self, event: Scheduled) {
@@ -238,6 +252,7 @@ impl Simulation {
             Scheduled::Operator => self.run_operator(),
             Scheduled::Tasks(host) => self.run_tasks(host),
             Scheduled::Command => self.on_command_due(),
+            Scheduled::Cancellation => self.on_cancellation_due(),
             Scheduled::TimedFault => self.arm_fault(),
             Scheduled::Step(step) => self.run_step(step),
             Scheduled::Repair(repair) => self.repair(repair),
@@ -249,7 +264,7 @@ impl Simulation {
             self.slots.push(None);
             self.slots.len() as u32 - 1
         });
-        self.slots[slot as usize] = Some(event);
+        self.slots[slot as usize] = Some((self.resource, event));
         self.sequence += 1;
         self.queue.push(Reverse((self.now + delay, self.sequence, slot)));
     }
@@ -261,7 +276,7 @@ impl Simulation {
 
     pub(super) fn deliver(&mut self, host: HostId, input: Input) {
         if let Some(backlog) = &mut self.hosts[host].backlog {
-            return backlog.push(input);
+            return backlog.push((self.resource, input));
         }
         match input {
             Input::Replica(input) => self.on_replica_input(host, input),
@@ -282,7 +297,8 @@ impl Simulation {
 
     pub(super) fn note(&mut self, line: impl FnOnce() -> String) {
         if let Some(timeline) = &mut self.timeline {
-            timeline.push(format!("{:>3}.{:06} {}", self.now / SECOND, self.now % SECOND / 1000, line()));
+            let resource = if self.unselected.is_some() { format!("[{}] ", self.resource) } else { String::new() };
+            timeline.push(format!("{:>3}.{:06} {resource}{}", self.now / SECOND, self.now % SECOND / 1000, line()));
         }
     }
 
@@ -293,8 +309,8 @@ impl Simulation {
         }
     }
 
-    pub(super) fn count(&mut self, what: &'static str) {
-        *self.counts.entry(what).or_default() += 1;
+    pub(super) fn count(&mut self, what: impl Into<Cow<'static, str>>) {
+        *self.counts.entry(what.into()).or_default() += 1;
     }
 
     pub(super) fn clock(&self, host: HostId) -> Instant {
@@ -322,19 +338,21 @@ impl Simulation {
         self.note(|| format!("{}: {}", NAMES[host], if is_power_lost { "loses power" } else { "is killed" }));
         self.stop_manager(host);
         self.hosts[host].backlog = None;
-        self.ledger.may_resync_extents |= self.hosts[host].replica.is_some();
-        self.end_replica(host, is_power_lost);
-        if is_power_lost {
-            self.hosts[host].has_run_agent = false;
-            self.hosts[host].device = Device::default();
-            self.lose_power(host);
-        }
+        self.hosts[host].has_run_agent &= !is_power_lost;
+        self.for_each_resource(|sim| {
+            sim.ledger.may_resync_extents |= sim.hosts[host].replica.is_some();
+            sim.end_replica(host, is_power_lost);
+            if is_power_lost {
+                sim.hosts[host].device = Device::default();
+                sim.lose_power(host);
+            }
+        });
     }
 
     pub(super) fn stop_manager(&mut self, host: HostId) {
         if let Some(daemon) = self.hosts[host].daemon.take() {
             self.hosts[host].store = daemon.raft.store;
-            self.hosts[host].tasks = Tasks::default();
+            self.for_each_resource(|sim| (sim.hosts[host].tasks, sim.hosts[host].view) = Default::default());
         }
     }
 
@@ -347,6 +365,8 @@ impl Simulation {
     pub(super) fn resume(&mut self, host: HostId) {
         let Some(backlog) = self.hosts[host].backlog.take() else { return };
         self.note(|| format!("{} resumes with {} events", NAMES[host], backlog.len()));
-        backlog.into_iter().for_each(|input| self.deliver(host, input));
+        for (resource, input) in backlog {
+            self.with_resource(resource, |sim| sim.deliver(host, input));
+        }
     }
 }

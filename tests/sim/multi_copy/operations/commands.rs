@@ -1,16 +1,11 @@
 //! The operators' commands. Each enters at any member, which plans it with the catalog's planner and waits for its result.
 
 use shimai_cluster::catalog::{
-    self, AwaitedRequest, CatalogError, DEFAULT_POOL, Edit, Goal, NewCopy, NewVolume, NodeOffer, NodeOffers, Origin,
-    PoolUsage, RequestRecord, Submission, Target,
+    self, AwaitedRequest, CatalogError, DEFAULT_POOL, Edit, Goal, NewCopy, NewVolume, NodeOffers, Origin,
+    RequestRecord, Submission, Target,
 };
-use shimai_cluster::state::ClusterState;
+use shimai_cluster::state::{ClusterState, Incarnation};
 use shimai_model::build;
-
-use super::volume_in;
-use crate::multi_copy::profile::{Fault, GROWTH_BYTES, Step};
-use crate::multi_copy::simulation::{HostId, NAMES, RESOURCE, Scheduled, Simulation, host_of};
-use crate::profile::{MILLISECOND, SECOND};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
@@ -29,12 +24,31 @@ pub(crate) enum Command {
     /// Puts one node into standby, and the others online.
     Standby,
     Online,
+    AddDiskless,
+    Attach,
+    Detach,
+    /// Creates the volume from a snapshot of the other one.
+    CloneSnapshot,
+    /// Requests the temporary snapshot, which the daemon then clones.
+    CloneVolume,
+    Cancel,
+    Evacuate,
+    AttachOnly,
+    /// Declares a node as leaving, or as gone if it is offline.
+    Depart,
+    /// Makes every node store copies again.
+    Storing,
+    /// Removes a node that has died.
+    Leave,
 }
 
 /// A command with its arguments, of which it may use only some.
 #[derive(Clone, Debug)]
 pub(super) struct Invocation {
     pub(super) command: Command,
+    pub(super) volume: &'static str,
+    /// The volume that is cloned.
+    pub(super) source: &'static str,
     pub(super) node: &'static str,
     /// The node whose copy is replaced.
     pub(super) old: &'static str,
@@ -53,7 +67,7 @@ pub(super) struct WaitingCommand {
 }
 
 impl Command {
-    pub(super) const ALL: [Self; 14] = [
+    pub(super) const ALL: [Self; 25] = [
         Self::Create,
         Self::Delete,
         Self::Grow,
@@ -68,6 +82,17 @@ impl Command {
         Self::Move,
         Self::Standby,
         Self::Online,
+        Self::AddDiskless,
+        Self::Attach,
+        Self::Detach,
+        Self::CloneSnapshot,
+        Self::CloneVolume,
+        Self::Cancel,
+        Self::Evacuate,
+        Self::AttachOnly,
+        Self::Depart,
+        Self::Storing,
+        Self::Leave,
     ];
 
     /// The name on the command line, under which successes are counted.
@@ -87,6 +112,17 @@ impl Command {
             Self::Move => "volume move",
             Self::Standby => "node standby",
             Self::Online => "node unstandby",
+            Self::AddDiskless => "volume add-copy --diskless",
+            Self::Attach => "volume attach",
+            Self::Detach => "volume detach",
+            Self::CloneSnapshot => "snapshot clone",
+            Self::CloneVolume => "volume clone",
+            Self::Cancel => "operation cancel",
+            Self::Evacuate => "node evacuate",
+            Self::AttachOnly => "node state attach-only",
+            Self::Depart => "node state leaving",
+            Self::Storing => "node state storing",
+            Self::Leave => "cluster leave",
         }
     }
 }
@@ -95,15 +131,24 @@ impl Invocation {
     fn goal(&self, state: &ClusterState) -> Goal {
         use Command as C;
         match self.command {
-            C::Create | C::Grow => Goal::Served,
-            C::Rollback | C::Convert if catalog::holder(state, RESOURCE).is_some() => Goal::Served,
+            C::Create | C::CloneSnapshot | C::Grow => Goal::Served,
+            C::Rollback | C::Convert if catalog::holder(state, self.volume).is_some() => Goal::Served,
             C::Rollback | C::Convert | C::Delete | C::ReplaceDisk => Goal::Committed,
             C::Snapshot => Goal::SnapshotReady,
-            C::AddCopy | C::ReplaceCopy => Goal::HostReady { replaces: self.replaces() },
+            C::AddCopy | C::AddDiskless | C::ReplaceCopy => Goal::HostReady { replaces: self.replaces() },
             C::RemoveCopy => Goal::HostRemoved,
             C::Move => Goal::NodeServes,
-            C::DeleteSnapshot | C::Standby | C::Online => Goal::Saved,
+            C::Attach => Goal::Attached,
+            C::Detach => Goal::Detached,
+            C::Evacuate => Goal::Evacuated { runner: String::new(), incarnation: Incarnation::default() },
+            C::DeleteSnapshot | C::CloneVolume | C::Cancel => Goal::Saved,
+            C::Standby | C::Online | C::AttachOnly | C::Depart | C::Storing | C::Leave => Goal::Saved,
         }
+    }
+
+    /// The request that `operation cancel` names: the latest that runs.
+    pub(super) fn cancelled<'a>(&self, state: &'a ClusterState) -> Option<&'a RequestRecord> {
+        state.catalog().requests.iter().rfind(|it| self.command == Command::Cancel && it.ended.is_none())
     }
 
     fn replaces(&self) -> Option<String> {
@@ -113,25 +158,37 @@ impl Invocation {
     fn plan(&self, edit: &mut Edit<'_>, offers: &NodeOffers) -> Result<(), CatalogError> {
         let Self { command, node, size, copies, is_multi_copy, ref snapshot, .. } = *self;
         match command {
-            Command::Create => {
-                let request = build!(NewVolume { name: RESOURCE.into(), copies: Some(copies), is_multi_copy });
-                let volume = catalog::check_new_volume(edit, &request, Origin::Blank { size })?;
-                catalog::plan_create(edit, &request, Origin::Blank { size }, volume, offers).map(drop)
+            Command::Create | Command::CloneSnapshot => {
+                let origin = match command {
+                    Command::Create => Origin::Blank { size },
+                    _ => Origin::Snapshot { volume: self.source, snapshot },
+                };
+                let request = build!(NewVolume { name: self.volume.into(), copies: Some(copies), is_multi_copy });
+                let volume = catalog::check_new_volume(edit, &request, origin)?;
+                catalog::plan_create(edit, &request, origin, volume, offers).map(drop)
             }
-            Command::Delete => catalog::plan_delete(edit, RESOURCE, false).map(drop),
-            Command::Grow => catalog::plan_grow(edit, RESOURCE, size, offers).map(drop),
-            Command::Snapshot => catalog::request_snapshot(edit, RESOURCE, snapshot, false).map(drop),
-            Command::DeleteSnapshot => catalog::delete_snapshot(edit, RESOURCE, snapshot).map(drop),
-            Command::Rollback => catalog::plan_rollback(edit, RESOURCE, snapshot, offers).map(drop),
-            Command::ReplaceDisk => catalog::plan_replace(edit, RESOURCE, node, DEFAULT_POOL, offers).map(drop),
-            Command::AddCopy | Command::ReplaceCopy => {
-                let request = build!(NewCopy { node: node.into(), replaces: self.replaces() });
-                catalog::plan_add_copy(edit, RESOURCE, &request, offers).map(drop)
+            Command::Delete => catalog::plan_delete(edit, self.volume, false).map(drop),
+            Command::Grow => catalog::plan_grow(edit, self.volume, size, offers).map(drop),
+            Command::Snapshot => catalog::request_snapshot(edit, self.volume, snapshot, false).map(drop),
+            Command::DeleteSnapshot => catalog::delete_snapshot(edit, self.volume, snapshot).map(drop),
+            Command::Rollback => catalog::plan_rollback(edit, self.volume, snapshot, offers).map(drop),
+            Command::ReplaceDisk => catalog::plan_replace(edit, self.volume, node, DEFAULT_POOL, offers).map(drop),
+            Command::AddCopy | Command::AddDiskless | Command::ReplaceCopy => {
+                let is_diskless = command == Command::AddDiskless;
+                let request = build!(NewCopy { node: node.into(), replaces: self.replaces(), is_diskless });
+                catalog::plan_add_copy(edit, self.volume, &request, offers).map(drop)
             }
-            Command::RemoveCopy => catalog::plan_remove_copy(edit, RESOURCE, node),
-            Command::Convert if is_multi_copy => catalog::plan_convert_to_multi_copy(edit, RESOURCE).map(drop),
-            Command::Convert => catalog::plan_convert(edit, RESOURCE).map(drop),
-            Command::Move => catalog::plan_move(edit, RESOURCE, node, false),
+            Command::RemoveCopy => catalog::plan_remove_copy(edit, self.volume, node),
+            Command::Convert if is_multi_copy => catalog::plan_convert_to_multi_copy(edit, self.volume).map(drop),
+            Command::Convert => catalog::plan_convert(edit, self.volume).map(drop),
+            Command::Move => catalog::plan_move(edit, self.volume, node, false),
+            Command::Attach => catalog::plan_attach(edit, self.volume, (node, None), offers).map(drop),
+            Command::Detach => catalog::plan_detach(edit, self.volume, (None, None), false).map(drop),
+            Command::CloneVolume => catalog::request_clone_snapshot(edit, self.source, self.volume, node).map(drop),
+            Command::Cancel | Command::Evacuate | Command::AttachOnly | Command::Depart | Command::Storing => {
+                self.plan_for_members(edit, offers)
+            }
+            Command::Leave => unreachable!("it is no transaction"),
             Command::Standby | Command::Online => {
                 let mut lines = Vec::from_iter(standby_nodes(edit.state).map(|it| format!("node unstandby {it}")));
                 lines.extend((command == Command::Standby).then(|| format!("node standby {node}")));
@@ -140,17 +197,18 @@ impl Invocation {
         }
     }
 
-    fn submit(&self, edit: &mut Edit<'_>, offers: &NodeOffers) -> Result<WaitingCommand, CatalogError> {
+    pub(super) fn submit(&self, edit: &mut Edit<'_>, offers: &NodeOffers) -> Result<WaitingCommand, CatalogError> {
         let (target, object) = match self.command {
-            Command::Create => (Target::NewVolume, self.node),
+            Command::Create | Command::CloneSnapshot => (Target::NewVolume, self.node),
             Command::Snapshot => (Target::NewSnapshot, self.snapshot.as_str()),
             Command::DeleteSnapshot | Command::Rollback => (Target::Other, self.snapshot.as_str()),
             _ => (Target::Other, self.node),
         };
         let (command, goal) = (self.command.name().into(), self.goal(edit.state));
-        let record = build!(RequestRecord { command, volume: Some(RESOURCE.into()), object: Some(object.into()) });
+        let volume = (self.command != Command::Evacuate).then(|| self.volume.into());
+        let record = build!(RequestRecord { command, volume, object: Some(object.into()) });
         let id = build!(Submission { record, target }).plan(edit, &goal, |edit| self.plan(edit, offers))?.record;
-        let mut request = AwaitedRequest::new(edit, RESOURCE, Some(self.node), &goal);
+        let mut request = AwaitedRequest::new(edit, self.volume, Some(self.node), &goal);
         request.id = id;
         Ok(WaitingCommand { invocation: self.clone(), request, base: edit.state.catalog().version })
     }
@@ -158,94 +216,7 @@ impl Invocation {
 
 pub(super) fn standby_nodes(state: &ClusterState) -> impl Iterator<Item = &str> {
     let nodes = state.configuration().into_iter().flat_map(|configuration| &configuration.nodes);
+    let nodes = nodes.filter(|node| state.members.contains_key(&node.name));
     let is_on = |value: &String| value == "on";
     nodes.filter(move |node| node.attributes.get("standby").is_some_and(is_on)).map(|node| node.name.as_str())
-}
-
-impl Simulation {
-    /// Gives a random command to a random member, and schedules the next, which often overlaps with it.
-    pub(in crate::multi_copy) fn on_command_due(&mut self) {
-        if !self.faults.is_active {
-            return;
-        }
-        let gap = if self.rng.chance(350) { self.rng.below(40 * MILLISECOND) } else { self.rng.below(3 * SECOND / 2) };
-        self.after(gap, Scheduled::Command);
-        let command = match (*self.rng.pick(&self.profile.commands), volume_in(self.log.state())) {
-            (_, None) => Command::Create,
-            (Command::Rollback | Command::DeleteSnapshot, Some(it)) if it.snapshots.is_empty() => Command::Snapshot,
-            (command, _) => command,
-        };
-        self.give_command(command);
-    }
-
-    pub(super) fn give_command(&mut self, command: Command) {
-        let host = self.any_host();
-        if self.current_state(host).is_none() {
-            return;
-        }
-        let (invocation, offers) = (self.draw_arguments(command), self.offers());
-        self.note(|| format!("{}: COMMAND {invocation:?}", NAMES[host]));
-        if self.hosts.iter().any(|it| !it.tasks.waiting.is_empty()) {
-            self.count("commands during another command");
-        }
-        self.queue_change(host, Box::new(move |edit| invocation.submit(edit, &offers).map(Some)));
-        if self.faults.is_active && self.now >= self.faults.busy_until && self.rng.chance(100) {
-            // The member then misses the end of its command.
-            let (at, duration) = (self.rng.below(200 * MILLISECOND), self.rng.within(SECOND, 4 * SECOND));
-            let fault = *self.rng.pick(&[Fault::Isolate, Fault::Exclude]);
-            let step = Step { at, fault, hosts: [host; 2], duration, requests: 1 };
-            self.after(at, Scheduled::Step(step));
-        }
-    }
-
-    /// Draws arguments that usually fit the volume.
-    fn draw_arguments(&mut self, command: Command) -> Invocation {
-        let (rng, volume, all) = (&mut self.rng, volume_in(self.log.state()), &NAMES[..self.hosts.len()]);
-        let [node, old] = [!matches!(command, Command::AddCopy | Command::ReplaceCopy), true].map(|needs_copy| {
-            let fits = |node: &&str| volume.is_some_and(|it| it.copies.contains_key(*node)) == needs_copy;
-            let fitting = Vec::from_iter(all.iter().copied().filter(fits));
-            if fitting.is_empty() || rng.chance(50) { *rng.pick(all) } else { *rng.pick(&fitting) }
-        });
-        let snapshots = Vec::from_iter(volume.iter().flat_map(|it| it.snapshots.keys().cloned()));
-        let is_new = command == Command::Snapshot || snapshots.is_empty();
-        Invocation {
-            command,
-            node,
-            old,
-            snapshot: if is_new { format!("s{}", self.events) } else { rng.pick(&snapshots).clone() },
-            size: volume
-                .filter(|_| command == Command::Grow)
-                .map_or(self.profile.data_bytes, |it| it.size + GROWTH_BYTES),
-            copies: *rng.pick(&[1, 2, 2, 2, 2, 3, 3, 3, 3]),
-            is_multi_copy: volume.map_or_else(|| rng.chance(300), |it| !it.is_multi_copy),
-        }
-    }
-
-    /// Every online node has room. One that still runs a copy which it has lost objects, because its port is taken.
-    fn offers(&self) -> NodeOffers {
-        let state = self.log.state();
-        let offer = |node: &String| {
-            let is_stray = self.hosts[host_of(node)].replica.is_some()
-                && volume_in(state).is_none_or(|it| it.host(node).is_none());
-            let usage = build!(PoolUsage { free: 1 << 40, reads_zeroes: true });
-            (
-                node.clone(),
-                build!(NodeOffer { usage, objection: is_stray.then(|| CatalogError::new("the port is taken")) }),
-            )
-        };
-        state.members.keys().filter(|node| catalog::is_online(state, node)).map(offer).collect()
-    }
-
-    /// Replies to the commands whose results a member's state shows.
-    pub(super) fn send_replies(&mut self, host: HostId, state: &ClusterState) {
-        for command in std::mem::take(&mut self.hosts[host].tasks.waiting) {
-            let Some(result) = command.request.outcome(state) else {
-                self.hosts[host].tasks.waiting.push(command);
-                continue;
-            };
-            self.note(|| format!("{}: REPLY to {:?}: {result:?}", NAMES[host], command.invocation));
-            self.count(if result.is_ok() { command.invocation.command.name() } else { "commands failed" });
-            self.check_reply(&command, state, result.is_ok());
-        }
-    }
 }

@@ -1,11 +1,18 @@
-//! Runs in which the catalog creates, changes and deletes the volume. The run begins without one, and each new volume has
-//! the name of the last, so that it meets whatever that one has left behind.
+//! Runs in which the catalog creates, changes and deletes one or two volumes. A run begins without any, and a new volume has
+//! the name of an earlier one, so that it meets whatever that one has left behind.
 //!
 //! ```text
 //! runner        profiles, phases and tests
-//! commands      the operators' commands, and their replies
+//! coverage      what the runs must count
+//! commands      the plan of each command
+//! operator      choosing commands, and their replies
+//! members       member states, evacuation, cancellation and the removal of a node
 //! proposals     a daemon's transactions, and the leader's passes
 //! steps         a node's steps, starts and reports
+//! removal       deleting the disks that have tombstones
+//! in_place      restarting a replica for a conversion
+//! attachments   a node's attached device
+//! failures      threads that die, and handlers that fail
 //! snapshots     a node's parts of snapshots
 //! pool          a node's disks
 //! invariants    O1 to O4 of `docs/dev/testing.md`
@@ -13,26 +20,47 @@
 //!
 //! Every decision is that of `shimai_cluster::catalog`. These files stand in for the tasks of the daemon that call it.
 
+mod attachments;
 mod commands;
+mod coverage;
+mod failures;
+mod in_place;
 mod invariants;
+mod members;
+mod operator;
 mod pool;
 mod proposals;
+mod removal;
 mod runner;
 mod snapshots;
 mod steps;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use shimai_cluster::catalog::Volume;
+use shimai_cluster::catalog::{DiskId, Volume};
 use shimai_cluster::state::ClusterState;
 use shimai_model::ids::Ticket;
 
-pub(super) use self::commands::Command;
+use self::commands::Command;
 pub(super) use self::invariants::History;
+pub(super) use self::members::first_transaction;
 pub(super) use self::pool::Pool;
-use super::simulation::{HostId, NAMES, RESOURCE, Scheduled, Simulation};
+use super::simulation::{HostId, NAMES, Scheduled, Simulation};
 use crate::profile::MILLISECOND;
+
+/// The part of a profile that only runs with operations use.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Options {
+    /// The commands to choose from.
+    pub(super) commands: Vec<Command>,
+    has_two_volumes: bool,
+    has_member_states: bool,
+    /// How many of 1000 handlers fail while faults are injected.
+    handler_failures: u64,
+    /// The time from the proof that a disk may go to its deletion.
+    removal_delay: u64,
+}
 
 /// What the storage tasks of one daemon have in memory.
 #[derive(Default)]
@@ -40,6 +68,16 @@ pub(super) struct Tasks {
     /// The changes of the catalog that wait for their turn. Only the first is proposed.
     proposals: VecDeque<proposals::Proposal>,
     waiting: Vec<commands::WaitingCommand>,
+    /// The state on which the leader's passes have last run.
+    passed: Option<Arc<ClusterState>>,
+    /// The time before which the leader moves no copy and removes no member.
+    next_members_pass: u64,
+    pub(super) volume: VolumeTasks,
+}
+
+/// What they have in memory for one volume.
+#[derive(Default)]
+pub(super) struct VolumeTasks {
     /// A start order that the catalog does not allow yet, and when it fails.
     start: Option<(Option<Ticket>, u64)>,
     has_refused_start: bool,
@@ -47,15 +85,27 @@ pub(super) struct Tasks {
     awaits_host: bool,
     /// The time before which the node sends no further report.
     next_report: u64,
-    /// The state on which the leader's passes have last run.
-    passed: Option<Arc<ClusterState>>,
-}
-
-fn volume_in(state: &ClusterState) -> Option<&Volume> {
-    state.catalog().volumes.get(RESOURCE)
+    /// When the thread watch next finds the dead thread, until a plan stops the volume.
+    pub(super) dead_thread: Option<u64>,
+    has_failed_handler: bool,
+    restart: Option<in_place::Restart>,
+    device: attachments::Device,
+    /// The disks that may go, each with the state of the proof and the time of the deletion.
+    permits: BTreeMap<DiskId, (Arc<ClusterState>, u64)>,
+    /// The ids of the temporary snapshots from which this daemon has begun a clone.
+    cloned: BTreeSet<u64>,
 }
 
 impl Simulation {
+    fn volume_in<'a>(&self, state: &'a ClusterState) -> Option<&'a Volume> {
+        state.catalog().volumes.get(self.resource)
+    }
+
+    /// The selected volume in the committed state.
+    fn volume(&self) -> Option<&Volume> {
+        self.volume_in(self.log.state())
+    }
+
     /// The state of a daemon that has quorum and has applied its own start, like `Manager::current_state`.
     fn current_state(&self, host: HostId) -> Option<Arc<ClusterState>> {
         let daemon = self.hosts[host].daemon.as_ref().filter(|it| it.has_quorum && !self.is_paused(host))?;
@@ -70,14 +120,25 @@ impl Simulation {
         let state = Arc::clone(&daemon.state);
         self.settle_proposal(host, &state);
         self.send_replies(host, &state);
-        self.continue_gated_start(host);
+        self.for_each_resource(|sim| {
+            sim.watch_thread(host);
+            sim.continue_restart(host, &state);
+            sim.continue_gated_start(host);
+        });
         if self.current_state(host).is_some() {
-            self.adjust_replica(host, &state);
-            self.report_condition(host, &state);
+            self.for_each_resource(|sim| {
+                sim.adjust_replica(host, &state);
+                sim.connect_after_failed_handler(host);
+                sim.report_condition(host, &state);
+            });
             if self.hosts[host].tasks.proposals.is_empty() {
                 self.run_leader_passes(host, &state);
-                self.run_due_step(host, &state);
-                self.continue_snapshots(host, &state);
+                self.run_members_pass(host, &state);
+                self.for_each_resource(|sim| {
+                    sim.run_due_step(host, &state);
+                    sim.continue_snapshots(host, &state);
+                    sim.continue_attachment(host, &state);
+                });
             }
             self.propose_next(host, &state);
         }

@@ -36,9 +36,11 @@ pub(super) struct NewDisk {
 }
 
 impl Simulation {
+    /// A disk of any volume.
     pub(super) fn disk(&self, host: HostId, id: DiskId) -> Option<&Storage> {
         let state = &self.hosts[host];
-        if state.pool.selected == Some(id) { Some(&state.storage) } else { state.pool.others.get(&id) }
+        let own = if state.pool.selected == Some(id) { Some(&state.storage) } else { state.pool.others.get(&id) };
+        own.or_else(|| self.unselected.as_ref()?.disk(host, id))
     }
 
     /// Builds a disk unless it exists, and returns its path.

@@ -40,6 +40,12 @@ impl Simulation {
         self.queue_change(host, Box::new(change));
     }
 
+    /// Like `update_catalog`, for a change that needs the name of the selected volume.
+    pub(super) fn update_volume(&mut self, host: HostId, change: impl Fn(&mut Edit<'_>, &str) + 'static) {
+        let name = self.resource;
+        self.update_catalog(host, move |edit| change(edit, name));
+    }
+
     /// Ends the attempt that `state` shows to be applied or void.
     pub(super) fn settle_proposal(&mut self, host: HostId, state: &ClusterState) {
         let tasks = &mut self.hosts[host].tasks;
@@ -70,7 +76,9 @@ impl Simulation {
             self.note(|| format!("{}: REFUSED {error}", NAMES[host]));
             self.count("commands refused");
         });
-        Some(Attempt { id, command: command.ok()?, entry: edit.into_entry(id, NAMES[host])?, next_proposal: 0 })
+        let command = command.ok()?;
+        command.iter().for_each(|it| self.history.on_planned(state, it));
+        Some(Attempt { id, command, entry: edit.into_entry(id, NAMES[host])?, next_proposal: 0 })
     }
 
     pub(super) fn propose_through(&mut self, host: HostId, entry: Entry) {

@@ -4,36 +4,16 @@
 
 use shimai_metadata::layout::Placement;
 
+use super::Options;
 use super::commands::{Command, standby_nodes};
-use super::volume_in;
+use super::coverage::{self, SEEDS};
+use super::members::restricted_nodes;
 use crate::multi_copy::profile::{Fault, Features, Profile};
 use crate::multi_copy::runner::{POLL_INTERVAL, run_until, run_until_serving, run_with, wait_for};
-use crate::multi_copy::simulation::{Scheduled, Simulation};
+use crate::multi_copy::simulation::{NAMES, Scheduled, Simulation};
 use crate::profile::{MILLISECOND, SECOND};
 use crate::rng::Rng;
 use crate::runner::{FAILURES_MAX, IS_SAMPLED, Outcome, cpu_seconds, env_number, run_each};
-
-/// The number of seeds in an optimized build, from which on everything in `COVERAGE` must occur.
-const SEEDS: u64 = 200;
-
-/// What the runs must count, besides a success of each command.
-const COVERAGE: [&str; 15] = [
-    "pairs created",
-    "multi-copy volumes created",
-    "commands refused",
-    "commands failed",
-    "commands during another command",
-    "transactions that conflict",
-    "operations undone",
-    "failures of a pool",
-    "failovers",
-    "faults triggered by a change of state",
-    "hosts that have missed an operation",
-    "former copies deleted",
-    "snapshots transferred",
-    "volumes deleted while a replica runs",
-    "replies after a later command has cleared the failure",
-];
 
 const FAULTS: &[Fault] = &[
     Fault::CutControl,
@@ -62,14 +42,46 @@ const GROUPS: &[&[Command]] = &[
     &[Command::Delete],
 ];
 
+/// The groups that `basic_profile` lacks.
+const FURTHER_GROUPS: &[&[Command]] = &[
+    &[Command::Attach, Command::Detach, Command::Detach],
+    &[Command::Attach, Command::Detach, Command::AddDiskless, Command::Grow],
+    &[Command::Evacuate, Command::Evacuate, Command::Cancel],
+    &[Command::Depart, Command::Depart, Command::AttachOnly, Command::Storing],
+    &[Command::Leave, Command::Leave, Command::Evacuate],
+    &[Command::Cancel],
+    &[],
+];
+
+/// Adds the other commands and faults, and sometimes a second volume.
 fn profile(seed: u64) -> Profile {
+    let (mut profile, mut rng) = (basic_profile(seed), Rng::new(seed).fork(69));
+    let (mut commands, has_two_volumes) = (profile.operations.commands, rng.chance(200));
+    commands.extend(*rng.pick(FURTHER_GROUPS));
+    commands.extend(rng.chance(300).then(|| *rng.pick(&Command::ALL)));
+    profile.faults.extend(rng.chance(300).then_some(Fault::ThreadDeath));
+    profile.operations = Options {
+        commands,
+        has_two_volumes,
+        has_member_states: rng.chance(800),
+        handler_failures: 500,
+        removal_delay: *rng.pick(&[0, 0, SECOND]),
+    };
+    // The controller's passes are a third of the cost of a run, so most runs batch its inputs.
+    let look_delay = if rng.chance(800) { 30 * MILLISECOND } else { profile.look_delay };
+    Profile { converts_in_place: rng.chance(700), look_delay, ..profile }
+}
+
+/// One volume with the first 14 commands. The recorded seeds depend on every number that this draws.
+fn basic_profile(seed: u64) -> Profile {
     let (mut base, mut rng) = (Profile::draw(seed, Features::default()).seeded(), Rng::new(seed).fork(68));
     let (hosts, mut commands) = (rng.within(3, 4) as usize, rng.pick(GROUPS).to_vec());
-    commands.extend((0..rng.within(1, 4)).map(|_| *rng.pick(&Command::ALL)));
+    commands.extend((0..rng.within(1, 4)).map(|_| *rng.pick(&Command::ALL[..14])));
     base.volume.placement = Placement::FlexibleExternal;
     Profile {
         hosts,
-        commands,
+        operations: Options { commands, ..Options::default() },
+        converts_in_place: false,
         // The smallest volume. The last block is in the space that the first grow adds.
         data_bytes: 1 << 20,
         blocks: vec![8, 9, 10, 11, 260],
@@ -91,11 +103,14 @@ fn run(seed: u64, verbose: bool) -> Outcome {
 }
 
 fn run_phases(sim: &mut Simulation) {
+    if sim.profile.operations.has_two_volumes {
+        sim.add_second_resource();
+    }
     for host in 0..sim.hosts.len() {
         sim.start(host);
         sim.after(0, Scheduled::Tasks(host));
     }
-    sim.after(0, Scheduled::Burst);
+    sim.for_each_resource(|sim| sim.after(0, Scheduled::Burst));
     sim.run(SECOND);
     if sim.rng.chance(800) {
         sim.give_command(Command::Create);
@@ -108,26 +123,50 @@ fn run_phases(sim: &mut Simulation) {
     sim.run(sim.profile.horizon);
     sim.end_faults();
     sim.run(sim.faults.busy_until.saturating_sub(sim.now) + POLL_INTERVAL);
-    wait_for(sim, "O2", |sim| sim.unfinished_operation());
-    repeat_while(sim, Command::Online, |sim| standby_nodes(sim.log.state()).next().is_some());
-    wait_for(sim, "O2", |sim| sim.unfinished_request());
-    wait_for(sim, "O3", |sim| sim.difference_from_catalog());
-    if volume_in(sim.log.state()).is_some() {
-        run_until_serving(sim);
-        sim.clients.are_stopped = true;
-        run_until(sim, |sim| sim.recovery_blocker().or_else(|| sim.unfinished_work()));
-        sim.check_copies_are_equal();
-        repeat_while(sim, Command::Delete, |sim| volume_in(sim.log.state()).is_some());
+    recover(sim);
+    sim.for_each_resource(|sim| {
         wait_for(sim, "O3", |sim| sim.difference_from_catalog());
-    }
+        if sim.volume().is_some() {
+            run_until_serving(sim);
+            sim.clients.are_stopped = true;
+            run_until(sim, |sim| sim.recovery_blocker().or_else(|| sim.unfinished_work()));
+            sim.check_copies_are_equal();
+            repeat_while(sim, &[Command::Detach], |sim| sim.volume().is_some_and(|it| it.attachment.is_some()));
+            repeat_while(sim, &[Command::Delete], |sim| sim.volume().is_some());
+        }
+    });
+    sim.for_each_resource(|sim| wait_for(sim, "O3", |sim| sim.difference_from_catalog()));
 }
 
-fn repeat_while(sim: &mut Simulation, command: Command, is_needed: fn(&Simulation) -> bool) {
+/// Checks O2, while an operator undoes the restrictions on nodes and replaces the copies of a removed one.
+fn recover(sim: &mut Simulation) {
+    use Command as C;
+    wait_for(sim, "O2", |sim| {
+        let node = NAMES[sim.history.departure?.host];
+        sim.log.state().members.contains_key(node).then_some("cluster leave does not end")
+    });
+    wait_for(sim, "O2", |sim| sim.unfinished_operation());
+    repeat_while(sim, &[C::Online], |sim| standby_nodes(sim.log.state()).next().is_some());
+    if sim.history.departure.is_none() {
+        wait_for(sim, "O2", Simulation::unfinished_evacuation);
+    }
+    repeat_while(sim, &[C::Storing], |sim| restricted_nodes(sim.log.state()).next().is_some());
+    wait_for(sim, "O2", |sim| {
+        let mut snapshots = sim.log.state().catalog().volumes.values().flat_map(|it| it.snapshots.values());
+        snapshots.any(|it| it.for_clone.is_some()).then_some("the snapshot for a clone stays")
+    });
+    let repairs = [C::Evacuate, C::ReplaceCopy, C::ReplaceDisk, C::RemoveCopy, C::Detach];
+    sim.for_each_resource(|sim| repeat_while(sim, &repairs, |sim| sim.lost_host().is_some()));
+    wait_for(sim, "O2", |sim| sim.unfinished_request());
+}
+
+/// Gives any of the commands until they have had their effect.
+fn repeat_while(sim: &mut Simulation, commands: &[Command], is_needed: fn(&Simulation) -> bool) {
     wait_for(sim, "O2", |sim| {
         if is_needed(sim) && sim.unfinished_operation().is_none() {
-            sim.give_command(command);
+            sim.give_command(commands[sim.events as usize % commands.len()]);
         }
-        is_needed(sim).then(|| format!("{} has no effect", command.name()))
+        is_needed(sim).then(|| format!("{} has no effect", commands[0].name()))
     });
 }
 
@@ -147,9 +186,8 @@ fn invariants_hold_while_volumes_come_and_go() {
             "for the timeline: SHIMAI_OPERATIONS_SEED={seed} cargo test --release --test sim volumes_come_and_go -- --nocapture"
         );
     }
-    for what in COVERAGE.into_iter().chain(Command::ALL.map(Command::name)).filter(|_| totals.seeds >= SEEDS) {
-        assert!(totals.count(what) > 0, "no {what} in {} runs", totals.seeds);
-    }
+    let missing = coverage::missing(&totals, FAULTS);
+    assert!(missing.is_empty(), "{} runs had no {missing:?}", totals.seeds);
 }
 
 #[test]
@@ -159,7 +197,7 @@ fn run_with_operations_is_deterministic() {
 }
 
 fn run_regression_seed(seed: u64) {
-    let failure = run(seed, false).failure;
+    let failure = run_with(basic_profile(seed), false, run_phases).failure;
     assert!(failure.is_none(), "{failure:?}");
 }
 

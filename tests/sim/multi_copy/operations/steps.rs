@@ -1,7 +1,7 @@
 //! What `daemon::storage::volumes` does on a node: the due steps, the checks before a start, and the adjustment of a
 //! running replica. Also the node's storage report.
 
-use shimai_cluster::catalog::{self, Disk, Source, Step, StepResult, Successor, Volume};
+use shimai_cluster::catalog::{self, Source, Step, StepResult, Volume};
 use shimai_cluster::history::Report;
 use shimai_cluster::state::{ClusterState, Entry};
 use shimai_cluster::storage::{self, StorageCondition, StorageProblem, StorageReport};
@@ -13,9 +13,8 @@ use shimai_replica::event::Command;
 use shimai_replica::settings::Settings;
 
 use super::pool::NewDisk;
-use super::volume_in;
 use crate::contents::SECTOR;
-use crate::multi_copy::simulation::{HostId, NAMES, RESOURCE, Simulation, host_of};
+use crate::multi_copy::simulation::{HostId, NAMES, Simulation, host_of};
 use crate::profile::{MILLISECOND, SECOND};
 
 /// How long a start waits for a state that allows it.
@@ -25,12 +24,12 @@ const REPORT_INTERVAL: u64 = 100 * MILLISECOND;
 impl Simulation {
     /// Performs the first due step that can finish, and records its result.
     pub(super) fn run_due_step(&mut self, host: HostId, state: &ClusterState) {
-        for step in catalog::due_steps(state, NAMES[host], RESOURCE) {
+        for step in catalog::due_steps(state, NAMES[host], self.resource) {
             let Some(result) = self.perform_step(host, state, &step) else { continue };
             self.note(|| format!("{}: STEP {step:x?}: {result:x?}", NAMES[host]));
             self.maybe_trigger_fault(100);
             return self
-                .update_catalog(host, move |edit| catalog::record_step(edit, NAMES[host], RESOURCE, &step, &result));
+                .update_volume(host, move |edit, name| catalog::record_step(edit, NAMES[host], name, &step, &result));
         }
     }
 
@@ -45,8 +44,8 @@ impl Simulation {
 
     /// Returns `None` while the step has to wait.
     fn perform_step(&mut self, host: HostId, state: &ClusterState, step: &Step) -> Option<StepResult> {
-        let is_stopped = self.hosts[host].replica.is_none() && self.hosts[host].storage.is_idle(0);
-        let is_multi_copy = volume_in(state).is_some_and(Volume::will_be_multi_copy);
+        let is_stopped = !self.is_running(host) && self.hosts[host].storage.is_idle(0);
+        let is_multi_copy = self.volume_in(state).is_some_and(Volume::will_be_multi_copy);
         let failed = |reason: &str| Some(StepResult::Failed { reason: reason.into() });
         match *step {
             Step::BuildDisk { .. } | Step::ExtendDisk { .. } if self.does_pool_fail() => {
@@ -69,11 +68,8 @@ impl Simulation {
                 return Some(StepResult::Built { path: self.build_disk(host, disk.id, &new) });
             }
             Step::ExtendDisk { ref disk, size, .. } => self.extend_disk(host, disk.id, size),
-            // As for clients that cannot wait. `restarts` covers the conversion in place.
             Step::InspectStoppedDisk { operation } if !is_stopped => {
-                self.update_catalog(host, move |edit| {
-                    catalog::stop_services_for(edit, RESOURCE, operation, NAMES[host])
-                });
+                self.stop_for_conversion(host, state, operation);
                 return None;
             }
             Step::InspectStoppedDisk { .. } => {
@@ -93,7 +89,7 @@ impl Simulation {
                 }
                 self.extend_disk(host, disk.id, size);
             }
-            Step::InvalidateCopy { .. } if catalog::is_filled(state, RESOURCE, NAMES[host]) => {}
+            Step::InvalidateCopy { .. } if catalog::is_filled(state, self.resource, NAMES[host]) => {}
             Step::DiscardOldDisk { .. } | Step::InvalidateCopy { .. } if !self.does_primary_reply(host, state) => {
                 return None;
             }
@@ -103,13 +99,10 @@ impl Simulation {
                 self.command_if_idle(host, Command::Invalidate { volume: 0 });
                 return None;
             }
-            Step::RemoveDisk { ref disk } if !self.may_remove(host, state, disk) => return None,
-            Step::RemoveDisk { ref disk } => {
-                self.check_removal(host, disk);
-                self.remove_disk(host, disk.id);
-            }
+            Step::RemoveDisk { ref disk } => self.continue_removal(host, disk)?,
+            Step::PrepareHost { disk: None, .. } => {}
             Step::Resize { size } => self.resize(host, state, size)?,
-            _ => unreachable!("no run has a file system, a diskless host or a replaced member: {step:?}"),
+            _ => unreachable!("no run has a file system or a replaced member: {step:?}"),
         }
         Some(StepResult::Done)
     }
@@ -122,29 +115,9 @@ impl Simulation {
     }
 
     fn does_primary_reply(&self, host: HostId, state: &ClusterState) -> bool {
-        let holder = catalog::holder(state, RESOURCE).map(host_of).filter(|holder| self.can_call(host, *holder));
-        catalog::has_good_copy(state, RESOURCE)
+        let holder = catalog::holder(state, self.resource).map(host_of).filter(|holder| self.can_call(host, *holder));
+        catalog::has_good_copy(state, self.resource)
             && holder.and_then(|it| self.running(it)).is_some_and(|it| it.resource.role() == Role::Primary)
-    }
-
-    /// Whether the disk is unused, and its successor can be read.
-    fn may_remove(&self, host: HostId, state: &ClusterState, disk: &Disk) -> bool {
-        let is_used = self.hosts[host].replica.is_some() && self.hosts[host].pool.selected == Some(disk.id);
-        let has_disk =
-            |it: HostId| self.can_call(host, it) && self.running(it).is_some_and(|it| it.disk(0) > DiskState::Failed);
-        let is_readable = match catalog::successor_of(state, disk) {
-            None => true,
-            Some(Successor::Copies { volume, .. }) => {
-                let is_asked =
-                    |node: &&String| catalog::is_in_sync(state, RESOURCE, node) && catalog::is_online(state, node);
-                let mut asked = volume.copies.keys().filter(is_asked).peekable();
-                asked.peek().is_some() && asked.all(|node| has_disk(host_of(node)))
-            }
-            Some(Successor::Snapshots { snapshots, .. }) => snapshots
-                .iter()
-                .all(|(_, it)| it.parts.values().any(|part| self.read_part(host, part.disk.id).is_some())),
-        };
-        !is_used && is_readable && !catalog::is_removal_deferred(state, disk)
     }
 
     fn command_if_idle(&mut self, host: HostId, command: Command) {
@@ -159,10 +132,10 @@ impl Simulation {
         if replica.resource.device_sectors(0) * SECTOR >= size {
             return Some(());
         }
-        let volume = volume_in(state)?;
+        let volume = self.volume_in(state)?;
         let is_left_out = |node: &str| {
             volume.is_unprepared(node)
-                || !catalog::is_online(state, node) && !catalog::is_in_sync(state, RESOURCE, node)
+                || !catalog::is_online(state, node) && !catalog::is_in_sync(state, self.resource, node)
         };
         let peers = replica.resource.status(self.clock(host)).peers;
         let mut disconnected = peers.iter().filter(|peer| peer.connection < ConnectionState::Connected);
@@ -179,25 +152,29 @@ impl Simulation {
 
     /// Handles a start order, which waits until the node's state allows it.
     pub(in crate::multi_copy) fn begin_gated_start(&mut self, host: HostId, ticket: Option<Ticket>) {
-        self.hosts[host].tasks.start = Some((ticket, self.now + CATCH_UP_TIMEOUT));
+        self.hosts[host].tasks.volume.start = Some((ticket, self.now + CATCH_UP_TIMEOUT));
         self.continue_gated_start(host);
     }
 
     pub(super) fn continue_gated_start(&mut self, host: HostId) {
-        let Some((ticket, deadline)) = self.hosts[host].tasks.start.take() else { return };
+        let Some((ticket, deadline)) = self.hosts[host].tasks.volume.start.take() else { return };
         let state = self.current_state(host);
-        match state.as_deref().map(volume_in) {
+        match state.as_deref().map(|state| self.volume_in(state)) {
             Some(Some(volume)) if volume.may_run_on(NAMES[host]) => {
+                self.hosts[host].tasks.volume.dead_thread = None;
                 self.select_disk(host, volume);
                 let hosts = volume.hosts().map(|(node, it)| (node.clone(), build!(CopyHost { node_id: it.node_id })));
                 let own = &mut self.hosts[host];
                 own.definition = build!(CopySet { hosts: hosts.collect() });
-                (own.pool.volume, own.pool.size, own.tasks.has_refused_start) = (Some(volume.id), volume.size, false);
+                (own.pool.volume, own.pool.size, own.tasks.volume.has_refused_start) =
+                    (Some(volume.id), volume.size, false);
                 self.start_replica(host, ticket);
             }
-            Some(Some(_)) | None if self.now < deadline => self.hosts[host].tasks.start = Some((ticket, deadline)),
+            Some(Some(_)) | None if self.now < deadline => {
+                self.hosts[host].tasks.volume.start = Some((ticket, deadline))
+            }
             _ => {
-                self.hosts[host].tasks.has_refused_start = true;
+                self.hosts[host].tasks.volume.has_refused_start = true;
                 self.complete_order(host, ticket, Err("the catalog does not allow the start".into()));
             }
         }
@@ -206,10 +183,12 @@ impl Simulation {
     /// Gives a running replica its disk, peers and size, and connects it again when the last host has been prepared.
     pub(super) fn adjust_replica(&mut self, host: HostId, state: &ClusterState) {
         let pool = &self.hosts[host].pool;
-        let is_own =
-            |volume: &&Volume| volume.copies.get(NAMES[host]).is_some_and(|it| Some(it.disk.id) == pool.selected);
+        let is_own = |volume: &&Volume| match volume.copies.get(NAMES[host]) {
+            Some(copy) => Some(copy.disk.id) == pool.selected,
+            None => pool.volume == Some(volume.id) && volume.diskless_hosts.contains_key(NAMES[host]),
+        };
         let replica = self.running(host).filter(|replica| replica.is_up());
-        let Some((volume, replica)) = volume_in(state).filter(is_own).zip(replica) else { return };
+        let Some((volume, replica)) = self.volume_in(state).filter(is_own).zip(replica) else { return };
         if volume.is_multi_copy != replica.resource.is_multi_copy() {
             return;
         }
@@ -221,7 +200,7 @@ impl Simulation {
             self.admin_command(host, Command::Adjust { peers, volumes, handlers, suspend_without_data });
         }
         let awaits_host = volume.hosts().any(|(node, _)| volume.is_unprepared(node));
-        if std::mem::replace(&mut self.hosts[host].tasks.awaits_host, awaits_host) && !awaits_host {
+        if std::mem::replace(&mut self.hosts[host].tasks.volume.awaits_host, awaits_host) && !awaits_host {
             self.admin_command(host, Command::Connect { discard_my_data: false, without_undo: false });
         }
     }
@@ -230,23 +209,25 @@ impl Simulation {
     pub(super) fn report_condition(&mut self, host: HostId, state: &ClusterState) {
         let node = NAMES[host];
         let has_joined = state.start_of(node).is_some_and(|start| state.joins_of(node, start).is_some());
-        if !has_joined || self.now < self.hosts[host].tasks.next_report {
+        if !has_joined || self.now < self.hosts[host].tasks.volume.next_report {
             return;
         }
-        self.hosts[host].tasks.next_report = self.now + REPORT_INTERVAL;
+        self.hosts[host].tasks.volume.next_report = self.now + REPORT_INTERVAL;
         let problems = self.running(host).map(|replica| match replica.disk(0) {
             DiskState::UpToDate => Vec::new(),
+            _ if !self.hosts[host].definition.has_copy(node) => Vec::new(),
             disk if disk <= DiskState::Failed => vec![StorageProblem::NoDisk { volume: 0, reason: None }],
             disk => vec![StorageProblem::NotUpToDate { volume: 0, disk: disk.name().into() }],
         });
         let condition = problems.map(|problems| StorageCondition::up(None, problems)).unwrap_or_default();
-        if StorageReport::stored(&state.status, node, RESOURCE).unwrap_or_default().condition != condition {
-            let (name, value) = (storage::attribute(RESOURCE), Some(build!(StorageReport { condition }).encode()));
+        if StorageReport::stored(&state.status, node, self.resource).unwrap_or_default().condition != condition {
+            let (name, value) = (storage::attribute(self.resource), Some(build!(StorageReport { condition }).encode()));
             self.propose_through(host, Entry::Report(Report::Attribute { node: node.into(), name, value }));
         }
-        let has_failed = self.hosts[host].tasks.has_refused_start && !state.status.nodes[node].failures.is_empty();
-        if has_failed && volume_in(state).is_some_and(|volume| volume.may_run_on(node)) {
-            let cleanup = Report::Cleanup { service: Some(RESOURCE.into()), node: Some(node.into()) };
+        let has_failed =
+            self.hosts[host].tasks.volume.has_refused_start && !state.status.nodes[node].failures.is_empty();
+        if has_failed && self.volume_in(state).is_some_and(|volume| volume.may_run_on(node)) {
+            let cleanup = Report::Cleanup { service: Some(self.resource.into()), node: Some(node.into()) };
             self.propose_through(host, Entry::Report(cleanup));
         }
     }
