@@ -2,7 +2,7 @@
 
 use shimai_api::build;
 use shimai_api::view::ChecksumView;
-use shimai_cluster::report::health::HealthWarning;
+use shimai_cluster::report::finding::{Code, Finding};
 use shimai_control::checksums::ChecksumStatus;
 
 /// The damage that was found in this node's part of a snapshot.
@@ -34,10 +34,10 @@ pub fn view(status: &ChecksumStatus) -> ChecksumView {
 ///
 /// Unverified blocks are a warning only if copies differ in them, because a mere crash leaves some.
 #[doc(hidden)]
-pub fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) -> Vec<HealthWarning> {
+pub fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) -> Vec<Finding> {
     let (mut found, bad, undecided) = (Vec::new(), status.bad_blocks, status.undecided_blocks);
     if let Some(offset) = status.bad_offsets.first() {
-        found.push(HealthWarning::new(
+        found.push(Code::BadBlocks.finding(
             name,
             format!("the copy on {node} has damaged blocks that no copy could heal: {bad}, the first at byte {offset}"),
             "a read of such a block fails until an intact copy connects, the block is overwritten, or a repair accepts one copy's data",
@@ -45,7 +45,7 @@ pub fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) ->
         ));
     }
     if undecided > 0 {
-        found.push(HealthWarning::new(
+        found.push(Code::CopiesDiffer.finding(
             name,
             format!("the copy on {node} has unverified blocks that differ from another copy: {undecided}"),
             "no checksum shows which copy is right",
@@ -53,7 +53,7 @@ pub fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) ->
         ));
     }
     if healed > 0 {
-        found.push(HealthWarning::new(
+        found.push(Code::DiskErrors.finding(
             name,
             format!("the disk on {node} has returned damaged blocks, which were healed from another copy: {healed}"),
             "no client got wrong data, but the disk may be failing; the warning ends when a scrub has checked the other blocks",
@@ -61,7 +61,7 @@ pub fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) ->
         ));
     }
     if status.lost_checksums > 0 {
-        found.push(HealthWarning::new(
+        found.push(Code::DiskErrors.finding(
             name,
             format!("the disk on {node} has returned damaged checksums"),
             "their blocks are compared with another copy, or served unverified without one; the warning ends after a scrub",
@@ -72,10 +72,10 @@ pub fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) ->
 }
 
 #[doc(hidden)]
-pub fn snapshot_warning(node: &str, damage: &SnapshotDamage) -> Option<HealthWarning> {
+pub fn snapshot_warning(node: &str, damage: &SnapshotDamage) -> Option<Finding> {
     let SnapshotDamage { volume, snapshot, bad_blocks: bad, .. } = damage;
     if damage.has_lost_checksums {
-        return Some(HealthWarning::new(
+        return Some(Code::Snapshot.finding(
             volume,
             format!("the snapshot {snapshot} on {node} has lost checksums"),
             "their blocks are served unchecked unless a node that has those checksums is online",
@@ -83,7 +83,7 @@ pub fn snapshot_warning(node: &str, damage: &SnapshotDamage) -> Option<HealthWar
         ));
     }
     let offset = damage.first_bad_offset?;
-    Some(HealthWarning::new(
+    Some(Code::Snapshot.finding(
         volume,
         format!(
             "the snapshot {snapshot} on {node} has damaged blocks that no node could heal: {bad}, the first at byte {offset}"

@@ -12,7 +12,8 @@ use shimai_cluster::catalog::{
     self, CatalogError, MountState, NewestBackup, OperationKind, PoolUsage, RequestRecord, Schedule, ScheduleId,
     Snapshot, SnapshotState, Volume, VolumeCopy,
 };
-use shimai_cluster::report::health::{self, HealthWarning};
+use shimai_cluster::report::finding::Finding;
+use shimai_cluster::report::health;
 use shimai_cluster::state::ClusterState;
 use shimai_control::copies::CopyStatus;
 use shimai_model::ids::CheckpointId;
@@ -49,7 +50,7 @@ pub fn of(state: &ClusterState) -> StorageView {
 
 /// The warnings about pools that are full or cannot be checked. Of the pools without disks, only thin ones warn.
 #[doc(hidden)]
-pub fn pool_warnings(pools: &[PoolView]) -> Vec<HealthWarning> {
+pub fn pool_warnings(pools: &[PoolView]) -> Vec<Finding> {
     let warning = |pool: &PoolView| match &pool.usage {
         Some(usage) if usage.is_thin || pool.disks > 0 => {
             health::of_pool(&pool.name, &pool.node, &api_conversion::measured_pool_usage(usage))

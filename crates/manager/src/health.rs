@@ -8,8 +8,9 @@ use serde::Serialize;
 
 use super::Manager;
 use super::status::now;
+use shimai_cluster::report::finding::Finding;
 use shimai_cluster::report::health;
-use shimai_cluster::report::health::{Health, HealthWarning, ReplicaAdvice};
+use shimai_cluster::report::health::{Health, ReplicaAdvice};
 use shimai_cluster::report::isolation::Isolation;
 use shimai_cluster::report::overview::Overview;
 use shimai_cluster::report::status_text;
@@ -47,7 +48,7 @@ impl Manager {
     /// As [`health`](Self::health), with the warnings that the members have `reported`. It runs the scheduler several
     /// times. So only the first few copies get exact advice, or only those of the resource `focus`.
     #[must_use]
-    pub fn health_with(&self, reported: Vec<HealthWarning>, focus: Option<&str>) -> Health {
+    pub fn health_with(&self, reported: Vec<Finding>, focus: Option<&str>) -> Health {
         let searches = Cell::new(0);
         let advice = |resource: &str, node: &str| {
             let is_wanted =
@@ -70,7 +71,7 @@ impl Manager {
 
     /// Warnings about replicated resources; none without quorum, because the reports are out of date then.
     #[must_use]
-    pub fn storage_findings(&self, advice: ReplicaAdvice<'_>) -> Vec<HealthWarning> {
+    pub fn storage_findings(&self, advice: ReplicaAdvice<'_>) -> Vec<Finding> {
         if self.isolation().is_some() {
             return Vec::new();
         }
@@ -104,7 +105,7 @@ impl Manager {
     /// The text of `shimai status`: the health, then [`status`](Self::status). With `is_full`, also node attributes, fail
     /// counts, the members with their network paths, and the leader's current actions. The caller supplies
     /// `pool_warnings`, because the usage of pools is not in the log.
-    pub async fn status_report(&self, is_full: bool, pool_warnings: Vec<HealthWarning>) -> String {
+    pub async fn status_report(&self, is_full: bool, pool_warnings: Vec<Finding>) -> String {
         self.status_report_with(is_full, &self.health_with(pool_warnings, None)).await
     }
 
@@ -122,7 +123,7 @@ impl Manager {
     }
 
     /// The output of `cluster status --json`: the overview, the health, and whether the state is current.
-    pub async fn status_json(&self, pool_warnings: Vec<HealthWarning>) -> String {
+    pub async fn status_json(&self, pool_warnings: Vec<Finding>) -> String {
         self.status_json_with(self.health_with(pool_warnings, None)).await
     }
 

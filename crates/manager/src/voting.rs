@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::{AdminError, AdminFailure, AdminReply, Manager};
-use shimai_cluster::report::health::HealthWarning;
+use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::{ClusterState, Entry, MemberKind, Refusal};
 use shimai_cluster::voting::{self, VotingChange};
 use shimai_io::watched::Watched;
@@ -124,14 +124,14 @@ impl Manager {
     /// Warnings about voters that are too far away, and about volumes that need the votes of their asynchronous sites. Members that
     /// reach each other compute the same.
     #[must_use]
-    pub fn member_warnings(&self) -> Vec<HealthWarning> {
+    pub fn member_warnings(&self) -> Vec<Finding> {
         let Some(state) = self.current_state() else { return Vec::new() };
         let (view, limit) =
             (self.consensus.voting_view(&state), self.consensus.inner().settings.timing.round_trip_max());
         let distances = self.consensus.distances();
         let distant = distances.iter().filter(|(name, it)| **it > limit && view.current.get(*name) > Some(&0));
         let distant = distant.map(|(name, _)| {
-            HealthWarning::new(
+            Code::DistantVotes.finding(
                 name,
                 format!("its round trip to the other voters exceeds {} ms", limit.as_millis()),
                 "a failover that needs its vote can fail, so give the vote to a nearer member",
@@ -139,7 +139,7 @@ impl Manager {
             )
         });
         let dependent = voting::volumes_that_need_remote_votes(&state, &view.wanted).into_iter().map(|volume| {
-            HealthWarning::new(
+            Code::DistantVotes.finding(
                 volume,
                 "its asynchronous copies are on members with at least half of the votes",
                 "their loss stops the volume, so add members or votes to the serving site",

@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use shimai_cluster::report::health::HealthWarning;
+use shimai_cluster::report::finding::{Code, Finding};
 use shimai_io::date::date;
 use shimai_watch::metrics::CertificateExpiry;
 
@@ -47,19 +47,24 @@ impl Expiries {
     }
 
     /// The warnings about failed reloads, and about certificates that expire soon after `now_s`.
-    pub(crate) fn warnings(&self, node: &str, now_s: u64) -> Vec<HealthWarning> {
+    pub(crate) fn warnings(&self, node: &str, now_s: u64) -> Vec<Finding> {
         let command = format!("systemctl reload shimaid    (on {node}, after replacing the file)");
         let mut found = Vec::new();
         for error in self.reload_errors.lock().unwrap_or_else(PoisonError::into_inner).values().flatten() {
             let rule = "the old files stay in use, but the daemon cannot start with the new ones";
-            found.push(HealthWarning::new(node, format!("the last reload has failed: {error}"), rule, &command));
+            found.push(Code::Certificate.finding(node, format!("the last reload has failed: {error}"), rule, &command));
         }
         for CertificateExpiry { file, at, .. } in self.all().into_iter().filter(|it| it.at < now_s + WARNING_SECONDS) {
             let fact = match at < now_s {
                 true => format!("the certificate {file} expired at {}", date(at)),
                 false => format!("the certificate {file} expires at {}", date(at)),
             };
-            found.push(HealthWarning::new(node, fact, "new connections fail with an expired certificate", &command));
+            found.push(Code::Certificate.finding(
+                node,
+                fact,
+                "new connections fail with an expired certificate",
+                &command,
+            ));
         }
         found
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use shimai_api::view::{PoolView, StorageView};
 use shimai_cluster::catalog::{self, Catalog};
-use shimai_cluster::report::health::HealthWarning;
+use shimai_cluster::report::finding::Finding;
 use shimai_manager::Manager;
 use shimai_watch::{Warning, storage_text, storage_view};
 use tokio::task::JoinSet;
@@ -41,12 +41,12 @@ pub(crate) async fn status_text(manager: &Arc<Manager>, is_full: bool) -> String
 }
 
 /// The warnings about the pools of all nodes.
-pub(crate) async fn pool_warnings(manager: &Arc<Manager>) -> Vec<HealthWarning> {
+pub(crate) async fn pool_warnings(manager: &Arc<Manager>) -> Vec<Finding> {
     online_pool_warnings(manager, &measured_view(manager).await)
 }
 
 /// An offline node has its own warning.
-fn online_pool_warnings(manager: &Manager, view: &StorageView) -> Vec<HealthWarning> {
+fn online_pool_warnings(manager: &Manager, view: &StorageView) -> Vec<Finding> {
     let state = manager.consensus().latest();
     let pools: Vec<_> = view.pools.iter().filter(|pool| catalog::is_online(&state, &pool.node)).cloned().collect();
     storage_view::pool_warnings(&pools)

@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
-use shimai_cluster::report::health::HealthWarning;
+use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::ClusterState;
 use shimai_engine::shared_port::{ExportSource, SharedPort, Sources};
 use shimai_engine::{EngineError, NbdTls, fingerprint};
@@ -180,10 +180,10 @@ pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
 }
 
 /// The health warning about a port that cannot be opened.
-pub(crate) fn warning(node: &Node) -> Option<HealthWarning> {
+pub(crate) fn warning(node: &Node) -> Option<Finding> {
     let (problem, own) = (node.export_ports.problem.current()?, node.name());
     let rule = "the clients of an export cannot connect while this node is Primary";
-    Some(HealthWarning::new(own, problem, rule, "shimai help volume export    (--port chooses another port)"))
+    Some(Code::Configuration.finding(own, problem, rule, "shimai help volume export    (--port chooses another port)"))
 }
 
 /// A host's reply to [`TOPIC`].

@@ -2,6 +2,7 @@
 
 pub mod advice;
 pub mod alert;
+pub mod finding;
 pub mod forecast;
 pub mod health;
 pub mod isolation;

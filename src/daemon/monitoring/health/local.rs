@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shimai_cluster::report::health::HealthWarning;
+use shimai_cluster::report::finding::{Code, Finding};
 use shimai_io::clock;
 use shimai_watch::{checksums, storage_text};
 use tokio::time::{Instant, timeout};
@@ -18,8 +18,8 @@ const POOL_TIMEOUT: Duration = Duration::from_millis(500);
 const POOL_WAIT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Finds stalled requests, damaged blocks, failing steps, certificate problems and, with `includes_pools`, full pools.
-pub(crate) async fn warnings(node: &Node, includes_pools: bool) -> Vec<HealthWarning> {
-    let mut found: Vec<HealthWarning> = node.names().iter().filter_map(|name| stall(node, name)).collect();
+pub(crate) async fn warnings(node: &Node, includes_pools: bool) -> Vec<Finding> {
+    let mut found: Vec<Finding> = node.names().iter().filter_map(|name| stall(node, name)).collect();
     found.extend(node.storage_reports.checksum_warnings(node.name()));
     found.extend(node.certificates.expiries.warnings(node.name(), clock::time_of_day().as_secs()));
     found.extend(node.names().iter().filter_map(|name| restores::marker::warning(node, name)));
@@ -38,10 +38,10 @@ pub(crate) async fn warnings(node: &Node, includes_pools: bool) -> Vec<HealthWar
     found
 }
 
-fn stall(node: &Node, name: &str) -> Option<HealthWarning> {
+fn stall(node: &Node, name: &str) -> Option<Finding> {
     let (own, seconds) = (node.name(), STALL_LIMIT.as_secs());
     (node.find(name)?.request_stall() >= STALL_LIMIT).then(|| {
-        HealthWarning::new(
+        Code::Stalled.finding(
             name,
             format!("client requests on {own} have made no progress for more than {seconds} s"),
             "a request waits for the disks and links of the copies in sync, and for quorum",
@@ -55,12 +55,12 @@ fn stall(node: &Node, name: &str) -> Option<HealthWarning> {
 /// The warnings from the last measurement of this node's pools. A slow pool must not delay every report.
 #[derive(Debug, Default)]
 pub(super) struct PoolWarnings {
-    known: Vec<HealthWarning>,
+    known: Vec<Finding>,
     waited_at: Option<Instant>,
 }
 
 impl PoolWarnings {
-    async fn refresh(&mut self, node: &Node) -> Vec<HealthWarning> {
+    async fn refresh(&mut self, node: &Node) -> Vec<Finding> {
         let mut limit = Duration::ZERO;
         if self.waited_at.is_none_or(|at| at.elapsed() >= POOL_WAIT_INTERVAL) {
             (limit, self.waited_at) = (POOL_TIMEOUT, Some(Instant::now()));

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use shimai_cluster::report::health::{self, Health, HealthWarning};
+use shimai_cluster::report::finding::{Code, Finding};
+use shimai_cluster::report::health::{self, Health};
 use shimai_control::{LINE_BYTES_MAX, Response, encode};
 use shimai_io::task::{boxed, spawn, spawn_blocking};
 use shimai_manager::Manager;
@@ -38,7 +39,7 @@ const CACHE_TIME: Duration = Duration::from_secs(1);
 /// What the health keeps between requests.
 #[derive(Debug, Default)]
 pub(crate) struct HealthCache {
-    cluster: Mutex<Option<(Instant, Vec<HealthWarning>)>>,
+    cluster: Mutex<Option<(Instant, Vec<Finding>)>>,
     pools: Mutex<local::PoolWarnings>,
 }
 
@@ -46,7 +47,7 @@ pub(crate) struct HealthCache {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct MemberHealth {
-    warnings: Vec<HealthWarning>,
+    warnings: Vec<Finding>,
     nbd_options: nbd_options::NbdOptions,
 }
 
@@ -57,7 +58,7 @@ pub(crate) async fn local_reply(node: &Node, includes_pools: bool) -> MemberHeal
 /// The health for `status` and `why`. `pools` measures the pools afresh, which also covers members of older releases.
 pub(crate) async fn with_pools(
     manager: &Arc<Manager>,
-    pools: impl Future<Output = Vec<HealthWarning>>,
+    pools: impl Future<Output = Vec<Finding>>,
     focus: Option<&str>,
 ) -> Health {
     let (reported, pools) = tokio::join!(ask_members(manager, false), pools);
@@ -69,19 +70,21 @@ pub(crate) async fn current(manager: &Arc<Manager>) -> Health {
     with_pools(manager, storage_status::pool_warnings(manager), None).await
 }
 
-async fn compute(manager: &Arc<Manager>, reported: Vec<HealthWarning>, focus: Option<&str>) -> Health {
+async fn compute(manager: &Arc<Manager>, reported: Vec<Finding>, focus: Option<&str>) -> Health {
     let (shared, focus) = (Arc::clone(manager), focus.map(str::to_owned));
     let computed = spawn_blocking(move || shared.health_with(reported, focus.as_deref())).await;
     computed.unwrap_or_else(|error| Health::new(&manager.glance(), vec![unknown(manager.consensus().node(), &error)]))
 }
 
-fn unknown(node: &str, error: &dyn std::fmt::Display) -> HealthWarning {
+fn unknown(node: &str, error: &dyn std::fmt::Display) -> Finding {
     let rule = "the daemon is overloaded or has just failed";
-    HealthWarning::new(node, format!("its health is unknown: {error}"), rule, "shimai cluster status").on_node(node)
+    Code::HealthUnknown
+        .finding(node, format!("its health is unknown: {error}"), rule, "shimai cluster status")
+        .on_node(node)
 }
 
 /// Asks all reachable members at once, and returns their warnings in the order of their names.
-async fn ask_members(manager: &Arc<Manager>, includes_pools: bool) -> Vec<HealthWarning> {
+async fn ask_members(manager: &Arc<Manager>, includes_pools: bool) -> Vec<Finding> {
     let (state, missing, mut calls) = (manager.consensus().latest(), manager.missing(), JoinSet::new());
     for member in state.members.keys().filter(|member| !missing.contains(member)) {
         let (manager, member) = (Arc::clone(manager), member.clone());
@@ -105,7 +108,7 @@ async fn ask_members(manager: &Arc<Manager>, includes_pools: bool) -> Vec<Health
 }
 
 /// The warnings about the cluster, at most `age_max` old. `None` if no manager runs.
-async fn cluster_warnings(node: &Arc<Node>, age_max: Duration) -> Option<Vec<HealthWarning>> {
+async fn cluster_warnings(node: &Arc<Node>, age_max: Duration) -> Option<Vec<Finding>> {
     let (manager, shared) = (node.try_manager()?, Arc::clone(node));
     // The task continues if the client disconnects, so that its result is cached.
     let task = spawn(async move {
@@ -121,7 +124,7 @@ async fn cluster_warnings(node: &Arc<Node>, age_max: Duration) -> Option<Vec<Hea
 }
 
 /// The warnings about the cluster, or about this node if no manager runs.
-pub(crate) async fn warnings(node: &Arc<Node>) -> Vec<HealthWarning> {
+pub(crate) async fn warnings(node: &Arc<Node>) -> Vec<Finding> {
     match cluster_warnings(node, CACHE_TIME).await {
         Some(warnings) => warnings,
         None => local_warnings(node, false).await,
@@ -158,7 +161,7 @@ pub(crate) async fn send_report(node: &Arc<Node>, is_for_check: bool, out: &Repl
     if encode(&whole).len() <= LINE_BYTES_MAX { out.send(whole).await } else { send_json(&report, out).await }
 }
 
-async fn complete(node: &Node, view: NodeView, of_cluster: Option<Vec<HealthWarning>>) -> NodeView {
+async fn complete(node: &Node, view: NodeView, of_cluster: Option<Vec<Finding>>) -> NodeView {
     let warnings = match of_cluster {
         Some(warnings) => warnings,
         None => {

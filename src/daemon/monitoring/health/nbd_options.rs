@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use clap::ValueEnum;
-use shimai_cluster::report::health::HealthWarning;
+use shimai_cluster::report::finding::{Code, Finding};
 
 use crate::host::arguments::{Arguments, TlsMode};
 use crate::monitoring::node::Node;
@@ -39,13 +39,13 @@ fn options_for(resource: &str, arguments: &Arguments, shared_port: Option<Socket
 }
 
 /// Compares each node with the first one that runs the same resource. Returns at most one warning for each node.
-pub(super) fn warnings(nodes: &[(String, NbdOptions)]) -> Vec<HealthWarning> {
+pub(super) fn warnings(nodes: &[(String, NbdOptions)]) -> Vec<Finding> {
     let difference = |(node, own): &(String, NbdOptions)| {
         own.iter().find_map(|(resource, options)| {
             let (first, theirs) = nodes.iter().find_map(|(name, all)| Some((name, all.get(resource)?)))?;
             let differing = Vec::from_iter(options.symmetric_difference(theirs).map(String::as_str)).join(" ");
             (!differing.is_empty()).then(|| {
-                HealthWarning::new(
+                Code::Configuration.finding(
                     node,
                     format!("the NBD options for {resource} differ between {first} and {node}: {differing}"),
                     "a move or a failover changes which clients can reach the volume",

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use shimai_cluster::agent::tools::{AttributeScope, ToolReply, ToolRequest};
-use shimai_cluster::report::health::HealthWarning;
+use shimai_cluster::report::finding::Finding;
 use shimai_cluster::report::timeline::StorageKind;
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
@@ -137,7 +137,7 @@ impl StorageReports {
     }
 
     /// The warnings about the damaged blocks of this node's copies.
-    pub(crate) fn checksum_warnings(&self, node: &str) -> Vec<HealthWarning> {
+    pub(crate) fn checksum_warnings(&self, node: &str) -> Vec<Finding> {
         let resources = self.resources();
         let volumes = resources.iter().flat_map(|(name, queue)| queue.checksums.iter().map(move |it| (name, it)));
         volumes

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::{fs, io};
 
-use shimai_cluster::report::health::HealthWarning;
+use shimai_cluster::report::finding::{Code, Finding};
 use shimai_io::files;
 use shimai_io::task::spawn_blocking;
 use shimai_model::text::single_line;
@@ -33,10 +33,10 @@ pub(super) async fn set(node: &Node, name: &str, backup: Option<String>) -> Resu
 }
 
 /// The warning about a resource that has a marker.
-pub(crate) fn warning(node: &Node, name: &str) -> Option<HealthWarning> {
+pub(crate) fn warning(node: &Node, name: &str) -> Option<Finding> {
     let (own, path) = (node.name(), path(node, name));
     let backup = single_line(&fs::read_to_string(&path).ok()?);
-    Some(HealthWarning::new(
+    Some(Code::Restore.finding(
         name,
         format!("its restore from {backup} on {own} has not finished"),
         "a restore overwrites this resource in place, so its data may be partly old and partly new",

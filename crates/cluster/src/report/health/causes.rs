@@ -4,26 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::HealthWarning;
+use crate::report::finding::{Finding, FindingId, Relation, Severity};
 use crate::report::name_list;
 
 /// The number of consequences that the text of a cause lists.
 const CONSEQUENCES_MAX: usize = 5;
-
-/// How a warning relates to the others.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) enum Relation {
-    #[default]
-    Independent,
-    /// The subject is a node, and this explains the warnings on that node.
-    NodeFault,
-    /// The subject is a volume, and this explains the warnings that follow it.
-    VolumeFault,
-    /// This explains the warnings that follow a volume without a fault of its own.
-    ClusterFault,
-    /// A consequence of any fault of the named volume.
-    Follows(String),
-}
 
 /// A problem that the operator has to solve, with the warnings that will end with it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +54,7 @@ impl Cause {
         lines.iter().map(|line| line.replace(char::is_control, " ")).collect()
     }
 
-    fn add_consequence(&mut self, HealthWarning { subject, fact, .. }: &HealthWarning) {
+    fn add_consequence(&mut self, Finding { subject, fact, .. }: &Finding) {
         if self.fact == *fact && self.subjects.contains(subject) {
             return;
         }
@@ -81,52 +66,70 @@ impl Cause {
     }
 }
 
-/// Groups warnings by their cause. Every warning appears, as a cause or as a consequence.
+/// Groups warnings by their cause, and merges equal ones. Every warning appears, as a cause or as a consequence.
 #[must_use]
-pub fn causes(warnings: &[HealthWarning]) -> Vec<Cause> {
-    let mut sorted: Vec<&HealthWarning> = warnings.iter().collect();
-    sorted.sort_by_key(|warning| match warning.relation {
+pub fn causes(warnings: &[Finding]) -> Vec<Cause> {
+    let mut found: Vec<Cause> = Vec::new();
+    for (cause, consequences) in groups(warnings) {
+        let Finding { subject, fact, rule, command, relation, .. } = cause.clone();
+        // Nodes stay apart, each with its consequences.
+        let equal = found.iter().position(|it| it.fact == fact && it.rule == rule && relation != Relation::NodeFault);
+        let position = equal.unwrap_or_else(|| {
+            found.push(Cause { fact, rule, command, ..Cause::default() });
+            found.len() - 1
+        });
+        if !found[position].subjects.contains(&subject) {
+            found[position].subjects.push(subject);
+        }
+        consequences.into_iter().for_each(|it| found[position].add_consequence(it));
+    }
+    found
+}
+
+/// Puts each cause directly before its consequences, and records in those what they follow from.
+#[must_use]
+pub fn causes_first(findings: &[Finding]) -> Vec<Finding> {
+    let mut ordered = Vec::with_capacity(findings.len());
+    for (cause, consequences) in groups(findings) {
+        let id = FindingId { code: cause.code, subject: cause.subject.clone() };
+        ordered.push(Finding { follows: None, ..cause.clone() });
+        ordered.extend(consequences.into_iter().map(|it| Finding { follows: Some(id.clone()), ..it.clone() }));
+    }
+    ordered
+}
+
+/// Returns each cause with its consequences, of which the errors are first.
+fn groups(findings: &[Finding]) -> Vec<(&Finding, Vec<&Finding>)> {
+    let mut sorted: Vec<&Finding> = findings.iter().collect();
+    sorted.sort_by_key(|finding| match finding.relation {
+        _ if finding.severity == Severity::Notice => 3,
         Relation::ClusterFault | Relation::NodeFault => 0,
         Relation::VolumeFault | Relation::Independent => 1,
         Relation::Follows(_) => 2,
     });
-    let mut found: Vec<Cause> = Vec::new();
+    let mut found: Vec<(&Finding, Vec<&Finding>)> = Vec::new();
     // The positions in `found` of the causes that explain each node, each volume and the cluster.
     let (mut nodes, mut volumes) = (BTreeMap::<&String, usize>::new(), BTreeMap::<&String, usize>::new());
     let mut cluster = None;
-    for warning in sorted {
-        let mut cause = warning.node.as_ref().and_then(|node| nodes.get(node).copied());
-        if let Relation::Follows(volume) = &warning.relation {
+    for finding in sorted {
+        let mut cause = finding.nodes.iter().find_map(|node| nodes.get(node).copied());
+        if let Relation::Follows(volume) = &finding.relation {
             cause = cause.or(volumes.get(volume).copied()).or(cluster);
         }
-        let position = match cause {
-            Some(position) => {
-                found[position].add_consequence(warning);
-                position
-            }
-            None => add_cause(&mut found, warning),
-        };
-        match &warning.relation {
-            Relation::NodeFault => _ = nodes.entry(&warning.subject).or_insert(position),
-            Relation::VolumeFault => _ = volumes.insert(&warning.subject, position),
+        let position = cause.unwrap_or(found.len());
+        match found.get_mut(position) {
+            Some((_, consequences)) => consequences.push(finding),
+            None => found.push((finding, Vec::new())),
+        }
+        match &finding.relation {
+            Relation::NodeFault => _ = nodes.entry(&finding.subject).or_insert(position),
+            Relation::VolumeFault if cause.is_none() => _ = volumes.insert(&finding.subject, position),
+            Relation::VolumeFault => _ = volumes.entry(&finding.subject).or_insert(position),
             Relation::ClusterFault => cluster = cluster.or(Some(position)),
             Relation::Follows(volume) if cause.is_some() => _ = volumes.entry(volume).or_insert(position),
             Relation::Follows(_) | Relation::Independent => {}
         }
     }
+    found.iter_mut().for_each(|(_, consequences)| consequences.sort_by_key(|it| it.severity != Severity::Error));
     found
-}
-
-/// Adds a cause, or its subject to an equal one, and returns the position. Nodes stay apart, each with its consequences.
-fn add_cause(found: &mut Vec<Cause>, warning: &HealthWarning) -> usize {
-    let HealthWarning { subject, fact, rule, command, relation, .. } = warning.clone();
-    let equal = found.iter().position(|it| it.fact == fact && it.rule == rule && relation != Relation::NodeFault);
-    let position = equal.unwrap_or_else(|| {
-        found.push(Cause { fact, rule, command, ..Cause::default() });
-        found.len() - 1
-    });
-    if !found[position].subjects.contains(&subject) {
-        found[position].subjects.push(subject);
-    }
-    position
 }

@@ -1,6 +1,6 @@
 //! The warnings about what would not survive the loss of one node.
 
-use super::{HealthWarning, Relation, warning};
+use super::{Code, Finding};
 use crate::configuration::Configuration;
 use crate::fencing::coverage::has_device_for;
 use crate::report::forecast::LossRisk;
@@ -11,7 +11,7 @@ use crate::state::ClusterState;
 ///
 /// Other services can be bound to one node on purpose, so only `quorum explain` lists them.
 #[must_use]
-pub fn of_failover(state: &ClusterState, configuration: &Configuration, risks: &[LossRisk]) -> Vec<HealthWarning> {
+pub fn of_failover(state: &ClusterState, configuration: &Configuration, risks: &[LossRisk]) -> Vec<Finding> {
     let mut found = of_settings(state, configuration, risks);
     if risks.is_empty() {
         return found;
@@ -19,7 +19,7 @@ pub fn of_failover(state: &ClusterState, configuration: &Configuration, risks: &
     let dependents = effective::dependents(configuration);
     for LossRisk { node, volumes, services, .. } in risks {
         let stops = |subject: &str, rule: &str| {
-            warning(
+            Code::NoFailover.finding(
                 subject,
                 format!("it would stop if {node} were lost"),
                 rule,
@@ -41,20 +41,19 @@ pub fn of_failover(state: &ClusterState, configuration: &Configuration, risks: &
     found
 }
 
-fn of_settings(state: &ClusterState, configuration: &Configuration, risks: &[LossRisk]) -> Vec<HealthWarning> {
+fn of_settings(state: &ClusterState, configuration: &Configuration, risks: &[LossRisk]) -> Vec<Finding> {
     let mut found = Vec::new();
-    let mut warn = |fact: &str, rule: &str, command: &str| {
-        found.push(warning(&state.name, fact, rule, command).related(Relation::ClusterFault));
-    };
+    let mut warn = |code: Code, fact: &str, rule, command| found.push(code.finding(&state.name, fact, rule, command));
     if configuration.options.is_maintained {
         warn(
+            Code::FailoverOff,
             "the cluster is in maintenance mode",
             "no service is monitored, restarted or failed over",
             "shimai property unset maintenance-mode    (when the maintenance is over)",
         );
     }
     if configuration.options.is_locked {
-        warn("the services are locked", "no service starts or fails over", "shimai service unlock");
+        warn(Code::FailoverOff, "the services are locked", "no service starts or fails over", "shimai service unlock");
     }
     let mut nodes: Vec<&str> = risks.iter().filter(|risk| risk.is_unfenceable).map(|risk| risk.node.as_str()).collect();
     let members: Vec<String> = state.members.keys().cloned().collect();
@@ -68,6 +67,7 @@ fn of_settings(state: &ClusterState, configuration: &Configuration, risks: &[Los
     }
     if !nodes.is_empty() {
         warn(
+            Code::NoFenceDevice,
             &format!("fencing is enabled, but no device can fence {}", nodes.join(", ")),
             "the services of a lost node start elsewhere only after it has been fenced",
             "shimai stonith list    (then create a device; or, to fail over without fencing: shimai property set stonith-enabled=false)",

@@ -14,13 +14,14 @@ mod snapshots;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
-use self::causes::Relation;
-pub use self::causes::{Cause, Consequence, causes};
+pub use self::causes::{Cause, Consequence, causes, causes_first};
 pub use self::failover::of_failover;
 pub use self::restores::of_restores;
 pub use self::schedules::of_schedules;
+pub use super::finding::Finding as HealthWarning;
+use super::finding::{Code, Finding, why_on};
 use super::overview::Overview;
 use crate::catalog::{PoolUsage, is_online};
 use crate::configuration::{Configuration, Role, tree};
@@ -37,69 +38,14 @@ const THIN_POOL_WARNING_PERCENT: u8 = 80;
 const POOL_FULL_PERCENT: u8 = 95;
 const POOL_ROOM_BYTES: u64 = 1 << 30;
 
-/// One warning in the cluster's health report.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct HealthWarning {
-    /// A resource, a service, a member or the cluster.
-    pub subject: String,
-    /// A description of the problem.
-    pub fact: String,
-    /// Why it matters, or what causes it.
-    pub rule: String,
-    /// The command that the operator should run next.
-    pub command: String,
-    /// The node whose absence would explain the warning.
-    #[serde(skip)]
-    node: Option<String>,
-    #[serde(skip)]
-    relation: Relation,
-}
-
-impl HealthWarning {
-    /// Builds a warning from its four texts.
-    #[must_use]
-    pub fn new(subject: &str, fact: impl Into<String>, rule: &str, command: impl Into<String>) -> Self {
-        warning(subject, fact, rule, command)
-    }
-
-    /// Makes this a consequence while `node` is unreachable, offline, in standby or in maintenance.
-    #[must_use]
-    pub fn on_node(self, node: &str) -> Self {
-        Self { node: Some(node.into()), ..self }
-    }
-
-    /// Makes this a consequence while `volume` or the whole cluster has a fault.
-    #[must_use]
-    pub fn following(self, volume: &str) -> Self {
-        self.related(Relation::Follows(volume.into()))
-    }
-
-    fn related(self, relation: Relation) -> Self {
-        Self { relation, ..self }
-    }
-}
-
-fn warning(subject: &str, fact: impl Into<String>, rule: &str, command: impl Into<String>) -> HealthWarning {
-    let (node, relation) = (None, Relation::Independent);
-    HealthWarning {
-        subject: subject.into(),
-        fact: fact.into(),
-        rule: rule.into(),
-        command: command.into(),
-        node,
-        relation,
-    }
-}
-
 /// The verdict and its warnings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Health {
     /// The cluster's overall health: `OK`, `DEGRADED` or `NO QUORUM`.
     pub status: &'static str,
-    /// The most urgent first.
-    pub warnings: Vec<HealthWarning>,
+    /// Each cause, followed by its consequences.
+    pub warnings: Vec<Finding>,
     /// The same warnings, grouped by their cause.
     pub causes: Vec<Cause>,
 }
@@ -107,14 +53,14 @@ pub struct Health {
 impl Health {
     /// Combines what the overview shows with the findings of [`of_storage`].
     #[must_use]
-    pub fn new(overview: &Overview, storage: Vec<HealthWarning>) -> Self {
+    pub fn new(overview: &Overview, storage: Vec<Finding>) -> Self {
         let warnings = [of_overview(overview, &overview.seen_by), of_standby(overview, &storage), storage].concat();
         let status = match (overview.has_quorum, warnings.is_empty()) {
             (false, _) => "NO QUORUM",
             (true, false) => "DEGRADED",
             (true, true) => "OK",
         };
-        Self { status, causes: causes(&warnings), warnings }
+        Self { status, causes: causes(&warnings), warnings: causes_first(&warnings) }
     }
 }
 
@@ -130,7 +76,7 @@ impl fmt::Display for Health {
 
 /// Warnings about members and services, as `node` sees them.
 #[must_use]
-pub fn of_overview(cluster: &Overview, node: &str) -> Vec<HealthWarning> {
+pub fn of_overview(cluster: &Overview, node: &str) -> Vec<Finding> {
     let mut found = of_members(cluster, node);
     if cluster.has_quorum {
         found.extend(of_services(cluster));
@@ -138,22 +84,20 @@ pub fn of_overview(cluster: &Overview, node: &str) -> Vec<HealthWarning> {
     found
 }
 
-fn of_members(cluster: &Overview, node: &str) -> Vec<HealthWarning> {
+fn of_members(cluster: &Overview, node: &str) -> Vec<Finding> {
     let mut found = Vec::new();
     let (explain, status) = ("shimai quorum explain", "shimai cluster status");
     if let Some(failure) = &cluster.failure {
         let rule = "no service starts on this node without the manager";
-        found.push(warning(node, failure, rule, status).related(Relation::ClusterFault));
+        found.push(Code::ManagerStopped.finding(node, failure, rule, status));
     } else if !cluster.has_quorum {
         let rule = "only a partition with more than half of the votes runs services";
-        found.push(warning(node, "this node has no quorum", rule, explain).related(Relation::ClusterFault));
+        found.push(Code::NoQuorum.finding(node, "this node has no quorum", rule, explain));
     } else if !cluster.survives_any_loss {
         let rule = "a failover needs a majority or power fencing";
-        let node = cluster.members.iter().find(|it| it.is_voter && !it.is_heard).map(|it| it.name.clone());
-        found.push(HealthWarning {
-            node,
-            ..warning(&cluster.cluster, "one more failure can stop the cluster", rule, explain)
-        });
+        let absent = cluster.members.iter().filter(|it| it.is_voter && !it.is_heard).map(|it| &it.name);
+        let fact = "one more failure can stop the cluster";
+        found.push(Code::NoSpareVote.finding(&cluster.cluster, fact, rule, explain).on_nodes(absent));
     }
     for member in &cluster.members {
         let name = &member.name;
@@ -162,34 +106,38 @@ fn of_members(cluster: &Overview, node: &str) -> Vec<HealthWarning> {
         let only_online = "only an online node can take services over";
         let fault = if !member.is_heard && member.is_voter {
             let rule = "its vote is missing, and it cannot take over services";
-            warning(name, "it is unreachable, and its vote is missing", rule, start)
+            Code::NodeUnreachable.finding(name, "it is unreachable, and its vote is missing", rule, start)
         } else if !member.is_heard {
-            warning(name, "it is unreachable", only_online, start)
+            Code::NodeUnreachable.finding(name, "it is unreachable", only_online, start)
         } else if state == "offline" || state.starts_with("unclean") {
-            warning(name, format!("the node sends heartbeats, but is {state}"), only_online, status)
+            Code::NodeOffline.finding(name, format!("the node sends heartbeats, but is {state}"), only_online, status)
         } else if state == "maintenance" {
             let rule = "the cluster does not start, stop or monitor the services of a node in maintenance";
-            warning(name, "it is in maintenance", rule, format!("shimai node unmaintenance {name}"))
+            Code::NodeMaintenance.finding(
+                name,
+                "it is in maintenance",
+                rule,
+                format!("shimai node unmaintenance {name}"),
+            )
         } else {
             continue;
         };
-        found.push(fault.related(Relation::NodeFault));
+        found.push(fault);
     }
     found
 }
 
 /// Warnings about the nodes in standby that explain one of `others`. Standby alone is no problem.
-fn of_standby(cluster: &Overview, others: &[HealthWarning]) -> Vec<HealthWarning> {
+fn of_standby(cluster: &Overview, others: &[Finding]) -> Vec<Finding> {
     let names = cluster.nodes.iter().filter(|node| node.state == "standby").map(|node| &node.name);
     let rule = "a node in standby runs no services, and its copies receive no writes";
     names
-        .filter(|name| others.iter().any(|it| it.node.as_ref() == Some(*name)))
-        .map(|name| warning(name, "it is in standby", rule, format!("shimai node unstandby {name}")))
-        .map(|it| it.related(Relation::NodeFault))
+        .filter(|name| others.iter().any(|it| it.nodes.contains(name)))
+        .map(|name| Code::NodeStandby.finding(name, "it is in standby", rule, format!("shimai node unstandby {name}")))
         .collect()
 }
 
-fn of_services(cluster: &Overview) -> Vec<HealthWarning> {
+fn of_services(cluster: &Overview) -> Vec<Finding> {
     let mut found = Vec::new();
     let blocked = Reason::Blocked.to_string();
     let intended = [Reason::Disabled, Reason::EnoughInstances].map(|it| it.to_string());
@@ -198,7 +146,8 @@ fn of_services(cluster: &Overview) -> Vec<HealthWarning> {
         let Some(reason) = line.reason.as_ref().filter(|it| !intended.contains(it)) else { continue };
         let service = &line.service;
         if line.nodes.is_empty() {
-            let mut stopped = warning(service, "it is not running", reason, format!("shimai why {service}"));
+            let mut stopped =
+                Code::ServiceStopped.finding(service, "it is not running", reason, format!("shimai why {service}"));
             let mut unserved = cluster.volumes.iter().filter(|it| it.granted_to.as_deref().is_none_or(is_absent));
             if let Some(volume) = unserved.find(|it| it.resource == *service || it.dependents.contains(service)) {
                 stopped = stopped.following(&volume.resource);
@@ -206,7 +155,7 @@ fn of_services(cluster: &Overview) -> Vec<HealthWarning> {
             found.push(stopped);
         } else if *reason == blocked {
             let nodes = line.nodes.join(", ");
-            found.push(warning(
+            found.push(Code::ServiceBlocked.finding(
                 service,
                 format!("it is blocked on {nodes}, and may still run there"),
                 "the cluster does not start a service elsewhere while it cannot stop it",
@@ -216,7 +165,7 @@ fn of_services(cluster: &Overview) -> Vec<HealthWarning> {
     }
     for failure in &cluster.failures {
         let fact = format!("{} has failed on {}: {}", failure.operation, failure.node, failure.reason);
-        found.push(warning(
+        found.push(Code::ServiceFailed.finding(
             &failure.service,
             fact.trim_end_matches([':', ' ']),
             "failures count against a node until they are cleaned up",
@@ -228,9 +177,9 @@ fn of_services(cluster: &Overview) -> Vec<HealthWarning> {
 
 /// The warning about a pool on one node, if it is full, or a thin pool that is filling.
 #[must_use]
-pub fn of_pool(pool: &str, node: &str, usage: &PoolUsage) -> Option<HealthWarning> {
+pub fn of_pool(pool: &str, node: &str, usage: &PoolUsage) -> Option<Finding> {
     if !usage.is_thin && usage.used_percent >= POOL_FULL_PERCENT && usage.free < POOL_ROOM_BYTES {
-        return Some(warning(
+        return Some(Code::PoolFull.finding(
             pool,
             format!("the pool is full on {node}"),
             "its volumes keep their space, but snapshots, rollbacks and new disks fail",
@@ -239,7 +188,7 @@ pub fn of_pool(pool: &str, node: &str, usage: &PoolUsage) -> Option<HealthWarnin
     }
     let percent = usage.used_percent;
     (usage.is_thin && percent >= THIN_POOL_WARNING_PERCENT).then(|| {
-        warning(
+        Code::PoolFull.finding(
             pool,
             format!("the thin pool is {percent}% full on {node}"),
             "a full thin pool fails the writes to all its volumes on that node",
@@ -253,11 +202,7 @@ pub type ReplicaAdvice<'a> = &'a dyn Fn(&str, &str) -> Option<String>;
 
 /// Warnings about replicated resources. `configuration` is the effective one.
 #[must_use]
-pub fn of_storage(
-    state: &ClusterState,
-    configuration: &Configuration,
-    advice: ReplicaAdvice<'_>,
-) -> Vec<HealthWarning> {
+pub fn of_storage(state: &ClusterState, configuration: &Configuration, advice: ReplicaAdvice<'_>) -> Vec<Finding> {
     let mut reports: BTreeMap<&str, BTreeMap<&str, StorageCondition>> = BTreeMap::new();
     for (resource, node, condition) in storage::conditions(&state.status) {
         reports.entry(resource).or_default().insert(node, condition);
@@ -265,11 +210,9 @@ pub fn of_storage(
     let mut found = Vec::new();
     for (resource, nodes) in &reports {
         let mut problems = nodes.values().flat_map(|condition| &condition.problems);
-        let relation = match problems.any(|problem| matches!(problem, StorageProblem::LeftBehind { .. })) {
-            true => Relation::Follows((*resource).to_owned()),
-            false => Relation::VolumeFault,
-        };
-        found.extend(of_link(state, resource, nodes, advice).map(|it| it.related(relation)));
+        let is_left_behind = problems.any(|problem| matches!(problem, StorageProblem::LeftBehind { .. }));
+        let link = of_link(state, resource, nodes, advice);
+        found.extend(link.map(|it| if is_left_behind { it.following(resource) } else { it }));
         for (node, condition) in nodes {
             let problems = condition.problems.iter().filter(|problem| !is_reported_by_peer(problem, nodes));
             found.extend(problems.filter_map(|problem| of_problem(state, resource, node, problem)));
@@ -281,7 +224,7 @@ pub fn of_storage(
                 Some(_) => format!("shimai differences {resource}    (on the Primary)"),
                 None => format!("shimai differences {resource}    (on a node that has the volume)"),
             };
-            found.push(warning(
+            found.push(Code::CopiesDiffer.finding(
                 resource,
                 format!("{kib} KiB differ between the copies"),
                 "a failover would change what applications read",
@@ -312,13 +255,13 @@ fn of_link(
     resource: &str,
     nodes: &BTreeMap<&str, StorageCondition>,
     advice: ReplicaAdvice<'_>,
-) -> Option<HealthWarning> {
+) -> Option<Finding> {
     let reporting = |problem: StorageProblem| {
         let (node, condition) = nodes.iter().find(|(_, condition)| condition.problems.contains(&problem))?;
         Some((*node, condition.peer.as_deref()?))
     };
     if let Some((node, peer)) = reporting(StorageProblem::SplitBrain) {
-        return Some(warning(
+        return Some(Code::SplitBrain.finding(
             resource,
             format!("split brain between {node} and {peer}"),
             "both nodes have writes that the other lacks, and do not replicate until one side is discarded",
@@ -331,33 +274,34 @@ fn of_link(
         None => "new writes are stored on one node only",
     };
     Some(
-        warning(
-            resource,
-            format!("the replication link between {node} and {peer} is down"),
-            rule,
-            advice(resource, peer).unwrap_or_else(|| format!("shimai why {resource}    (on {node})")),
-        )
-        .on_node(peer),
+        Code::LinkDown
+            .finding(
+                resource,
+                format!("the replication link between {node} and {peer} is down"),
+                rule,
+                advice(resource, peer).unwrap_or_else(|| why_on(resource, node)),
+            )
+            .on_node(peer),
     )
 }
 
-fn of_problem(state: &ClusterState, resource: &str, node: &str, problem: &StorageProblem) -> Option<HealthWarning> {
+fn of_problem(state: &ClusterState, resource: &str, node: &str, problem: &StorageProblem) -> Option<Finding> {
     // Users know a volume of the catalog by its name, and one of a `.res` resource by its number.
     let is_in_catalog = state.catalog().volumes.contains_key(resource);
     let label = |number: &dyn fmt::Display| if is_in_catalog { resource.to_owned() } else { number.to_string() };
-    let why = format!("shimai why {resource}    (on {node})");
+    let why = why_on(resource, node);
     let unusable = "this copy cannot take over";
-    let found = match problem {
+    Some(match problem {
         StorageProblem::NoDisk { volume, reason } => {
             let fact = format!("volume {volume} has no disk on {node}", volume = label(volume));
             let fact = [Some(fact), reason.clone()].into_iter().flatten().collect::<Vec<_>>().join(": ");
-            warning(resource, fact, unusable, why)
+            Code::NoDisk.finding(resource, fact, unusable, why)
         }
         StorageProblem::NotUpToDate { volume, disk } => {
             let fact = format!("the disk of volume {volume} on {node} is {disk}", volume = label(volume));
-            return Some(warning(resource, fact, unusable, why).following(resource));
+            Code::CopyBehind.finding(resource, fact, unusable, why).following(resource)
         }
-        StorageProblem::Resync { volume } => warning(
+        StorageProblem::Resync { volume } => Code::Resync.finding(
             resource,
             format!("volume {volume} on {node} is the target of a resync", volume = label(volume)),
             unusable,
@@ -365,17 +309,18 @@ fn of_problem(state: &ClusterState, resource: &str, node: &str, problem: &Storag
         ),
         StorageProblem::LeftBehind { peer, reason } => {
             let rule = "the Primary continues without a hung or slow copy, and takes it back when it has recovered";
-            warning(resource, format!("the copy on {peer} is left behind: {reason}"), rule, why).on_node(peer)
+            Code::LeftBehind
+                .finding(resource, format!("the copy on {peer} is left behind: {reason}"), rule, why)
+                .on_node(peer)
         }
-        StorageProblem::Suspended => warning(
+        StorageProblem::Suspended => Code::Suspended.finding(
             resource,
             format!("I/O is suspended on {node}"),
             "suspend-io holds reads and writes until resume-io",
             format!("shimai resume-io {resource}    (on {node})"),
         ),
         StorageProblem::Disconnected | StorageProblem::SplitBrain | StorageProblem::Unknown => return None,
-    };
-    Some(found.related(Relation::VolumeFault))
+    })
 }
 
 /// What the grant record shows. It also covers nodes that are down, and nodes of a release that sends no reports.
@@ -385,11 +330,11 @@ fn of_grant(
     (service, resource): (&str, &str),
     nodes: &BTreeMap<&str, StorageCondition>,
     advice: ReplicaAdvice<'_>,
-) -> Vec<HealthWarning> {
+) -> Vec<Finding> {
     let why = format!("shimai why {service}");
     let Some(record) = state.grants.record(resource).filter(|record| !record.counted.is_empty()) else {
         let rule = "a new volume is served once an operator has chosen the copy to start from";
-        return vec![warning(resource, "no copy is known to be up to date", rule, why).related(Relation::VolumeFault)];
+        return vec![Code::NotServed.finding(resource, "no copy is known to be up to date", rule, why)];
     };
     let mut found = Vec::new();
     let is_active = |node: &&String| state.status.nodes.get(*node).is_some_and(|known| known.is_member);
@@ -397,10 +342,10 @@ fn of_grant(
     let is_demoted =
         [service, outermost].map(|id| effective::target_role(configuration, id)).contains(&Some(Role::Unpromoted));
     if !is_demoted && record.holder.as_ref().map(|holder| &holder.node).filter(is_active).is_none() {
-        found.push(
-            warning(resource, "no node serves the volume", "clients cannot read or write", &why)
-                .related(Relation::VolumeFault),
-        );
+        // While a copy that is in sync is online, the loss of another one does not explain this.
+        let lost = record.counted.keys().filter(|_| !record.counted.keys().any(|node| is_active(&node)));
+        let (fact, rule) = ("no node serves the volume", "clients cannot read or write");
+        found.push(Code::NotServed.finding(resource, fact, rule, &why).on_nodes(lost));
     }
     // A copy whose resource was stopped stays in the in-sync set until the next write.
     let is_down = |node: &&String| {
@@ -418,14 +363,15 @@ fn of_grant(
     };
     if let Some(other) = other {
         found.push(
-            warning(
-                resource,
-                format!("only {only} has an up-to-date copy in use"),
-                "the volume is unavailable if that node or its disk fails",
-                advice(resource, other).unwrap_or_else(|| format!("shimai why {resource}    (on {other})")),
-            )
-            .on_node(other)
-            .following(resource),
+            Code::CopyMissing
+                .finding(
+                    resource,
+                    format!("only {only} has an up-to-date copy in use"),
+                    "the volume is unavailable if that node or its disk fails",
+                    advice(resource, other).unwrap_or_else(|| why_on(resource, other)),
+                )
+                .on_node(other)
+                .following(resource),
         );
     }
     found
@@ -438,33 +384,35 @@ fn of_copies(
     (record, copies): (&Record, &CopyRecord),
     in_use: &[&String],
     advice: ReplicaAdvice<'_>,
-) -> Vec<HealthWarning> {
+) -> Vec<Finding> {
     let site = copies.serving_site(record);
     let is_missing = |node: &&str| !in_use.iter().any(|it| it == node) && !copies.is_leaving(record, node);
-    let missing = copies.set.copies().filter(|(_, host)| host.site == site).map(|(node, _)| node).filter(is_missing);
+    let synchronous = copies.set.copies().filter(|(_, host)| host.site == site).map(|(node, _)| node);
+    let missing: Vec<&str> = synchronous.filter(is_missing).collect();
     let mut found = Vec::new();
     let (count, minimum) = (in_use.len(), copies.minimum(site));
     if count < minimum {
         found.push(
-            warning(
-                resource,
-                format!("writes need {minimum} up-to-date copies, but the volume has {count} in use"),
-                "requests wait or fail, as on-no-quorum says, until enough copies are in sync",
-                format!("shimai why {resource}"),
-            )
-            .related(Relation::VolumeFault),
+            Code::BelowMinimum
+                .finding(
+                    resource,
+                    format!("writes need {minimum} up-to-date copies, but the volume has {count} in use"),
+                    "requests wait or fail, as on-no-quorum says, until enough copies are in sync",
+                    format!("shimai why {resource}"),
+                )
+                .on_nodes(missing.iter().copied()),
         );
     }
-    found.extend(missing.map(|node| {
+    found.extend(missing.into_iter().map(|node| {
         let fact = format!("{node} has no up-to-date copy in use");
         let rule = "the volume survives fewer failures until that copy is in sync";
         if !state.members.contains_key(node) {
             let command =
                 format!("shimai volume replace-copy {resource} {node} NODE    ({node} is not a member of the cluster)");
-            return warning(resource, fact, rule, command).related(Relation::VolumeFault);
+            return Code::CopyMissing.finding(resource, fact, rule, command);
         }
-        let command = advice(resource, node).unwrap_or_else(|| format!("shimai why {resource}    (on {node})"));
-        warning(resource, fact, rule, command).on_node(node).following(resource)
+        let command = advice(resource, node).unwrap_or_else(|| why_on(resource, node));
+        Code::CopyMissing.finding(resource, fact, rule, command).on_node(node).following(resource)
     }));
     found
 }

@@ -1,6 +1,6 @@
 //! The warnings about scheduled jobs that fail, hang or do not start.
 
-use super::{HealthWarning, warning};
+use super::{Code, Finding};
 use crate::catalog::{Schedule, claimed_by, holder, next_start};
 use crate::state::ClusterState;
 use crate::status::Timestamp;
@@ -11,7 +11,7 @@ const RUN_SECONDS_MIN: u64 = 60;
 /// Warnings about the schedules of all volumes. A volume without a Primary runs no jobs, and has none unless that
 /// holds up the snapshots of other volumes.
 #[must_use]
-pub fn of_schedules(state: &ClusterState, now: Timestamp) -> Vec<HealthWarning> {
+pub fn of_schedules(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
     let mut found = Vec::new();
     for (name, volume) in &state.catalog().volumes {
         for (id, schedule) in volume.all_schedules() {
@@ -32,11 +32,11 @@ fn of_group(
     schedule: &Schedule,
     is_stopped: &dyn Fn(&str) -> bool,
     now: Timestamp,
-) -> Option<HealthWarning> {
+) -> Option<Finding> {
     let volumes = || std::iter::once(owner).chain(schedule.with.iter().map(String::as_str));
     let (stopped, served) = (volumes().find(|it| is_stopped(it))?, volumes().find(|it| !is_stopped(it))?);
     (next_start(schedule) < now).then(|| {
-        warning(
+        Code::Schedule.finding(
             served,
             format!("the scheduled {job} of {owner} waits for {stopped}, which has no Primary"),
             "a schedule with --with takes the snapshots of all its volumes or of none",
@@ -45,13 +45,7 @@ fn of_group(
     })
 }
 
-fn of_schedule(
-    volume: &str,
-    job: &str,
-    schedule: &Schedule,
-    runner: Option<&str>,
-    now: Timestamp,
-) -> Option<HealthWarning> {
+fn of_schedule(volume: &str, job: &str, schedule: &Schedule, runner: Option<&str>, now: Timestamp) -> Option<Finding> {
     let since_start = now.0.saturating_sub(schedule.last_start.unwrap_or(schedule.created).0);
     let run_seconds = schedule.every_seconds.max(RUN_SECONDS_MIN);
     let (fact, rule) = match (runner, &schedule.last_error) {
@@ -68,7 +62,7 @@ fn of_schedule(
         ),
         _ => return None,
     };
-    Some(warning(volume, fact, rule, format!("shimai schedule list {volume}")))
+    Some(Code::Schedule.finding(volume, fact, rule, format!("shimai schedule list {volume}")))
 }
 
 #[cfg(test)]

@@ -1,18 +1,18 @@
 //! The warnings about snapshots that are lost, have a missing part, or are on none of their volume's copies.
 
-use super::{HealthWarning, warning};
+use super::{Code, Finding};
 use crate::catalog::{Catalog, Snapshot, Volume};
 
-pub(super) fn warnings(catalog: &Catalog) -> impl Iterator<Item = HealthWarning> {
+pub(super) fn warnings(catalog: &Catalog) -> impl Iterator<Item = Finding> {
     catalog.volumes.iter().flat_map(|(volume, record)| {
         record.snapshots.iter().filter_map(move |(name, snapshot)| of_snapshot(volume, record, name, snapshot))
     })
 }
 
-fn of_snapshot(volume: &str, record: &Volume, name: &str, snapshot: &Snapshot) -> Option<HealthWarning> {
+fn of_snapshot(volume: &str, record: &Volume, name: &str, snapshot: &Snapshot) -> Option<Finding> {
     let nodes = snapshot.missing.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
     if snapshot.is_lost() {
-        return Some(warning(
+        return Some(Code::Snapshot.finding(
             volume,
             format!("the snapshot {name} is lost: its disk is missing on {nodes}"),
             "the snapshot can be used again if its disk returns",
@@ -27,5 +27,5 @@ fn of_snapshot(volume: &str, record: &Volume, name: &str, snapshot: &Snapshot) -
         format!("the disk of the snapshot {name} is missing on {nodes}")
     };
     let rule = "a copy that is in sync gets the snapshot from an online node that has it";
-    Some(warning(volume, fact, rule, format!("shimai why {volume}")))
+    Some(Code::Snapshot.finding(volume, fact, rule, format!("shimai why {volume}")))
 }

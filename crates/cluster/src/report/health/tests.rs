@@ -113,13 +113,15 @@ fn cluster_that_would_not_fail_over_has_one_cause() {
 
 #[test]
 fn lost_node_is_one_cause_for_all_its_volumes_and_hides_no_other_fault() {
-    let mut all =
-        vec![warning("b", "lost", "", "start").related(Relation::NodeFault), warning("v0", "no backup", "", "")];
+    let mut all = vec![
+        Code::NodeUnreachable.finding("b", "lost", "", "start"),
+        Code::Schedule.finding("v0", "no backup", "", ""),
+    ];
     for volume in (0..250).map(|number| format!("v{number}")) {
-        all.push(warning(&volume, "one copy", "", "").following(&volume));
-        all.push(warning(&volume, "no link", "", "").on_node("b").related(Relation::VolumeFault));
+        all.push(Code::CopyMissing.finding(&volume, "one copy", "", "").following(&volume));
+        all.push(Code::LinkDown.finding(&volume, "no link", "", "").on_node("b"));
     }
-    all.push(warning("other", "one copy", "", "why").on_node("c").following("other"));
+    all.push(Code::CopyMissing.finding("other", "one copy", "", "why").on_node("c").following("other"));
     let expected = "\
 b: lost
 - v0, v1, v2, v3, v4, v5, … (+244): no link
@@ -145,5 +147,24 @@ fn hung_copy_that_both_nodes_report_is_one_cause() {
             StorageCondition::up(Some(peer.into()), vec![StorageProblem::Disconnected, problem]),
         );
         assert_eq!(health(&sample).causes.len(), 1, "{}", health(&sample));
+    }
+}
+
+#[test]
+fn outage_after_the_loss_of_its_copies_is_the_first_consequence_of_that_loss() {
+    for (mut sample, outage) in
+        [(Sample::with_copies("a b c", 2, "a b"), Code::BelowMinimum), (Sample::new(""), Code::NotServed)]
+    {
+        match outage {
+            Code::NotServed => sample.grant(None, &["b"]),
+            _ => sample.grant_to("a").unwrap(),
+        }
+        sample.lose("b");
+        let mut all = vec![Code::NoSpareVote.finding("lab", "", "", "").on_node("b")];
+        all.extend(of_storage(&sample.state, &effective::configuration(&sample.state), &|_, _| None));
+        all.push(Code::NodeUnreachable.finding("b", "", "", ""));
+        let ordered = causes_first(&all);
+        assert_eq!([ordered[0].code, ordered[1].code], [Code::NodeUnreachable, outage]);
+        assert!(ordered[0].explains(&ordered[1]) && ordered.len() == all.len());
     }
 }

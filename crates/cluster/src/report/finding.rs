@@ -1,0 +1,265 @@
+//! One problem, as `status`, the health, `why`, `wait` and the console report it.
+//!
+//! Programs decide by the [`Code`]. The sentences are for people, and may be reworded.
+//!
+//! Not here: finding the problems and their causes (`health`).
+
+use serde::{Deserialize, Serialize};
+
+/// One problem, with its remedy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Finding {
+    /// The kind of problem.
+    #[serde(default = "Code::other")]
+    pub code: Code,
+    /// How the problem affects clients.
+    #[serde(default)]
+    pub severity: Severity,
+    /// A resource, a service, a pool, a member or the cluster.
+    pub subject: String,
+    /// A description of the problem.
+    pub fact: String,
+    /// Why it matters, or what causes it.
+    pub rule: String,
+    /// The command that the operator should run next; empty if there is none.
+    pub command: String,
+    /// The earlier finding of the same list that explains this one.
+    #[serde(default)]
+    pub follows: Option<FindingId>,
+    /// The nodes whose absence would explain the finding.
+    #[serde(skip)]
+    pub(super) nodes: Vec<String>,
+    #[serde(skip)]
+    pub(super) relation: Relation,
+}
+
+/// A reference to a [`Finding`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FindingId {
+    /// The finding's code.
+    pub code: Code,
+    /// The finding's subject.
+    pub subject: String,
+}
+
+/// How a problem affects clients.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Severity {
+    /// Clients are affected now.
+    Error,
+    /// Nothing is wrong. A notice is not part of the health.
+    Notice,
+    /// Clients may be affected later.
+    #[default]
+    #[serde(other)]
+    Warning,
+}
+
+/// How a finding relates to the others.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum Relation {
+    #[default]
+    Independent,
+    /// The subject is a node, and this explains the findings on that node.
+    NodeFault,
+    /// The subject is a volume, and this explains the findings that follow it.
+    VolumeFault,
+    /// This explains the findings that follow a volume without a fault of its own.
+    ClusterFault,
+    /// A consequence of any fault of the named volume.
+    Follows(String),
+}
+
+impl Finding {
+    /// Builds a finding with the code [`Code::Other`].
+    #[must_use]
+    pub fn new(subject: &str, fact: impl Into<String>, rule: &str, command: impl Into<String>) -> Self {
+        Code::Other.finding(subject, fact, rule, command)
+    }
+
+    /// Makes this a consequence while `node` is unreachable, offline, in standby or in maintenance.
+    #[must_use]
+    pub fn on_node(self, node: &str) -> Self {
+        self.on_nodes([node])
+    }
+
+    /// As [`on_node`](Self::on_node), for any of `nodes`.
+    #[must_use]
+    pub fn on_nodes(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.nodes.extend(nodes.into_iter().map(Into::into));
+        self
+    }
+
+    /// Makes this a consequence while `volume` or the whole cluster has a fault.
+    #[must_use]
+    pub fn following(self, volume: &str) -> Self {
+        Self { relation: Relation::Follows(volume.into()), ..self }
+    }
+
+    /// Whether `other` follows from this finding.
+    #[must_use]
+    pub fn explains(&self, other: &Self) -> bool {
+        other.follows.as_ref().is_some_and(|cause| cause.code == self.code && cause.subject == self.subject)
+    }
+
+    /// The next command, if there is one.
+    #[must_use]
+    pub fn remedy(&self) -> Option<&str> {
+        Some(self.command.as_str()).filter(|command| !command.is_empty())
+    }
+}
+
+/// The remedy of a finding whose details only `node` knows.
+#[doc(hidden)]
+#[must_use]
+pub fn why_on(resource: &str, node: &str) -> String {
+    format!("shimai why {resource}    (on {node})")
+}
+
+impl Code {
+    /// Builds a finding with this code.
+    #[must_use]
+    pub fn finding(self, subject: &str, fact: impl Into<String>, rule: &str, command: impl Into<String>) -> Finding {
+        let (severity, relation) = self.class();
+        let (subject, fact, rule, command) = (subject.into(), fact.into(), rule.into(), command.into());
+        Finding { code: self, severity, subject, fact, rule, command, follows: None, nodes: Vec::new(), relation }
+    }
+
+    const fn other() -> Self {
+        Self::Other
+    }
+}
+
+macro_rules! codes {
+    ($($(#[$attribute:meta])* $code:ident: $severity:ident, $relation:ident;)*) => {
+        /// The kind of a [`Finding`]. `docs/reference/findings.md` lists the names, which are stable.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(rename_all = "kebab-case")]
+        #[non_exhaustive]
+        pub enum Code {
+            $($(#[$attribute])* $code,)*
+        }
+
+        impl Code {
+            /// All codes.
+            pub const ALL: &[Self] = &[$(Self::$code),*];
+
+            const fn class(self) -> (Severity, Relation) {
+                match self {
+                    $(Self::$code => (Severity::$severity, Relation::$relation),)*
+                }
+            }
+        }
+    };
+}
+
+codes! {
+    /// The member's cluster manager has failed, or does not run.
+    ManagerStopped: Error, ClusterFault;
+    /// The member has no quorum.
+    NoQuorum: Error, ClusterFault;
+    /// Maintenance mode or a lock prevents every failover.
+    FailoverOff: Warning, ClusterFault;
+    /// Fencing is enabled, but no device can fence a node.
+    NoFenceDevice: Warning, ClusterFault;
+    /// The loss of one more member would end the quorum.
+    NoSpareVote: Warning, Independent;
+    /// A failover or a volume needs the votes of distant members.
+    DistantVotes: Warning, Independent;
+    /// A member sends no heartbeats.
+    NodeUnreachable: Warning, NodeFault;
+    /// A node sends heartbeats, but is offline or must be fenced.
+    NodeOffline: Warning, NodeFault;
+    /// A node is in maintenance.
+    NodeMaintenance: Warning, NodeFault;
+    /// A node is in standby, and a volume lacks its copy.
+    NodeStandby: Warning, NodeFault;
+    /// A member has not reported its findings.
+    HealthUnknown: Warning, Independent;
+    /// A service should run, but does not.
+    ServiceStopped: Error, Independent;
+    /// The cluster cannot stop a service.
+    ServiceBlocked: Error, Independent;
+    /// A service has a failure that was not cleaned up.
+    ServiceFailed: Warning, Independent;
+    /// A volume or its service would stop after the loss of one node.
+    NoFailover: Warning, Independent;
+    /// A volume has no Primary.
+    NotServed: Error, VolumeFault;
+    /// Fewer copies are in sync than a write needs.
+    BelowMinimum: Error, VolumeFault;
+    /// An operator has suspended I/O.
+    Suspended: Error, VolumeFault;
+    /// Client requests are waiting, and none completes.
+    Stalled: Error, Independent;
+    /// Two copies each have writes that the other lacks.
+    SplitBrain: Error, VolumeFault;
+    /// A replication link is down.
+    LinkDown: Warning, VolumeFault;
+    /// A copy has no disk.
+    NoDisk: Warning, VolumeFault;
+    /// The Primary continues without a hung or slow copy.
+    LeftBehind: Warning, VolumeFault;
+    /// A copy is the target of a resync.
+    Resync: Warning, VolumeFault;
+    /// A volume has fewer up-to-date copies in use than it should.
+    CopyMissing: Warning, VolumeFault;
+    /// A copy is not up to date.
+    CopyBehind: Warning, Independent;
+    /// Copies have different data.
+    CopiesDiffer: Warning, Independent;
+    /// A copy has damaged blocks that no other copy could heal.
+    BadBlocks: Error, Independent;
+    /// A disk has returned damaged blocks or checksums.
+    DiskErrors: Warning, Independent;
+    /// A resource does not run on one of its hosts.
+    NotUp: Warning, Independent;
+    /// The thread of a resource hangs, or has ended.
+    ThreadFailed: Error, Independent;
+    /// One host's own account of its disk, links or role.
+    Replica: Warning, Independent;
+    /// A restore has not finished.
+    Restore: Error, Independent;
+    /// A snapshot is lost or damaged, or lacks a part.
+    Snapshot: Warning, Independent;
+    /// A scheduled job fails, hangs or is late.
+    Schedule: Warning, Independent;
+    /// A pool is full, or a thin pool is filling.
+    PoolFull: Warning, Independent;
+    /// A node cannot check a pool.
+    PoolUnusable: Warning, Independent;
+    /// A certificate expires, or a reload has failed.
+    Certificate: Warning, Independent;
+    /// A file or an option is unusable, or differs between nodes.
+    Configuration: Warning, Independent;
+    /// A step of a volume operation fails.
+    StepFailed: Warning, Independent;
+    /// A volume operation waits for a node, or for its commit.
+    OperationWaiting: Warning, Independent;
+    /// The last volume operation had no effect.
+    OperationUndone: Notice, Independent;
+    /// The cluster has work left on a volume.
+    InProgress: Notice, Independent;
+    /// A replaced or discarded disk still exists.
+    OldDisk: Notice, Independent;
+    /// The finding comes from another release, and has no known code.
+    #[serde(other)]
+    Other: Warning, Independent;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finding_of_an_earlier_or_later_release_is_a_warning_without_a_code() {
+        for keys in ["", r#","code":"later","severity":"later""#] {
+            let json = format!(r#"{{"subject":"a","fact":"b","rule":"c","command":"d"{keys}}}"#);
+            assert_eq!(serde_json::from_str::<Finding>(&json).unwrap(), Finding::new("a", "b", "c", "d"));
+        }
+    }
+}
