@@ -110,6 +110,11 @@ pub fn evaluate(view: &NodeView, check: Check, scope: CheckScope<'_>) -> Option<
     }
 }
 
+/// The result of [`Check::Readiness`] for one resource, without a search for its name.
+pub(crate) fn is_ready(view: &NodeView, resource: &ResourceReport) -> bool {
+    !view.report.is_ending && check_resource(view, resource, Check::Readiness, None).is_none()
+}
+
 fn check_resource(view: &NodeView, resource: &ResourceReport, check: Check, lag_bytes: Option<u64>) -> Option<String> {
     let ResourceReport { status, vitals } = resource;
     let also = |check| check_resource(view, resource, check, lag_bytes);

@@ -18,7 +18,7 @@ use shimai_control::status::{PeerStatus, ResourceStatus};
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use shimai_model::units::SECTOR_BYTES;
 
-use super::check::{Check, CheckScope, evaluate};
+use super::check::is_ready;
 use super::view::NodeView;
 use super::{Report, ResourceReport};
 
@@ -335,14 +335,14 @@ fn add_storage_samples(samples: &mut Samples<'_>, storage: &StorageView) {
 
 fn add_resource_samples(samples: &mut Samples<'_>, labels: Labels<'_>, view: &NodeView, resource: &ResourceReport) {
     let ResourceReport { status, vitals } = resource;
-    let (promotion, scope) = (Promotion::of(status), CheckScope { resource: Some(&status.name), lag_bytes: None });
+    let promotion = Promotion::of(status);
     samples.state("drbd_resource_role", labels, Role::ALL.iter().map(|it| it.name()), status.role.name());
     let rows = [
         ("drbd_resource_suspended", status.suspended.any().into()),
         ("drbd_resource_maypromote", promotion.may_promote.into()),
         ("drbd_resource_promotionscore", promotion.score as u64),
         ("shimai_resource_up", 1),
-        ("shimai_resource_ready", evaluate(view, Check::Readiness, scope).is_none().into()),
+        ("shimai_resource_ready", is_ready(view, resource).into()),
         ("shimai_resource_copies", resource.copies() as u64),
         ("shimai_resource_split_brain", resource.is_split_brain().into()),
     ];

@@ -194,7 +194,8 @@ impl Manager {
                     return Ok(self.dry_run_reply(&written, change, is_changed));
                 }
                 self.announce_stops(&mut change);
-                let wait = commands::WaitCondition::of(arguments, || (written.clone(), self.plan().2));
+                let wait =
+                    commands::WaitCondition::of(arguments, || (written.clone(), Arc::unwrap_or_clone(self.plan().2)));
                 let committed = match is_changed {
                     true => self.write(state.revision(), &change, arguments, by).await,
                     false => self.confirm_revision(state.revision()).await,

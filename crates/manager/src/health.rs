@@ -59,10 +59,10 @@ impl Manager {
         warnings.extend(reported);
         warnings.extend(self.member_warnings());
         if self.isolation().is_none() {
-            let state = self.consensus().latest();
+            let (state, configuration, _) = self.plan();
             let work = state.members.len().pow(2) * state.catalog().volumes.len();
             let risks = if work <= LOSS_PREDICTION_WORK_MAX { self.loss_risks(&state) } else { Vec::new() };
-            warnings.extend(health::of_failover(&state, &effective::configuration(&state), &risks));
+            warnings.extend(health::of_failover(&state, &configuration, &risks));
             warnings.extend(health::of_restores(&state));
             warnings.extend(health::of_schedules(&state, now()));
         }
@@ -75,8 +75,8 @@ impl Manager {
         if self.isolation().is_some() {
             return Vec::new();
         }
-        let state = self.consensus().latest();
-        health::of_storage(&state, &effective::configuration(&state), advice)
+        let (state, configuration, _) = self.plan();
+        health::of_storage(&state, &configuration, advice)
     }
 
     /// The command that starts a replicated resource on a node; `None` if it runs there or the cluster does not manage it.

@@ -6,8 +6,8 @@ use super::status::now;
 use super::{AdminFailure, Boxed, Manager};
 use shimai_cluster::commands::{self, AdminOperation, ParsedCommand};
 use shimai_cluster::effective;
-use shimai_cluster::report::json::{agent, instance, placement};
-use shimai_cluster::report::{forecast, overview::Overview};
+use shimai_cluster::report::json::{agent, instance};
+use shimai_cluster::report::{PlacementReport, forecast, overview::Overview};
 use shimai_cluster::state::ClusterState;
 use shimai_io::watched::Watched;
 
@@ -35,18 +35,32 @@ impl Manager {
         })
     }
 
+    /// Explains why a service runs where it does, or nowhere. `None` if there is no such service.
+    #[must_use]
+    pub fn why(&self, service: &str) -> Option<String> {
+        self.placement(service).map(|it| it.text)
+    }
+
     /// The JSON form of [`why`](Self::why).
     #[must_use]
     pub fn why_json(&self, service: &str) -> Option<Value> {
-        let state = self.consensus.latest();
-        let (written, configuration) = (effective::written(&state), effective::configuration(&state));
-        let output =
-            placement((&written, &configuration), &self.scheduler_status(&state, &configuration), now(), service)?;
+        self.placement(service).map(|it| it.json)
+    }
+
+    #[doc(hidden)]
+    pub fn placement(&self, service: &str) -> Option<PlacementReport> {
+        let (state, planned) = self.planned();
+        let configurations = (&effective::written(&state), &*planned.configuration);
+        let report = PlacementReport::new(configurations, &planned.status, now(), &planned.plan, service)?;
         if self.isolation().is_none() {
-            return Some(output);
+            return Some(report);
         }
-        let resources = resources(&state, &self.glance(), &[service.to_owned()]);
-        Some(json!({ "resources": resources, "nodes": [], "colocations": [], "next": "shimai quorum explain" }))
+        let selectors = [service.to_owned()];
+        let (known, resources) = (self.status(&selectors), resources(&state, &self.glance(), &selectors));
+        Some(PlacementReport {
+            text: format!("{known}\n  next: shimai quorum explain"),
+            json: json!({ "resources": resources, "nodes": [], "colocations": [], "next": "shimai quorum explain" }),
+        })
     }
 
     async fn operation_json(

@@ -23,6 +23,7 @@ mod json;
 mod member;
 mod node_changes;
 mod node_queries;
+mod plan_cache;
 mod predictions;
 pub mod program;
 mod proposals;
@@ -128,6 +129,7 @@ pub struct Manager {
     controller_thread: ControllerThread,
     /// Held during a change of the catalog, because concurrent changes from one member would only void each other.
     catalog_turn: tokio::sync::Mutex<()>,
+    plan_cache: plan_cache::PlanCache,
     risk_cache: predictions::RiskCache,
     /// The dedicated thread of `consensus`, so that scheduling, agents and admin commands cannot delay a heartbeat.
     _thread: PriorityThread,
@@ -200,6 +202,7 @@ impl Manager {
                 copy_reports,
                 controller_thread: work,
                 catalog_turn: tokio::sync::Mutex::default(),
+                plan_cache: plan_cache::PlanCache::default(),
                 risk_cache: predictions::RiskCache::default(),
                 _thread: thread,
             })

@@ -2,7 +2,6 @@
 //!
 //! Not here: formatting (`cluster::{picture, overview, quorum}`).
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::consensus::{MemberStatus, PathState, PathStatus};
@@ -10,14 +9,13 @@ use super::member::message;
 use super::{AdminFailure, Manager};
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::fencing::unfencing;
-use shimai_cluster::plan::Plan;
 use shimai_cluster::quorum::VoterSet;
 use shimai_cluster::report::forecast::{SimulatedFailures, explain_losses, forecast};
 use shimai_cluster::report::overview::{LeaderActivity, MemberLine, Overview, PathLine, RejectedPeer};
 use shimai_cluster::report::status_text;
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_cluster::status::{Status, Timestamp};
-use shimai_cluster::{catalog, differences, effective, schedule, self_stop, why_as_written};
+use shimai_cluster::{catalog, differences, effective, schedule, self_stop};
 use shimai_io::clock;
 use shimai_io::watched::Watched;
 use shimai_model::error_kind::ErrorKind;
@@ -32,14 +30,6 @@ pub(super) fn now() -> Timestamp {
 }
 
 impl Manager {
-    /// The committed state, the effective configuration, and the plan that the scheduler would produce now.
-    pub(super) fn plan(&self) -> (Arc<ClusterState>, Configuration, Plan) {
-        let state = self.consensus().latest();
-        let configuration = effective::configuration(&state);
-        let plan = schedule(&configuration, &self.scheduler_status(&state, &configuration), now());
-        (state, configuration, plan)
-    }
-
     /// Why a configuration should not come into force: it would move a volume to a copy that differs, or to another site.
     pub(super) fn unsafe_move_reason(&self, state: &ClusterState, written: &Configuration) -> Option<String> {
         let configuration = effective::compiled(written);
@@ -98,7 +88,12 @@ impl Manager {
     /// The cluster status from local data only, without the leader's work in progress.
     #[must_use]
     pub fn glance(&self) -> Overview {
-        let (state, configuration, plan) = self.plan();
+        let (state, planned) = self.planned();
+        let described = planned.overview.get_or_init(|| {
+            let mut overview = Overview::default();
+            overview.describe(&state, &planned.plan);
+            overview
+        });
         let (consensus, now) = (self.consensus(), clock::now());
         let leader = consensus.leadership().current().leader;
         let ago = |at: Instant| now.since(at).as_secs_f64();
@@ -114,11 +109,10 @@ impl Manager {
                 .map(|(caller, it)| RejectedPeer { who: caller, why: it.why, ago_s: ago(it.at) })
                 .collect(),
             leader,
-            ..Overview::default()
+            ..described.clone()
         };
-        overview.describe(&state, &plan);
         if let Some(isolation) = self.isolation() {
-            isolation.mask(&mut overview, &configuration);
+            isolation.mask(&mut overview, &planned.configuration);
         }
         overview
     }
@@ -182,18 +176,6 @@ impl Manager {
         let configuration = state.configuration()?;
         let (service, _) = effective::volumes(configuration).into_iter().find(|(_, found)| found == resource)?;
         Some(effective::granted_volumes(configuration).contains_key(&service))
-    }
-
-    /// Explains why a service runs where it does, or nowhere. `None` if there is no such service.
-    #[must_use]
-    pub fn why(&self, service: &str) -> Option<String> {
-        let state = self.consensus().latest();
-        if self.isolation().is_some() {
-            let known = Some(self.status(&[service.to_owned()])).filter(|text| !text.is_empty())?;
-            return Some(format!("{known}\n  next: shimai quorum explain"));
-        }
-        let (written, configuration) = (effective::written(&state), effective::configuration(&state));
-        why_as_written((&written, &configuration), &self.scheduler_status(&state, &configuration), now(), service)
     }
 }
 

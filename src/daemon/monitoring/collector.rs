@@ -107,8 +107,7 @@ impl Cache {
         (report.node, report.version) = (node.name().into(), env!("CARGO_PKG_VERSION").into());
         self.configured.take_if(|(at, _)| at.elapsed() > NAMES_CACHE_TIME);
         let (_, configured) = self.configured.get_or_insert_with(|| (Instant::now(), node.all().unwrap_or_default()));
-        let is_up =
-            |name: &String| report.silent.contains(name) || report.resources.iter().any(|it| it.status.name == *name);
+        let is_up = |name: &String| report.silent.contains(name) || replicas.contains_key(name);
         report.down = configured.iter().filter(|name| !is_up(name)).cloned().collect();
         report.is_ending = node.shutdown_phase.current() != ShutdownPhase::NotRequested;
         report.at_ms = clock::time_of_day().as_millis() as u64;

@@ -3,12 +3,12 @@
 use serde_json::{Value, json};
 
 use super::overview::{ServiceLine, service_line};
-use super::remedy::remedy;
+use super::placement::PlacementReport;
 use crate::commands::catalogue::Description;
 use crate::commands::json::list;
 use crate::configuration::Configuration;
 use crate::configuration::option_value::OptionValue;
-use crate::scheduler::{self, effective, schedule};
+use crate::scheduler::schedule;
 use crate::status::plan::{Action, Plan, Task};
 use crate::status::{Status, Timestamp};
 
@@ -60,19 +60,8 @@ pub fn placement(
     now: Timestamp,
     service: &str,
 ) -> Option<Value> {
-    let orphans = scheduler::orphans(configuration, status);
-    let explanation = scheduler::Scheduler::new(configuration, &orphans, status, now).explain_placement(service)?;
-    let (plan, parts) = (schedule(configuration, status, now), effective::primitives(configuration, service));
-    let nodes = list(
-        &explanation.nodes,
-        |it| json!({ "name": it.name, "score": it.score.map(|score| score.show()), "reasons": it.reasons }),
-    );
-    Some(json!({
-        "resources": list(plan.fates.iter().filter(|it| parts.contains(&it.service)), |it| instance(&service_line(it))),
-        "nodes": nodes,
-        "colocations": list(&explanation.colocations, |it| json!(it.trim_start())),
-        "next": parts.iter().find_map(|part| remedy((written, configuration), status, now, &plan, part)),
-    }))
+    let plan = schedule(configuration, status, now);
+    PlacementReport::new((written, configuration), status, now, &plan, service).map(|it| it.json)
 }
 
 /// The parameters and actions of an agent. Both are null if it has no metadata.

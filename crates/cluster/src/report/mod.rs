@@ -12,6 +12,8 @@ pub(crate) mod placement;
 pub(super) mod remedy;
 pub mod status_text;
 
+#[doc(hidden)]
+pub use self::placement::PlacementReport;
 pub use crate::state::timeline;
 
 /// The number of names that one line of a report lists.

@@ -1,6 +1,12 @@
 //! Explains the placement of a service, and warns about a move to a copy that differs.
 
+use serde_json::{Value, json};
+
+use super::json::instance;
+use super::overview::service_line;
 use super::remedy::remedy;
+use crate::commands::json::list;
+use crate::configuration::option_value::OptionValue;
 use crate::configuration::{Configuration, Role};
 use crate::scheduler::{self, effective, schedule};
 use crate::state::differences::{VerifyDifferences, reported_differences};
@@ -22,24 +28,53 @@ pub fn why_as_written(
     now: Timestamp,
     service: &str,
 ) -> Option<String> {
-    let orphans = scheduler::orphans(configuration, status);
-    let explanation = scheduler::Scheduler::new(configuration, &orphans, status, now).explain_placement(service)?;
     let plan = schedule(configuration, status, now);
-    let parts = effective::primitives(configuration, service);
-    let placements = plan.fates.iter().filter(|placement| parts.contains(&placement.service));
-    let mut lines = Vec::new();
-    for Placement { service, before, after, reason } in placements {
-        let next = if before == after { String::new() } else { format!(" -> {after}") };
-        let reason = reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-        lines.push(format!("{service}: {before}{next}{reason}"));
+    PlacementReport::new((written, configuration), status, now, &plan, service).map(|it| it.text)
+}
+
+/// Why a service runs where it does, in both output forms.
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct PlacementReport {
+    pub text: String,
+    pub json: Value,
+}
+
+impl PlacementReport {
+    /// `None` if there is no such service.
+    pub fn new(
+        (written, configuration): (&Configuration, &Configuration),
+        status: &Status,
+        now: Timestamp,
+        plan: &Plan,
+        service: &str,
+    ) -> Option<Self> {
+        let orphans = scheduler::orphans(configuration, status);
+        let explanation = scheduler::Scheduler::new(configuration, &orphans, status, now).explain_placement(service)?;
+        let parts = effective::primitives(configuration, service);
+        let placements = || plan.fates.iter().filter(|placement| parts.contains(&placement.service));
+        let remedy = parts.iter().find_map(|part| remedy((written, configuration), status, now, plan, part));
+        let nodes = list(
+            &explanation.nodes,
+            |it| json!({ "name": it.name, "score": it.score.map(|score| score.show()), "reasons": it.reasons }),
+        );
+        let json = json!({
+            "resources": list(placements(), |it| instance(&service_line(it))), "nodes": nodes,
+            "colocations": list(&explanation.colocations, |it| json!(it.trim_start())), "next": remedy,
+        });
+        let mut lines = Vec::new();
+        for Placement { service, before, after, reason } in placements() {
+            let next = if before == after { String::new() } else { format!(" -> {after}") };
+            let reason = reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+            lines.push(format!("{service}: {before}{next}{reason}"));
+        }
+        if lines.is_empty() {
+            lines.push(format!("{service}: Stopped"));
+        }
+        lines.push(explanation.text());
+        lines.extend(remedy.map(|command| format!("  next: {command}")));
+        Some(Self { text: lines.join("\n"), json })
     }
-    if lines.is_empty() {
-        lines.push(format!("{service}: Stopped"));
-    }
-    lines.push(explanation.text());
-    let remedy = parts.iter().find_map(|part| remedy((written, configuration), status, now, &plan, part));
-    lines.extend(remedy.map(|command| format!("  next: {command}")));
-    Some(lines.join("\n"))
 }
 
 /// Why a plan should not be carried out unless forced: it moves a volume's Primary to a copy that differs.

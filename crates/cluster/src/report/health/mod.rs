@@ -13,6 +13,7 @@ mod snapshots;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::slice::from_ref;
 
 use serde::Serialize;
 
@@ -24,7 +25,7 @@ pub use super::finding::Finding as HealthWarning;
 use super::finding::{Code, Finding, why_on};
 use super::overview::Overview;
 use crate::catalog::{PoolUsage, is_online};
-use crate::configuration::{Configuration, Role, tree};
+use crate::configuration::{Configuration, Role, Service, tree};
 use crate::grants::{CopyRecord, Record};
 use crate::scheduler::effective;
 use crate::state::storage::{StorageCondition, StorageProblem};
@@ -232,14 +233,23 @@ pub fn of_storage(state: &ClusterState, configuration: &Configuration, advice: R
             ));
         }
     }
+    let roots = tree::roots(&configuration.services);
     for (service, resource) in effective::granted_volumes(configuration) {
-        if effective::disabled(configuration, &service).is_none() {
+        let roles = target_roles(configuration, roots[service.as_str()], &service);
+        if !roles.contains(&Role::Stopped) && configuration.defaults.target_role != Some(Role::Stopped) {
             let nodes = reports.remove(resource.as_str()).unwrap_or_default();
-            found.extend(of_grant(state, configuration, (&service, &resource), &nodes, advice));
+            let is_demoted = roles.contains(&Role::Unpromoted);
+            found.extend(of_grant(state, configuration, (&service, &resource), is_demoted, &nodes, advice));
         }
     }
     found.extend(snapshots::warnings(state.catalog()));
     found
+}
+
+/// The target roles of `service` and of the groups and clones around it. Only `root` is searched, so that a report is linear.
+fn target_roles(configuration: &Configuration, root: &Service, service: &str) -> Vec<Role> {
+    let around = tree::all(from_ref(root)).into_iter().filter(|it| tree::find(from_ref(*it), service).is_some());
+    around.filter_map(|it| configuration.meta_of(it).target_role).collect()
 }
 
 /// Whether a copy that was left behind has detached its disk since, which is the same fault.
@@ -328,6 +338,7 @@ fn of_grant(
     state: &ClusterState,
     configuration: &Configuration,
     (service, resource): (&str, &str),
+    is_demoted: bool,
     nodes: &BTreeMap<&str, StorageCondition>,
     advice: ReplicaAdvice<'_>,
 ) -> Vec<Finding> {
@@ -338,9 +349,6 @@ fn of_grant(
     };
     let mut found = Vec::new();
     let is_active = |node: &&String| state.status.nodes.get(*node).is_some_and(|known| known.is_member);
-    let outermost = tree::root(&configuration.services, service).map_or(service, |root| &root.id);
-    let is_demoted =
-        [service, outermost].map(|id| effective::target_role(configuration, id)).contains(&Some(Role::Unpromoted));
     if !is_demoted && record.holder.as_ref().map(|holder| &holder.node).filter(is_active).is_none() {
         // While a copy that is in sync is online, the loss of another one does not explain this.
         let lost = record.counted.keys().filter(|_| !record.counted.keys().any(|node| is_active(&node)));
