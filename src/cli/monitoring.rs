@@ -157,7 +157,7 @@ fn request_report(common: &Common, resource: Option<&str>, timeout: Duration) ->
         }
     }
     anyhow::ensure!(!json.is_empty(), "shimaid sent no report");
-    serde_json::from_str(&json).context("cannot decode shimaid's report")
+    serde_json::from_str(&json).map(NodeView::upgraded).context("cannot decode shimaid's report")
 }
 
 fn update_track_file(path: &Path, evaluate: impl Fn() -> Option<String>) -> anyhow::Result<u8> {

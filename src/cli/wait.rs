@@ -4,10 +4,12 @@
 
 use std::time::{Duration, Instant};
 
+use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::report::overview::{Overview, VolumeLine};
 use shimai_io::clock;
 use shimai_model::state::Role;
-use shimai_watch::{Report, Warning};
+use shimai_watch::Report;
+use shimai_watch::view::NodeView;
 
 use super::administer::width;
 use super::arguments::Common;
@@ -19,9 +21,6 @@ use super::progress::{Progress, ProgressLine};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How many polls in a row must agree. This member may not yet have applied a change that another one has committed.
 const CONFIRMATIONS: u32 = 2;
-
-/// How the warnings about a node that does not reply begin. The report identifies a warning only by its English text.
-const SILENT_NODE: [&str; 2] = ["it is unreachable", "its health is unknown"];
 
 const EXIT_UNKNOWN_NAME: u8 = 1;
 /// The same code as for `wait-sync`.
@@ -73,24 +72,20 @@ pub(super) fn wait(common: &Common, name: Option<&str>) -> u8 {
 fn poll(common: &Common, name: Option<&str>) -> anyhow::Result<Verdict> {
     // `--timeout` limits the whole wait, and each request has its usual limit.
     let common = Common { timeout: None, ..common.clone() };
-    let view = monitoring::report(&common)?;
-    let (mut report, catalog) = (view.report, view.catalog_volumes);
-    // Name a cause before its consequences.
-    report.warnings.sort_by_key(|warning| !view.causes.iter().any(|cause| cause.fact == warning.fact));
-    if report.cluster.is_some() && judge(&report, &catalog, name) == Verdict::Healthy {
+    let mut view = monitoring::report(&common)?;
+    if view.report.cluster.is_some() && judge(&view, name) == Verdict::Healthy {
         // Only this reply has the leader's work in progress.
         let words = ["cluster", "status", "--json"];
         match run_manager_command(&common.socket(), words, Some(monitoring::FULL_REPORT_TIMEOUT))? {
             // A long reply arrives in parts, to each of which the client has added a line break.
-            Ok(json) => report.cluster = Some(serde_json::from_str(&json.replace('\n', ""))?),
+            Ok(json) => view.report.cluster = Some(serde_json::from_str(&json.replace('\n', ""))?),
             Err(failure) => return Ok(Verdict::Waiting(failure.complaint().unwrap_or_default())),
         }
     }
-    Ok(judge(&report, &catalog, name))
+    Ok(judge(&view, name))
 }
 
-/// `catalog` names the volumes of the catalog, some of which may still be being created.
-fn judge(report: &Report, catalog: &[String], name: Option<&str>) -> Verdict {
+fn judge(NodeView { report, findings, catalog_volumes, .. }: &NodeView, name: Option<&str>) -> Verdict {
     if report.is_ending {
         return Verdict::Waiting("the daemon is shutting down".into());
     }
@@ -102,25 +97,27 @@ fn judge(report: &Report, catalog: &[String], name: Option<&str>) -> Verdict {
     let volume = |name: &str| find_volume(cluster, name);
     let dependents = name.and_then(volume).map(|it| it.dependents.as_slice()).unwrap_or_default();
     let is_selected = |it: &str| name.is_none_or(|name| name == it) || dependents.iter().any(|other| other == it);
-    // A disabled volume is down on purpose. The cluster has its own warning for any other volume without a Primary.
-    let mut intended = report.warnings_of_resources();
-    intended.retain(|it| volume(&it.subject).is_some_and(|volume| volume.granted_to.is_none()));
-    // A service that runs again keeps its failures until an operator cleans them up.
-    let is_past =
-        |it: &Warning| name.is_some() && it.command == Some(format!("shimai resource cleanup {}", it.subject));
-    // A service is listed on a dead node until the leader has declared that node lost.
-    let is_on_silent_host = |warning: &Warning| {
-        SILENT_NODE.iter().any(|fact| warning.fact.starts_with(fact))
-            && cluster.services.iter().any(|it| is_selected(&it.service) && it.nodes.contains(&warning.subject))
+    let counts = |Finding { code, subject, .. }: &Finding| match code {
+        // A service is listed on a dead node until the leader has declared that node lost.
+        Code::NodeUnreachable | Code::HealthUnknown if !is_selected(subject) => {
+            cluster.services.iter().any(|it| is_selected(&it.service) && it.nodes.contains(subject))
+        }
+        _ if !is_selected(subject) => false,
+        // A disabled volume is down on purpose. The cluster has its own finding for any other volume without a Primary.
+        Code::NotUp | Code::ThreadFailed => volume(subject).is_none_or(|it| it.granted_to.is_some()),
+        // A service that runs again keeps its failures until an operator cleans them up.
+        Code::ServiceFailed => name.is_none(),
+        // Waiting changes neither the number of voters nor that of copies. A copy that is not in sync has its own finding.
+        Code::NoSpareVote => !cluster.members.iter().all(|it| it.is_heard && it.is_voter),
+        Code::NoFailover => volume(subject).is_none_or(|it| it.current_on.len() > 1),
+        _ => true,
     };
-    let counts = |it: &&Warning| {
-        (is_selected(&it.subject) || is_on_silent_host(it))
-            && !(intended.contains(it) || is_past(it) || is_permanent(cluster, it))
-    };
-    if let Some(warning) = report.warnings.iter().find(counts) {
-        return Verdict::Waiting(format!("{}: {}", warning.subject, warning.fact));
+    if let Some(position) = findings.iter().position(counts) {
+        let (earlier, finding) = (&findings[..position], &findings[position]);
+        let chain = earlier.iter().rfind(|it| it.explains(finding)).into_iter().chain([finding]);
+        return Verdict::Waiting(Vec::from_iter(chain.map(|it| format!("{}: {}", it.subject, it.fact))).join("; "));
     }
-    if let Some(name) = catalog.iter().find(|it| is_selected(it) && volume(it).is_none()) {
+    if let Some(name) = catalog_volumes.iter().find(|it| is_selected(it) && volume(it).is_none()) {
         return Verdict::Waiting(format!("{name} is still being created"));
     }
     if cluster.services.iter().any(|it| is_selected(&it.service) && it.next_role.is_some())
@@ -136,16 +133,6 @@ fn judge(report: &Report, catalog: &[String], name: Option<&str>) -> Verdict {
     }
 }
 
-/// True if the warning follows from the number of voters or copies, which waiting does not change.
-fn is_permanent(cluster: &Overview, warning: &Warning) -> bool {
-    if warning.fact == "one more failure can stop the cluster" {
-        return cluster.members.iter().all(|it| it.is_heard && it.is_voter);
-    }
-    // A further copy that is not in sync has its own warning.
-    warning.fact.starts_with("it would stop if ")
-        && find_volume(cluster, &warning.subject).is_some_and(|it| it.current_on.len() == 1)
-}
-
 /// The record of a deleted volume stays, with an empty in-sync set.
 fn find_volume<'a>(cluster: &'a Overview, name: &str) -> Option<&'a VolumeLine> {
     cluster.volumes.iter().find(|it| it.resource == name && !it.current_on.is_empty())
@@ -158,4 +145,56 @@ fn is_running(report: &Report, cluster: &Overview, name: &str) -> Option<bool> {
     let local = report.resources.iter().map(|it| &it.status).find(|it| it.name == name);
     let local = local.map(|it| it.role == Role::Primary || it.peers.iter().any(|peer| peer.role == Role::Primary));
     volume.max(local).or(service)
+}
+
+#[cfg(test)]
+mod tests {
+    use shimai_cluster::report::overview::ServiceLine;
+
+    use super::*;
+
+    /// The volume `data` has its only copy on `a`, and `off` is disabled.
+    fn view(findings: Vec<Finding>) -> NodeView {
+        let volume = |name: &str, granted_to| VolumeLine {
+            resource: name.into(),
+            granted_to,
+            current_on: vec!["a".into()],
+            dependents: Vec::new(),
+        };
+        let volumes = vec![volume("data", Some("a".into())), volume("off", None)];
+        let service = r#"{"service":"data","role":"Promoted","nodes":["a"],"next_nodes":[]}"#;
+        let services = vec![serde_json::from_str::<ServiceLine>(service).unwrap()];
+        let cluster = Some(Overview { has_quorum: true, volumes, services, ..Overview::default() });
+        NodeView { report: Report { cluster, ..Report::default() }, ..NodeView::default() }.with_warnings(findings)
+    }
+
+    #[test]
+    fn verdict_follows_from_the_code_or_from_the_sentence_of_an_older_daemon() {
+        let past = "failures count against a node until they are cleaned up";
+        for (code, subject, (fact, rule), expected) in [
+            (Code::NodeUnreachable, "a", ("it is unreachable, and its vote is missing", ""), [true, true]),
+            (Code::NodeUnreachable, "b", ("it is unreachable", ""), [true, false]),
+            (Code::HealthUnknown, "a", ("its health is unknown: timeout", ""), [true, true]),
+            (Code::NoSpareVote, "lab", ("one more failure can stop the cluster", ""), [false, false]),
+            (Code::NoFailover, "data", ("it would stop if a were lost", ""), [false, false]),
+            (Code::NotUp, "off", ("it is not up on this node", ""), [false, false]),
+            (Code::NotUp, "data", ("it is not up on this node", ""), [true, true]),
+            (Code::ServiceFailed, "data", ("monitor has failed on a", past), [true, false]),
+            (Code::NoDisk, "data", ("volume data has no disk on a", ""), [true, true]),
+        ] {
+            let current = serde_json::to_string(&view(vec![code.finding(subject, "reworded", "", "")]));
+            let older = serde_json::to_string(&view(vec![Finding::new(subject, fact, rule, "")]).report);
+            for json in [current.unwrap(), older.unwrap()] {
+                let view = serde_json::from_str::<NodeView>(&json).unwrap().upgraded();
+                assert_eq!([None, Some("data")].map(|name| judge(&view, name) != Verdict::Healthy), expected, "{json}");
+            }
+        }
+    }
+
+    #[test]
+    fn wait_for_a_volume_names_the_cause_first() {
+        let link = Code::LinkDown.finding("data", "no link", "", "").on_node("b");
+        let view = view(vec![link, Code::NodeUnreachable.finding("b", "lost", "", "")]);
+        assert_eq!(judge(&view, Some("data")), Verdict::Waiting("b: lost; data: no link".into()));
+    }
 }

@@ -1,15 +1,18 @@
 //! Extracts the traffic and the replication of one resource from a node's report.
 
+use serde::Serialize;
 use shimai_api::build;
-use shimai_api::view::{HealthProblem, HostActivity, LinkView, SyncProgress, TrafficView};
+use shimai_api::view::{HealthProblem, HostActivity, LinkView, ProblemId, SyncProgress, TrafficView};
+use shimai_cluster::report::finding::Finding;
 use shimai_control::status::{PeerVolumeStatus, SyncStatus};
 use shimai_control::vitals::Traffic;
 
-use super::{Report, ResourceReport, Warning};
+use super::ResourceReport;
+use super::view::NodeView;
 
 /// `None` if the resource is not up, or does not respond.
 #[doc(hidden)]
-pub fn of(report: &Report, name: &str) -> Option<HostActivity> {
+pub fn of(NodeView { report, findings, .. }: &NodeView, name: &str) -> Option<HostActivity> {
     let ResourceReport { status, vitals } = report.resources.iter().find(|it| it.status.name == name)?;
     let links = status.peers.iter().flat_map(|peer| peer.volumes.iter().map(move |volume| link(&peer.name, volume)));
     Some(build!(HostActivity {
@@ -19,13 +22,19 @@ pub fn of(report: &Report, name: &str) -> Option<HostActivity> {
         writes: traffic(vitals.writes),
         links: links.collect(),
         out_of_sync_map: vitals.volumes.iter().flat_map(|volume| volume.map.iter().copied()).collect(),
-        problems: report.warnings.iter().filter(|it| it.subject == name).cloned().map(problem).collect(),
+        problems: findings.iter().filter(|it| it.subject == name).cloned().map(problem).collect(),
     }))
 }
 
+/// Converts a finding for the API.
 #[doc(hidden)]
-pub fn problem(Warning { subject, fact, rule, command }: Warning) -> HealthProblem {
-    build!(HealthProblem { subject, fact, rule, command: command.unwrap_or_default() })
+pub fn problem(Finding { code, severity, subject, fact, rule, command, follows, .. }: Finding) -> HealthProblem {
+    let follows = follows.map(|cause| build!(ProblemId { code: name_of(cause.code), subject: cause.subject }));
+    build!(HealthProblem { code: name_of(code), severity: name_of(severity), follows, subject, fact, rule, command })
+}
+
+fn name_of(variant: impl Serialize) -> String {
+    serde_json::json!(variant).as_str().unwrap_or_default().to_owned()
 }
 
 fn traffic(Traffic { requests, bytes, waited_us, .. }: Traffic) -> TrafficView {

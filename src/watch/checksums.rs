@@ -2,7 +2,7 @@
 
 use shimai_api::build;
 use shimai_api::view::ChecksumView;
-use shimai_cluster::report::finding::{Code, Finding};
+use shimai_cluster::report::finding::{Code, Finding, why_on};
 use shimai_control::checksums::ChecksumStatus;
 
 /// The damage that was found in this node's part of a snapshot.
@@ -41,7 +41,7 @@ pub fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) ->
             name,
             format!("the copy on {node} has damaged blocks that no copy could heal: {bad}, the first at byte {offset}"),
             "a read of such a block fails until an intact copy connects, the block is overwritten, or a repair accepts one copy's data",
-            format!("shimai why {name}    (on {node})"),
+            why_on(name, node),
         ));
     }
     if undecided > 0 {

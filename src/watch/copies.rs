@@ -3,10 +3,9 @@
 #[cfg(test)]
 mod tests;
 
+use shimai_cluster::report::finding::{Code, Finding, why_on};
 use shimai_control::copies::{CopyDetail, CopyStatus, VerifyStatus};
 use shimai_control::split_brain::size;
-
-use super::Warning;
 
 /// The lines that `status` prints: a summary, and one line for each copy that is not a current member of the in-sync set.
 #[doc(hidden)]
@@ -69,91 +68,82 @@ pub fn findings(verify: &VerifyStatus) -> Vec<String> {
 
 /// The problems of a resource's copies, the most urgent first.
 #[doc(hidden)]
-pub fn warnings(name: &str, status: &CopyStatus) -> Vec<Warning> {
-    let mut found = Vec::new();
-    let mut warn = |fact: String, rule: &str, command: Option<String>| {
-        found.push(Warning { subject: name.to_owned(), fact, rule: rule.to_owned(), command });
-    };
-    match status.problem.clone() {
-        Some(problem) if status.is_alone => {
-            let rule = "a node that was promoted outside the cluster connects to no other host";
-            warn(problem, rule, Some("shimai cluster resume    (when the other members are back)".to_owned()));
-        }
-        Some(problem) if status.copies.is_empty() => warn(
-            problem,
-            "the hosts of a resource with more than two hosts or a quorum connect only after its first primary --force",
-            Some(format!("shimai primary --force {name}    (once, on the node whose data to keep)")),
-        ),
-        Some(problem) => {
-            let rule = "the cluster's record of the copies decides which of them connect and which may serve";
-            warn(problem, rule, Some("shimai status".to_owned()));
-        }
-        None => {}
-    }
+pub fn warnings(name: &str, status: &CopyStatus) -> Vec<Finding> {
+    let mut found = Vec::from_iter(record_problem(name, status));
     if status.lacks_quorum {
-        warn(
-            below_minimum(status.minimum),
-            "a write needs the minimum of copies; on-no-quorum decides whether requests wait or fail",
-            Some(format!(
-                "shimai status    (then bring back a node or a disk; to continue a volume without them: shimai volume set {name} quorum=off)"
-            )),
+        let rule = "a write needs the minimum of copies; on-no-quorum decides whether requests wait or fail";
+        let command = format!(
+            "shimai status    (then bring back a node or a disk; to continue a volume without them: shimai volume set {name} quorum=off)"
         );
+        let offline = status.disks().filter(|it| it.is_offline && !it.is_asynchronous).map(|it| &it.node);
+        found.push(Code::BelowMinimum.finding(name, below_minimum(status.minimum), rule, command).on_nodes(offline));
     }
-    for copy in status.copies.iter().filter(|copy| status.awaited.contains(&copy.node)) {
-        let node = &copy.node;
-        warn(
-            format!("replies to clients wait for the copy on {node}"),
-            "a copy of the in-sync set must have every acknowledged write, until the cluster removes it from that set",
-            next_command(name, status, copy),
-        );
+    for copy @ CopyDetail { node, .. } in status.copies.iter().filter(|copy| status.awaited.contains(&copy.node)) {
+        let fact = format!("replies to clients wait for the copy on {node}");
+        let rule =
+            "a copy of the in-sync set must have every acknowledged write, until the cluster removes it from that set";
+        found.push(Code::Stalled.finding(name, fact, rule, next_command(name, status, copy)).on_node(node));
     }
     for CopyDetail { node, .. } in status.copies.iter().filter(|host| host.is_diskless && host.is_offline) {
-        warn(
-            format!("the diskless host {node} is offline"),
-            "a diskless host has no copy, so the volume is as redundant as before",
-            Some(format!(
-                "systemctl start shimaid    (on {node}; if that node is lost for good: shimai volume remove-copy {name} {node})"
-            )),
+        let fact = format!("the diskless host {node} is offline");
+        let rule = "a diskless host has no copy, so the volume is as redundant as before";
+        let command = format!(
+            "systemctl start shimaid    (on {node}; if that node is lost for good: shimai volume remove-copy {name} {node})"
         );
+        found.push(Code::Replica.finding(name, fact, rule, command).on_node(node));
     }
-    for copy in status.disks() {
-        let node = &copy.node;
-        match &copy.reason {
-            Some(reason) => warn(
+    for copy @ CopyDetail { node, .. } in status.disks() {
+        let (fact, rule, command) = match &copy.reason {
+            Some(reason) => (
                 format!("the copy on {node} is not synchronized: {reason}"),
                 "the Primary resyncs each copy that is connected and has a usable disk",
                 next_command(name, status, copy),
             ),
-            None if !copy.is_in_sync_set && !copy.is_asynchronous && status.in_sync_count() > 0 => warn(
+            None if !copy.is_in_sync_set && !copy.is_asynchronous && status.in_sync_count() > 0 => (
                 format!("the copy on {node} is not in the in-sync set"),
                 "a copy joins the in-sync set when its resync has finished, and cannot take over before",
-                Some(format!("shimai wait-sync {name}    (on {node})")),
+                format!("shimai wait-sync {name}    (on {node})"),
             ),
-            None => {}
-        }
+            None => continue,
+        };
+        found.push(Code::CopyBehind.finding(name, fact, rule, command).on_node(node).following(name));
     }
     for verify in &status.verify {
         for fact in findings(verify) {
             let rule = "a failover would change what applications read";
             let verb = if verify.undecided_kib > 0 { "differences" } else { "repair" };
-            warn(fact, rule, Some(format!("shimai {verb} {name}/{}", verify.volume)));
+            found.push(Code::CopiesDiffer.finding(name, fact, rule, format!("shimai {verb} {name}/{}", verify.volume)));
         }
     }
     found
 }
 
+/// Why this host does not act on the cluster's record of the copies.
+fn record_problem(name: &str, status: &CopyStatus) -> Option<Finding> {
+    let problem = status.problem.as_ref()?;
+    let (rule, command) = if status.is_alone {
+        let rule = "a node that was promoted outside the cluster connects to no other host";
+        (rule, "shimai cluster resume    (when the other members are back)".to_owned())
+    } else if status.copies.is_empty() {
+        let rule =
+            "the hosts of a resource with more than two hosts or a quorum connect only after its first primary --force";
+        (rule, format!("shimai primary --force {name}    (once, on the node whose data to keep)"))
+    } else {
+        ("the cluster's record of the copies decides which of them connect and which may serve", "shimai status".into())
+    };
+    Some(Code::Replica.finding(name, problem, rule, command))
+}
+
 /// The next command for a copy that is not synchronized. For this node's own copy, the reason or the explanation of its
 /// disk or link has one.
-fn next_command(name: &str, status: &CopyStatus, copy: &CopyDetail) -> Option<String> {
-    let node = &copy.node;
-    if copy.is_offline {
-        Some(format!(
+fn next_command(name: &str, status: &CopyStatus, copy: &CopyDetail) -> String {
+    match &copy.node {
+        node if copy.is_offline => format!(
             "systemctl start shimaid    (on {node}; if that node is lost for good: shimai volume replace-copy {name} {node} NODE)"
-        ))
-    } else if copy.is_resyncing {
-        Some(format!("shimai wait-sync {name}"))
-    } else {
-        (*node != status.node).then(|| format!("shimai why {name}    (on {node})"))
+        ),
+        _ if copy.is_resyncing => format!("shimai wait-sync {name}"),
+        node if *node != status.node => why_on(name, node),
+        _ => String::new(),
     }
 }
 

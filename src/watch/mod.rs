@@ -31,13 +31,16 @@ pub mod summary;
 mod tests;
 #[doc(hidden)]
 pub mod view;
+#[doc(hidden)]
+pub mod why;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::report::health;
-use shimai_cluster::report::health::HealthWarning;
 use shimai_cluster::report::overview::Overview;
+use shimai_control::causes::warning_code;
 use shimai_control::status::{PeerVolumeStatus, ResourceStatus};
 use shimai_control::vitals::Vitals;
 use shimai_model::state::{ConnectionState, DiskState};
@@ -96,7 +99,7 @@ pub struct TimelineEntry {
     pub sentence: String,
 }
 
-/// One problem, with the explanation that `shimai why` gives.
+/// A [`Finding`] in its released form, without a code.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Warning {
     /// The affected resource, service, node or cluster.
@@ -110,15 +113,22 @@ pub struct Warning {
 }
 
 impl Warning {
-    #[doc(hidden)]
-    pub fn of_finding(HealthWarning { subject, fact, rule, command, .. }: HealthWarning) -> Self {
-        Self { subject, fact, rule, command: Some(command).filter(|command| !command.is_empty()) }
+    fn of_finding(finding: &Finding) -> Self {
+        let Finding { subject, fact, rule, .. } = finding.clone();
+        Self { subject, fact, rule, command: finding.remedy().map(str::to_owned) }
     }
 
-    #[doc(hidden)]
-    pub fn into_finding(self) -> HealthWarning {
-        HealthWarning::new(&self.subject, self.fact, &self.rule, self.command.unwrap_or_default())
+    fn to_finding(&self) -> Finding {
+        let code = serde_json::from_value(warning_code(&self.fact, &self.rule).into()).unwrap_or(Code::Other);
+        code.finding(&self.subject, &self.fact, &self.rule, self.command.clone().unwrap_or_default())
     }
+}
+
+/// The finding about a resource whose thread does not reply.
+#[doc(hidden)]
+pub fn silent_thread(name: &str) -> Finding {
+    let rule = "that thread serves the clients and the peer";
+    Code::ThreadFailed.finding(name, "its thread is not responding", rule, format!("shimai why {name}"))
 }
 
 /// The times of the last successful drill and complete verifies, which persist across restarts.
@@ -141,32 +151,16 @@ impl Report {
     /// Returns the warnings about resources that are down or not responding, and about the cluster.
     #[must_use]
     pub fn warnings_of_node(&self) -> Vec<Warning> {
-        let mut found = self.warnings_of_resources();
         let of_cluster = self.cluster.iter().flat_map(|cluster| health::of_overview(cluster, &self.node));
-        found.extend(of_cluster.map(Warning::of_finding));
-        found
+        self.absent_resources().into_iter().chain(of_cluster).map(|it| Warning::of_finding(&it)).collect()
     }
 
-    /// Returns the warnings about resources that are down or not responding.
+    /// Returns the findings about resources that are down or not responding.
     #[doc(hidden)]
-    pub fn warnings_of_resources(&self) -> Vec<Warning> {
-        let mut found = Vec::new();
-        let mut warn = |subject: &str, fact: &str, rule: &str, command: &str| {
-            let command = Some(format!("shimai {}", command.replace("{}", subject)));
-            found.push(Warning { subject: subject.into(), fact: fact.into(), rule: rule.into(), command });
-        };
-        for name in &self.silent {
-            warn(name, "its thread is not responding", "that thread serves the clients and the peer", "why {}");
-        }
-        for name in &self.down {
-            warn(
-                name,
-                "it is not up on this node",
-                "a copy that is down receives no writes and cannot take over",
-                "why {}",
-            );
-        }
-        found
+    pub fn absent_resources(&self) -> Vec<Finding> {
+        let (fact, rule) = ("it is not up on this node", "a copy that is down receives no writes and cannot take over");
+        let down = self.down.iter().map(|name| Code::NotUp.finding(name, fact, rule, format!("shimai why {name}")));
+        self.silent.iter().map(|name| silent_thread(name)).chain(down).collect()
     }
 }
 

@@ -3,13 +3,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use shimai_cluster::report::health;
 use shimai_cluster::report::isolation::UNKNOWN;
 use shimai_control::status::SyncStatus;
 use shimai_control::vitals::Traffic;
 
 use super::view::NodeView;
-use super::{Report, ResourceReport, Warning};
+use super::{Report, ResourceReport};
 
 /// The number of samples in a plot.
 const PLOT_SAMPLES: usize = 16;
@@ -30,13 +29,10 @@ impl Screen {
         self.draw_with(&NodeView::of_released(report))
     }
 
-    /// As [`Self::draw`], with the causes of the warnings if the daemon has sent them.
+    /// As [`Self::draw`], for a whole view.
     #[doc(hidden)]
     pub fn draw_with(&mut self, view: &NodeView) -> Vec<String> {
-        let (report, mut causes) = (&view.report, view.causes.clone());
-        if causes.is_empty() {
-            causes = health::causes(&report.warnings.iter().cloned().map(Warning::into_finding).collect::<Vec<_>>());
-        }
+        let NodeView { report, causes, .. } = view;
         let health = match causes.len() {
             0 => "all is well".to_owned(),
             count => format!("WARNINGS: {count}"),

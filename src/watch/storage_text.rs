@@ -5,9 +5,8 @@ use shimai_cluster::catalog::{
     Catalog, MountState, Operation, OperationKind, SnapshotState, Stage, Volume, check_take_back, format_size,
     is_online,
 };
+use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::ClusterState;
-
-use super::Warning;
 
 /// The sections `Volumes` and `Pools` of `status`. A section without lines is left out.
 #[doc(hidden)]
@@ -51,39 +50,35 @@ fn pool_line(pool: &PoolView) -> String {
     }
 }
 
-fn note(name: &str, fact: String, rule: &str, command: String) -> Warning {
-    Warning { subject: name.into(), fact, rule: rule.into(), command: Some(command) }
-}
-
 /// Explains the unfinished work and the lasting failures that the log has for a volume, which may be deleted.
 #[doc(hidden)]
-pub fn explain(catalog: &Catalog, name: &str) -> Vec<Warning> {
+pub fn explain(catalog: &Catalog, name: &str) -> Vec<Finding> {
     let Some(volume) = catalog.volumes.get(name) else { return pending_removal(catalog, name).into_iter().collect() };
-    let mut found: Vec<Warning> = volume.operation.iter().map(|operation| waiting(name, operation)).collect();
+    let mut found: Vec<Finding> = volume.operation.iter().map(|operation| waiting(name, operation)).collect();
     found.extend(remaining_step(name, volume));
     if let Some(failure) = volume.failure.as_ref().filter(|failure| failure.operation == volume.id) {
         let rule = "the cluster cannot repair this by itself";
-        found.push(note(name, failure.reason.clone(), rule, format!("shimai volume show {name}")));
+        found.push(Code::StepFailed.finding(name, failure.reason.clone(), rule, format!("shimai volume show {name}")));
     }
     for (snapshot, record) in &volume.snapshots {
         let nodes = list(record.parts.iter().filter(|(_, part)| !part.is_ready).map(|(node, _)| node));
         if record.state != SnapshotState::Taken || !nodes.is_empty() {
             let fact = format!("the snapshot {snapshot} is being written on {nodes}");
             let rule = "other snapshots and changes of the volume are refused until it is complete";
-            found.push(note(name, fact, rule, format!("shimai snapshot list {name}")));
+            found.push(Code::InProgress.finding(name, fact, rule, format!("shimai snapshot list {name}")));
         }
         if !record.incoming.is_empty() && !record.is_lost() {
             let (sources, nodes) = (list(record.parts.keys()), list(record.incoming.keys()));
             let fact = format!("the snapshot {snapshot} has yet to be copied from {sources} to {nodes}");
             let rule = "a copy that is in sync gets the snapshot from an online node that has it";
-            found.push(note(name, fact, rule, format!("shimai snapshot list {name}")));
+            found.push(Code::InProgress.finding(name, fact, rule, format!("shimai snapshot list {name}")));
         }
     }
     for (job, schedule) in volume.all_schedules() {
         if let Some(error) = &schedule.last_error {
             let fact = format!("the last scheduled {job} failed: {error}");
             let rule = "a failed job runs again at its next interval";
-            found.push(note(name, fact, rule, format!("shimai schedule list {name}")));
+            found.push(Code::Schedule.finding(name, fact, rule, format!("shimai schedule list {name}")));
         }
     }
     found.extend(pending_removal(catalog, name));
@@ -92,10 +87,10 @@ pub fn explain(catalog: &Catalog, name: &str) -> Vec<Warning> {
 
 /// Offers the replaced disks of a volume that has lost its in-sync copies.
 #[doc(hidden)]
-pub fn explain_replaced_disks(state: &ClusterState, name: &str) -> Vec<Warning> {
+pub fn explain_replaced_disks(state: &ClusterState, name: &str) -> Vec<Finding> {
     let nodes = state.catalog().volumes.get(name).into_iter().flat_map(|volume| volume.copies.keys());
     let offer = |node: &String| {
-        note(
+        Code::OldDisk.finding(
             name,
             format!("no copy that is in sync is available, but {node} still has the disk that was replaced"),
             "the old disk lacks the writes since its replacement; primary --force would serve the new disk, even if it is not filled",
@@ -109,7 +104,7 @@ pub fn explain_replaced_disks(state: &ClusterState, name: &str) -> Vec<Warning> 
 
 /// Explains the changes of a volume's hosts that are in progress or due.
 #[doc(hidden)]
-pub fn explain_hosts(volume: &VolumeView) -> Vec<Warning> {
+pub fn explain_hosts(volume: &VolumeView) -> Vec<Finding> {
     let (name, rebuild_after) = (&volume.name, volume.options.get("rebuild-after"));
     let is_single_site = volume.copies.iter().all(|copy| !copy.is_asynchronous);
     let explain = |host: &CopyView| {
@@ -132,10 +127,10 @@ pub fn explain_hosts(volume: &VolumeView) -> Vec<Warning> {
             ),
             _ => return None,
         };
-        Some(note(name, fact, rule, format!("shimai volume show {name}")))
+        Some(Code::InProgress.finding(name, fact, rule, format!("shimai volume show {name}")).on_node(node))
     };
     let site_change = volume.moving_to.as_ref().zip(volume.primary.as_ref()).map(|(node, primary)| {
-        note(
+        Code::InProgress.finding(
             name,
             format!("the volume is moving to the site of {node}"),
             "the Primary moves as soon as the copies of that site are connected and have every write",
@@ -147,29 +142,43 @@ pub fn explain_hosts(volume: &VolumeView) -> Vec<Warning> {
 
 /// Explains why the last operation or snapshot of a volume had no effect, if so.
 #[doc(hidden)]
-pub fn last_undone(catalog: &Catalog, name: &str) -> Option<Warning> {
+pub fn last_undone(catalog: &Catalog, name: &str) -> Option<Finding> {
     let volume = catalog.volumes.get(name)?;
     let reason = &volume.failure.as_ref().filter(|failure| failure.operation != volume.id)?.reason;
     let rule = "an operation that cannot finish leaves the volume unchanged, and is not retried";
-    Some(note(name, format!("the last change or snapshot was undone: {reason}"), rule, "shimai timeline -1".into()))
+    Some(Code::OperationUndone.finding(
+        name,
+        format!("the last change or snapshot was undone: {reason}"),
+        rule,
+        "shimai timeline -1",
+    ))
 }
 
 /// Explains a step that a node keeps retrying.
 #[doc(hidden)]
-pub fn failing_step(name: &str, node: &str, problem: &str) -> Warning {
+pub fn failing_step(name: &str, node: &str, problem: &str) -> Finding {
     let fact = format!("a step keeps failing on {node}: {problem}");
-    note(name, fact, "the node retries the step until the cause is fixed", format!("shimai volume show {name}"))
+    Code::StepFailed.finding(
+        name,
+        fact,
+        "the node retries the step until the cause is fixed",
+        format!("shimai volume show {name}"),
+    )
 }
 
 /// Explains a pool that could not be measured.
 #[doc(hidden)]
-pub fn unusable_pool(pool: &PoolView) -> Option<Warning> {
+pub fn unusable_pool(pool: &PoolView) -> Option<Finding> {
     let (node, error) = (&pool.node, pool.error.as_ref()?);
     let rule = "a node creates and deletes no disks in a pool that it cannot reach";
-    Some(note(&pool.name, format!("the pool cannot be checked on {node}: {error}"), rule, "shimai pool list".into()))
+    Some(
+        Code::PoolUnusable
+            .finding(&pool.name, format!("the pool cannot be checked on {node}: {error}"), rule, "shimai pool list")
+            .on_node(node),
+    )
 }
 
-fn waiting(name: &str, operation: &Operation) -> Warning {
+fn waiting(name: &str, operation: &Operation) -> Finding {
     let at = |stage| list(operation.nodes.iter().filter(|(_, it)| it.stage == stage).map(|(node, _)| node));
     let (command, preparing, stopping) = (operation.kind.command(), at(Stage::Planned), at(Stage::Prepared));
     let (fact, rule) = if !preparing.is_empty() {
@@ -182,11 +191,11 @@ fn waiting(name: &str, operation: &Operation) -> Warning {
         let fact = format!("`shimai {command}` is waiting to be committed");
         (fact, "the leader commits an operation when its disks are ready and no longer in use")
     };
-    note(name, fact, rule, "shimai status".into())
+    Code::OperationWaiting.finding(name, fact, rule, "shimai status").on_nodes(operation.nodes.keys())
 }
 
 /// The work that remains on the Primary after an operation was committed.
-fn remaining_step(name: &str, volume: &Volume) -> Option<Warning> {
+fn remaining_step(name: &str, volume: &Volume) -> Option<Finding> {
     let (fact, rule) = match volume.mount.as_ref().map(|mount| mount.state) {
         _ if volume.operation.is_some() => return None,
         _ if volume.needs_resize => (
@@ -201,15 +210,16 @@ fn remaining_step(name: &str, volume: &Volume) -> Option<Warning> {
         }
         _ => return None,
     };
-    Some(note(name, fact.into(), rule, format!("shimai volume show {name}")))
+    Some(Code::InProgress.finding(name, fact, rule, format!("shimai volume show {name}")))
 }
 
-fn pending_removal(catalog: &Catalog, name: &str) -> Option<Warning> {
+fn pending_removal(catalog: &Catalog, name: &str) -> Option<Finding> {
     let tombstones = catalog.tombstones.values().filter(|tombstone| tombstone.disk.volume == name);
-    let nodes = list(tombstones.map(|tombstone| &tombstone.node));
+    let holders: Vec<&String> = tombstones.map(|tombstone| &tombstone.node).collect();
+    let nodes = list(holders.iter().copied());
     let fact = format!("discarded disks have yet to be deleted on {nodes}");
     let rule = "a node deletes its discarded disks when it is online, and the copies or snapshots that replace them are complete and intact";
-    (!nodes.is_empty()).then(|| note(name, fact, rule, "shimai pool list".into()))
+    (!nodes.is_empty()).then(|| Code::OldDisk.finding(name, fact, rule, "shimai pool list").on_nodes(holders))
 }
 
 /// Joins node names in order, without duplicates.

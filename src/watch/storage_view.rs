@@ -55,7 +55,7 @@ pub fn pool_warnings(pools: &[PoolView]) -> Vec<Finding> {
         Some(usage) if usage.is_thin || pool.disks > 0 => {
             health::of_pool(&pool.name, &pool.node, &api_conversion::measured_pool_usage(usage))
         }
-        None if pool.disks > 0 => Some(super::storage_text::unusable_pool(pool)?.into_finding().on_node(&pool.node)),
+        None if pool.disks > 0 => super::storage_text::unusable_pool(pool),
         _ => None,
     };
     pools.iter().filter_map(warning).collect()

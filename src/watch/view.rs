@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use shimai_api::view::StorageView;
-use shimai_cluster::report::health::{self, Cause, HealthWarning};
+use shimai_cluster::report::finding::Finding;
+use shimai_cluster::report::health::{self, Cause};
 use shimai_control::causes::Causes;
 use shimai_control::checksums::ChecksumStatus;
 use shimai_control::copies::CopyStatus;
@@ -22,7 +23,10 @@ use super::{Report, Warning};
 pub struct NodeView {
     #[serde(flatten)]
     pub report: Report,
-    /// The report's warnings, grouped.
+    /// The problems. The report's warnings and `causes` are derived from them.
+    #[serde(default)]
+    pub findings: Vec<Finding>,
+    /// The findings, grouped.
     #[serde(default)]
     pub causes: Vec<Cause>,
     /// The resources that `volume create` has made or `volume adopt` has taken over.
@@ -49,7 +53,19 @@ pub struct NodeView {
 impl NodeView {
     /// The view for a caller of the released functions, which has only a report.
     pub(crate) fn of_released(report: &Report) -> Self {
-        Self { report: report.clone(), ..Self::default() }
+        Self { report: report.clone(), ..Self::default() }.upgraded()
+    }
+
+    /// Adds the findings and the causes if the view is from a release without them.
+    pub fn upgraded(mut self) -> Self {
+        if self.findings.is_empty() {
+            self.findings = self.report.warnings.iter().map(Warning::to_finding).collect();
+            self.findings.sort_by_key(|finding| !self.causes.iter().any(|cause| cause.fact == finding.fact));
+        }
+        if self.causes.is_empty() {
+            self.causes = health::causes(&self.findings);
+        }
+        self
     }
 
     /// The rules and the causes of one of the report's resources.
@@ -58,13 +74,14 @@ impl NodeView {
     }
 
     /// Puts the cluster's `warnings` before those about the local resources, which are details of the same faults.
-    pub fn with_warnings(mut self, mut warnings: Vec<HealthWarning>) -> Self {
-        for local in std::mem::take(&mut self.report.warnings) {
+    pub fn with_warnings(mut self, mut warnings: Vec<Finding>) -> Self {
+        for local in std::mem::take(&mut self.findings) {
             let resource = local.subject.clone();
-            warnings.push(local.into_finding().following(&resource));
+            warnings.push(local.following(&resource));
         }
         self.causes = health::causes(&warnings);
-        self.report.warnings = warnings.into_iter().map(Warning::of_finding).collect();
+        self.findings = health::causes_first(&warnings);
+        self.report.warnings = self.findings.iter().map(Warning::of_finding).collect();
         self
     }
 }

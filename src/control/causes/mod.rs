@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use shimai_model::copies::CopyFault;
 
+pub use self::released::warning_code;
+
 /// The rules of a resource, and the causes behind the reasons in its status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]

@@ -1,4 +1,6 @@
 //! Recovers the causes from the sentences of a released status, for callers and members that send nothing else.
+//!
+//! Only this module may recognize the sentences of earlier releases.
 
 use shimai_model::copies::CopyFault;
 use shimai_model::state::{ConnectionState, DiskState};
@@ -28,6 +30,23 @@ const DETACH_KEYWORDS: &[(&[&str], DetachCause)] = &[
     (&["disks have swapped names"], DetachCause::WrongOwner),
     (&["refused by the handshake"], DetachCause::RefusedByHandshake),
 ];
+
+/// The start of a warning's fact or rule up to release 0.3.0, and its code. Clients need no other codes.
+const WARNING_CODES: &[(&str, &str)] = &[
+    ("it is unreachable", "node-unreachable"),
+    ("its health is unknown", "health-unknown"),
+    ("one more failure can stop the cluster", "no-spare-vote"),
+    ("it would stop if ", "no-failover"),
+    ("it is not up on this node", "not-up"),
+    ("its thread is not responding", "thread-failed"),
+    ("failures count against a node until they are cleaned up", "service-failed"),
+];
+
+/// The name of the finding code for a warning that came without one.
+#[doc(hidden)]
+pub fn warning_code(fact: &str, rule: &str) -> Option<&'static str> {
+    WARNING_CODES.iter().find(|(start, _)| fact.starts_with(start) || rule.starts_with(start)).map(|(_, code)| *code)
+}
 
 impl Causes {
     /// The causes for a status that came without any.

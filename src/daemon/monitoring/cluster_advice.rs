@@ -1,13 +1,14 @@
 //! Adapts the advice of `why` to a resource that the cluster manages, where `up` and `down` are refused.
+//!
+//! The replica's released `Explanation` has its command only as a line, so this module parses that line.
 
 use std::sync::Arc;
 
-use shimai_cluster::report::health::{HealthWarning, ReplicaAdvice};
+use shimai_cluster::report::finding::Finding;
+use shimai_cluster::report::health::ReplicaAdvice;
 use shimai_io::task::spawn_blocking;
 use shimai_manager::Manager;
-use shimai_replica::why::Explanation;
 
-use super::health;
 use super::node::Node;
 
 /// Runs `work` off the async threads, because finding advice runs the scheduler several times.
@@ -19,55 +20,29 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
     spawn_blocking(move || work(&manager)).await.ok()
 }
 
-/// The cluster's warnings about one resource, or about everything.
-pub(crate) async fn warnings(node: &Node, resource: Option<&str>) -> Vec<(String, Explanation)> {
-    let found = match node.try_manager() {
-        Some(manager) => {
-            // `storage_status::explain` covers the pools.
-            let mut health = health::with_pools(&manager, async { Vec::new() }, resource).await;
-            // The first warning then names the cause, which concerns every managed resource.
-            if health.status == "NO QUORUM"
-                && let Some(name) = resource.filter(|name| manager.has_grants(name).is_some())
-                && let Some(cause) = health.warnings.first_mut()
-            {
-                name.clone_into(&mut cause.subject);
-            }
-            health.warnings
-        }
-        None => health::local_warnings(node, false).await,
-    };
-    let matching = found.into_iter().filter(|finding| resource.is_none_or(|name| name == finding.subject));
-    matching
-        .map(|HealthWarning { subject, fact, rule, command, .. }| {
-            (subject, Explanation { fact, rule, command: Some(command) })
-        })
-        .collect()
-}
-
 /// Replaces the commands that the cluster would refuse. Changes nothing if it does not manage the resource.
-pub(crate) async fn adapt(node: &Node, resource: &str, found: Vec<Explanation>) -> Vec<Explanation> {
+pub(crate) async fn adapt(node: &Node, resource: &str, found: Vec<Finding>) -> Vec<Finding> {
     let (resource, own, mut adapted) = (resource.to_owned(), node.name().to_owned(), found.clone());
     let work = move |manager: &Manager| {
-        if manager.has_grants(&resource).is_some() {
+        if !adapted.is_empty() && manager.has_grants(&resource).is_some() {
             let is_multi_copy = manager.consensus().latest().grants.copies(&resource).is_some();
             let advice = |resource: &str, node: &str| {
                 let on_peer = || format!("shimai why {resource}    (on {node}; if it runs there, check the network)");
                 manager.advice_to_start(resource, node).or_else(|| (is_multi_copy && node != own).then(on_peer))
             };
-            adapted.iter_mut().for_each(|explanation| adapt_one(explanation, &resource, &own, &advice));
+            adapted.iter_mut().for_each(|finding| adapt_one(finding, &resource, &own, &advice));
         }
         adapted
     };
     run_blocking(node, work).await.unwrap_or(found)
 }
 
-/// Adapts the explanations of a volume of the catalog. The replica knows it only as volume 0 of a configured resource.
-pub(super) fn adapt_to_catalog(node: &Node, resource: &str, found: &mut [Explanation]) {
+/// Adapts the findings of a volume of the catalog. The replica knows it only as volume 0 of a configured resource.
+pub(super) fn adapt_to_catalog(node: &Node, resource: &str, found: &mut [Finding]) {
     if node.try_manager().is_some_and(|it| it.consensus().latest().catalog().volumes.contains_key(resource)) {
-        for explanation in found {
-            explanation.fact = explanation.fact.replace("volume 0", &format!("volume {resource}"));
-            explanation.command =
-                explanation.command.as_deref().map(|line| without_create_md(line, resource, node.name()));
+        for finding in found {
+            finding.fact = finding.fact.replace("volume 0", &format!("volume {resource}"));
+            finding.command = without_create_md(&finding.command, resource, node.name());
         }
     }
 }
@@ -84,10 +59,9 @@ fn without_create_md(line: &str, name: &str, node: &str) -> String {
     format!("{command}    ({})", notes.join("; "))
 }
 
-/// Replaces `up` and `down` in one explanation of the node `own`.
-pub(crate) fn adapt_one(explanation: &mut Explanation, resource: &str, own: &str, advice: ReplicaAdvice<'_>) {
-    let Some(line) = &explanation.command else { return };
-    let (command, notes) = split(line);
+/// Replaces `up` and `down` in one finding of the node `own`.
+pub(crate) fn adapt_one(finding: &mut Finding, resource: &str, own: &str, advice: ReplicaAdvice<'_>) {
+    let (command, notes) = split(&finding.command);
     let peer = notes.first().and_then(|note| note.strip_prefix("on "));
     let replacement = match command.split(' ').collect::<Vec<_>>()[..] {
         ["shimai", "up", name] if name == resource => advice(resource, peer.unwrap_or(own)),
@@ -98,9 +72,8 @@ pub(crate) fn adapt_one(explanation: &mut Explanation, resource: &str, own: &str
     let (command, mut all_notes) = split(&replacement);
     // The first two notes say that `up` is for the peer.
     all_notes.extend(notes.iter().skip(if peer.is_some() { 2 } else { 0 }));
-    let line =
+    finding.command =
         if all_notes.is_empty() { command.to_owned() } else { format!("{command}    ({})", all_notes.join("; ")) };
-    explanation.command = Some(line);
 }
 
 /// A command, and the notes in the parentheses after it.
@@ -134,10 +107,9 @@ mod tests {
             ("shimai down r && shimai up r    (after x)", "shimai resource restart r a    (after x)"),
             ("shimai attach r/0    (on b)", "shimai attach r/0    (on b)"),
         ] {
-            let mut explanation =
-                Explanation { fact: String::new(), rule: String::new(), command: Some(before.into()) };
-            adapt_one(&mut explanation, "r", "a", &advice);
-            assert_eq!(explanation.command.as_deref(), Some(after));
+            let mut finding = Finding::new("r", "", "", before);
+            adapt_one(&mut finding, "r", "a", &advice);
+            assert_eq!(finding.command, after);
         }
     }
 }

@@ -17,14 +17,14 @@ use shimai_io::task::{spawn, spawn_blocking};
 use shimai_io::watched::Watched;
 use shimai_io::{clock, files};
 use shimai_manager::Manager;
-use shimai_replica::why::{Explanation, explain_with_causes};
 use shimai_watch::view::NodeView;
-use shimai_watch::{LastChecks, Report, ResourceReport, TimelineEntry, Warning};
+use shimai_watch::{LastChecks, Report, ResourceReport, TimelineEntry};
 use tokio::sync::Mutex;
 use tokio::sync::oneshot::{Receiver, error::TryRecvError};
 use tokio::time::{Instant, timeout_at};
 
-use super::cluster_advice::{adapt_one, adapt_to_catalog};
+use super::cluster_advice::adapt_one;
+use super::explain;
 use super::node::Node;
 use crate::host::membership;
 use crate::host::node::ShutdownPhase;
@@ -103,7 +103,7 @@ pub(crate) async fn record_drill(node: &Node) {
 impl Cache {
     async fn collect(&mut self, node: &Node) -> NodeView {
         let mut view = self.query_resources(node).await;
-        let NodeView { report, copies, replicas, .. } = &mut view;
+        let NodeView { report, findings, copies, replicas, .. } = &mut view;
         (report.node, report.version) = (node.name().into(), env!("CARGO_PKG_VERSION").into());
         self.configured.take_if(|(at, _)| at.elapsed() > NAMES_CACHE_TIME);
         let (_, configured) = self.configured.get_or_insert_with(|| (Instant::now(), node.all().unwrap_or_default()));
@@ -112,17 +112,13 @@ impl Cache {
         report.is_ending = node.shutdown_phase.current() != ShutdownPhase::NotRequested;
         report.at_ms = clock::time_of_day().as_millis() as u64;
         describe_cluster(node, report);
-        report.warnings = report.warnings_of_resources();
-        report.warnings.extend(copies.iter().flat_map(|(name, status)| shimai_watch::copies::warnings(name, status)));
+        *findings = report.absent_resources();
         for ResourceReport { status, .. } in &report.resources {
-            let warning =
-                |Explanation { fact, rule, command }| Warning { subject: status.name.clone(), fact, rule, command };
-            let mut found = explain_with_causes(status, &replicas[&status.name], copies.get(&status.name));
+            let mut found = explain::of_replica(node, status, &replicas[&status.name], copies.get(&status.name));
             if node.has_grants(&status.name).is_some() {
                 found.iter_mut().for_each(|it| adapt_one(it, &status.name, node.name(), &why_command));
-                adapt_to_catalog(node, &status.name, &mut found);
             }
-            report.warnings.extend(found.into_iter().map(warning));
+            findings.extend(found);
         }
         report.proofs = self.update_check_times(node, |check_times| record_verifies(check_times, report)).await;
         view

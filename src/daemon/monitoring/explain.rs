@@ -1,59 +1,99 @@
-//! Explains what is wrong with a running resource, for `why`.
+//! Collects the findings for `why`: those of the cluster, and those of a running resource.
 
+use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::report::health::of_restores;
+use shimai_control::causes::Causes;
+use shimai_control::copies::CopyStatus;
 use shimai_control::status::ResourceStatus;
 use shimai_model::copies::CopySet;
-use shimai_replica::why;
-use shimai_replica::why::Explanation;
-use shimai_watch::{Warning, copies};
+use shimai_replica::why::{Explanation, explain_with_causes};
+use shimai_watch::why::Why;
 
 use super::node::Node;
+use super::{cluster_advice, health, storage_status};
 use crate::host::volume_files;
-use crate::monitoring::cluster_advice;
 use crate::resources::running::RunningResource;
 use crate::storage::restores::marker;
 
-/// Explains what is wrong with a running resource of either kind: its copies, its configuration file, and its `status`.
-pub(crate) async fn explain(node: &Node, running: &RunningResource, status: &ResourceStatus) -> Vec<Explanation> {
+/// The part of `why` that is the same on all members.
+pub(crate) async fn of_cluster(node: &Node, name: Option<&str>) -> Why {
+    let health = async {
+        match node.try_manager() {
+            // `storage_status::explain` covers the pools.
+            Some(manager) => health::with_pools(&manager, async { Vec::new() }, name).await.warnings,
+            None => health::local_warnings(node, false).await,
+        }
+    };
+    let (health, details) = tokio::join!(health, storage_status::explain(node, name));
+    let mut why = Why { name: name.map(str::to_owned), details, health, ..Why::default() };
+    let Some(name) = why.name.clone() else { return why };
+    let placed = cluster_advice::run_blocking(node, move |manager| {
+        let volume = manager.glance().volumes.into_iter().filter(|it| it.resource == name);
+        (manager.placement(&name), manager.has_grants(&name).map(|_| volume.flat_map(|it| it.dependents).collect()))
+    });
+    (why.placement, why.dependents) = placed.await.unwrap_or_default();
+    why
+}
+
+/// The findings about a running resource, or about its volume `number`: its stores, its configuration file, and its `status`.
+pub(crate) async fn of_running(
+    node: &Node,
+    running: &RunningResource,
+    status: &ResourceStatus,
+    number: Option<u16>,
+) -> Vec<Finding> {
     let name = running.name();
-    let (causes, of_copies) = running.inspect().await.map(|it| (it.causes, it.copies)).unwrap_or_default();
-    let warnings = of_copies.iter().flat_map(|of_copies| copies::warnings(name, of_copies));
-    let mut found: Vec<_> =
-        warnings.map(|Warning { fact, rule, command, .. }| Explanation { fact, rule, command }).collect();
+    let notes = running.store_notes(number).await.into_iter().filter(|note| note.is_warning);
+    let mut found: Vec<Finding> = notes.map(|note| of_explanation(name, note.explanation)).collect();
     found.extend(configuration_mismatch(node, running));
-    found.extend(why::explain_with_causes(status, &causes, of_copies.as_ref()));
-    cluster_advice::adapt_to_catalog(node, name, &mut found);
-    // Clients are refused or get wrong data, so no other explanation may hide this one.
+    let (causes, copies) = running.inspect().await.map(|it| (it.causes, it.copies)).unwrap_or_default();
+    found.extend(of_replica(node, status, &causes, copies.as_ref()));
+    // Without quorum, the health lacks these.
     let recorded = node.try_manager().map(|manager| of_restores(&manager.consensus().latest())).unwrap_or_default();
-    let restores = recorded.into_iter().filter(|it| it.subject == name).chain(marker::warning(node, name));
-    found.extend(restores.map(|it| Explanation { fact: it.fact, rule: it.rule, command: Some(it.command) }));
-    if found.is_empty() && of_copies.is_some() {
-        // A copy does not know the state of the others, or what a verify has found.
-        let of_cluster = cluster_advice::warnings(node, Some(name)).await.into_iter().map(|(_, warning)| warning);
-        found.extend(of_cluster.filter(|warning| warning.command != Some(format!("shimai why {name}"))));
-    }
+    found.extend(recorded.into_iter().filter(|it| it.subject == name).chain(marker::warning(node, name)));
     found
 }
 
+/// The findings that follow from what a replica has reported.
+pub(super) fn of_replica(
+    node: &Node,
+    status: &ResourceStatus,
+    causes: &Causes,
+    copies: Option<&CopyStatus>,
+) -> Vec<Finding> {
+    let name = &status.name;
+    let mut found = copies.map(|copies| shimai_watch::copies::warnings(name, copies)).unwrap_or_default();
+    found.extend(explain_with_causes(status, causes, copies).into_iter().map(|it| of_explanation(name, it)));
+    cluster_advice::adapt_to_catalog(node, name, &mut found);
+    found
+}
+
+fn of_explanation(name: &str, Explanation { fact, rule, command }: Explanation) -> Finding {
+    Code::Replica.finding(name, fact, &rule, command.unwrap_or_default())
+}
+
 /// Compares a `.res` resource with the copy set in the cluster's log.
-fn configuration_mismatch(node: &Node, running: &RunningResource) -> Option<Explanation> {
+fn configuration_mismatch(node: &Node, running: &RunningResource) -> Option<Finding> {
     let name = running.name();
     let state =
         node.try_manager().filter(|_| volume_files::definition_path(node, name).is_none())?.consensus().latest();
     let recorded = &state.grants.copies(name)?.set;
     if !running.is_multi_copy() {
-        return Some(Explanation {
-            fact: "the configuration file has two hosts and no quorum, but the cluster has recorded a copy set".into(),
-            rule: "a resource does not connect and is not promoted while its rules differ from the cluster's".into(),
-            command: Some(format!("shimai primary --force {name}    (to keep this node's data; or restore the file)")),
-        });
+        return Some(Code::Configuration.finding(
+            name,
+            "the configuration file has two hosts and no quorum, but the cluster has recorded a copy set",
+            "a resource does not connect and is not promoted while its rules differ from the cluster's",
+            format!("shimai primary --force {name}    (to keep this node's data; or restore the file)"),
+        ));
     }
     let written = node.config_for(name).ok()?.copy_set(name).ok()?;
-    (!is_same_layout(&written, recorded)).then(|| Explanation {
-        fact: "the hosts, sites or minimum in the configuration file differ from those that the cluster has recorded"
-            .into(),
-        rule: "the first primary --force records the copy set, and only the volume commands change it".into(),
-        command: Some(format!("shimai volume adopt {name}    (after restoring the file)")),
+    (!is_same_layout(&written, recorded)).then(|| {
+        Code::Configuration.finding(
+            name,
+            "the hosts, sites or minimum in the configuration file differ from those that the cluster has recorded",
+            "the first primary --force records the copy set, and only the volume commands change it",
+            format!("shimai volume adopt {name}    (after restoring the file)"),
+        )
     })
 }
 

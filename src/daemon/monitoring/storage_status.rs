@@ -11,7 +11,7 @@ use shimai_api::view::{PoolView, StorageView};
 use shimai_cluster::catalog::{self, Catalog};
 use shimai_cluster::report::finding::Finding;
 use shimai_manager::Manager;
-use shimai_watch::{Warning, storage_text, storage_view};
+use shimai_watch::{storage_text, storage_view};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -63,7 +63,7 @@ async fn measured_view(manager: &Arc<Manager>) -> StorageView {
 }
 
 /// Explains the state of one volume or pool of the catalog, or of all. Returns nothing without quorum.
-pub(crate) async fn explain(node: &Node, name: Option<&str>) -> Vec<Warning> {
+pub(crate) async fn explain(node: &Node, name: Option<&str>) -> Vec<Finding> {
     let Some(manager) = node.try_manager() else { return Vec::new() };
     let Some(state) = manager.current_state().filter(|state| state.catalog().version > 0) else { return Vec::new() };
     let catalog = state.catalog();
@@ -99,7 +99,7 @@ pub(crate) async fn explain(node: &Node, name: Option<&str>) -> Vec<Warning> {
     view.pools.retain(|pool| catalog::is_online(&state, &pool.node));
     view.pools = measure_pools(&manager, view.pools, STATUS_TIMEOUT).await;
     found.extend(problems.join_all().await.into_iter().flatten());
-    found.extend(storage_view::pool_warnings(&view.pools).into_iter().map(Warning::of_finding));
+    found.extend(storage_view::pool_warnings(&view.pools));
     found.extend(view.pools.iter().filter(|pool| pool.disks == 0).filter_map(storage_text::unusable_pool));
     found
 }

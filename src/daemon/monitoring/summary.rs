@@ -8,15 +8,14 @@ use std::time::Duration;
 use shimai_api::view::{ActivityView, CopyState, HostActivity, SummaryView, VolumeSummary, WhyView};
 use shimai_api::{ApiError, ErrorKind, build};
 use shimai_io::task::boxed;
-use shimai_replica::why::Explanation;
 use shimai_watch::summary::ManagedVolumes;
 use shimai_watch::view::NodeView;
-use shimai_watch::{Warning, activity, summary};
+use shimai_watch::{activity, summary};
 use tokio::task::JoinSet;
 
 use super::collector::{self, REPORT_CACHE_TIME};
 use super::node::Node;
-use super::{cluster_advice, health, storage_status};
+use super::{explain, health};
 use crate::host::member_calls;
 
 /// The topic of the member call that asks a host for its activity. The question is the volume's name.
@@ -37,7 +36,7 @@ pub(crate) async fn of_cluster(node: &Arc<Node>) -> SummaryView {
         view.report.down.retain(|name| !deleted.contains(name));
     }
     // The cluster's warnings cover its own volumes, and are the same on all members.
-    view.report.warnings.retain(|it| !managed.contains(&it.subject) && !deleted.contains(&it.subject));
+    view.findings.retain(|it| !managed.contains(&it.subject) && !deleted.contains(&it.subject));
     summary::of(&view.with_warnings(warnings), Some(&managed))
 }
 
@@ -49,7 +48,7 @@ async fn find_volume(node: &Arc<Node>, name: &str) -> Result<VolumeSummary, ApiE
 }
 
 pub(crate) async fn local_activity(node: &Arc<Node>, name: &str) -> Option<HostActivity> {
-    activity::of(&collector::report(node, REPORT_CACHE_TIME).await.report, name)
+    activity::of(&*collector::report(node, REPORT_CACHE_TIME).await, name)
 }
 
 /// Asks all hosts of the volume at once.
@@ -73,13 +72,6 @@ pub(crate) async fn volume_activity(node: &Arc<Node>, name: &str) -> Result<Acti
 
 /// The part of `why` that is the same on all members. The activity has what each host adds.
 pub(crate) async fn why(node: &Arc<Node>, name: &str) -> Result<WhyView, ApiError> {
-    let service = find_volume(node, name).await?.name;
-    let mut found = storage_status::explain(node, Some(name)).await;
-    for (subject, Explanation { fact, rule, command }) in cluster_advice::warnings(node, Some(name)).await {
-        if !found.iter().any(|known| known.subject == subject && known.fact == fact) {
-            found.push(Warning { subject, fact, rule, command });
-        }
-    }
-    let placement = cluster_advice::run_blocking(node, move |manager| manager.why(&service)).await.flatten();
-    Ok(build!(WhyView { problems: found.into_iter().map(activity::problem).collect(), placement }))
+    find_volume(node, name).await?;
+    Ok(explain::of_cluster(node, Some(name)).await.view())
 }

@@ -11,6 +11,6 @@ pub(super) mod query;
 mod released;
 pub(super) mod storage_commands;
 mod views;
-mod why_output;
+pub(super) mod why;
 
 pub(super) use self::call::{Caller, call};

@@ -4,13 +4,13 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shimai_api::view::{HealthProblem, HealthStatus, HealthView, PoolView, VolumeView};
+use shimai_api::view::{HealthStatus, HealthView, PoolView, VolumeView};
 use shimai_api::{ApiError, ErrorKind, Id, OperationQuery, Reply, Request, Watch, build};
 use shimai_cluster::catalog::{CatalogError, RequestRecord};
-use shimai_cluster::report::health::HealthWarning;
 use shimai_cluster::state::ClusterState;
 use shimai_io::watched::Watched;
 use shimai_manager::Manager;
+use shimai_watch::activity::problem;
 use shimai_watch::cluster_view;
 use shimai_watch::storage_query::{self, named, not_found};
 use shimai_watch::storage_view::{self, api_error, operation_view};
@@ -131,8 +131,6 @@ async fn health_view(node: &Arc<Node>) -> HealthView {
         (true, false) => HealthStatus::Degraded,
         (true, true) => HealthStatus::Ok,
     };
-    let problem =
-        |HealthWarning { subject, fact, rule, command, .. }| build!(HealthProblem { subject, fact, rule, command });
     build!(HealthView { status, warnings: found.into_iter().map(problem).collect() })
 }
 

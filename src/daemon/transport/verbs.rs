@@ -61,7 +61,7 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> R
     match request.verb {
         Verb::Status => query::status(node, request, out).await?,
         Verb::Role | Verb::CState | Verb::DState => query::states(node, request, out).await?,
-        Verb::Why => query::why(node, request, out).await?,
+        Verb::Why => crate::service::why::answer(node, request, out).await?,
         Verb::ShowGi | Verb::GetGi => generation_ids::show(node, request, out).await?,
         Verb::Adjust | Verb::AdjustPlan if request.options.all_nodes => rollout::adjust(node, request, out).await?,
         Verb::AdjustPlan => adjust::dry_run(node, request, out).await?,

@@ -174,7 +174,7 @@ impl fmt::Display for OperationState {
 pub struct HealthView {
     /// The verdict.
     pub status: HealthStatus,
-    /// The problems, most urgent first.
+    /// The problems. Each cause is followed by its consequences.
     pub warnings: Vec<HealthProblem>,
 }
 
@@ -192,11 +192,28 @@ pub enum HealthStatus {
     NoQuorum,
 }
 
+/// A reference to a problem.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct ProblemId {
+    /// The problem's code.
+    pub code: String,
+    /// The problem's subject.
+    pub subject: String,
+}
+
 /// One problem of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "kebab-case")]
 #[non_exhaustive]
 pub struct HealthProblem {
+    /// The kind of problem, such as `node-unreachable`. Later releases add codes.
+    pub code: String,
+    /// `error`, `warning` or `notice`.
+    pub severity: String,
+    /// The earlier problem of the same list that explains this one.
+    pub follows: Option<ProblemId>,
     /// A volume, a service, a member or the cluster.
     pub subject: String,
     /// A description of the problem.

@@ -15,7 +15,7 @@ pub use self::activity::{ActivityView, HostActivity, LinkView, SyncProgress, Tra
 pub use self::checksums::ChecksumView;
 pub use self::cluster::{
     ClusterView, HealthProblem, HealthStatus, HealthView, LostAttachmentView, MemberView, NodeState, OperationState,
-    OperationView,
+    OperationView, ProblemId,
 };
 pub use self::export::ExportView;
 pub use self::pool::{PoolKind, PoolUsage, PoolView};

@@ -30,7 +30,7 @@ pub(crate) async fn warnings(node: &Node, includes_pools: bool) -> Vec<Finding> 
     );
     for name in state.catalog().volumes.keys() {
         let problem = volumes::problem(node, name).or_else(|| snapshots::transfer_problem(node, name));
-        found.extend(problem.map(|problem| storage_text::failing_step(name, node.name(), &problem).into_finding()));
+        found.extend(problem.map(|problem| storage_text::failing_step(name, node.name(), &problem)));
     }
     if includes_pools && storage_status::is_in_use(state.catalog()) {
         found.extend(node.health.pools.lock().await.refresh(node).await);
