@@ -3,18 +3,20 @@
 //! Any member can change the configuration. A change is committed only if the configuration has not changed meanwhile;
 //! otherwise the command is applied again to the new one.
 //!
-//! Not here: parsing commands (`cluster::commands`).
+//! Not here: parsing commands (`cluster::commands`), and answering queries (`queries`).
 
 use std::fmt::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde_json::Value;
 use thiserror::Error;
 
 use super::consensus::ProposeError;
 use super::fence_commands::prepare_pill_disk;
 use super::joining::{AdmissionError, Invitation};
 use super::node_changes::refuse_node_changes;
+use super::queries::Form;
 use super::status::{has_recent_contact, now};
 use super::{AdminFailure, AdminReply, Manager};
 use crate::Boxed;
@@ -27,9 +29,8 @@ use shimai_cluster::domain;
 use shimai_cluster::effective;
 use shimai_cluster::history::Report;
 use shimai_cluster::limits;
-use shimai_cluster::report::status_text;
 use shimai_cluster::report::timeline::TimelineEvent;
-use shimai_cluster::state::{ClusterState, Entry, Refusal, Revision};
+use shimai_cluster::state::{Entry, Refusal, Revision};
 use shimai_cluster::voting::VotingChange;
 use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
@@ -320,24 +321,15 @@ impl Manager {
         progress: &Progress,
     ) -> Result<AdminOutcome, AdminFailure> {
         let state = self.consensus.latest();
-        let (written, status) = (effective::written(&state), effective::status(&state, true));
         let text_outcome = |text: String| Ok(AdminOutcome::Done(AdminReply::new(text, false)));
         let acted = |text: String| Ok(AdminOutcome::Done(AdminReply::new(text, true)));
+        if let Some(Value::String(text)) = self.answer(&state, &admin_operation, Form::Text).await? {
+            return text_outcome(text);
+        }
+        let (written, status) = (effective::written(&state), effective::status(&state, true));
         match admin_operation {
-            AdminOperation::Status { words: arguments } if arguments == [commands::NODE_LIST] => {
-                text_outcome(self.node_list())
-            }
-            AdminOperation::Status { words: arguments } if arguments.iter().all(|argument| argument == "--full") => {
-                text_outcome(self.status_report(!arguments.is_empty(), Vec::new()).await)
-            }
-            AdminOperation::Status { words: arguments } => text_outcome(self.status(&arguments)),
-            AdminOperation::Why { service } => text_outcome(self.why(&service).unwrap_or_default()),
-            AdminOperation::Votes { is_explained } => text_outcome(self.quorum_report(is_explained)),
             AdminOperation::Weigh { node, votes } => {
                 self.change_voting(VotingChange::Votes { node, votes: Some(votes) }).await.map(AdminOutcome::Done)
-            }
-            AdminOperation::Forecast { lost, cuts, bad_disks } => {
-                text_outcome(self.forecast(&lost, &cuts, &bad_disks)?)
             }
             AdminOperation::Membership(_) => Err(AdminFailure::new(
                 ErrorKind::Invalid,
@@ -351,23 +343,11 @@ impl Manager {
             }
             AdminOperation::Fence { node, stays_off } => acted(self.fence(node, stays_off, by, progress).await?),
             AdminOperation::Confirm { node } => acted(self.confirm(node, by).await?),
-            AdminOperation::FencingHistory { node } => {
-                text_outcome(self.fencing_history(node.as_deref()).await.to_string())
-            }
-            AdminOperation::Devices => text_outcome(self.fencing_devices().await),
             AdminOperation::Prepare { disk, nodes, is_forced } => acted(
                 spawn_blocking(move || prepare_pill_disk(&disk, &nodes, is_forced))
                     .await
                     .unwrap_or(Err(AdminError::Busy))?,
             ),
-            AdminOperation::CheckFencing => text_outcome(lines(&self.check_fencing().await?)),
-            AdminOperation::Agents { part } => {
-                let (agents, warnings) = self.agents(&part).await;
-                text_outcome([agents, warnings].concat().join("\n"))
-            }
-            AdminOperation::Describe { agent } => text_outcome(self.describe(&agent).await?.text(&agent)),
-            AdminOperation::Leftovers { services } => text_outcome(lines(&self.leftovers(&written, &services).await)),
-            AdminOperation::FencingAgents => text_outcome(self.fencing_agents().await),
             AdminOperation::Leave { service, is_lasting: is_permanent, is_for_promoted } => {
                 let change = domain::ban_from_current_nodes(
                     &written,
@@ -389,9 +369,6 @@ impl Manager {
                 }
                 acted("the failures were cleared, and the services will be probed again".into())
             }
-            AdminOperation::Failures { services, node } => {
-                text_outcome(status_text::failures(&state.status, &services, node.as_deref()))
-            }
             // The client formats the events, in its own language.
             AdminOperation::Timeline(timeline_options) => {
                 let events: Vec<&TimelineEvent> = state.timeline.after(timeline_options.after).collect();
@@ -407,15 +384,6 @@ impl Manager {
                 catalogue::validate_change(&catalogue, &written, &mut change, is_forced)?;
                 Ok(AdminOutcome::Change(Box::new(change)))
             }
-            AdminOperation::Revisions => {
-                let mut text = String::new();
-                for revision in &state.revisions {
-                    let at = shimai_io::date::date(revision.at.0);
-                    let _ = writeln!(text, "{:4}  {at}  {}  {}", revision.number, revision.by, revision.sentence);
-                }
-                text_outcome(text.trim_end().to_owned())
-            }
-            AdminOperation::Difference { from, to } => text_outcome(difference(&state, from, to)?.join("\n")),
             AdminOperation::Return { to } => {
                 let revision = state.revisions.iter().find(|revision| revision.number == to);
                 let revision = revision.ok_or(AdminError::Revision(to))?;
@@ -431,19 +399,7 @@ impl Manager {
                 let text = self.call_agent_manually(&written, &service, &operation).await?;
                 if operation == "monitor" { text_outcome(text) } else { acted(text) }
             }
-        }
-    }
-
-    /// Returns the output of `node list`.
-    fn node_list(&self) -> String {
-        if self.isolation().is_some() {
-            return self.status(&["nodes".to_owned()]);
-        }
-        let ((state, configuration, plan), missing) = (self.plan(), self.missing());
-        let table = commands::node_list(&state, &configuration, &plan, |name| missing.iter().all(|it| it != name));
-        match self.consensus.has_quorum().current() {
-            true => table,
-            false => format!("warning: this node has no quorum, so this is the last known state\n{table}"),
+            query => unreachable!("{query:?} was answered above"),
         }
     }
 
@@ -529,20 +485,4 @@ fn change_summary(change: &ConfigurationChange) -> String {
         let _ = write!(text, "\n{hint}");
     }
     text
-}
-
-/// The lines of `config diff`. By default it compares the latest revision with the one before.
-pub(super) fn difference(state: &ClusterState, from: Option<u64>, to: Option<u64>) -> Result<Vec<String>, AdminError> {
-    let latest = state.revision();
-    let to = to.unwrap_or(latest);
-    let from = from.unwrap_or(to.saturating_sub(1));
-    let of = |number: u64| {
-        let revision = state.revisions.iter().find(|revision| revision.number == number);
-        revision.map(|revision| revision.configuration.clone()).ok_or(AdminError::Revision(number))
-    };
-    Ok(commands::difference(&of(from)?, &of(to)?))
-}
-
-pub(super) fn lines(items: &[impl ToString]) -> String {
-    items.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }

@@ -207,7 +207,7 @@ impl Manager {
         if !written.options.fences {
             problem("lost nodes are not fenced until `shimai property set stonith-enabled=true`".into());
         }
-        let text = super::admin::lines(&findings);
+        let text = super::queries::lines(&findings);
         match findings.iter().all(|finding| finding.is_good) {
             true => Ok(findings),
             false => Err(AdminFailure::new(ErrorKind::Failed, format!("the fencing check found problems\n{text}"))),

@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
+use super::Manager;
 use super::consensus::{MemberStatus, PathState, PathStatus};
 use super::member::message;
-use super::{AdminFailure, Manager};
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::fencing::unfencing;
 use shimai_cluster::quorum::VoterSet;
-use shimai_cluster::report::forecast::{SimulatedFailures, explain_losses, forecast};
+use shimai_cluster::report::forecast::explain_losses;
 use shimai_cluster::report::overview::{LeaderActivity, MemberLine, Overview, PathLine, RejectedPeer};
 use shimai_cluster::report::status_text;
 use shimai_cluster::state::{ClusterState, MemberKind};
@@ -18,7 +18,6 @@ use shimai_cluster::status::{Status, Timestamp};
 use shimai_cluster::{catalog, differences, effective, schedule, self_stop};
 use shimai_io::clock;
 use shimai_io::watched::Watched;
-use shimai_model::error_kind::ErrorKind;
 use shimai_model::time::Instant;
 
 /// The silence after which the status shows a member as missing. The leader decides sooner, but a display is slightly
@@ -157,18 +156,6 @@ impl Manager {
         explain_losses(&electorate, &self.loss_risks(&state))
     }
 
-    /// Predicts the effect of lost members, cut links and failed disks, as text.
-    pub(super) fn forecast(
-        &self,
-        lost: &[String],
-        cuts: &[String],
-        bad_disks: &[String],
-    ) -> Result<String, AdminFailure> {
-        let state = self.consensus().latest();
-        let trouble = simulated_failures(&state, lost, cuts, bad_disks)?;
-        Ok(forecast(&state, &self.electorate(&state), &trouble, now()))
-    }
-
     /// Whether grants control the writes to this replicated resource. `None` if no service manages it.
     #[must_use]
     pub fn has_grants(&self, resource: &str) -> Option<bool> {
@@ -204,13 +191,4 @@ fn path_line(now: Instant, path: &PathStatus) -> PathLine {
     };
     let for_s = now.since(path.since).as_secs_f64();
     PathLine { address: path.address.to_string(), is_up: why.is_none(), for_s, round_trip_ms, why }
-}
-
-pub(super) fn simulated_failures(
-    state: &ClusterState,
-    lost: &[String],
-    cuts: &[String],
-    bad_disks: &[String],
-) -> Result<SimulatedFailures, AdminFailure> {
-    SimulatedFailures::parse(state, lost, cuts, bad_disks).map_err(|why| AdminFailure::new(ErrorKind::Invalid, why))
 }

@@ -1,15 +1,32 @@
-//! The `--json` output of the queries that need this member's view of the cluster.
+//! Answers the queries that need this member's view of the cluster, as text or as JSON.
 
 use serde_json::{Value, json};
 
+use super::admin::AdminError;
 use super::status::now;
 use super::{AdminFailure, Boxed, Manager};
 use shimai_cluster::commands::{self, AdminOperation, ParsedCommand};
 use shimai_cluster::effective;
 use shimai_cluster::report::json::{agent, instance};
-use shimai_cluster::report::{PlacementReport, forecast, overview::Overview};
+use shimai_cluster::report::{PlacementReport, forecast, overview::Overview, status_text};
 use shimai_cluster::state::ClusterState;
 use shimai_io::watched::Watched;
+use shimai_model::error_kind::ErrorKind;
+
+/// The form of an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    /// One string.
+    Text,
+    /// An object.
+    Json,
+}
+
+impl Form {
+    fn render(self, text: impl FnOnce() -> String, json: impl FnOnce() -> Value) -> Value {
+        if self == Self::Text { text().into() } else { json() }
+    }
+}
 
 impl Manager {
     /// Answers a query with a JSON object. Returns `None`, and does nothing, if the command is no query.
@@ -26,7 +43,7 @@ impl Manager {
             let mut output = match commands::read(&written, arguments)? {
                 ParsedCommand::Edit(_) => None,
                 ParsedCommand::Show(_) => commands::query_json(&written, arguments),
-                ParsedCommand::Wish(operation) => self.operation_json(&state, operation).await?,
+                ParsedCommand::Wish(operation) => self.answer(&state, &operation, Form::Json).await?,
             };
             if let Some(output) = &mut output {
                 output["is-stale"] = json!(self.isolation().is_some());
@@ -63,48 +80,68 @@ impl Manager {
         })
     }
 
-    async fn operation_json(
+    /// Returns `None`, and does nothing, if the operation is no query.
+    pub(super) async fn answer(
         &self,
         state: &ClusterState,
-        operation: AdminOperation,
+        operation: &AdminOperation,
+        form: Form,
     ) -> Result<Option<Value>, AdminFailure> {
         Ok(Some(match operation {
-            AdminOperation::Status { words } => self.selected_status(state, words),
-            AdminOperation::Why { service } => json!({ "placement": self.why_json(&service) }),
-            AdminOperation::Votes { is_explained } => self.quorum_json(is_explained),
+            AdminOperation::Status { words } if form == Form::Json => self.selected_status(state, words.clone()),
+            AdminOperation::Status { words } if *words == [commands::NODE_LIST] => self.node_list().into(),
+            AdminOperation::Status { words } if words.iter().all(|word| word == "--full") => {
+                self.status_report(!words.is_empty(), Vec::new()).await.into()
+            }
+            AdminOperation::Status { words } => self.status(words).into(),
+            AdminOperation::Why { service } => {
+                let (text, json) = self.placement(service).map(|it| (it.text, it.json)).unwrap_or_default();
+                form.render(|| text, || json!({ "placement": json }))
+            }
+            &AdminOperation::Votes { is_explained } => {
+                form.render(|| self.quorum_report(is_explained), || self.quorum_json(is_explained))
+            }
             AdminOperation::Forecast { lost, cuts, bad_disks } => {
-                let failures = super::status::simulated_failures(state, &lost, &cuts, &bad_disks)?;
-                forecast::forecast_json(state, &self.electorate(state), &failures, now())
+                let failures = forecast::SimulatedFailures::parse(state, lost, cuts, bad_disks)
+                    .map_err(|why| AdminFailure::new(ErrorKind::Invalid, why))?;
+                let voting = self.electorate(state);
+                let text = || forecast::forecast(state, &voting, &failures, now());
+                form.render(text, || forecast::forecast_json(state, &voting, &failures, now()))
             }
-            AdminOperation::Failures { services, node } => {
-                json!({ "failures": failures(state, &services, node.as_ref()) })
-            }
-            AdminOperation::Revisions => {
-                let revisions = state
-                    .revisions
-                    .iter()
-                    .map(|it| json!({ "revision": it.number, "time": it.at.0, "by": it.by, "command": it.sentence }));
-                json!({ "revisions": revisions.collect::<Value>() })
-            }
+            AdminOperation::Failures { services, node } => form.render(
+                || status_text::failures(&state.status, services, node.as_deref()),
+                || json!({ "failures": failures(state, services, node.as_ref()) }),
+            ),
+            AdminOperation::Revisions => revisions(state, form),
             AdminOperation::Difference { from, to } => {
-                json!({ "difference": super::admin::difference(state, from, to)? })
+                let difference = difference(state, *from, *to)?;
+                form.render(|| lines(&difference), || json!({ "difference": difference }))
             }
-            AdminOperation::FencingHistory { node } => json!(self.fencing_history(node.as_deref()).await),
-            AdminOperation::Devices => self.fencing_devices_json().await,
+            AdminOperation::FencingHistory { node } => {
+                let history = self.fencing_history(node.as_deref()).await;
+                form.render(|| history.to_string(), || json!(history))
+            }
+            AdminOperation::Devices if form == Form::Json => self.fencing_devices_json().await,
+            AdminOperation::Devices => self.fencing_devices().await.into(),
             AdminOperation::CheckFencing => {
                 let findings = self.check_fencing().await?;
-                let findings = findings.iter().map(|it| json!({ "subject": it.subject, "message": it.words }));
-                json!({ "findings": findings.collect::<Value>() })
+                let objects = findings.iter().map(|it| json!({ "subject": it.subject, "message": it.words }));
+                form.render(|| lines(&findings), || json!({ "findings": objects.collect::<Value>() }))
             }
+            AdminOperation::FencingAgents if form == Form::Text => self.fencing_agents().await.into(),
             AdminOperation::FencingAgents => json!({ "agents": self.fencing.agents().installed() }),
             AdminOperation::Agents { part } => {
-                let (agents, warnings) = self.agents(&part).await;
-                json!({ "agents": agents, "warnings": warnings })
+                let (agents, warnings) = self.agents(part).await;
+                let text = || lines(&[&agents[..], &warnings].concat());
+                form.render(text, || json!({ "agents": agents, "warnings": warnings }))
             }
-            AdminOperation::Describe { agent: name } => agent(&name, &self.describe(&name).await?),
+            AdminOperation::Describe { agent: name } => {
+                let description = self.describe(name).await?;
+                form.render(|| description.text(name), || agent(name, &description))
+            }
             AdminOperation::Leftovers { services } => {
-                let nodes = self.leftovers(&effective::written(state), &services).await;
-                json!({ "nodes": nodes })
+                let nodes = self.leftovers(&effective::written(state), services).await;
+                form.render(|| lines(&nodes), || json!({ "nodes": nodes }))
             }
             // The client writes the JSON of the timeline.
             AdminOperation::Timeline(_)
@@ -122,6 +159,19 @@ impl Manager {
             | AdminOperation::Weigh { .. }
             | AdminOperation::Membership(_) => return Ok(None),
         }))
+    }
+
+    /// Returns the output of `node list`.
+    fn node_list(&self) -> String {
+        if self.isolation().is_some() {
+            return self.status(&["nodes".to_owned()]);
+        }
+        let ((state, configuration, plan), missing) = (self.plan(), self.missing());
+        let table = commands::node_list(&state, &configuration, &plan, |name| missing.iter().all(|it| it != name));
+        match self.consensus.has_quorum().current() {
+            true => table,
+            false => format!("warning: this node has no quorum, so this is the last known state\n{table}"),
+        }
     }
 
     fn selected_status(&self, state: &ClusterState, mut selectors: Vec<String>) -> Value {
@@ -193,4 +243,32 @@ fn failures(state: &ClusterState, services: &[String], node: Option<&String>) ->
         }
     }
     found
+}
+
+fn revisions(state: &ClusterState, form: Form) -> Value {
+    let rows = state.revisions.iter().map(|revision| {
+        let at = shimai_io::date::date(revision.at.0);
+        format!("{:4}  {at}  {}  {}", revision.number, revision.by, revision.sentence)
+    });
+    let objects = state
+        .revisions
+        .iter()
+        .map(|it| json!({ "revision": it.number, "time": it.at.0, "by": it.by, "command": it.sentence }));
+    form.render(|| lines(&Vec::from_iter(rows)), || json!({ "revisions": objects.collect::<Value>() }))
+}
+
+/// The lines of `config diff`. By default it compares the latest revision with the one before.
+fn difference(state: &ClusterState, from: Option<u64>, to: Option<u64>) -> Result<Vec<String>, AdminError> {
+    let latest = state.revision();
+    let to = to.unwrap_or(latest);
+    let from = from.unwrap_or(to.saturating_sub(1));
+    let of = |number: u64| {
+        let revision = state.revisions.iter().find(|revision| revision.number == number);
+        revision.map(|revision| revision.configuration.clone()).ok_or(AdminError::Revision(number))
+    };
+    Ok(commands::difference(&of(from)?, &of(to)?))
+}
+
+pub(super) fn lines(items: &[impl ToString]) -> String {
+    items.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
