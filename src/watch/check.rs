@@ -3,6 +3,7 @@
 //!
 //! Invariant: an unknown state fails. A resource that is down or not responding fails every check about it.
 
+use shimai_cluster::status::NodeState;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 
 // The names that release 0.1.0 used.
@@ -194,7 +195,8 @@ pub fn agent_reply(view: &NodeView, resource: Option<&str>) -> String {
     let report = &view.report;
     let evaluate = |check| evaluate(view, check, CheckScope { resource, lag_bytes: None });
     let mut nodes = report.cluster.iter().flat_map(|cluster| &cluster.nodes);
-    let is_leaving = report.is_ending || nodes.any(|node| node.name == report.node && node.state == "standby");
+    let is_leaving =
+        report.is_ending || nodes.any(|node| node.name == report.node && node.state == NodeState::Standby.name());
     match (evaluate(Check::Health), evaluate(Check::Replica)) {
         (None, _) if is_leaving => "up drain\n".into(),
         (None, _) => "up ready 100%\n".into(),

@@ -14,4 +14,5 @@ mod purity;
 mod replica;
 mod repository;
 mod rust_text;
+mod sentences;
 mod supported;

@@ -46,9 +46,6 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The lifetime of a join token.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(600);
 
-/// The line that a command prints if the configuration already was as requested.
-const UNCHANGED: &str = "nothing has changed";
-
 /// A callback for progress messages while a command waits.
 pub type Progress = Arc<dyn Fn(String) + Send + Sync>;
 
@@ -101,7 +98,8 @@ impl AdminError {
     pub fn next(&self, typed: &[String]) -> Option<String> {
         match self {
             Self::Words(
-                CommandError::Unknown { at, what: "command", .. } | CommandError::Missing { at, what: "a command", .. },
+                CommandError::Unknown { at, what: CommandError::UNKNOWN_COMMAND, .. }
+                | CommandError::Missing { at, what: CommandError::MISSING_COMMAND, .. },
             ) => {
                 let known = typed.iter().take(*at).map(String::as_str);
                 Some(known.chain(["--help"]).collect::<Vec<_>>().join(" "))
@@ -165,7 +163,8 @@ impl Manager {
             for _ in 0..ATTEMPTS_MAX {
                 let state = self.consensus.latest();
                 let written = effective::written(&state);
-                let mut change = match commands::read(&written, arguments)? {
+                let (command, is_skipped) = commands::interpret(&written, &Default::default(), arguments)?;
+                let mut change = match command {
                     ParsedCommand::Show(text) => return Ok(AdminReply::new(text, false)),
                     ParsedCommand::Edit(change) => self.validate_with_metadata(&written, *change, arguments).await?,
                     ParsedCommand::Wish(admin_operation) => {
@@ -206,8 +205,8 @@ impl Manager {
                     committed => committed?,
                 }
                 let revision = state.revision() + u64::from(is_changed);
-                if !is_changed && !change.sentence.starts_with(UNCHANGED) {
-                    change.hints.push(UNCHANGED.into());
+                if !is_changed && !is_skipped {
+                    change.hints.push("nothing has changed".into());
                 }
                 if let Some(wait) = wait {
                     change.hints.extend(self.wait_until_idle(&wait, revision, progress).await?);

@@ -82,24 +82,10 @@ impl Manager {
     /// The command that starts a replicated resource on a node; `None` if it runs there or the cluster does not manage it.
     #[must_use]
     pub fn advice_to_start(&self, resource: &str, node: &str) -> Option<String> {
-        let state = self.consensus().latest();
-        let (written, configuration) = (effective::written(&state), effective::configuration(&state));
-        let line = advice::start_replica_command(
-            (&written, &configuration),
-            &self.scheduler_status(&state, &configuration),
-            now(),
-            resource,
-            node,
-        )?;
+        let (state, planned) = self.planned();
+        let configurations = (&effective::written(&state), &*planned.configuration);
         let has_copy = state.catalog().volumes.get(resource).is_some_and(|volume| volume.copies.contains_key(node));
-        // A lost disk shows only as a failed start.
-        Some(match line.strip_suffix(')').filter(|_| has_copy && line.contains(" cleanup ")) {
-            Some(open) => {
-                let note = format!("for a new disk instead: shimai volume replace-disk {resource} {node}");
-                format!("{open}; {note})")
-            }
-            None => line,
-        })
+        advice::start_command(configurations, &planned.status, now(), &planned.plan, (resource, node), has_copy)
     }
 
     /// The text of `shimai status`: the health, then [`status`](Self::status). With `is_full`, also node attributes, fail

@@ -7,6 +7,7 @@ use shimai_cluster::agent::{AgentClass, AgentName, Native};
 use shimai_cluster::configuration::{Configuration, Primitive, Service, ServiceKind};
 use shimai_cluster::effective;
 use shimai_cluster::report::overview::Overview;
+use shimai_cluster::status::NodeState;
 
 /// The parts and capabilities of a cluster, which determine the drill's scenarios.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,7 +157,7 @@ impl Baseline {
         if let Some(name) = self.members.iter().find(|name| !is_reachable(overview, name)) {
             return Some(format!("member {name} is unreachable"));
         }
-        if let Some(node) = overview.nodes.iter().find(|node| node.state != "online") {
+        if let Some(node) = overview.nodes.iter().find(|node| node.state != NodeState::Online.name()) {
             return Some(format!("{} is {}", node.name, node.state));
         }
         let volume = overview.volumes.iter().find(|volume| volume.resource == resource);

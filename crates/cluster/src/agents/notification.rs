@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::configuration::Role;
+use crate::status::NodeState;
 use crate::status::plan::{Plan, Task};
 
 // The names that release 0.1.0 used.
@@ -65,7 +66,8 @@ impl NotifyLists {
                 note("inactive", "");
             }
         }
-        let is_online = |state: &str| !state.contains("offline") && state != "pending";
+        let is_online =
+            |state: &str| NodeState::named(state).is_some_and(|it| !it.is_offline() && it != NodeState::Pending);
         lists.nodes = plan.nodes.iter().map(|(name, _)| name.clone()).collect();
         lists.available =
             plan.nodes.iter().filter(|(_, state)| is_online(state)).map(|(name, _)| name.clone()).collect();

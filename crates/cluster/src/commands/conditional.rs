@@ -96,7 +96,7 @@ pub(super) fn run(
     arguments: &[String],
 ) -> Result<HandlerOutcome, CommandError> {
     let condition = condition(spec).filter(|it| cursor.flag(it.option()));
-    let absent = |name: &str| HandlerOutcome::Changed(format!("nothing has changed, because {name} does not exist"));
+    let absent = |name: &str| HandlerOutcome::Skipped(format!("nothing has changed, because {name} does not exist"));
     if let (Some(Condition::DeletesNamed), Some(first)) = (condition, cursor.peek()) {
         let names = tree::names(&draft.configuration);
         cursor.retain(|name| name.starts_with('-') || names.contains(&name));
@@ -109,7 +109,7 @@ pub(super) fn run(
         (Some(Condition::Creates(exists)), Err(CommandError::Taken { at, word, .. }))
             if exists(&draft.configuration, &word) && !names_clone(at) =>
         {
-            Ok(HandlerOutcome::Changed(format!("nothing has changed, because {word} exists already")))
+            Ok(HandlerOutcome::Skipped(format!("nothing has changed, because {word} exists already")))
         }
         (Some(Condition::DeletesPart(part)), Err(CommandError::Unknown { what, word, .. })) if what == part => {
             cursor.expect_end().map(|()| absent(&word))

@@ -164,6 +164,12 @@ pub enum Inapplicable {
 }
 
 impl CommandError {
+    /// The `what` of the errors about the name of the command itself.
+    #[doc(hidden)]
+    pub const UNKNOWN_COMMAND: &str = "command";
+    #[doc(hidden)]
+    pub const MISSING_COMMAND: &str = "a command";
+
     /// The kind, on which a program can rely.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {

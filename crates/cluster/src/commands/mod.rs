@@ -117,6 +117,8 @@ pub struct ConfigurationChange {
 enum HandlerOutcome {
     /// The handler changed the draft. Holds a summary of the change.
     Changed(String),
+    /// The command has nothing to do. Holds the sentence that says why.
+    Skipped(String),
     /// The command requests an admin operation.
     Admin(AdminOperation),
     /// The command prints this text.
@@ -140,12 +142,27 @@ pub fn read_with_catalogue(
     catalogue: &AgentCatalogue,
     arguments: &[String],
 ) -> Result<ParsedCommand, CommandError> {
+    interpret(configuration, catalogue, arguments).map(|(command, _)| command)
+}
+
+/// Like [`read_with_catalogue`], and also returns whether the command was skipped, which its summary then says.
+#[doc(hidden)]
+pub fn interpret(
+    configuration: &Configuration,
+    catalogue: &AgentCatalogue,
+    arguments: &[String],
+) -> Result<(ParsedCommand, bool), CommandError> {
     let mut draft = Draft { catalogue: catalogue.clone(), ..Draft::new(configuration) };
-    Ok(match table::run_command(&mut draft, arguments)? {
-        HandlerOutcome::Changed(message) => ParsedCommand::Edit(Box::new(finish(configuration, draft, message)?)),
+    let outcome = table::run_command(&mut draft, arguments)?;
+    let is_skipped = matches!(outcome, HandlerOutcome::Skipped(_));
+    let command = match outcome {
+        HandlerOutcome::Changed(message) | HandlerOutcome::Skipped(message) => {
+            ParsedCommand::Edit(Box::new(finish(configuration, draft, message)?))
+        }
         HandlerOutcome::Admin(operation) => ParsedCommand::Wish(operation),
         HandlerOutcome::Text(text) => ParsedCommand::Show(text),
-    })
+    };
+    Ok((command, is_skipped))
 }
 
 /// Applies a command to a configuration. Queries and admin operations return it unchanged.
@@ -207,7 +224,7 @@ fn run_lines(draft: &mut Draft, commands: &[(usize, Vec<String>)]) -> Result<(),
         let fault = |source: LineErrorKind| LineError { line: *line, source };
         if !matches!(
             table::run_command(draft, arguments).map_err(|error| fault(error.into()))?,
-            HandlerOutcome::Changed(_)
+            HandlerOutcome::Changed(_) | HandlerOutcome::Skipped(_)
         ) {
             return Err(fault(LineErrorKind::NoChange));
         }

@@ -62,7 +62,7 @@ pub(super) fn add_once<T: Listed>(
 
 /// The outcome of a command that repeats the object `id`.
 pub(super) fn exists(id: &str) -> HandlerOutcome {
-    HandlerOutcome::Changed(format!("nothing has changed, because {id} has the same definition"))
+    HandlerOutcome::Skipped(format!("nothing has changed, because {id} has the same definition"))
 }
 
 #[cfg(test)]

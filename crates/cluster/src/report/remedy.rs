@@ -12,7 +12,7 @@ use crate::scheduler::effective;
 use crate::scheduler::effective::OUT_OF_SYNC_SCORE;
 use crate::scheduler::effective::copies::{NO_HOST_NOTE, TOO_FEW_COPIES_NOTE, note_attribute};
 use crate::status::plan::{Placement, Plan, Reason, Task};
-use crate::status::{NodeStatus, Status, Timestamp, code};
+use crate::status::{NodeState, NodeStatus, Status, Timestamp, code};
 
 const DATA_LOSS_WARNING: &str = "primary --force discards all data that only other nodes have";
 
@@ -38,10 +38,10 @@ pub(crate) fn remedy(
             .filter(|_| placements.iter().any(|placement| placement.before != placement.after))
             .map(|it| confirm_command(&it.node));
     }
-    if let Some(commands) = advice::search((written, configuration), status, now, service, AdviceGoal::Runs) {
-        return Some(match volume.filter(|_| commands.contains("shimai node ") && !commands.ends_with(')')) {
-            Some(volume) => with_last_resort(&commands, &volume),
-            None => commands,
+    if let Some(advice) = advice::search((written, configuration), status, now, service, AdviceGoal::Runs) {
+        return Some(match volume.filter(|_| advice.has(&["node"]) && !advice.clears_failures()) {
+            Some(volume) => with_last_resort(&advice.commands(), &volume),
+            None => advice.line(None),
         });
     }
     // Something besides those commands is needed.
@@ -52,8 +52,7 @@ pub(crate) fn remedy(
         let mut nodes = plan.nodes.iter().map(|(name, _)| name);
         let start = nodes
             .find_map(|node| advice::search((written, configuration), status, now, service, AdviceGoal::RunsOn(node)));
-        if let Some(commands) = start {
-            let commands = commands.split("    ").next().unwrap_or_default();
+        if let Some(commands) = start.map(|advice| advice.commands()) {
             return Some(format!(
                 "{commands}    (then, on the node whose disk is to count: shimai primary --force {volume}; {DATA_LOSS_WARNING})"
             ));
@@ -86,7 +85,8 @@ pub(crate) fn remedy(
         Some(Reason::NoNode | Reason::EnoughInstances | Reason::NoQuorum) | None => match volume {
             Some(volume) => in_sync_replica_command(status, plan, service, &volume).unwrap_or_else(otherwise),
             None => {
-                let mut absent = plan.nodes.iter().filter(|(_, state)| !["standby", "maintenance"].contains(state));
+                let present = [NodeState::Standby, NodeState::Maintenance].map(NodeState::name);
+                let mut absent = plan.nodes.iter().filter(|(_, state)| !present.contains(state));
                 absent.find_map(|(name, state)| node_online_command(name, state)).unwrap_or_else(otherwise)
             }
         },
@@ -139,10 +139,10 @@ fn with_last_resort(advice: &str, volume: &str) -> String {
 
 /// The command that lets a node in `state` run services again; `None` if it is online.
 fn node_online_command(name: &str, state: &str) -> Option<String> {
-    match state {
-        "online" => None,
-        "standby" => Some(format!("shimai node unstandby {name}")),
-        "maintenance" => Some(format!("shimai node unmaintenance {name}")),
+    match NodeState::named(state) {
+        Some(NodeState::Online) => None,
+        Some(NodeState::Standby) => Some(format!("shimai node unstandby {name}")),
+        Some(NodeState::Maintenance) => Some(format!("shimai node unmaintenance {name}")),
         _ => Some(format!("shimai cluster status    ({name} is {state}: start shimaid there)")),
     }
 }

@@ -9,8 +9,8 @@ use crate::agents::result;
 use crate::configuration::{Configuration, Role, Service, ServiceKind, tree};
 use crate::scheduler::effective;
 use crate::state::ClusterState;
-use crate::status::Status;
 use crate::status::plan::{Placement, Plan, Reason};
+use crate::status::{NodeState, Status};
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
@@ -97,10 +97,11 @@ pub(crate) fn write_summary(text: &mut String, header: &StatusHeader, configurat
 
 fn write_nodes(text: &mut String, header: &StatusHeader, plan: &Plan) {
     let _ = writeln!(text, "\nNode List:");
-    for (name, state) in plan.nodes.iter().filter(|(_, state)| !matches!(*state, "online" | "offline")) {
+    let [online, offline] = [NodeState::Online, NodeState::Offline].map(NodeState::name);
+    for (name, state) in plan.nodes.iter().filter(|(_, state)| ![online, offline].contains(state)) {
         let _ = writeln!(text, "  * Node {name}: {}", state.replace("unclean", "UNCLEAN"));
     }
-    for (state, title) in [("online", "Online"), ("offline", "OFFLINE")] {
+    for (state, title) in [(online, "Online"), (offline, "OFFLINE")] {
         let there: Vec<&str> =
             plan.nodes.iter().filter(|(_, found)| *found == state).map(|(name, _)| name.as_str()).collect();
         write_list(text, "  ", title, &there);

@@ -11,6 +11,7 @@ use super::plan_builder::describe_node;
 use super::{Scheduler, effective};
 use crate::configuration::score::Score;
 use crate::configuration::{LocationRule, ScoreSource};
+use crate::status::NodeState;
 
 /// The maximum number of node and colocation lines in an explanation, to keep it readable.
 const LINES_MAX: usize = 16;
@@ -76,7 +77,7 @@ impl Scheduler<'_> {
         let is_excluded = !self[node].is_available() && !self[node].is_in_maintenance;
         let score = if is_excluded { Some(&Score::NEVER) } else { scores.get(&node) };
         let mut reasons = Vec::new();
-        if state != "online" {
+        if state != NodeState::Online.name() {
             reasons.push(format!("the node is {state}"));
         }
         let constraint_names = self.constraint_names(part);

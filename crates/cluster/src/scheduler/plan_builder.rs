@@ -7,6 +7,7 @@ use super::action_graph::StepIndex;
 use super::node_info::{NodeIndex, NodeInfo};
 use super::part::PartIndex;
 use crate::configuration::{NoQuorum, Role};
+use crate::status::NodeState;
 use crate::status::plan::{Action, Assignment, Placement, Plan, Reason, Task};
 
 impl Scheduler<'_> {
@@ -182,14 +183,14 @@ fn topological_sort(before: &BTreeMap<StepIndex, BTreeSet<StepIndex>>) -> Vec<St
 /// A node's name, and its state as text.
 pub(super) fn describe_node(node_info: &NodeInfo) -> (String, &'static str) {
     let state = match node_info {
-        NodeInfo { is_unclean: true, is_online: true, .. } => "unclean (online)",
-        NodeInfo { is_unclean: true, .. } => "unclean (offline)",
-        NodeInfo { is_pending: true, .. } => "pending",
-        NodeInfo { is_online: false, .. } => "offline",
-        NodeInfo { is_shutting_down: true, .. } => "shutting down",
-        NodeInfo { is_in_maintenance: true, .. } => "maintenance",
-        NodeInfo { is_standby: true, .. } => "standby",
-        _ => "online",
+        NodeInfo { is_unclean: true, is_online: true, .. } => NodeState::UncleanOnline,
+        NodeInfo { is_unclean: true, .. } => NodeState::UncleanOffline,
+        NodeInfo { is_pending: true, .. } => NodeState::Pending,
+        NodeInfo { is_online: false, .. } => NodeState::Offline,
+        NodeInfo { is_shutting_down: true, .. } => NodeState::ShuttingDown,
+        NodeInfo { is_in_maintenance: true, .. } => NodeState::Maintenance,
+        NodeInfo { is_standby: true, .. } => NodeState::Standby,
+        _ => NodeState::Online,
     };
-    (node_info.name.clone(), state)
+    (node_info.name.clone(), state.name())
 }

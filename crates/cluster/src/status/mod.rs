@@ -1,5 +1,6 @@
 //! The cluster status: the membership of the nodes, and the history of operations on them.
 
+mod node_state;
 pub mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,6 +8,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use self::node_state::NodeState;
 pub use crate::configuration::date::Timestamp;
 use crate::configuration::score::Score;
 use shimai_model::member::Incarnation;

@@ -38,8 +38,9 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) const LINK_DIRECTORY: &str = "/dev/shimai";
 
 /// Starts nbdfuse in its own session, and prints its process id. `$0`: the file, `$1`: the volume's URI, `$2`: the log
-/// file.
-const START_NBDFUSE: &str = r#"setsid nbdfuse "$0" "$1" </dev/null >/dev/null 2>"$2" & echo $!"#;
+/// file. Exit code 5 is OCF's "not installed".
+const START_NBDFUSE: &str =
+    r#"command -v nbdfuse >/dev/null || exit 5; setsid nbdfuse "$0" "$1" </dev/null >/dev/null 2>"$2" & echo $!"#;
 
 /// A volume that can be attached as a block device.
 pub(super) struct VolumeDisk {
@@ -177,26 +178,22 @@ impl VolumeDisk {
             limit,
         )
         .await;
+        if started_at.code == Some(code::NOT_INSTALLED) {
+            let words = "nbdfuse is not installed on this node; install the package libnbd-bin or nbdfuse";
+            return Err(AgentResult::because(code::NOT_INSTALLED, words));
+        }
         if started_at.code != Some(code::OK) {
             return Err(started_at);
         }
         let process = Path::new("/proc").join(process.trim());
         while !self.is_exposed(deadline).await {
-            let why = || fs::read_to_string(&log).unwrap_or_default().trim().replace('\n', " ");
-            let is_missing = || why().contains("not found");
-            match () {
-                () if process.join("exe").exists() && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-                () if is_missing() => {
-                    let words = "nbdfuse is not installed on this node; install the package libnbd-bin or nbdfuse";
-                    return Err(AgentResult::because(code::NOT_INSTALLED, words));
-                }
-                () => {
-                    return Err(AgentResult::because(
-                        code::FAILED,
-                        format!("cannot open the volume; this node must be its Primary: {}", why()),
-                    ));
-                }
+            if !process.join("exe").exists() || Instant::now() >= deadline {
+                let why = fs::read_to_string(&log).unwrap_or_default();
+                let reason =
+                    format!("cannot open the volume; this node must be its Primary: {}", why.trim().replace('\n', " "));
+                return Err(AgentResult::because(code::FAILED, reason));
             }
+            sleep(POLL_INTERVAL).await;
         }
         let size_option = size_limit.map(|bytes| format!("--sizelimit={bytes}"));
         let words: Vec<&str> = size_option.as_deref().into_iter().chain(["--find", "--show", &file]).collect();

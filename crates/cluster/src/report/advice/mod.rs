@@ -14,7 +14,7 @@ use crate::configuration::{Configuration, Location, LocationRule, Role, ScoreSou
 use crate::scheduler::{effective, schedule, volume_definitions};
 use crate::state::history::{self, Report};
 use crate::status::plan::{Placement, Plan, Reason};
-use crate::status::{Status, Timestamp};
+use crate::status::{NodeState, Status, Timestamp};
 
 /// Candidates that are tried. Each costs a run of the scheduler.
 const CANDIDATES_MAX: usize = 48;
@@ -88,14 +88,38 @@ impl Simulation {
     }
 }
 
-/// The commands that reach a goal which the current plan misses, as one line; `None` if no such commands are found.
+/// Commands to run in order, without the program's name.
+pub(crate) struct Advice(Vec<String>);
+
+impl Advice {
+    /// Whether one of the commands begins with these arguments.
+    pub(crate) fn has(&self, arguments: &[&str]) -> bool {
+        self.0.iter().any(|command| command.split(' ').take(arguments.len()).eq(arguments.iter().copied()))
+    }
+
+    pub(crate) fn clears_failures(&self) -> bool {
+        self.has(&["resource", "cleanup"])
+    }
+
+    pub(crate) fn commands(&self) -> String {
+        self.0.iter().map(|command| ["shimai", command].join(" ")).collect::<Vec<_>>().join(" && ")
+    }
+
+    /// The commands with their notes. `alternative` is offered only in place of clearing failures.
+    pub(crate) fn line(&self, alternative: Option<&str>) -> String {
+        let notes = Vec::from_iter(["after fixing the cause of the failure"].into_iter().chain(alternative)).join("; ");
+        if self.clears_failures() { format!("{}    ({notes})", self.commands()) } else { self.commands() }
+    }
+}
+
+/// The commands that reach a goal which the current plan misses; `None` if no such commands are found.
 pub(crate) fn search(
     (written, configuration): (&Configuration, &Configuration),
     status: &Status,
     now: Timestamp,
     service: &str,
     goal: AdviceGoal<'_>,
-) -> Option<String> {
+) -> Option<Advice> {
     let compiled = effective::compiled(written);
     let known: BTreeSet<&str> = tree::constraints(&compiled).map(String::as_str).collect();
     let derived = configuration.locations.iter().filter(|it| !known.contains(it.id.as_str())).cloned().collect();
@@ -117,11 +141,7 @@ pub(crate) fn search(
             chosen.remove(left_out);
         }
     }
-    let line = chosen.iter().map(|command| ["shimai", command].join(" ")).collect::<Vec<_>>().join(" && ");
-    Some(match chosen.iter().any(|command| command.starts_with("resource cleanup")) {
-        true => format!("{line}    (after fixing the cause of the failure)"),
-        false => line,
-    })
+    Some(Advice(chosen))
 }
 
 /// Commands that may remove an obstacle, the least invasive first.
@@ -215,30 +235,44 @@ pub fn start_replica_command(
     resource: &str,
     node: &str,
 ) -> Option<String> {
-    let (service, _) = effective::volumes(configuration).into_iter().find(|(_, it)| it == resource)?;
     let plan = schedule(configuration, status, now);
+    start_command((written, configuration), status, now, &plan, (resource, node), false)
+}
+
+/// As [`start_replica_command`], with the current plan. `is_in_catalog` says that the cluster can replace the disk.
+#[doc(hidden)]
+pub fn start_command(
+    (written, configuration): (&Configuration, &Configuration),
+    status: &Status,
+    now: Timestamp,
+    plan: &Plan,
+    (resource, node): (&str, &str),
+    is_in_catalog: bool,
+) -> Option<String> {
+    let service = effective::service_of(configuration, resource)?;
     let (_, state) = plan.nodes.iter().find(|(name, _)| name == node)?;
     if !status.has_quorum {
         return Some("shimai quorum explain".into());
     }
-    if state.contains("offline") {
+    if NodeState::named(state).is_some_and(NodeState::is_offline) {
         return Some(format!("systemctl start shimaid    (on {node}; if it runs there, check the network)"));
     }
     if let Some(advice) = definition_advice(status, resource, node) {
         return Some(advice);
     }
-    if AdviceGoal::RunsOn(node).is_met(configuration, &plan, &service) {
+    if AdviceGoal::RunsOn(node).is_met(configuration, plan, &service) {
         let is_running =
-            placements_of(&plan, &service).any(|placement| placement.before.nodes.iter().any(|it| it == node));
+            placements_of(plan, &service).any(|placement| placement.before.nodes.iter().any(|it| it == node));
         return (!is_running)
             .then(|| format!("shimai cluster status    (the cluster is starting {resource} on {node})"));
     }
-    let found = search((written, configuration), status, now, &service, AdviceGoal::RunsOn(node));
-    Some(
-        found.unwrap_or_else(|| {
-            format!("shimai status --full    (no command was found that starts {resource} on {node})")
-        }),
-    )
+    // A lost disk shows only as a failed start.
+    let new_disk =
+        is_in_catalog.then(|| format!("for a new disk instead: shimai volume replace-disk {resource} {node}"));
+    Some(match search((written, configuration), status, now, &service, AdviceGoal::RunsOn(node)) {
+        Some(advice) => advice.line(new_disk.as_deref()),
+        None => format!("shimai status --full    (no command was found that starts {resource} on {node})"),
+    })
 }
 
 /// The advice for a node whose `.res` files do not define a resource; `None` if they do.

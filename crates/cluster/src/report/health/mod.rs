@@ -30,6 +30,7 @@ use crate::grants::{CopyRecord, Record};
 use crate::scheduler::effective;
 use crate::state::storage::{StorageCondition, StorageProblem};
 use crate::state::{ClusterState, differences, storage};
+use crate::status::NodeState;
 use crate::status::plan::Reason;
 
 /// The usage from which a thin pool causes a warning. It takes no new disks from 95%.
@@ -110,9 +111,9 @@ fn of_members(cluster: &Overview, node: &str) -> Vec<Finding> {
             Code::NodeUnreachable.finding(name, "it is unreachable, and its vote is missing", rule, start)
         } else if !member.is_heard {
             Code::NodeUnreachable.finding(name, "it is unreachable", only_online, start)
-        } else if state == "offline" || state.starts_with("unclean") {
+        } else if NodeState::named(state).is_some_and(|it| it.is_offline() || it.is_unclean()) {
             Code::NodeOffline.finding(name, format!("the node sends heartbeats, but is {state}"), only_online, status)
-        } else if state == "maintenance" {
+        } else if state == NodeState::Maintenance.name() {
             let rule = "the cluster does not start, stop or monitor the services of a node in maintenance";
             Code::NodeMaintenance.finding(
                 name,
@@ -130,7 +131,7 @@ fn of_members(cluster: &Overview, node: &str) -> Vec<Finding> {
 
 /// Warnings about the nodes in standby that explain one of `others`. Standby alone is no problem.
 fn of_standby(cluster: &Overview, others: &[Finding]) -> Vec<Finding> {
-    let names = cluster.nodes.iter().filter(|node| node.state == "standby").map(|node| &node.name);
+    let names = cluster.nodes.iter().filter(|node| node.state == NodeState::Standby.name()).map(|node| &node.name);
     let rule = "a node in standby runs no services, and its copies receive no writes";
     names
         .filter(|name| others.iter().any(|it| it.nodes.contains(name)))
