@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use super::node::Node;
 use super::volume_definitions;
 use crate::host::member_calls::{TYPED_PREFIX, reply};
-use crate::monitoring::{health, summary};
+use crate::monitoring::{health, summary, volume_probes};
 use crate::resources::rollout::{ActiveRollouts, PhaseRequest};
 use crate::resources::{multi_copy, nbd_ports};
 use crate::storage::forward::ForwardedJobs;
@@ -36,6 +36,7 @@ enum Request {
     CopyStatus(String),
     ExportState((String, u64)),
     VolumeStatus(String),
+    VolumeStatuses(Vec<String>),
     VolumeUsers(String),
     VolumeHost(probe::Needs),
     VolumeAdopt(String),
@@ -62,6 +63,7 @@ impl Request {
             summary::ACTIVITY_TOPIC => from_str(json).map(Self::Activity),
             export_port::TOPIC => from_str(json).map(Self::ExportState),
             probe::STATUS_TOPIC => from_str(json).map(Self::VolumeStatus),
+            volume_probes::TOPIC => from_str(json).map(Self::VolumeStatuses),
             users::TOPIC => from_str(json).map(Self::VolumeUsers),
             probe::HOST_TOPIC => from_str(json).map(Self::VolumeHost),
             forward::TOPIC => from_str(json).map(Self::OnPrimary),
@@ -118,6 +120,9 @@ fn dispatch(
             in_task(async move { reply(call, Ok(export_port::local_state(&node, &name, version).await)) })
         }
         R::VolumeStatus(name) => in_task(async move { reply(call, Ok(probe::local_status(&node, &name).await)) }),
+        R::VolumeStatuses(names) => {
+            in_task(async move { reply(call, Ok(volume_probes::local_reply(&node, names).await)) })
+        }
         R::VolumeUsers(name) => in_task(async move { reply(call, users::local(&node, &name).await) }),
         R::VolumeHost(needs) => in_task(async move {
             reply(

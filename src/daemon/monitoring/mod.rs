@@ -10,3 +10,4 @@ pub(super) mod node;
 pub(super) mod storage_status;
 pub(super) mod summary;
 pub(super) mod telemetry;
+pub(super) mod volume_probes;

@@ -3,7 +3,7 @@
 //! `status` and `why` measure the pools of all nodes, and the monitoring interfaces use cached measurements.
 //! `watch::storage_text` has the wording.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,10 +15,9 @@ use shimai_watch::{storage_text, storage_view};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::health;
 use super::node::Node;
+use super::{health, volume_probes};
 use crate::storage::pools;
-use crate::storage::probe::probe;
 
 /// How long `status` and `why` wait for the usage of a pool. A node that has just failed still counts as online.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -68,11 +67,10 @@ pub(crate) async fn explain(node: &Node, name: Option<&str>) -> Vec<Finding> {
     let Some(state) = manager.current_state().filter(|state| state.catalog().version > 0) else { return Vec::new() };
     let catalog = state.catalog();
     let is_selected = |candidate: &str| name.is_none_or(|name| name == candidate);
-    let (mut found, mut problems) = (Vec::new(), JoinSet::new());
-    let mut asked = BTreeSet::new();
+    let (mut found, mut asked) = (Vec::new(), BTreeMap::new());
     for (host, _) in state.members.iter().filter(|(host, _)| catalog::is_online(&state, host)) {
         let own = catalog::volumes_of(&state, host).into_iter().filter(|volume| is_selected(volume));
-        asked.extend(own.map(|volume| (volume, host.clone())));
+        asked.insert(host.clone(), own.collect());
     }
     let discarded = catalog.tombstones.values().map(|tombstone| &tombstone.disk.volume);
     for volume in BTreeSet::from_iter(catalog.volumes.keys().chain(discarded)) {
@@ -82,14 +80,6 @@ pub(crate) async fn explain(node: &Node, name: Option<&str>) -> Vec<Finding> {
         }
     }
     found.extend(name.and_then(|name| storage_text::last_undone(catalog, name)));
-    for (volume, host) in asked {
-        let manager = Arc::clone(&manager);
-        problems.spawn(async move {
-            let status = probe(&manager, &host, &volume).await.ok()?;
-            let problem = status.problem.or(status.transfer_problem)?;
-            Some(storage_text::failing_step(&volume, &host, &problem))
-        });
-    }
     // A volume also depends on the pools of its disks.
     let copies = name.and_then(|name| catalog.volumes.get(name)).into_iter().flat_map(|volume| &volume.copies);
     let used: Vec<_> = copies.filter_map(|(host, copy)| Some((copy.disk.pool.as_ref()?, host))).collect();
@@ -97,10 +87,14 @@ pub(crate) async fn explain(node: &Node, name: Option<&str>) -> Vec<Finding> {
     found.extend(view.volumes.iter().filter(|volume| is_selected(&volume.name)).flat_map(storage_text::explain_hosts));
     view.pools.retain(|pool| is_selected(&pool.name) || used.contains(&(&pool.name, &pool.node)));
     view.pools.retain(|pool| catalog::is_online(&state, &pool.node));
-    view.pools = measure_pools(&manager, view.pools, STATUS_TIMEOUT).await;
-    found.extend(problems.join_all().await.into_iter().flatten());
-    found.extend(storage_view::pool_warnings(&view.pools));
-    found.extend(view.pools.iter().filter(|pool| pool.disks == 0).filter_map(storage_text::unusable_pool));
+    let (pools, probes) =
+        tokio::join!(measure_pools(&manager, view.pools, STATUS_TIMEOUT), volume_probes::ask(&manager, asked));
+    found.extend(storage_view::pool_warnings(&pools));
+    found.extend(pools.iter().filter(|pool| pool.disks == 0).filter_map(storage_text::unusable_pool));
+    for ((volume, host), probe) in probes {
+        found
+            .extend(probe.problem.or(probe.transfer_problem).map(|it| storage_text::failing_step(&volume, &host, &it)));
+    }
     found
 }
 

@@ -1,5 +1,6 @@
 //! Answers the queries of the API, from the log and from what only the nodes know.
 
+use std::collections::BTreeMap;
 use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +23,10 @@ use super::storage_commands::wait_for_request;
 use crate::host::membership;
 use crate::host::reply_sink::ReplySink;
 use crate::monitoring::storage_status::{from_log, measure_pools};
-use crate::monitoring::{health, summary};
+use crate::monitoring::{health, summary, volume_probes};
 use crate::node::Node;
 use crate::resources::multi_copy;
-use crate::storage::probe::probe;
+use crate::storage::probe::VolumeProbe;
 use crate::storage::users;
 use crate::storage::volumes::definition;
 
@@ -149,14 +150,23 @@ pub(super) async fn add_usage(manager: &Arc<Manager>, pools: &mut Vec<PoolView>)
 
 /// Adds the URIs, the lags, the findings of the checksums, and the errors of steps that are being retried.
 pub(super) async fn add_status(manager: &Arc<Manager>, volumes: &mut Vec<VolumeView>) {
-    let calls = JoinSet::from_iter(volumes.drain(..).map(|volume| with_status(Arc::clone(manager), volume)));
-    *volumes = calls.join_all().await;
+    let mut asked = BTreeMap::<String, Vec<String>>::new();
+    for volume in &*volumes {
+        for host in volume.copies.iter().chain(&volume.diskless_hosts).filter(|host| host.is_online) {
+            asked.entry(host.node.clone()).or_default().push(volume.name.clone());
+        }
+    }
+    let mut probes = volume_probes::ask(manager, asked).await;
+    volumes.iter_mut().for_each(|volume| add_probes(volume, &mut probes));
+    let with_sites = volumes.extract_if(.., |volume| volume.copies.iter().any(|copy| copy.is_asynchronous));
+    let calls = JoinSet::from_iter(with_sites.map(|volume| with_lags(Arc::clone(manager), volume)));
+    volumes.extend(calls.join_all().await);
     volumes.sort_by(|a, b| a.name.cmp(&b.name));
 }
 
-async fn with_status(manager: Arc<Manager>, mut volume: VolumeView) -> VolumeView {
-    for copy in volume.copies.iter_mut().chain(&mut volume.diskless_hosts).filter(|copy| copy.is_online) {
-        let Ok(status) = probe(&manager, &copy.node, &volume.name).await else { continue };
+fn add_probes(volume: &mut VolumeView, probes: &mut BTreeMap<(String, String), VolumeProbe>) {
+    for copy in volume.copies.iter_mut().chain(&mut volume.diskless_hosts) {
+        let Some(status) = probes.remove(&(volume.name.clone(), copy.node.clone())) else { continue };
         copy.checksums = status.checksums;
         if status.is_serving {
             volume.network_uris = status.uris.iter().filter(|uri| !uri.starts_with("nbd+unix:")).cloned().collect();
@@ -166,7 +176,10 @@ async fn with_status(manager: Arc<Manager>, mut volume: VolumeView) -> VolumeVie
             volume.problem = Some(format!("{}: {problem}", copy.node));
         }
     }
-    if let Some(primary) = volume.primary.clone().filter(|_| volume.minimum.is_some())
+}
+
+async fn with_lags(manager: Arc<Manager>, mut volume: VolumeView) -> VolumeView {
+    if let Some(primary) = volume.primary.clone()
         && let Ok(Some(status)) = multi_copy::copy_status_on(&manager, &primary, &volume.name).await
     {
         storage_view::add_status(&mut volume, &status);

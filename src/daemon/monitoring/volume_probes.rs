@@ -1,0 +1,69 @@
+//! Asks the nodes about many volumes, with one call for each node and batch.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use shimai_io::task::boxed;
+use shimai_manager::Manager;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::node::Node;
+use crate::host::member_calls::{self, AskError};
+use crate::storage::probe::{VolumeProbe, local_status, probe};
+
+/// The topic of the member call. The question is a list of volumes.
+pub(crate) const TOPIC: &str = "volume-statuses";
+
+/// The volumes in one call. A usual reply then has about 30 KiB.
+const BATCH_MAX: usize = 100;
+
+/// The wait for the threads of a batch. It ends before the call does, so that a hung volume hides no other one.
+const THREAD_TIMEOUT: Duration = Duration::from_millis(1500);
+const CALL_TIMEOUT: Duration = Duration::from_millis(2500);
+
+/// The replies of one node, by volume.
+type Probes = BTreeMap<String, VolumeProbe>;
+
+/// Asks each node about its volumes. The result is by volume and node, and lacks those that have not replied.
+pub(crate) async fn ask(
+    manager: &Arc<Manager>,
+    volumes_by_node: BTreeMap<String, Vec<String>>,
+) -> BTreeMap<(String, String), VolumeProbe> {
+    let mut calls = JoinSet::new();
+    for (node, volumes) in volumes_by_node {
+        for batch in volumes.chunks(BATCH_MAX) {
+            let (manager, node, batch) = (Arc::clone(manager), node.clone(), batch.to_vec());
+            calls.spawn(boxed(async move { (ask_node(&manager, &node, batch).await, node) }));
+        }
+    }
+    let mut found = BTreeMap::new();
+    for (probes, node) in calls.join_all().await {
+        found.extend(probes.into_iter().map(|(volume, probe)| ((volume, node.clone()), probe)));
+    }
+    found
+}
+
+async fn ask_node(manager: &Arc<Manager>, node: &str, volumes: Vec<String>) -> Probes {
+    match member_calls::ask(manager, node, TOPIC, &volumes, CALL_TIMEOUT).await {
+        // Up to release 0.3.0, a member knows only the question about one volume.
+        Err(AskError::Unsupported { .. }) => {
+            let calls = volumes.into_iter().map(|volume| {
+                let (manager, node) = (Arc::clone(manager), node.to_owned());
+                boxed(async move { probe(&manager, &node, &volume).await.ok().map(|it| (volume, it)) })
+            });
+            JoinSet::from_iter(calls).join_all().await.into_iter().flatten().collect()
+        }
+        reply => reply.unwrap_or_default(),
+    }
+}
+
+/// This node's reply to [`TOPIC`].
+pub(crate) async fn local_reply(node: &Arc<Node>, volumes: Vec<String>) -> Probes {
+    let calls = volumes.into_iter().take(BATCH_MAX).map(|volume| {
+        let node = Arc::clone(node);
+        boxed(async move { timeout(THREAD_TIMEOUT, local_status(&node, &volume)).await.ok().map(|it| (volume, it)) })
+    });
+    JoinSet::from_iter(calls).join_all().await.into_iter().flatten().collect()
+}
