@@ -33,7 +33,7 @@ use crate::host::node::ShutdownPhase;
 /// checks.
 pub(crate) const REPORT_CACHE_TIME: Duration = Duration::from_millis(100);
 /// The timeout for a resource's thread to reply. A thread that is this slow also misses its peer's pings.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the list of configured resources is cached.
 const NAMES_CACHE_TIME: Duration = Duration::from_secs(5);
 /// The maximum number of timeline events in a report.

@@ -6,6 +6,7 @@ pub(super) mod events;
 pub(super) mod explain;
 pub(super) mod health;
 pub(super) mod io_backend;
+pub(super) mod liveness;
 pub(super) mod node;
 pub(super) mod storage_status;
 pub(super) mod summary;

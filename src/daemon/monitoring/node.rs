@@ -12,6 +12,7 @@ pub(crate) struct Node {
     below: Arc<storage::node::Node>,
     pub(crate) collector: StatusCollector,
     pub(crate) health: super::health::HealthCache,
+    pub(super) liveness: super::liveness::Rotation,
 }
 
 impl Deref for Node {
@@ -24,6 +25,11 @@ impl Deref for Node {
 
 impl Node {
     pub(crate) fn new(below: storage::node::Node) -> Self {
-        Self { below: Arc::new(below), collector: StatusCollector::default(), health: Default::default() }
+        Self {
+            below: Arc::new(below),
+            collector: StatusCollector::default(),
+            health: Default::default(),
+            liveness: Default::default(),
+        }
     }
 }

@@ -175,6 +175,11 @@ impl Node {
         self.running().keys().cloned().collect()
     }
 
+    /// The resources that are up, in the order of their names.
+    pub(crate) fn all_running(&self) -> Vec<Arc<RunningResource>> {
+        self.running().values().cloned().collect()
+    }
+
     /// The resources that are up, for the shared NBD port.
     pub(crate) fn export_sources(&self) -> Vec<ExportSource> {
         self.running().values().map(|running| running.export_source()).collect()

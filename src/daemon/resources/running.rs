@@ -492,7 +492,7 @@ impl RunningResource {
     }
 
     /// The thread's id and the time of the oldest message that it has not read, if there is one.
-    pub(super) fn unread_message(&self) -> Option<(nix::unistd::Pid, shimai_model::time::Instant)> {
+    pub(crate) fn unread_message(&self) -> Option<(nix::unistd::Pid, shimai_model::time::Instant)> {
         self.handle.unread_message()
     }
 

@@ -21,7 +21,7 @@ use super::body::ResponseBody;
 use super::{Client, HttpServer, page, v1};
 use crate::host::reply_sink::ReplySink;
 use crate::monitoring::collector::{REPORT_CACHE_TIME, report};
-use crate::monitoring::{health, storage_status};
+use crate::monitoring::{health, liveness, storage_status};
 use crate::service::cluster;
 use crate::transport::verbs;
 
@@ -127,11 +127,11 @@ async fn probe(server: &HttpServer, head: &Parts, check: Check) -> Result<Respon
     let [resource, lag] = parameters(head, ["resource", "lag"])?;
     let lag_bytes =
         lag.as_deref().map(lag_bytes).transpose().map_err(|error| (Code::BAD_REQUEST, error.to_string()))?;
-    match evaluate(
-        &*report(&server.node, REPORT_CACHE_TIME).await,
-        check,
-        CheckScope { resource: resource.as_deref(), lag_bytes },
-    ) {
+    let view = match (check, &resource) {
+        (Check::Liveness, None) => Arc::new(liveness::view(&server.node).await),
+        _ => report(&server.node, REPORT_CACHE_TIME).await,
+    };
+    match evaluate(&view, check, CheckScope { resource: resource.as_deref(), lag_bytes }) {
         None => Ok(full_response(Code::OK, PLAIN, "ok\n")),
         Some(why) => Err((Code::SERVICE_UNAVAILABLE, why)),
     }
