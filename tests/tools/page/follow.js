@@ -27,6 +27,7 @@ await shows('Copies', /1\d(\.\d)? MiB out of sync/);
 await shows('Traffic', /peak [\d.]+ [KM]iB\/s/);
 await shows('Traffic', /peak [1-9][\d.]* (µs|ms)/);
 await shows('Why', 'only bravo has an up-to-date copy');
+assert.match(await region('Why').locator('summary').first().innerText(), /^alpha: it is unreachable/);
 await page.getByRole('img', { name: /Out of sync in [1-9]/ }).waitFor();
 
 console.log('bring alpha back, with a slow resync');

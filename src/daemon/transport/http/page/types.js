@@ -16,7 +16,8 @@
 /**
  * @typedef {{fact: string, rule: string, command: string}} Problem
  * @typedef {Problem & {subjects: string[], consequences: {subjects: string[], fact: string}[]}} Cause
- * @typedef {{problems: Problem[], placement: string | null}} Why
+ * @typedef {Problem & {subject: string, severity: string, follows: object | null}} Finding
+ * @typedef {{problems: Finding[], placement: string | null}} Why
  * @typedef {{number: number, cause: number | null, at: number, message: string}} TimelineEvent
  * @typedef {{name: string, state: string, 'is-arbiter': boolean, 'is-leader': boolean, 'failed-addresses': string[]}} Member
  * @typedef {{name: string, node: string, disks: number, usage: {total: number, free: number} | null, error: string | null}} Pool
@@ -90,7 +91,7 @@
  * @property {Traffic} writes
  * @property {Link[]} links
  * @property {number[]} out-of-sync-map
- * @property {Problem[]} problems
+ * @property {Finding[]} problems
  */
 
 export {};

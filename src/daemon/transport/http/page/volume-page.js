@@ -13,7 +13,7 @@ import { advice, badge, card, feedState, note, table, timeline } from './widgets
 
 /** @import { Child, View } from './dom.js' */
 /** @import { Feed } from './feeds.js' */
-/** @import { Activity, Host, Problem, Summary, Volume, VolumeRow, Why } from './types.js' */
+/** @import { Activity, Finding, Host, Summary, Volume, VolumeRow, Why } from './types.js' */
 
 /** @type {(summary: Summary, name: string) => Child[]} */
 export function volumePage(summary, name) {
@@ -31,7 +31,7 @@ export function volumePage(summary, name) {
     heading(row, volume),
     details && feedState(details),
     copies(row, volume, hosts, summary.node),
-    why(follow(volumePath(name, 'why'), 5), hosts),
+    why(follow(volumePath(name, 'why'), 5), name, hosts),
     graphs(activity, row.primary),
     volume && users(volume),
     volume && snapshots(volume),
@@ -56,12 +56,22 @@ function heading(row, volume) {
     volume && [button(growVolume(volume)), targets.length > 0 && button(moveVolume(volume, targets)), button(deleteVolume(volume), 'danger')]);
 }
 
-/** @type {(feed: Feed<Why>, hosts: Host[]) => View} */
-function why(feed, hosts) {
-  /** @type {(prefix: string) => (problem: Problem) => View} */
-  const item = prefix => problem =>
-    h('details', { key: prefix + problem.rule }, h('summary', { class: 'warn' }, prefix + problem.fact), advice(problem));
-  const problems = [...feed.value?.problems.map(item('')) ?? [], ...hosts.flatMap(host => host.problems.map(item(`${host.node} reports: `)))];
+/** @type {(prefix: string, finding: Finding) => View} */
+function problem(prefix, finding) {
+  const style = { error: 'bad', notice: 'faint' }[finding.severity] ?? 'warn';
+  return h('details', { key: prefix + finding.rule, class: finding.follows ? 'consequence' : 'cause' },
+    h('summary', { class: style }, prefix + finding.fact), advice(finding));
+}
+
+/**
+ * The daemon lists each cause before its consequences.
+ * @type {(feed: Feed<Why>, name: string, hosts: Host[]) => View}
+ */
+function why(feed, name, hosts) {
+  const problems = [
+    ...feed.value?.problems.map(finding => problem(finding.subject === name ? '' : `${finding.subject}: `, finding)) ?? [],
+    ...hosts.flatMap(host => host.problems.map(finding => problem(`${host.node} reports: `, finding))),
+  ];
   return card('Why', [],
     feedState(feed) || (!problems.length && h('p', {}, 'This volume has no warnings.')),
     problems,
