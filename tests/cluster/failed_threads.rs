@@ -1,5 +1,6 @@
 //! One thread of a daemon ends or hangs, as after a bug or on a hung pool.
 
+use crate::harness::network::inside;
 use crate::harness::tools::{ended, kill, output, run, spawn, tool};
 use crate::harness::wait::until;
 use crate::hung_disks::{check_data, start_writer};
@@ -62,6 +63,32 @@ fn pair_survives_the_faults_of_its_threads() {
 #[test]
 fn three_copies_survive_the_faults_of_their_threads() {
     volume_survives_the_faults_of_its_threads(3);
+}
+
+#[test]
+fn hung_thread_fails_liveness_and_hides_no_other_volume_in_reports() {
+    let mut lab = VolumeLab::new();
+    lab.kill(2);
+    lab.nodes[2].daemon_arguments.extend(["--http-listen".into(), "127.0.0.1:9942".into()]);
+    lab.start(2, None);
+    lab.wait_for_members();
+    // The daemon does not give up the thread of a volume's only copy.
+    for name in ["data", "other"] {
+        lab.ok(0, &format!("volume create {name} --size 4M --copies 1 --nodes charlie"));
+    }
+    let wait_for_liveness = |expected: &str| {
+        until(expected, WAIT_TIMEOUT, || {
+            let reply = run(inside(&lab.node(2).namespace, "curl").args(["-s", "127.0.0.1:9942/liveness"]));
+            if reply.trim() == expected { Ok(()) } else { Err(reply) }
+        });
+    };
+    wait_for_liveness("ok");
+    let fault = ThreadFault::inject(&lab, 2, "data-data", HANGS);
+    wait_for_liveness("data: its thread is not responding");
+    lab.wait_for_output(0, "volume list --json", "other.nbd");
+    lab.wait_for_output(2, "why data", "data: its thread is not responding");
+    drop(fault);
+    wait_for_liveness("ok");
 }
 
 #[test]

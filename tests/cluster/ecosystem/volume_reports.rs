@@ -57,6 +57,15 @@ fn volumes_pools_and_snapshots_appear_in_every_report() {
     lab.wait_for_output(2, "status", "* data: degraded, ");
     lab.ok(0, "snapshot delete data first");
     lab.wait_for_output(2, "why data", "data: discarded disks have yet to be deleted on bravo\n");
+    for side in [0, 2] {
+        let why = lab.ok(side, "why data");
+        assert!(why.starts_with("bravo: it is unreachable"), "{why}");
+        assert_contains(&why, &["    - data: only alpha has", "    - data: discarded disks"]);
+    }
+    for path in ["health", "volumes/data/why"] {
+        let json = on_charlie(&lab, &format!("curl -sf localhost:9942/v1/{path}"));
+        assert!(json.split('"').skip_while(|word| *word != "code").nth(2) == Some("node-unreachable"), "{json}");
+    }
     lab.kill(0);
     lab.wait_for_output(2, "volume list", "no quorum");
     assert_contains(&lab.ok(2, "volume list"), &[" unknown "]);
