@@ -4,6 +4,7 @@ mod capture;
 mod commands;
 mod config;
 mod config_samples;
+mod findings;
 mod import;
 mod metadata;
 mod metadata_text;
