@@ -7,6 +7,8 @@
 //! `manager::consensus` orders the entries, and `schedule` decides what to do in a state.
 
 pub(crate) mod catalog;
+#[doc(hidden)]
+pub mod changes;
 pub(crate) mod differences;
 pub(crate) mod grants;
 pub mod history;
@@ -27,6 +29,7 @@ use super::configuration::Configuration;
 use super::status::{NodeStatus, Status, Timestamp};
 use catalog::Catalog;
 use catalog::transaction::{NewRevision, Transaction};
+use changes::ChangedKey;
 use history::Report;
 use log_command::{LogCommand, UndecodableEntry};
 pub use shimai_model::member::{Charter, Incarnation};
@@ -313,15 +316,23 @@ impl ClusterState {
     /// # Errors
     /// The entry cannot be decoded. The caller must not apply any later entry.
     pub fn try_apply(&mut self, by: LeaderId, entry: &Entry) -> Result<Result<(), Refusal>, UndecodableEntry> {
-        Ok(match LogCommand::decode(entry, self.required_level())? {
+        Ok(self.apply_command(by, LogCommand::decode(entry, self.required_level())?))
+    }
+
+    fn apply_command(&mut self, by: LeaderId, command: LogCommand<'_>) -> Result<(), Refusal> {
+        match command {
             LogCommand::Catalog { transaction, revision } => {
                 self.apply_transaction(*transaction, revision.map(|it| *it))
             }
             LogCommand::Copies { resource, entry } => {
                 self.grants.apply_copy_entry(&resource, &entry).map_err(Refusal::from)
             }
-            LogCommand::Ordinary(entry) => self.apply_ordinary(by, entry),
-        })
+            LogCommand::Ordinary(entry) => {
+                self.apply_ordinary(by, entry)?;
+                ChangedKey::of(entry).into_iter().for_each(|key| self.grants.changes.record(key));
+                Ok(())
+            }
+        }
     }
 
     fn apply_transaction(&mut self, transaction: Transaction, revision: Option<NewRevision>) -> Result<(), Refusal> {
@@ -494,11 +505,16 @@ impl ClusterState {
         if from != latest {
             return Err(Refusal::Revision { from, latest });
         }
+        self.add_revision(Arc::new(Revision { number: latest + 1, ..revision }));
+        Ok(())
+    }
+
+    fn add_revision(&mut self, revision: Arc<Revision>) {
+        self.grants.changes.record(ChangedKey::Configuration);
         self.timeline.on_revision(&revision);
-        self.revisions.push(Arc::new(Revision { number: latest + 1, ..revision }));
+        self.revisions.push(revision);
         let surplus = self.revisions.len().saturating_sub(REVISIONS_MAX);
         self.revisions.drain(..surplus);
-        Ok(())
     }
 }
 

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Volume, holder, is_online};
 use crate::state::ClusterState;
+use crate::state::changes::ChangedKey;
 use crate::state::history::SHUTDOWN_ATTRIBUTE;
 use crate::state::storage::StorageEvent;
 use crate::state::timeline::StorageKind;
@@ -84,6 +85,7 @@ pub(in crate::state) fn end_at_foreign_grant(state: &mut ClusterState, name: &st
     if attachment(state, name).is_none_or(|it| it.node == grantee) || Mutant::AttachmentOutlivesGrant.active() {
         return;
     }
+    state.grants.changes.record(ChangedKey::Volume(name.to_owned()));
     let catalog = state.grants.catalog_mut();
     // A transaction that was proposed before this grant would restore the attachment, or record a device that has failed.
     catalog.version += u64::from(!Mutant::LateEntryRestoresAttachment.active());

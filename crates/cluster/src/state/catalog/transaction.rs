@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::kept_services::KeptServices;
 use super::members::MemberRecord;
 use super::{Catalog, DiskId, Pool, RequestRecord, Tombstone, Volume};
+use crate::state::changes::ChangedKey;
 use crate::state::log_command::LogCommand;
 use crate::state::storage::StorageEvent;
 use crate::state::voting::VotingChange;
@@ -123,8 +124,23 @@ impl Transaction {
         self.base == state.catalog().version && self.grants.iter().all(is_current)
     }
 
+    /// The keys that the transaction will change in `state`, except those of the grant records.
+    fn changed_keys(&self, state: &ClusterState) -> BTreeSet<ChangedKey> {
+        let ids = self.removed_tombstones.iter().chain(self.added_tombstones.iter().map(|it| &it.disk.id));
+        let tombstones = ids.filter_map(|id| state.catalog().tombstones.get(id)).chain(&self.added_tombstones);
+        let volumes = self.volumes.keys().chain(tombstones.map(|it| &it.disk.volume));
+        let mut keys: BTreeSet<_> = volumes.cloned().map(ChangedKey::Volume).collect();
+        keys.extend(self.pools.keys().cloned().map(ChangedKey::Pool));
+        keys.extend(self.members.keys().cloned().map(ChangedKey::Node));
+        if self.voting.is_some() || self.level.max(1) > state.required_level() {
+            keys.insert(ChangedKey::Everything);
+        }
+        keys
+    }
+
     /// Applies a transaction that [`fits`](Self::fits).
     pub(crate) fn apply(self, state: &mut ClusterState) {
+        self.changed_keys(state).into_iter().for_each(|key| state.grants.changes.record(key));
         for (resource, _, change) in &self.grants {
             let members = &state.members;
             state.grants.change(resource, change, |node| members.get(node)?.incarnation);

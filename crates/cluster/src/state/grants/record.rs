@@ -16,6 +16,7 @@ use super::copies::{CopyEntry, CopyRecord};
 use super::removed::RemovedRecords;
 use crate::state::catalog::transaction::is_zero;
 use crate::state::catalog::{Catalog, GrantChange};
+use crate::state::changes::{ChangeJournal, ChangedKey};
 use crate::state::{Incarnation, LeaderId};
 use shimai_model::copies::CopySet;
 use shimai_model::mutants::Mutant;
@@ -448,6 +449,9 @@ pub struct GrantLedger {
     level: u32,
     #[serde(default, skip_serializing_if = "RemovedRecords::is_empty")]
     removed: RemovedRecords,
+    /// The changed keys of the whole state. They are here for the same reason as the catalog.
+    #[serde(skip)]
+    pub(in crate::state) changes: ChangeJournal,
 }
 
 fn is_unused(catalog: &Catalog) -> bool {
@@ -491,6 +495,7 @@ impl GrantLedger {
         }
         record.version = next_version;
         self.records.insert(resource.to_owned(), record);
+        self.changes.record(ChangedKey::Grant(resource.to_owned()));
         Ok(())
     }
 
@@ -500,6 +505,7 @@ impl GrantLedger {
         let (record, copies) = records.ok_or(GrantRefusal::NotHolder)?;
         copies.apply_copy_entry(record, entry)?;
         record.version += 1;
+        self.changes.record(ChangedKey::Grant(resource.to_owned()));
         Ok(())
     }
 
@@ -510,6 +516,7 @@ impl GrantLedger {
         change: &GrantChange,
         latest: impl Fn(&str) -> Option<Incarnation>,
     ) {
+        self.changes.record(ChangedKey::Grant(resource.to_owned()));
         if *change == GrantChange::Remove {
             self.copies.remove(resource);
             return self.records.remove(resource).iter().for_each(|record| self.removed.add(record));
