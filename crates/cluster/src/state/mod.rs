@@ -17,6 +17,8 @@ mod restart_window;
 pub mod storage;
 pub mod timeline;
 pub mod voting;
+#[doc(hidden)]
+pub mod writer;
 
 use core::net::SocketAddr;
 use std::collections::{BTreeMap, BTreeSet};

@@ -11,7 +11,6 @@ mod journal;
 mod log;
 mod record;
 mod snapshot;
-mod spare_state;
 mod state_machine;
 mod stopped;
 #[cfg(test)]

@@ -18,8 +18,8 @@ use tokio::sync::{mpsc, watch};
 
 use super::journal::LogEntry;
 use super::snapshot::{SnapshotFile, SnapshotImage};
-use super::spare_state::SpareState;
 use super::{StoreError, Types, from_json, lock_ignoring_poison};
+use shimai_cluster::state::writer::StateWriter;
 use shimai_cluster::state::{ClusterState, Entry, LeaderId, Refusal};
 use shimai_io::exit_helper::KeepLocks;
 use shimai_io::priority_thread::run_at_normal_priority;
@@ -72,7 +72,8 @@ pub(crate) struct StateMachine {
     state: watch::Sender<Arc<ClusterState>>,
     /// The index of the last applied entry, published after the state.
     index: watch::Sender<Option<u64>>,
-    spare: Arc<Mutex<Option<SpareState>>>,
+    /// Locked from reading the published state until its successor is published.
+    writer: Arc<Mutex<StateWriter>>,
     subscribers: Subscribers,
     file: Arc<SnapshotFile>,
 }
@@ -86,7 +87,7 @@ impl StateMachine {
             position: Arc::default(),
             state: watch::Sender::default(),
             index: watch::Sender::default(),
-            spare: Arc::default(),
+            writer: Arc::default(),
             subscribers: Subscribers::default(),
             file: Arc::clone(&file),
         };
@@ -126,7 +127,10 @@ impl StateMachine {
 
     /// Removes old revisions of the configuration from the history. No log entry's result depends on them.
     pub(crate) fn drop_revisions(&self, numbers: &BTreeSet<u64>) {
-        self.state.send_modify(|state| Arc::make_mut(state).revisions.retain(|it| !numbers.contains(&it.number)));
+        let mut writer = lock_ignoring_poison(&self.writer);
+        let mut state = writer.begin(self.state.current());
+        state.revisions.retain(|it| !numbers.contains(&it.number));
+        self.state.send_replace(Arc::new(state));
     }
 
     /// Rewrites the snapshot from memory if another process has removed or changed it. Blocks.
@@ -152,7 +156,8 @@ impl StateMachine {
 
     fn publish_snapshot(&self, meta: &SnapshotMeta<u64, EmptyNode>, state: ClusterState) {
         let position = AppliedPosition { last: meta.last_log_id, membership: meta.last_membership.clone() };
-        *lock_ignoring_poison(&self.spare) = None;
+        let mut writer = lock_ignoring_poison(&self.writer);
+        *writer = StateWriter::default();
         self.publish(position, Arc::new(state));
     }
 }
@@ -223,10 +228,11 @@ impl RaftStateMachine<Types> for StateMachine {
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let (mut position, published) = (self.position(), self.state.current());
-        let mut spare = lock_ignoring_poison(&self.spare);
-        let mut state = spare.take().and_then(|it| it.catch_up(&published)).unwrap_or_else(|| Arc::clone(&published));
-        let (mut replies, mut applied, mut batch) = (Vec::new(), Vec::new(), Vec::new());
+        let mut kept_writer = lock_ignoring_poison(&self.writer);
+        // After an error, the writer would repeat entries that were never published.
+        let mut writer = std::mem::take(&mut *kept_writer);
+        let (mut position, mut state) = (self.position(), writer.begin(self.state.current()));
+        let (mut replies, mut applied) = (Vec::new(), Vec::new());
         for entry in entries {
             position.last = Some(entry.log_id);
             replies.push(match entry.payload {
@@ -234,12 +240,11 @@ impl RaftStateMachine<Types> for StateMachine {
                 EntryPayload::Normal(change) => {
                     let leader = entry.log_id.leader_id;
                     let by = LeaderId { term: leader.term, member: leader.node_id };
-                    let reply = Arc::make_mut(&mut state).try_apply(by, &change).map_err(|error| {
+                    let reply = writer.apply(&mut state, by, &change).map_err(|error| {
                         tracing::error!("{error}");
                         let error = io::Error::other(error.to_string());
                         StorageError::from_io_error(ErrorSubject::Apply(entry.log_id), ErrorVerb::Read, error)
                     })?;
-                    batch.extend((!matches!(change, Entry::Configure { .. })).then(|| (by, change.clone())));
                     applied.push(AppliedEntry { entry: change, is_news: reply.is_ok() });
                     reply
                 }
@@ -249,9 +254,8 @@ impl RaftStateMachine<Types> for StateMachine {
                 }
             });
         }
-        // Applying a configuration twice would cost more than a copy of the state.
-        *spare = (batch.len() == applied.len()).then(|| SpareState::new(published, batch));
-        self.publish(position, state);
+        *kept_writer = writer;
+        self.publish(position, Arc::new(state));
         self.subscribers.notify(applied);
         Ok(replies)
     }

@@ -15,7 +15,7 @@ fn name(number: usize) -> String {
 }
 
 /// A cluster with `count` volumes. Only the first is created step by step.
-fn with_volumes(count: usize) -> Cluster {
+pub(super) fn with_volumes(count: usize) -> Cluster {
     let mut cluster = Cluster::with_volume(request("data"));
     let first = cluster.volume("data").clone();
     let revision = std::sync::Arc::make_mut(cluster.state.revisions.last_mut().unwrap());
