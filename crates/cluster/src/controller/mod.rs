@@ -252,6 +252,7 @@ impl Controller {
 
     /// Asserts all invariants.
     pub fn check(&self) {
+        self.check_audits();
         self.holder.check();
         self.leader_state.iter().for_each(LeaderState::check);
     }
@@ -291,11 +292,11 @@ impl Controller {
             self.drive_holder(HolderEvent::Reachable);
         }
         loop {
-            let deadlines = [self.holder.next_deadline(), self.next_resource_deadline()];
-            let is_forced =
-                is_back || !self.membership.has_quorum || deadlines.iter().flatten().any(|at| *at <= self.now);
-            if self.poll_scope.begin(self.now, &self.state, self.resource_states.len(), is_forced) {
+            let pass = self.poll_scope.begin(self.now, &self.state, self.membership.charter, &self.resource_states);
+            if pass.ticks_holder || self.holder.next_deadline().is_some_and(|at| at <= self.now) {
                 self.drive_holder(HolderEvent::Tick);
+            }
+            if pass.cleans_up || is_back {
                 self.report_stray_volumes();
                 self.forget_deleted_volumes();
                 self.settle_orphans();
@@ -303,15 +304,13 @@ impl Controller {
             self.settle_outage();
             self.drive_executor(node::Event::Tick);
             self.settle_orders();
-            self.sync_replicas();
-            self.settle_resources();
+            self.settle_resources(pass);
             self.settle_succession();
             self.settle_self_stop();
             self.settle_leader();
             if self.local_results.is_empty() {
                 return;
             }
-            // A pass visits every resource, so all results share the next one.
             for (number, reply) in std::mem::take(&mut self.local_results) {
                 self.on_call_ended(number, reply);
             }
@@ -367,7 +366,10 @@ impl Controller {
         let Entry::Report(report) = entry else { return };
         match report {
             Report::Lost { node, .. } | Report::Joined { node, .. } => self.on_membership_committed(node),
-            Report::Attribute { node, name, .. } if *node == self.node => _ = self.pending_attributes.remove(name),
+            Report::Attribute { node, name, .. } if *node == self.node => {
+                self.pending_attributes.remove(name);
+                self.poll_scope.touch_attribute(name);
+            }
             _ => self.unlogged.retain(|other| other != report),
         }
     }

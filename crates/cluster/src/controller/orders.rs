@@ -65,7 +65,7 @@ impl Controller {
 
     pub(super) fn on_order_done(&mut self, ticket: Ticket, result: Result<(), String>) {
         let Some((resource, purpose)) = self.orders.pending.remove(&ticket) else { return };
-        self.poll_scope.touch(self.now, &resource);
+        self.poll_scope.touch(&resource);
         match (purpose, result) {
             (OrderPurpose::Start(call), Ok(())) => {
                 self.on_resource_up(&resource);

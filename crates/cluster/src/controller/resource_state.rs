@@ -26,6 +26,7 @@ mod comparison;
 mod copies;
 mod failure;
 mod restart;
+mod visit;
 
 pub(super) use copies::GrantViews;
 pub use restart::RestartStep;
@@ -91,7 +92,7 @@ impl Controller {
     /// Runs an operation of the built-in `volume` agent.
     pub(super) fn run_volume_agent(&mut self, number: i64, call: AgentCall) {
         let resource = resource_of(&call.service, &call.parameters);
-        self.poll_scope.touch(self.now, &resource);
+        self.poll_scope.touch(&resource);
         let waiting_call = WaitingCall { number, started_at: self.now, timeout: call.timeout };
         let resource_state = self.resource_states.entry(resource.clone()).or_default();
         let reply = match call.operation.as_str() {
@@ -202,6 +203,7 @@ impl Controller {
     }
 
     fn apply_holder_action(&mut self, action: HolderAction) {
+        self.touch_subject_of(&action);
         match action {
             HolderAction::Renew(renewal) => self.actions.push(Action::Renew(renewal)),
             HolderAction::Silence => self.log(LogLevel::Warn, "no lease was renewed for half of the lease period"),
@@ -286,11 +288,6 @@ impl Controller {
             resource_state.retry_at = Some(self.now + RETRY_DELAY);
             self.log(LogLevel::Warn, format!("{resource}: {step:?} failed and will be retried: {why}"));
         }
-    }
-
-    /// The next retry of a step, or timer of a multi-copy resource.
-    pub(super) fn next_resource_deadline(&self) -> Option<Instant> {
-        self.resource_states.values().flat_map(|it| [it.retry_at, it.multi_copy.next_deadline()]).flatten().min()
     }
 
     fn retry_step(&mut self, resource: &str) {
@@ -403,7 +400,7 @@ impl Controller {
         if self.resource_states.get(resource).is_some_and(|it| it.has_failed) {
             return;
         }
-        self.poll_scope.touch(self.now, resource);
+        self.poll_scope.touch(resource);
         match event {
             ReplicaEvent::Lost { resource, node } => {
                 let resource_state = self.resource_states.entry(resource.clone()).or_default();
@@ -506,37 +503,34 @@ impl Controller {
         })
     }
 
-    /// Sends each running two-copy replica its in-sync status and its cluster handshake data from the log.
-    pub(super) fn sync_replicas(&mut self) {
+    /// Sends a running two-copy replica its in-sync status and its cluster handshake data from the log.
+    fn sync_replica(&mut self, resource: &str) {
+        let has_grants =
+            self.resource_states.get(resource).is_some_and(|it| it.is_up && it.unprotected_service.is_none());
+        if !has_grants || self.is_multi_copy(resource) {
+            return;
+        }
         // Entries from before this incarnation may be outdated. Once the log shows this incarnation, they have all been
         // applied.
         let own = self.state.members.get(&self.node).and_then(|member| member.incarnation);
         let is_certain = own == Some(self.incarnation);
-        for resource in self.poll_scope.select(&self.resource_states, |it| it.is_up && it.unprotected_service.is_none())
-        {
-            if self.is_multi_copy(&resource) {
-                continue;
-            }
-            self.settle_comparison(&resource, is_certain);
-            let known = self.handshake_data(&resource);
-            let resource_state =
-                self.resource_states.get_mut(&resource).expect("the resource's state was looked up above");
-            let is_due = is_certain && resource_state.uncompared_since.is_none();
-            let is_in_sync = resource_state
-                .is_in_sync
-                .filter(|is_in_sync| is_due && resource_state.sent_in_sync != Some(*is_in_sync));
-            let is_new = resource_state.sent_handshake.as_ref() != Some(&known);
-            resource_state.sent_in_sync = is_in_sync.or(resource_state.sent_in_sync);
-            if is_new {
-                resource_state.sent_handshake = Some(known.clone());
-            }
-            // Send this first, because it takes effect only while no peer is connected.
-            if let Some(counts) = is_in_sync {
-                self.send_order(&resource, Order::Standing(counts));
-            }
-            if is_new {
-                self.send_order(&resource, Order::Acquaint(known));
-            }
+        self.settle_comparison(resource, is_certain);
+        let known = self.handshake_data(resource);
+        let resource_state = self.resource_states.get_mut(resource).expect("the resource's state was looked up above");
+        let is_due = is_certain && resource_state.uncompared_since.is_none();
+        let is_in_sync =
+            resource_state.is_in_sync.filter(|is_in_sync| is_due && resource_state.sent_in_sync != Some(*is_in_sync));
+        let is_new = resource_state.sent_handshake.as_ref() != Some(&known);
+        resource_state.sent_in_sync = is_in_sync.or(resource_state.sent_in_sync);
+        if is_new {
+            resource_state.sent_handshake = Some(known.clone());
+        }
+        // Send this first, because it takes effect only while no peer is connected.
+        if let Some(counts) = is_in_sync {
+            self.send_order(resource, Order::Standing(counts));
+        }
+        if is_new {
+            self.send_order(resource, Order::Acquaint(known));
         }
     }
 
@@ -556,20 +550,6 @@ impl Controller {
         let incarnations =
             self.state.members.iter().filter_map(|(name, member)| Some((name.clone(), member.incarnation?)));
         HandshakeData { own, starts: incarnations.collect(), epoch, counted: in_sync }
-    }
-
-    /// Runs the pending work of each resource: agent calls, retries, and disk and peer checks.
-    pub(super) fn settle_resources(&mut self) {
-        for resource in self.poll_scope.select(&self.resource_states, |_| true) {
-            self.settle_restart(&resource);
-            self.settle_multi_copy(&resource);
-            self.complete_role_calls(&resource);
-            self.report_disk_state(&resource);
-            self.retry_step(&resource);
-            self.demote_ungranted(&resource);
-            self.check_disk_generations(&resource);
-            self.report_peer_state(&resource);
-        }
     }
 
     /// Drops the state of the stopped resources whose grant records were removed.

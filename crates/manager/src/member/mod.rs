@@ -63,7 +63,7 @@ pub(super) use thread::ControllerThread;
 /// waits in the same queue.
 const RESULTS_IN_FLIGHT_MAX: usize = 4;
 
-/// The maximum number of events that are taken from each queue between two calls of `settle`. That call visits every resource, so one
+/// The maximum number of events that are taken from each queue between two calls of `settle`. That call reads every lease, so one
 /// per event would make the failover of many volumes quadratic. The limit bounds the delay of timers.
 const QUEUED_EVENTS_MAX: usize = 16;
 
@@ -353,6 +353,9 @@ impl MemberTask {
         self.settle_unfencing();
         self.extend_leases();
         self.notify_controller(controller::Event::Look(self.membership_view()));
+        if cfg!(debug_assertions) {
+            self.controller.check_audits();
+        }
         self.start_planning();
         self.start_self_fencing();
         self.update_self_fence_deadlines();

@@ -26,7 +26,7 @@ use shimai_model::time::{Instant, earlier};
 #[derive(Debug, Default)]
 pub(in crate::controller) struct GrantViews {
     /// The number of the latest view of any resource. It is never reset, so a report of a stopped replica matches no view.
-    last_number: u64,
+    pub(super) last_number: u64,
     changed: BTreeMap<String, Option<GrantView>>,
 }
 
@@ -73,6 +73,12 @@ impl MultiCopyState {
         earlier(self.tracker.next_deadline(), self.hand_over.next_deadline())
     }
 
+    /// Whether a running replica has yet to report, to use its grant, or as Primary to open its reply gate.
+    pub(super) fn is_busy(&self) -> bool {
+        self.unusable_grant.is_some()
+            || self.report.as_ref().is_none_or(|report| report.primary_epoch.is_some() && !report.is_gate_open)
+    }
+
     /// Whether a `promote` call may end, given that the replica is Primary. Services should not start while writes wait
     /// for a catch-up, but a long one must not fail the promotion and start it again.
     pub(super) fn may_end_promotion(&self, now: Instant, call: &WaitingCall) -> bool {
@@ -99,7 +105,7 @@ impl Controller {
 
     /// Stores the report of a multi-copy replica. It takes effect at the next [`Event::Look`](crate::controller::Event::Look).
     pub fn on_copy_report(&mut self, resource: &str, report: CopyReport) {
-        self.poll_scope.touch(self.now, resource);
+        self.poll_scope.touch(resource);
         if let Some(resource_state) = self.resource_states.get_mut(resource).filter(|it| it.multi_copy.is_started) {
             resource_state.multi_copy.report = Some(report);
         }

@@ -17,7 +17,7 @@ impl Controller {
         let Some(state) = self.resource_states.get_mut(resource).filter(|state| state.is_up) else { return };
         state.has_failed = true;
         self.log(LogLevel::Error, format!("{resource}: the replica has failed, so the cluster recovers the resource"));
-        self.poll_scope.touch(self.now, resource);
+        self.poll_scope.touch(resource);
         self.fail_promotions(Some(resource), REASON);
         self.give_up_replica(resource);
         self.executor.hasten_monitors(self.now, &|call| resource_of(&call.service, &call.parameters) == resource);

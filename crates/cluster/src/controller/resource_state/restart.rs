@@ -72,7 +72,7 @@ impl Controller {
     /// Takes a step, whose work follows at the next [`Event::Look`](crate::controller::Event::Look). Returns false if it is not due:
     /// the resource is not up or is restarting already, or a plan has stopped it since `Begin`.
     pub fn take_restart_step(&mut self, resource: &str, step: RestartStep) -> bool {
-        self.poll_scope.touch(self.now, resource);
+        self.poll_scope.touch(resource);
         let Some(state) = self.resource_states.get_mut(resource) else { return false };
         match (step, &mut state.restart) {
             (RestartStep::Begin, None) if state.is_up => {
