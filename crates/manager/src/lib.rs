@@ -125,6 +125,7 @@ pub struct Manager {
     readiness: watch::Receiver<TiebreakerState>,
     local_results: watch::Receiver<LocalResults>,
     grant_views: watch::Receiver<BTreeMap<String, GrantView>>,
+    view_readers: member::ViewReaders,
     copy_reports: mpsc::UnboundedSender<(String, CopyReport)>,
     controller_thread: ControllerThread,
     /// Held during a change of the catalog, because concurrent changes from one member would only void each other.
@@ -173,6 +174,7 @@ impl Manager {
             let (readiness_sender, readiness) = watch::channel(TiebreakerState::default());
             let (results, local_results) = watch::channel(LocalResults::default());
             let (view_sender, grant_views) = watch::channel(BTreeMap::new());
+            let view_readers = member::ViewReaders::default();
             let (copy_reports, report_receiver) = mpsc::unbounded_channel();
             let context = MemberContext {
                 timing,
@@ -185,6 +187,7 @@ impl Manager {
                 results,
                 resumption,
                 grant_views: view_sender,
+                view_readers: view_readers.clone(),
                 copy_reports: report_receiver,
             };
             let shared = consensus.clone();
@@ -199,6 +202,7 @@ impl Manager {
                 readiness,
                 local_results,
                 grant_views,
+                view_readers,
                 copy_reports,
                 controller_thread: work,
                 catalog_turn: tokio::sync::Mutex::default(),

@@ -105,12 +105,12 @@ async fn stop(node: Arc<Node>, name: String) -> Result<(), RequestError> {
 
 /// Returns the node names and volume numbers of a resource. They are empty if it is down.
 fn indices(node: &Node, resource: &str) -> Indices {
-    let Some(resource) = node.find(resource).map(|running| running.resource()) else { return Indices::default() };
-    Indices {
-        node: resource.me.name,
-        peers: resource.peers.into_iter().map(|peer| peer.name).collect(),
+    let Some(running) = node.find(resource) else { return Indices::default() };
+    running.with_resource(|resource| Indices {
+        node: resource.me.name.clone(),
+        peers: resource.peers.iter().map(|peer| peer.name.clone()).collect(),
         volumes: resource.volumes.iter().map(|volume| volume.number.0).collect(),
-    }
+    })
 }
 
 /// Converts the engine's event into the controller's. The two enums differ only in the payload of `Facts`. Both shapes

@@ -156,6 +156,11 @@ impl RunningResource {
         self.configured().used.clone()
     }
 
+    /// Reads the configuration in effect without copying it. `read` runs under its lock.
+    pub(crate) fn with_resource<T>(&self, read: impl FnOnce(&Resource) -> T) -> T {
+        read(&self.configured().used)
+    }
+
     /// Returns the index of volume `number`, or of all volumes if it is `None`.
     pub(crate) fn volumes(&self, number: Option<u16>) -> Result<Vec<usize>, RequestError> {
         volumes(&self.configured().used, number)

@@ -371,13 +371,13 @@ impl Holder {
                 self.leases.values_mut().for_each(|lease| lease.on_disk_checked(ticket, on_disk.as_ref()));
             }
             Event::Lost { resource, node } => {
-                if let Some(lease) = self.leases.get_mut(&resource) {
+                if let Some(lease) = lease_for_event(&mut self.leases, &resource) {
                     lease.on_peer_lost(&node, &mut self.seed);
                 }
             }
             Event::Back { resource, node } => self.update_lease(&resource, |lease| lease.on_peer_back(&node)),
             Event::Meets { resource, replica, is_mirrored, is_current } => {
-                if let Some(lease) = self.leases.get_mut(&resource) {
+                if let Some(lease) = lease_for_event(&mut self.leases, &resource) {
                     lease.on_peer_state(replica, is_mirrored, &mut self.seed);
                     is_current.into_iter().for_each(|is_current| lease.on_local_state(is_current));
                 }
@@ -416,7 +416,7 @@ impl Holder {
     }
 
     fn update_lease(&mut self, resource: &str, work: impl FnOnce(&mut LeaseState)) {
-        if let Some(lease) = self.leases.get_mut(resource) {
+        if let Some(lease) = lease_for_event(&mut self.leases, resource) {
             work(lease);
         }
     }
@@ -428,7 +428,7 @@ impl Holder {
         actions: &mut Vec<Action>,
         work: impl FnOnce(&mut LeaseState, &mut HolderContext<'_>),
     ) {
-        let Some(lease) = self.leases.get_mut(resource) else { return };
+        let Some(lease) = lease_for_event(&mut self.leases, resource) else { return };
         let mut context = HolderContext {
             now,
             resource,
@@ -451,7 +451,7 @@ impl Holder {
         }
         let ends = if Mutant::LeaseStartsAtReply.active() { now } else { sent } + self.settings.timing.lease();
         for (resource, epoch) in &reply.grants {
-            if let Some(lease) = self.leases.get_mut(resource) {
+            if let Some(lease) = lease_for_event(&mut self.leases, resource) {
                 lease.renew(*epoch, ends);
             }
         }
@@ -492,6 +492,13 @@ impl Holder {
         let (node, incarnation, nonce) = (self.node.clone(), self.incarnation, self.nonce);
         actions.push(Action::Renew(Renewal { node, incarnation, nonce, heard: self.last_reply, grants }));
     }
+}
+
+/// The lease state of a resource, which the next pass settles again.
+fn lease_for_event<'a>(leases: &'a mut BTreeMap<String, LeaseState>, resource: &str) -> Option<&'a mut LeaseState> {
+    let lease = leases.get_mut(resource)?;
+    lease.settled_until = Instant::default();
+    Some(lease)
 }
 
 #[cfg(test)]

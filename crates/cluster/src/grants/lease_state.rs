@@ -85,6 +85,8 @@ pub(super) struct LeaseState {
     /// Since when the dependent services must stop, and whether they were killed.
     stopping: Option<(Instant, bool)>,
     pub(super) outage_wait: OutageWait,
+    /// The time before which [`Self::settle`] has nothing to do. The holder resets it with each event of this resource.
+    pub(super) settled_until: Instant,
 }
 
 /// The additional state while this node holds the grant.
@@ -366,6 +368,9 @@ impl LeaseState {
 
     /// Emits all actions that are due in the current state.
     pub(super) fn settle(&mut self, context: &mut HolderContext<'_>) {
+        if context.now < self.settled_until {
+            return;
+        }
         self.suspend_if_expired(context);
         if let Some((since, is_killed @ false)) = &mut self.stopping
             && context.now >= *since + context.settings.self_stop_timeout
@@ -376,6 +381,12 @@ impl LeaseState {
         if let Some(held) = &mut self.held {
             held.propose(&self.record, context);
             held.start_next_step(&self.record, self.stopping.is_none(), context);
+            if held.stage == RoleStage::Serving
+                && self.stopping.is_none()
+                && held.next_entry(&self.record, context).is_none()
+            {
+                self.settled_until = held.expires_at.unwrap_or_default();
+            }
         }
     }
 

@@ -29,21 +29,6 @@ impl MemberTask {
         actions.into_iter().for_each(|action| self.perform(action));
     }
 
-    fn publish_grant_views(&mut self) {
-        let changed = self.controller.take_grant_views();
-        if changed.is_empty() {
-            return;
-        }
-        self.grant_views.send_modify(|views| {
-            for (resource, view) in changed {
-                match view {
-                    Some(view) => views.insert(resource, view),
-                    None => views.remove(&resource),
-                };
-            }
-        });
-    }
-
     fn perform(&mut self, action: Action) {
         match action {
             Action::Insist(entry) => self.propose_until_committed((*entry).clone(), || Some(TaskEvent::Written(entry))),

@@ -16,6 +16,7 @@ mod agent_runner;
 mod alerting;
 mod definitions;
 mod fence;
+mod grant_views;
 pub(crate) mod message;
 mod refusal;
 mod replacement;
@@ -39,6 +40,7 @@ use super::consensus::{AppliedEntry, Consensus, Leadership, MemberCall};
 use super::fencing::pill::PillError;
 use super::fencing::service::FencingService;
 use super::fencing::slot_watcher::SlotWatcher;
+pub(super) use grant_views::ViewReaders;
 pub(super) use refusal::RequestRefusal;
 pub(super) use replacement::ReplacementRequest;
 use shimai_cluster::controller::volumes::ReplicaEvent;
@@ -134,6 +136,7 @@ pub(super) struct MemberContext {
     pub(super) resumption: Option<controller::Resumption>,
     /// Publishes the view of each multi-copy resource.
     pub(super) grant_views: watch::Sender<BTreeMap<String, GrantView>>,
+    pub(super) view_readers: ViewReaders,
     /// Receives the reports of their replicas.
     pub(super) copy_reports: mpsc::UnboundedReceiver<(String, CopyReport)>,
 }
@@ -153,6 +156,7 @@ pub(super) struct MemberTask {
     host: Arc<AgentHost>,
     controller: Controller,
     grant_views: watch::Sender<BTreeMap<String, GrantView>>,
+    view_readers: ViewReaders,
     fencing: FencingService,
     /// The nodes being fenced for a plan, each with the id of the plan's operation.
     fenced: BTreeMap<String, execution::OperationId>,
@@ -200,6 +204,7 @@ impl MemberTask {
             results,
             resumption,
             grant_views,
+            view_readers,
             mut copy_reports,
         } = context;
         let (events, mut inbox) = mpsc::unbounded_channel();
@@ -214,6 +219,7 @@ impl MemberTask {
             state: states.current_and_update(),
             controller: resumption.into_iter().fold(controller, Controller::with_resumption),
             grant_views,
+            view_readers,
             consensus,
             node,
             events,

@@ -23,20 +23,22 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 pub(crate) fn forward_views(node: &Node, running: &Arc<RunningResource>, alive: watch::Receiver<()>) {
     let is_managed = running.is_multi_copy() && node.has_grants(running.name()).is_some();
     if let Some(manager) = node.copy_manager.get().upgrade().filter(|_| is_managed) {
-        spawn(forward(manager.grant_views(), Arc::downgrade(running), node.name().to_owned(), alive));
+        let changes = manager.grant_view_changes(running.name());
+        spawn(forward(manager.grant_views(), changes, Arc::downgrade(running), node.name().to_owned(), alive));
     }
 }
 
 /// `alive` closes when the resource's thread ends.
 async fn forward(
-    mut views: watch::Receiver<BTreeMap<String, GrantView>>,
+    views: watch::Receiver<BTreeMap<String, GrantView>>,
+    mut changes: watch::Receiver<()>,
     resource: Weak<RunningResource>,
     own: String,
     mut alive: watch::Receiver<()>,
 ) {
     let (mut sent, mut lacked_quorum) = (None, false);
     while let Some(running) = resource.upgrade().filter(|running| !running.is_finished()) {
-        views.mark_unchanged();
+        changes.mark_unchanged();
         let view = views.with_current(|all| all.get(running.name()).filter(|view| sent != Some(view.number)).cloned());
         if let Some(view) = view {
             let (number, lacks_quorum) = (view.number, view.lacks_quorum && view.holder.as_ref() == Some(&own));
@@ -52,7 +54,7 @@ async fn forward(
         }
         drop(running);
         let changed = tokio::select! {
-            changed = views.changed() => changed,
+            changed = changes.changed() => changed,
             changed = alive.changed() => changed,
         };
         if changed.is_err() {
