@@ -14,7 +14,7 @@ const LAYERS: &[&[&str]] = &[
     &["cib", "grants"],
     &["commands"],
     &["agent_tools", "catalog"],
-    &["execution"],
+    &["execution", "reconciler"],
     &["controller"],
     &["report"],
     &["released", "sample", "tests"],

@@ -20,6 +20,8 @@ pub mod controller;
 pub mod execution;
 pub mod fencing;
 pub mod grants;
+#[doc(hidden)]
+pub mod reconciler;
 mod released;
 pub mod report;
 mod scheduler;

@@ -173,15 +173,13 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
         return Err(RequestError::System { action: "start a thread for the cluster manager".into(), source });
     }
     spawn(calls::serve(Arc::downgrade(node), rollout_calls));
-    spawn(crate::storage::volumes::run(Arc::downgrade(node), Arc::downgrade(&manager)));
-    spawn(crate::storage::volumes::keep_descriptions(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::storage::reconciler::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(readdress::move_replication_addresses(Arc::downgrade(node), Arc::downgrade(&manager)));
-    spawn(crate::resources::clients::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::resources::clients::keep_records(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::storage::export_port::run(Arc::downgrade(node), Arc::downgrade(&manager)));
-    spawn(crate::storage::attachments::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::storage::attachments::end_abandoned(Arc::downgrade(&manager)));
     spawn(crate::storage::pools::limit_resyncs(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::storage::snapshots::run(Arc::downgrade(node), Arc::downgrade(&manager)));
-    spawn(crate::storage::restores::undo::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::storage::schedules::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::storage::operations::advance_operations(Arc::downgrade(&manager)));
     spawn(crate::resources::nbd_ports::share(Arc::downgrade(node), Arc::downgrade(&manager)));

@@ -7,6 +7,7 @@
 //! A client is recorded after it has opened the volume, so that opening never waits for the log.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -60,7 +61,8 @@ pub(crate) fn apply_rules(node: &Node, manager: &Manager, only: Option<&str>) {
     cached.take_if(|(revision, _)| *revision != state.revision());
     let (_, mounts) = cached.get_or_insert_with(|| (state.revision(), VolumeMounts::of(&state)));
     let members: Arc<BTreeSet<_>> = Arc::new(state.members.values().map(|it| it.fingerprint.clone()).collect());
-    for (name, registry) in lock(&all.by_name).iter().filter(|(name, _)| only.is_none_or(|it| it == name.as_str())) {
+    let bound = only.map_or(Bound::Unbounded, Bound::Included);
+    for (name, registry) in lock(&all.by_name).range::<str, _>((bound, bound)) {
         let volume = state.catalog().volumes.get(name);
         let operation = volume.and_then(|volume| volume.operation.as_ref());
         registry.set_rules(ExportRules {
@@ -86,22 +88,13 @@ fn access_list(volume: &Volume) -> AccessList {
     entries.collect()
 }
 
-/// Applies the rules and records the clients, until the manager ends.
-pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
-    tokio::join!(follow_rules(&node, &manager), follow_clients(&node, &manager));
+/// Forgets the mounts of the previous manager, which may have belonged to another cluster with the same revision number.
+pub(crate) fn forget_mounts(node: &Node) {
+    *lock(&node.clients.mounts) = None;
 }
 
-async fn follow_rules(node: &Weak<Node>, manager: &Weak<Manager>) -> Option<()> {
-    let mut states = manager.upgrade()?.consensus().state();
-    // The previous manager may have belonged to another cluster, with the same revision number.
-    *lock(&node.upgrade()?.clients.mounts) = None;
-    loop {
-        apply_rules(&*node.upgrade()?, &*manager.upgrade()?, None);
-        states.changed().await.ok()?;
-    }
-}
-
-async fn follow_clients(node: &Weak<Node>, manager: &Weak<Manager>) -> Option<()> {
+/// Records the clients, until the manager ends.
+pub(crate) async fn keep_records(node: Weak<Node>, manager: Weak<Manager>) -> Option<()> {
     let mut states = manager.upgrade()?.consensus().state();
     let mut changed = node.upgrade()?.clients.changed.subscribe();
     loop {

@@ -4,12 +4,13 @@
 //!
 //! Not here: the decisions (`cluster::catalog`), and the device itself (`manager::agents`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use shimai_cluster::catalog::{self, Attachment, DetachRequest, Edit};
 use shimai_cluster::grants::SELF_STOP_TIMEOUT;
+use shimai_cluster::reconciler::Outcome;
 use shimai_cluster::state::ClusterState;
 use shimai_io::task::boxed;
 use shimai_io::watched::{WatchReceiver, Watched};
@@ -19,6 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::node::Node;
+use super::volumes::VolumeTask;
 use crate::host::crash_point::crash_point;
 use crate::resources::clients;
 
@@ -35,11 +37,6 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(90);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 const LAST_FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs until the manager ends.
-pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
-    tokio::join!(start_tasks(&node, &manager), end_abandoned(&manager));
-}
-
 /// Writes the dirty pages of all attached devices, before a shutdown takes their volumes away.
 pub(crate) async fn flush_all(node: &Node) {
     let mut flushes = JoinSet::new();
@@ -53,24 +50,12 @@ pub(crate) async fn flush_all(node: &Node) {
     flushes.join_all().await;
 }
 
-/// Keeps one task for each volume that has an attachment on this node, or the remains of one.
-async fn start_tasks(node: &Weak<Node>, manager: &Weak<Manager>) -> Option<()> {
-    let mut states = manager.upgrade()?.consensus().state();
-    let (mut tasks, mut active) = (JoinSet::new(), BTreeSet::new());
-    let mut names = AttachedDevice::volumes(node.upgrade()?.run_dir());
-    loop {
-        let (state, node) = (states.current_and_update(), node.upgrade()?);
-        names.extend(attachments(&state).filter(|(_, it)| it.node == node.name()).map(|(name, _)| name.clone()));
-        for name in names.drain(..).filter(|name| active.insert(name.clone())) {
-            let Ok(device) = AttachedDevice::new(node.run_dir(), &name) else { continue };
-            let task = Task { node: Arc::clone(&node), manager: manager.clone(), name, device };
-            tasks.spawn(boxed(async move { task.run().await.map(|()| task.name) }));
-        }
-        tokio::select! {
-            result = states.changed() => result.ok()?,
-            Some(Ok(name)) = tasks.join_next() => { active.remove(&name?); }
-        }
+/// Runs while a volume has an attachment on this node, or the remains of one.
+pub(super) async fn keep_device(VolumeTask { node, manager, name }: VolumeTask) -> Outcome {
+    if let Ok(device) = AttachedDevice::new(node.run_dir(), &name) {
+        Task { node, manager, name, device }.run().await;
     }
+    Outcome::Done
 }
 
 fn attachments(state: &ClusterState) -> impl Iterator<Item = (&String, &Attachment)> {
@@ -79,7 +64,7 @@ fn attachments(state: &ClusterState) -> impl Iterator<Item = (&String, &Attachme
 
 /// As the leader, ends the attachments of nodes that stay offline although no other node can take over. Such a node has failed its
 /// devices by then.
-async fn end_abandoned(manager: &Weak<Manager>) -> Option<()> {
+pub(crate) async fn end_abandoned(manager: Weak<Manager>) -> Option<()> {
     let mut states = manager.upgrade()?.consensus().state();
     let mut offline_since = BTreeMap::new();
     loop {
@@ -95,7 +80,7 @@ async fn end_abandoned(manager: &Weak<Manager>) -> Option<()> {
                         catalog::end_attachment(edit, name, *id, Some("the node is offline"));
                     }
                 };
-                commit(manager, &end).await;
+                commit(&manager, &end).await;
             }
         }
         tokio::select! {

@@ -12,6 +12,7 @@ pub(super) mod node;
 pub(super) mod operations;
 pub(super) mod pools;
 pub(super) mod probe;
+pub(super) mod reconciler;
 pub(super) mod relocation;
 pub(super) mod restores;
 pub(super) mod schedules;

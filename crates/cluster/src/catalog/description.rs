@@ -75,28 +75,31 @@ impl DiskDescription {
 /// The descriptions of the finished pool disks of a node.
 #[must_use]
 pub fn disk_descriptions(state: &ClusterState, node: &str) -> Vec<DiskDescription> {
-    let mut all = Vec::new();
-    for (name, volume) in &state.catalog().volumes {
-        if volume.copies.contains_key(node) && !is_checked(state, volume, node) {
-            continue;
-        }
-        let copy = volume.copies.get(node).map(|copy| (&copy.disk, copy_role(state, name, volume)));
-        let parts = volume.snapshots.iter().filter_map(|(name, snapshot)| {
-            Some((&snapshot.parts.get(node).filter(|part| part.is_ready)?.disk, snapshot_role(name, snapshot)))
-        });
-        let built = copy.into_iter().chain(parts).filter(|(disk, _)| disk.pool.is_some() && !disk.is_unbuilt());
-        all.extend(built.map(|(disk, role)| DiskDescription {
-            format: FORMAT,
-            cluster: state.name.clone(),
-            node: node.into(),
-            volume: name.clone(),
-            volume_id: volume.id,
-            disk: disk.clone(),
-            grant_version: grant_version(state, name),
-            role,
-        }));
-    }
-    all
+    state.catalog().volumes.keys().flat_map(|name| volume_descriptions(state, node, name)).collect()
+}
+
+/// Like [`disk_descriptions`], for one volume.
+#[doc(hidden)]
+#[must_use]
+pub fn volume_descriptions(state: &ClusterState, node: &str, name: &str) -> Vec<DiskDescription> {
+    let is_described = |volume: &&Volume| !volume.copies.contains_key(node) || is_checked(state, volume, node);
+    let Some(volume) = state.catalog().volumes.get(name).filter(is_described) else { return Vec::new() };
+    let copy = volume.copies.get(node).map(|copy| (&copy.disk, copy_role(state, name, volume)));
+    let parts = volume.snapshots.iter().filter_map(|(name, snapshot)| {
+        Some((&snapshot.parts.get(node).filter(|part| part.is_ready)?.disk, snapshot_role(name, snapshot)))
+    });
+    let built = copy.into_iter().chain(parts).filter(|(disk, _)| disk.pool.is_some() && !disk.is_unbuilt());
+    let described = built.map(|(disk, role)| DiskDescription {
+        format: FORMAT,
+        cluster: state.name.clone(),
+        node: node.into(),
+        volume: name.into(),
+        volume_id: volume.id,
+        disk: disk.clone(),
+        grant_version: grant_version(state, name),
+        role,
+    });
+    described.collect()
 }
 
 /// Whether the copy on a node has every acknowledged write. Under protocol A, the in-sync set alone does not show that.

@@ -93,7 +93,7 @@ pub use copy_set::{
 pub use create::{NodeOffer, NodeOffers, Origin, check_new_volume, check_unused_name, copy_count, plan_create};
 pub(crate) use deleted_records::deleted_records;
 pub use departure::check_departure;
-pub use description::{DiskDescription, DiskRole, disk_descriptions};
+pub use description::{DiskDescription, DiskRole, disk_descriptions, volume_descriptions};
 pub use edit::Edit;
 pub use evacuation::{
     HostMove, check_snapshots_have_left, evacuated_nodes, host_move, host_moves, is_evacuated, needs_replacement,

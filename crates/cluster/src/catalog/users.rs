@@ -152,6 +152,11 @@ impl VolumeMounts {
         Self { mounts: mounts.collect() }
     }
 
+    /// Each mount's name, with the replicated resource that it mounts.
+    pub(crate) fn resources(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.mounts.iter().map(|(it, _)| (&it.user, &it.resource))
+    }
+
     /// The numbers of a resource's volumes to which network clients must not write. An enabled mount counts while it is stopped too,
     /// so that a move opens no gap.
     #[must_use]

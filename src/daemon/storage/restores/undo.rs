@@ -1,18 +1,16 @@
 //! Undoes the restores that have lost their writer. The Primary writes the snapshot back, so that needs no more room.
 
-use std::collections::BTreeMap;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
 use shimai_backup::restore::Target;
-use shimai_cluster::catalog::{self, Edit, RestoreStage};
+use shimai_cluster::catalog::{self, Edit};
+use shimai_cluster::reconciler::{Duty, Outcome};
 use shimai_cluster::state::ClusterState;
 use shimai_io::task::{spawn, spawn_blocking};
-use shimai_io::watched::WatchReceiver;
 use shimai_manager::Manager;
 use shimai_model::state::Role;
-use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::has_writer;
@@ -21,6 +19,7 @@ use crate::host::membership;
 use crate::resources::clients;
 use crate::storage::node::Node;
 use crate::storage::snapshots::update_exports;
+use crate::storage::volumes::VolumeTask;
 
 /// A writer is gone after this many checks without its connection. A new one needs a moment to connect.
 const CHECKS: u32 = 20;
@@ -28,28 +27,18 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// After this many failed attempts, the volume waits for an operator.
 const ATTEMPTS: u32 = 3;
 
-/// Watches the restores of the volumes that this node serves, until the manager ends.
-pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
-    let Some(mut states) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
-    let Some(own) = node.upgrade().map(|node| node.name().to_owned()) else { return };
-    let mut watchers = BTreeMap::<String, JoinHandle<()>>::new();
-    loop {
-        let state = states.current_and_update();
-        watchers.retain(|_, watcher| !watcher.is_finished());
-        for name in state.catalog().volumes.keys().filter(|name| writer_id(&state, name, &own).is_some()) {
-            watchers.entry(name.clone()).or_insert_with(|| spawn(watch(node.clone(), manager.clone(), name.clone())));
-        }
-        tokio::select! {
-            result = states.changed() => if result.is_err() { return },
-            () = sleep(CHECK_INTERVAL), if !watchers.is_empty() => {}
-        }
-    }
+/// Watches the restore of a volume that this node serves.
+pub(crate) async fn watch_writer(VolumeTask { node, manager, name }: VolumeTask) -> Outcome {
+    // Its own task lets an undo outlive the manager.
+    let _ = spawn(watch(Arc::downgrade(&node), manager.clone(), name.clone())).await;
+    let writer = manager.upgrade().and_then(|it| writer_id(&it.consensus().latest(), &name, node.name()));
+    if writer.is_some() { Outcome::Waiting } else { Outcome::Done }
 }
 
 /// The id of the writer that a volume should have on `node`.
 fn writer_id(state: &ClusterState, name: &str, node: &str) -> Option<u64> {
     let restore = state.catalog().volumes.get(name)?.restore.as_ref()?;
-    (restore.stage != RestoreStage::Incomplete && catalog::holder(state, name) == Some(node)).then_some(restore.id)
+    Duty::Restore.applies(state, node, name).then_some(restore.id)
 }
 
 async fn watch(node: Weak<Node>, manager: Weak<Manager>, name: String) {

@@ -3,17 +3,17 @@
 //! Invariants: a peer's part counts only if the peer had every write when the capture began and ended.
 //! In a group, no Primary resumes writes before all have paused, or else the whole group fails.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use shimai_api::ErrorKind;
 use shimai_cluster::catalog::{self, Capture, DiskId, Snapshot, SnapshotState};
+use shimai_cluster::reconciler::Outcome;
 use shimai_cluster::state::ClusterState;
 use shimai_control::status::{PeerStatus, ResourceStatus};
 use shimai_engine::SnapshotRequest;
 use shimai_io::task::boxed;
-use shimai_io::watched::WatchReceiver;
 use shimai_manager::Manager;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use tokio::task::JoinSet;
@@ -25,6 +25,7 @@ use super::{Question, RETRY_DELAY, SnapshotError, ask_online, commit, engine_rep
 use crate::host::crash_point::crash_point;
 use crate::resources::running::RunningResource;
 use crate::storage::node::Node;
+use crate::storage::volumes::VolumeTask;
 
 /// The resource resumes writes by itself after this time.
 const PAUSE_LIMIT: Duration = Duration::from_secs(10);
@@ -49,33 +50,18 @@ const SERVING_TIMEOUT: Duration = Duration::from_secs(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Takes the requested snapshots of the volumes that this node serves, until the manager ends.
-pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
-    let Some(mut states) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
-    let (mut tasks, mut active) = (JoinSet::new(), BTreeSet::new());
-    loop {
-        let state = states.current_and_update();
-        let Some(node) = node.upgrade() else { return };
-        for (volume, id) in requested(&state, node.name()) {
-            if active.insert(id) {
-                tasks.spawn(boxed(Coordinator { node: Arc::clone(&node), manager: manager.clone(), volume, id }.run()));
-            }
-        }
-        tokio::select! {
-            result = states.changed() => if result.is_err() { return },
-            Some(Ok(id)) = tasks.join_next() => { active.remove(&id); }
-        }
-    }
+/// Takes the requested snapshot of a volume that this node serves. A volume has at most one.
+pub(crate) async fn take_requested(VolumeTask { node, manager, name }: VolumeTask) -> Outcome {
+    let Some(id) = manager.upgrade().and_then(|it| requested(&it.consensus().latest(), node.name(), &name)) else {
+        return Outcome::Done;
+    };
+    Coordinator { node, manager, volume: name, id }.run().await;
+    Outcome::RepeatAfter(Duration::ZERO)
 }
 
-fn requested(state: &ClusterState, node: &str) -> Vec<(String, u64)> {
-    let served = state
-        .catalog()
-        .volumes
-        .iter()
-        .filter(|(name, it)| !it.snapshots.is_empty() && catalog::holder(state, name) == Some(node));
-    let all = served.flat_map(|(name, volume)| volume.snapshots.values().map(move |snapshot| (name, snapshot)));
-    all.filter(|(_, it)| it.state == SnapshotState::Requested).map(|(name, it)| (name.clone(), it.id)).collect()
+fn requested(state: &ClusterState, node: &str, name: &str) -> Option<u64> {
+    let volume = state.catalog().volumes.get(name).filter(|_| catalog::holder(state, name) == Some(node))?;
+    volume.snapshots.values().find(|it| it.state == SnapshotState::Requested).map(|it| it.id)
 }
 
 struct Coordinator {
@@ -86,7 +72,7 @@ struct Coordinator {
 }
 
 impl Coordinator {
-    async fn run(self) -> u64 {
+    async fn run(self) {
         let (volume, id, node) = (self.volume.as_str(), self.id, self.node.name());
         let outcome = match self.begin().await {
             Ok((snapshot, epoch, version)) => self.take(&snapshot, version).await.map(|mut capture| {
@@ -112,7 +98,6 @@ impl Coordinator {
             }
         })
         .await;
-        id
     }
 
     /// Returns the snapshot, the epoch of the grant, and a version of the catalog that has the snapshot.

@@ -7,8 +7,6 @@ use shimai_cluster::catalog::{Disk, DiskId, Snapshot};
 use shimai_cluster::state::ClusterState;
 use shimai_engine::{SnapshotExport, SnapshotRequest};
 use shimai_io::task::spawn;
-use shimai_io::watched::WatchReceiver;
-use shimai_manager::Manager;
 use tokio::sync::oneshot;
 
 use super::{SnapshotError, blocking, caught_up, lock};
@@ -16,29 +14,23 @@ use crate::resources::running::RunningResource;
 use crate::storage::node::Node;
 use crate::storage::pools::PoolStorage;
 
-/// Updates the exports after each change of the catalog and each start of a resource, until the manager ends.
-pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
-    let Some(mut states) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
-    let mut exported: BTreeMap<String, (Weak<RunningResource>, Vec<DiskId>)> = BTreeMap::new();
-    while let Some(node) = node.upgrade() {
-        let state = states.current_and_update();
-        let version = state.catalog().version;
-        let previous = std::mem::take(&mut exported);
-        for name in node.names() {
-            let running = node.find(&name).as_ref().map(Arc::downgrade).unwrap_or_default();
-            let disks: Vec<DiskId> = ready_parts(&state, &name, node.name()).map(|(.., disk)| disk.id).collect();
-            let before = previous.get(&name).filter(|(known, _)| known.ptr_eq(&running)).map(|(_, disks)| &disks[..]);
-            if disks != before.unwrap_or_default() {
-                let (node, name) = (Arc::clone(&node), name.clone());
-                // It fails only if the resource or the manager has stopped.
-                spawn(async move { update(&node, &name, version).await });
-            }
-            exported.insert(name, (running, disks));
+/// The parts that were last exported, and the running resource that got them, by volume.
+#[derive(Default)]
+pub(crate) struct Exported(BTreeMap<String, (Weak<RunningResource>, Vec<DiskId>)>);
+
+impl Exported {
+    /// Starts an update of a volume's exports, if its ready parts have changed or its resource has restarted.
+    pub(crate) fn refresh(&mut self, node: &Arc<Node>, state: &ClusterState, name: &str) {
+        let previous = self.0.remove(name);
+        let Some(running) = node.find(name).as_ref().map(Arc::downgrade) else { return };
+        let disks: Vec<DiskId> = ready_parts(state, name, node.name()).map(|(.., disk)| disk.id).collect();
+        if disks != previous.filter(|(known, _)| known.ptr_eq(&running)).unwrap_or_default().1 {
+            let (node, name, version) = (Arc::clone(node), name.to_owned(), state.catalog().version);
+            // It fails only if the resource or the manager has stopped.
+            spawn(async move { update(&node, &name, version).await });
         }
-        let changed = async { states.wait_for(|state| state.catalog().version != version).await.is_ok() };
-        tokio::select! {
-            is_running = changed => if !is_running { return },
-            () = node.resource_started.notified() => {}
+        if !disks.is_empty() {
+            self.0.insert(name.to_owned(), (running, disks));
         }
     }
 }

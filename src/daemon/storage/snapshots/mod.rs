@@ -53,9 +53,12 @@ use tokio::time::Instant;
 
 pub(crate) use self::checksums::{FilledDisk, SnapshotChecksums};
 pub(crate) use self::condition::Condition;
+pub(crate) use self::coordinator::take_requested;
 pub(crate) use self::error::SnapshotError;
+pub(crate) use self::exports::Exported;
 pub(crate) use self::fetch::Download;
 pub(crate) use self::freeze::BackupFreeze;
+pub(crate) use self::reconciler::keep_parts;
 pub(crate) use self::resync::{perform_resync_handler, resync_hook, resync_problem};
 pub(crate) use self::scrub_records::damaged_snapshots;
 pub(crate) use self::spare_disks::{PartCheck, PartDamage};
@@ -89,6 +92,8 @@ pub(crate) struct Snapshots {
     transfer_problems: Mutex<BTreeMap<String, String>>,
     /// The progress of the snapshot that is being copied to this node, by volume.
     transfer_percents: Mutex<BTreeMap<String, u8>>,
+    /// The last attempt for each incoming disk, by volume.
+    transfer_attempts: Mutex<BTreeMap<String, BTreeMap<DiskId, reconciler::Attempt>>>,
     /// Held during a transfer, by pool.
     transfer_turns: Turns,
     /// Held while a list of exports is read from the state and sent to a resource.
@@ -149,13 +154,7 @@ pub(crate) fn is_busy(node: &Node, disk: DiskId) -> bool {
 
 /// Runs until the manager ends.
 pub(crate) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
-    tokio::join!(
-        coordinator::run(&node, &manager),
-        reconciler::run(&node, &manager),
-        exports::run(&node, &manager),
-        scrub::run(&node, &manager),
-        discard_stalled(&manager)
-    );
+    tokio::join!(scrub::run(&node, &manager), discard_stalled(&manager));
 }
 
 /// Handles another member's question about a snapshot.

@@ -1,7 +1,5 @@
 //! Compares this node's parts of finished snapshots with the catalog, and runs the transfers that are due.
 //!
-//! Each volume with snapshots has a task here, apart from that of its steps, so a long transfer delays no operation.
-//!
 //! Not here: which part belongs where (`cluster::catalog`).
 
 use std::collections::BTreeMap;
@@ -9,18 +7,17 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use shimai_cluster::catalog::{self, Disk, DiskId, Edit, PartChange, PartPresence, Snapshot, Volume};
+use shimai_cluster::reconciler::{Duty, Outcome};
 use shimai_cluster::state::ClusterState;
-use shimai_io::task::{boxed, spawn_blocking};
-use shimai_io::watched::WatchReceiver;
+use shimai_io::task::spawn_blocking;
 use shimai_manager::Manager;
 use shimai_manager::consensus::CallError;
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::lock;
 use super::transfer::{Transfer, TransferError, pool_of};
 use crate::storage::node::Node;
+use crate::storage::volumes::VolumeTask;
 
 /// How often a node looks for its parts while their volume does not change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -32,50 +29,19 @@ const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// one probably ends at the same bad sector or in the same full pool.
 const TRANSFER_DELAY_MAX: Duration = Duration::from_secs(3600);
 
-/// Runs until the manager ends.
-pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
-    let Some(mut states) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
-    let (mut previous, mut tasks) = (Arc::<ClusterState>::default(), JoinSet::new());
-    let mut wakers: BTreeMap<String, watch::Sender<()>> = BTreeMap::new();
-    while let Some(node) = node.upgrade() {
-        let state = states.current_and_update();
-        let mut known = std::mem::take(&mut wakers);
-        for (name, _) in state.catalog().volumes.iter().filter(|(_, volume)| is_involved(volume, node.name())) {
-            // A closed channel belongs to a task that has panicked.
-            let waker = known.remove(name).filter(|waker| !waker.is_closed()).unwrap_or_else(|| {
-                let (waker, woken) = watch::channel(());
-                let (node, manager) = (Arc::clone(&node), manager.clone());
-                tasks.spawn(boxed(
-                    PartsTask { node, manager, name: name.clone(), attempts: BTreeMap::new() }.run(woken),
-                ));
-                waker
-            });
-            if has_changed(&previous, &state, name) {
-                waker.send_replace(());
-            }
-            wakers.insert(name.clone(), waker);
-        }
-        previous = state;
-        drop((known, node));
-        while tasks.try_join_next().is_some() {}
-        if states.changed().await.is_err() {
-            return;
-        }
+/// Makes one pass over the snapshots of a volume.
+pub(crate) async fn keep_parts(VolumeTask { node, manager, name }: VolumeTask) -> Outcome {
+    let applies =
+        manager.upgrade().is_some_and(|it| Duty::SnapshotParts.applies(&it.consensus().latest(), node.name(), &name));
+    let attempts = lock(&node.snapshots.transfer_attempts).remove(&name).unwrap_or_default();
+    let mut task = PartsTask { node, manager, name, attempts };
+    if !applies {
+        task.set_problem(None);
+        return Outcome::Done;
     }
-}
-
-fn is_involved(volume: &Volume, node: &str) -> bool {
-    volume
-        .snapshots
-        .values()
-        .any(|snapshot| volume.copies.contains_key(node) || snapshot.disks().any(|(it, _)| it == node))
-}
-
-fn has_changed(before: &ClusterState, now: &ClusterState, name: &str) -> bool {
-    let (old, new) = (before.catalog(), now.catalog());
-    before.members != now.members
-        || before.grants.record(name) != now.grants.record(name)
-        || old.version != new.version && old.volumes.get(name) != new.volumes.get(name)
+    let delay = task.run_once().await.unwrap_or(RETRY_DELAY);
+    lock(&task.node.snapshots.transfer_attempts).insert(task.name, task.attempts);
+    Outcome::RepeatAfter(delay)
 }
 
 /// The work of this node on the finished snapshots of one volume.
@@ -87,22 +53,13 @@ struct PartsTask {
     attempts: BTreeMap<DiskId, Attempt>,
 }
 
-struct Attempt {
+#[derive(Debug)]
+pub(super) struct Attempt {
     repeat_at: Instant,
     problem: Option<String>,
 }
 
 impl PartsTask {
-    async fn run(mut self, mut woken: watch::Receiver<()>) {
-        loop {
-            woken.mark_unchanged();
-            let delay = Box::pin(self.run_once()).await.unwrap_or(RETRY_DELAY);
-            if let Ok(Err(_)) = timeout(delay, woken.changed()).await {
-                return self.set_problem(None);
-            }
-        }
-    }
-
     /// Commits the due changes, or else runs one transfer. Returns the pause before the next pass, or `None` without quorum.
     async fn run_once(&mut self) -> Option<Duration> {
         let state = self.manager.upgrade()?.current_state()?;

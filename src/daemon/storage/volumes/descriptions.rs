@@ -1,94 +1,89 @@
 //! Keeps the descriptions of this node's disks current. Each pool has its own task, so one that hangs delays no other.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use shimai_cluster::catalog::{self, DiskDescription, DiskId};
+use shimai_cluster::catalog::{self, DiskDescription};
 use shimai_cluster::state::ClusterState;
 use shimai_io::task::boxed;
-use shimai_io::watched::{WatchReceiver, Watched};
-use shimai_manager::Manager;
-use tokio::sync::watch;
+use shimai_io::watched::Watched;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::steps::in_pool;
+use super::{VolumeError, lock};
 use crate::storage::node::Node;
 
-/// The shortest time between two passes over the catalog.
+/// The shortest time between two passes over a pool, so that the entries of one operation share a write.
 const PASS_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// The descriptions that the disks of one pool should have.
-type Wanted = Arc<Vec<DiskDescription>>;
+/// The tasks of the pools. They end when this is dropped.
+pub(crate) struct Descriptions {
+    states: watch::Receiver<Arc<ClusterState>>,
+    pools: BTreeMap<Option<String>, Arc<Pending>>,
+    tasks: JoinSet<()>,
+}
 
-/// Runs until the manager ends. The first pass also describes the disks that an earlier release has built.
-pub(crate) async fn keep_descriptions(node: Weak<Node>, manager: Weak<Manager>) {
-    let Some(consensus) = manager.upgrade().map(|manager| manager.consensus().clone()) else { return };
-    let (name, incarnation, mut states) = (consensus.node().to_owned(), consensus.incarnation(), consensus.state());
-    drop(consensus);
-    let (mut pools, mut tasks, mut seen) = (BTreeMap::new(), JoinSet::new(), 0);
-    loop {
-        // Until the log has this daemon's start, it may list a disk as a copy that has become a snapshot.
-        let is_due = |state: &Arc<ClusterState>| state.start_of(&name) == Some(incarnation) && version(state) != seen;
-        let Ok(state) = states.wait_for(is_due).await.map(|state| Arc::clone(&state)) else { return };
-        let mut wanted: BTreeMap<Option<String>, Vec<DiskDescription>> = BTreeMap::new();
-        for description in catalog::disk_descriptions(&state, &name) {
-            wanted.entry(description.disk.pool.clone()).or_default().push(description);
-        }
-        seen = version(&state);
-        drop(state);
-        for pool in wanted.keys() {
-            pools.entry(pool.clone()).or_insert_with(|| {
-                let (sender, receiver) = watch::channel(Wanted::default());
-                tasks.spawn(boxed(describe_pool(node.clone(), states.clone(), receiver)));
-                sender
+/// The descriptions that the task of a pool has not taken yet, by volume.
+#[derive(Default)]
+struct Pending {
+    volumes: Mutex<BTreeMap<String, Vec<DiskDescription>>>,
+    changed: Notify,
+}
+
+impl Descriptions {
+    pub(crate) fn new(states: watch::Receiver<Arc<ClusterState>>) -> Self {
+        Self { states, pools: BTreeMap::new(), tasks: JoinSet::new() }
+    }
+
+    /// Has the descriptions of a volume stored, unless this daemon has stored the same before.
+    pub(crate) fn refresh(&mut self, node: &Arc<Node>, state: &ClusterState, name: &str) {
+        let mut wanted = catalog::volume_descriptions(state, node.name(), name);
+        for description in &wanted {
+            self.pools.entry(description.disk.pool.clone()).or_insert_with(|| {
+                let pending = Arc::default();
+                self.tasks.spawn(boxed(describe_pool(Arc::downgrade(node), self.states.clone(), Arc::clone(&pending))));
+                pending
             });
         }
-        for (pool, sender) in &pools {
-            sender.send_replace(Arc::new(wanted.remove(pool).unwrap_or_default()));
+        for (pool, pending) in &self.pools {
+            lock(&pending.volumes).insert(name.to_owned(), wanted.extract_if(.., |it| it.disk.pool == *pool).collect());
+            pending.changed.notify_one();
         }
-        sleep(PASS_INTERVAL).await;
     }
 }
 
-/// A number that grows whenever a description can have changed.
-fn version(state: &ClusterState) -> u64 {
-    state.catalog().version + state.grants.version()
-}
-
-async fn describe_pool(
-    node: Weak<Node>,
-    states: watch::Receiver<Arc<ClusterState>>,
-    mut wanted: watch::Receiver<Wanted>,
-) {
-    let (mut stored, mut failed) = (BTreeMap::<DiskId, DiskDescription>::new(), BTreeSet::new());
+async fn describe_pool(node: Weak<Node>, states: watch::Receiver<Arc<ClusterState>>, pending: Arc<Pending>) {
+    let mut stored = BTreeMap::<String, Vec<DiskDescription>>::new();
+    let mut failed = BTreeSet::new();
     loop {
-        let all = wanted.current_and_update();
-        let (mut before, failed_before) = (std::mem::take(&mut stored), std::mem::take(&mut failed));
-        for description in all.iter() {
-            let (disk, id) = (&description.disk, description.disk.id);
-            if let Some(known) = before.remove(&id).filter(|known| known.has_same_facts(description)) {
-                stored.insert(id, known);
-                continue;
-            }
-            let Some(node) = node.upgrade() else { return };
-            let (state, own) = (states.current(), description.clone());
-            // The disk's lock keeps a removal from leaving the description behind.
-            match in_pool(&node, &state, disk.clone(), move |pool, _| Ok(pool.describe(&own)?)).await {
-                Ok(()) => _ = stored.insert(id, description.clone()),
-                Err(error) => {
+        let (volumes, failed_before) = (std::mem::take(&mut *lock(&pending.volumes)), std::mem::take(&mut failed));
+        for (name, wanted) in volumes {
+            let before = stored.remove(&name).unwrap_or_default();
+            for description in &wanted {
+                let id = description.disk.id;
+                let is_stored = before.iter().any(|known| known.disk.id == id && known.has_same_facts(description));
+                let Some(node) = node.upgrade() else { return };
+                if !is_stored && let Err(error) = store(&node, &states.current(), description.clone()).await {
+                    lock(&pending.volumes).entry(name.clone()).or_insert_with(|| wanted.clone());
                     failed.insert(id);
                     if !failed_before.contains(&id) {
-                        tracing::warn!(resource = description.volume, "{error}; trying again");
+                        tracing::warn!(resource = name, "{error}; trying again");
                     }
                 }
             }
+            let done: Vec<_> = wanted.into_iter().filter(|it| !failed.contains(&it.disk.id)).collect();
+            stored.extend((!done.is_empty()).then_some((name, done)));
         }
-        if let Ok(Err(_)) = timeout(if failed.is_empty() { Duration::MAX } else { RETRY_DELAY }, wanted.changed()).await
-        {
-            return;
-        }
+        sleep(PASS_INTERVAL).await;
+        let _ = timeout(if failed.is_empty() { Duration::MAX } else { RETRY_DELAY }, pending.changed.notified()).await;
     }
+}
+
+async fn store(node: &Arc<Node>, state: &Arc<ClusterState>, description: DiskDescription) -> Result<(), VolumeError> {
+    // The disk's lock keeps a removal from leaving the description behind.
+    in_pool(node, state, description.disk.clone(), move |pool, _| Ok(pool.describe(&description)?)).await
 }

@@ -29,9 +29,9 @@ mod steps;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub(crate) use descriptions::keep_descriptions;
+pub(crate) use descriptions::Descriptions;
 pub(crate) use files::mark_promoted_alone;
-pub(crate) use reconciler::run;
+pub(crate) use reconciler::VolumeTask;
 use shimai_cluster::catalog::DiskId;
 use shimai_control::Verb;
 use shimai_io::task::spawn_blocking;
