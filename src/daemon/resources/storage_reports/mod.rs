@@ -14,6 +14,7 @@ use shimai_cluster::agent::tools::{AttributeScope, ToolReply, ToolRequest};
 use shimai_cluster::report::finding::Finding;
 use shimai_cluster::report::timeline::StorageKind;
 use shimai_cluster::state::ClusterState;
+use shimai_cluster::state::changes::{ChangeCursor, ChangedKey};
 use shimai_cluster::status::Timestamp;
 use shimai_cluster::storage::{self, StorageCondition, StorageEvent, StorageReport};
 use shimai_control::checksums::ChecksumStatus;
@@ -31,6 +32,9 @@ use crate::host::membership;
 const QUEUE_MAX: usize = 64;
 /// How often the log is compared with the current condition: it forgets a node's reports when the node rejoins.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often that includes the resources whose keys have not changed.
+const FULL_PASS_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(crate) struct StorageReports {
@@ -50,8 +54,8 @@ struct Queue {
     first: u64,
     /// Whether the node has been without quorum since the last report.
     has_lost_quorum: bool,
-    /// The text in the log with which no report was due, until this queue changes. It is empty if the log had none.
-    settled_with: Option<String>,
+    /// Whether no report was due, and neither this queue nor its attribute in the log has changed since.
+    is_settled: bool,
 }
 
 impl Queue {
@@ -118,7 +122,7 @@ impl StorageReports {
     fn update(&self, resource: &str, change: impl FnOnce(&mut Queue)) {
         let mut resources = self.resources();
         let queue = resources.entry(resource.to_owned()).or_default();
-        queue.settled_with = None;
+        queue.is_settled = false;
         change(queue);
         self.changed.notify_one();
     }
@@ -151,25 +155,51 @@ impl StorageReports {
         self.update(resource, |queue| queue.push(StorageChange { event, peer: String::new(), is_left_to_peer: false }));
     }
 
-    async fn commit(&self, manager: &Arc<Manager>) {
+    /// The resources for which a report may be due.
+    fn unsettled(&self, state: &ClusterState, cursor: &mut ChangeCursor) -> Vec<String> {
+        let mut resources = self.resources();
+        for key in cursor.advance(state) {
+            match key {
+                ChangedKey::Everything | ChangedKey::Node(_) => {
+                    resources.values_mut().for_each(|queue| queue.is_settled = false)
+                }
+                ChangedKey::Attribute(name) => {
+                    if let Some(queue) = storage::resource_of(name).and_then(|resource| resources.get_mut(resource)) {
+                        queue.is_settled = false;
+                    }
+                }
+                _ => {}
+            }
+        }
+        resources
+            .iter()
+            .filter(|(_, queue)| !queue.is_settled || queue.has_lost_quorum)
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
+    async fn commit(&self, manager: &Arc<Manager>, cursor: &mut ChangeCursor) {
         let consensus = manager.consensus();
         let (node, start) = (consensus.node(), consensus.incarnation());
-        let names: Vec<String> = self.resources().keys().cloned().collect();
+        if !consensus.has_quorum().current() {
+            return self.resources().values_mut().for_each(|queue| queue.has_lost_quorum = true);
+        }
+        let names = self.unsettled(&consensus.latest(), cursor);
         for name in names {
             let state = consensus.latest();
             let has_quorum = consensus.has_quorum().current();
-            let text = state.attribute(node, &storage::attribute(&name)).unwrap_or_default();
             let report = self.resources().get_mut(&name).and_then(|queue| {
                 queue.has_lost_quorum |= !has_quorum;
                 let may_report = has_quorum && state.joins_of(node, start).is_some();
-                if !may_report || !queue.has_lost_quorum && queue.settled_with.as_deref() == Some(text) {
+                if !may_report {
                     return None;
                 }
                 let stored = StorageReport::stored(&state.status, node, &name);
                 let report = queue.report(&state, stored.as_ref(), start.random);
-                queue.settled_with = report.is_none().then(|| text.to_owned());
+                queue.is_settled = report.is_none();
                 report
             });
+            drop(state);
             let Some(report) = report else { continue };
             let subject = AttributeScope::Node { name: None, is_for_good: false };
             let request = ToolRequest::Write { subject, name: storage::attribute(&name), value: Some(report.encode()) };
@@ -183,10 +213,14 @@ impl StorageReports {
 /// Runs for the life of the daemon.
 pub(crate) async fn publish(node: Arc<Node>) {
     let reports = &node.storage_reports;
+    let (mut cursor, mut full_pass_at) = (ChangeCursor::default(), clock::now());
     loop {
         let _ = tokio::time::timeout(CHECK_INTERVAL, reports.changed.notified()).await;
+        if full_pass_at <= clock::now() {
+            (cursor, full_pass_at) = (ChangeCursor::default(), clock::now() + FULL_PASS_INTERVAL);
+        }
         match node.try_manager() {
-            Some(manager) => reports.commit(&manager).await,
+            Some(manager) => reports.commit(&manager, &mut cursor).await,
             None if membership::is_member(&node) => {}
             // A cluster that this node joins later has no use for what happened before.
             None => reports.resources().values_mut().for_each(|queue| queue.waiting.clear()),
