@@ -514,7 +514,9 @@ impl ResourceLoop {
                 self.events.extend(size_record::write_in_background(&self.spec, &self.mailbox, volume, ticket, sizes));
             }
             Action::Measure { volume } => self.events.extend(self.disks.measure_sizes(volume)),
-            Action::Dial { peer } => self.links.dial(peer, &mut self.ring, &mut self.events),
+            Action::Dial { peer } => {
+                self.links.dial(peer, self.mailbox.mailbox.waker(), &mut self.ring, &mut self.events)
+            }
             Action::Send { socket, head, payload } => self.links.send(socket, head, payload),
             Action::Throttle { socket, stop } => self.links.throttle(socket, stop),
             Action::Close { socket, how } => self.links.close(socket, how, self.now, &mut self.ring),
@@ -559,6 +561,7 @@ impl ResourceLoop {
         }
         self.end_stale_exports();
         let resource = &self.resource;
+        self.links.retain_queued_dials(|peer| resource.expects(peer));
         self.links.listen(|peer| resource.expects(peer), self.now, &mut self.ring);
         self.pump_links();
         self.nbd.pump(self.now, &mut self.ring, &mut self.events);

@@ -22,6 +22,7 @@ use shimai_io::buffer::BufferPool;
 use shimai_io::descriptor::Descriptor;
 use shimai_io::ring::{Completion, Operation, Ring, RingError};
 use shimai_io::tcp::{self, SocketError};
+use shimai_io::wake::Waker;
 use shimai_io::watched::Watched;
 use shimai_model::ids::SocketId;
 use shimai_model::state::ConnectionState;
@@ -30,6 +31,7 @@ use shimai_replica::action::Closing;
 use shimai_replica::event::Event;
 use tokio::sync::watch;
 
+use super::dial_turns::{DialTurn, TURN_TIMEOUT};
 use super::listener::PeerListener;
 use crate::framing::Framing;
 use crate::inbox::{Inbox, Plaintext};
@@ -59,6 +61,9 @@ pub(crate) struct PeerLinks {
     connect_timeouts: Vec<Duration>,
     listeners: BTreeMap<u64, PeerListener>,
     next_socket: u64,
+    /// The dials that wait for their turn, each with its peer, and when they next look for expired turns.
+    queued_dials: Vec<(usize, DialTurn)>,
+    turn_check_at: Instant,
     dials: BTreeMap<u64, Dial>,
     sockets: BTreeMap<u64, PeerSocket>,
     /// Why the last incoming connection was closed before the machine heard of it.
@@ -72,6 +77,7 @@ pub(crate) struct PeerLinks {
 struct Dial {
     peer: usize,
     socket: Descriptor,
+    turn: Option<DialTurn>,
 }
 
 #[derive(Debug)]
@@ -90,6 +96,8 @@ struct UnverifiedPeer {
     origin: Origin,
     name: ServerName<'static>,
     until: Instant,
+    /// The turn of a dial lasts until the end of its handshake.
+    _turn: Option<DialTurn>,
 }
 
 /// Why no connection to a peer has come about.
@@ -145,6 +153,8 @@ impl PeerLinks {
             connect_timeouts,
             listeners,
             next_socket: 0,
+            queued_dials: Vec::new(),
+            turn_check_at: Instant::default(),
             dials,
             sockets,
             rejection: None,
@@ -239,10 +249,16 @@ impl PeerLinks {
             tracing::debug!(%error, "accepted socket");
         }
         self.rejection = None;
-        events.extend(self.insert(connection.into(), Origin::Accepted(peer), now));
+        events.extend(self.insert(connection.into(), Origin::Accepted(peer), None, now));
     }
 
-    fn insert(&mut self, descriptor: Descriptor, origin: Origin, now: Instant) -> Option<Event> {
+    fn insert(
+        &mut self,
+        descriptor: Descriptor,
+        origin: Origin,
+        turn: Option<DialTurn>,
+        now: Instant,
+    ) -> Option<Event> {
         let (id, Origin::Dialled(peer) | Origin::Accepted(peer)) = (self.take_id(), origin);
         let tls = match self.peers[peer].tls_name.as_ref().map(|name| self.begin_tls(origin, name)).transpose() {
             Ok(tls) => tls,
@@ -254,7 +270,8 @@ impl PeerLinks {
         let unverified = tls.map(|(connection, name)| {
             stream.start_tls(connection);
             stream.align_plaintext(Plaintext::new(&self.pool, Framing::Link));
-            UnverifiedPeer { origin, name, until: now + HANDSHAKE_TIMEOUT }
+            turn.iter().for_each(|turn| turn.hold_until(now + HANDSHAKE_TIMEOUT));
+            UnverifiedPeer { origin, name, until: now + HANDSHAKE_TIMEOUT, _turn: turn }
         });
         self.sockets.insert(id, PeerSocket { peer, stream, is_throttled: false, is_known, unverified });
         origin.event(Ok(SocketId(id))).filter(|_| is_known)
@@ -298,14 +315,49 @@ impl PeerLinks {
         self.next_socket
     }
 
-    /// Starts connecting to a peer from the configured local address.
-    pub(crate) fn dial(&mut self, peer: usize, ring: &mut Ring, events: &mut VecDeque<Event>) {
-        if let Err(reason) = self.try_dial(peer, ring) {
+    /// Starts connecting to a peer from the configured local address. With TLS, the dial first waits for its turn.
+    pub(crate) fn dial(&mut self, peer: usize, waker: &Waker, ring: &mut Ring, events: &mut VecDeque<Event>) {
+        let addresses = self.peers.get(peer).filter(|it| it.tls_name.is_some());
+        self.queued_dials.retain(|(other, _)| *other != peer);
+        match addresses.map(|it| DialTurn::request(it.peer.ip(), waker.clone())) {
+            // The second socket of a connection does not wait, because the first has a timeout.
+            Some(turn) if self.known_sockets(peer) == 0 => self.queued_dials.push((peer, turn)),
+            turn => self.begin_dial(peer, turn, ring, events),
+        }
+    }
+
+    fn known_sockets(&self, peer: usize) -> usize {
+        self.sockets.values().filter(|socket| socket.is_known && socket.peer == peer).count()
+    }
+
+    /// Drops the waiting dials to the peers that the replica has disconnected.
+    pub(crate) fn retain_queued_dials(&mut self, is_needed: impl Fn(usize) -> bool) {
+        self.queued_dials.retain(|(peer, _)| is_needed(*peer));
+    }
+
+    fn begin_queued_dials(&mut self, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
+        if self.turn_check_at <= now {
+            self.turn_check_at = now + TURN_TIMEOUT;
+        }
+        for (peer, turn) in std::mem::take(&mut self.queued_dials) {
+            if self.known_sockets(peer) >= 2 {
+                // The peer has opened both sockets meanwhile.
+                events.push_back(Event::DialFailed { peer, reason: nix::errno::Errno::EISCONN.desc().into() });
+            } else if turn.has_begun(now) {
+                self.begin_dial(peer, Some(turn), ring, events);
+            } else {
+                self.queued_dials.push((peer, turn));
+            }
+        }
+    }
+
+    fn begin_dial(&mut self, peer: usize, turn: Option<DialTurn>, ring: &mut Ring, events: &mut VecDeque<Event>) {
+        if let Err(reason) = self.try_dial(peer, turn, ring) {
             events.push_back(Event::DialFailed { peer, reason: reason.to_string() });
         }
     }
 
-    fn try_dial(&mut self, peer: usize, ring: &mut Ring) -> Result<(), ConnectError> {
+    fn try_dial(&mut self, peer: usize, turn: Option<DialTurn>, ring: &mut Ring) -> Result<(), ConnectError> {
         let addresses = self.peers.get(peer).ok_or(ConnectError::NoPeer)?;
         let address: SocketAddr = addresses.peer;
         let socket = tcp::connecting(address, Some(addresses.mine.ip()), &addresses.stream)?;
@@ -314,16 +366,16 @@ impl PeerLinks {
         let id = self.take_id();
         let operation = Operation::Connect { socket: socket.clone(), address, timeout };
         ring.push_tagged(operation, Tag::PeerDial(id).encode()).map_err(|refused| refused.reason)?;
-        self.dials.insert(id, Dial { peer, socket });
+        self.dials.insert(id, Dial { peer, socket, turn });
         Ok(())
     }
 
     pub(crate) fn on_dialled(&mut self, id: u64, completion: &Completion, now: Instant, events: &mut VecDeque<Event>) {
-        let Some(Dial { peer, socket }) = self.dials.remove(&id) else { return };
+        let Some(Dial { peer, socket, turn }) = self.dials.remove(&id) else { return };
         match &completion.result {
             Ok(_) => {
                 self.rejection = None;
-                events.extend(self.insert(socket, Origin::Dialled(peer), now));
+                events.extend(self.insert(socket, Origin::Dialled(peer), turn, now));
             }
             Err(error) => {
                 events.push_back(Event::DialFailed { peer, reason: format!("{}: {error}", self.peers[peer].peer) })
@@ -463,6 +515,9 @@ impl PeerLinks {
     /// Starts sends and receives, and removes finished sockets. `is_awaited` means that the replica needs each send
     /// completion immediately.
     pub(crate) fn pump(&mut self, now: Instant, is_awaited: bool, ring: &mut Ring, events: &mut VecDeque<Event>) {
+        if !self.queued_dials.is_empty() {
+            self.begin_queued_dials(now, ring, events);
+        }
         let (mut broken, mut has_unknown) = (Vec::new(), false);
         for (id, socket) in &mut self.sockets {
             if socket.is_known && socket.stream.is_idle() {
@@ -489,7 +544,8 @@ impl PeerLinks {
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let sockets =
             self.sockets.values().filter_map(|it| it.unverified.as_ref().map(|it| it.until).or(it.stream.deadline()));
-        sockets.chain(self.listeners.values().filter_map(PeerListener::deadline)).min()
+        let turns = (!self.queued_dials.is_empty()).then_some(self.turn_check_at);
+        sockets.chain(turns).chain(self.listeners.values().filter_map(PeerListener::deadline)).min()
     }
 
     /// Whether no socket is left.

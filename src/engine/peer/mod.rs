@@ -1,4 +1,5 @@
 //! The sockets between this node and its peers, and the listeners that accept them.
 
+mod dial_turns;
 pub(super) mod link;
 pub(super) mod listener;
