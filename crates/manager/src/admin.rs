@@ -16,6 +16,7 @@ use super::consensus::ProposeError;
 use super::fence_commands::prepare_pill_disk;
 use super::joining::{AdmissionError, Invitation};
 use super::node_changes::refuse_node_changes;
+use super::panics::contain;
 use super::queries::Form;
 use super::status::{has_recent_contact, now};
 use super::{AdminFailure, AdminReply, Manager};
@@ -156,7 +157,7 @@ impl Manager {
         by: &'a str,
         progress: &'a Progress,
     ) -> Boxed<'a, Result<AdminReply, AdminFailure>> {
-        Box::pin(async move {
+        crate::panics::request(async move {
             if let Some(change) = commands::voting_change(arguments) {
                 return self.change_voting(change).await;
             }
@@ -279,7 +280,14 @@ impl Manager {
         if let Some(before) = state.configuration().filter(|_| state.revision() == from) {
             shimai_cluster::catalog::check_volumes_are_kept(state.catalog(), before, &change.configuration)
                 .map_err(|why| AdminFailure::new(ErrorKind::InUse, why))?;
-            shimai_cluster::catalog::check_configuration(&state, &change.configuration, now()).map_err(|error| {
+            let checked =
+                match contain(|| shimai_cluster::catalog::check_configuration(&state, &change.configuration, now())) {
+                    Ok(checked) => checked,
+                    // The check also plans the current configuration, which an operator must be able to leave. Attachments stay pinned.
+                    Err(_) if contain(|| self.plan()).is_err() => Ok(()),
+                    Err(panic) => return Err(AdminFailure::new(ErrorKind::Failed, panic)),
+                };
+            checked.map_err(|error| {
                 let next = error.next.as_deref().unwrap_or("volume list");
                 AdminFailure::new(error.kind(), format!("{error} (next: shimai {next})"))
             })?;
@@ -465,7 +473,11 @@ impl Manager {
     /// The services that are known to run on a node.
     #[must_use]
     pub fn running_on(&self, node: &str) -> Vec<String> {
-        let (_, _, plan) = self.plan();
+        let Ok((_, _, plan)) = contain(|| self.plan()) else {
+            // Without a plan, every service that has a history there may still run.
+            let state = self.consensus.latest();
+            return state.status.nodes.get(node).into_iter().flat_map(|it| it.history.keys().cloned()).collect();
+        };
         let is_present =
             |placement: &&shimai_cluster::plan::Placement| placement.before.nodes.iter().any(|other| other == node);
         plan.fates.iter().filter(is_present).map(|placement| placement.service.clone()).collect()

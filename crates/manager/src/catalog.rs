@@ -91,7 +91,8 @@ impl Manager {
                         edit.require_members_level();
                     }
                 }
-                change(&mut edit)?;
+                crate::panics::contain(|| change(&mut edit))
+                    .map_err(|panic| CatalogError::of(ErrorKind::Failed, panic.to_string()))??;
                 let level = edit.level().max(1);
                 let Some(entry) = edit.into_entry(id, self.consensus.node()) else { return Ok(()) };
                 self.check_members_support_catalog(&state, level).await?;

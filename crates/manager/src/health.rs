@@ -7,8 +7,9 @@ use std::cell::Cell;
 use serde::Serialize;
 
 use super::Manager;
+use super::panics::{Panicked, contain, or_empty};
 use super::status::now;
-use shimai_cluster::report::finding::Finding;
+use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::report::health;
 use shimai_cluster::report::health::{Health, ReplicaAdvice};
 use shimai_cluster::report::isolation::Isolation;
@@ -49,6 +50,18 @@ impl Manager {
     /// times. So only the first few copies get exact advice, or only those of the resource `focus`.
     #[must_use]
     pub fn health_with(&self, reported: Vec<Finding>, focus: Option<&str>) -> Health {
+        contain(|| self.computed_health(reported.clone(), focus)).unwrap_or_else(|Panicked(why)| {
+            let failure = Code::SchedulerFailed.finding(
+"cluster",
+format!("the scheduler has failed: {why}"),
+"resources keep running, but none starts, stops or fails over; report this bug, and undo the last change",
+"shimai config history",
+);
+            Health::new(&self.glance(), [vec![failure], reported].concat())
+        })
+    }
+
+    fn computed_health(&self, reported: Vec<Finding>, focus: Option<&str>) -> Health {
         let searches = Cell::new(0);
         let advice = |resource: &str, node: &str| {
             let is_wanted =
@@ -85,7 +98,9 @@ impl Manager {
         let (state, planned) = self.planned();
         let configurations = (&effective::written(&state), &*planned.configuration);
         let has_copy = state.catalog().volumes.get(resource).is_some_and(|volume| volume.copies.contains_key(node));
-        advice::start_command(configurations, &planned.status, now(), &planned.plan, (resource, node), has_copy)
+        or_empty(|| {
+            advice::start_command(configurations, &planned.status, now(), &planned.plan, (resource, node), has_copy)
+        })
     }
 
     /// The text of `shimai status`: the health, then [`status`](Self::status). With `is_full`, also node attributes, fail

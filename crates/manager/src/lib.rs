@@ -22,6 +22,8 @@ pub mod joining;
 mod member;
 mod node_changes;
 mod node_queries;
+#[doc(hidden)]
+pub mod panics;
 mod plan_cache;
 mod predictions;
 pub mod program;

@@ -74,7 +74,10 @@ impl Manager {
         let configuration = Arc::new(effective::configuration(&state));
         let status = self.scheduler_status(&state, &configuration);
         let contact = Contact { has_quorum: status.has_quorum, ..contact };
-        let plan = Arc::new(schedule(&configuration, &status, at));
+        // An empty plan is not kept, because no request may decide by it.
+        let Some(plan) = crate::panics::or_empty(|| Some(Arc::new(schedule(&configuration, &status, at)))) else {
+            return (state, Arc::new(Planned { configuration, status, at, ..Planned::default() }));
+        };
         let planned = Arc::new(Planned { configuration, status, plan, overview: OnceLock::new(), at });
         *cache() = Some(CachedPlan { state: key, contact, planned: Arc::clone(&planned) });
         (state, planned)

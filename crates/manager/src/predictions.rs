@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use super::Manager;
+use super::panics::{contain, or_empty};
 use super::status::now;
 use shimai_cluster::commands::{self, AdminOperation, ConfigurationChange, ParsedCommand};
 use shimai_cluster::quorum::VoterSet;
@@ -37,7 +38,8 @@ impl Manager {
         let mut cache = self.risk_cache.0.lock().unwrap_or_else(PoisonError::into_inner);
         let at = clock::now();
         cache.take_if(|it| !it.state.ptr_eq(&key) || it.voting != voting || at.since(it.at) > REUSE_TIME);
-        let compute = || CachedRisks { risks: forecast::loss_risks(state, &voting, now()), state: key, voting, at };
+        let compute =
+            || CachedRisks { risks: or_empty(|| forecast::loss_risks(state, &voting, now())), state: key, voting, at };
         cache.get_or_insert_with(compute).risks.clone()
     }
 
@@ -45,7 +47,8 @@ impl Manager {
     #[must_use]
     pub fn stop_warnings(&self, change: PlannedChange<'_>) -> Vec<String> {
         let state = self.consensus().latest();
-        forecast::stop_warnings(&state, &self.electorate(&state), change, now())
+        // The change may be the one that lets the scheduler work again.
+        contain(|| forecast::stop_warnings(&state, &self.electorate(&state), change, now())).unwrap_or_default()
     }
 
     /// The [`stop_warnings`](Self::stop_warnings) of an admin command, which is not executed.

@@ -34,7 +34,7 @@ impl Manager {
     /// # Errors
     /// The command is invalid, or the query has failed.
     pub fn query_json<'a>(&'a self, arguments: &'a [String]) -> Boxed<'a, Result<Option<Value>, AdminFailure>> {
-        Box::pin(async move {
+        crate::panics::request(async move {
             if commands::voting_change(arguments).is_some() {
                 return Ok(None);
             }

@@ -25,7 +25,7 @@ impl Manager {
     }
 
     fn answer_tool_boxed(self: &Arc<Self>, request: ToolRequest) -> Boxed<'_, ToolReply> {
-        Box::pin(async move {
+        crate::panics::request(async move {
             let done = |result: Result<(), AdminError>| match result {
                 Ok(()) => ToolReply::Done,
                 Err(error) => ToolReply::Refused(error.to_string()),
@@ -59,7 +59,7 @@ impl Manager {
     /// Replies to a tool's query.
     pub fn answer_query(self: &Arc<Self>, query: Query) -> impl Future<Output = ToolReply> + Send {
         let own = self.consensus().node();
-        let reply: Boxed<'_, ToolReply> = Box::pin(async move {
+        let reply: Boxed<'_, ToolReply> = crate::panics::request(async move {
             match query {
                 Query::LegacyStatusXml => ToolReply::Text(self.with_view(|view| view.legacy_status_xml())),
                 Query::Transition => ToolReply::Text(self.with_view(|view| view.transition())),

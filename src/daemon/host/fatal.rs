@@ -13,7 +13,7 @@ const LOG_DELAY: Duration = Duration::from_millis(200);
 
 static IS_PANIC_FATAL: AtomicBool = AtomicBool::new(false);
 
-/// While this exists, a panic ends the daemon, unless it is in the thread of a resource.
+/// While this exists, a panic ends the daemon, unless it is in the thread of a resource or the manager contains it.
 pub(crate) struct FatalPanics(());
 
 impl FatalPanics {
@@ -22,7 +22,10 @@ impl FatalPanics {
         let print = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             print(panic);
-            if IS_PANIC_FATAL.load(Ordering::SeqCst) && !shimai_engine::is_resource_thread() {
+            if IS_PANIC_FATAL.load(Ordering::SeqCst)
+                && !shimai_engine::is_resource_thread()
+                && !shimai_manager::panics::is_contained()
+            {
                 tracing::error!("shimaid exits, because one of its tasks has panicked");
                 exit();
             }

@@ -17,7 +17,7 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce(&Manager) -> T + Send + 'static,
 ) -> Option<T> {
     let manager: Arc<Manager> = node.manager.read().await.clone()?;
-    spawn_blocking(move || work(&manager)).await.ok()
+    spawn_blocking(move || shimai_manager::panics::or_empty(|| Some(work(&manager)))).await.ok()?
 }
 
 /// Replaces the commands that the cluster would refuse. Changes nothing if it does not manage the resource.

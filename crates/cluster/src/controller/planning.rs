@@ -77,6 +77,13 @@ pub(super) enum Planning {
 }
 
 impl PlanRequest {
+    /// The leader term in which the plan was requested.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn term(&self) -> LeaderTerm {
+        self.term
+    }
+
     /// Runs the scheduler.
     #[must_use]
     pub fn compute(self) -> ComputedPlan {
@@ -212,6 +219,23 @@ mod tests {
         }
         assert_eq!(leader.plan(|leader| leader.elect(2)), 0);
         assert_eq!(leader.plan(|_| {}), 2);
+    }
+
+    #[test]
+    fn failed_plan_is_reported_and_is_repeated_at_once_only_for_a_new_configuration() {
+        let mut leader = Fixture::new(WEB);
+        let term = leader.controller.take_plan_request().unwrap().term();
+        leader.controller.on_plan_failed(term, "overflow");
+        set_attribute(&mut leader);
+        assert!(leader.controller.take_plan_request().is_none());
+        assert_eq!(leader.controller.work().idle.unwrap(), "the scheduler has failed: overflow");
+
+        let revision = (**leader.state.revisions.last().unwrap()).clone();
+        let change = Entry::Configure { from: revision.number, revision };
+        Arc::make_mut(&mut leader.state).apply(LeaderId::default(), &change).unwrap();
+        leader.handle(Event::Followed { entry: &change, is_news: true });
+        assert_eq!(leader.plan(|_| {}), 2);
+        assert_eq!(leader.controller.work().idle, None);
     }
 
     #[test]

@@ -249,7 +249,7 @@ impl Controller {
             node.join = if is_here { JoinState::Member } else { JoinState::Down };
         }
         let date = self.date;
-        let mut plan = schedule(&configuration, &status, date);
+        let mut plan = if self.is_fresh_boot { plan::Plan::default() } else { schedule(&configuration, &status, date) };
         // Only demote volumes. A Secondary is harmless, and keeps replicating if only the manager's connections are
         // down.
         let volumes = effective::volumes(&configuration);
@@ -257,7 +257,6 @@ impl Controller {
             !matches!(action.task, Task::Stop | Task::Cancel(_) | Task::Monitor(_))
                 || !volumes.contains_key(&action.service)
         });
-        plan.retain(|_| !self.is_fresh_boot);
         let devices = FenceDevice::all_of(&configuration, &self.node).0;
         self.self_stop_state.failed_at = None;
         self.self_stop_state.keeps_services = plan.fates.iter().any(|placement| {

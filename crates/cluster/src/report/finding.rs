@@ -160,6 +160,8 @@ macro_rules! codes {
 codes! {
     /// The member's cluster manager has failed, or does not run.
     ManagerStopped: Error, ClusterFault;
+    /// The scheduler fails on the cluster's state, so nothing starts, stops or fails over.
+    SchedulerFailed: Error, ClusterFault;
     /// The member has no quorum.
     NoQuorum: Error, ClusterFault;
     /// Maintenance mode or a lock prevents every failover.

@@ -126,7 +126,10 @@ impl MemberTask {
     pub(super) fn start_planning(&mut self) {
         let Some(request) = self.controller.take_plan_request() else { return };
         let events = self.events.clone();
-        spawn_blocking(move || drop(events.send(TaskEvent::Planned(Box::new(request.compute())))));
+        spawn_blocking(move || {
+            let (term, plan) = (request.term(), crate::panics::contain(|| Box::new(request.compute())));
+            let _ = events.send(plan.map_or_else(|panic| TaskEvent::PlanFailed(term, panic), TaskEvent::Planned));
+        });
     }
 
     fn reply_to_holder(&mut self, node: &str, reply: grants::RenewalReply) {

@@ -78,6 +78,8 @@ enum TaskEvent {
     ExtendCall { number: i64, reply: oneshot::Sender<bool> },
     /// The scheduler has finished.
     Planned(Box<ComputedPlan>),
+    /// The scheduler has panicked.
+    PlanFailed(LeaderTerm, crate::panics::Panicked),
     /// An entry proposed with `propose_until_committed` is in the log.
     Written(Box<Entry>),
     /// Whether each of two voters can power off the other.
@@ -396,6 +398,7 @@ impl MemberTask {
                 _ = reply.send(self.controller.extend_call(clock::now(), number))
             }
             TaskEvent::Planned(plan) => self.controller.on_plan_computed(*plan),
+            TaskEvent::PlanFailed(term, panic) => self.controller.on_plan_failed(term, &panic.0),
             TaskEvent::CaughtUp => self.on_caught_up(),
             TaskEvent::FenceDevicesChecked { can_power_off } => self.on_fence_devices_checked(can_power_off),
             TaskEvent::MarksExchanged { disk, found } => self.on_marks_exchanged(&disk, found),

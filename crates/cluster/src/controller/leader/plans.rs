@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::promotions::PendingPromotion;
 use super::{LeaderState, RECHECK_INTERVAL};
 use crate::controller::planning::{ComputedPlan, PlanRequest, Planning};
-use crate::controller::{Action, Controller, LeaderActivity, LogLevel};
+use crate::controller::{Action, Controller, LeaderActivity, LeaderTerm, LogLevel};
 use crate::execution::in_flight::InFlight;
 use crate::execution::start_retry::{FailedStart, RetryTimers};
 use crate::execution::transition::TransitionEnd;
@@ -35,6 +35,16 @@ const UNFENCING_TIMEOUT: Duration = Duration::from_secs(5);
 /// the scheduler runs cannot prevent a failover.
 const DISCARDED_PLANS_MAX: u32 = 2;
 
+/// The pause before a scheduler that has failed runs again on the same configuration.
+const FAILED_PLAN_DELAY: Duration = Duration::from_secs(2);
+
+/// A run of the scheduler that has ended without a plan.
+struct FailedPlan {
+    message: String,
+    revision: u64,
+    at: Instant,
+}
+
 /// The leader's state for plans and transitions.
 pub(super) struct PlanState {
     /// Tracks the operations of a former leader, and slow ones.
@@ -44,6 +54,7 @@ pub(super) struct PlanState {
     transition_count: u64,
     transition: Option<Transition>,
     planning: Planning,
+    failure: Option<FailedPlan>,
     /// Whether the plan that is being computed is only the periodic review.
     is_recheck: bool,
     discarded_plans: u32,
@@ -67,6 +78,7 @@ impl PlanState {
             transition_count,
             transition: None,
             planning: Planning::Idle,
+            failure: None,
             is_recheck: false,
             discarded_plans: 0,
             is_stale: true,
@@ -132,6 +144,9 @@ impl Controller {
     pub fn work(&self) -> LeaderActivity {
         let idle = |why: String| LeaderActivity { doing: Vec::new(), idle: Some(why) };
         let Some(leader_state) = &self.leader_state else { return idle(format!("{} is not the leader", self.node)) };
+        if let Some(failure) = &leader_state.plans.failure {
+            return idle(failure.message.clone());
+        }
         let busy: Vec<&str> = leader_state.plans.in_flight_query.silent_nodes().collect();
         let proposed: Vec<&str> = leader_state.nodes.proposals.iter().map(String::as_str).collect();
         match &leader_state.plans.transition {
@@ -247,7 +262,8 @@ impl Controller {
         let (now, is_vetoed) = (self.now, self.membership.is_vetoed);
         let Some(leader_state) = &mut self.leader_state else { return };
         let plans = &mut leader_state.plans;
-        if !matches!(plans.planning, Planning::Idle) {
+        let is_recent = |it: &FailedPlan| it.revision == self.state.revision() && now.since(it.at) < FAILED_PLAN_DELAY;
+        if !matches!(plans.planning, Planning::Idle) || plans.failure.as_ref().is_some_and(is_recent) {
             return;
         }
         plans.is_stale |= plans.is_vetoed && !is_vetoed;
@@ -314,6 +330,19 @@ impl Controller {
             self.leader_state.as_mut().filter(|leader_state| leader_state.term == computed.request.term)
         {
             leader_state.plans.planning = Planning::Done(Box::new(computed));
+            leader_state.plans.failure = None;
+        }
+    }
+
+    /// Accepts the failure of a [`PlanRequest`]. Leases are still renewed, and nothing starts or stops until a later plan succeeds.
+    #[doc(hidden)]
+    pub fn on_plan_failed(&mut self, term: LeaderTerm, why: &str) {
+        let Some(LeaderState { plans, .. }) = self.leader_state.as_mut().filter(|it| it.term == term) else { return };
+        (plans.planning, plans.is_stale) = (Planning::Idle, true);
+        let message = format!("the scheduler has failed: {why}");
+        let failure = FailedPlan { message: message.clone(), revision: self.state.revision(), at: self.now };
+        if plans.failure.replace(failure).is_none() {
+            self.log(LogLevel::Error, message);
         }
     }
 
