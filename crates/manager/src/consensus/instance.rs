@@ -85,6 +85,7 @@ impl RaftInstance {
             epoch: head.epoch,
             incarnation,
             raft,
+            runtime: tokio::runtime::Handle::current(),
             log,
             machine,
             transport,

@@ -199,6 +199,7 @@ pub(super) struct Inner {
     pub(super) epoch: Charter,
     incarnation: Incarnation,
     raft: Raft<Types>,
+    runtime: Handle,
     log: LogStore,
     machine: StateMachine,
     transport: Arc<Transport>,

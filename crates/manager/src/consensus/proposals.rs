@@ -3,15 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::Raft;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use tokio::task::JoinSet;
 use tokio::time::{Instant as Deadline, timeout, timeout_at};
 
-use super::{CallError, Inner, lane_for};
+use super::{CallError, Inner, StateMachine, Types, lane_for};
+use crate::panics::Panicked;
 use shimai_cluster::log_command::check_proposal;
-use shimai_cluster::state::{Entry, Refusal};
+use shimai_cluster::state::{Entry, LeaderId, Refusal};
 use shimai_io::clock;
 use shimai_io::task::boxed;
 use shimai_io::watched::{WatchReceiver, Watched};
@@ -136,22 +138,40 @@ impl Inner {
     pub(super) async fn write(&self, entry: Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
         // Members of earlier releases decode no other error that has a text.
         check_proposal(&entry).map_err(|error| ProposeError::Unknown(error.to_string()))?;
-        // Raft returns the same error to a non-leader and to a leader deposed after writing. Only the first has a known
-        // outcome.
-        let is_leader = self.raft.with_raft_state(|state| state.server_state == openraft::ServerState::Leader);
-        if !is_leader.await.unwrap_or(false) {
-            return Err(ProposeError::NotLeader);
-        }
-        match self.raft.client_write(entry).await {
-            Ok(written) => Ok((written.log_id.index, written.data)),
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                Err(ProposeError::Unknown("this member is no longer the leader".into()))
-            }
-            Err(error) => Err(ProposeError::Unknown(error.to_string())),
-        }
+        // The trial takes a lock that Raft needs, so a thread of lower priority must not run it. The set cancels the task with this call.
+        let mut task = JoinSet::new();
+        task.spawn_on(boxed(try_and_append(self.raft.clone(), self.machine.clone(), entry)), &self.runtime);
+        let ended = task.join_next().await.expect("the set has a task");
+        ended.unwrap_or_else(|error| Err(ProposeError::Unknown(error.to_string())))
     }
 
     fn has_ended(&self) -> bool {
         self.raft.metrics().with_current(|metrics| metrics.running_state.is_err())
+    }
+}
+
+async fn try_and_append(
+    raft: Raft<Types>,
+    machine: StateMachine,
+    entry: Entry,
+) -> Result<(u64, Result<(), Refusal>), ProposeError> {
+    // Raft returns the same error to a non-leader and to a leader deposed after writing. Only the first has a known
+    // outcome.
+    let leader = raft.with_raft_state(|state| {
+        (state.server_state == openraft::ServerState::Leader).then(|| state.vote_ref().leader_id)
+    });
+    let leader = leader.await.ok().flatten().ok_or(ProposeError::NotLeader)?;
+    let leader = LeaderId { term: leader.term, member: leader.node_id };
+    if let Err(Panicked(why)) = machine.try_entry(leader, &entry) {
+        let message = format!("the leader has kept an entry out of the log, because it fails: {why}; report this bug");
+        tracing::error!("{message}");
+        return Err(ProposeError::Unknown(message));
+    }
+    match raft.client_write(entry).await {
+        Ok(written) => Ok((written.log_id.index, written.data)),
+        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
+            Err(ProposeError::Unknown("this member is no longer the leader".into()))
+        }
+        Err(error) => Err(ProposeError::Unknown(error.to_string())),
     }
 }

@@ -15,6 +15,7 @@ mod state_machine;
 mod stopped;
 #[cfg(test)]
 mod tests;
+mod trial;
 
 use std::collections::BTreeSet;
 use std::io;

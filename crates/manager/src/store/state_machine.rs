@@ -18,7 +18,9 @@ use tokio::sync::{mpsc, watch};
 
 use super::journal::LogEntry;
 use super::snapshot::{SnapshotFile, SnapshotImage};
+use super::trial::Trial;
 use super::{StoreError, Types, from_json, lock_ignoring_poison};
+use crate::panics::{Panicked, contain};
 use shimai_cluster::state::writer::StateWriter;
 use shimai_cluster::state::{ClusterState, Entry, LeaderId, Refusal};
 use shimai_io::exit_helper::KeepLocks;
@@ -74,6 +76,8 @@ pub(crate) struct StateMachine {
     index: watch::Sender<Option<u64>>,
     /// Locked from reading the published state until its successor is published.
     writer: Arc<Mutex<StateWriter>>,
+    /// Locked after `writer`, and also until the state is published.
+    trial: Arc<Mutex<Trial>>,
     subscribers: Subscribers,
     file: Arc<SnapshotFile>,
 }
@@ -88,6 +92,7 @@ impl StateMachine {
             state: watch::Sender::default(),
             index: watch::Sender::default(),
             writer: Arc::default(),
+            trial: Arc::default(),
             subscribers: Subscribers::default(),
             file: Arc::clone(&file),
         };
@@ -125,6 +130,11 @@ impl StateMachine {
         self.index.subscribe()
     }
 
+    /// Fails if applying an entry would panic. `leader` appends the entries in the order of these calls.
+    pub(crate) fn try_entry(&self, leader: LeaderId, entry: &Entry) -> Result<(), Panicked> {
+        lock_ignoring_poison(&self.trial).run(&self.state.current(), leader, entry)
+    }
+
     /// Removes old revisions of the configuration from the history. No log entry's result depends on them.
     pub(crate) fn drop_revisions(&self, numbers: &BTreeSet<u64>) {
         let mut writer = lock_ignoring_poison(&self.writer);
@@ -157,7 +167,8 @@ impl StateMachine {
     fn publish_snapshot(&self, meta: &SnapshotMeta<u64, EmptyNode>, state: ClusterState) {
         let position = AppliedPosition { last: meta.last_log_id, membership: meta.last_membership.clone() };
         let mut writer = lock_ignoring_poison(&self.writer);
-        *writer = StateWriter::default();
+        let mut trial = lock_ignoring_poison(&self.trial);
+        (*writer, *trial) = Default::default();
         self.publish(position, Arc::new(state));
     }
 }
@@ -167,6 +178,12 @@ fn storage_error(verb: ErrorVerb) -> impl Fn(io::Error) -> StorageError<u64> {
         tracing::error!("cannot save the cluster state: {error}");
         StorageError::from_io_error(ErrorSubject::Snapshot(None), verb, error)
     }
+}
+
+/// The error that stops this member at an entry. It must not skip the entry, which another version may apply.
+fn apply_error(at: LogId<u64>, error: &dyn std::fmt::Display) -> StorageError<u64> {
+    tracing::error!("{error}");
+    StorageError::from_io_error(ErrorSubject::Apply(at), ErrorVerb::Read, io::Error::other(error.to_string()))
 }
 
 /// Runs disk I/O on a blocking thread.
@@ -229,6 +246,7 @@ impl RaftStateMachine<Types> for StateMachine {
         I::IntoIter: OptionalSend,
     {
         let mut kept_writer = lock_ignoring_poison(&self.writer);
+        let mut trial = lock_ignoring_poison(&self.trial);
         // After an error, the writer would repeat entries that were never published.
         let mut writer = std::mem::take(&mut *kept_writer);
         let (mut position, mut state) = (self.position(), writer.begin(self.state.current()));
@@ -240,11 +258,15 @@ impl RaftStateMachine<Types> for StateMachine {
                 EntryPayload::Normal(change) => {
                     let leader = entry.log_id.leader_id;
                     let by = LeaderId { term: leader.term, member: leader.node_id };
-                    let reply = writer.apply(&mut state, by, &change).map_err(|error| {
-                        tracing::error!("{error}");
-                        let error = io::Error::other(error.to_string());
-                        StorageError::from_io_error(ErrorSubject::Apply(entry.log_id), ErrorVerb::Read, error)
-                    })?;
+                    let reply = contain(|| writer.apply(&mut state, by, &change))
+                        .map_err(|Panicked(why)| {
+                            apply_error(
+                                entry.log_id,
+                                &format!("cannot apply an entry of the cluster log: {why}; report this bug"),
+                            )
+                        })?
+                        .map_err(|error| apply_error(entry.log_id, &error))?;
+                    trial.on_applied(by, &change);
                     applied.push(AppliedEntry { entry: change, is_news: reply.is_ok() });
                     reply
                 }

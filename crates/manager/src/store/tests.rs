@@ -43,6 +43,20 @@ fn state_machine_stops_at_a_transaction_of_a_later_release() {
     });
 }
 
+#[test]
+fn state_machine_stops_with_an_error_at_an_entry_that_panics() {
+    let charter = Charter { number: u64::MAX, random: 1 };
+    let entries = [(1, Entry::Found { name: "c".into(), charter }), (2, Entry::Rewrite { charter, dead: None })];
+    run(async {
+        let (_dir, _log, mut machine) = Builder.build().await.unwrap();
+        let entries =
+            entries.map(|(index, entry)| LogEntry { log_id: log_id(1, index), payload: EntryPayload::Normal(entry) });
+        let error = machine.apply(entries).await.unwrap_err();
+        assert!(error.to_string().contains("overflow"), "{error}");
+        assert_eq!(machine.applied_state().await.unwrap().0, None);
+    });
+}
+
 /// The contents of a store, as Raft would read them.
 #[derive(Clone, Debug, PartialEq)]
 struct StoreContents {
