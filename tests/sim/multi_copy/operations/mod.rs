@@ -8,6 +8,7 @@
 //! operator      choosing commands, and their replies
 //! members       member states, evacuation, cancellation and the removal of a node
 //! proposals     a daemon's transactions, and the leader's passes
+//! reconciler    when a node's steps run
 //! steps         a node's steps, starts and reports
 //! removal       deleting the disks that have tombstones
 //! in_place      restarting a replica for a conversion
@@ -30,6 +31,7 @@ mod members;
 mod operator;
 mod pool;
 mod proposals;
+mod reconciler;
 mod removal;
 mod runner;
 mod snapshots;
@@ -65,6 +67,7 @@ pub(super) struct Options {
 /// What the storage tasks of one daemon have in memory.
 #[derive(Default)]
 pub(super) struct Tasks {
+    duties: reconciler::Duties,
     /// The changes of the catalog that wait for their turn. Only the first is proposed.
     proposals: VecDeque<proposals::Proposal>,
     waiting: Vec<commands::WaitingCommand>,
@@ -118,6 +121,7 @@ impl Simulation {
         self.after(gap, Scheduled::Tasks(host));
         let Some(daemon) = self.hosts[host].daemon.as_ref().filter(|_| !self.is_paused(host)) else { return };
         let state = Arc::clone(&daemon.state);
+        self.reconcile(host);
         self.settle_proposal(host, &state);
         self.send_replies(host, &state);
         self.for_each_resource(|sim| {
@@ -135,7 +139,9 @@ impl Simulation {
                 self.run_leader_passes(host, &state);
                 self.run_members_pass(host, &state);
                 self.for_each_resource(|sim| {
-                    sim.run_due_step(host, &state);
+                    if sim.hosts[host].tasks.duties.stepping.contains(sim.resource) {
+                        sim.run_due_step(host, &state);
+                    }
                     sim.continue_snapshots(host, &state);
                     sim.continue_attachment(host, &state);
                 });
