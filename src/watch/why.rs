@@ -57,8 +57,8 @@ impl Why {
         }
         let related = self.details.iter().map(|it| &it.subject).chain(self.dependents.iter().flatten());
         let subjects: Vec<&String> = related.chain([name]).collect();
-        let is_selected =
-            |it: &Finding| subjects.contains(&&it.subject) || is_isolated && it.code == Code::NodeUnreachable;
+        let concerns_all = |code| code == Code::SchedulerFailed || is_isolated && code == Code::NodeUnreachable;
+        let is_selected = |it: &Finding| subjects.contains(&&it.subject) || concerns_all(it.code);
         let mut found = Vec::new();
         for group in causes_first(&all).chunk_by(|_, next| next.follows.is_some()) {
             if group.iter().any(is_selected) {
@@ -161,6 +161,11 @@ c: lost
         why.add_replica("data", "a", vec![Code::Replica.finding("data", "no disk here", "", "attach")]);
         assert_eq!(why.json()["problems"][2]["next"], Value::Null);
         assert_eq!(codes(why), ["replica", "bad-blocks", "snapshot", "service-failed"]);
+    }
+
+    #[test]
+    fn failed_scheduler_concerns_every_volume() {
+        assert_eq!(codes(why(vec![Code::SchedulerFailed.finding("cluster", "failed", "", "")])), ["scheduler-failed"]);
     }
 
     #[test]
