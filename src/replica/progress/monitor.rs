@@ -76,7 +76,10 @@ struct Window {
 
 impl Window {
     fn is_much_slower_than(self, other: Self) -> bool {
-        self.cost >= SLOW_FACTOR * other.cost && (self.cost >= COST_MAX || self.work / 2 <= other.work)
+        // The share of the work that exceeds twice the other disk's explains that share of `COST_MAX`.
+        let half = self.work / 2;
+        let explained = COST_MAX * half.saturating_sub(other.work) / half.max(1);
+        self.cost >= explained.max(SLOW_FACTOR * other.cost)
     }
 }
 

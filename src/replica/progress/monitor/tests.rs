@@ -111,3 +111,13 @@ fn pause_of_this_process_names_no_copy() {
         assert!((0..3).all(|copy| monitor.fault(copy).is_none()));
     }
 }
+
+#[test]
+fn extra_work_explains_only_its_share_of_a_high_cost() {
+    let window = |work, cost_ms| Window { slow: WINDOW, work, cost: Duration::from_millis(cost_ms) };
+    for (work, cost_ms, is_slow) in
+        [(40, 10, true), (55, 10, false), (55, 90, true), (999, 90, false), (999, 100, true)]
+    {
+        assert_eq!(window(work, cost_ms).is_much_slower_than(window(20, 1)), is_slow, "{work} at {cost_ms} ms");
+    }
+}
