@@ -4,6 +4,10 @@ use shimai_checksums::{Entry, ZERO_CRC};
 use shimai_model::mutants::Mutant;
 use shimai_wire::healing_message::BlockReport;
 
+/// The entry and the CRC with which a peer reports an unreadable block that is unused since its crash. Other unreadable
+/// blocks have the CRC of zeroes.
+pub(super) const UNREADABLE_SINCE_CRASH: (Entry, u32) = (Entry::Bad(0), 0);
+
 /// What becomes of a block on one copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
@@ -60,7 +64,7 @@ fn decide_for(copy: usize, reports: &[BlockReport], is_crash_witness: impl Fn(us
         (_, Some(crc)) if is_damaged(&own) || crc != own.crc => Decision::Heal(crc),
         (Entry::Bad(crc), _) if is_found(crc) => Decision::Heal(crc),
         // An unreadable block without a sure checksum has nothing that could contradict the other copies.
-        (Entry::Bad(0), _) if own.crc == ZERO_CRC => {
+        (Entry::Bad(0), _) if own.crc == ZERO_CRC || (own.entry, own.crc) == UNREADABLE_SINCE_CRASH => {
             good.or_else(|| common_crc(sources())).map_or(Decision::Unresolved, Decision::Heal)
         }
         (Entry::Bad(_), _) => Decision::Unresolved,

@@ -15,7 +15,7 @@ use shimai_wire::packet::{BlockId, BlockRequest, Packet};
 
 use super::PLAIN_READ;
 use super::context::{Context, Route, block_of, report_of};
-use super::decision::{Decision, decide};
+use super::decision::{Decision, UNREADABLE_SINCE_CRASH, decide};
 use crate::request::conflicts::Kind;
 
 /// After this time, a copy is awaited only if a block cannot be resolved without it.
@@ -238,6 +238,7 @@ impl Inquiry {
                 };
                 // Without a hint, the block may have been written since the crash.
                 let has_hint = matches!(reports[copy].entry, Entry::Hint(_))
+                    || (reports[copy].entry, reports[copy].crc) == UNREADABLE_SINCE_CRASH
                     || source.is_none() && cx.disk.is_unreadable_since_crash(block);
                 has_hint && is_crash_witness(cx, judged[other].place) && cx.is_marked_for_all(source, block)
             });

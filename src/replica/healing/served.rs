@@ -9,6 +9,7 @@ use shimai_wire::healing_message::{Fix, HealingMessage, Report};
 
 use super::context::{Context, Route, block_of, report_of};
 use super::counters::Counters;
+use super::decision::UNREADABLE_SINCE_CRASH;
 use super::fixes::{FixLock, LocalFixes, new_data};
 use crate::request::conflicts::{Held, Kind};
 use crate::volume::Owner;
@@ -92,6 +93,13 @@ impl Served {
             let is_written = cx.has_lock(self.range, Kind::LocalWrite);
             self.blocks.clone().map(|block| !is_written && cx.is_shared_with(self.route, block)).collect()
         };
+        if let Stage::Read(report) = &mut self.stage {
+            for (block, found) in self.blocks.clone().zip(&mut report.blocks) {
+                if found.entry == Entry::Bad(0) && cx.disk.is_unreadable_since_crash(block) {
+                    (found.entry, found.crc) = UNREADABLE_SINCE_CRASH;
+                }
+            }
+        }
         match (&mut self.stage, &mut self.work) {
             (Stage::Reading { .. }, _) => return false,
             (Stage::Fixing(fixes), _) => {

@@ -162,12 +162,7 @@ impl<S: Copies> Driver<'_, S> {
         self.bring_to_rest()?;
         self.open_region()?;
         let host = self.any_host();
-        // A diskless Primary does not learn whether an unreadable block of its source was written since the crash.
-        if self.primary_with_copy()?.is_some() {
-            self.rot_or_break(host, Place::Data)
-        } else {
-            self.rot(host, Place::Data)
-        }
+        self.rot_or_break(host, Place::Data);
         if self.rng.chance(300) {
             self.change_sector(host, Place::Table, false);
         }
