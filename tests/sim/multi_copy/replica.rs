@@ -543,7 +543,10 @@ impl Simulation {
         let volume = |volume: usize| VolumeSettings {
             number: VolumeNumber(volume as u16),
             minor: volume as u32,
-            size_sectors: self.hosts[host].pool.size / SECTOR,
+            size_sectors: match self.hosts[host].pool.size {
+                0 => self.profile.volume.size_sectors,
+                bytes => bytes / SECTOR,
+            },
             backing_device: set.has_copy(NAMES[host]).then(|| format!("/dev/disk{volume}")),
             ..self.profile.volume.clone()
         };
