@@ -4,7 +4,7 @@
 //! and nothing removes a copy whose disk is lost while the volume has no Primary.
 
 use super::resources::has_flag;
-use super::{Volume, copy_set, holder, is_asynchronous, is_in_sync, is_online, volume_service};
+use super::{Volume, copy_set, has_reached, holder, is_asynchronous, is_in_sync, is_online, volume_service};
 use crate::state::ClusterState;
 use crate::state::storage::{StorageProblem, StorageReport};
 use crate::status::is_active;
@@ -25,6 +25,17 @@ pub fn has_lost_disk(state: &ClusterState, name: &str, node: &str) -> bool {
     let problems =
         || StorageReport::stored(&state.status, node, name).map(|it| it.condition.problems).unwrap_or_default();
     !is_in_sync(state, name, node) && problems().iter().any(|problem| matches!(problem, StorageProblem::NoDisk { .. }))
+}
+
+/// Whether an online node's copy has left the in-sync set, and has lost its disk or cannot start.
+pub(super) fn has_failed_copy(state: &ClusterState, name: &str, node: &str) -> bool {
+    let failures = state.status.nodes.get(node).into_iter().flat_map(|status| &status.failures);
+    let cannot_start = failures.filter(|it| it.operation == "start").any(|it| {
+        state.configuration().and_then(|configuration| volume_service(configuration, name)).as_ref()
+            == Some(&it.service)
+            && !has_reached(state, node, &it.service, "start")
+    });
+    has_lost_disk(state, name, node) || cannot_start && !is_in_sync(state, name, node)
 }
 
 /// Whether the node is the same member as when its disk was last seen.

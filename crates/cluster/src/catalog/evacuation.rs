@@ -6,13 +6,12 @@ use std::collections::BTreeSet;
 
 use super::change::check_managed_in;
 use super::change_copies::will_leave;
-use super::copy_health::is_out_of_service;
+use super::copy_health::has_failed_copy;
 use super::create::{check_node, check_schedulable};
 use super::{
     Activity, CatalogError, Edit, NewCopy, NodeOffers, OperationKind, RequestRecord, SAFETY_LEVEL, Volume,
-    check_not_attached, choose_replacement, copy_set, enabled_services, has_good_copy, has_lost_disk, holder,
-    is_being_evacuated, is_in_sync, is_leaving, is_online, plan_add_copy, plan_remove_copy, running_evacuations,
-    snapshots_only_on,
+    check_not_attached, choose_replacement, copy_set, enabled_services, has_good_copy, holder, is_being_evacuated,
+    is_in_sync, is_leaving, is_online, plan_add_copy, plan_remove_copy, running_evacuations, snapshots_only_on,
 };
 use crate::state::ClusterState;
 
@@ -71,7 +70,7 @@ pub fn host_move(state: &ClusterState, name: &str, old: &str) -> Option<HostMove
     let is_joining =
         volume.operation.as_ref().is_some_and(|it| it.nodes.contains_key(old) || it.late_nodes.contains_key(old));
     if volume.host(old).is_none() && !is_joining {
-        return work_after_removal(state, name, volume, old).map(HostMove::Running);
+        return work_after_removal(state, name, volume, old);
     }
     if let Some(operation) = &volume.operation {
         let is_own = will_leave(state, name, old)
@@ -123,11 +122,7 @@ fn departure(state: &ClusterState, name: &str, volume: &Volume, old: &str) -> Re
 fn filling(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> Result<Activity, CatalogError> {
     check_node(state, node).map_err(transient)?;
     state.configuration().map_or(Ok(()), |configuration| check_schedulable(state, configuration, node))?;
-    let services = enabled_services(state, name, volume);
-    let mut failures = state.status.nodes[node].failures.iter();
-    if has_lost_disk(state, name, node)
-        || failures.any(|it| it.operation == "start" && services.first() == Some(&it.service))
-    {
+    if has_failed_copy(state, name, node) {
         let message = format!("the new copy of {name} on {node} has failed");
         return Err(transient(CatalogError::new(message).next(format!("why {name}"))));
     }
@@ -135,14 +130,18 @@ fn filling(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> Res
 }
 
 /// The resync of a pair, which drops a lost copy before its successor is filled, and the transfer of snapshots.
-fn work_after_removal(state: &ClusterState, name: &str, volume: &Volume, old: &str) -> Option<Activity> {
+fn work_after_removal(state: &ClusterState, name: &str, volume: &Volume, old: &str) -> Option<HostMove> {
     let had_copy = || state.catalog().tombstones.values().any(|it| it.node == old && it.copy_of == Some(volume.id));
     let behind = volume.copies.keys().find(|node| !volume.is_multi_copy && !is_in_sync(state, name, node));
-    let target =
-        behind.filter(|node| holder(state, name).is_some() && had_copy() && !is_out_of_service(state, name, node));
-    let transfer =
-        || Activity::of_snapshot_transfer(state, name, old).filter(|_| state.required_level() >= SAFETY_LEVEL);
-    target.and_then(|node| filling(state, name, volume, node).ok()).or_else(transfer)
+    let Some(node) = behind.filter(|_| had_copy() && !enabled_services(state, name, volume).is_empty()) else {
+        let transfer = Activity::of_snapshot_transfer(state, name, old);
+        return transfer.filter(|_| state.required_level() >= SAFETY_LEVEL).map(HostMove::Running);
+    };
+    if holder(state, name).is_none_or(|it| !is_online(state, it)) && !has_good_copy(state, name) {
+        let message = format!("the new copy of {name} is filled only while the volume is served");
+        return Some(HostMove::Blocked(transient(CatalogError::new(message).next(format!("why {name}")))));
+    }
+    Some(filling(state, name, volume, node).map_or_else(HostMove::Blocked, HostMove::Running))
 }
 
 /// Whether [`plan_host_move`] chooses a node, and so needs offers.

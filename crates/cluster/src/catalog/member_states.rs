@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::copy_health::has_failed_copy;
 use super::create::check_node;
 use super::{
-    CatalogError, Edit, MEMBERS_LEVEL, MemberState, Volume, end_request, has_lost_disk, is_online, member_state,
-    running_evacuations,
+    CatalogError, Edit, MEMBERS_LEVEL, MemberState, Volume, end_request, is_online, member_state, running_evacuations,
 };
 use crate::state::ClusterState;
 use crate::state::catalog::members::{Absence, MemberRecord, current_record};
@@ -123,7 +123,7 @@ pub fn rebuild_delay(
 ) -> Option<Duration> {
     let limit = Duration::from_secs(volume.rebuild_after_seconds?);
     if is_online(state, node) {
-        return has_lost_disk(state, name, node).then_some(limit);
+        return has_failed_copy(state, name, node).then_some(limit);
     }
     let has_expired =
         current_record(state, node).offline_since.is_some_and(|since| now.0.saturating_sub(since.0) >= limit.as_secs());

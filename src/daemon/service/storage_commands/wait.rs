@@ -128,7 +128,7 @@ impl Waiter<'_> {
     }
 
     fn check_actions(&self, state: &ClusterState, volume: &Volume, record: &RequestRecord) -> Result<(), CatalogError> {
-        let check_stop = || self.check_failures(state, volume, |operation| matches!(operation, "stop" | "demote"));
+        let check_stop = || self.check_failures(state, volume, |_, operation| matches!(operation, "stop" | "demote"));
         if let Some(operation) = volume.operation.as_ref().filter(|it| Some(it.id) == record.work) {
             // A failed stop undoes an operation that replaces the data.
             let needs_stop = operation.has_reached(Stage::Prepared) && !operation.kind.replaces_data();
@@ -136,7 +136,9 @@ impl Waiter<'_> {
         }
         match &record.goal {
             Goal::HostReady { replaces: Some(old) } if catalog::is_leaving(state, self.name, old) => check_stop(),
-            Goal::HostReady { .. } => self.check_failures(state, volume, |operation| operation == "start"),
+            Goal::HostReady { replaces } => self.check_failures(state, volume, |node, operation| {
+                operation == "start" && replaces.as_deref() != Some(node)
+            }),
             Goal::HostRemoved => check_stop(),
             Goal::Attached | Goal::Detached | Goal::SnapshotReady => Ok(()),
             Goal::NodeServes | Goal::SiteServes | Goal::ServicesChanged => {
@@ -288,7 +290,7 @@ impl Waiter<'_> {
     /// Fails if the volume, its file system or its address could not be started.
     fn check_start(&self, state: &ClusterState, volume: &Volume) -> Result<(), CatalogError> {
         let name = self.name;
-        self.check_failures(state, volume, |operation| matches!(operation, "start" | "promote"))?;
+        self.check_failures(state, volume, |_, operation| matches!(operation, "start" | "promote"))?;
         if let Some(failure) = volume.failure.as_ref().filter(|failure| failure.operation == volume.id) {
             return Err(CatalogError::of(ErrorKind::Failed, failure.reason.clone()).next(format!("volume show {name}")));
         }
@@ -300,12 +302,12 @@ impl Waiter<'_> {
         &self,
         state: &ClusterState,
         volume: &Volume,
-        matters: impl Fn(&str) -> bool,
+        matters: impl Fn(&str, &str) -> bool,
     ) -> Result<(), CatalogError> {
         for (node, status) in state.status.nodes.iter().filter(|(_, status)| status.is_member) {
             let known = self.before.status.nodes.get(node).map_or(&[][..], |status| &status.failures);
             let mut new =
-                status.failures.iter().filter(|failure| matters(&failure.operation) && !known.contains(failure));
+                status.failures.iter().filter(|failure| matters(node, &failure.operation) && !known.contains(failure));
             if let Some(failure) =
                 new.find(|failure| enabled_services(state, self.name, volume).contains(&failure.service))
             {

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use super::copies::{assert_refused, on};
 use super::*;
+use crate::configuration::score::Score;
 use crate::state::catalog::transaction::Transaction;
+use crate::status::FailureCount;
 use MemberState::{AttachOnly, Gone, Leaving, Restarting, Storing};
 
 impl Cluster {
@@ -135,4 +137,32 @@ fn stored_records_of_level_4_keep_every_field_and_are_absent_while_unused() {
     serde_json::from_str::<Transaction>(stored).unwrap().apply(&mut cluster.state);
     let states = ["a", "b", "c", "d", "e"].map(|node| cluster.state_of(node).unwrap());
     assert_eq!(states, [AttachOnly, Restarting, Leaving, Gone, Storing]);
+}
+
+#[test]
+fn evacuation_of_a_pair_lasts_until_the_new_copy_is_in_sync() {
+    let mut cluster = Cluster::with_copies(2);
+    cluster.lose("b");
+    cluster.drop_copy("b");
+    cluster.declare("b", Gone).unwrap();
+    assert_eq!(cluster.move_away("b").unwrap(), "c");
+    assert!(cluster.volume("data").host("b").is_none() && cluster.progress("b").is_ok());
+    cluster.lose("c");
+    assert_eq!(cluster.progress("b").unwrap_err(), "c is offline");
+    cluster.start("c");
+    cluster.count("c");
+    assert!(is_evacuated(&cluster.state, "b"));
+}
+
+#[test]
+fn copy_that_cannot_start_is_rebuilt_once_it_has_left_the_in_sync_set() {
+    let mut cluster = Cluster::with_copies(3);
+    let delay = |it: &Cluster| rebuild_delay(&it.state, ("data", it.volume("data")), "c", Timestamp(0));
+    cluster.commit_edit(|edit| edit.volume("data").unwrap().rebuild_after_seconds = Some(60));
+    let (service, operation) = ("data".into(), "start".into());
+    let failure = FailureCount { service, operation, interval: Duration::ZERO, count: Score::ALWAYS, last: None };
+    cluster.state.status.nodes.get_mut("c").unwrap().failures.push(failure);
+    assert_eq!(delay(&cluster), None);
+    cluster.drop_copy("c");
+    assert_eq!(delay(&cluster), Some(Duration::from_secs(60)));
 }
