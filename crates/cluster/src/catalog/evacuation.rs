@@ -8,6 +8,7 @@ use super::change::check_managed_in;
 use super::change_copies::will_leave;
 use super::copy_health::has_failed_copy;
 use super::create::{check_node, check_schedulable};
+use super::placement::check_not_banned;
 use super::{
     Activity, CatalogError, Edit, NewCopy, NodeOffers, OperationKind, RequestRecord, SAFETY_LEVEL, Volume,
     check_not_attached, choose_replacement, copy_set, enabled_services, has_good_copy, holder, is_being_evacuated,
@@ -122,6 +123,7 @@ fn departure(state: &ClusterState, name: &str, volume: &Volume, old: &str) -> Re
 fn filling(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> Result<Activity, CatalogError> {
     check_node(state, node).map_err(transient)?;
     state.configuration().map_or(Ok(()), |configuration| check_schedulable(state, configuration, node))?;
+    check_not_banned(state, name, node)?;
     if has_failed_copy(state, name, node) {
         let message = format!("the new copy of {name} on {node} has failed");
         return Err(transient(CatalogError::new(message).next(format!("why {name}"))));

@@ -2,7 +2,7 @@
 //!
 //! In this order, it prefers online nodes, the caller's node, the zones with the fewest copies of the volume, nodes that are not
 //! restarting, nodes that have the snapshot of a clone, the most free space per copy, and the fewest copies. All nodes without a
-//! zone count as one zone.
+//! zone count as one zone. For a copy that moves, the constraints come before all that.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,6 +11,7 @@ use super::change_copies::will_leave;
 use super::copy_set::site_minimum;
 use super::create::{PAIR, check_node, check_pool_on, check_room, check_schedulable, copy_count};
 use super::member_states::check_stores;
+use super::placement::{check_not_banned, demands};
 use super::{
     CatalogError, Edit, MemberState, NewVolume, NodeOffers, Snapshot, Volume, copy_pool, is_online, member_state,
 };
@@ -62,6 +63,20 @@ impl Candidates {
             }
         }
         Self { configuration, nodes, objections }
+    }
+
+    /// Keeps the nodes that are best placed to serve an existing volume with its services and its colocated volumes.
+    fn follow_constraints(&mut self, edit: &Edit<'_>, name: &str) {
+        self.nodes
+            .retain(|it| check_not_banned(edit.state, name, &it.node).map_err(|ban| self.objections.push(ban)).is_ok());
+        let demands = demands(edit.state, name, edit.now);
+        let rank = |it: &Candidate| {
+            let colocated = demands.colocated.iter().filter_map(|other| edit.catalog.volumes.get(other));
+            let missing = colocated.filter(|other| !has_or_gets_copy(other, &it.node)).count();
+            (it.is_offline, demands.banned.contains(&it.node), missing)
+        };
+        let best = self.nodes.iter().map(rank).min();
+        self.nodes.retain(|it| Some(rank(it)) == best);
     }
 
     /// The best node for one more copy beside those on `taken`.
@@ -132,7 +147,8 @@ pub(super) fn best_replacement(
     old: &str,
     offers: &NodeOffers,
 ) -> (Option<String>, Vec<CatalogError>) {
-    let candidates = Candidates::find(edit, volume, copy_pool(volume, Some(old)), None, offers);
+    let mut candidates = Candidates::find(edit, volume, copy_pool(volume, Some(old)), None, offers);
+    candidates.follow_constraints(edit, name);
     let staying = volume.copies.keys().filter(|node| *node != old && !will_leave(edit.state, name, node));
     let best = candidates.best(&staying.cloned().collect::<Vec<_>>());
     (best.filter(|node| is_online(edit.state, node)), candidates.objections)

@@ -1,5 +1,7 @@
 //! Checks changes of volumes against the location constraints, and changes of the configuration against the attachments.
 
+use std::collections::BTreeSet;
+
 use super::copy_health::{good_copies, is_out_of_service};
 use super::writers::{Writer, check_new_services};
 use super::{CatalogError, copy_set, is_online, volume_service};
@@ -31,6 +33,45 @@ pub(super) fn promotion_ban(state: &ClusterState, name: &str, node: &str, now: T
     let (configuration, status) = (effective::compiled(&effective::written(state)), status(state));
     let service = volume_service(&configuration, name)?;
     Scheduler::new(&configuration, &[], &status, now).promotion_ban(&service, node).map(str::to_owned)
+}
+
+/// Refuses a copy on a node where a location constraint keeps the volume from running, so that no resync could fill it.
+pub(super) fn check_not_banned(state: &ClusterState, name: &str, node: &str) -> Result<(), CatalogError> {
+    let Some(configuration) = state.configuration() else { return Ok(()) };
+    let is_ban = |it: &&Location| {
+        it.node == node
+            && it.score == Score::NEVER
+            && !it.is_for_promoted
+            && volume_service(configuration, name)
+                .is_some_and(|own| effective::primitives(configuration, &it.service).contains(&own))
+    };
+    let Some(Location { id, .. }) = configuration.locations.iter().find(is_ban) else { return Ok(()) };
+    Err(CatalogError::new(format!("the constraint {id} bans {name} from {node}"))
+        .next(format!("constraint remove {id}")))
+}
+
+/// What the constraints demand of a node that is to serve a volume.
+pub(super) struct Demands {
+    /// The nodes on which the volume, or a service that needs it, must not run or be promoted.
+    pub(super) banned: BTreeSet<String>,
+    /// The other volumes that must be served on the same node.
+    pub(super) colocated: Vec<String>,
+}
+
+pub(super) fn demands(state: &ClusterState, name: &str, now: Timestamp) -> Demands {
+    let (configuration, status) = (effective::compiled(&effective::written(state)), status(state));
+    let mut bound = effective::dependents(&configuration);
+    for (service, volume) in effective::granted_volumes(&configuration) {
+        bound.entry(volume).or_default().push(service);
+    }
+    let own = bound.remove(name).unwrap_or_default();
+    bound.retain(|_, services| services.iter().any(|it| own.contains(it)));
+    let scheduler = Scheduler::new(&configuration, &[], &status, now);
+    let is_banned = |node: &&String| own.iter().any(|service| scheduler.promotion_ban(service, node).is_some());
+    Demands {
+        banned: state.members.keys().filter(is_banned).cloned().collect(),
+        colocated: bound.into_keys().collect(),
+    }
 }
 
 fn status(state: &ClusterState) -> Status {

@@ -166,3 +166,21 @@ fn copy_that_cannot_start_is_rebuilt_once_it_has_left_the_in_sync_set() {
     cluster.drop_copy("c");
     assert_eq!(delay(&cluster), Some(Duration::from_secs(60)));
 }
+
+#[test]
+fn copy_moves_to_an_allowed_node_that_has_its_colocated_volumes() {
+    let mut cluster = Cluster::with_copies(3);
+    let wal = NewVolume { nodes: vec!["a".into(), "d".into()], ..request("wal") };
+    cluster.plan(&wal, Origin::Blank { size: MIB }).unwrap();
+    cluster.settle("wal");
+    for (command, expected) in [
+        ("resource ban data-clone e --promoted", "f"),
+        ("constraint colocation add Promoted wal-clone with Promoted data-clone", "d"),
+        ("resource ban data-clone d", "f"),
+    ] {
+        cluster.configure(command);
+        let chosen = cluster.edit(|edit, offers| choose_replacement(edit, "data", "c", offers)).unwrap();
+        assert_eq!(chosen.node, expected, "{command}");
+    }
+    assert_refused(cluster.plan_add(&on("d")), "bans data from d");
+}
