@@ -159,8 +159,8 @@ c: lost
             Code::ServiceFailed.finding("mount", "failed", "", ""),
         ]);
         why.add_replica("data", "a", vec![Code::Replica.finding("data", "no disk here", "", "attach")]);
-        assert_eq!(why.json()["problems"][2]["next"], Value::Null);
-        assert_eq!(codes(why), ["replica", "bad-blocks", "snapshot", "service-failed"]);
+        assert_eq!(why.json()["problems"][3]["next"], Value::Null);
+        assert_eq!(codes(why), ["service-failed", "replica", "bad-blocks", "snapshot"]);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::report::finding::{Finding, FindingId, Relation, Severity};
+use crate::report::finding::{Code, Finding, FindingId, Relation, Severity};
 use crate::report::name_list;
 
 /// The number of consequences that the text of a cause lists.
@@ -102,10 +102,12 @@ pub fn causes_first(findings: &[Finding]) -> Vec<Finding> {
 fn groups(findings: &[Finding]) -> Vec<(&Finding, Vec<&Finding>)> {
     let mut sorted: Vec<&Finding> = findings.iter().collect();
     sorted.sort_by_key(|finding| match finding.relation {
-        _ if finding.severity == Severity::Notice => 3,
+        _ if finding.severity == Severity::Notice => 4,
         Relation::ClusterFault | Relation::NodeFault => 0,
-        Relation::VolumeFault | Relation::Independent => 1,
-        Relation::Follows(_) => 2,
+        // A failed action often explains a missing link or copy, but those keep their own remedies.
+        _ if matches!(finding.code, Code::ServiceBlocked | Code::ServiceFailed) => 1,
+        Relation::VolumeFault | Relation::Independent => 2,
+        Relation::Follows(_) => 3,
     });
     let mut found: Vec<(&Finding, Vec<&Finding>)> = Vec::new();
     // The positions in `found` of the causes that explain each node, each volume and the cluster.
