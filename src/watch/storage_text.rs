@@ -2,8 +2,8 @@
 
 use shimai_api::view::{CopyView, PoolView, StorageView, VolumeView};
 use shimai_cluster::catalog::{
-    Catalog, MountState, Operation, OperationKind, SnapshotState, Stage, Volume, check_take_back, format_size,
-    is_online,
+    Catalog, MountState, Operation, OperationKind, SnapshotState, Stage, Volume, check_take_back,
+    disks_of_former_hosts, format_size, is_online,
 };
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::ClusterState;
@@ -89,17 +89,31 @@ pub fn explain(catalog: &Catalog, name: &str) -> Vec<Finding> {
 #[doc(hidden)]
 pub fn explain_replaced_disks(state: &ClusterState, name: &str) -> Vec<Finding> {
     let nodes = state.catalog().volumes.get(name).into_iter().flat_map(|volume| volume.copies.keys());
-    let offer = |node: &String| {
+    let explain = |node: &str, command: String| {
         Code::OldDisk.finding(
             name,
             format!("no copy that is in sync is available, but {node} still has the disk that was replaced"),
             "the old disk lacks the writes since its replacement; primary --force would serve the new disk, even if it is not filled",
+            command,
+        )
+    };
+    let offer = |node: &String| {
+        explain(
+            node,
             format!(
                 "shimai volume replace-disk {name} {node} --undo    (on {node}, only if every up-to-date copy is lost for good)"
             ),
         )
     };
-    nodes.filter(|node| is_online(state, node) && check_take_back(state, name, node).is_ok()).map(offer).collect()
+    let imports = disks_of_former_hosts(state, name).into_iter().map(|(node, disk)| {
+        let id = disk.id;
+        let command = format!(
+            "shimai volume import NEW --disk {id} --force    (on {node}; first: shimai node state {node} storing)"
+        );
+        explain(node, command)
+    });
+    let can_undo = |node: &&String| is_online(state, node) && check_take_back(state, name, node).is_ok();
+    nodes.filter(can_undo).map(offer).chain(imports).collect()
 }
 
 /// Explains the changes of a volume's hosts that are in progress or due.

@@ -147,7 +147,7 @@ pub use snapshots::{
 pub use steps::{Step, StepResult, begin_format, due_steps, record_step, volumes_of};
 pub use submission::{Repetition, Submission, Submitted, Target};
 pub use survivor::{SurvivingCopy, SurvivingDisk, Survivor, move_replication_addresses};
-pub use take_back::{cancel_replacement, check_take_back, replaced_disks, take_back};
+pub use take_back::{cancel_replacement, check_take_back, disks_of_former_hosts, replaced_disks, take_back};
 pub use tombstones::{
     Successor, is_former_copy, is_removal_deferred, spare_disks, successor_of, volume_of_former_copy,
 };

@@ -28,6 +28,18 @@ pub fn replaced_disks<'a>(catalog: &'a Catalog, name: &str, node: &str) -> Vec<&
         .collect()
 }
 
+/// The disks of a volume that online nodes still have after losing their copies, if no good copy is online.
+#[doc(hidden)]
+#[must_use]
+pub fn disks_of_former_hosts<'a>(state: &'a ClusterState, name: &str) -> Vec<(&'a str, &'a Disk)> {
+    let Some(volume) = state.catalog().volumes.get(name) else { return Vec::new() };
+    let former = state.catalog().tombstones.values().filter(|it| it.copy_of == Some(volume.id));
+    former
+        .filter(|it| !volume.copies.contains_key(&it.node) && is_online(state, &it.node) && !has_good_copy(state, name))
+        .map(|it| (it.node.as_str(), &it.disk))
+        .collect()
+}
+
 /// Undoes a `replace-disk` on `node` that is not committed yet, and returns whether there was one.
 #[doc(hidden)]
 pub fn cancel_replacement(edit: &mut Edit<'_>, name: &str, node: &str) -> bool {

@@ -184,3 +184,18 @@ fn copy_moves_to_an_allowed_node_that_has_its_colocated_volumes() {
     }
     assert_refused(cluster.plan_add(&on("d")), "bans data from d");
 }
+
+#[test]
+fn disk_of_a_gone_node_is_offered_when_it_returns_and_no_good_copy_is_left() {
+    let mut cluster = Cluster::with_copies(2);
+    let disk = cluster.volume("data").copies["b"].disk.clone();
+    cluster.lose("b");
+    cluster.drop_copy("b");
+    cluster.declare("b", Gone).unwrap();
+    cluster.move_away("b");
+    cluster.start("b");
+    assert_eq!(disks_of_former_hosts(&cluster.state, "data"), []);
+    cluster.lose("a");
+    assert_eq!(disks_of_former_hosts(&cluster.state, "data"), [("b", &disk)]);
+    assert!(cluster.progress("b").is_err());
+}
