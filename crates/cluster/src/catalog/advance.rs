@@ -19,7 +19,7 @@ use super::users::{objection, replace_contents};
 use super::{
     Backlog, CatalogError, Edit, Failure, GrantChange, MountState, OldData, Operation, OperationKind, Progress,
     Snapshot, SnapshotPart, SnapshotState, Source, Stage, Volume, VolumeCopy, copy_set, format_size, holder,
-    is_in_sync, is_online, resources,
+    is_in_sync, is_online, resources, volume_service,
 };
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
@@ -255,8 +255,12 @@ fn nodes_to_save(state: &ClusterState, name: &str, operation: &Operation) -> BTr
     if nodes.iter().any(is_complete) {
         nodes.retain(is_complete);
     }
+    // A Primary whose thread has died still releases its grant.
+    let service = state.configuration().and_then(|configuration| volume_service(configuration, name));
+    let mut failures = state.status.nodes.values().flat_map(|status| &status.failures);
+    let may_have_crashed = record.holder.is_some() || failures.any(|it| Some(&it.service) == service.as_ref());
     // A copy of a multi-copy volume is in the in-sync set during its catch-up too.
-    let count = if record.holder.is_some() || copy_set(state, name).is_some() { 1 } else { nodes.len() };
+    let count = if may_have_crashed || copy_set(state, name).is_some() { 1 } else { nodes.len() };
     nodes.into_iter().take(count).map(str::to_owned).collect()
 }
 

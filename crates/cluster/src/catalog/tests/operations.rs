@@ -1,7 +1,9 @@
 //! Each operation's plan, refusals, commit and undo.
 
 use super::*;
+use crate::configuration::score::Score;
 use crate::scheduler::effective;
+use crate::status::FailureCount;
 
 const BLANK: Origin<'static> = Origin::Blank { size: 8 * MIB };
 
@@ -154,6 +156,18 @@ fn rollback_stops_the_volume_last_and_saves_only_disks_that_are_known_to_be_equa
         assert!(saved.parts.keys().eq(saved_on) && saved.parts["a"].disk == old);
         assert_eq!((cluster.in_sync("data"), holder(&cluster.state, "data")), (vec!["b"], None));
     }
+}
+
+#[test]
+fn rollback_saves_one_disk_after_a_replica_has_failed() {
+    let mut cluster = Cluster::with_volume(NewVolume::default());
+    cluster.add_snapshot("data", "s", &["b"]);
+    cluster.edit(|edit, offers| plan_rollback(edit, "data", "s", offers)).unwrap();
+    let (service, operation, interval) = ("data".into(), "demote".into(), std::time::Duration::ZERO);
+    let failure = FailureCount { service, operation, interval, count: Score::ALWAYS, last: None };
+    cluster.state.status.nodes.get_mut("a").unwrap().failures.push(failure);
+    cluster.settle("data");
+    assert_eq!(cluster.volume("data").snapshots["before-rollback-1"].parts.len(), 1);
 }
 
 #[test]
