@@ -205,6 +205,8 @@ impl Controller {
                 std::mem::take(&mut self.self_stop_state);
             if !affected.is_empty() && !is_absence_logged {
                 self.report_self_stop(affected, interrupts_resume);
+                // The cancelled monitors are reported last. Otherwise the leader would monitor a stopped service again.
+                self.drive_executor(node::Event::Tick);
             }
         }
     }
@@ -214,7 +216,6 @@ impl Controller {
         for service in &services {
             self.executor.cancel_monitors(service);
         }
-        self.drive_executor(node::Event::Tick);
         let volumes = self.state.configuration().map(effective::granted_volumes).unwrap_or_default();
         let is_kept = |(service, resource): (&String, &String)| self.is_up(resource) && !services.contains(service);
         if !interrupts_resume && !volumes.iter().any(is_kept) {
