@@ -30,10 +30,10 @@ impl Cluster {
         new.map(|new| new.node)
     }
 
-    fn progress(&self, node: &str) -> Result<String, String> {
+    fn progress(&self, node: &str) -> Result<String, CatalogError> {
         match host_move(&self.state, "data", node) {
             Some(HostMove::Running(activity)) => Ok(activity.text),
-            Some(HostMove::Blocked(error)) => Err(error.message),
+            Some(HostMove::Blocked(error)) => Err(error),
             other => panic!("{other:?}"),
         }
     }
@@ -107,7 +107,7 @@ fn evacuation_chooses_again_when_the_node_of_the_new_copy_is_gone() {
     assert_eq!(cluster.move_away("c").unwrap(), "e");
     assert_eq!(cluster.progress("c").unwrap(), "filling the copy of data on e");
     cluster.lose("e");
-    assert_eq!(cluster.progress("c").unwrap_err(), "e is offline");
+    assert_eq!(cluster.progress("c").unwrap_err().message, "e is offline");
     cluster.declare("e", Gone).unwrap();
     assert_eq!((cluster.move_away("e"), cluster.move_away("c")), (None, Some("f".into())));
     cluster.count("f");
@@ -121,7 +121,7 @@ fn evacuation_chooses_again_when_the_node_of_the_new_copy_is_gone() {
 fn attached_volume_stays_on_a_leaving_node_until_it_is_detached() {
     let mut cluster = Cluster::attached_on_a(3);
     cluster.declare("a", Leaving).unwrap();
-    assert_eq!(cluster.progress("a").unwrap_err(), "data is attached on a for db; detach it first");
+    assert_eq!(cluster.progress("a").unwrap_err().message, "data is attached on a for db; detach it first");
     let id = cluster.attach("a", Some("db")).unwrap();
     cluster.commit_edit(|edit| end_attachment(edit, "data", id, None));
     assert_eq!(cluster.move_away("a").unwrap(), "d");
@@ -148,7 +148,7 @@ fn evacuation_of_a_pair_lasts_until_the_new_copy_is_in_sync() {
     assert_eq!(cluster.move_away("b").unwrap(), "c");
     assert!(cluster.volume("data").host("b").is_none() && cluster.progress("b").is_ok());
     cluster.lose("c");
-    assert_eq!(cluster.progress("b").unwrap_err(), "c is offline");
+    assert_eq!(cluster.progress("b").unwrap_err().message, "c is offline");
     cluster.start("c");
     cluster.count("c");
     assert!(is_evacuated(&cluster.state, "b"));
