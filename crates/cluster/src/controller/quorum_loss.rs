@@ -205,7 +205,6 @@ impl Controller {
                 std::mem::take(&mut self.self_stop_state);
             if !affected.is_empty() && !is_absence_logged {
                 self.report_self_stop(affected, interrupts_resume);
-                // The cancelled monitors are reported last. Otherwise the leader would monitor a stopped service again.
                 self.drive_executor(node::Event::Tick);
             }
         }
@@ -214,7 +213,7 @@ impl Controller {
     /// Has the leader probe these services, which the log still shows as running because the cluster never noticed the absence.
     fn report_self_stop(&mut self, services: BTreeSet<String>, interrupts_resume: bool) {
         for service in &services {
-            self.executor.cancel_monitors(service);
+            self.executor.await_probe(service);
         }
         let volumes = self.state.configuration().map(effective::granted_volumes).unwrap_or_default();
         let is_kept = |(service, resource): (&String, &String)| self.is_up(resource) && !services.contains(service);

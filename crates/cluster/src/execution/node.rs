@@ -211,11 +211,13 @@ impl Executor {
         self.pauses = pauses;
     }
 
-    /// Cancels the recurring operations of a service that was stopped outside this executor.
-    pub(crate) fn cancel_monitors(&mut self, name: &str) {
-        if let Some(service) = self.services.get_mut(name) {
-            service.cancel_all(&self.node);
-        }
+    /// Cancels the recurring operations of a service that was stopped outside this executor, and declines new ones until
+    /// its next one-off operation. The caller must have its history cleared. Proposals reach the log in any order, so the
+    /// leader may first see the cancellation alone, and ask for a monitor that would fail.
+    pub(crate) fn await_probe(&mut self, name: &str) {
+        let service = self.services.entry(name.to_owned()).or_default();
+        service.cancel_all(&self.node);
+        service.awaits_probe = true;
     }
 
     /// Makes the recurring operations that `matches` accepts due now.
@@ -274,6 +276,9 @@ impl Executor {
             NodeOperation::Cancel(key) => service.cancel(&self.node, &key),
             NodeOperation::Call { call, .. } if !is_allowed(mode, &call) => {
                 actions.push(Action::Decline { ticket: operation_id, reason: decline_reason(mode).into() });
+            }
+            NodeOperation::Call { call, .. } if !call.interval.is_zero() && service.awaits_probe => {
+                actions.push(Action::Decline { ticket: operation_id, reason: "it was stopped without quorum".into() });
             }
             NodeOperation::Call { call, terms: result_context, delay } if !call.interval.is_zero() => {
                 service.add_recurring(RecurringOperation::new(operation_id, call, result_context, now + delay));

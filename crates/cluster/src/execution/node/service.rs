@@ -84,6 +84,8 @@ pub(super) struct ServiceOperations {
     activity: Activity,
     /// Whether the last start or monitor has failed. The next stop is then a recovery, which the agent cannot refuse.
     has_failed: bool,
+    /// Whether the log may still show the service in the role that a self-stop has ended.
+    pub(super) awaits_probe: bool,
     pause: Option<Pause>,
 }
 
@@ -123,7 +125,7 @@ impl ServiceOperations {
     }
 
     pub(super) fn forget_start(&mut self) {
-        (self.started, self.activity) = (None, Activity::Unknown);
+        (self.started, self.activity, self.awaits_probe) = (None, Activity::Unknown, false);
     }
 
     /// Whether the service may run, and has had no result since the join number `joins`, which cleared its history.
@@ -365,6 +367,8 @@ impl ServiceOperations {
     pub(super) fn on_recorded(&mut self, report: &Report) {
         if self.unrecorded.front() == Some(report) {
             self.unrecorded.pop_front();
+            // If this result follows the cleanup in the log, the service has a history again, and no plan probes it.
+            self.awaits_probe &= !matches!(report, Report::Operation { .. });
             self.proposed_at = None;
         }
     }
@@ -379,6 +383,7 @@ impl ServiceOperations {
         if matches!(queued.call.operation.as_str(), "start" | "stop" | "promote" | "demote") {
             self.cancel_all(node);
         }
+        self.awaits_probe = false;
         self.queue.push_back(queued);
     }
 
@@ -429,7 +434,8 @@ impl ServiceOperations {
 
     pub(super) fn is_empty(&self) -> bool {
         let is_idle = self.running.is_none() && self.queue.is_empty() && self.recurring.is_empty();
-        is_idle && self.unrecorded.is_empty() && self.started.is_none() && self.activity == Activity::Unknown
+        let is_unknown = self.started.is_none() && self.activity == Activity::Unknown && !self.awaits_probe;
+        is_idle && self.unrecorded.is_empty() && is_unknown
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {

@@ -102,6 +102,38 @@ impl Scenario {
 }
 
 #[test]
+fn service_is_not_monitored_between_its_self_stop_and_its_probe() {
+    let mut scenario = Scenario::new();
+    scenario.request_call("web", "monitor", 10);
+    scenario.end_call(1, code::OK);
+    scenario.commit_reports();
+    scenario.executor.on_stopped_elsewhere("web");
+    scenario.executor.await_probe("web");
+    scenario.advance(0);
+    assert_eq!(scenario.actions(), ["no monitor of web"]);
+    scenario.commit_reports();
+
+    scenario.request_call("web", "monitor", 10);
+    assert_eq!(scenario.actions(), ["step 1: it was stopped without quorum"]);
+
+    scenario.request_call("web", "monitor", 0);
+    scenario.end_call(2, code::OK);
+    scenario.request_call("web", "monitor", 10);
+    assert_eq!(scenario.actions(), ["3: monitor web"]);
+}
+
+#[test]
+fn start_that_ends_after_a_self_stop_lets_the_service_be_monitored() {
+    let mut scenario = Scenario::new();
+    scenario.request_call("web", "start", 0);
+    scenario.executor.await_probe("web");
+    scenario.end_call(1, code::OK);
+    scenario.commit_reports();
+    scenario.request_call("web", "monitor", 10);
+    assert_eq!(scenario.actions(), ["2: monitor web"]);
+}
+
+#[test]
 fn extended_call_times_out_one_timeout_after_its_last_extension() {
     let mut scenario = Scenario::new();
     scenario.request_call("files", "stop", 0);
