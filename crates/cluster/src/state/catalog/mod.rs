@@ -6,9 +6,11 @@ mod error;
 mod export;
 pub(crate) mod kept_services;
 pub(crate) mod members;
+mod operation;
 mod requests;
 mod restore;
 mod schedule;
+mod snapshot;
 pub(crate) mod transaction;
 mod types;
 
@@ -18,16 +20,17 @@ pub use checksums::CHECKSUM_DISK_OPTION;
 pub use error::{CatalogError, check_name};
 pub use export::{EXPORT_PORT, VolumeExport};
 pub use members::{MemberState, is_being_evacuated, member_state, running_evacuations};
+pub use operation::{Failure, Operation, OperationKind, Progress, Source, Stage, StoppedDisk};
 pub use requests::{Goal, RequestKey, RequestRecord};
 pub use restore::{NewestBackup, Restore, RestoreStage};
 pub use schedule::{JobKind, Schedule, ScheduleId, SnapshotGroup, SnapshotSeries};
+pub use snapshot::{PendingClone, Snapshot, SnapshotPart, SnapshotState};
 pub use transaction::{
     CATALOG_ATTRIBUTE, CATALOG_LEVEL, COPIES_LEVEL, GrantChange, MEMBERS_LEVEL, SAFETY_LEVEL, can_apply,
 };
 pub use types::{
-    Backlog, Catalog, ContentsCheck, DEFAULT_POOL, Disk, DiskId, Failure, Mount, MountState, OldData, Operation,
-    OperationKind, PendingClone, Pool, PoolKind, PoolUsage, Progress, SNAPSHOTS_MAX, Snapshot, SnapshotPart,
-    SnapshotState, Source, Stage, StoppedDisk, Tombstone, VOLUMES_MAX, Volume, VolumeClient, VolumeCopy,
+    Backlog, Catalog, ContentsCheck, DEFAULT_POOL, Disk, DiskId, Mount, MountState, OldData, Pool, PoolKind, PoolUsage,
+    SNAPSHOTS_MAX, Tombstone, VOLUMES_MAX, Volume, VolumeClient, VolumeCopy,
 };
 
 use super::ClusterState;
