@@ -232,6 +232,11 @@ impl ResourceMailbox {
         Ok(())
     }
 
+    /// A message that is posted during a read can be part of that read, and then leaves its mark on an empty mailbox.
+    fn unread_message(&self) -> Option<(nix::unistd::Pid, shimai_model::time::Instant)> {
+        self.liveness.unread_message().filter(|_| !self.mailbox.is_empty())
+    }
+
     /// Posts a helper thread's result, and blocks while the mailbox is full. Drops the message if the resource has
     /// stopped. The resource's own thread must not call this, because it would deadlock.
     pub(super) fn send_blocking(&self, mut message: Control) {
@@ -601,7 +606,7 @@ impl ResourceHandle {
     /// The thread's id and the time of the oldest message that it has not read, if there is one.
     #[doc(hidden)]
     pub fn unread_message(&self) -> Option<(nix::unistd::Pid, shimai_model::time::Instant)> {
-        self.mailbox.liveness.unread_message().filter(|_| !self.is_finished())
+        self.mailbox.unread_message().filter(|_| !self.is_finished())
     }
 
     /// Gives up a thread that hangs, and disconnects its NBD clients. The thread then counts as finished. It keeps its disks
@@ -676,14 +681,29 @@ fn run(
 mod tests {
     use super::*;
 
-    #[test]
-    fn deliver_blocks_until_the_mailbox_has_room_or_is_closed() {
-        let resource_mailbox = ResourceMailbox {
+    fn mailbox_for_one() -> ResourceMailbox {
+        ResourceMailbox {
             mailbox: Mailbox::new(1).expect("a mailbox can be created"),
             is_closed: Arc::new(AtomicBool::new(false)),
             progress: Default::default(),
             liveness: Arc::default(),
-        };
+        }
+    }
+
+    #[test]
+    fn message_that_arrives_during_a_read_does_not_stay_unread() {
+        let mailbox = mailbox_for_one();
+        mailbox.liveness.on_thread_started();
+        mailbox.liveness.on_mailbox_read();
+        mailbox.try_send(Control::ResyncOrder).expect("there is room");
+        assert!(mailbox.unread_message().is_some());
+        mailbox.mailbox.drain(&mut Vec::new());
+        assert_eq!(mailbox.unread_message(), None);
+    }
+
+    #[test]
+    fn deliver_blocks_until_the_mailbox_has_room_or_is_closed() {
+        let resource_mailbox = mailbox_for_one();
         let deliver = |resource_mailbox: &ResourceMailbox| {
             let resource_mailbox = resource_mailbox.clone();
             std::thread::spawn(move || {

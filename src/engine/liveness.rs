@@ -35,7 +35,7 @@ impl Liveness {
         self.thread.get_or_init(gettid);
     }
 
-    /// Called before a message is posted, so that a read of the mailbox always follows.
+    /// Called before a message is posted.
     pub(crate) fn on_posting(&self) {
         let _ = self.unread_since.compare_exchange(0, clock::now().as_nanos(), Ordering::SeqCst, Ordering::SeqCst);
     }
