@@ -99,6 +99,15 @@ impl Connection {
         }
     }
 
+    /// Ends the pause of an attempt that waits for a grant.
+    pub(crate) fn on_grant_record_changed(&mut self, now: Instant) {
+        if std::mem::take(&mut self.awaits_grant)
+            && let Sockets::Establishing(establish) = &mut self.sockets
+        {
+            establish.dial_by(now + super::RECONNECT_PAUSE);
+        }
+    }
+
     /// Handles bytes that may belong to a socket of the connection attempt.
     pub(crate) fn on_attempt_received(&mut self, out: &mut Output, peer: PeerIndex, socket: SocketId, bytes: Bytes) {
         self.attempt(out, peer, |establish, now, steps| establish.on_received(now, socket, bytes, steps));

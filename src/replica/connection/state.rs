@@ -49,6 +49,8 @@ pub(crate) struct Connection {
     pub(super) last_seen: Option<Instant>,
     /// True if either node has changed an option that the handshake compares, and no handshake has succeeded since.
     pub(super) has_new_options: bool,
+    /// True if the last handshake was refused because neither node has the grant.
+    pub(crate) awaits_grant: bool,
     pub(crate) probation: Probation,
 }
 

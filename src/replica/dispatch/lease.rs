@@ -72,6 +72,7 @@ impl Peers {
                 self[peer].send_cluster_handshake(out, lease, peer);
             }
         }
+        self.iter_mut().for_each(|peer| peer.connection.on_grant_record_changed(out.now));
         out.needs_another_pass = true;
     }
 }

@@ -28,6 +28,10 @@ use crate::volume::{Volume, Volumes};
 /// The delay before reconnecting to a refused peer, whose manager may start or catch up with the log meanwhile.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// The same delay while both nodes wait for a grant, which ends it. After a power loss hundreds of pairs wait at once, and
+/// their TLS handshakes would take the processors from the scheduler.
+const GRANT_RETRY_DELAY: Duration = Duration::from_secs(30);
+
 /// Whether this node may continue alone after losing a peer's replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OnLoss {
@@ -60,6 +64,7 @@ impl Resource {
         // one.
         for peer in self.peers.indices() {
             self.lose_connection(peer, ConnectionState::NetworkFailure, "a new data generation was started");
+            self.peers[peer].connection.on_grant_record_changed(self.out.now);
         }
     }
 
@@ -226,6 +231,15 @@ impl Resource {
         self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
         if !self.going_down {
             self.start_connecting(peer, RETRY_DELAY);
+        }
+    }
+
+    /// Ends a connection between two Secondaries that cannot resync until the cluster promotes one of them.
+    pub(crate) fn disconnect_until_grant(&mut self, peer: PeerIndex, reason: &str) {
+        self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
+        if !self.going_down {
+            self.start_connecting(peer, GRANT_RETRY_DELAY);
+            self.peers[peer].connection.awaits_grant = true;
         }
     }
 }

@@ -460,6 +460,19 @@ fn in_sync_replica_is_not_overwritten_by_a_secondary() {
     }
 }
 
+#[test]
+fn secondaries_that_wait_for_a_grant_reconnect_when_the_record_changes() {
+    let mut fixture = Fixture::with_settings(managed());
+    fixture.begin_handshake(&NEWER);
+    fixture.event(Event::Acquainted(vec![Expectation { precedence: Precedence::NextHolder, ..expectation(None, 1) }]));
+    fixture.peer_sends_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
+    fixture.advance_time(Duration::from_secs(20));
+    assert_eq!(fixture.state().conn, ConnectionState::WfConnection);
+    fixture.event(Event::Acquainted(vec![Expectation { precedence: Precedence::Theirs, ..expectation(None, 2) }]));
+    fixture.advance_time(Duration::from_millis(100));
+    assert_eq!(fixture.state().conn, ConnectionState::WfReportParams);
+}
+
 /// The peer's log lags: it does not know that it is in the in-sync set, and may be granted the volume at any moment.
 #[test]
 fn secondary_is_no_source_for_an_in_sync_peer() {

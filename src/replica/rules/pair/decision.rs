@@ -68,6 +68,8 @@ enum NoConnection {
     AwaitPeerDiscard,
     /// The resync would overwrite a replica that the cluster manager relies on. Holds the explanation.
     ContradictsGrantRecord(&'static str),
+    /// Both replicas are in the in-sync set, so the next grant decides the direction of the resync. Holds the explanation.
+    AwaitGrant(&'static str),
     /// Writes were kept for retransmission to the peer, but its data differs by more than those.
     PeerChangedSinceLoss,
 }
@@ -180,6 +182,7 @@ impl Resource {
                 Err(NoConnection::DemoteFirst) => return self.demote_and_reconnect(peer),
                 Err(NoConnection::DiscardOwnFirst) => return self.reconnect_to_discard(peer),
                 Err(NoConnection::ContradictsGrantRecord(why)) => return self.disconnect_and_retry(peer, why),
+                Err(NoConnection::AwaitGrant(why)) => return self.disconnect_until_grant(peer, why),
                 Err(NoConnection::PeerChangedSinceLoss) => return self.give_up_kept_writes(peer),
                 Err(NoConnection::AwaitPeerDiscard) => return self.peers[peer].await_peer_resolution(),
             }
@@ -326,7 +329,12 @@ impl Resource {
         let appears = self.view(volume, peer).pdsk < DiskState::Negotiating;
         let disk_arrives = appears || [own_disk, theirs.disk].contains(&DiskState::Negotiating);
         if let Some(why) = refusal.filter(|_| is_connecting || disk_arrives) {
-            return Err(NoConnection::ContradictsGrantRecord(why));
+            let awaits_grant = self.role == Role::Secondary && self.lease.are_both_in_sync(peer);
+            return Err(if awaits_grant {
+                NoConnection::AwaitGrant(why)
+            } else {
+                NoConnection::ContradictsGrantRecord(why)
+            });
         }
         if let Outcome::Refuse(reason) = decision.outcome {
             if is_connecting && reason == RefuseReason::SplitBrain {
