@@ -11,7 +11,7 @@ use super::{
 };
 use crate::scheduler::effective;
 use crate::state::ClusterState;
-use crate::status::code;
+use crate::status::{code, last_action};
 use shimai_model::error_kind::ErrorKind;
 
 /// The result of a request, or `None` while it runs.
@@ -223,9 +223,39 @@ pub fn enabled_services(state: &ClusterState, name: &str, volume: &Volume) -> Ve
 #[must_use]
 pub fn has_reached(state: &ClusterState, node: &str, service: &str, operation: &str) -> bool {
     let history = state.status.nodes.get(node).filter(|it| it.is_member).and_then(|status| status.history.get(service));
-    let last = history.and_then(|records| records.iter().rfind(|record| record.interval.is_zero()));
+    let last = history.and_then(|records| last_action(records));
     let found = if operation == "promote" { code::PROMOTED } else { code::OK };
     last.is_some_and(|last| {
         last.is_answered && [(operation, code::OK), ("monitor", found)].contains(&(last.operation.as_str(), last.code))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::status::{OperationRecord, is_active};
+
+    #[test]
+    fn monitor_result_after_a_cleanup_shows_the_role() {
+        let mut state = effective::tests::state("resource create data volume promotable");
+        for (code, runs) in [(code::PROMOTED, true), (code::NOT_RUNNING, false)] {
+            let history = vec![OperationRecord {
+                call: 5,
+                operation: "monitor".into(),
+                interval: Duration::from_secs(9),
+                is_answered: true,
+                code,
+                expected: code::PROMOTED,
+                at: None,
+                told: None,
+                peer: None,
+            }];
+            assert_eq!(is_active(&history), runs);
+            state.status.nodes.get_mut("a").unwrap().history.insert("data".into(), history);
+            assert_eq!(has_reached(&state, "a", "data", "promote"), runs);
+            assert_eq!(crate::catalog::users::is_running(&state, "data"), runs);
+        }
+    }
 }

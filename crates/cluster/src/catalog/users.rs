@@ -12,7 +12,7 @@ use crate::agents::{AgentClass, AgentName, Native};
 use crate::configuration::{ServiceKind, tree};
 use crate::scheduler::{effective, volume_users};
 use crate::state::ClusterState;
-use crate::status::{NodeStatus, code};
+use crate::status::{NodeStatus, code, last_action};
 use shimai_model::error_kind::ErrorKind;
 
 /// The largest number of client records of one volume. One record is enough to refuse a command.
@@ -188,7 +188,7 @@ fn online_nodes(state: &ClusterState) -> impl Iterator<Item = (&String, &NodeSta
 
 /// Whether the last action on a service was neither a successful stop, nor a probe that did not find it running.
 fn may_run(status: &NodeStatus, service: &str) -> bool {
-    let last = status.history.get(service).and_then(|records| records.iter().rfind(|it| it.interval.is_zero()));
+    let last = status.history.get(service).and_then(|records| last_action(records));
     last.is_some_and(|last| match last.operation.as_str() {
         "stop" => !last.is_answered || last.code != code::OK,
         "monitor" => [code::OK, code::PROMOTED].contains(&last.code),

@@ -156,10 +156,15 @@ pub mod code {
     pub const DEGRADED_PROMOTED: u8 = 191;
 }
 
-/// Whether the last one-off operation shows that the service is, or may be, running.
+/// The record that shows a service's role: its last one-off operation. A cleanup can overtake the result of a recurring monitor.
+/// That result then takes the place of a probe, because the scheduler probes no service that has a history.
+pub(crate) fn last_action(records: &[OperationRecord]) -> Option<&OperationRecord> {
+    records.iter().rfind(|record| record.interval.is_zero()).or(records.last())
+}
+
+/// Whether the history shows that the service is, or may be, running.
 pub(crate) fn is_active(records: &[OperationRecord]) -> bool {
-    let last = records.iter().rev().find(|record| record.interval.is_zero());
-    last.is_some_and(|record| {
+    last_action(records).is_some_and(|record| {
         let has_left = matches!(record.operation.as_str(), "stop" | "migrate_to") && record.code == code::OK;
         record.code != code::NOT_RUNNING && !has_left
     })
