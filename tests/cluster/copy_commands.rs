@@ -188,6 +188,24 @@ fn volume_is_deleted_although_a_node_cannot_record_its_stop() {
 }
 
 #[test]
+fn replica_that_runs_through_a_delete_leaves_no_records() {
+    let lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 2M --nodes alpha,bravo");
+    lab.ok(0, "volume move data alpha");
+    lab.ok(0, &format!("backup data {}", lab.scratch().join("backups").display()));
+    lab.network.unplug(1);
+    lab.wait_for_output(0, "timeline -1", "Node bravo is lost");
+    lab.ok(0, "volume delete data --yes");
+    lab.network.heal();
+    until("bravo deletes its disk and its records", WAIT_TIMEOUT, || {
+        let mut left = lab.pool_files(1);
+        let entries = fs::read_dir(lab.node(1).dir.join("state")).unwrap().flatten();
+        left.extend(entries.filter_map(|it| it.file_name().into_string().ok()).filter(|it| it.starts_with("drbd-")));
+        left.pop().map_or(Ok(()), Err)
+    });
+}
+
+#[test]
 fn copies_of_a_lost_node_are_rebuilt_on_a_spare_one() {
     let mut lab = VolumeLab::with_nodes(4);
     lab.ok(0, &format!("{CREATE} rebuild-after=2s --nodes alpha,bravo,delta"));

@@ -138,8 +138,8 @@ pub(super) async fn update_definition(node: &Node, name: &str) -> Result<(), Vol
     let Some(state) = node.try_manager().and_then(|manager| manager.current_state()) else {
         return Err(VolumeError::NoQuorum);
     };
-    if runs_on_replaced_disk(node, &state, name) {
-        // A new definition resets the records of the minor, which the replica writes again when it stops.
+    if runs_on_replaced_disk(node, &state, name) || runs_on_discarded_disk(node, &state, name) {
+        // A new or withdrawn definition resets the records of the minor, which the replica writes again when it stops.
         return Ok(());
     }
     write_definition(node, &state, name).await?;
@@ -155,6 +155,13 @@ fn runs_on_replaced_disk(node: &Node, state: &ClusterState, name: &str) -> bool 
     unprepared.zip(node.find(name)).is_some_and(|(copy, running)| {
         running.resource().volumes.iter().any(|it| it.disk.as_ref().is_some_and(|path| *path != copy.disk.path))
     })
+}
+
+/// Whether this node's copy is gone from the catalog, and its replica has yet to stop. The disk's removal waits for that too.
+fn runs_on_discarded_disk(node: &Node, state: &ClusterState, name: &str) -> bool {
+    let Some(running) = node.find(name).filter(|_| local_copy(state, node, name).is_none()) else { return false };
+    let mut own = state.catalog().tombstones.values().filter(|it| it.node == node.name() && it.disk.volume == name);
+    own.any(|tombstone| running.resource().volumes.iter().any(|it| it.disk.as_ref() == Some(&tombstone.disk.path)))
 }
 
 async fn adjust_running(node: &Node, state: &ClusterState, name: &str, out: &ReplySink) -> Result<(), RequestError> {
