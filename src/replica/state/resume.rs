@@ -262,7 +262,8 @@ impl Resource {
             return;
         };
         waiting.retry_at.take_if(|at| *at <= now);
-        if is_proven && (is_primary || Mutant::ResumeBeforePromotion.active()) {
+        // A promotion can end after a pause that has outlasted the lease, when another node may have written.
+        if is_proven && (is_primary && !self.lease.gate().is_lapsed(now) || Mutant::ResumeBeforePromotion.active()) {
             let promotion = record.promotion;
             self.commands.end_wait(&mut self.out, self.role, &self.volumes, Ok(promotion));
         } else if waiting.deadline <= now {

@@ -215,3 +215,9 @@ fn replacement_of_the_only_copy_ends_although_a_conversion_is_requested() {
 fn pair_connects_again_after_its_secondary_has_missed_the_resize() {
     run_regression_seed(899);
 }
+
+#[test]
+fn device_does_not_continue_after_a_pause_in_the_promotion_has_outlasted_the_lease() {
+    let failure = run(107_488, false).failure;
+    assert!(failure.is_none(), "{failure:?}");
+}
