@@ -99,6 +99,7 @@ impl RaftInstance {
             since,
             is_suspended,
             lost_store: Mutex::default(),
+            voter_changes: tokio::sync::Mutex::default(),
             channels,
         });
         let mut tasks = JoinSet::new();

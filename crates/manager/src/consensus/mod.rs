@@ -23,6 +23,7 @@ mod maintenance;
 mod network;
 mod newcomers;
 mod proposals;
+mod renumbering;
 mod term;
 #[cfg(test)]
 mod tests;
@@ -222,6 +223,8 @@ pub(super) struct Inner {
     is_suspended: Arc<AtomicBool>,
     /// The member that last reported the loss of its store, and when.
     lost_store: Mutex<Option<(String, Instant)>>,
+    /// Held by the leader while it changes the voters, or gives a member a new number.
+    voter_changes: tokio::sync::Mutex<()>,
     pub(super) channels: Channels,
 }
 

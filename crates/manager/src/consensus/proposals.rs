@@ -132,7 +132,7 @@ impl Inner {
     /// Commits an entry as the leader, with a timeout. Also returns its log index.
     pub(super) async fn propose_here(&self, entry: Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
         let late = |_| ProposeError::Unknown(format!("a majority did not commit it within {PROPOSAL_TIMEOUT:?}"));
-        timeout(PROPOSAL_TIMEOUT, self.write(entry)).await.map_err(late)?
+        timeout(PROPOSAL_TIMEOUT, self.write_checked(entry)).await.map_err(late)?
     }
 
     pub(super) async fn write(&self, entry: Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {

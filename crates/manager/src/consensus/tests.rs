@@ -1,6 +1,8 @@
 //! Tests with real members on loopback addresses, each with its own runtime. A member is killed by shutting that
 //! runtime down abruptly.
 
+mod admission;
+
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU8, Ordering};
 

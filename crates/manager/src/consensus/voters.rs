@@ -99,9 +99,11 @@ impl Inner {
         loop {
             sleep(self.settings.timing.election.1).await;
             let _ = leadership.wait_for(Leadership::is_ours).await;
+            let turn = self.voter_changes.lock().await;
             let state = states.current_and_update();
             let view = self.voting_view(&state);
             let step = next_step(&state, &view, &metrics.current());
+            let _turn = step.is_some().then_some(turn);
             if step.is_none()
                 && let Some(node) = self.better_leader(&state, &view, false)
             {

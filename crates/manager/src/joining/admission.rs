@@ -62,6 +62,23 @@ pub enum AdmissionError {
     Random(#[from] std::io::Error),
 }
 
+/// An [`AdmissionError`], or a reason that the released type cannot express.
+#[derive(Debug, Error)]
+pub(crate) enum AdmissionFailure {
+    #[error(transparent)]
+    Released(AdmissionError),
+    #[error(
+        "the other members have no quorum without the vote of {0}; start the missing ones, or remove it with `shimai cluster leave {0}` while it still runs"
+    )]
+    NeededForQuorum(String),
+}
+
+impl<E: Into<AdmissionError>> From<E> for AdmissionFailure {
+    fn from(error: E) -> Self {
+        Self::Released(error.into())
+    }
+}
+
 /// The scope and lifetime of a join token.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Invitation {
@@ -144,12 +161,12 @@ impl Consensus {
 
 impl Inner {
     /// Admits a new node that presents a token, and issues its certificate.
-    pub(crate) async fn admit(&self, join_request: &JoinRequest) -> Result<JoinReply, AdmissionError> {
+    pub(crate) async fn admit(&self, join_request: &JoinRequest) -> Result<JoinReply, AdmissionFailure> {
         let JoinRequest { newcomer, secret, request } = join_request;
         let authority = Authority::read(&self.settings.folder)?;
         let may_replace = self.channels.invitations.redeem(secret, &newcomer.node, &key_fingerprint(request)?)?;
         if !may_replace && self.state.current().members.contains_key(&newcomer.node) {
-            return Err(AdmissionError::Taken(newcomer.node.clone()));
+            return Err(AdmissionError::Taken(newcomer.node.clone()).into());
         }
         let certificate = authority.sign(&newcomer.node, request)?;
         let number = self.add_member(newcomer, fingerprint_of_pem(&certificate)?).await?;
@@ -165,17 +182,19 @@ impl Inner {
         &self,
         node: &str,
         rejoin_request: &RejoinRequest,
-    ) -> Result<JoinReply, AdmissionError> {
+    ) -> Result<JoinReply, AdmissionFailure> {
         if let Some(known) = rejoin_request.epoch.filter(|known| known.number > self.epoch.number) {
-            return Err(AdmissionError::Behind(known.number));
+            return Err(AdmissionError::Behind(known.number).into());
         }
         if node == self.node || self.is_reachable(node) {
-            return Err(AdmissionError::Alive(node.to_owned()));
+            return Err(AdmissionError::Alive(node.to_owned()).into());
         }
         if rejoin_request.lost_in == Some(self.epoch) && self.record_lost_store(node) {
             // This member is about to become the only voter, and admits the other one at its next attempt.
             return Err(ProposeError::NoLeader.into());
         }
+        // A request that waited for a leader could be granted after its sender has returned with a good store.
+        self.require_quorum().await?;
         let member = self.state.current().members.get(node).cloned();
         let member = member.ok_or_else(|| Refusal::Unknown(node.to_owned()))?;
         let addresses: Vec<SocketAddr> = rejoin_request.addresses.clone().unwrap_or(member.addresses);
@@ -185,7 +204,7 @@ impl Inner {
     }
 
     /// Commits a member under a number that was never used, and returns that number.
-    async fn add_member(&self, newcomer: &NewMember, fingerprint: String) -> Result<u64, AdmissionError> {
+    async fn add_member(&self, newcomer: &NewMember, fingerprint: String) -> Result<u64, AdmissionFailure> {
         let (kind, addresses) = (newcomer.kind, newcomer.addresses.clone());
         let mut member = Member { number: 0, kind, addresses, fingerprint, incarnation: None };
         let mut attempt = 0;
@@ -195,6 +214,8 @@ impl Inner {
             match self.propose(entry).await? {
                 Ok(()) => return Ok(member.number),
                 Err(Refusal::Number(_)) if attempt < ATTEMPTS_MAX => attempt += 1,
+                Err(Refusal::Staying(node)) => return Err(AdmissionError::Alive(node).into()),
+                Err(Refusal::Last(node)) => return Err(AdmissionFailure::NeededForQuorum(node)),
                 Err(refusal) => return Err(refusal.into()),
             }
         }
