@@ -114,8 +114,8 @@ impl Invitations {
         Ok(())
     }
 
-    /// Redeems an invitation. Returns whether the node may replace a member of the same name.
-    fn redeem(&self, secret: &str, node: &str, key: &str) -> Result<bool, AdmissionError> {
+    /// Redeems an invitation. `is_member` says whether the node would replace a member of the same name.
+    fn redeem(&self, secret: &str, node: &str, key: &str, is_member: bool) -> Result<(), AdmissionError> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let open = all.get_mut(&fingerprint(secret.as_bytes())).filter(|open| open.until > clock::now());
         let open = open.filter(|open| open.used_by.as_deref().is_none_or(|used| used == key));
@@ -123,11 +123,13 @@ impl Invitations {
         if let Some(expected) = open.node.as_ref().filter(|expected| *expected != node) {
             return Err(AdmissionError::Name { expected: expected.clone(), found: node.to_owned() });
         }
-        let may_replace = open.node.is_some() || open.used_by.is_some();
+        if is_member && open.node.is_none() {
+            return Err(AdmissionError::Taken(node.to_owned()));
+        }
         open.used_by = Some(key.to_owned());
         // Bind the token to this node, so that a retry replaces only its own earlier attempt.
         open.node = Some(node.to_owned());
-        Ok(may_replace)
+        Ok(())
     }
 }
 
@@ -164,10 +166,8 @@ impl Inner {
     pub(crate) async fn admit(&self, join_request: &JoinRequest) -> Result<JoinReply, AdmissionFailure> {
         let JoinRequest { newcomer, secret, request } = join_request;
         let authority = Authority::read(&self.settings.folder)?;
-        let may_replace = self.channels.invitations.redeem(secret, &newcomer.node, &key_fingerprint(request)?)?;
-        if !may_replace && self.state.current().members.contains_key(&newcomer.node) {
-            return Err(AdmissionError::Taken(newcomer.node.clone()).into());
-        }
+        let is_member = self.state.current().members.contains_key(&newcomer.node);
+        self.channels.invitations.redeem(secret, &newcomer.node, &key_fingerprint(request)?, is_member)?;
         let certificate = authority.sign(&newcomer.node, request)?;
         let number = self.add_member(newcomer, fingerprint_of_pem(&certificate)?).await?;
         // An arbiter only votes and admits no nodes, so it does not get the authority's key.
@@ -242,17 +242,23 @@ mod tests {
     #[test]
     fn token_can_be_reused_only_by_the_same_key_and_node() {
         let invitations = open(None, LONG_LIFETIME);
-        assert!(matches!(invitations.redeem("t", "b", "key"), Err(AdmissionError::Uninvited)));
-        assert!(!invitations.redeem("s", "b", "key").unwrap(), "an invitation for a new node cannot replace a member");
-        assert!(matches!(invitations.redeem("s", "b", "other"), Err(AdmissionError::Uninvited)));
-        assert!(matches!(invitations.redeem("s", "c", "key"), Err(AdmissionError::Name { .. })));
-        assert!(invitations.redeem("s", "b", "key").unwrap(), "a retry after a lost reply is accepted");
+        assert!(matches!(invitations.redeem("t", "b", "key", false), Err(AdmissionError::Uninvited)));
+        for _ in 0..2 {
+            assert!(matches!(invitations.redeem("s", "a", "key", true), Err(AdmissionError::Taken(_))));
+        }
+        invitations.redeem("s", "b", "key", false).unwrap();
+        assert!(matches!(invitations.redeem("s", "b", "other", false), Err(AdmissionError::Uninvited)));
+        assert!(matches!(invitations.redeem("s", "c", "key", false), Err(AdmissionError::Name { .. })));
+        assert!(invitations.redeem("s", "b", "key", true).is_ok(), "a retry after a lost reply is accepted");
     }
 
     #[test]
     fn token_is_refused_for_another_name_or_after_expiry() {
-        assert!(matches!(open(Some("b"), LONG_LIFETIME).redeem("s", "c", "key"), Err(AdmissionError::Name { .. })));
-        assert!(open(Some("b"), LONG_LIFETIME).redeem("s", "b", "key").unwrap());
-        assert!(matches!(open(None, Duration::ZERO).redeem("s", "b", "key"), Err(AdmissionError::Uninvited)));
+        assert!(matches!(
+            open(Some("b"), LONG_LIFETIME).redeem("s", "c", "key", false),
+            Err(AdmissionError::Name { .. })
+        ));
+        assert!(open(Some("b"), LONG_LIFETIME).redeem("s", "b", "key", true).is_ok());
+        assert!(matches!(open(None, Duration::ZERO).redeem("s", "b", "key", false), Err(AdmissionError::Uninvited)));
     }
 }
