@@ -10,7 +10,8 @@ use thiserror::Error;
 use super::{JoinReply, JoinRequest, JoinToken, MemberCertificates, NewMember, RejoinRequest};
 use crate::consensus::{Consensus, Inner, ProposeError, RaftTiming};
 use crate::identity::{Authority, IdentityError, fingerprint, fingerprint_of_pem, hexadecimal, key_fingerprint};
-use shimai_cluster::state::{Entry, Member, MemberKind, Refusal};
+use shimai_cluster::configuration::Node;
+use shimai_cluster::state::{Entry, Member, MemberKind, Refusal, Revision};
 use shimai_io::clock;
 use shimai_io::random::fill_random;
 use shimai_io::watched::Watched;
@@ -169,6 +170,7 @@ impl Inner {
         let is_member = self.state.current().members.contains_key(&newcomer.node);
         self.channels.invitations.redeem(secret, &newcomer.node, &key_fingerprint(request)?, is_member)?;
         let certificate = authority.sign(&newcomer.node, request)?;
+        self.forget_former_node(&newcomer.node).await?;
         let number = self.add_member(newcomer, fingerprint_of_pem(&certificate)?).await?;
         // An arbiter only votes and admits no nodes, so it does not get the authority's key.
         let authority_key = (newcomer.kind == MemberKind::Node).then(|| authority.key());
@@ -201,6 +203,28 @@ impl Inner {
         let newcomer = NewMember { node: node.to_owned(), kind: member.kind, addresses };
         let number = self.add_member(&newcomer, member.fingerprint).await?;
         Ok(self.join_reply(number, None))
+    }
+
+    /// Removes the attributes that a former member of this name has left, such as `standby`. Any other change of the
+    /// configuration drops them too.
+    async fn forget_former_node(&self, node: &str) -> Result<(), AdmissionError> {
+        let mut attempt = 0;
+        loop {
+            let state = self.state.current();
+            let mut configuration = state.configuration().cloned().unwrap_or_default();
+            let has_settings = |it: &Node| it.name == node && !(it.attributes.is_empty() && it.capacity.is_empty());
+            if state.members.contains_key(node) || !configuration.nodes.iter().any(has_settings) {
+                return Ok(());
+            }
+            configuration.nodes.retain(|it| it.name != node);
+            let sentence = format!("the attributes of the former member {node} were removed");
+            let revision =
+                Revision { number: 0, at: crate::status::now(), by: "shimai".into(), sentence, configuration };
+            match self.propose(Entry::Configure { from: state.revision(), revision }).await? {
+                Err(Refusal::Revision { .. }) if attempt < ATTEMPTS_MAX => attempt += 1,
+                result => return Ok(result?),
+            }
+        }
     }
 
     /// Commits a member under a number that was never used, and returns that number.

@@ -46,3 +46,23 @@ fn token_does_not_replace_a_voter_that_the_quorum_needs() {
     assert!(error.to_string().contains("no quorum without the vote of b"), "{error}");
     nodes[1].commit_marker("both still vote");
 }
+
+#[test]
+fn attributes_pass_to_a_replacement_but_not_to_a_new_member_of_the_same_name() {
+    let nodes = cluster(&PAIR[..1]);
+    let written = || shimai_cluster::effective::written(&nodes[0].consensus().latest());
+    let join = |name| {
+        let new = Node::new("b", MemberKind::Node);
+        block_on(joining::join(new.dir.path(), &token(&nodes[0], name), &new.newcomer())).unwrap();
+        written().nodes.iter().map(|node| node.attributes.len()).collect::<Vec<_>>()
+    };
+    join(None);
+    let (mut configuration, (by, sentence)) = (written(), Default::default());
+    configuration.nodes.iter_mut().for_each(|node| _ = node.attributes.insert("standby".into(), "on".into()));
+    let revision = Revision { number: 0, at: Timestamp(0), by, sentence, configuration };
+    nodes[0].commit(&Entry::Configure { from: 0, revision });
+    assert_eq!(join(Some("b")), [1, 1]);
+    nodes[0].commit(&Entry::Leave { node: "b".into() });
+    wait_for_voters(&nodes[0], 1);
+    assert_eq!(join(None), [1, 0]);
+}
