@@ -105,10 +105,15 @@ pub(super) fn path_for_daemon(path: &Path) -> anyhow::Result<String> {
 
 /// This node's name in the configuration.
 pub(super) fn node(common: &Common) -> anyhow::Result<String> {
-    match &common.node {
-        Some(name) => Ok(name.clone()),
+    match common.node.clone().or_else(|| member_name(&common.run_dir)) {
+        Some(name) => Ok(name),
         None => Ok(nix::unistd::gethostname().context("cannot get the host name")?.to_string_lossy().into_owned()),
     }
+}
+
+/// The name of the cluster member whose daemon has used this run directory.
+pub(super) fn member_name(run_dir: &Path) -> Option<String> {
+    std::fs::read_to_string(run_dir.join(shimai_control::MEMBER_NAME_FILE)).ok()
 }
 
 /// The resources that a command's target selects.

@@ -42,7 +42,9 @@ impl<'a> Typed<'a> {
             return Ok(());
         };
         let message = format!("--node only names the local node; to choose the nodes, use --nodes {node}");
-        let own_names = [std::env::var_os("SHIMAI_NODE"), nix::unistd::gethostname().ok()];
+        let run_dir = std::env::var_os("SHIMAI_RUN_DIR").unwrap_or_else(|| "/run/shimai".into());
+        let member = crate::configuration::member_name(run_dir.as_ref()).map(Into::into);
+        let own_names = [std::env::var_os("SHIMAI_NODE"), member, nix::unistd::gethostname().ok()];
         // With `--run-dir`, it selects one of several nodes on this machine.
         if self.value("--run-dir").is_none() && !own_names.contains(&Some(node.into())) {
             return Err(Error::raw(ErrorKind::ArgumentConflict, message));

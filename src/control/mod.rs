@@ -36,6 +36,10 @@ pub use line::{DEPTH_MAX, DecodeError, LINE_BYTES_MAX, decode_request, decode_re
 pub use message::{Options, Request, Response, Verb};
 pub use refusal::{ConfigurationRefusal, StateRefusal};
 
+/// The file in the run directory that has the name of a cluster member, which can differ from the host name.
+#[doc(hidden)]
+pub const MEMBER_NAME_FILE: &str = "member-name";
+
 /// The first word of a `cluster` request that asks which volumes the command in the other words would stop.
 #[doc(hidden)]
 pub const PREVIEW_COMMAND: &str = "preview";

@@ -148,6 +148,13 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
     let (_instance_lock, listener) = take_instance_lock(&arguments.run_dir)?;
     prepare_state_dir(&arguments.state_dir)?;
     exit_helper::watch_threads().context("cannot start the control threads")?;
+    let (name, unused_name) = match member::member_name::stored(&arguments.state_dir) {
+        Some(stored) if stored != name => {
+            tracing::warn!("this node has joined its cluster as {stored}, and keeps that name instead of {name}");
+            (stored, Some(name))
+        }
+        _ => (name, None),
+    };
     let is_up_wanted = arguments.up;
     tracing::info!("node {name}, run directory {}", arguments.run_dir.display());
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -158,7 +165,8 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
         .build()
         .context("cannot start the control threads")?;
     let shared_port = runtime.block_on(async { nbd_shared_listen.map(SharedPort::open).transpose() })?;
-    let host = host::node::Node::new(arguments, name, certificates);
+    let mut host = host::node::Node::new(arguments, name, certificates);
+    host.unused_name = unused_name;
     let resources = resources::node::Node::new(host, activated_sockets, shared_port.as_ref().map(|port| port.address));
     let node = super::node::assemble(
         resources,

@@ -20,6 +20,8 @@ use crate::host::{config_files, volume_files};
 pub(crate) struct Node {
     arguments: Arguments,
     name: String,
+    /// The host name or `--node`, if this node has another name as a cluster member.
+    pub(crate) unused_name: Option<String>,
     pub(crate) certificates: Certificates,
     /// The cluster manager, while this node belongs to a cluster.
     pub(crate) manager: Arc<tokio::sync::RwLock<Option<Arc<Manager>>>>,
@@ -34,6 +36,7 @@ impl Node {
         Self {
             arguments,
             name,
+            unused_name: None,
             certificates,
             manager: Arc::default(),
             store_error: super::membership::StoreProblem::default(),

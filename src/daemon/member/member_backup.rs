@@ -53,6 +53,11 @@ impl IdentityBackup {
         (backup.crc32c == checksum(&backup.files)).then_some(backup)
     }
 
+    /// The member's certificate, as PEM.
+    pub(super) fn into_certificate(mut self) -> Option<String> {
+        self.files.remove("member.pem")
+    }
+
     pub(crate) fn save(&self, dir: &Path) -> io::Result<()> {
         files::replace_privately(&dir.join(FILE), &serde_json::to_vec(self)?)
     }

@@ -6,6 +6,7 @@ mod calls;
 pub(super) mod manager_bridge;
 pub(super) mod member_address;
 pub(super) mod member_backup;
+pub(super) mod member_name;
 pub(super) mod member_recovery;
 pub(super) mod node;
 pub(super) mod pod_restart;
@@ -61,6 +62,10 @@ pub(super) fn prepare(node: &Node, listen: &[SocketAddr], is_tight: bool) -> Res
             "this node belongs to a cluster, and is waiting to get its log back from the other members".into();
         return Err(RequestError::Cluster { message, is_usage: false, next: Some("status".into()) });
     }
+    // After `cluster destroy`, a cloned machine must not join under the name of its original.
+    if member_name::stored(node.state_dir()).is_none() {
+        member_name::require(node, node.unused_name.as_deref())?;
+    }
     node.recovery.next_supervisor_id(&node.store_error);
     for name in [member_backup::FILE, "log-end"] {
         // If the directory is not writable, writing the notes reports it.
@@ -76,6 +81,7 @@ pub(super) async fn start_supervised(node: &Arc<Node>) -> Result<(), RequestErro
 
 /// Like [`start_supervised`], for a caller that has locked the slot before any request could arrive.
 pub(super) async fn start_supervised_in(node: &Arc<Node>, manager_slot: ManagerSlot<'_>) -> Result<(), RequestError> {
+    member_name::publish(node);
     if !is_member(node) {
         return Ok(());
     }
@@ -105,6 +111,8 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
             "a volume is served outside the cluster on this node, or the daemon is shutting down".into(),
         ));
     }
+    // The state directory may have been unreadable when the daemon started.
+    member_name::require(node, member_name::stored(node.state_dir()).as_deref())?;
     crate::host::crash_point::init(node.run_dir());
     let (volume_requests, orders) = unbounded_channel();
     let (event_sender, replica_events) = unbounded_channel();

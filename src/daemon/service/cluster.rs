@@ -432,6 +432,7 @@ async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String
     }
     std::fs::remove_dir_all(&dir)
         .map_err(|source| RequestError::System { action: format!("remove {}", dir.display()), source })?;
+    member::member_name::publish(node);
     Ok("this node has left the cluster; its volumes are down, and their data is unchanged".to_owned())
 }
 
