@@ -25,13 +25,17 @@ impl FileIdentity {
     pub(super) fn of(file: &File) -> io::Result<Self> {
         let metadata = file.metadata()?;
         let birth_time = metadata.created().ok().and_then(|birth_time| birth_time.duration_since(UNIX_EPOCH).ok());
-        // Many containers have no machine ID. The inode and the creation time still identify the file.
-        let machine = fs::read_to_string("/etc/machine-id").unwrap_or_default().trim().to_owned();
         Ok(Self {
-            machine,
+            machine: machine_id(),
             inode: metadata.ino(),
             birth_time: birth_time.map(|birth_time| (birth_time.as_secs(), birth_time.subsec_nanos())),
         })
+    }
+
+    /// Whether the machine has been given another ID since.
+    pub(super) fn has_machine_changed(&self) -> bool {
+        let current = machine_id();
+        !current.is_empty() && current != self.machine
     }
 
     /// Explains why `found` is not the file that this binding was made for.
@@ -46,6 +50,11 @@ impl FileIdentity {
             self.inode != found.inode || self.birth_time.zip(found.birth_time).is_some_and(|(old, new)| old != new);
         is_another.then(|| "it is a copy of the original file".to_owned())
     }
+}
+
+/// Empty in many containers. The inode and the creation time still identify a file there.
+fn machine_id() -> String {
+    fs::read_to_string("/etc/machine-id").unwrap_or_default().trim().to_owned()
 }
 
 /// The inode, size and modification time of a file. It changes when another process removes, replaces or writes the file.

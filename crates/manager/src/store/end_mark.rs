@@ -103,6 +103,11 @@ impl EndMark {
         Ok(())
     }
 
+    /// Whether the machine has been given another ID since the mark was opened.
+    pub(super) fn has_machine_changed(&self) -> bool {
+        self.stored.binding.has_machine_changed()
+    }
+
     /// False if another process has removed or changed the file.
     pub(super) fn is_intact(&self) -> bool {
         self.stamp.is_some() && self.stamp == FileStamp::of(&self.path)

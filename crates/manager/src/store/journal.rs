@@ -295,6 +295,11 @@ impl Journal {
         !self.is_broken && self.mark.as_ref().is_some_and(|mark| !is_intact(mark))
     }
 
+    /// Whether the next start would take the file for a copy, because the machine has another ID now.
+    pub(super) fn has_machine_changed(&self) -> bool {
+        !self.is_broken && self.mark.as_ref().is_some_and(EndMark::has_machine_changed)
+    }
+
     /// Replaces the file with the log in memory, which has everything that was acknowledged.
     pub(super) fn repair(&mut self, log: &mut MemoryLog) -> io::Result<()> {
         self.is_broken = true;

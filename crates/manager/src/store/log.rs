@@ -120,11 +120,14 @@ impl LogStore {
 
 impl LogShared {
     fn repair(&self, journal: &mut Journal) -> io::Result<()> {
-        if !journal.needs_repair() {
+        let path = self.dir.join("log");
+        if journal.needs_repair() {
+            tracing::error!("{} or its end mark was removed or changed; rewriting both from memory", path.display());
+        } else if journal.has_machine_changed() {
+            tracing::warn!("the machine ID has changed; rewriting {} with the new one", path.display());
+        } else {
             return Ok(());
         }
-        let path = self.dir.join("log");
-        tracing::error!("{} or its end mark was removed or changed; rewriting both from memory", path.display());
         create_folder(&self.dir)?;
         // The lock may be on a directory that was removed.
         let mut lock = lock_ignoring_poison(&self.lock);
