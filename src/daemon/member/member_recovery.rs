@@ -200,7 +200,7 @@ async fn rejoin(node: &Node, reason: &str) -> bool {
         let (dir, others) = (directory(node), MemberFile::read(node).map_err(|problem| problem.to_string())?.others);
         if others.is_empty() {
             return Err(
-                "no other member is known; run `shimai cluster destroy --force`, and create or join a cluster".into()
+                "no other member is known; if the store is lost, run `shimai cluster destroy --force`, and create or join a cluster".into()
             );
         }
         // Each rejoin changes the voters, so none is requested before the new store can be written.

@@ -2,6 +2,7 @@
 //!
 //! Not here: the commands (`cluster`), restarting the manager after its store has failed (`member_recovery`).
 
+pub(super) mod accept_store;
 mod calls;
 pub(super) mod manager_bridge;
 pub(super) mod member_address;

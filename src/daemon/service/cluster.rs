@@ -107,6 +107,9 @@ pub(super) async fn execute(
     out: &Arc<ReplySink>,
 ) -> Result<AdminReply, Failure> {
     if let Some(wanted) = membership_command(arguments)? {
+        if let Some(options) = commands::AcceptStore::parse(arguments) {
+            return Ok(super::cluster_recovery::accept_store(node, options).await?);
+        }
         return match commands::recovery_command(arguments) {
             Some(command) => Ok(super::cluster_recovery::perform(node, command).await?),
             None => change_members(node, wanted, arguments).await,

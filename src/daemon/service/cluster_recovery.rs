@@ -1,10 +1,10 @@
-//! Handles `cluster rebuild` and `cluster readdress`.
+//! Handles `cluster rebuild`, `readdress` and `accept-store`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use shimai_cluster::catalog::CatalogError;
-use shimai_cluster::commands::RecoveryCommand;
+use shimai_cluster::commands::{AcceptStore, RecoveryCommand};
 use shimai_io::task::spawn;
 use shimai_manager::AdminReply;
 use shimai_manager::consensus::NewAddresses;
@@ -21,11 +21,20 @@ pub(super) async fn perform(node: &Arc<Node>, command: RecoveryCommand) -> Resul
     Ok(AdminReply::new(text, is_changed))
 }
 
+pub(super) async fn accept_store(node: &Node, options: AcceptStore) -> Result<AdminReply, RequestError> {
+    let _turn = lock_member(node).await?;
+    let (text, is_changed) = crate::member::accept_store::accept_store(node, options).await?;
+    Ok(AdminReply::new(text, is_changed))
+}
+
+/// Waits for other recovery commands, and fails if this node is no member.
+async fn lock_member(node: &Node) -> Result<tokio::sync::MutexGuard<'_, ()>, RequestError> {
+    let turn = node.recovery.commands.lock().await;
+    if is_member(node) { Ok(turn) } else { Err(cluster_error("this node is not in a cluster".into())) }
+}
+
 async fn run(node: Arc<Node>, command: RecoveryCommand) -> Result<(String, bool), RequestError> {
-    let _turn = node.recovery.commands.lock().await;
-    if !is_member(&node) {
-        return Err(cluster_error("this node is not in a cluster".into()));
-    }
+    let _turn = lock_member(&node).await?;
     match command {
         RecoveryCommand::Rebuild { name: None, .. } => Ok((rebuild::preview(&node).await?, false)),
         RecoveryCommand::Rebuild { name: Some(name), addresses: texts } => {

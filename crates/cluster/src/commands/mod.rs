@@ -60,7 +60,7 @@ pub use import::{ImportError, TEXT_PREFIX, import};
 pub use json::query_json;
 pub use listing::{NODE_LIST, node_list};
 pub use membership::{MembershipCommand, voting_change};
-pub use recovery::{RecoveryCommand, recovery_command};
+pub use recovery::{AcceptStore, RecoveryCommand, recovery_command};
 pub use render::{mask_secret_arguments, render, without_secrets};
 pub use safety::review;
 pub use table::{COMMANDS, CommandSpec, explain, help, is_dry_run, is_unforced_move, manual, matching_commands};

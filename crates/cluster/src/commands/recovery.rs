@@ -1,4 +1,4 @@
-//! The commands `cluster rebuild` and `cluster readdress`, which work without quorum and without a running manager.
+//! The commands `cluster rebuild`, `readdress` and `accept-store`, which work without quorum and without a running manager.
 
 use super::HandlerOutcome;
 use super::arguments::ArgumentCursor;
@@ -32,6 +32,35 @@ pub fn recovery_command(arguments: &[String]) -> Option<RecoveryCommand> {
         "cluster readdress" => read_readdress(&mut cursor).ok(),
         _ => None,
     }
+}
+
+/// The options of `cluster accept-store`.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AcceptStore {
+    /// Whether to show only how old the store is.
+    pub is_dry_run: bool,
+    /// Whether to give up the members that do not reply.
+    pub is_forced: bool,
+}
+
+impl AcceptStore {
+    /// Like [`recovery_command`], for this command.
+    #[must_use]
+    pub fn parse(arguments: &[String]) -> Option<Self> {
+        let (_, count) = find_command(arguments).ok().filter(|(spec, _)| spec.path == "cluster accept-store")?;
+        Some(Self::read(&mut ArgumentCursor::new(arguments, count, String::new())))
+    }
+
+    fn read(cursor: &mut ArgumentCursor<'_>) -> Self {
+        Self { is_dry_run: cursor.flag("--dry-run"), is_forced: cursor.flag("--force") }
+    }
+}
+
+pub(super) fn accept_store(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    AcceptStore::read(cursor);
+    resume(draft, cursor)
 }
 
 pub(super) fn rebuild(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {

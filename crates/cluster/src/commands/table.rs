@@ -78,6 +78,8 @@ pub const COMMANDS: &[CommandSpec] = commands! {
         "Restarts the cluster manager on this node after `cluster promote --alone`." "";
     "cluster readdress" "NODE=IP[:PORT]..." recovery::readdress,
         "Changes the addresses of members, also without quorum. Run the same command on every member. Name a member twice to give it two addresses." "a=10.0.1.1 b=10.0.1.2";
+    "cluster accept-store" "[--dry-run] [--force]" recovery::accept_store,
+        "Uses this member's cluster store after its state directory was moved or its machine ID has changed. The member votes once it has compared the store with all other members; with --force, with those that reply. With --dry-run, it only shows how old the store is." "";
     "cluster rebuild" "--confirm NAME [--address IP[:PORT]]... [--dry-run]" recovery::rebuild,
         "Makes this node the only member after the majority is lost for good. Pools, volumes, snapshots, schedules and the configuration stay. With --dry-run, it only shows which copies may lack writes." "--confirm lab";
     "cluster destroy" "--confirm NAME [--force]" membership::destroy,

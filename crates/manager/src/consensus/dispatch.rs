@@ -3,14 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::{AppendEntriesResponse, VoteRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
 use super::distance::CAMPAIGN;
 use super::newcomers::MEMBER_LIST;
+use super::verification::LOG_POSITION;
 use super::{Inner, MemberCall, URGENT_BYTES_MAX, network};
+use crate::joining::IS_ACTIVE;
 use crate::store::from_json;
 use crate::transport::{Caller, IncomingRequest, RequestFailure};
 use shimai_io::clock;
@@ -47,15 +49,21 @@ impl Inner {
                 // Take the time on arrival, so that a slow disk does not make the leader's message look newer.
                 let received_at = clock::now();
                 let network::Append { request, has_majority, is_recipient_silent } = decode_large(body).await?;
+                self.verification.current().check_leader(&request.vote)?;
                 let reply = self.raft.append_entries(request).await.map_err(failed)?;
                 if !matches!(reply, AppendEntriesResponse::HigherVote(_)) && !is_recipient_silent {
                     self.on_leader_message(node, has_majority, received_at);
                 }
                 encode(&reply)
             }
-            (Caller::Member(_), "vote") => encode(&self.raft.vote(decode(body)?).await.map_err(failed)?),
+            (Caller::Member(_), "vote") => {
+                let request: VoteRequest<u64> = decode(body)?;
+                self.verification.current().check_candidate(request.last_log_id)?;
+                encode(&self.raft.vote(request).await.map_err(failed)?)
+            }
             (Caller::Member(_), "snapshot") => {
                 let chunk = network::decode_snapshot(body).ok_or(RequestFailure::BadSnapshot)?;
+                self.verification.current().check_leader(&chunk.vote)?;
                 encode(&self.raft.install_snapshot(chunk).await.map_err(failed)?)
             }
             (Caller::Member(_), "propose") => encode(&self.propose_here(decode_large(body).await?).await),
@@ -64,6 +72,8 @@ impl Inner {
                 Ok(Vec::new())
             }
             (Caller::Member(_), MEMBER_LIST) => encode(&self.state.current().members),
+            (Caller::Member(node), LOG_POSITION) => encode(&self.log_position(node)),
+            (Caller::Returning(node), IS_ACTIVE) => encode(&(*node == self.node || self.is_reachable(node))),
             (Caller::Newcomer, "join") => encode(&self.admit(&decode(body)?).await.map_err(failed)?),
             (Caller::Returning(node), "return") => encode(&self.readmit(node, &decode(body)?).await.map_err(failed)?),
             _ => Err(RequestFailure::Forbidden { caller: caller.clone(), topic: topic.into() }),

@@ -65,7 +65,7 @@ impl Inner {
     /// Starts an election, if `caller` is still the leader. The leader grants its vote at once. The other voters refuse theirs until
     /// the leader has been silent for an election timeout, so a larger cluster needs a second attempt.
     pub(super) async fn campaign(&self, caller: &str) {
-        if self.channels.leadership.current().leader.as_deref() != Some(caller) {
+        if self.channels.leadership.current().leader.as_deref() != Some(caller) || !self.is_verified() {
             return;
         }
         let (mut leadership, timing) = (self.channels.leadership.subscribe(), self.settings.timing);

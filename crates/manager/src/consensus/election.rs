@@ -170,7 +170,7 @@ impl Inner {
         // Raft's election timeout can be shorter than the way of the votes, and a new election would void them.
         let awaits_votes = voted_at.is_some_and(|at| now.since(at) < 2 * round_trip);
         let yields = has_nearer_peer && now.since(leaderless_since) < 2 * round_trip + self.settings.timing.election.1;
-        !awaits_votes && !yields && !self.is_suspended.load(Ordering::Acquire)
+        !awaits_votes && !yields && self.is_verified() && !self.is_suspended.load(Ordering::Acquire)
     }
 
     fn publish_has_leader(&self, has_leader: bool) {

@@ -11,10 +11,11 @@ use tokio::time::sleep;
 
 use super::network::Network;
 use super::newcomers::with_newcomers;
+use super::verification::Verification;
 use super::{Channels, Inner, Settings, StartError};
 use crate::heartbeat::HeartbeatSignal;
 use crate::identity::{Identity, TlsSettings};
-use crate::store::Store;
+use crate::store::{Store, is_unverified};
 use crate::transport::{LocalIdentity, Transport};
 use shimai_cluster::state::{Entry, Member, Refusal};
 use shimai_io::alarm::Alarm;
@@ -78,6 +79,7 @@ impl RaftInstance {
         transport.require_catalog_of(&state.current());
         transport.update_members(&channels.new_addresses.current().added_to(&known));
         members.send_replace(known);
+        let verification = watch::Sender::new(Verification::new(is_unverified(&settings.folder)));
         let inner = Arc::new(Inner {
             settings,
             node: head.node,
@@ -98,6 +100,7 @@ impl RaftInstance {
             round_confirmed: Notify::new(),
             since,
             is_suspended,
+            verification,
             lost_store: Mutex::default(),
             voter_changes: tokio::sync::Mutex::default(),
             channels,
@@ -117,6 +120,7 @@ impl RaftInstance {
         tasks.spawn(boxed(Arc::clone(&inner).leave_on_failure()));
         tasks.spawn(boxed(Arc::clone(&inner).trim_history()));
         tasks.spawn(boxed(Arc::clone(&inner).compact_log()));
+        tasks.spawn(boxed(Arc::clone(&inner).verify_store()));
         Ok(Self { inner, tasks })
     }
 }

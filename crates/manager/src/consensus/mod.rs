@@ -28,6 +28,7 @@ mod term;
 #[cfg(test)]
 mod tests;
 mod timing;
+mod verification;
 mod voters;
 
 use std::collections::BTreeMap;
@@ -221,6 +222,7 @@ pub(super) struct Inner {
     since: Option<Instant>,
     /// Whether the member has suspended sending and accepting Raft messages and proposals.
     is_suspended: Arc<AtomicBool>,
+    verification: watch::Sender<verification::Verification>,
     /// The member that last reported the loss of its store, and when.
     lost_store: Mutex<Option<(String, Instant)>>,
     /// Held by the leader while it changes the voters, or gives a member a new number.
@@ -527,6 +529,7 @@ impl Consensus {
         let of_store = of_store.or_else(|| {
             self.is_store_stalled().then(|| "the state directory of this node does not respond".to_owned())
         });
+        let of_store = of_store.or_else(|| self.pending_verification());
         of_store.or_else(|| inner.raft.metrics().current().running_state.as_ref().err().map(ToString::to_string))
     }
 
@@ -560,7 +563,9 @@ impl Inner {
 
     fn other_half(&self) -> Option<String> {
         let membership = self.membership();
-        let other = ballots::other_half(membership.membership().get_joint_config(), self.number)?;
+        let other = ballots::other_half(membership.membership().get_joint_config(), self.number);
+        // An unverified store may lack entries that both have committed.
+        let other = other.filter(|_| self.is_verified())?;
         let state = self.state.current();
         state.members.iter().find(|(_, member)| member.number == other).map(|(name, _)| name.clone())
     }

@@ -2,6 +2,7 @@
 //! runtime down abruptly.
 
 mod admission;
+mod moved_stores;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU8, Ordering};

@@ -14,6 +14,7 @@
 //! number, because a member gets its vote only after it has the log.
 
 mod admission;
+mod moved_store;
 mod rebuild;
 mod token;
 
@@ -39,6 +40,8 @@ use super::transport::{Frame, FrameKind, HANDSHAKE_TIMEOUT};
 use crate::Boxed;
 pub(super) use admission::Invitations;
 pub use admission::{AdmissionError, Invitation};
+pub(super) use moved_store::IS_ACTIVE;
+pub use moved_store::MovedStore;
 pub use rebuild::{RebuildError, StoppedMember};
 use shimai_cluster::state::{Charter, Entry, Incarnation, Member, MemberKind};
 use shimai_io::random::random_u64;

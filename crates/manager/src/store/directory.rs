@@ -52,6 +52,13 @@ impl FileIdentity {
     }
 }
 
+/// Whether a file is read although its [`FileIdentity`] differs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Copies {
+    Refused,
+    Accepted,
+}
+
 /// Empty in many containers. The inode and the creation time still identify a file there.
 fn machine_id() -> String {
     fs::read_to_string("/etc/machine-id").unwrap_or_default().trim().to_owned()

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::directory;
-use super::directory::{FileIdentity, FileStamp};
+use super::directory::{Copies, FileIdentity, FileStamp};
 use super::record;
 use shimai_cluster::state::Charter;
 
@@ -60,6 +60,10 @@ pub(super) struct EndMark {
 impl EndMark {
     /// Reads the mark that belongs to the log file at `log`.
     pub(super) fn read(log: &Path) -> io::Result<MarkState> {
+        Self::read_with(log, Copies::Refused)
+    }
+
+    pub(super) fn read_with(log: &Path, copies: Copies) -> io::Result<MarkState> {
         let file = match File::open(log.with_file_name(FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(MarkState::Absent),
             file => file?,
@@ -69,6 +73,7 @@ impl EndMark {
         let payload = record::decode(&bytes).ok().and_then(|records| records.payloads.first().copied());
         Ok(match payload.and_then(|payload| serde_json::from_slice::<StoredMark>(payload).ok()) {
             None => MarkState::Damaged,
+            Some(stored) if copies == Copies::Accepted => MarkState::Valid(stored.position),
             Some(stored) if stored.binding.difference(&FileIdentity::of(&file)?).is_some() => MarkState::Absent,
             Some(stored) => MarkState::Valid(stored.position),
         })

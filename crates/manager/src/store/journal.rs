@@ -16,7 +16,7 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use openraft::{LogId, Vote};
 use serde::{Deserialize, Serialize};
 
-use super::directory::{FileIdentity, FileStamp};
+use super::directory::{Copies, FileIdentity, FileStamp};
 use super::end_mark::{EndMark, MarkState, Position};
 use super::{StoreError, Types, directory, from_json, record};
 use shimai_cluster::state::{Charter, Incarnation, Member};
@@ -170,7 +170,7 @@ impl Journal {
     }
 
     /// Reads all complete records. The file is not changed.
-    pub(super) fn open(path: &Path) -> Result<(Self, MemoryLog), StoreError> {
+    pub(super) fn open(path: &Path, copies: Copies) -> Result<(Self, MemoryLog), StoreError> {
         let fail = |action| StoreError::at(path, action);
         let file = match File::options().read(true).write(true).open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -196,7 +196,9 @@ impl Journal {
             )));
         }
         let found = FileIdentity::of(&file).map_err(fail("read"))?;
-        if let Some(what) = log.header.binding.as_ref().and_then(|binding| binding.difference(&found)) {
+        if let Some(what) = log.header.binding.as_ref().and_then(|binding| binding.difference(&found))
+            && copies == Copies::Refused
+        {
             return Err(StoreError::Copied { path: path.display().to_string(), what });
         }
         for payload in changes {
@@ -208,9 +210,9 @@ impl Journal {
     }
 
     /// Fails if records are missing that were durable once.
-    pub(super) fn check_length(&self) -> Result<(), StoreError> {
+    pub(super) fn check_length(&self, copies: Copies) -> Result<(), StoreError> {
         let damaged = |what: String| Err(StoreError::Damaged { path: self.path.display().to_string(), what });
-        match EndMark::read(&self.path).map_err(StoreError::at(&self.path, "check the length of"))? {
+        match EndMark::read_with(&self.path, copies).map_err(StoreError::at(&self.path, "check the length of"))? {
             MarkState::Valid(Position { log, end, .. }) if log == self.id && end > self.end => {
                 damaged(format!("it ends at byte {}, but {end} bytes were written", self.end))
             }
@@ -388,7 +390,7 @@ mod tests {
             longest = longest.max(journal.end);
         }
         assert!(longest > REWRITE_BYTES_MIN / 2 && longest < 2 * REWRITE_BYTES_MIN, "{longest}");
-        let (again, found) = Journal::open(&path).unwrap();
+        let (again, found) = Journal::open(&path, Copies::Refused).unwrap();
         assert_eq!((found.vote, found.header, again.end), (log.vote, log.header, journal.end));
     }
 

@@ -59,6 +59,11 @@ impl LogStore {
         log.vote.is_some_and(|own| own.leader_id() == vote.leader_id()) && entry.is_none_or(is_durable)
     }
 
+    /// The last durable entry.
+    pub(crate) fn last(&self) -> Option<LogId<u64>> {
+        lock_ignoring_poison(&self.shared.log).last()
+    }
+
     /// Whether the log has this entry, and has not purged it.
     pub(crate) fn contains(&self, entry: LogId<u64>) -> bool {
         lock_ignoring_poison(&self.shared.log).entries.get(&entry.index).is_some_and(|it| it.log_id == entry)

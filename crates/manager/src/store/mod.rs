@@ -4,6 +4,7 @@
 //! state up to some entry). A store must never go back in time: a member that has forgotten a vote or an entry can undo
 //! what the others have committed. While the daemon runs, files that are removed or changed are rewritten from memory.
 //! At the start, a store that is damaged, cut short or copied is refused, and its member rejoins under a new number.
+//! An operator can accept a copy, which is then *unverified* until the member has compared it with the other members' logs.
 
 mod directory;
 mod end_mark;
@@ -28,6 +29,7 @@ use serde::de::DeserializeOwned;
 use thiserror::Error;
 use tokio::sync::watch;
 
+use directory::Copies;
 pub(crate) use directory::{DirectoryLock, create as create_folder, lock as lock_folder, remove, replace};
 use end_mark::{EndMark, MarkState as Mark};
 pub(crate) use journal::StoreHeader;
@@ -39,6 +41,9 @@ use shimai_io::random::random_u64;
 pub use state_machine::AppliedEntry;
 pub(crate) use state_machine::StateMachine;
 pub(crate) use stopped::StoppedStore;
+
+/// An empty file that marks an accepted copy as unverified.
+pub(crate) const UNVERIFIED_FILE: &str = "unverified";
 
 openraft::declare_raft_types!(
     /// The type configuration for openraft.
@@ -85,7 +90,9 @@ pub enum StoreError {
         what: String,
     },
     /// The store was copied or restored, and may lack later votes or entries.
-    #[error("{path} was restored or moved: {what}. The member must rejoin the cluster")]
+    #[error(
+        "{path} was restored or moved: {what}. If the other members have no quorum and this is the latest store of this member, run `shimai cluster accept-store`"
+    )]
     Copied {
         /// The log file.
         path: String,
@@ -148,8 +155,8 @@ impl Store {
         // Keep this order: an old snapshot next to a new log is recognized by its member number, but a log without its
         // snapshot is damaged.
         Journal::create(&dir.join("log"), header, changes)?;
-        let snapshot = dir.join("snapshot");
-        remove(&snapshot).map_err(StoreError::at(&snapshot, "remove"))
+        let paths = ["snapshot", UNVERIFIED_FILE].map(|name| dir.join(name));
+        paths.iter().try_for_each(|path| remove(path).map_err(StoreError::at(path, "remove")))
     }
 
     /// Reads a store's header, without opening the store for use.
@@ -163,7 +170,7 @@ impl Store {
 
     /// The voter-set epoch in which this member last took part, if its store is lost or damaged and the epoch is certain.
     pub(crate) fn epoch_of_lost_store(dir: &Path) -> Option<Charter> {
-        let _lock = lock_directory(dir).ok()?;
+        let _lock = lock_directory(dir).ok().filter(|_| !is_unverified(dir))?;
         let opened = read_log(dir).and_then(|(_, log)| StateMachine::open(dir, log.header.number, log.purged));
         match (opened, EndMark::read(&dir.join("log"))) {
             (Err(StoreError::Damaged { .. } | StoreError::Missing { .. }), Ok(Mark::Valid(mark))) => Some(mark.epoch),
@@ -262,9 +269,18 @@ fn sole_voter_changes(number: u64, term: u64, index: u64, entries: Vec<Entry>) -
 
 /// Reads a log that has every record that was ever durable.
 fn read_log(dir: &Path) -> Result<(Journal, MemoryLog), StoreError> {
-    let (journal, log) = Journal::open(&dir.join("log"))?;
-    journal.check_length()?;
+    read_log_with(dir, Copies::Refused)
+}
+
+fn read_log_with(dir: &Path, copies: Copies) -> Result<(Journal, MemoryLog), StoreError> {
+    let (journal, log) = Journal::open(&dir.join("log"), copies)?;
+    journal.check_length(copies)?;
     Ok((journal, log))
+}
+
+/// Whether the store is an accepted copy that may lack entries.
+pub(crate) fn is_unverified(dir: &Path) -> bool {
+    dir.join(UNVERIFIED_FILE).try_exists().unwrap_or(true)
 }
 
 /// Parses JSON that a member has written, without a limit on nesting. Release 0.1.0 accepts rules that nest deeper than

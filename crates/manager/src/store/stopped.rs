@@ -1,11 +1,14 @@
-//! The store of a member whose manager is not running, as `cluster rebuild` and `cluster readdress` need it.
+//! The store of a member whose manager is not running, as the recovery commands need it.
 
 use std::path::{Path, PathBuf};
 
 use openraft::EntryPayload;
 
 use super::journal::{Journal, LogChange, MemoryLog};
-use super::{DirectoryLock, StateMachine, StoreError, lock_directory, new_epoch_changes, read_log};
+use super::{
+    Copies, DirectoryLock, StateMachine, StoreError, UNVERIFIED_FILE, lock_directory, new_epoch_changes, read_log_with,
+    replace,
+};
 use shimai_cluster::state::{Charter, ClusterState, Entry, LeaderId, Member};
 use shimai_io::watched::Watched;
 
@@ -23,8 +26,26 @@ pub(crate) struct StoppedStore {
 impl StoppedStore {
     /// Reads the store, and changes nothing.
     pub(crate) fn open(dir: &Path) -> Result<Self, StoreError> {
+        Self::open_with(dir, Copies::Refused)
+    }
+
+    /// Reads a store that is refused as a copy. `None` if it is not.
+    pub(crate) fn open_copy(dir: &Path) -> Result<Option<Self>, StoreError> {
+        match Self::open(dir) {
+            Err(StoreError::Copied { .. }) => Self::open_with(dir, Copies::Accepted).map(Some),
+            opened => opened.map(|_| None),
+        }
+    }
+
+    /// Marks the store as unverified, and then binds it to this machine and directory.
+    pub(crate) fn accept(mut self) -> Result<(), StoreError> {
+        let marked = replace(&self.path.with_file_name(UNVERIFIED_FILE), &[]);
+        marked.and_then(|()| self.journal.repair(&mut self.log)).map_err(StoreError::at(&self.path, "write"))
+    }
+
+    fn open_with(dir: &Path, copies: Copies) -> Result<Self, StoreError> {
         let (lock, path) = (lock_directory(dir)?, dir.join("log"));
-        let (journal, log) = read_log(dir)?;
+        let (journal, log) = read_log_with(dir, copies)?;
         let machine = StateMachine::open(dir, log.header.number, log.purged)?;
         let mut state = ClusterState::clone(&machine.state().current());
         let next = machine.index().current().map_or(0, |applied| applied + 1);

@@ -15,6 +15,8 @@ pub(crate) enum RequestFailure {
     TimedOut,
     #[error("this member is deciding whether to continue alone")]
     Suspended,
+    #[error("this member is comparing its accepted store with the other members")]
+    Unverified,
     #[error("the request cannot be decoded: {error}")]
     Decode { error: serde_json::Error },
     #[error("the request cannot be decoded")]

@@ -1,0 +1,86 @@
+//! `cluster accept-store`: lets this member use a store that is refused as a copy. The supervisor then starts the manager.
+
+use std::time::Duration;
+
+use shimai_cluster::commands::AcceptStore;
+use shimai_io::date::date;
+use shimai_io::task::spawn_blocking;
+use shimai_manager::joining::{AdmissionError, MovedStore, StoreError};
+use tokio::time::{Instant, sleep};
+
+use super::node::Node;
+use crate::host::error::RequestError;
+use crate::host::membership::{self, MemberFile, alone_warning, cluster_error, directory};
+
+/// How long the supervisor may take for an attempt to rejoin, and for the start after it.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the command waits for the comparison with the other members.
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Returns the output, and whether anything has changed.
+pub(crate) async fn accept_store(node: &Node, options: AcceptStore) -> Result<(String, bool), RequestError> {
+    let pending = || node.try_manager().and_then(|manager| manager.consensus().pending_verification());
+    let mut lines = Vec::new();
+    if let Some(store) = open(node).await? {
+        let last = store.state().timeline.after(0).next_back().map_or(0, |event| event.at.0);
+        lines.push(format!("the last event in this node's log is from {}", date(last)));
+        lines.push("WARNING: if all members have old copies of their stores, the cluster forgets its later changes, and may serve an outdated copy of a volume".into());
+        refuse_clone(node).await?;
+        if options.is_dry_run {
+            return Ok((lines.join("\n"), false));
+        }
+        let accepted = spawn_blocking(move || store.accept()).await.map_err(|_| RequestError::Interrupted)?;
+        accepted.map_err(|error| cluster_error(error.to_string()))?;
+        lines.push("the store of this node is accepted".into());
+        lines.iter().for_each(|line| tracing::warn!("{line}"));
+        if alone_warning(node).is_some() {
+            return Ok((lines.join("\n"), true));
+        }
+        poll(START_TIMEOUT, || node.try_manager().is_some()).await;
+    } else if options.is_dry_run || !options.is_forced || pending().is_none() {
+        let unchanged = || "nothing has changed, because the store of this node is not refused as a copy".to_owned();
+        return Ok((pending().unwrap_or_else(unchanged), false));
+    }
+    if options.is_forced {
+        membership::manager(node).await?.consensus().force_verification();
+        let warning = "WARNING: changes that only the missing members have are given up; replace those members instead of starting them";
+        tracing::warn!("{warning}");
+        lines.push(warning.into());
+    }
+    poll(COMPARISON_TIMEOUT, || pending().is_none()).await;
+    lines.extend(membership::manager(node).await?.consensus().pending_verification());
+    Ok((lines.join("\n"), true))
+}
+
+/// Locks the store if it is a copy. The supervisor also locks it at each of its attempts.
+async fn open(node: &Node) -> Result<Option<MovedStore>, RequestError> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    while node.manager.read().await.is_none() {
+        let dir = directory(node);
+        match spawn_blocking(move || MovedStore::open(&dir)).await.map_err(|_| RequestError::Interrupted)? {
+            Err(StoreError::InUse { .. }) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+            opened => return opened.map_err(|error| cluster_error(error.to_string())),
+        }
+    }
+    Ok(None)
+}
+
+/// A clone that started would make the others refuse its original.
+async fn refuse_clone(node: &Node) -> Result<(), RequestError> {
+    let file = MemberFile::read(node)?;
+    let is_active = MovedStore::is_original_active(&directory(node), &file.others).await;
+    if is_active.map_err(|error| cluster_error(error.to_string()))? {
+        let message = AdmissionError::Alive(node.name().to_owned()).to_string();
+        let next = Some("cluster destroy --force --confirm NAME".into());
+        return Err(RequestError::Cluster { message, is_usage: false, next });
+    }
+    Ok(())
+}
+
+async fn poll(limit: Duration, is_done: impl Fn() -> bool) {
+    let deadline = Instant::now() + limit;
+    while !is_done() && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+    }
+}
