@@ -12,6 +12,7 @@ use shimai_io::files;
 use shimai_manager::Manager;
 
 use super::node::Node;
+use crate::host::bind_addresses::BindAddresses;
 use crate::host::error::RequestError;
 use crate::host::volume_files;
 
@@ -19,8 +20,10 @@ use crate::host::volume_files;
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct MemberFile {
-    /// The addresses on which the member listens.
+    /// The addresses at which the others reach the member. It listens on them, as translated by `bind`.
     pub(crate) listen: Vec<SocketAddr>,
+    #[serde(skip_serializing_if = "BindAddresses::is_empty")]
+    pub(crate) bind: BindAddresses,
     /// Whether the cluster uses the short (tight) timeouts. This is the same on all members.
     pub(crate) is_tight: bool,
     /// The addresses of the other members, which this member contacts if its log is lost.
@@ -42,7 +45,7 @@ impl MemberFile {
     }
 
     /// Changes the addresses on which the member listens. The IP addresses that are new replace those that go, in order.
-    pub(crate) fn move_to(&mut self, addresses: &[SocketAddr]) {
+    pub(crate) fn move_to(&mut self, addresses: &[SocketAddr], bind: &BindAddresses) {
         let only_in = |one: &[SocketAddr], other: &[SocketAddr]| -> Vec<IpAddr> {
             one.iter().map(SocketAddr::ip).filter(|ip| other.iter().all(|it| it.ip() != *ip)).collect()
         };
@@ -51,6 +54,9 @@ impl MemberFile {
             self.moved.insert(old, new);
         }
         self.listen = addresses.to_vec();
+        // Volumes use the former addresses until the log has the new ones.
+        self.bind.0.retain(|advertised, _| addresses.iter().all(|it| it.ip() != *advertised));
+        self.bind.0.extend(&bind.0);
     }
 
     pub(crate) fn write(&self, node: &Node) -> Result<(), RequestError> {

@@ -1,6 +1,7 @@
 //! What every other part of the daemon uses: its options, certificates, errors and logging, and calls to other members.
 
 pub(super) mod arguments;
+pub(super) mod bind_addresses;
 pub(super) mod certificate_expiry;
 pub(super) mod certificates;
 pub(super) mod config_files;

@@ -26,6 +26,7 @@ use shimai_io::{date::date, files};
 use shimai_manager::consensus::NewAddresses;
 use shimai_manager::{Manager, joining};
 
+use super::member_address::check_can_listen;
 use super::member_backup::IdentityBackup;
 use super::node::Node;
 use crate::host::error::RequestError;
@@ -197,7 +198,8 @@ async fn stop_services_and_manager(node: &Arc<Node>, manager: Arc<Manager>) -> b
 /// Asks the other members for a new store, and pauses if that fails. Returns whether it worked.
 async fn rejoin(node: &Node, reason: &str) -> bool {
     let attempt = async {
-        let (dir, others) = (directory(node), MemberFile::read(node).map_err(|problem| problem.to_string())?.others);
+        let dir = directory(node);
+        let MemberFile { others, listen, bind, .. } = MemberFile::read(node).map_err(|problem| problem.to_string())?;
         if others.is_empty() {
             return Err(
                 "no other member is known; if the store is lost, run `shimai cluster destroy --force`, and create or join a cluster".into()
@@ -205,6 +207,13 @@ async fn rejoin(node: &Node, reason: &str) -> bool {
         }
         // Each rejoin changes the voters, so none is requested before the new store can be written.
         probe(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+        // A clone at another address would make the store of its original obsolete while that reboots.
+        if bind.all_local(&listen).into_iter().all(|address| check_can_listen(&[address], &[address]).is_err()) {
+            let name = node.name();
+            return Err(format!(
+                "this machine has no address of {name}; unless it is a clone, run `shimai cluster readdress {name}=IP`"
+            ));
+        }
         let NewAddresses(mut new) = NewAddresses::read(&dir);
         let own = new.remove(node.name());
         let others: Vec<SocketAddr> = new.into_values().flatten().chain(others).collect();

@@ -39,6 +39,7 @@ use tokio::task::JoinSet;
 
 use self::member_recovery::StartOutcome;
 use self::node::Node;
+use crate::host::bind_addresses::BindAddresses;
 use crate::host::error::RequestError;
 use crate::host::membership::{MemberFile, cluster_error, directory, is_member};
 use crate::host::node::ShutdownPhase;
@@ -52,7 +53,12 @@ const DEMOTION_TIMEOUT: Duration = Duration::from_secs(2);
 type ManagerSlot<'a> = tokio::sync::RwLockWriteGuard<'a, Option<Arc<Manager>>>;
 
 /// Writes the notes before `cluster init` or `join` creates the store, so that an interrupted member finds them.
-pub(super) fn prepare(node: &Node, listen: &[SocketAddr], is_tight: bool) -> Result<(), RequestError> {
+pub(super) fn prepare(
+    node: &Node,
+    listen: &[SocketAddr],
+    bind: &BindAddresses,
+    is_tight: bool,
+) -> Result<(), RequestError> {
     refuse_replicated_store(node)?;
     let dir = directory(node);
     if dir.join("log").exists() {
@@ -63,6 +69,7 @@ pub(super) fn prepare(node: &Node, listen: &[SocketAddr], is_tight: bool) -> Res
             "this node belongs to a cluster, and is waiting to get its log back from the other members".into();
         return Err(RequestError::Cluster { message, is_usage: false, next: Some("status".into()) });
     }
+    member_address::check_can_listen(&bind.all_local(listen), &[])?;
     // After `cluster destroy`, a cloned machine must not join under the name of its original.
     if member_name::stored(node.state_dir()).is_none() {
         member_name::require(node, node.unused_name.as_deref())?;
@@ -72,7 +79,7 @@ pub(super) fn prepare(node: &Node, listen: &[SocketAddr], is_tight: bool) -> Res
         // If the directory is not writable, writing the notes reports it.
         let _ = std::fs::remove_file(dir.join(name));
     }
-    MemberFile { listen: listen.to_vec(), is_tight, ..MemberFile::default() }.write(node)
+    MemberFile { listen: listen.to_vec(), bind: bind.clone(), is_tight, ..MemberFile::default() }.write(node)
 }
 
 /// Starts the manager, if this node belongs to a cluster. If its store cannot be used, it is started when that changes.
@@ -103,10 +110,11 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<StartOutcome, RequestError
 async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result<StartOutcome, RequestError> {
     let dir = directory(node);
     refuse_replicated_store(node)?;
-    let MemberFile { listen, is_tight, alone, .. } = match MemberFile::read(node) {
+    let MemberFile { listen, bind, is_tight, alone, .. } = match MemberFile::read(node) {
         Ok(member_file) => member_file,
         Err(problem) => return Ok(StartOutcome::Unusable(problem.to_string())),
     };
+    let listen = bind.all_local(&listen);
     if !alone.is_empty() || node.shutdown_phase.current() != ShutdownPhase::NotRequested {
         return Err(cluster_error(
             "a volume is served outside the cluster on this node, or the daemon is shutting down".into(),

@@ -1,6 +1,6 @@
 //! `cluster readdress`: gives this node the new addresses of members, its own among them.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -12,8 +12,10 @@ use shimai_manager::consensus::NewAddresses;
 use shimai_manager::joining::StoppedMember;
 use tokio::time::{sleep, timeout};
 
+use super::member_address::check_can_listen;
 use super::member_recovery::edit_member_file;
 use super::node::Node;
+use crate::host::bind_addresses::BindAddresses;
 use crate::host::error::RequestError;
 use crate::host::membership::{MemberFile, alone_warning, cluster_error, directory};
 
@@ -22,7 +24,11 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Stores the addresses, and starts the manager if it could not listen. Returns the output, and whether anything has changed.
-pub(crate) async fn readdress(node: &Arc<Node>, new: NewAddresses) -> Result<(String, bool), RequestError> {
+pub(crate) async fn readdress(
+    node: &Arc<Node>,
+    new: NewAddresses,
+    bind: &BindAddresses,
+) -> Result<(String, bool), RequestError> {
     let (dir, name, manager) = (directory(node), node.name(), node.manager.read().await.clone());
     // A member with a damaged log needs the addresses in order to rejoin.
     let state = match &manager {
@@ -34,15 +40,22 @@ pub(crate) async fn readdress(node: &Arc<Node>, new: NewAddresses) -> Result<(St
     let known =
         |member: &String| stored.0.get(member).or_else(|| Some(&state.as_ref()?.members.get(member)?.addresses));
     let is_changed = new.0.iter().any(|(member, addresses)| known(member) != Some(addresses));
+    let local_with = |bind: &BindAddresses| new.0.get(name).map(|own| bind.all_local(own)).unwrap_or_default();
+    let local = local_with(bind);
+    let is_rebound = local != local_with(&BindAddresses::of(node));
     if let Some(own) = new.0.get(name) {
-        check_can_listen(own, &manager.as_ref().map(|it| it.consensus().listening()).unwrap_or_default())?;
-        edit_member_file(node, |file| file.move_to(own))?;
+        check_can_listen(&local, &manager.as_ref().map(|it| it.consensus().listening()).unwrap_or_default())?;
+        edit_member_file(node, |file| file.move_to(own, bind))?;
     }
     if let Some(manager) = manager {
         let (consensus, new) = (manager.consensus().clone(), new.clone());
-        let used = spawn_blocking(move || consensus.use_addresses(new)).await;
+        let used = spawn_blocking(move || consensus.use_addresses_at(new, local)).await;
         used.map_err(|_| RequestError::Interrupted)?.map_err(|error| cluster_error(error.to_string()))?;
         spawn(move_replication_addresses(Arc::downgrade(node), Arc::downgrade(&manager)));
+        if is_rebound {
+            let node = Arc::clone(node);
+            spawn(async move { crate::storage::volumes::rebind_all(&node).await });
+        }
     } else {
         stored.0.extend(new.0.clone());
         stored.write(&dir).map_err(|error| cluster_error(error.to_string()))?;
@@ -50,7 +63,7 @@ pub(crate) async fn readdress(node: &Arc<Node>, new: NewAddresses) -> Result<(St
             super::start_supervised(node).await?;
         }
     }
-    Ok((report(node, &new).await, is_changed))
+    Ok((report(node, &new).await, is_changed || is_rebound))
 }
 
 fn check_members(state: &ClusterState, new: &NewAddresses) -> Result<(), CatalogError> {
@@ -65,19 +78,6 @@ fn check_members(state: &ClusterState, new: &NewAddresses) -> Result<(), Catalog
             {
                 return Err(CatalogError::usage(format!("the address {address} belongs to {owner} already")));
             }
-        }
-    }
-    Ok(())
-}
-
-/// Fails unless this node can listen on all `addresses`. It has those in `listening` open.
-pub(super) fn check_can_listen(addresses: &[SocketAddr], listening: &[SocketAddr]) -> Result<(), RequestError> {
-    for address in addresses {
-        let port = if listening.contains(address) { 0 } else { address.port() };
-        if let Err(error) = TcpListener::bind((address.ip(), port)) {
-            return Err(cluster_error(format!(
-                "this node cannot listen on {address}: {error}; name an address that this machine has, with a free port"
-            )));
         }
     }
     Ok(())

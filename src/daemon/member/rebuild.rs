@@ -25,7 +25,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::member_recovery::edit_member_file;
 use super::node::Node;
-use super::{member_backup, readdress};
+use super::{member_address, member_backup};
+use crate::host::bind_addresses::BindAddresses;
 use crate::host::error::RequestError;
 use crate::host::membership::{self, MemberFile, cluster_error, directory};
 use crate::host::reply_sink::ReplySink;
@@ -48,14 +49,20 @@ pub(crate) async fn preview(node: &Node) -> Result<String, RequestError> {
 }
 
 /// Rebuilds the cluster `name`. `addresses` is empty if this node keeps its own.
-pub(crate) async fn rebuild(node: &Arc<Node>, name: &str, addresses: Vec<SocketAddr>) -> Result<String, RequestError> {
+pub(crate) async fn rebuild(
+    node: &Arc<Node>,
+    name: &str,
+    addresses: Vec<SocketAddr>,
+    bind: BindAddresses,
+) -> Result<String, RequestError> {
     let (state, file) = (local_state(node).await?, MemberFile::read(node)?);
     if state.name != name {
         return Err(cluster_error(format!("this node belongs to cluster {:?}, not {name:?}", state.name)));
     }
-    let (addresses, manager) = (if addresses.is_empty() { file.listen } else { addresses }, node.try_manager());
-    readdress::check_can_listen(
-        &addresses,
+    let (addresses, bind) = if addresses.is_empty() { (file.listen, file.bind) } else { (addresses, bind) };
+    let manager = node.try_manager();
+    member_address::check_can_listen(
+        &bind.all_local(&addresses),
         &manager.as_ref().map(|it| it.consensus().listening()).unwrap_or_default(),
     )?;
     if let Some(manager) = manager {
@@ -65,7 +72,7 @@ pub(crate) async fn rebuild(node: &Arc<Node>, name: &str, addresses: Vec<SocketA
         operate::bring_down(node, resource, &ReplySink::discarding()).await?;
     }
     super::stop_permanently(node).await?;
-    let rewritten = rewrite(node, addresses).await;
+    let rewritten = rewrite(node, addresses, &bind).await;
     // After a failure, the node continues as a member of the old cluster.
     let started = super::start_supervised(node).await;
     let mut lines = rewritten?;
@@ -132,7 +139,7 @@ fn check_is_alone(manager: &Manager) -> Result<(), RequestError> {
 }
 
 /// Rewrites the member's files, and returns the lines of the report.
-async fn rewrite(node: &Node, addresses: Vec<SocketAddr>) -> Result<Vec<String>, RequestError> {
+async fn rewrite(node: &Node, addresses: Vec<SocketAddr>, bind: &BindAddresses) -> Result<Vec<String>, RequestError> {
     let member = open(node).await?;
     let survivor = inspect(node, member.state()).await;
     let mut lines = vec![format!("{} is now the only member of cluster {}", node.name(), member.state().name)];
@@ -140,7 +147,7 @@ async fn rewrite(node: &Node, addresses: Vec<SocketAddr>) -> Result<Vec<String>,
     // The copy would bring the old certificate back.
     member_backup::remove(&directory(node))
         .map_err(|source| RequestError::System { action: format!("remove {}", member_backup::FILE), source })?;
-    edit_member_file(node, |file| file.move_to(&addresses))?;
+    edit_member_file(node, |file| file.move_to(&addresses, bind))?;
     let rebuilt = spawn_blocking(move || member.rebuild(&survivor, addresses)).await;
     rebuilt.map_err(|_| RequestError::Interrupted)?.map_err(|error| cluster_error(error.to_string()))?;
     edit_member_file(node, |file| (file.others, file.alone) = (Vec::new(), Vec::new()))?;

@@ -24,6 +24,7 @@ use super::resync_cycle;
 use super::running::RunningResource;
 use super::{managed, node_ids};
 use crate::host;
+use crate::host::bind_addresses::BindAddresses;
 use crate::host::error::RequestError;
 use crate::host::node::ShutdownPhase;
 use crate::host::{config_files, volume_files};
@@ -245,6 +246,7 @@ impl Node {
                 _ => RequestError::Configuration { message },
             }
         })?;
+        BindAddresses::of(self).apply(&mut resource);
         if let Some(running) = self.find(name) {
             node_ids::keep(config, &running.resource(), &mut resource);
         }

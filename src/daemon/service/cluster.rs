@@ -25,19 +25,18 @@ use shimai_model::state::DiskState;
 
 use super::Caller;
 use super::cluster_json::{self, Failure};
+use crate::host::bind_addresses::BindAddresses;
 use crate::host::error::RequestError;
 use crate::host::membership;
 use crate::host::membership::directory;
 use crate::host::membership::{cluster_error, manager, no_manager_message};
 use crate::host::reply_sink::ReplySink;
+use crate::member::member_address::PORT;
 use crate::member::{self, start_supervised, stop_permanently};
 use crate::member::{member_address, promote_alone};
 use crate::monitoring::storage_status;
 use crate::node::Node;
 use crate::resources::managed;
-
-/// The default port for connections between members.
-const PORT: u16 = 7780;
 
 /// The timeout for a volume to come up after it was just added to the manager. `POLL_INTERVAL` is the polling interval.
 const VOLUME_UP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -327,13 +326,13 @@ async fn create_cluster(
             "an arbiter cannot create a cluster; create it on a node, then run `shimai cluster join` here".into(),
         ));
     }
-    let mut founder = new_member(node, MemberKind::Node, addresses, ROUTE_PROBE_ADDRESS)?;
+    let (mut founder, bind) = new_member(node, MemberKind::Node, addresses, ROUTE_PROBE_ADDRESS)?;
     if founder.addresses.is_empty() {
         let only = member_address::only_reachable(interfaces::addresses().unwrap_or_default())?;
         founder.addresses.extend(only.map(|address| SocketAddr::new(address, PORT)));
     }
     let dir = directory(node);
-    member::prepare(node, &founder.addresses, is_tight)?;
+    member::prepare(node, &founder.addresses, &bind, is_tight)?;
     joining::create_cluster(&dir, name, &founder)
         .map_err(|error| from_join_error(&error, node, "cluster init NAME"))?;
     start_supervised(node).await?;
@@ -365,10 +364,14 @@ async fn join(node: &Arc<Node>, token: &str, kind: MemberKind, addresses: &[Stri
         next: Some("cluster join < FILE".into()),
     })?;
     let destination = token.addresses().first().copied().unwrap_or(ROUTE_PROBE_ADDRESS);
-    let new_member = new_member(node, kind, addresses, destination)?;
+    let (new_member, bind) = new_member(node, kind, addresses, destination)?;
     let dir = directory(node);
-    member::prepare(node, &new_member.addresses, token.is_tight())?;
-    joining::join(&dir, &token, &new_member).await.map_err(|error| from_join_error(&error, node, "cluster join"))?;
+    member::prepare(node, &new_member.addresses, &bind, token.is_tight())?;
+    let behind_nat = new_member.addresses.iter().map(|it| (*it, bind.local(*it))).filter(|(it, local)| it != local);
+    let behind_nat: Vec<_> = behind_nat.collect();
+    joining::join_behind_nat(&dir, &token, &new_member, &behind_nat)
+        .await
+        .map_err(|error| from_join_error(&error, node, "cluster join"))?;
     start_supervised(node).await?;
     if !manager(node).await?.wait_until_admitted().await {
         let message = format!(
@@ -439,27 +442,19 @@ async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String
     Ok("this node has left the cluster; its volumes are down, and their data is unchanged".to_owned())
 }
 
-/// Parses a member's address, whose port is optional.
-pub(super) fn parse_address(text: &str) -> Result<SocketAddr, RequestError> {
-    let address = text.parse().or_else(|_| text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, PORT)));
-    address.map_err(|_| RequestError::Cluster {
-        message: format!("invalid address {text:?}: expected a form such as 10.0.0.1 or 10.0.0.1:{PORT}"),
-        is_usage: true,
-        next: None,
-    })
-}
-
 fn new_member(
     node: &Node,
     kind: MemberKind,
     arguments: &[String],
     destination: SocketAddr,
-) -> Result<NewMember, RequestError> {
-    let mut addresses = arguments.iter().map(|text| parse_address(text)).collect::<Result<Vec<_>, _>>()?;
+) -> Result<(NewMember, BindAddresses), RequestError> {
+    let mut bind = BindAddresses::default();
+    let mut addresses =
+        arguments.iter().map(|text| member_address::parse(text, &mut bind)).collect::<Result<Vec<_>, _>>()?;
     if addresses.is_empty() {
         addresses.extend(replication_address(node).or_else(|| address_towards(destination)));
     }
-    Ok(NewMember { node: node.name().to_owned(), kind, addresses })
+    Ok((NewMember { node: node.name().to_owned(), kind, addresses }, bind))
 }
 
 /// Returns this node's replication IP address from the configuration, with the default cluster port.

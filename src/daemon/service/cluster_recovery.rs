@@ -9,10 +9,10 @@ use shimai_io::task::spawn;
 use shimai_manager::AdminReply;
 use shimai_manager::consensus::NewAddresses;
 
-use super::cluster::parse_address;
+use crate::host::bind_addresses::BindAddresses;
 use crate::host::error::RequestError;
 use crate::host::membership::{cluster_error, is_member};
-use crate::member::{readdress, rebuild};
+use crate::member::{member_address, readdress, rebuild};
 use crate::node::Node;
 
 /// Runs the command to its end, even if the client disconnects.
@@ -35,23 +35,27 @@ async fn lock_member(node: &Node) -> Result<tokio::sync::MutexGuard<'_, ()>, Req
 
 async fn run(node: Arc<Node>, command: RecoveryCommand) -> Result<(String, bool), RequestError> {
     let _turn = lock_member(&node).await?;
+    let mut bind = BindAddresses::default();
     match command {
         RecoveryCommand::Rebuild { name: None, .. } => Ok((rebuild::preview(&node).await?, false)),
         RecoveryCommand::Rebuild { name: Some(name), addresses: texts } => {
             let mut addresses = Vec::new();
-            texts.iter().try_for_each(|text| add_address(&mut addresses, text))?;
-            Ok((rebuild::rebuild(&node, &name, addresses).await?, true))
+            texts.iter().try_for_each(|text| add_address(&mut addresses, text, &mut bind))?;
+            Ok((rebuild::rebuild(&node, &name, addresses, bind).await?, true))
         }
         RecoveryCommand::Readdress(moves) => {
             let mut new = NewAddresses::default();
-            moves.into_iter().try_for_each(|(member, text)| add_address(new.0.entry(member).or_default(), &text))?;
-            readdress::readdress(&node, new).await
+            for (member, text) in moves {
+                let bind = if member == node.name() { &mut bind } else { &mut BindAddresses::default() };
+                add_address(new.0.entry(member).or_default(), &text, bind)?;
+            }
+            readdress::readdress(&node, new, &bind).await
         }
     }
 }
 
-fn add_address(addresses: &mut Vec<SocketAddr>, text: &str) -> Result<(), RequestError> {
-    let address = parse_address(text)?;
+fn add_address(addresses: &mut Vec<SocketAddr>, text: &str, bind: &mut BindAddresses) -> Result<(), RequestError> {
+    let address = member_address::parse(text, bind)?;
     if address.ip().is_unspecified() || address.ip().is_multicast() || address.port() == 0 {
         return Err(CatalogError::usage(format!("other members cannot connect to {address}")).into());
     }

@@ -335,7 +335,7 @@ fn port_objection(node: &Node, needs: &Needs) -> Option<CatalogError> {
     let (state, own, name) = (node.try_manager()?.consensus().latest(), node.name(), &needs.name);
     let ip = needs.ip.or_else(|| Some(state.members.get(own)?.addresses.first()?.ip()))?;
     let address = SocketAddr::new(ip, needs.port.filter(|_| node.find(name).is_none())?);
-    let error = TcpListener::bind(address).err()?;
+    let error = TcpListener::bind(crate::host::bind_addresses::BindAddresses::of(node).local(address)).err()?;
     let error = CatalogError::new(format!("{own} cannot listen at {address} for the peers of {name}: {error}"));
     Some(error.next("help volume add-copy    (--address chooses another address or port of that node)"))
 }

@@ -67,7 +67,7 @@ pub const COMMANDS: &[CommandSpec] = commands! {
     "cluster token" "[NODE]" membership::token,
         "Prints a token that lets one node join within ten minutes. With NODE, only that node can use it, and it can replace a member that has lost its disk." "";
     "cluster join" "[--arbiter] [--address IP[:PORT]]..." membership::join,
-        "Joins this node to a cluster, with a token from standard input. An arbiter runs no services, and provides the third vote for two nodes." "--arbiter";
+        "Joins this node to a cluster, with a token from standard input. An arbiter runs no services, and provides the third vote for two nodes. Behind NAT, advertise an address as PUBLIC-IP,bind=LOCAL-IP; init, readdress and rebuild take that form too." "--arbiter";
     "cluster status" "[--json]" membership::status,
         "Shows the cluster, its members, the network paths to them, and the actions in progress." "";
     "cluster leave" "NODE [--force]" membership::leave,

@@ -69,11 +69,21 @@ impl Consensus {
     /// # Errors
     /// This member cannot listen on its new addresses, or cannot store them.
     pub fn use_addresses(&self, new: NewAddresses) -> Result<(), StartError> {
+        let own = new.0.get(self.node()).cloned().unwrap_or_default();
+        self.use_addresses_at(new, own)
+    }
+
+    /// Like [`use_addresses`](Self::use_addresses), for a member that listens on `local` instead of its new addresses.
+    ///
+    /// # Errors
+    /// This member cannot listen there, or cannot store the addresses.
+    #[doc(hidden)]
+    pub fn use_addresses_at(&self, new: NewAddresses, local: Vec<SocketAddr>) -> Result<(), StartError> {
         let inner = self.inner();
-        if let Some(own) = new.0.get(&inner.node) {
+        if new.0.contains_key(&inner.node) {
             let _runtime = self.runtime().enter();
-            inner.transport.listen_on(own)?;
-            inner.channels.listen.send_replace(own.clone());
+            inner.transport.listen_on(&local)?;
+            inner.channels.listen.send_replace(local);
         }
         Ok(inner.change_new_addresses(|known| known.0.extend(new.0))?)
     }

@@ -6,10 +6,13 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use thiserror::Error;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::{JoinReply, JoinRequest, JoinToken, MemberCertificates, NewMember, RejoinRequest};
 use crate::consensus::{Consensus, Inner, ProposeError, RaftTiming};
 use crate::identity::{Authority, IdentityError, fingerprint, fingerprint_of_pem, hexadecimal, key_fingerprint};
+use crate::transport::HANDSHAKE_TIMEOUT;
 use shimai_cluster::configuration::Node;
 use shimai_cluster::state::{Entry, Member, MemberKind, Refusal, Revision};
 use shimai_io::clock;
@@ -72,6 +75,10 @@ pub(crate) enum AdmissionFailure {
         "the other members have no quorum without the vote of {0}; start the missing ones, or remove it with `shimai cluster leave {0}` while it still runs"
     )]
     NeededForQuorum(String),
+    #[error(
+        "{node} cannot connect to the advertised address {address}: {error}; correct it, or the rules of the NAT and the firewall"
+    )]
+    Unreachable { node: String, address: SocketAddr, error: std::io::Error },
 }
 
 impl<E: Into<AdmissionError>> From<E> for AdmissionFailure {
@@ -165,10 +172,15 @@ impl Consensus {
 impl Inner {
     /// Admits a new node that presents a token, and issues its certificate.
     pub(crate) async fn admit(&self, join_request: &JoinRequest) -> Result<JoinReply, AdmissionFailure> {
-        let JoinRequest { newcomer, secret, request } = join_request;
+        let JoinRequest { newcomer, secret, request, behind_nat } = join_request;
         let authority = Authority::read(&self.settings.folder)?;
         let is_member = self.state.current().members.contains_key(&newcomer.node);
         self.channels.invitations.redeem(secret, &newcomer.node, &key_fingerprint(request)?, is_member)?;
+        for &address in newcomer.addresses.iter().filter(|address| behind_nat.contains(address)) {
+            let connected = timeout(HANDSHAKE_TIMEOUT, TcpStream::connect(address)).await;
+            let connected = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
+            connected.map_err(|error| AdmissionFailure::Unreachable { node: self.node.clone(), address, error })?;
+        }
         let certificate = authority.sign(&newcomer.node, request)?;
         self.forget_former_node(&newcomer.node).await?;
         let number = self.add_member(newcomer, fingerprint_of_pem(&certificate)?).await?;

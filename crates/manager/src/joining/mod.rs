@@ -107,6 +107,9 @@ pub(super) struct JoinRequest {
     pub(super) secret: String,
     /// The certificate signing request, as PEM.
     pub(super) request: String,
+    /// The advertised addresses that the member should try before it admits the node. Releases up to 0.3.0 ignore them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) behind_nat: Vec<SocketAddr>,
 }
 
 /// The rejoin request of a member that needs a new store.
@@ -186,14 +189,25 @@ pub fn create_cluster(dir: &Path, cluster: &str, founder: &NewMember) -> Result<
 /// # Errors
 /// The node belongs to a cluster, or the cluster does not admit it.
 pub async fn join(dir: &Path, token: &JoinToken, newcomer: &NewMember) -> Result<(), JoinError> {
-    join_boxed(dir, token, newcomer).await
+    join_behind_nat(dir, token, newcomer, &[]).await
 }
 
-fn join_boxed<'a>(dir: &'a Path, token: &'a JoinToken, newcomer: &'a NewMember) -> Boxed<'a, Result<(), JoinError>> {
+/// Like [`join`]. `translated` has advertised addresses, each with its local one. The cluster must reach them.
+#[doc(hidden)]
+pub fn join_behind_nat<'a>(
+    dir: &'a Path,
+    token: &'a JoinToken,
+    newcomer: &'a NewMember,
+    translated: &'a [(SocketAddr, SocketAddr)],
+) -> Boxed<'a, Result<(), JoinError>> {
     Box::pin(async move {
         check(dir, newcomer)?;
         let request = NodeKey::open(dir)?.request()?;
-        let join_request = JoinRequest { newcomer: newcomer.clone(), secret: token.secret.clone(), request };
+        // The member's refusal reports an address that could not be bound.
+        let _listeners: Vec<_> = translated.iter().map(|(_, local)| std::net::TcpListener::bind(local)).collect();
+        let behind_nat = translated.iter().map(|(advertised, _)| *advertised).collect();
+        let join_request =
+            JoinRequest { newcomer: newcomer.clone(), secret: token.secret.clone(), request, behind_nat };
         let caller = PinnedVerifier::client(token.authority.clone())?;
         let join_reply = request_any_member(&token.addresses, &caller, "join", &join_request).await?;
         let certificates =

@@ -35,7 +35,7 @@ pub(crate) use reconciler::VolumeTask;
 use shimai_cluster::catalog::DiskId;
 use shimai_control::Verb;
 use shimai_io::task::spawn_blocking;
-pub(crate) use start::before_start;
+pub(crate) use start::{before_start, rebind_all};
 
 use self::error::VolumeError;
 use super::node::Node;

@@ -149,6 +149,19 @@ pub(super) async fn update_definition(node: &Node, name: &str) -> Result<(), Vol
     adjust_running(node, &state, name, &out).await.map_err(|error| VolumeError::Adjust { name: name.to_owned(), error })
 }
 
+/// Moves the running volumes to new local addresses, of which the log shows nothing. It waits for quorum.
+pub(crate) async fn rebind_all(node: &Node) {
+    for name in crate::host::volume_files::defined_names(node) {
+        while let Err(error) = update_definition(node, &name).await {
+            if !matches!(error, VolumeError::NoQuorum) || node.try_manager().is_none() {
+                tracing::warn!(resource = name, "{error}");
+                break;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
 /// Whether the copy has been given another disk, and the scheduler has yet to stop its replica.
 fn runs_on_replaced_disk(node: &Node, state: &ClusterState, name: &str) -> bool {
     let unprepared = local_copy(state, node, name).filter(|copy| copy.backlog.needs_preparation);

@@ -1,0 +1,58 @@
+//! The local addresses of a member that the others reach through NAT.
+//!
+//! The log and the definitions of volumes have only the advertised addresses. This node translates them before it binds a socket.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+use shimai_config::Resource;
+
+use super::membership::MemberFile;
+use super::node::Node;
+
+/// The local IP address for each advertised one that this machine does not have. Ports are not translated.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BindAddresses(pub(crate) BTreeMap<IpAddr, IpAddr>);
+
+impl BindAddresses {
+    pub(crate) fn of(node: &Node) -> Self {
+        MemberFile::read(node).map(|file| file.bind).unwrap_or_default()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The address to bind for an advertised one.
+    pub(crate) fn local(&self, advertised: SocketAddr) -> SocketAddr {
+        self.0.get(&advertised.ip()).map_or(advertised, |ip| SocketAddr::new(*ip, advertised.port()))
+    }
+
+    pub(crate) fn all_local(&self, advertised: &[SocketAddr]) -> Vec<SocketAddr> {
+        advertised.iter().map(|address| self.local(*address)).collect()
+    }
+
+    /// Translates this node's end of each replication path.
+    pub(crate) fn apply(&self, resource: &mut Resource) {
+        for peer in &mut resource.peers {
+            for own in peer.more_paths.iter_mut().map(|(own, _)| own).chain([&mut peer.my_address]) {
+                if let Some(local) = own.ip().and_then(|ip| self.0.get(&ip)) {
+                    own.host = local.to_string();
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_mapping_translates_only_its_addresses_and_keeps_the_ports() {
+        let text = r#"{"listen":["192.0.2.1:7000","10.1.0.1:7780"],"bind":{"192.0.2.1":"10.0.0.1"}}"#;
+        let file: MemberFile = serde_json::from_str(text).unwrap();
+        assert_eq!(format!("{:?}", file.bind.all_local(&file.listen)), "[10.0.0.1:7000, 10.1.0.1:7780]");
+    }
+}
