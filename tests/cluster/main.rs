@@ -55,6 +55,7 @@ mod large_configurations;
 mod machine;
 mod manual_failover;
 mod member_faults;
+mod member_identity;
 mod members;
 mod memory;
 mod misconfiguration;
