@@ -13,7 +13,6 @@ use super::{JoinReply, JoinRequest, JoinToken, MemberCertificates, NewMember, Re
 use crate::consensus::{Consensus, Inner, ProposeError, RaftTiming};
 use crate::identity::{Authority, IdentityError, fingerprint, fingerprint_of_pem, hexadecimal, key_fingerprint};
 use crate::transport::HANDSHAKE_TIMEOUT;
-use shimai_cluster::configuration::Node;
 use shimai_cluster::state::{Entry, Member, MemberKind, Refusal, Revision};
 use shimai_io::clock;
 use shimai_io::random::fill_random;
@@ -217,19 +216,19 @@ impl Inner {
         Ok(self.join_reply(number, None))
     }
 
-    /// Removes the attributes that a former member of this name has left, such as `standby`. Any other change of the
-    /// configuration drops them too.
+    /// Ends the standby and maintenance of a former member of this name. Its other attributes stay, because the nodes that join
+    /// after `cluster rebuild` need them.
     async fn forget_former_node(&self, node: &str) -> Result<(), AdmissionError> {
         let mut attempt = 0;
         loop {
             let state = self.state.current();
             let mut configuration = state.configuration().cloned().unwrap_or_default();
-            let has_settings = |it: &Node| it.name == node && !(it.attributes.is_empty() && it.capacity.is_empty());
-            if state.members.contains_key(node) || !configuration.nodes.iter().any(has_settings) {
+            let former = configuration.nodes.iter_mut().find(|it| it.name == node && !state.members.contains_key(node));
+            let removed = former.map(|it| ["standby", "maintenance"].map(|name| it.attributes.remove(name)));
+            if removed.is_none_or(|values| values == [None, None]) {
                 return Ok(());
             }
-            configuration.nodes.retain(|it| it.name != node);
-            let sentence = format!("the attributes of the former member {node} were removed");
+            let sentence = format!("the standby and maintenance of the former member {node} have ended");
             let revision =
                 Revision { number: 0, at: crate::status::now(), by: "shimai".into(), sentence, configuration };
             match self.propose(Entry::Configure { from: state.revision(), revision }).await? {

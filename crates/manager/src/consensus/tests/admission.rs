@@ -48,7 +48,7 @@ fn token_does_not_replace_a_voter_that_the_quorum_needs() {
 }
 
 #[test]
-fn attributes_pass_to_a_replacement_but_not_to_a_new_member_of_the_same_name() {
+fn standby_passes_to_a_replacement_but_not_to_a_new_member_of_the_same_name() {
     let nodes = cluster(&PAIR[..1]);
     let written = || shimai_cluster::effective::written(&nodes[0].consensus().latest());
     let join = |name| {
@@ -58,11 +58,13 @@ fn attributes_pass_to_a_replacement_but_not_to_a_new_member_of_the_same_name() {
     };
     join(None);
     let (mut configuration, (by, sentence)) = (written(), Default::default());
-    configuration.nodes.iter_mut().for_each(|node| _ = node.attributes.insert("standby".into(), "on".into()));
+    for node in &mut configuration.nodes {
+        node.attributes.extend([("standby".into(), "on".into()), ("rack".into(), "4".into())]);
+    }
     let revision = Revision { number: 0, at: Timestamp(0), by, sentence, configuration };
     nodes[0].commit(&Entry::Configure { from: 0, revision });
-    assert_eq!(join(Some("b")), [1, 1]);
+    assert_eq!(join(Some("b")), [2, 2]);
     nodes[0].commit(&Entry::Leave { node: "b".into() });
     wait_for_voters(&nodes[0], 1);
-    assert_eq!(join(None), [1, 0]);
+    assert_eq!(join(None), [2, 1]);
 }
