@@ -1,7 +1,6 @@
 //! Volumes with `--mount`, on machines that have their own mount tables.
 
 use crate::doc_cluster::{commands, section};
-use crate::harness::network::address;
 use crate::harness::tools::{assert_root, find};
 use crate::harness::wait::{LONG, until};
 use crate::machine::Machine;
@@ -34,17 +33,25 @@ impl Machines {
     }
 
     pub(crate) fn with_count(count: usize) -> Self {
+        Self::with_networks(count, 1)
+    }
+
+    /// Boots `count` machines that are members with an address in each network.
+    pub(crate) fn with_networks(count: usize, networks: usize) -> Self {
         assert_root();
         ["nbdfuse", "losetup"].into_iter().for_each(|program| drop(find(program)));
-        let network = Network::new(count);
+        let network = Network::with_networks(count, networks);
         let dir = tempfile::Builder::new().prefix("shimai-cluster-").tempdir().unwrap();
         let machines = (0..count).map(|side| boot(dir.path(), &network, side)).collect();
         let cluster = Self { machines, network, dir };
-        cluster.sh(0, &format!("shimai cluster init lab --address {}", address(0)));
+        cluster.sh(0, &format!("shimai cluster init lab {}", cluster.network.address_options(0)));
         cluster.sh(0, "shimai resource op defaults timeout=2min");
         for side in 1..count {
             let token = cluster.sh(0, "shimai cluster token");
-            cluster.sh(side, &format!("echo {} | shimai cluster join --address {}", token.trim(), address(side)));
+            cluster.sh(
+                side,
+                &format!("echo {} | shimai cluster join {}", token.trim(), cluster.network.address_options(side)),
+            );
         }
         cluster.wait_for_members();
         cluster

@@ -4,7 +4,6 @@ use crate::harness::Node;
 use crate::harness::cluster::{is_idle, is_in_sync};
 use crate::harness::disks::first_difference;
 use crate::harness::nbd::Nbd;
-use crate::harness::network::address;
 use crate::harness::node::summary;
 use crate::harness::tools::assert_root;
 use crate::harness::wait::{SHORT, until};
@@ -81,12 +80,17 @@ impl VolumeLab {
 
     /// Like `new`, with `SHIMAI_CRASH_POINT` set for every daemon.
     pub(crate) fn with_crash_point(crash_point: Option<&str>) -> Self {
-        Self::build(NAMES.len(), crash_point)
+        Self::build(NAMES.len(), 1, crash_point)
     }
 
     /// Like `new`, with up to six nodes.
     pub(crate) fn with_nodes(count: usize) -> Self {
-        Self::build(count, None)
+        Self::build(count, 1, None)
+    }
+
+    /// Like `with_nodes`, for members that have an address in each of several networks.
+    pub(crate) fn with_networks(count: usize, networks: usize) -> Self {
+        Self::build(count, networks, None)
     }
 
     /// Like `new`, for volumes that follow `rules`.
@@ -102,8 +106,12 @@ impl VolumeLab {
 
     /// Starts the daemons without forming a cluster.
     pub(crate) fn unjoined(count: usize, crash_point: Option<&str>) -> Self {
+        Self::unjoined_in(count, 1, crash_point)
+    }
+
+    fn unjoined_in(count: usize, networks: usize, crash_point: Option<&str>) -> Self {
         assert_root();
-        let network = Network::new(count);
+        let network = Network::with_networks(count, networks);
         // A short path leaves room for the socket of a volume with the longest name.
         let dir = tempfile::Builder::new().prefix("shimai-").tempdir().expect("there is room for a directory");
         let nodes = (0..count).map(|side| {
@@ -117,9 +125,9 @@ impl VolumeLab {
         lab
     }
 
-    fn build(count: usize, crash_point: Option<&str>) -> Self {
-        let lab = Self::unjoined(count, crash_point);
-        lab.ok(0, &format!("cluster init lab --address {}", address(0)));
+    fn build(count: usize, networks: usize, crash_point: Option<&str>) -> Self {
+        let lab = Self::unjoined_in(count, networks, crash_point);
+        lab.ok(0, &format!("cluster init lab {}", lab.network.address_options(0)));
         (1..count).for_each(|side| lab.join(side, &lab.ok(0, "cluster token")));
         let votes = lab.ok(count - 1, "quorum status");
         assert!(votes.contains(&format!(" of {count} are present")), "a join has returned too early: {votes}");
@@ -129,7 +137,8 @@ impl VolumeLab {
 
     /// Joins a node to the cluster with a token.
     pub(crate) fn join(&self, side: usize, token: &str) {
-        run_with_input(&self.nodes[side], &["cluster", "join", "--address", &address(side)], token);
+        let line = format!("cluster join {}", self.network.address_options(side));
+        run_with_input(&self.nodes[side], &line.split(' ').collect::<Vec<_>>(), token);
     }
 
     /// Waits until all running nodes have quorum and see each other online.
