@@ -55,6 +55,8 @@ const PROBE_BYTES: usize = 128 << 10;
 #[derive(Debug)]
 pub(crate) enum StartOutcome {
     Running(Weak<Manager>),
+    /// None of the member's addresses can be bound. The message has been reported.
+    NoAddress(String),
     /// The store cannot be read or written for this reason. Its contents may be intact.
     Unusable(String),
     /// The store has lost data, or is a copy.
@@ -66,7 +68,7 @@ pub(crate) enum StartOutcome {
 pub(crate) struct StoreRecovery {
     /// Held while the member's files are restored.
     supervisor: Mutex<Supervisor>,
-    /// Held during `cluster rebuild` and `cluster readdress`.
+    /// Held during `cluster rebuild` and `cluster readdress`, and while the supervisor starts the manager.
     pub(crate) commands: tokio::sync::Mutex<()>,
 }
 
@@ -137,6 +139,7 @@ pub(crate) async fn supervise(node: Arc<Node>, supervisor_id: u64, mut outcome: 
                     }
                 }
             }
+            StartOutcome::NoAddress(_) => tokio::time::sleep(RETRY_DELAY / 2).await,
             StartOutcome::Unusable(why) => {
                 node.store_error.report(unusable_message(&why));
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -146,6 +149,8 @@ pub(crate) async fn supervise(node: Arc<Node>, supervisor_id: u64, mut outcome: 
         // A failure here shows again when the manager starts.
         let shared = Arc::clone(&node);
         let _ = spawn_blocking(move || repair_files(&shared, supervisor_id, false)).await;
+        // `cluster readdress` changes the files, and then starts the manager itself.
+        let _turn = node.recovery.commands.lock().await;
         if !is_wanted() {
             return;
         }

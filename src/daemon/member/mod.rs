@@ -28,6 +28,7 @@ use shimai_cluster::commands::Hazard;
 use shimai_cluster::grants::LeaseTiming;
 use shimai_io::device_stack;
 use shimai_io::task::{boxed, spawn};
+use shimai_io::tcp::{self, SocketError, StreamOptions};
 use shimai_io::watched::Watched;
 use shimai_manager::agents::AgentHost;
 use shimai_manager::consensus::{self, StartError};
@@ -82,7 +83,8 @@ pub(super) fn prepare(
     MemberFile { listen: listen.to_vec(), bind: bind.clone(), is_tight, ..MemberFile::default() }.write(node)
 }
 
-/// Starts the manager, if this node belongs to a cluster. If its store cannot be used, it is started when that changes.
+/// Starts the manager, if this node belongs to a cluster. If its store or its addresses cannot be used, it is started
+/// when that changes.
 pub(super) async fn start_supervised(node: &Arc<Node>) -> Result<(), RequestError> {
     start_supervised_in(node, node.manager.write().await).await
 }
@@ -97,7 +99,10 @@ pub(super) async fn start_supervised_in(node: &Arc<Node>, manager_slot: ManagerS
     // A failure here shows again when the manager starts.
     let _ = member_recovery::repair_files(node, supervisor_id, false);
     let stage = start_in(node, manager_slot).await?;
-    let result = if let StartOutcome::Unusable(why) = &stage { Err(cluster_error(why.clone())) } else { Ok(()) };
+    let result = match &stage {
+        StartOutcome::Unusable(why) | StartOutcome::NoAddress(why) => Err(cluster_error(why.clone())),
+        _ => Ok(()),
+    };
     spawn(member_recovery::supervise(Arc::clone(node), supervisor_id, stage));
     result
 }
@@ -145,20 +150,17 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
     if let Err(error) = installed {
         tracing::warn!("cannot create the Pacemaker tools for agents in {}: {error}", host.tools.display());
     }
+    let resumption = node.resumptions.take_for_manager();
+    // Opening the store counts as a start of this member, so the retries must not get that far.
+    if let Err(error) = check_any_address(listen.iter().copied()) {
+        return Ok(no_address(node, &error));
+    }
     let (raft_timing, timing) = match is_tight {
         true => (consensus::RaftTiming::TIGHT, LeaseTiming::TIGHT),
         false => (consensus::RaftTiming::default(), LeaseTiming::ORDINARY),
     };
     let settings = Settings { folder: dir, listen, patience: raft_timing, timing, host };
-    let manager = match Manager::start_resuming(
-        settings,
-        node.resumptions.take_for_manager(),
-        volume_requests,
-        replica_events,
-        rollouts,
-    )
-    .await
-    {
+    let manager = match Manager::start_resuming(settings, resumption, volume_requests, replica_events, rollouts).await {
         Ok(manager) => Arc::new(manager),
         Err(StartError::Store(StoreError::Missing { path })) => {
             return Ok(StartOutcome::Damaged(format!("{path} is missing")));
@@ -169,14 +171,7 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
         Err(error @ (StartError::Store(_) | StartError::Identity(_) | StartError::Log(_))) => {
             return Ok(StartOutcome::Unusable(error.to_string()));
         }
-        Err(StartError::Socket(error)) => {
-            let name = node.name();
-            let message = format!(
-                "this node cannot listen for the other members: {error}; if its address has changed, run `shimai cluster readdress {name}=IP`, and otherwise restart shimaid"
-            );
-            node.store_error.report(message.clone());
-            return Err(cluster_error(message));
-        }
+        Err(StartError::Socket(error)) => return Ok(no_address(node, &error)),
         Err(error) => return Err(cluster_error(error.to_string())),
     };
     node.resync_hook.get_or_init(|| crate::storage::snapshots::resync_hook(node));
@@ -201,6 +196,21 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
     spawn(crate::storage::operations::advance_operations(Arc::downgrade(&manager)));
     spawn(crate::resources::nbd_ports::share(Arc::downgrade(node), Arc::downgrade(&manager)));
     Ok(StartOutcome::Running(Arc::downgrade(manager_slot.insert(manager))))
+}
+
+/// Fails if there are addresses, and this node can listen on none of them.
+fn check_any_address(addresses: impl Iterator<Item = SocketAddr>) -> Result<(), SocketError> {
+    let results = addresses.map(|address| tcp::listener(address, &StreamOptions::default()).map(drop));
+    results.reduce(Result::or).unwrap_or(Ok(()))
+}
+
+fn no_address(node: &Node, error: &SocketError) -> StartOutcome {
+    let name = node.name();
+    let message = format!(
+        "this node cannot listen for the other members, and keeps trying: {error}; if its address has changed, run `shimai cluster readdress {name}=IP`"
+    );
+    node.store_error.report(message.clone());
+    StartOutcome::NoAddress(message)
 }
 
 /// Stops the manager for good, and brings down its volumes.

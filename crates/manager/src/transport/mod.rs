@@ -6,6 +6,7 @@
 //!
 //! Not here: the contents of requests.
 
+mod binding;
 mod data_connection;
 mod failure;
 mod frame;
@@ -36,7 +37,7 @@ use link::{MemberLink, Outgoing};
 use shimai_cluster::state::{Charter, ClusterState, Incarnation, Member};
 use shimai_io::clock;
 use shimai_io::task::boxed;
-use shimai_io::tcp::{self, SocketError, StreamOptions};
+use shimai_io::tcp::SocketError;
 use shimai_io::watched::Watched;
 use shimai_model::time::Instant;
 
@@ -259,28 +260,8 @@ impl Transport {
             inbox,
         });
         let transport = Self { shared, peers: Mutex::default(), listening: Mutex::default() };
-        transport.listen_on(listen)?;
+        transport.listen_on_any(listen)?;
         Ok((transport, requests))
-    }
-
-    /// Listens on these addresses too.
-    pub(super) fn listen_on(&self, addresses: &[SocketAddr]) -> Result<(), SocketError> {
-        let mut listening = lock_ignoring_poison(&self.listening);
-        for address in addresses {
-            if listening.contains_key(address) {
-                continue;
-            }
-            let socket = tcp::listener(*address, &StreamOptions::default())?;
-            tcp::set_nonblocking(&socket, true)?;
-            let listener = tokio::net::TcpListener::from_std(socket.into());
-            let listener = listener.map_err(|source| SocketError::System { action: "listen for members", source })?;
-            listening.entry(*address).or_default().spawn(listener::listen(Arc::clone(&self.shared), listener));
-        }
-        Ok(())
-    }
-
-    pub(super) fn listening_addresses(&self) -> Vec<SocketAddr> {
-        lock_ignoring_poison(&self.listening).keys().copied().collect()
     }
 
     /// Closes all connections, and releases the listening addresses.
