@@ -6,7 +6,8 @@ use std::path::Path;
 
 const BYTES_MAX: u64 = 1 << 20;
 
-pub(super) fn read(path: &Path) -> io::Result<String> {
+/// Reads a file as UTF-8 with Unix line ends. Bytes that cannot be decoded become U+FFFD.
+pub fn read(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     if File::open(path)?.take(BYTES_MAX).read_to_end(&mut bytes)? as u64 == BYTES_MAX {
         return Err(io::ErrorKind::FileTooLarge.into());
@@ -28,7 +29,7 @@ pub(super) fn decode(bytes: &[u8]) -> String {
 }
 
 /// The lines that have more than a comment, without it and with their numbers.
-pub(super) fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+pub fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let lines = text.lines().map(|line| {
         let is_comment = |at: &usize| line[..*at].chars().next_back().is_none_or(char::is_whitespace);
         line[..line.match_indices(['#', ';']).map(|(at, _)| at).find(is_comment).unwrap_or(line.len())].trim()

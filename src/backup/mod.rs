@@ -21,8 +21,7 @@ pub mod fuzzing;
 mod header;
 mod image;
 mod inventory;
-#[cfg(feature = "full")]
-mod key_file;
+pub mod key_file;
 pub mod listing;
 mod location;
 mod mount_check;

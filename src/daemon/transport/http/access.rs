@@ -7,6 +7,7 @@ use std::path::Path;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper::http::uri::Authority;
 use sha2::{Digest, Sha256};
+use shimai_backup::key_file;
 use subtle::ConstantTimeEq;
 
 /// The minimum password length. Failed attempts are not limited, because that would let an attacker lock out an
@@ -23,6 +24,8 @@ pub(super) enum UsersError {
     Line(usize),
     #[error("line {0}: a password must have at least {PASSWORD_CHARACTERS_MIN} characters")]
     Short(usize),
+    #[error("line {0}: the encoding is unknown; save the file as UTF-8")]
+    Encoding(usize),
 }
 
 #[derive(Clone, Debug)]
@@ -39,21 +42,27 @@ impl HttpUsers {
         if path.metadata()?.permissions().mode() & 0o006 != 0 {
             return Err(UsersError::Open);
         }
-        Self::parse(&std::fs::read_to_string(path)?)
+        Self::parse(&key_file::read(path)?)
     }
 
     fn parse(text: &str) -> Result<Self, UsersError> {
         let lines =
             (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
         let users = lines.map(|(number, line)| {
-            let Some((role @ ("viewer" | "operator"), rest)) = line.split_once(' ') else {
+            // A password with replaced characters would be easier to guess than the one in the file.
+            if line.contains([char::REPLACEMENT_CHARACTER, '\0']) {
+                return Err(UsersError::Encoding(number));
+            }
+            let (role, rest) = line.split_once(char::is_whitespace).ok_or(UsersError::Line(number))?;
+            let is_operator = role.eq_ignore_ascii_case("operator");
+            if !is_operator && !role.eq_ignore_ascii_case("viewer") {
                 return Err(UsersError::Line(number));
-            };
+            }
             let (name, password) = rest.trim().split_once(':').ok_or(UsersError::Line(number))?;
             if password.chars().count() < PASSWORD_CHARACTERS_MIN {
                 return Err(UsersError::Short(number));
             }
-            Ok((Sha256::digest(rest.trim()).into(), HttpUser { name: name.into(), is_operator: role == "operator" }))
+            Ok((Sha256::digest(rest.trim()).into(), HttpUser { name: name.into(), is_operator }))
         });
         users.collect::<Result<_, _>>().map(Self)
     }
@@ -91,6 +100,21 @@ mod tests {
             let error = HttpUsers::parse(text).err().unwrap().to_string();
             assert!(error.contains(why) && !error.contains("hush"), "{error}");
         }
+    }
+
+    #[test]
+    fn encodings_line_ends_and_blanks_do_not_change_the_users() {
+        const CREDENTIALS: &str = "otto:sixteen #characters: \u{e4}";
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |bytes: &[u8]| std::fs::write(&file, bytes).map(|()| HttpUsers::read(file.path())).unwrap();
+        for start in ["operator\t", " Operator \t ", "# all\roperator\u{a0}", "\r\noperator\u{3000}"] {
+            let text = format!("\u{feff}{start}{CREDENTIALS} \r\n");
+            for bytes in [text.as_bytes().to_vec(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
+                let user = read(&bytes).unwrap().find(&format!("Basic {}", BASE64_STANDARD.encode(CREDENTIALS)));
+                assert!(user.is_some_and(|it| it.is_operator && it.name == "otto"), "{text:?}");
+            }
+        }
+        assert!(matches!(read(b"# \xe4\nviewer a:sixteen-characters-\xe4"), Err(UsersError::Encoding(2))));
     }
 
     #[test]
