@@ -16,7 +16,7 @@ use nix::unistd::{AccessFlags, Pid, access, getppid};
 use sd_notify::NotifyState;
 use shimai_control::replacement::HANDOVER_FILE;
 use shimai_engine::shared_port::SharedPort;
-use shimai_io::task::{boxed, spawn};
+use shimai_io::task::spawn;
 use shimai_io::{backend, descriptor_limit, exit_helper, listeners};
 use shimai_model::text::printable;
 use tokio::signal::unix::{SignalKind, signal};
@@ -144,7 +144,7 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
         Some(name) => name.clone(),
         None => nix::unistd::gethostname().context("cannot get the host name")?.to_string_lossy().into_owned(),
     };
-    let certificates = Certificates::of(&arguments)?;
+    let certificates = Certificates::with_nbd_closed(&arguments)?;
     let (_instance_lock, listener) = take_instance_lock(&arguments.run_dir)?;
     prepare_state_dir(&arguments.state_dir)?;
     exit_helper::watch_threads().context("cannot start the control threads")?;
@@ -164,18 +164,16 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
         .enable_all()
         .build()
         .context("cannot start the control threads")?;
-    let shared_port = runtime.block_on(async { nbd_shared_listen.map(SharedPort::open).transpose() })?;
+    let shared_port = runtime.block_on(async { nbd_shared_listen.and_then(|address| SharedPort::open(address).ok()) });
+    let shared_address = shared_port.as_ref().map(|port| port.address).or(nbd_shared_listen);
     let mut host = host::node::Node::new(arguments, name, certificates);
     host.unused_name = unused_name;
-    let resources = resources::node::Node::new(host, activated_sockets, shared_port.as_ref().map(|port| port.address));
+    let resources = resources::node::Node::new(host, activated_sockets, shared_address);
     let node = super::node::assemble(
         resources,
         Devices::new(device_front_end, Duration::from_secs(device_timeout), pod_mode)?,
     );
-    if let Some(port) = shared_port {
-        let (tls, node) = (node.certificates.nbd(node.arguments()), Arc::clone(&node));
-        runtime.spawn(boxed(port.serve(tls, Arc::new(move |_| node.export_sources()))));
-    }
+    runtime.block_on(resources::network_nbd::open(&node, shared_port));
     if !node.arguments().arbiter
         && let Err(problem) = node.config(None).and_then(|config| node.configured(&config))
     {
@@ -194,7 +192,7 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
     let mut sighup = signal(SignalKind::hangup())?;
     let mut shutdown_phase = node.shutdown_phase.subscribe();
     let takeover = crate::devices::resume::prepare(&node).await;
-    let http_server = HttpServer::open(&node).await?;
+    let http_server = HttpServer::open(&node).await;
     nbd_ports::reserve(&node).await;
     spawn(telemetry::export(Arc::clone(&node)));
     crate::resources::open_ports::warnings(&node).iter().for_each(|warning| tracing::warn!("{warning}"));

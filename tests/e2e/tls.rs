@@ -211,10 +211,29 @@ fn sighup_reloads_certificates_and_revocations_unless_invalid() {
 }
 
 #[test]
+fn unusable_key_closes_only_the_tcp_port_until_it_is_replaced() {
+    let server = TlsServer::prepared(&[]);
+    let (key, saved) = (server.dir("server/server-key.pem"), server.dir("saved.pem"));
+    fs::rename(&key, &saved).unwrap();
+    fs::copy(server.dir("db/client-key.pem"), &key).unwrap();
+    let server = TlsServer { cluster: server.cluster.into_ready(), ..server };
+    let (node, uri) = (&server.cluster.a, server.uri("db", RESOURCE));
+    node.ok(&["primary", RESOURCE]);
+    assert!(node.ok(&["why"]).contains("--nbd-tls-certificates does not work"));
+    assert!(server.opens(&node.nbd_uri(0)) && !server.opens(&uri) && !server.opens(&format!("nbd://{HOST}/data")));
+    fs::rename(saved, key).unwrap();
+    server.wait_for_log("--nbd-tls-certificates works now");
+    assert!(server.opens(&uri) && !server.opens(&server.uri("nobody", RESOURCE)));
+}
+
+#[test]
 fn daemon_refuses_to_start_with_unusable_tls_settings() {
     let server = TlsServer::prepared(&[]);
     fs::copy(server.dir("db/client-key.pem"), server.dir("server/server-key.pem")).unwrap();
-    for (options, text) in [(&[][..], "server-cert.pem"), (&["--nbd-tls=on", "--nbd-allow=data=db"], "verify-peer")] {
+    let link = format!("--link-tls-certificates={}", server.dir("server").display());
+    for (options, text) in
+        [(&[&*link][..], "server-cert.pem"), (&["--nbd-tls=on", "--nbd-allow=data=db"], "verify-peer")]
+    {
         let ended = output(server.cluster.a.daemon_command().args(options));
         assert!(!ended.status.success() && String::from_utf8_lossy(&ended.stderr).contains(text), "{ended:?}");
     }

@@ -51,7 +51,7 @@ impl Expiries {
         let command = format!("systemctl reload shimaid    (on {node}, after replacing the file)");
         let mut found = Vec::new();
         for error in self.reload_errors.lock().unwrap_or_else(PoisonError::into_inner).values().flatten() {
-            let rule = "the old files stay in use, but the daemon cannot start with the new ones";
+            let rule = "the old files stay in use, but only until the daemon restarts";
             found.push(Code::Certificate.finding(node, format!("the last reload has failed: {error}"), rule, &command));
         }
         for CertificateExpiry { file, at, .. } in self.all().into_iter().filter(|it| it.at < now_s + WARNING_SECONDS) {

@@ -18,7 +18,9 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateRevocationListDer, PrivateKeyDer};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::{
+    ClientHello, NoServerSessionStorage, ResolvesServerCert, ResolvesServerCertUsingSni, WebPkiClientVerifier,
+};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use shimai_engine::{LinkTls, NbdTls};
@@ -52,16 +54,32 @@ pub(crate) struct Certificates {
 
 impl Certificates {
     pub(crate) fn of(arguments: &Arguments) -> Result<Self, CertificateError> {
+        let certificates = Self::with_nbd_closed(arguments)?;
+        certificates.load_nbd(arguments).map(|()| certificates)
+    }
+
+    /// Loads only what replication needs. The TLS handshakes of NBD clients fail until [`Self::load_nbd`] has succeeded.
+    pub(crate) fn with_nbd_closed(arguments: &Arguments) -> Result<Self, CertificateError> {
         let mode = arguments.nbd_tls.unwrap_or(TlsMode::VerifyPeer);
         if mode != TlsMode::VerifyPeer && !arguments.nbd_allow.is_empty() {
             return Err(CertificateError::NoNames);
         }
-        let nbd = arguments.nbd_tls_certificates.as_deref().map(|dir| read(dir, mode)).transpose()?;
+        let nbd = arguments.nbd_tls_certificates.as_ref().map(|_| closed());
         let link = arguments.link_tls_certificates.as_deref().map(read_for_link).transpose()?;
         let (nbd, link) = (nbd.map(watch::Sender::new), link.map(watch::Sender::new));
         let certificates = Self { nbd, link, expiries: Expiries::default() };
-        certificates.record_expiries(arguments);
+        certificates.expiries.record("link", arguments.link_tls_certificates.as_deref(), true);
         Ok(certificates)
+    }
+
+    pub(crate) fn load_nbd(&self, arguments: &Arguments) -> Result<(), CertificateError> {
+        let Some((config, dir)) = self.nbd.as_ref().zip(arguments.nbd_tls_certificates.as_deref()) else {
+            return Ok(());
+        };
+        let mode = arguments.nbd_tls.unwrap_or(TlsMode::VerifyPeer);
+        config.send_replace(read(dir, mode)?);
+        self.expiries.record("nbd", Some(dir), mode == TlsMode::VerifyPeer);
+        Ok(())
     }
 
     fn record_expiries(&self, arguments: &Arguments) {
@@ -119,9 +137,20 @@ fn read_for_link(dir: &Path) -> Result<LinkTls, CertificateError> {
     Ok(LinkTls { client: client.into(), server })
 }
 
+/// A configuration without any certificate, with which every handshake fails.
+pub(crate) fn closed() -> Arc<ServerConfig> {
+    let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    let builder = builder.expect("the provider supports the protocol versions").with_no_client_auth();
+    Arc::new(builder.with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new())))
+}
+
+#[expect(deprecated, reason = "no post-quantum key exchange; see docs/reference/nbd.md")]
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
 fn read(dir: &Path, mode: TlsMode) -> Result<Arc<ServerConfig>, CertificateError> {
-    #[expect(deprecated, reason = "no post-quantum key exchange; see docs/reference/nbd.md")]
-    let provider = Arc::new(ring::default_provider());
+    let provider = provider();
     let mut identities = Identities { default: identity(dir, &provider)?, named: BTreeMap::new() };
     for entry in std::fs::read_dir(dir).map_err(file_error(dir))? {
         let entry = entry.map_err(file_error(dir))?;

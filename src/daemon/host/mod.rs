@@ -16,6 +16,7 @@ pub(super) mod log_filter;
 pub(super) mod member_calls;
 pub(super) mod membership;
 pub(super) mod node;
+pub(super) mod optional_parts;
 pub(super) mod otlp;
 pub(super) mod reply_sink;
 pub(super) mod stall;

@@ -23,13 +23,14 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// recover.
 pub(crate) async fn export(node: Arc<Node>) {
     let Some(endpoint) = &node.arguments().otlp_endpoint else { return };
-    let mut was_accepted = true;
     loop {
         sleep(Duration::from_secs(node.arguments().otlp_interval)).await;
 
         let body = metrics::export_with(&health::whole_view(&node).await, clock::time_of_day());
         let accepted =
             timeout(EXPORT_TIMEOUT, endpoint.post(body)).await.context("the collector did not reply").flatten();
+        let fault = accepted.as_ref().err().map(|error| format!("{}: {error:#}", endpoint.address));
+        let was_accepted = node.optional_parts.record("--otlp-endpoint", fault).is_none();
         match &accepted {
             Err(error) if was_accepted => {
                 tracing::warn!("cannot send metrics to the collector at {}: {error:#}", endpoint.address)
@@ -39,6 +40,5 @@ pub(crate) async fn export(node: Arc<Node>) {
             }
             _ => {}
         }
-        was_accepted = accepted.is_ok();
     }
 }

@@ -12,6 +12,7 @@ pub(super) mod local_devices;
 pub(super) mod managed;
 pub(super) mod multi_copy;
 pub(super) mod nbd_ports;
+pub(super) mod network_nbd;
 pub(super) mod node;
 pub(super) mod node_ids;
 mod only_copy;

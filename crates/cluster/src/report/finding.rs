@@ -236,6 +236,8 @@ codes! {
     PoolUnusable: Warning, Independent;
     /// A certificate expires, or a reload has failed.
     Certificate: Warning, Independent;
+    /// A port, its users or certificates, or the export of metrics does not work.
+    OptionalPart: Warning, Independent;
     /// A file or an option is unusable, or differs between nodes.
     Configuration: Warning, Independent;
     /// A step of a volume operation fails.

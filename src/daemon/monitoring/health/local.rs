@@ -24,6 +24,7 @@ pub(crate) async fn warnings(node: &Node, includes_pools: bool) -> Vec<Finding> 
     found.extend(node.certificates.expiries.warnings(node.name(), clock::time_of_day().as_secs()));
     found.extend(node.names().iter().filter_map(|name| restores::marker::warning(node, name)));
     found.extend(export_port::warning(node));
+    found.extend(node.optional_parts.warnings(node.name()));
     let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return found };
     found.extend(
         snapshots::damaged_snapshots(node, &state).iter().filter_map(|it| checksums::snapshot_warning(node.name(), it)),

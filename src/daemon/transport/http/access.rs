@@ -35,6 +35,7 @@ pub(super) struct HttpUser {
 }
 
 /// The HTTP users, each stored with the SHA-256 digest of `NAME:PASSWORD` so that comparisons take constant time.
+#[derive(Default)]
 pub(super) struct HttpUsers(Vec<([u8; 32], HttpUser)>);
 
 impl HttpUsers {

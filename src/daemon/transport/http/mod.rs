@@ -31,18 +31,21 @@ use shimai_io::task::spawn;
 use shimai_io::watched::Watched;
 use shimai_watch::check::agent_reply;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use self::access::{HttpUser, HttpUsers};
 use super::accept_loop;
+use crate::host::arguments::Arguments;
 use crate::host::certificates;
 use crate::monitoring::collector;
 use crate::node::Node;
 use crate::service::Caller;
 
+/// The listen backlog, with room for a burst of health checks.
+const BACKLOG: u32 = 1024;
 /// The timeout for the TLS handshake, and for the headers of each request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a request's headers. It leaves room for cookies set by other services on the same host.
@@ -84,51 +87,94 @@ struct Secrets {
 }
 
 impl Secrets {
-    fn read(node: &Node) -> anyhow::Result<Self> {
-        let arguments = node.arguments();
-        let tls = arguments.http_tls_certificates.as_deref().map(certificates::read_for_http).transpose()?;
-        let users = arguments
-            .http_users
-            .as_deref()
-            .map(|path| HttpUsers::read(path).with_context(|| path.display().to_string()));
-        let users = users.transpose()?;
-        node.certificates.expiries.record("http", arguments.http_tls_certificates.as_deref(), false);
-        Ok(Self { tls, users })
+    fn read(arguments: &Arguments) -> anyhow::Result<Self> {
+        Ok(Self { tls: read_tls(arguments)?, users: read_users(arguments)? })
     }
+
+    /// What applies until the files are loaded: no TLS handshake succeeds, and no password is valid.
+    fn closed(arguments: &Arguments) -> Self {
+        Self {
+            tls: arguments.http_tls_certificates.as_ref().map(|_| certificates::closed()),
+            users: arguments.http_users.as_ref().map(|_| HttpUsers::default()),
+        }
+    }
+}
+
+fn read_tls(arguments: &Arguments) -> anyhow::Result<Option<Arc<ServerConfig>>> {
+    Ok(arguments.http_tls_certificates.as_deref().map(certificates::read_for_http).transpose()?)
+}
+
+fn read_users(arguments: &Arguments) -> anyhow::Result<Option<HttpUsers>> {
+    let path = arguments.http_users.as_deref();
+    path.map(|path| HttpUsers::read(path).with_context(|| path.display().to_string())).transpose()
+}
+
+fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address).and_then(|()| socket.listen(BACKLOG)).context(address)
 }
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl HttpServer {
-    /// Starts serving the HTTP and agent-check ports that are configured.
-    pub(crate) async fn open(node: &Arc<Node>) -> anyhow::Result<Arc<Self>> {
-        let secrets = watch::Sender::new(Secrets::read(node)?);
+    /// Starts serving the HTTP and agent-check ports that are configured. Each port and file that is unusable is retried.
+    pub(crate) async fn open(node: &Arc<Node>) -> Arc<Self> {
         let http_server = Arc::new(Self {
             node: Arc::clone(node),
-            secrets,
+            secrets: watch::Sender::new(Secrets::closed(node.arguments())),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             limits: v1::Limits::default(),
         });
-        let bind = async |address: SocketAddr, option: &str| {
-            TcpListener::bind(address).await.with_context(|| format!("cannot listen on {option} {address}"))
+        let open = |option, attempt: fn(Arc<Self>) -> anyhow::Result<()>| {
+            let http_server = Arc::clone(&http_server);
+            node.optional_parts.open(option, Arc::new(move || attempt(Arc::clone(&http_server))))
         };
-        if let Some(address) = node.arguments().http_listen {
-            let (http_server, listener) = (Arc::clone(&http_server), bind(address, "--http-listen").await?);
-            spawn(accept_loop::serve(listener, move |stream| Arc::clone(&http_server).serve_connection(stream)));
+        open("--http-tls-certificates", Self::load_tls).await;
+        open("--http-users", Self::load_users).await;
+        open("--http-listen", Self::listen).await;
+        open("--agent-listen", Self::listen_for_agent_checks).await;
+        http_server
+    }
+
+    fn load_tls(self: Arc<Self>) -> anyhow::Result<()> {
+        let tls = read_tls(self.node.arguments())?;
+        self.secrets.send_modify(|secrets| secrets.tls = tls);
+        self.record_expiry();
+        Ok(())
+    }
+
+    fn record_expiry(&self) {
+        self.node.certificates.expiries.record("http", self.node.arguments().http_tls_certificates.as_deref(), false);
+    }
+
+    fn load_users(self: Arc<Self>) -> anyhow::Result<()> {
+        read_users(self.node.arguments()).map(|users| self.secrets.send_modify(|secrets| secrets.users = users))
+    }
+
+    fn listen(self: Arc<Self>) -> anyhow::Result<()> {
+        if let Some(address) = self.node.arguments().http_listen {
+            spawn(accept_loop::serve(bind(address)?, move |stream| Arc::clone(&self).serve_connection(stream)));
         }
-        if let Some(address) = node.arguments().agent_listen {
-            let (node, listener) = (Arc::clone(node), bind(address, "--agent-listen").await?);
-            spawn(accept_loop::serve(listener, move |stream| serve_agent_check(Arc::clone(&node), stream)));
+        Ok(())
+    }
+
+    fn listen_for_agent_checks(self: Arc<Self>) -> anyhow::Result<()> {
+        if let Some(address) = self.node.arguments().agent_listen {
+            spawn(accept_loop::serve(bind(address)?, move |stream| serve_agent_check(Arc::clone(&self.node), stream)));
         }
-        Ok(http_server)
+        Ok(())
     }
 
     pub(crate) fn reload(&self) {
-        let loaded = Secrets::read(&self.node);
+        let loaded = Secrets::read(self.node.arguments());
         self.node.certificates.expiries.record_reload("http", loaded.as_ref().err().map(|error| format!("{error:#}")));
         match loaded {
-            Ok(secrets) => drop(self.secrets.send_replace(secrets)),
+            Ok(secrets) => {
+                self.secrets.send_replace(secrets);
+                self.record_expiry();
+            }
             Err(error) => {
                 tracing::error!("cannot reload the HTTP users and certificate, so the old ones stay in use: {error:#}")
             }
