@@ -51,7 +51,7 @@ pub fn run(arguments: Arguments) -> ExitCode {
 #[must_use]
 pub fn run_invocation(invocation: Invocation) -> ExitCode {
     if invocation.check_replacement {
-        return ExitCode::SUCCESS;
+        return check_start(&invocation).map_or_else(|error| report(&error), |()| ExitCode::SUCCESS);
     }
     if invocation.pod_mode && std::process::id() == 1 {
         return host::init_process::run()
@@ -74,6 +74,23 @@ pub fn run_invocation(invocation: Invocation) -> ExitCode {
     // The signal mask is inherited from the parent, and must not block termination signals.
     let _ = SigSet::all().thread_unblock();
     serve(invocation).map_or_else(|error| report(&error), |()| ExitCode::SUCCESS)
+}
+
+/// Checks what a daemon with these options reads at its start, so that a replacement closes nothing that works now.
+fn check_start(Invocation { arguments, io_backend, .. }: &Invocation) -> anyhow::Result<()> {
+    Certificates::of(arguments)?;
+    HttpServer::check_files(arguments)?;
+    prepare_state_dir(&arguments.state_dir)?;
+    select_backend(arguments, *io_backend)
+}
+
+fn select_backend(arguments: &Arguments, preference: Option<backend::Preference>) -> anyhow::Result<()> {
+    preference.into_iter().for_each(backend::prefer);
+    // An arbiter has no data path.
+    if !arguments.arbiter {
+        backend::select().context("io_uring cannot be set up")?;
+    }
+    Ok(())
 }
 
 fn report(error: &anyhow::Error) -> ExitCode {
@@ -123,7 +140,6 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
     invocation.checksum_memory.into_iter().for_each(|mib| shimai_engine::set_checksum_cache_bytes(mib << 20));
     let Invocation { arguments, nbd_shared_listen, io_backend, device_front_end, device_timeout, pod_mode, .. } =
         invocation;
-    io_backend.into_iter().for_each(backend::prefer);
     let activated_sockets = listeners::passed().context("the sockets of LISTEN_FDS cannot be used")?;
     match arguments.parent {
         Some(parent) if arguments.run_dir.join(HANDOVER_FILE).exists() && getppid().as_raw() != parent => {
@@ -136,10 +152,7 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
     if let Err(error) = descriptor_limit::raise() {
         tracing::warn!("cannot raise the limit of open files: {error}");
     }
-    // An arbiter has no data path.
-    if !arguments.arbiter {
-        backend::select().context("io_uring cannot be set up")?;
-    }
+    select_backend(&arguments, io_backend)?;
     let name = match &arguments.node {
         Some(name) => name.clone(),
         None => nix::unistd::gethostname().context("cannot get the host name")?.to_string_lossy().into_owned(),

@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -36,8 +37,8 @@ use crate::host::error::RequestError;
 use crate::host::membership;
 use crate::host::node::ShutdownPhase;
 use crate::host::reply_sink::ReplySink;
-use crate::resources::operate;
 use crate::resources::running::RunningResource;
+use crate::resources::{nbd_ports, operate};
 
 /// The time for each of the steps that wait for a program, a resource or its disks.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -129,6 +130,7 @@ async fn check(node: &Arc<Node>) -> Result<&Path, RequestError> {
         )
     })?;
     check_devices_outlive_daemon(node.run_dir()).map_err(|why| refusal(why, None))?;
+    nbd_ports::check_table(node).await.map_err(|why| refusal(why, None))?;
     for running in running_resources(node) {
         let name = running.name();
         let checked = tokio::time::timeout(STEP_TIMEOUT, check_resource(node, &running)).await;
@@ -137,6 +139,7 @@ async fn check(node: &Arc<Node>) -> Result<&Path, RequestError> {
     }
     match node.try_manager() {
         Some(manager) => {
+            check_member(node, manager.consensus().listening())?;
             manager.check_replacement().await.map_err(|why| refusal(why, Some("cluster status".into())))?
         }
         None if membership::is_member(node) => {
@@ -145,6 +148,13 @@ async fn check(node: &Arc<Node>) -> Result<&Path, RequestError> {
         None => {}
     }
     Ok(program)
+}
+
+/// Checks that the next daemon could start its manager. This one keeps its listeners when their addresses are removed.
+fn check_member(node: &Node, mut addresses: Vec<SocketAddr>) -> Result<(), RequestError> {
+    membership::MemberFile::read(node).map_err(|why| refusal(why, None))?;
+    addresses.iter_mut().for_each(|address| address.set_port(0));
+    super::check_any_address(addresses.into_iter()).map_err(|why| refusal(why, Some("help cluster readdress".into())))
 }
 
 pub(super) fn running_resources(node: &Node) -> Vec<Arc<RunningResource>> {
@@ -180,7 +190,7 @@ enum Obstacle {
     Engine(ReplaceRefusal),
 }
 
-/// Has the program parse this daemon's arguments. Release 0.1.0 refuses the additional one.
+/// Has the program check this daemon's arguments, and the files that they name. Release 0.1.0 refuses the additional one.
 async fn check_program(program: &Path) -> Result<(), Obstacle> {
     let mut command = tokio::process::Command::new(program);
     command.args(own_arguments()).arg("--check-replacement").stdin(Stdio::null()).kill_on_drop(true);

@@ -150,6 +150,11 @@ pub(crate) async fn reserve(node: &Node) {
     }
 }
 
+/// Fails if the start of a resource could not read the table.
+pub(crate) async fn check_table(node: &Node) -> Result<(), RequestError> {
+    if has_ports(node) { update(node, None, |_| {}).await.map(drop) } else { Ok(()) }
+}
+
 /// The TCP and vsock ports of a resource that is about to come up.
 pub(crate) fn listeners(node: &Node, name: &str, offset: u32) -> Result<Vec<NbdListen>, RequestError> {
     let beyond = |option: &str| RequestError::Unsupported {

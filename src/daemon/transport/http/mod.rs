@@ -138,6 +138,11 @@ impl HttpServer {
         http_server
     }
 
+    /// Fails if the users or the certificates cannot be loaded.
+    pub(crate) fn check_files(arguments: &Arguments) -> anyhow::Result<()> {
+        Secrets::read(arguments).map(drop)
+    }
+
     fn load_tls(self: Arc<Self>) -> anyhow::Result<()> {
         let tls = read_tls(self.node.arguments())?;
         self.secrets.send_modify(|secrets| secrets.tls = tls);
