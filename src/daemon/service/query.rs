@@ -35,6 +35,14 @@ pub(crate) async fn status(node: &Node, request: &Request, out: &ReplySink) -> R
     };
     let is_whole = request.options.with_cluster && request.resource.is_none();
     let cluster_status = if is_whole { cluster::status_text(node, request.options.full).await } else { None };
+    if is_whole && cluster_status.is_none() && is_unconfigured(node) {
+        let text = match node.arguments().arbiter {
+            true => "this arbiter is in no cluster\nnext: shimai cluster join < FILE",
+            false => "this node is in no cluster, and has no volumes\nnext: shimai cluster init NAME",
+        };
+        out.send(Response::Text(text.into())).await;
+        return Ok(());
+    }
     let has_cluster_status = cluster_status.is_some();
     if let Some(cluster_status) = cluster_status {
         out.send(Response::Text(cluster_status + "\n")).await;
@@ -68,6 +76,15 @@ pub(crate) async fn status(node: &Node, request: &Request, out: &ReplySink) -> R
         out.send(Response::Text(warning)).await;
     }
     RequestError::of_several(errors)
+}
+
+/// Whether no resource runs or is defined. A file with errors may define some.
+fn is_unconfigured(node: &Node) -> bool {
+    node.names().is_empty()
+        && match node.config(None) {
+            Ok(config) => config.resources().is_empty(),
+            Err(error) => matches!(error, RequestError::NoConfiguration { .. }),
+        }
 }
 
 /// Lines about the resources' block devices and backing stores, for the text that people read.
