@@ -30,6 +30,8 @@ pub use crate::state::history::OperationId;
 
 pub use in_flight::InFlightQuery;
 pub use node::Executor;
+#[doc(hidden)]
+pub use start_retry::{failed_addresses, retry_after_link_return};
 pub use transition::Transition;
 
 // The names that release 0.1.0 used.

@@ -1,4 +1,4 @@
-//! Retries the failed start of a volume, or of its `mount` or `disk`, by clearing the failure after a growing delay.
+//! Retries the failed start of a volume, or of its `mount`, `disk` or `vip`, by clearing the failure after a growing delay.
 //!
 //! Pacemaker bans a resource from the node until an operator cleans up. For storage the cause is often gone by itself: a
 //! pool was mounted late, or a port was still in use. Nothing is stored, so this applies to the volumes of every release.
@@ -7,9 +7,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::management_modes;
+use crate::address::parameters::VipParameters;
+use crate::agents::{AgentClass, AgentName, Native};
 use crate::catalog;
 use crate::configuration::relations::Relations;
-use crate::configuration::{Configuration, Meta, Role, ServiceKind, tree};
+use crate::configuration::{Configuration, Meta, Primitive, Role, ServiceKind, tree};
 use crate::scheduler::{effective, schedule, volume_users};
 use crate::state::ClusterState;
 use crate::state::history::{self, Report};
@@ -96,10 +98,56 @@ pub(crate) fn is_retried(configuration: &Configuration, service: &str) -> bool {
     is_storage && !has_failure_policy(configuration, service)
 }
 
-/// The resource of the volume with grants that this service mounts or attaches.
+/// The resource of the volume with grants that this service mounts or attaches, or whose virtual IP it is.
 fn used_volume(configuration: &Configuration, service: &str) -> Option<String> {
+    let mut volumes = effective::granted_volumes(configuration).into_values();
+    if virtual_ip(configuration, service).is_some() {
+        let dependents = effective::dependents(configuration);
+        return volumes.find(|resource| dependents.get(resource).is_some_and(|all| all.iter().any(|it| it == service)));
+    }
     let used = volume_users::uses(configuration).into_iter().find(|it| it.user == service)?;
-    effective::granted_volumes(configuration).into_values().find(|resource| *resource == used.resource)
+    volumes.find(|resource| *resource == used.resource)
+}
+
+fn virtual_ip<'a>(configuration: &'a Configuration, service: &str) -> Option<&'a Primitive> {
+    let ServiceKind::Primitive(primitive) = &tree::find(&configuration.services, service)?.kind else { return None };
+    (primitive.agent.parse::<AgentName>().ok()?.class == AgentClass::Native(Native::Vip)).then_some(primitive)
+}
+
+/// The virtual IPs whose start has failed on a node, by service.
+#[doc(hidden)]
+#[must_use]
+pub fn failed_addresses(state: &ClusterState, node: &str, date: Timestamp) -> BTreeMap<String, VipParameters> {
+    let failures = state.status.nodes.get(node).into_iter().flat_map(|status| &status.failures);
+    let address = |service: &String| {
+        let configuration = state.configuration()?;
+        let primitive = configuration.whole(virtual_ip(configuration, service)?);
+        let parameters = configuration.parameters(service, &primitive, &effective::node_attributes(state, node), date);
+        Some((service.clone(), VipParameters::parse(&parameters).ok()?))
+    };
+    failures.filter(|it| it.operation == "start").filter_map(|it| address(&it.service)).collect()
+}
+
+/// The report that retries a virtual IP on a node whose link has been back for `link_age`, if that is due.
+///
+/// Unlike a timed retry it may move the volume, because the cause is known to be gone. The Primary's link gets
+/// a few seconds to return too.
+#[doc(hidden)]
+#[must_use]
+pub fn retry_after_link_return(
+    state: &ClusterState,
+    (service, node): (&str, &str),
+    link_age: Duration,
+    date: Timestamp,
+) -> Option<Report> {
+    let (configuration, status) = (&effective::configuration(state), &effective::status(state, true));
+    let check = RetryCheck { state, configuration, status, plan: &schedule(configuration, status, date), date };
+    let failed = FailedStart { service: service.into(), node: node.into() };
+    let is_due = match check.would_move_role(service, node) {
+        true => link_age >= DELAY_MIN && check.may_retry(&failed),
+        false => !check.select(std::slice::from_ref(&failed)).is_empty(),
+    };
+    is_due.then(|| failed.clearance())
 }
 
 /// Whether the operator has configured what follows a failed start of this service.
@@ -136,6 +184,7 @@ impl RetryCheck<'_> {
     /// A copy is retried in any case, because the volume needs it.
     pub(crate) fn select(&self, due: &[FailedStart]) -> Vec<FailedStart> {
         let mut selected: Vec<FailedStart> = due.iter().filter(|failed| self.may_retry(failed)).cloned().collect();
+        selected.retain(|failed| !self.would_move_role(&failed.service, &failed.node));
         let is_copy = |failed: &FailedStart| used_volume(self.configuration, &failed.service).is_none();
         if selected.iter().all(is_copy) {
             return selected;
@@ -164,10 +213,9 @@ impl RetryCheck<'_> {
             && is_retried(self.configuration, service)
             && effective::disabled(self.configuration, service).is_none()
             && !management_modes(self.configuration, self.status, node).contains_key(service)
-            && !self.would_move_role(service, node)
     }
 
-    /// A mount that fails on every node is retried only on the Primary, or each attempt would move that role.
+    /// A mount or an address that fails on every node is retried only on the Primary, or each attempt would move that role.
     fn would_move_role(&self, service: &str, node: &str) -> bool {
         let is_running = self.plan.fates.iter().any(|it| it.service == service && it.before.role != Role::Stopped);
         let primary = used_volume(self.configuration, service).and_then(|volume| catalog::holder(self.state, &volume));

@@ -169,6 +169,17 @@ fn set_pair_scores(state: &ClusterState, status: &mut Status, service: &str, res
     }
 }
 
+/// The attributes of one node, for evaluating rules outside a scheduler run.
+pub(crate) fn node_attributes(state: &ClusterState, name: &str) -> BTreeMap<String, String> {
+    let Some((configuration, member)) = state.configuration().zip(state.members.get(name)) else {
+        return BTreeMap::new();
+    };
+    let known = configuration.nodes.iter().find(|node| node.name == name).cloned().unwrap_or_default();
+    let mut node = Node { name: name.into(), id: member.number.to_string(), ..known };
+    node.attributes.insert("#cluster-name".into(), state.name.clone());
+    super::node_info::NodeInfo::new(&node, state.status.nodes.get(name), &configuration.options).attributes
+}
+
 /// Sets the node attributes `#is_dc` and `#cluster-name`, which rules can test.
 pub fn add_cluster_attributes(status: &mut Status, cluster: &str, leader: Option<&str>) {
     for (name, node) in &mut status.nodes {

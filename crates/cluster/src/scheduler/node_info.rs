@@ -42,7 +42,7 @@ pub(super) struct NodeInfo {
 }
 
 impl NodeInfo {
-    fn new(node: &Node, status: Option<&NodeStatus>, options: &ClusterOptions) -> Self {
+    pub(super) fn new(node: &Node, status: Option<&NodeStatus>, options: &ClusterOptions) -> Self {
         let mut attributes = node.attributes.clone();
         attributes.extend(status.iter().flat_map(|status| status.attributes.clone()));
         let facts = [("#uname", &node.name), ("#id", &node.id), ("#kind", &"cluster".to_owned())];

@@ -16,6 +16,7 @@
 //!
 //! Not here: when an address is probed, announced or renewed (`cluster::address::holder`).
 
+mod links;
 mod neighbours;
 mod table;
 mod task;
@@ -24,6 +25,8 @@ use std::io;
 
 use tokio::sync::{mpsc, oneshot};
 
+#[doc(hidden)]
+pub use self::links::{LinkFault, Links, retry_when_links_return};
 use shimai_cluster::address::Lease;
 use shimai_cluster::address::monitor::OcfResult;
 use shimai_cluster::address::parameters::VipParameters;

@@ -110,3 +110,18 @@ fn retry_of_a_mount_never_moves_the_volume() {
         assert_eq!(retried(&state).len(), count, "{more}");
     }
 }
+
+#[test]
+fn address_of_a_volume_is_retried_on_the_primary_and_elsewhere_only_after_its_link_has_returned() {
+    for (options, expected) in
+        [(" --with data", true), ("", false), (" --with data\nresource meta ip failure-timeout=0", false)]
+    {
+        let state = cluster(&format!("resource create ip vip address=10.0.0.9/24{options}"));
+        let state = fail(fail(state, "ip", "a"), "ip", "b");
+        assert_eq!(retried(&state), Vec::from_iter(expected.then_some("a")), "{options}");
+        assert!(failed_addresses(&state, "b", Timestamp(0)).contains_key("ip"));
+        let due = [("a", Duration::ZERO), ("b", Duration::ZERO), ("b", DELAY_MIN)]
+            .map(|(node, age)| retry_after_link_return(&state, ("ip", node), age, Timestamp(0)).is_some());
+        assert_eq!(due, [expected, false, expected], "{options}");
+    }
+}

@@ -1,0 +1,100 @@
+//! Checks whether this node has the link for a virtual IP, and retries a failed start when that link returns.
+//!
+//! The leader's timed retries are up to two minutes apart, and never move the volume.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Weak;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::table::AddressTable;
+use crate::Manager;
+use crate::panics::or_empty;
+use crate::status::now;
+use shimai_cluster::address::LinkState;
+use shimai_cluster::address::interface::{AssignError, Interface};
+use shimai_cluster::address::parameters::VipParameters;
+use shimai_cluster::execution::{failed_addresses, retry_after_link_return};
+use shimai_cluster::state::{ClusterState, Entry};
+use shimai_io::task::spawn_blocking;
+
+/// How often the links are read while a start has failed here.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long after a link's return a refused retry is considered again. It covers the wait for the Primary's link.
+const RETRY_PERIOD: Duration = Duration::from_secs(15);
+
+/// Why clients could not reach a virtual IP on this node.
+#[derive(Debug, thiserror::Error)]
+#[doc(hidden)]
+pub enum LinkFault {
+    #[error(transparent)]
+    Assign(#[from] AssignError),
+    #[error("{address} cannot be reached: {interface} has no carrier")]
+    NoCarrier { address: IpAddr, interface: String },
+    #[error("{address} cannot be reached: {interface} is down")]
+    Down { address: IpAddr, interface: String },
+}
+
+/// This node's interfaces at one moment.
+#[derive(Debug, Default)]
+#[doc(hidden)]
+pub struct Links(pub Vec<Interface>);
+
+impl Links {
+    pub fn read() -> io::Result<Self> {
+        Ok(Self(AddressTable::open()?.read()?.interfaces))
+    }
+
+    /// Fails unless each address has an interface with a carrier.
+    pub fn check(&self, parameters: &VipParameters) -> Result<(), LinkFault> {
+        parameters.places(&self.0)?.into_iter().try_for_each(|place| {
+            let (address, interface) = (place.address, place.interface);
+            match self.0.iter().find(|it| it.index == place.index).map(|it| it.link) {
+                Some(LinkState::Up) => Ok(()),
+                Some(LinkState::NoCarrier) => Err(LinkFault::NoCarrier { address, interface }),
+                Some(LinkState::Down) | None => Err(LinkFault::Down { address, interface }),
+            }
+        })
+    }
+}
+
+/// Runs until the manager ends. It proposes at most one retry for each return of a link.
+#[doc(hidden)]
+pub async fn retry_when_links_return(manager: Weak<Manager>) {
+    let watched = manager.upgrade().map(|it| (it.consensus().state(), it.consensus().node().to_owned()));
+    let Some((mut states, node)) = watched else { return };
+    // The services whose link was seen down, each with the time of its return.
+    let mut outages = BTreeMap::<String, Option<Instant>>::new();
+    let has_failure = |state: &ClusterState| !failed_addresses(state, &node, now()).is_empty();
+    while states.wait_for(|state| has_failure(state)).await.is_ok() {
+        let Some(manager) = manager.upgrade() else { return };
+        let links = Links::read().unwrap_or_default();
+        for (service, parameters) in failed_addresses(&manager.consensus().latest(), &node, now()) {
+            if links.check(&parameters).is_err() {
+                outages.insert(service, None);
+            } else if manager.current_state().is_some()
+                && let Some(returned_at) = outages.get_mut(&service)
+            {
+                let age = returned_at.get_or_insert_with(Instant::now).elapsed();
+                if retry(&manager, service.clone(), age).await || age >= RETRY_PERIOD {
+                    outages.remove(&service);
+                }
+            }
+        }
+        drop(manager);
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns whether the failure was cleared.
+async fn retry(manager: &Manager, service: String, link_age: Duration) -> bool {
+    let (state, node) = (manager.consensus().latest(), manager.consensus().node().to_owned());
+    let decide = move || or_empty(|| retry_after_link_return(&state, (&service, &node), link_age, now()));
+    let Ok(Some(report)) = spawn_blocking(decide).await else { return false };
+    tracing::info!("the link of a virtual IP has returned, so its failed start is cleared");
+    manager.consensus().propose(Entry::Report(report)).await.is_ok()
+}
