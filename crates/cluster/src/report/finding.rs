@@ -184,6 +184,8 @@ codes! {
     HealthUnknown: Warning, Independent;
     /// A service should run, but does not.
     ServiceStopped: Error, Independent;
+    /// The start of a service is planned or running, perhaps as a retry.
+    ServiceStarting: Warning, Independent;
     /// The cluster cannot stop a service.
     ServiceBlocked: Error, Independent;
     /// A service has a failure that was not cleaned up.

@@ -23,7 +23,7 @@ pub use self::restores::of_restores;
 pub use self::schedules::of_schedules;
 pub use super::finding::Finding as HealthWarning;
 use super::finding::{Code, Finding, why_on};
-use super::overview::Overview;
+use super::overview::{Overview, VolumeLine};
 use crate::catalog::{PoolUsage, is_online};
 use crate::configuration::{Configuration, Role, Service, tree};
 use crate::grants::{CopyRecord, Record};
@@ -145,13 +145,20 @@ fn of_services(cluster: &Overview) -> Vec<Finding> {
     let intended = [Reason::Disabled, Reason::EnoughInstances].map(|it| it.to_string());
     let is_absent = |node: &str| cluster.members.iter().any(|it| it.name == node && !it.is_heard);
     for line in &cluster.services {
-        let Some(reason) = line.reason.as_ref().filter(|it| !intended.contains(it)) else { continue };
         let service = &line.service;
+        let is_used = |volume: &&VolumeLine| volume.resource == *service || volume.dependents.contains(service);
+        // A retry clears the failure first, so nothing else shows a start that keeps failing.
+        if let ([], [node, ..], None) = (&line.nodes[..], &line.next_nodes[..], &line.reason) {
+            let (fact, rule) = (format!("it has not started on {node} yet"), "a planned start can still fail");
+            let starting = Code::ServiceStarting.finding(service, fact, rule, "shimai cluster status");
+            found.push(starting.following(cluster.volumes.iter().find(is_used).map_or(service, |it| &it.resource)));
+        }
+        let Some(reason) = line.reason.as_ref().filter(|it| !intended.contains(it)) else { continue };
         if line.nodes.is_empty() {
             let mut stopped =
                 Code::ServiceStopped.finding(service, "it is not running", reason, format!("shimai why {service}"));
             let mut unserved = cluster.volumes.iter().filter(|it| it.granted_to.as_deref().is_none_or(is_absent));
-            if let Some(volume) = unserved.find(|it| it.resource == *service || it.dependents.contains(service)) {
+            if let Some(volume) = unserved.find(is_used) {
                 stopped = stopped.following(&volume.resource);
             }
             found.push(stopped);

@@ -168,3 +168,19 @@ fn outage_after_the_loss_of_its_copies_is_the_first_consequence_of_that_loss() {
         assert!(ordered[0].explains(&ordered[1]) && ordered.len() == all.len());
     }
 }
+
+#[test]
+fn health_is_not_ok_between_the_retries_of_a_failing_start() {
+    for (service, node) in [("files", "a"), ("data", "b")] {
+        let mut sample = Sample::new("resource create files mount volume=data directory=/srv");
+        sample.result("files", "a", "start", 0);
+        for (operation, code) in [("start", 1), ("stop", 0)] {
+            sample.result(service, node, operation, code);
+            assert_eq!(health(&sample).status, "DEGRADED");
+        }
+        sample.report(Report::Forgiven { node: node.into(), service: service.into() });
+        assert_eq!(warning_texts(&sample), [format!("it has not started on {node} yet")]);
+        sample.result(service, node, "start", 0);
+        assert_eq!(health(&sample).status, "OK");
+    }
+}
