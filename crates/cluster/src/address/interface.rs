@@ -141,7 +141,7 @@ impl VipParameters {
 }
 
 /// Whether `address` is in the network `other`/`length`.
-fn is_in_network(address: IpAddr, other: IpAddr, length: u8) -> bool {
+pub(crate) fn is_in_network(address: IpAddr, other: IpAddr, length: u8) -> bool {
     let shares =
         |difference: u128, bits: u32| difference.checked_shr(bits - u32::from(length).min(bits)).unwrap_or(0) == 0;
     match (address, other) {

@@ -180,6 +180,8 @@ codes! {
     NodeMaintenance: Warning, NodeFault;
     /// A node is in standby, and a volume lacks its copy.
     NodeStandby: Warning, NodeFault;
+    /// A member is reachable, but not at one of its addresses.
+    PathDown: Warning, Independent;
     /// A member has not reported its findings.
     HealthUnknown: Warning, Independent;
     /// A service should run, but does not.

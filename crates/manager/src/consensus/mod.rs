@@ -22,6 +22,7 @@ mod lost_peer;
 mod maintenance;
 mod network;
 mod newcomers;
+mod path_reports;
 mod proposals;
 mod renumbering;
 mod term;

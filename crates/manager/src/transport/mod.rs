@@ -370,6 +370,12 @@ impl Transport {
         lock_ignoring_poison(&self.peers).values().filter_map(round_trip).collect()
     }
 
+    /// Whether the path to this address of a member has ever been up.
+    pub(super) fn has_reached(&self, node: &str, address: SocketAddr) -> bool {
+        let was_up = |link: &Arc<MemberLink>| link.address == address && link.round_trip().is_some();
+        lock_ignoring_poison(&self.peers).get(node).is_some_and(|peer| peer.links.iter().any(was_up))
+    }
+
     /// Sets the distance that ping replies report to the peers.
     pub(super) fn set_distance(&self, distance: Option<Duration>) {
         *lock_ignoring_poison(&self.shared.distance) = distance;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use shimai_cluster::report::finding::{Code, Finding};
-use shimai_cluster::report::health::{self, Health};
+use shimai_cluster::report::health::{self, Health, PathReports};
 use shimai_control::{LINE_BYTES_MAX, Response, encode};
 use shimai_io::task::{boxed, spawn, spawn_blocking};
 use shimai_manager::Manager;
@@ -49,10 +49,14 @@ pub(crate) struct HealthCache {
 pub(crate) struct MemberHealth {
     warnings: Vec<Finding>,
     nbd_options: nbd_options::NbdOptions,
+    #[serde(skip_serializing_if = "PathReports::is_empty")]
+    paths: PathReports,
 }
 
 pub(crate) async fn local_reply(node: &Node, includes_pools: bool) -> MemberHealth {
-    MemberHealth { warnings: local_warnings(node, includes_pools).await, nbd_options: nbd_options::local(node) }
+    let warnings = local_warnings(node, includes_pools).await;
+    let paths = node.try_manager().map(|manager| manager.consensus().path_reports()).unwrap_or_default();
+    MemberHealth { warnings, nbd_options: nbd_options::local(node), paths }
 }
 
 /// The health for `status` and `why`. `pools` measures the pools afresh, which also covers members of older releases.
@@ -102,9 +106,15 @@ async fn ask_members(manager: &Arc<Manager>, includes_pools: bool) -> Vec<Findin
     }
     let mut replies: Vec<(String, MemberHealth)> = calls.join_all().await;
     replies.sort_by(|one, other| one.0.cmp(&other.0));
+    let paths = replies.iter_mut().map(|(member, reply)| (member.clone(), std::mem::take(&mut reply.paths))).collect();
     let (found, options): (Vec<_>, Vec<_>) =
         replies.into_iter().map(|(member, reply)| (reply.warnings, (member, reply.nbd_options))).unzip();
-    found.into_iter().flatten().chain(nbd_options::warnings(&options)).collect()
+    found
+        .into_iter()
+        .flatten()
+        .chain(nbd_options::warnings(&options))
+        .chain(health::of_paths(&paths, &missing))
+        .collect()
 }
 
 /// The warnings about the cluster, at most `age_max` old. `None` if no manager runs.

@@ -7,6 +7,7 @@
 
 mod causes;
 mod failover;
+mod paths;
 mod restores;
 mod schedules;
 mod snapshots;
@@ -19,6 +20,8 @@ use serde::Serialize;
 
 pub use self::causes::{Cause, Consequence, causes, causes_first};
 pub use self::failover::of_failover;
+#[doc(hidden)]
+pub use self::paths::{PathReport, PathReports, is_on_cluster_network, of_paths};
 pub use self::restores::of_restores;
 pub use self::schedules::of_schedules;
 pub use super::finding::Finding as HealthWarning;
