@@ -3,12 +3,14 @@
 //! Not here: computing any of them (`cluster::{health, isolation, advice}`).
 
 use std::cell::Cell;
+use std::sync::Arc;
 
 use serde::Serialize;
 
-use super::Manager;
 use super::panics::{Panicked, contain, or_empty};
 use super::status::now;
+use super::{Boxed, Manager};
+use shimai_cluster::agent::AgentName;
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::report::health;
 use shimai_cluster::report::health::{Health, ReplicaAdvice};
@@ -90,6 +92,13 @@ format!("the scheduler has failed: {why}"),
         }
         let (state, configuration, _) = self.plan();
         health::of_storage(&state, &configuration, advice)
+    }
+
+    /// Whether the script, plugin or unit of an agent is known to be missing on this node.
+    #[doc(hidden)]
+    pub fn lacks_agent(&self, agent: AgentName) -> Boxed<'static, bool> {
+        let host = Arc::clone(&self.host);
+        Box::pin(async move { host.lacks(&agent).await })
     }
 
     /// The command that starts a replicated resource on a node; `None` if it runs there or the cluster does not manage it.

@@ -12,7 +12,7 @@ use super::node::Node;
 use super::{STEP_TIMEOUT, blocking};
 
 /// What a node lacks for its configured front end.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrontEndError {
     #[error(
         "cannot create a ublk device: this needs io_uring and the kernel module ublk_drv of Linux 6.12 or later; choose another front end"
@@ -72,13 +72,14 @@ impl Drivers {
     }
 }
 
-/// Whether a `mount` service without a front end of its own would get a loop device over nbdfuse on this node.
+/// Whether a `mount` service with the front end `wanted` would get a loop device over nbdfuse on this node.
 ///
 /// # Errors
 /// The node lacks what its configured front end needs.
-pub(crate) async fn would_use_fuse(node: &Node) -> Result<bool, FrontEndError> {
+pub(crate) async fn would_use_fuse(node: &Node, wanted: FrontEnd) -> Result<bool, FrontEndError> {
+    let wanted = if wanted == FrontEnd::Auto { node.devices.front_end } else { wanted };
     let has_io_uring = backend::select().is_ok_and(|selection| selection.backend == Backend::Uring);
-    Drivers::probe(node.devices.front_end, has_io_uring).await.would_use_fuse(node.devices.front_end)
+    Drivers::probe(wanted, has_io_uring).await.would_use_fuse(wanted)
 }
 
 /// Loads a kernel module unless its device file exists. Returns whether the file exists then; in a container it may not.

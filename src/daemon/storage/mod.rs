@@ -14,6 +14,7 @@ pub(super) mod pools;
 pub(super) mod probe;
 pub(super) mod reconciler;
 pub(super) mod relocation;
+pub(super) mod requirements;
 pub(super) mod restores;
 pub(super) mod schedules;
 pub(super) mod snapshots;

@@ -17,10 +17,12 @@ use shimai_config::Resource;
 use shimai_engine::Inspection;
 use shimai_io::task::{boxed, spawn_blocking};
 use shimai_manager::Manager;
+use shimai_manager::agents::FrontEnd;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use tokio::task::JoinSet;
 
 use super::node::Node;
+use super::requirements::{self, Lack, effective_capabilities};
 use crate::devices;
 use crate::host::{member_calls, volume_files};
 use crate::storage::{pools, volumes};
@@ -36,12 +38,6 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the leader may take to declare a silent node lost, with an election.
 const LOSS_TIMEOUT: Duration = Duration::from_secs(6);
-
-/// The directories in which agents and `volumes` look for programs.
-const PROGRAM_DIRECTORIES: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
-
-/// The capabilities that a virtual IP needs: `CAP_NET_ADMIN` and `CAP_NET_RAW`.
-const ADDRESS_CAPABILITIES: u64 = 1 << 12 | 1 << 13;
 
 /// `CAP_SYS_RESOURCE`, without which the kernel does not grow a mounted ext4 file system. Containers often lack it.
 const EXT4_GROWTH_CAPABILITY: u64 = 1 << 24;
@@ -278,13 +274,13 @@ async fn ask_for_offer(manager: &Manager, node: &str, needs: Option<Needs>, pool
 
 /// Inspects this node for a new volume.
 pub(crate) async fn local_host(node: Arc<Node>, needs: Needs) -> Result<Host, tokio::task::JoinError> {
-    let uses_fuse = if needs.fs.is_some() { devices::would_use_fuse(&node).await } else { Ok(false) };
+    let uses_fuse = if needs.fs.is_some() { devices::would_use_fuse(&node, FrontEnd::Auto).await } else { Ok(false) };
     spawn_blocking(move || inspect_host(&node, &needs, uses_fuse)).await
 }
 
 fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, devices::FrontEndError>) -> Host {
-    let mut host =
-        Host { objection: objection(node.name(), needs, uses_fuse).map(CatalogError::new), ..Host::default() };
+    let lack = check_needs(node.name(), needs, uses_fuse).err();
+    let mut host = Host { objection: lack.map(|lack| CatalogError::new(lack.to_string())), ..Host::default() };
     if let Some(directory) = &needs.directory
         && let Some(hidden) = hidden_by(Path::new(directory), needed_directories(node))
     {
@@ -359,40 +355,19 @@ fn hidden_by(mount_point: &Path, needed: Vec<PathBuf>) -> Option<PathBuf> {
     needed.into_iter().find(|path| path.starts_with(mount_point) || resolve(path).starts_with(resolve(mount_point)))
 }
 
-/// Why this node could not mount the volume or hold its address. `uses_fuse` is the result of [`devices::would_use_fuse`].
-fn objection(node: &str, needs: &Needs, uses_fuse: Result<bool, devices::FrontEndError>) -> Option<String> {
-    if needs.vip.is_some() && effective_capabilities() & ADDRESS_CAPABILITIES != ADDRESS_CAPABILITIES {
-        return Some(format!(
-            "a virtual IP needs root, but shimaid on {node} does not run as root; run `shimai run-as-root` there"
-        ));
+/// Checks that this node could format and mount the volume, and hold its address.
+fn check_needs(node: &str, needs: &Needs, uses_fuse: Result<bool, devices::FrontEndError>) -> Result<(), Lack> {
+    if let Some(vip) = &needs.vip {
+        requirements::check_address_privileges(node)?;
+        let address = vip.split('/').next().and_then(|address| address.parse().ok());
+        if let Some(address) = address.filter(|address| !is_on_a_network(*address)) {
+            return Err(Lack::Network { node: node.into(), address });
+        }
     }
-    let address = needs.vip.as_ref().and_then(|vip| vip.split('/').next()?.parse().ok());
-    if let Some(address) = address.filter(|address| !is_on_a_network(*address)) {
-        return Some(format!("no interface of {node} is on the network of {address}"));
-    }
-    let existing =
-        needs.directory.as_ref().and_then(|directory| Path::new(directory).ancestors().find(|it| it.exists()));
-    if let Some(path) = existing.filter(|path| !path.is_dir()) {
-        return Some(format!("cannot mount on {node}: {} is not a directory", path.display()));
-    }
-    let file_system = match needs.fs.as_deref()? {
-        "xfs" => ("mkfs.xfs", "xfsprogs"),
-        _ => ("mkfs.ext4", "e2fsprogs"),
-    };
-    if !nix::unistd::geteuid().is_root() {
-        return Some(format!(
-            "mounting needs root, but shimaid on {node} does not run as root; run `shimai run-as-root` there"
-        ));
-    }
-    let is_installed =
-        |program: &str| PROGRAM_DIRECTORIES.iter().any(|directory| Path::new(directory).join(program).exists());
-    let programs = match uses_fuse {
-        Ok(true) => vec![("nbdfuse", "libnbd-bin"), ("losetup", "mount"), file_system],
-        Ok(false) => vec![file_system],
-        Err(why) => return Some(format!("cannot mount on {node}: {why}")),
-    };
-    let (program, package) = programs.into_iter().find(|(it, _)| !is_installed(it))?;
-    Some(format!("mounting needs {program}, which is not installed on {node}; install the package {package} there"))
+    needs.directory.iter().try_for_each(|directory| requirements::check_mount_point(node, directory))?;
+    let Some(fs) = &needs.fs else { return Ok(()) };
+    requirements::check_device(node, uses_fuse)?;
+    requirements::check_program(node, if fs == "xfs" { ("mkfs.xfs", "xfsprogs") } else { ("mkfs.ext4", "e2fsprogs") })
 }
 
 /// Whether an interface has a network that contains the address. True if the kernel does not say.
@@ -407,11 +382,6 @@ fn is_on_a_network(address: IpAddr) -> bool {
     };
     let Ok(interfaces) = getifaddrs() else { return true };
     interfaces.filter_map(|it| bits(it.address).zip(bits(it.netmask))).any(|(own, mask)| (own ^ wanted) & mask == 0)
-}
-
-fn effective_capabilities() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok()).unwrap_or(0)
 }
 
 /// The ports in the state LISTEN, from the text of `/proc/net/tcp`. Binding each port instead could make another program's bind fail.

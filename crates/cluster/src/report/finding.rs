@@ -194,6 +194,8 @@ codes! {
     ServiceFailed: Warning, Independent;
     /// A volume or its service would stop after the loss of one node.
     NoFailover: Warning, Independent;
+    /// A node lacks a privilege, a program or a link that a volume's service needs.
+    CannotTakeOver: Warning, Independent;
     /// A volume has no Primary.
     NotServed: Error, VolumeFault;
     /// Fewer copies are in sync than a write needs.

@@ -295,6 +295,20 @@ impl AgentHost {
         }
     }
 
+    /// Whether the script, plugin or unit of an agent is known to be missing. It runs no agent.
+    pub(crate) async fn lacks(&self, AgentName { class, kind }: &AgentName) -> bool {
+        match class {
+            AgentClass::Ocf { provider } => self.find_ocf(provider, kind).is_none(),
+            AgentClass::Lsb => !self.init_scripts.join(kind).is_file(),
+            AgentClass::Systemd | AgentClass::Service if self.has_systemd() => self.lacks_unit(kind).await,
+            AgentClass::Systemd | AgentClass::Service => {
+                !self.init_scripts.join(kind.trim_end_matches(".service")).is_file()
+            }
+            AgentClass::Nagios => !self.plugins.join(kind).is_file(),
+            AgentClass::Native(_) | AgentClass::Stonith => false,
+        }
+    }
+
     /// The names of all OCF agents that are installed.
     #[must_use]
     pub fn installed(&self) -> Vec<String> {

@@ -28,6 +28,9 @@ const UNIT: &str = "org.freedesktop.systemd1.Unit";
 /// The polling interval for jobs and unit states.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The timeout of a question that belongs to no operation.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The unit type suffixes. A name without one is a service.
 const SUFFIXES: &[&str] =
     &["service", "socket", "target", "mount", "automount", "swap", "timer", "path", "slice", "scope"];
@@ -70,6 +73,16 @@ impl AgentHost {
             systemd.manager("KillUnit", &(unit.as_str(), "all", libc::SIGKILL)).await
         };
         work.await.map_err(|error| dbus_error_result(&unit, &error))
+    }
+
+    /// Whether systemd reports the unit as missing or masked. A probe finds such a unit only stopped.
+    pub(super) async fn lacks_unit(&self, unit: &str) -> bool {
+        let unit = full_unit_name(unit);
+        let work = async {
+            let systemd = Systemd { host: self, connection: self.connect().await?, unit: &unit };
+            systemd.property(&unit, "LoadState").await
+        };
+        matches!(timeout(QUERY_TIMEOUT, work).await, Ok(Ok(state)) if state == "not-found" || state == "masked")
     }
 
     async fn connect(&self) -> zbus::Result<Connection> {
@@ -159,10 +172,13 @@ impl Systemd<'_> {
     }
 
     async fn state(&self, unit: &str) -> zbus::Result<String> {
+        self.property(unit, "ActiveState").await
+    }
+
+    async fn property(&self, unit: &str, name: &str) -> zbus::Result<String> {
         let path: OwnedObjectPath = self.manager("LoadUnit", &unit).await?;
         let properties = Some("org.freedesktop.DBus.Properties");
-        let reply =
-            self.connection.call_method(Some(SYSTEMD), &path, properties, "Get", &(UNIT, "ActiveState")).await?;
+        let reply = self.connection.call_method(Some(SYSTEMD), &path, properties, "Get", &(UNIT, name)).await?;
         let state: OwnedVariant = reply.body().deserialize()?;
         String::try_from(state)
     }

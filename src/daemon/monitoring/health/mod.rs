@@ -6,6 +6,7 @@
 mod local;
 mod nbd_options;
 mod preview;
+mod takeover;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,6 +42,7 @@ const CACHE_TIME: Duration = Duration::from_secs(1);
 pub(crate) struct HealthCache {
     cluster: Mutex<Option<(Instant, Vec<Finding>)>>,
     pools: Mutex<local::PoolWarnings>,
+    takeover: Arc<Mutex<takeover::Checker>>,
 }
 
 /// A member's reply to [`TOPIC`].
@@ -54,7 +56,8 @@ pub(crate) struct MemberHealth {
 }
 
 pub(crate) async fn local_reply(node: &Node, includes_pools: bool) -> MemberHealth {
-    let warnings = local_warnings(node, includes_pools).await;
+    let (mut warnings, of_takeover) = tokio::join!(local_warnings(node, includes_pools), takeover::warnings(node));
+    warnings.extend(of_takeover);
     let paths = node.try_manager().map(|manager| manager.consensus().path_reports()).unwrap_or_default();
     MemberHealth { warnings, nbd_options: nbd_options::local(node), paths }
 }

@@ -11,6 +11,7 @@ mod paths;
 mod restores;
 mod schedules;
 mod snapshots;
+mod takeover;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,6 +25,8 @@ pub use self::failover::of_failover;
 pub use self::paths::{PathReport, PathReports, is_on_cluster_network, of_paths};
 pub use self::restores::of_restores;
 pub use self::schedules::of_schedules;
+#[doc(hidden)]
+pub use self::takeover::{StandbyService, VolumeServices};
 pub use super::finding::Finding as HealthWarning;
 use super::finding::{Code, Finding, why_on};
 use super::overview::{Overview, VolumeLine};

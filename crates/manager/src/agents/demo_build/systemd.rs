@@ -11,6 +11,10 @@ impl AgentHost {
         refusal()
     }
 
+    pub(super) async fn lacks_unit(&self, _unit: &str) -> bool {
+        true
+    }
+
     pub(super) async fn kill_unit(&self, _unit: &str) -> Result<(), AgentResult> {
         Err(refusal())
     }

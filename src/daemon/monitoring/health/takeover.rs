@@ -1,0 +1,113 @@
+//! Checks that this node has what a failover to it would need: privileges, programs, drivers and links.
+//!
+//! One check runs at a time, on a thread that may block, because a mount point or systemd can hang.
+
+use std::cell::LazyCell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use shimai_cluster::address::parameters::VipParameters;
+use shimai_cluster::agent::{AgentClass, AgentName, Native};
+use shimai_cluster::report::finding::{Code, Finding};
+use shimai_cluster::report::health::{StandbyService, VolumeServices};
+use shimai_cluster::status::Timestamp;
+use shimai_io::task::spawn_blocking;
+use shimai_io::{clock, configured_programs};
+use shimai_manager::address::Links;
+use shimai_manager::agents::FrontEnd;
+use shimai_manager::panics::or_empty;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, timeout};
+
+use crate::devices::{self, FrontEndError};
+use crate::monitoring;
+use crate::storage::node::Node;
+use crate::storage::requirements::{self, Lack};
+
+/// The limit for a check. It is below that of the member who asks.
+const TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// How long the result for a front end is reused, because finding a missing driver runs `modprobe`.
+const DRIVER_CACHE_TIME: Duration = Duration::from_secs(60);
+
+/// What the check keeps between requests.
+#[derive(Debug, Default)]
+pub(super) struct Checker {
+    services: VolumeServices,
+    drivers: Vec<(FrontEnd, Instant, Result<bool, FrontEndError>)>,
+}
+
+pub(super) async fn warnings(node: &monitoring::node::Node) -> Vec<Finding> {
+    let check = async {
+        let mut checker = Arc::clone(&node.health.takeover).lock_owned().await;
+        let node = Arc::<Node>::clone(node);
+        spawn_blocking(move || or_empty(|| checker.run(&node))).await.ok()
+    };
+    let found = timeout(TIMEOUT, check).await.ok().flatten();
+    found.unwrap_or_else(|| {
+        vec![super::unknown(node.name(), &"the check of its mount points and agents has not finished")]
+    })
+}
+
+impl Checker {
+    fn run(&mut self, node: &Node) -> Vec<Finding> {
+        let Some(state) = node.try_manager().and_then(|manager| manager.current_state()) else { return Vec::new() };
+        let (own, links, mut found) = (node.name(), LazyCell::new(|| Links::read().ok()), Vec::new());
+        for service in self.services.on_standby(&state, own, Timestamp(clock::time_of_day().as_secs())) {
+            let result = match service.agent.class {
+                AgentClass::Native(Native::Volume) | AgentClass::Stonith => Ok(()),
+                AgentClass::Native(Native::Vip) => check_address(own, &service, links.as_ref()),
+                AgentClass::Native(Native::Mount | Native::Disk) => self.check_mount(node, &service),
+                _ => check_agent(node, &service.agent),
+            };
+            found.extend(result.err().map(|lack| warning(own, &service.id, &lack)));
+        }
+        found
+    }
+
+    fn check_mount(
+        &mut self,
+        node: &Node,
+        StandbyService { agent, parameters, .. }: &StandbyService,
+    ) -> Result<(), Lack> {
+        check_agent(node, agent)?;
+        if parameters.get("volume").is_none_or(String::is_empty) {
+            return requirements::check_device(node.name(), Ok(false));
+        }
+        let front_end = parameters.get("front_end").and_then(|name| name.parse().ok()).unwrap_or_default();
+        requirements::check_device(node.name(), self.would_use_fuse(node, front_end))?;
+        parameters.get("directory").map_or(Ok(()), |directory| requirements::check_mount_point(node.name(), directory))
+    }
+
+    fn would_use_fuse(&mut self, node: &Node, front_end: FrontEnd) -> Result<bool, FrontEndError> {
+        self.drivers.retain(|(_, at, _)| at.elapsed() < DRIVER_CACHE_TIME);
+        if let Some((.., known)) = self.drivers.iter().find(|(known, ..)| *known == front_end) {
+            return *known;
+        }
+        let found = Handle::current().block_on(devices::would_use_fuse(node, front_end));
+        self.drivers.push((front_end, Instant::now(), found));
+        found
+    }
+}
+
+fn check_address(node: &str, service: &StandbyService, links: Option<&Links>) -> Result<(), Lack> {
+    requirements::check_address_privileges(node)?;
+    let known = links.zip(VipParameters::parse(&service.parameters).ok());
+    Ok(known.map_or(Ok(()), |(links, parameters)| links.check(&parameters))?)
+}
+
+fn check_agent(node: &Node, agent: &AgentName) -> Result<(), Lack> {
+    configured_programs::check().map_err(Lack::Permission)?;
+    let lookup = node.try_manager().map(|manager| manager.lacks_agent(agent.clone()));
+    if lookup.is_some_and(|it| Handle::current().block_on(it)) { Err(Lack::Agent(agent.clone())) } else { Ok(()) }
+}
+
+fn warning(node: &str, service: &str, lack: &Lack) -> Finding {
+    let command = match lack {
+        Lack::Root { .. } | Lack::AddressPrivileges { .. } => format!("shimai run-as-root    (on {node})"),
+        Lack::Link(_) | Lack::Network { .. } => format!("ip address    (on {node}; check the cable and the switch)"),
+        _ => format!("shimai status    (after fixing that on {node})"),
+    };
+    let rule = "a node that takes a volume over must also start its services";
+    Code::CannotTakeOver.finding(service, format!("{node} could not take it over: {lack}"), rule, command)
+}

@@ -1,0 +1,73 @@
+//! The privileges and programs that the services of a volume need on a node. Commands and the health check the same ones.
+
+use std::fs;
+use std::net::IpAddr;
+use std::path::Path;
+
+use shimai_cluster::agent::AgentName;
+use shimai_manager::address::LinkFault;
+
+use crate::devices::FrontEndError;
+
+/// The directories in which agents and `volumes` look for programs.
+const PROGRAM_DIRECTORIES: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+
+/// The capabilities that a virtual IP needs: `CAP_NET_ADMIN` and `CAP_NET_RAW`.
+const ADDRESS_CAPABILITIES: u64 = 1 << 12 | 1 << 13;
+
+/// What a node lacks for a service.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Lack {
+    #[error("a virtual IP needs root, but shimaid on {node} does not run as root; run `shimai run-as-root` there")]
+    AddressPrivileges { node: String },
+    #[error("no interface of {node} is on the network of {address}")]
+    Network { node: String, address: IpAddr },
+    #[error(transparent)]
+    Link(#[from] LinkFault),
+    #[error("cannot mount on {node}: {path} is not a directory")]
+    MountPoint { node: String, path: String },
+    #[error("mounting needs root, but shimaid on {node} does not run as root; run `shimai run-as-root` there")]
+    Root { node: String },
+    #[error("cannot mount on {node}: {why}")]
+    FrontEnd { node: String, why: FrontEndError },
+    #[error("mounting needs {program}, which is not installed on {node}; install the package {package} there")]
+    Program { node: String, program: &'static str, package: &'static str },
+    #[error("{0} is not installed")]
+    Agent(AgentName),
+    /// The daemon has `--no-programs`.
+    #[error(transparent)]
+    Permission(std::io::Error),
+}
+
+pub(crate) fn check_address_privileges(node: &str) -> Result<(), Lack> {
+    let is_allowed = effective_capabilities() & ADDRESS_CAPABILITIES == ADDRESS_CAPABILITIES;
+    if is_allowed { Ok(()) } else { Err(Lack::AddressPrivileges { node: node.into() }) }
+}
+
+/// Checks that the directory exists, or that no file prevents its creation.
+pub(crate) fn check_mount_point(node: &str, directory: &str) -> Result<(), Lack> {
+    let file = Path::new(directory).ancestors().find(|it| it.exists()).filter(|it| !it.is_dir());
+    file.map_or(Ok(()), |path| Err(Lack::MountPoint { node: node.into(), path: path.display().to_string() }))
+}
+
+/// Checks that the daemon can attach and mount a device. `uses_fuse` is the result of [`crate::devices::would_use_fuse`].
+pub(crate) fn check_device(node: &str, uses_fuse: Result<bool, FrontEndError>) -> Result<(), Lack> {
+    if !nix::unistd::geteuid().is_root() {
+        return Err(Lack::Root { node: node.into() });
+    }
+    if uses_fuse.map_err(|why| Lack::FrontEnd { node: node.into(), why })? {
+        check_program(node, ("nbdfuse", "libnbd-bin"))?;
+        check_program(node, ("losetup", "mount"))?;
+    }
+    Ok(())
+}
+
+pub(super) fn check_program(node: &str, (program, package): (&'static str, &'static str)) -> Result<(), Lack> {
+    let is_installed = PROGRAM_DIRECTORIES.iter().any(|directory| Path::new(directory).join(program).is_file());
+    if is_installed { Ok(()) } else { Err(Lack::Program { node: node.into(), program, package }) }
+}
+
+pub(super) fn effective_capabilities() -> u64 {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok()).unwrap_or(0)
+}
