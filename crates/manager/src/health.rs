@@ -78,10 +78,11 @@ format!("the scheduler has failed: {why}"),
             let work = state.members.len().pow(2) * state.catalog().volumes.len();
             let risks = if work <= LOSS_PREDICTION_WORK_MAX { self.loss_risks(&state) } else { Vec::new() };
             warnings.extend(health::of_failover(&state, &configuration, &risks));
+            warnings.extend(health::of_evacuations(&state));
             warnings.extend(health::of_restores(&state));
             warnings.extend(health::of_schedules(&state, now()));
         }
-        Health::new(&self.glance(), warnings)
+        Health::with_state(&self.consensus().latest(), &self.glance(), warnings)
     }
 
     /// Warnings about replicated resources; none without quorum, because the reports are out of date then.
@@ -105,6 +106,9 @@ format!("the scheduler has failed: {why}"),
     #[must_use]
     pub fn advice_to_start(&self, resource: &str, node: &str) -> Option<String> {
         let (state, planned) = self.planned();
+        if let Some(command) = health::gone_command(&state, node) {
+            return Some(command);
+        }
         let configurations = (&effective::written(&state), &*planned.configuration);
         let has_copy = state.catalog().volumes.get(resource).is_some_and(|volume| volume.copies.contains_key(node));
         or_empty(|| {

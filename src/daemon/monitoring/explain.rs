@@ -1,7 +1,7 @@
 //! Collects the findings for `why`: those of the cluster, and those of a running resource.
 
 use shimai_cluster::report::finding::{Code, Finding};
-use shimai_cluster::report::health::of_restores;
+use shimai_cluster::report::health::{adapt_to_gone_nodes, of_restores};
 use shimai_control::causes::Causes;
 use shimai_control::copies::CopyStatus;
 use shimai_control::status::ResourceStatus;
@@ -65,6 +65,9 @@ pub(super) fn of_replica(
     let mut found = copies.map(|copies| shimai_watch::copies::warnings(name, copies)).unwrap_or_default();
     found.extend(explain_with_causes(status, causes, copies).into_iter().map(|it| of_explanation(name, it)));
     cluster_advice::adapt_to_catalog(node, name, &mut found);
+    if let Some(manager) = node.try_manager().filter(|_| !found.is_empty()) {
+        adapt_to_gone_nodes(&manager.consensus().latest(), &mut found);
+    }
     found
 }
 

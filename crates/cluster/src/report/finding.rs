@@ -250,6 +250,8 @@ codes! {
     StepFailed: Warning, Independent;
     /// A volume operation waits for a node, or for its commit.
     OperationWaiting: Warning, Independent;
+    /// A volume cannot move away from a node that is leaving or gone.
+    EvacuationBlocked: Warning, Independent;
     /// The last volume operation had no effect.
     OperationUndone: Notice, Independent;
     /// The cluster has work left on a volume.

@@ -86,7 +86,8 @@ pub(crate) fn remedy(
             Some(volume) => in_sync_replica_command(status, plan, service, &volume).unwrap_or_else(otherwise),
             None => {
                 let present = [NodeState::Standby, NodeState::Maintenance].map(NodeState::name);
-                let mut absent = plan.nodes.iter().filter(|(_, state)| !present.contains(state));
+                let mut absent =
+                    plan.nodes.iter().filter(|(name, state)| !present.contains(state) && !is_gone(status, name));
                 absent.find_map(|(name, state)| node_online_command(name, state)).unwrap_or_else(otherwise)
             }
         },
@@ -111,7 +112,12 @@ fn in_sync_replica_command(status: &Status, plan: &Plan, service: &str, volume: 
     }
     let is_fit = |node: &NodeStatus| node.attributes.get(&key).is_some_and(|score| score != OUT_OF_SYNC_SCORE);
     let fit = plan.nodes.iter().filter(|(name, _)| status.nodes.get(name).is_some_and(is_fit));
-    let options: Vec<String> = fit.map(|(name, state)| node_online_command(name, state)).collect::<Option<_>>()?;
+    let (gone, fit): (Vec<_>, Vec<_>) = fit.partition(|(name, _)| is_gone(status, name));
+    if fit.is_empty() && !gone.is_empty() {
+        return Some(with_last_resort("shimai node list", volume));
+    }
+    let options: Vec<String> =
+        fit.into_iter().map(|(name, state)| node_online_command(name, state)).collect::<Option<_>>()?;
     let option = options.into_iter().next();
     let option = option
         .unwrap_or_else(|| format!("shimai why {volume}    (on the node that `shimai status` lists as up to date)"));
@@ -126,8 +132,15 @@ fn missing_copy_command(status: &Status, plan: &Plan, service: &str) -> Option<S
         return None;
     }
     let is_offline_host = |node: &NodeStatus| !node.is_member && !has_note(node, NO_HOST_NOTE);
-    let mut hosts = plan.nodes.iter().filter(|(name, _)| status.nodes.get(name).is_some_and(is_offline_host));
+    let mut hosts = plan
+        .nodes
+        .iter()
+        .filter(|(name, _)| status.nodes.get(name).is_some_and(is_offline_host) && !is_gone(status, name));
     hosts.find_map(|(name, state)| node_online_command(name, state))
+}
+
+fn is_gone(status: &Status, node: &str) -> bool {
+    status.nodes.get(node).is_some_and(|node| node.attributes.contains_key(effective::GONE_ATTRIBUTE))
 }
 
 /// Adds what to do if no copy that `advice` could bring back exists any more.

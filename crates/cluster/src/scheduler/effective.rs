@@ -14,6 +14,7 @@ use crate::configuration::{
     Configuration, Node, OnFail, Operation, Primitive, Role, Service, ServiceKind, domain, tree,
 };
 use crate::fencing::unfencing::NOT_UNFENCED;
+use crate::state::catalog::{MemberState, member_state};
 use crate::state::{ClusterState, MemberKind};
 use crate::status::Status;
 
@@ -43,6 +44,9 @@ const NOT_RESTARTED_SCORE: &str = "999000";
 
 /// The node attribute that says why a node must not take over a volume (`quorum-ping`, `quorum-exec`).
 pub const VETO_ATTRIBUTE: &str = "#veto";
+
+/// The derived attribute of a node whose state is `gone`. Only advice depends on it.
+pub(crate) const GONE_ATTRIBUTE: &str = "#gone";
 
 /// The promotion score of a replica that lacks data. No location score outweighs it.
 pub(crate) const OUT_OF_SYNC_SCORE: &str = "-INFINITY";
@@ -126,6 +130,11 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
         super::misconfiguration::mark(configuration, &mut status);
     }
     super::spreading::mark(state, &mut status);
+    for (name, node) in status.nodes.iter_mut().filter(|(_, node)| !node.is_member) {
+        if member_state(state, name) == Some(MemberState::Gone) {
+            node.attributes.insert(GONE_ATTRIBUTE.into(), "true".into());
+        }
+    }
     // A newly admitted member that has never started runs nothing, so it need not be fenced.
     for (name, _) in state.members.iter().filter(|(_, member)| member.incarnation.is_none()) {
         status.nodes.entry(name.clone()).or_default();

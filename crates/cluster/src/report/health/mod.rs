@@ -6,6 +6,7 @@
 //! list. An arbiter, which has no disks, learns about storage from the nodes' [reports](crate::state::storage).
 
 mod causes;
+mod departures;
 mod failover;
 mod paths;
 mod restores;
@@ -20,6 +21,8 @@ use std::slice::from_ref;
 use serde::Serialize;
 
 pub use self::causes::{Cause, Consequence, causes, causes_first};
+#[doc(hidden)]
+pub use self::departures::{adapt_to_gone_nodes, gone_command, of_evacuations};
 pub use self::failover::of_failover;
 #[doc(hidden)]
 pub use self::paths::{PathReport, PathReports, is_on_cluster_network, of_paths};
@@ -62,7 +65,15 @@ impl Health {
     /// Combines what the overview shows with the findings of [`of_storage`].
     #[must_use]
     pub fn new(overview: &Overview, storage: Vec<Finding>) -> Self {
-        let warnings = [of_overview(overview, &overview.seen_by), of_standby(overview, &storage), storage].concat();
+        Self::with_state(&ClusterState::default(), overview, storage)
+    }
+
+    /// As [`new`](Self::new), with advice that respects the states of the nodes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_state(state: &ClusterState, overview: &Overview, storage: Vec<Finding>) -> Self {
+        let mut warnings = [of_overview(overview, &overview.seen_by), of_standby(overview, &storage), storage].concat();
+        adapt_to_gone_nodes(state, &mut warnings);
         let status = match (overview.has_quorum, warnings.is_empty()) {
             (false, _) => "NO QUORUM",
             (true, false) => "DEGRADED",
