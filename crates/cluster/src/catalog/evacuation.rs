@@ -108,7 +108,7 @@ fn departure(state: &ClusterState, name: &str, volume: &Volume, old: &str) -> Re
         return Ok(Activity::of_removal(state, name, old));
     };
     let is_disabled = enabled_services(state, name, volume).is_empty();
-    if is_disabled || holder(state, name).is_none() && !has_good_copy(state, name) {
+    if is_disabled || holder(state, name).is_none_or(|it| !is_online(state, it)) && !has_good_copy(state, name) {
         let message =
             format!("{old} is still a host of {name}, whose new copy is filled only while the volume is served");
         return Err(CatalogError {
