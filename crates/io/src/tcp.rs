@@ -72,11 +72,28 @@ pub struct StreamOptions {
 /// # Errors
 /// The address is in use or not ours.
 pub fn listener(address: SocketAddr, options: &StreamOptions) -> Result<OwnedFd, SocketError> {
+    open_listener(address, options, false)
+}
+
+/// Like [`listener`], but the machine may get the address later (`IP_FREEBIND`, which Linux also applies to IPv6).
+///
+/// # Errors
+/// The address is in use.
+#[doc(hidden)]
+pub fn freebind_listener(address: SocketAddr, options: &StreamOptions) -> Result<OwnedFd, SocketError> {
+    open_listener(address, options, true)
+}
+
+fn open_listener(address: SocketAddr, options: &StreamOptions, is_freebind: bool) -> Result<OwnedFd, SocketError> {
     let fail = |action| move |source: nix::Error| address_error(address, action, source.into());
     let socket = stream_socket(address).map_err(fail("create a socket for"))?;
     setsockopt(&socket, sockopt::ReuseAddr, &true).map_err(fail("reuse"))?;
     if address.is_ipv6() {
         setsockopt(&socket, sockopt::Ipv6V6Only, &true).map_err(fail("set IPV6_V6ONLY for"))?;
+    }
+    if is_freebind {
+        // A sandbox may lack the option. The bind then fails only if the address is missing.
+        let _ = setsockopt(&socket, sockopt::IpFreebind, &true);
     }
     // Buffer sizes decide the window scale, so connections inherit them from the listener.
     set_buffers(&socket, options)?;

@@ -88,7 +88,7 @@ impl NbdListener {
     fn open(listen_address: &NbdListen) -> Result<Self, EngineError> {
         let socket = match listen_address {
             NbdListen::Unix(path) => unix::listener(path)?,
-            NbdListen::Tcp(address) => tcp::listener(*address, &CLIENT_OPTIONS)?,
+            NbdListen::Tcp(address) => tcp::freebind_listener(*address, &CLIENT_OPTIONS)?,
             NbdListen::Vsock(port) => listeners::vsock(*port)
                 .map_err(|source| EngineError::System { action: "listen on --nbd-vsock", source })?,
         };
