@@ -40,6 +40,7 @@ mod exports;
 mod failed_disks;
 mod failed_threads;
 mod failover;
+mod failover_health;
 mod faulty_links;
 mod faulty_pool;
 #[path = "../harness/mod.rs"]
@@ -70,6 +71,7 @@ mod out_of_sync;
 mod outages;
 mod pacemaker_tools;
 mod partitions;
+mod passing_faults;
 mod pauses;
 mod pod_restarts;
 mod policies;

@@ -1,0 +1,39 @@
+//! The health names what a failover or an evacuation lacks.
+
+use crate::volume_file_systems::Machines;
+use crate::volume_lab::{NAMES, VolumeLab};
+
+#[test]
+fn standby_node_without_a_program_or_a_mount_point_is_a_warning_while_that_lasts() {
+    let cluster = Machines::new();
+    let script = "case $1 in start) touch /run/web;; stop) rm -f /run/web;; *) test -e /run/web || exit 3;; esac";
+    let install = format!("printf '#!/bin/sh\\n{script}' >/etc/init.d/web; chmod +x /etc/init.d/web");
+    (0..3).for_each(|side| drop(cluster.sh(side, &install)));
+    cluster.sh(2, "shimai volume create data --size 16M --nodes alpha,bravo --mount /srv/data");
+    cluster.sh(2, "shimai resource create web lsb:web --with data-mount --wait");
+    let standby = 1 - cluster.mounted();
+    // The node without a copy needs neither.
+    for side in [standby, 2] {
+        cluster.sh(side, "rm -fd /etc/init.d/web /srv/data; touch /srv/data");
+    }
+    for lack in ["lsb:web is not installed", "/srv/data is not a directory"] {
+        cluster.wait(2, &format!("shimai status | grep '{} could not take it over: .*{lack}'", NAMES[standby]));
+    }
+    cluster.sh(standby, &format!("rm /srv/data; {install}"));
+    cluster.wait(2, "shimai status | grep 'Health: OK'");
+}
+
+#[test]
+fn gone_node_is_never_to_be_started_and_its_blocked_evacuation_is_a_warning() {
+    let mut lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 8M --copies 3");
+    lab.ok(0, "volume create single --size 8M --copies 1 --nodes charlie");
+    lab.kill(2);
+    lab.wait_for_members();
+    lab.ok(0, "node state charlie gone --no-wait");
+    for (side, line) in [(0, "status"), (0, "why data"), (1, "why data"), (0, "why single")] {
+        lab.wait_for_output(side, line, "the evacuation of charlie is blocked");
+        let text = lab.ok(side, line);
+        assert!(text.contains("charlie is gone") && !text.contains("start shimaid"), "{text}");
+    }
+}
