@@ -196,6 +196,11 @@ fn run_with_operations_is_deterministic() {
     assert_eq!((first.hash, first.events), (second.hash, second.events));
 }
 
+fn run_full_seed(seed: u64) {
+    let failure = run(seed, false).failure;
+    assert!(failure.is_none(), "{failure:?}");
+}
+
 fn run_regression_seed(seed: u64) {
     let failure = run_with(basic_profile(seed), false, run_phases).failure;
     assert!(failure.is_none(), "{failure:?}");
@@ -218,6 +223,10 @@ fn pair_connects_again_after_its_secondary_has_missed_the_resize() {
 
 #[test]
 fn device_does_not_continue_after_a_pause_in_the_promotion_has_outlasted_the_lease() {
-    let failure = run(107_488, false).failure;
-    assert!(failure.is_none(), "{failure:?}");
+    run_full_seed(107_488);
+}
+
+#[test]
+fn converted_pair_connects_although_the_last_multi_copy_report_is_late() {
+    run_full_seed(113_857);
 }

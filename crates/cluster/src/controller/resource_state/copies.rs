@@ -64,6 +64,10 @@ impl MultiCopyState {
         self.is_started = true;
     }
 
+    pub(super) fn forget_report(&mut self) {
+        self.report = None;
+    }
+
     /// Makes the replica get a new view, because it may be a new replica.
     pub(super) fn on_up(&mut self, now: Instant) {
         (self.up_at, self.view, self.unusable_grant) = (now, None, None);

@@ -127,6 +127,10 @@ impl Controller {
         }
         restart.stage = Stage::Promoting;
         state.pending_disk_step.iter_mut().for_each(|(_, since)| *since = self.now);
+        if self.state.grants.copies(resource).is_none() {
+            // The last report of the old replica can arrive during the start, and a two-copy replica never replaces it.
+            state.multi_copy.forget_report();
+        }
         self.on_resource_up(resource);
     }
 }
