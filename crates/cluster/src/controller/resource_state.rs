@@ -16,11 +16,15 @@ use crate::grants::{self, Grantee, HolderAction, HolderEvent, Permit, RoleStep};
 use crate::scheduler::bans;
 use crate::scheduler::effective::{HOLDER_SCORE, diskless_attribute, has_grants, resource_of};
 use crate::state::Entry;
+use crate::state::catalog::{is_online, pinned_node};
 use crate::status::code;
 use shimai_model::ids::Ticket;
 use shimai_model::member::Introduction;
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
+
+/// How long an attached Primary without a disk keeps its grant while it cannot reach the copy of an online peer.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(12);
 
 mod comparison;
 mod copies;
@@ -81,6 +85,8 @@ pub(super) struct ResourceState {
     /// When the local disk was lost under the current grant. Replies wait until it leaves the in-sync set, which the
     /// last copy never does.
     disk_lost_at: Option<Instant>,
+    /// Since when this attached, diskless Primary has been disconnected from the last in-sync copy, whose node is online.
+    disconnected_since: Option<Instant>,
     /// The `promote` calls that wait for the replica to serve. `demote_calls` has the calls that wait for it to stop.
     promote_calls: Vec<WaitingCall>,
     demote_calls: Vec<i64>,
@@ -644,7 +650,17 @@ impl Controller {
         };
         // A plan demotes the volume in the proper order, but only if it knows of the promotion.
         let is_overdue = |since: Instant| is_last && self.now.since(since) >= self.timing.lease() * 2;
-        if resource_state.disk_lost_at.is_some_and(|since| !resource_state.is_serving || is_overdue(since)) {
+        // The peer can neither leave the in-sync set nor reconnect in this tenure, and no plan demotes an attached volume.
+        let is_online_peer = |node: &String| *node != self.node && is_online(&self.state, node);
+        let is_disconnected = resource_state.disk_lost_at.is_some()
+            && resource_state.connected_peer.is_none()
+            && pinned_node(&self.state, resource).is_some()
+            && self.state.grants.record(resource).is_some_and(|record| record.counted.keys().all(is_online_peer));
+        resource_state.disconnected_since =
+            is_disconnected.then(|| resource_state.disconnected_since.unwrap_or(self.now));
+        if resource_state.disk_lost_at.is_some_and(|since| !resource_state.is_serving || is_overdue(since))
+            || resource_state.disconnected_since.is_some_and(|since| self.now.since(since) >= RECONNECT_TIMEOUT)
+        {
             self.release_diskless(resource);
         }
         let is_barred = is_diskless || self.must_delay_promotion(resource);

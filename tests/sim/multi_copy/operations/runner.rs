@@ -230,3 +230,8 @@ fn device_does_not_continue_after_a_pause_in_the_promotion_has_outlasted_the_lea
 fn converted_pair_connects_although_the_last_multi_copy_report_is_late() {
     run_full_seed(113_857);
 }
+
+#[test]
+fn attached_pair_fails_over_after_its_diskless_primary_has_lost_the_link() {
+    run_full_seed(110_347);
+}
