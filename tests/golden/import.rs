@@ -180,3 +180,30 @@ fn pcs_commands_get_the_provider_and_timeouts_of_the_installed_agent() {
     let expected = "shimai resource create shop ocf:site:db op stop timeout=7min op monitor interval=1min\n";
     assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{output:?}");
 }
+
+#[test]
+fn second_corosync_ring_is_kept_or_reported() {
+    let conf = |ring: &str| format!("nodelist {{\n node {{\n name: a\n {ring}\n ring0_addr: 10.0.0.1\n }}\n}}\n");
+    let kept =
+        ["ring1_addr: 10.1.0.1", "ring1_addr:10.1.0.1 <- new", "see the wiki\nring1_addr: 10.1.0.1 # ring2_addr"];
+    for text in kept.map(conf).into_iter().chain(["pcs cluster setup c a addr=10.0.0.1 addr=10.1.0.1".to_owned()]) {
+        let (_, remarks, written) = import("", &text);
+        assert!(written.unwrap().contains("--address 10.0.0.1 --address 10.1.0.1"), "{text}");
+        assert!(!remarks.contains("is dropped"), "{text}{remarks}");
+    }
+    let dropped = [
+        "ring1_addr: a-private",
+        "ring1_addr: 10.1.0.1, the cable",
+        "ring1_addr: (new) 10.1.0.1",
+        "ring1_addr:\n10.1.0.1",
+        "new! ring1_addr: 10.1.0.1",
+        "nodeid: 1 ring1_addr: 10.1.0.1",
+        "note {\nring1_addr: 10.1.0.1\n}",
+    ];
+    let cman = r#"<cluster name="c"><clusternodes><clusternode name="a"><altname name="b"/></clusternode></clusternodes></cluster>"#;
+    for text in dropped.map(conf).into_iter().chain(["pcs cluster setup --name c a,a-private", cman].map(String::from))
+    {
+        let (_, remarks, _) = import("", &text);
+        assert!(remarks.contains("is dropped"), "{text}{remarks}");
+    }
+}

@@ -99,8 +99,31 @@ pub(super) fn steps(text: &str, is_embedded: bool) -> ImportSteps {
         Err((line, why)) => return vec![(line, ImportStep::LeftOut(why.into()))],
     };
     let mut steps = corosync(&file);
+    steps.extend(dropped_rings(text, &file));
     steps.extend(keepalived::steps(&file));
     steps
+}
+
+/// The lines with a node's addresses, in the order of the rings.
+fn rings<'a, 'b>(node: &'b ConfigBlock<'a>) -> Vec<&'b ConfigBlock<'a>> {
+    let mut rings: Vec<_> = node.children.iter().filter(|it| it.name().ends_with("_addr")).collect();
+    rings.sort_by_key(|ring| ring.name().rsplit("ring").next());
+    rings
+}
+
+/// Warns of each ring address that no node has got, such as one behind a pasted note or outside its block.
+fn dropped_rings(text: &str, file: &ConfigBlock<'_>) -> ImportSteps {
+    let nodes = file.all("nodelist").flat_map(|list| list.all("node"));
+    let mut read: Vec<usize> = nodes.flat_map(rings).map(|ring| ring.line).collect();
+    read.sort_unstable();
+    let is_dropped = |(line, text): &(usize, &str)| {
+        let text = text.split('#').next().unwrap_or_default().to_ascii_lowercase();
+        let is_key = |rest: &&str| rest.trim_start_matches(|it: char| it.is_ascii_digit()).starts_with("_addr");
+        let count = read.partition_point(|it| it <= line) - read.partition_point(|it| it < line);
+        text.split("ring").skip(1).filter(is_key).count() > count
+    };
+    let warning = "a ring address in this line is dropped; put it on a line of its own, in the block of its node";
+    (1..).zip(text.lines()).filter(is_dropped).map(|(line, _)| (line, ImportStep::Warning(warning.into()))).collect()
 }
 
 fn corosync(file: &ConfigBlock<'_>) -> ImportSteps {
@@ -109,12 +132,7 @@ fn corosync(file: &ConfigBlock<'_>) -> ImportSteps {
     for list in file.all("nodelist") {
         let members = list.all("node").map(|node| MemberDefinition {
             name: node.value("name").or(node.value("ring0_addr")).unwrap_or_default(),
-            addresses: node
-                .children
-                .iter()
-                .filter(|it| it.name().ends_with("_addr"))
-                .filter_map(ConfigBlock::argument)
-                .collect(),
+            addresses: rings(node).into_iter().map(|ring| ring.argument().unwrap_or_default()).collect(),
             votes: node.value("quorum_votes").unwrap_or("1"),
         });
         steps.extend(at(list.line, membership(cluster, &members.collect::<Vec<_>>())));

@@ -67,9 +67,11 @@ const TIMEOUT: &str = "5min";
 
 pub(super) fn steps(root: &Element) -> ImportSteps {
     let nodes = root.descendants("clusternode");
-    let members = nodes
-        .iter()
-        .map(|it| MemberDefinition { votes: it.attribute("votes").unwrap_or("1"), ..MemberDefinition::new(name(it)) });
+    let members = nodes.iter().map(|it| MemberDefinition {
+        votes: it.attribute("votes").unwrap_or("1"),
+        name: name(it),
+        addresses: [*it].into_iter().chain(it.descendants("altname")).map(name).collect(),
+    });
     let mut steps: ImportSteps = at(root.line, membership(name(root), &members.collect::<Vec<_>>())).collect();
     nodes.iter().for_each(|node| fencing(root, node, &mut steps));
     let disk = "for the quorum disk: shimai quorum prepare DISK NODE NODE, and property set quorum-disk=DISK";

@@ -181,8 +181,15 @@ pub(super) fn membership(cluster: &str, members: &[MemberDefinition<'_>]) -> Vec
     let mut steps = Vec::new();
     for (place, MemberDefinition { name, addresses, votes }) in members.iter().enumerate() {
         let verb = if place == 0 { format!("init {cluster}") } else { "join".into() };
-        let addresses = addresses.iter().filter(|it| it.parse::<core::net::IpAddr>().is_ok());
-        let addresses: String = addresses.flat_map(|address| [" --address ", address]).collect();
+        let (kept, dropped): (Vec<&str>, Vec<&str>) =
+            addresses.iter().partition(|it| it.parse::<core::net::IpAddr>().is_ok());
+        // Without `--address`, a member finds one address by itself.
+        steps.extend(dropped.iter().filter(|_| addresses.len() > 1).map(|address| {
+            ImportStep::Warning(format!(
+                "the ring address {address:?} of {name} is dropped, because it is not an IP address; add --address IP for that network"
+            ))
+        }));
+        let addresses: String = kept.into_iter().flat_map(|address| [" --address ", address]).collect();
         steps.extend([
             command("node add", [*name]),
             ImportStep::Note(format!("on {name}: shimai cluster {verb}{addresses}")),

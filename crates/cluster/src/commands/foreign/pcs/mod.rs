@@ -223,10 +223,18 @@ fn setup(words: &[&str], arguments: &PcsArguments<'_>) -> Vec<ImportStep> {
     let mut words = words.iter().copied().take_while(|word| !["transport", "totem", "quorum"].contains(word));
     let cluster = arguments.value("--name").or_else(|| words.next()).unwrap_or("NAME");
     let mut members = Vec::<MemberDefinition<'_>>::new();
+    let mut has_address = false;
     for word in words {
         match (word.strip_prefix("addr="), members.last_mut()) {
-            (Some(address), Some(member)) => member.addresses.push(address),
+            (Some(address), Some(member)) => {
+                // The name is the address only of a node without `addr=`.
+                if !std::mem::replace(&mut has_address, true) {
+                    member.addresses.clear();
+                }
+                member.addresses.push(address);
+            }
             _ => {
+                has_address = false;
                 let name = word.split(',').next().unwrap_or(word);
                 members.push(MemberDefinition { addresses: word.split(',').collect(), ..MemberDefinition::new(name) });
             }
