@@ -25,10 +25,11 @@ pub(crate) async fn adapt(node: &Node, resource: &str, found: Vec<Finding>) -> V
     let (resource, own, mut adapted) = (resource.to_owned(), node.name().to_owned(), found.clone());
     let work = move |manager: &Manager| {
         if !adapted.is_empty() && manager.has_grants(&resource).is_some() {
-            let is_multi_copy = manager.consensus().latest().grants.copies(&resource).is_some();
+            // A kernel DRBD peer is brought up by hand.
+            let is_peer_managed = manager.has_grants(&resource) == Some(true);
             let advice = |resource: &str, node: &str| {
                 let on_peer = || format!("shimai why {resource}    (on {node}; if it runs there, check the network)");
-                manager.advice_to_start(resource, node).or_else(|| (is_multi_copy && node != own).then(on_peer))
+                manager.advice_to_start(resource, node).or_else(|| (is_peer_managed && node != own).then(on_peer))
             };
             adapted.iter_mut().for_each(|finding| adapt_one(finding, &resource, &own, &advice));
         }
