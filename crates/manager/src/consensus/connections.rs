@@ -44,11 +44,15 @@ impl Inner {
 /// The members to which member `own` needs no lasting connection. `core` has the numbers of the voters and of the leader.
 ///
 /// A member that is not online is never among them, so a command such as `stonith confirm` sees for itself whether it is dead.
+/// Neither is a replication peer with several addresses, because the pings choose the path to it.
 fn optional_peers(state: &ClusterState, core: &BTreeSet<u64>, own: u64) -> BTreeSet<String> {
     if state.catalog().voters_max.is_none() || core.contains(&own) {
         return BTreeSet::new();
     }
     let learners = state.members.iter().filter(|(_, member)| member.number != own && !core.contains(&member.number));
+    let own = state.members.iter().find(|(_, member)| member.number == own).map_or("", |(name, _)| name);
+    let is_peer = |name: &str| state.catalog().volumes.values().any(|it| it.host(own).and(it.host(name)).is_some());
+    let learners = learners.filter(|(name, member)| member.addresses.len() < 2 || !is_peer(name));
     learners.map(|(name, _)| name).filter(|name| is_online(state, name)).cloned().collect()
 }
 

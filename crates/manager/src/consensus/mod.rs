@@ -51,6 +51,8 @@ use super::identity::{Identity, IdentityError, TlsSettings};
 use super::joining::Invitations;
 pub use super::store::AppliedEntry;
 use super::store::{LogStore, StateMachine, Store, StoreError, Types};
+#[doc(hidden)]
+pub use super::transport::MeasuredPath;
 pub use super::transport::{CallError, DataConnection, PathState, PathStatus, RejectedCaller};
 use super::transport::{Lane, RequestFailure, Transport};
 use crate::Boxed;
@@ -443,6 +445,13 @@ impl Consensus {
     /// There is no reply within `limit`. Only [`CallError::Unreachable`] guarantees that the request was not delivered.
     pub async fn call(&self, node: &str, kind: &str, body: Vec<u8>, limit: Duration) -> Result<Vec<u8>, CallError> {
         self.call_boxed(node, kind, body, limit).await
+    }
+
+    /// Follows the paths to the members that have several addresses. The channel closes when the voter-set epoch changes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn measured_paths(&self) -> watch::Receiver<BTreeMap<String, Vec<MeasuredPath>>> {
+        self.inner().transport.measured_paths()
     }
 
     /// Returns a separate connection to another member, for calls that transfer much data.

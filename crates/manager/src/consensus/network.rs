@@ -26,7 +26,7 @@ use tokio::time::timeout;
 use super::candidacy::Candidacy;
 use super::{RaftTiming, ballots, lane_for};
 use crate::store::{LogStore, Types};
-use crate::transport::{CallError, Transport};
+use crate::transport::{APPEND, CallError, Transport};
 use shimai_cluster::state::{Entry, Member};
 use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
@@ -159,7 +159,7 @@ impl BallotClient {
         let keepalive = async {
             if is_repeated {
                 let reply = client
-                    .send_request::<AppendEntriesResponse<u64>, Infallible>("append", heartbeat, REPLY_TIMEOUT)
+                    .send_request::<AppendEntriesResponse<u64>, Infallible>(APPEND, heartbeat, REPLY_TIMEOUT)
                     .await;
                 if let Ok(higher @ AppendEntriesResponse::HigherVote(_)) = reply {
                     return higher;
@@ -206,7 +206,7 @@ impl BallotClient {
         } else {
             self.encode_append(request)?
         };
-        self.send_request("append", body, RESEND_TIMEOUT).await
+        self.send_request(APPEND, body, RESEND_TIMEOUT).await
     }
 
     /// The name of the member that owns the target ballot.
@@ -286,7 +286,7 @@ impl RaftNetwork<Types> for BallotClient {
         let reply = async {
             match last {
                 Some(last) => self.replicate(request, last).await,
-                None => self.send_request("append", self.encode_append::<Infallible>(request)?, REPLY_TIMEOUT).await,
+                None => self.send_request(APPEND, self.encode_append::<Infallible>(request)?, REPLY_TIMEOUT).await,
             }
         };
         timeout(limit, reply).await.unwrap_or_else(|error| Err(RPCError::Network(NetworkError::new(&error))))

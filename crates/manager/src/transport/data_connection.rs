@@ -57,7 +57,9 @@ impl DataConnection {
     async fn connect(&self) -> Result<Box<TlsStream<TcpStream>>, CallError> {
         let addresses = self.shared.directory.with_current(|it| Some(it.members.get(&self.node)?.addresses.clone()));
         let mut why = "it is not a member".to_owned();
-        for address in addresses.unwrap_or_default() {
+        let mut addresses = addresses.unwrap_or_default();
+        addresses.sort_by_cached_key(|address| self.shared.has_failed(&self.node, *address));
+        for address in addresses {
             let link = MemberLink::new(address, Lane::Bulk);
             let connected = timeout(HANDSHAKE_TIMEOUT, link.connect(&self.shared, &self.node)).await;
             match connected.unwrap_or(Err(LinkError::TimedOut(HANDSHAKE_TIMEOUT))) {

@@ -17,6 +17,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::RequestFailure;
 use super::handshake::{Hello, Rejection};
+use super::path_race::{self, PathEvent};
 use super::ping::{self, PingReply};
 use super::round_trip::RoundTrips;
 use super::{
@@ -91,6 +92,8 @@ pub(super) enum LinkError {
 pub(super) struct MemberLink {
     pub(super) address: SocketAddr,
     pub(super) lane: Lane,
+    /// Whether its pings are compared with those on the other paths to the member.
+    pub(super) is_compared: bool,
     link_state: Mutex<TransportLinkState>,
 }
 
@@ -116,6 +119,7 @@ impl MemberLink {
         Self {
             address,
             lane,
+            is_compared: false,
             link_state: Mutex::new(TransportLinkState {
                 state,
                 since,
@@ -209,10 +213,22 @@ impl MemberLink {
                 shared.supersede(rejection.makes_store_obsolete());
             }
             let was_up = self.set_down(&node, reason.to_string());
+            if was_up {
+                self.record(&shared, &node, PathEvent::Closed);
+            }
             shared.attempt_ended.notify_waiters();
             pause = if was_up { RECONNECT_DELAYS.0 } else { (2 * pause).min(RECONNECT_DELAYS.1) };
             sleep(RECONNECT_DELAYS.0).await;
             let _ = timeout(pause - RECONNECT_DELAYS.0, member_connected).await;
+        }
+    }
+
+    /// Passes an event of the urgent lane to the comparison of the member's paths, if it has several.
+    fn record(&self, shared: &TransportShared, node: &str, event: PathEvent) {
+        if self.is_compared {
+            shared.measured_paths.send_if_modified(|all| {
+                all.get_mut(node).is_some_and(|paths| path_race::record(paths, clock::now(), self.address, event))
+            });
         }
     }
 
@@ -221,7 +237,9 @@ impl MemberLink {
         let was_up = matches!(link_state.state, PathState::Up { .. });
         let state = PathState::Down { why };
         if link_state.state != state {
-            if let (Lane::Urgent, PathState::Down { why }) = (self.lane, &state) {
+            // The reasons alternate for as long as a spare network is down, or a cable leads to another member.
+            let is_repeated = self.is_compared && link_state.has_failed && !was_up;
+            if let (Lane::Urgent, PathState::Down { why }, false) = (self.lane, &state, is_repeated) {
                 tracing::info!(node, address = %self.address, "path: down ({why})");
             }
             link_state.since = if was_up { clock::now() } else { link_state.since };
@@ -292,7 +310,7 @@ impl MemberLink {
         tokio::select! {
             error = reading => error,
             error = writing => error,
-            silence = self.ping_loop(&queue, shared) => Err(silence),
+            silence = self.ping_loop(&queue, shared, node) => Err(silence),
         }
     }
 
@@ -301,8 +319,14 @@ impl MemberLink {
         shared: &TransportShared,
         node: &str,
     ) -> Result<(TlsStream<TcpStream>, Duration), LinkError> {
+        self.record(shared, node, PathEvent::Asked(self.round_trip().unwrap_or_default()));
         let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(self.address)).await;
-        let socket = socket.map_err(|_| LinkError::TimedOut(CONNECT_TIMEOUT))??;
+        let socket = socket.map_err(|_| LinkError::TimedOut(CONNECT_TIMEOUT))?;
+        if socket.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+            let source = socket.as_ref().ok().and_then(|socket| socket.local_addr().ok());
+            self.record(shared, node, PathEvent::Reached(source.map(|source| source.ip())));
+        }
+        let socket = socket?;
         let buffer = (self.lane == Lane::Urgent).then_some(URGENT_BUFFER);
         let options = StreamOptions {
             send_buffer: buffer,
@@ -337,7 +361,7 @@ impl MemberLink {
 
     /// Pings the peer periodically, and returns when a ping times out. The reply says whether the peer has a leader,
     /// which is urgent only while this member has none.
-    async fn ping_loop(&self, queue: &mpsc::Sender<Outgoing>, shared: &TransportShared) -> LinkError {
+    async fn ping_loop(&self, queue: &mpsc::Sender<Outgoing>, shared: &TransportShared, node: &str) -> LinkError {
         let (interval, reply_timeout) = match self.lane {
             Lane::Urgent => (shared.heartbeat, PING_TIMEOUT),
             Lane::Bulk => (ROUND_TRIP_AGE_MAX, BULK_PING_TIMEOUT),
@@ -345,10 +369,14 @@ impl MemberLink {
         let mut has_leader = shared.has_leader.subscribe();
         loop {
             let requested_at = clock::now();
-            if self.ping(queue, shared, reply_timeout).await.is_none() {
+            if self.ping(queue, shared, node, reply_timeout).await.is_none() {
                 return LinkError::TimedOut(reply_timeout);
             }
             let is_idle = has_leader.current_and_update();
+            if self.is_compared && is_idle {
+                let _ = timeout(path_race::ping_pause(clock::now()), has_leader.changed()).await;
+                continue;
+            }
             let idle_interval = (shared.heartbeat * IDLE_PING_HEARTBEATS).min(PING_TIMEOUT / 2);
             let pause = if is_idle { interval.max(idle_interval) } else { interval };
             let mut rest = Some(pause);
@@ -366,12 +394,19 @@ impl MemberLink {
     ///
     /// An election waits until the peer reports that it has no leader either. So while this member has none, a distant peer gets a
     /// ping at every heartbeat interval, without waiting for the previous reply.
-    async fn ping(&self, queue: &mpsc::Sender<Outgoing>, shared: &TransportShared, limit: Duration) -> Option<()> {
+    async fn ping(
+        &self,
+        queue: &mpsc::Sender<Outgoing>,
+        shared: &TransportShared,
+        node: &str,
+        limit: Duration,
+    ) -> Option<()> {
         let (mut unanswered, mut has_leader) = (VecDeque::new(), shared.has_leader.subscribe());
         loop {
             let ((reply, response), sent_at) = (oneshot::channel(), Deadline::now());
             let request = Outgoing { topic: "ping".into(), body: ping::REQUEST.to_vec(), reply };
             timeout(limit, queue.send(request)).await.ok()?.ok()?;
+            self.record(shared, node, PathEvent::Asked(self.round_trip().unwrap_or_default()));
             unanswered.push_back((sent_at, response));
             let is_distant = self.lane == Lane::Urgent && self.round_trip() > Some(shared.heartbeat);
             loop {
@@ -385,6 +420,7 @@ impl MemberLink {
                     true = next_is_due, if is_distant => break,
                 };
                 self.on_ping_reply(PingReply::decode(&body), oldest.elapsed());
+                self.record(shared, node, PathEvent::Replied(clock::now().before(oldest.elapsed())));
                 unanswered.pop_front();
             }
         }

@@ -14,6 +14,7 @@ mod handshake;
 mod link;
 mod listener;
 mod on_demand;
+mod path_race;
 mod ping;
 mod round_trip;
 
@@ -34,6 +35,7 @@ pub(super) use frame::{Frame, FrameKind};
 pub(super) use handshake::MemberDirectory;
 use handshake::{Hello, Rejection};
 use link::{MemberLink, Outgoing};
+pub use path_race::MeasuredPath;
 use shimai_cluster::state::{Charter, ClusterState, Incarnation, Member};
 use shimai_io::clock;
 use shimai_io::task::boxed;
@@ -49,6 +51,11 @@ const REJECTED_CALLERS_MAX: usize = 32;
 
 /// The timeout for the TLS and cluster handshakes.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The topic of Raft's AppendEntries requests.
+pub(super) const APPEND: &str = "append";
+
+type ReplyReceiver = oneshot::Receiver<Result<Vec<u8>, RequestFailure>>;
 
 /// The class of connection that a request uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -211,6 +218,8 @@ struct TransportShared {
     has_leader: watch::Sender<bool>,
     /// The round-trip time from this member to a majority of the votes.
     distance: Mutex<Option<Duration>>,
+    /// The paths to each connected member that has several addresses.
+    measured_paths: watch::Sender<BTreeMap<String, Vec<MeasuredPath>>>,
     heartbeat_signal: Arc<HeartbeatSignal>,
     /// Signals that a member has connected, so that a connection to it is worth trying at once.
     member_connected: Notify,
@@ -254,6 +263,7 @@ impl Transport {
             is_stalled,
             has_leader: watch::Sender::new(false),
             distance: Mutex::default(),
+            measured_paths: watch::Sender::default(),
             heartbeat_signal: Arc::default(),
             member_connected: Notify::new(),
             attempt_ended: Notify::new(),
@@ -287,6 +297,11 @@ impl Transport {
         };
         let mut peers = lock_ignoring_poison(&self.peers);
         peers.retain(|name, peer| members.get(name).is_some_and(|member| is_same(&peer.member, member)));
+        self.shared.measured_paths.send_if_modified(|all| {
+            let before = all.len();
+            all.retain(|name, _| peers.contains_key(name));
+            all.len() < before
+        });
         for (name, member) in members.iter().filter(|(name, _)| **name != self.shared.local_identity.node) {
             peers.entry(name.clone()).or_insert_with(|| Peer::new(&self.shared, name, member));
         }
@@ -320,17 +335,28 @@ impl Transport {
         let began = tokio::time::Instant::now();
         let _open = self.hold_open(node, lane, began + limit.min(HANDSHAKE_TIMEOUT)).await;
         let (reply, response) = oneshot::channel();
-        self.send(node, lane, Outgoing { topic: topic.to_owned(), body, reply })?;
+        let second = self.send(node, lane, Outgoing { topic: topic.to_owned(), body, reply })?;
+        let response = async {
+            let Some(second) = second else { return response.await.ok() };
+            tokio::select! {
+                Ok(reply) = response => Some(reply),
+                Ok(reply) = second => Some(reply),
+                else => None,
+            }
+        };
         match tokio::time::timeout(limit.saturating_sub(began.elapsed()), response).await {
-            Ok(Ok(Ok(body))) => Ok(body),
-            Ok(Ok(Err(why))) => Err(CallError::Failed { node: node.to_owned(), why: why.to_string() }),
-            Ok(Err(_)) => Err(CallError::Lost(node.to_owned())),
+            Ok(Some(Ok(body))) => Ok(body),
+            Ok(Some(Err(why))) => Err(CallError::Failed { node: node.to_owned(), why: why.to_string() }),
+            Ok(None) => Err(CallError::Lost(node.to_owned())),
             Err(_) => Err(CallError::TimedOut { node: node.to_owned(), limit }),
         }
     }
 
-    /// Queues a request on the first connection that accepts it. Stalled connections are tried last.
-    fn send(&self, node: &str, lane: Lane, mut request: Outgoing) -> Result<(), CallError> {
+    /// Queues a request on the first connection that accepts it. Failed paths and stalled connections are tried last.
+    ///
+    /// Raft's short messages also take a second path, whose reply is returned here. They may arrive twice, and one lost heartbeat
+    /// of an idle leader would start an election.
+    fn send(&self, node: &str, lane: Lane, mut request: Outgoing) -> Result<Option<ReplyReceiver>, CallError> {
         let peers = lock_ignoring_poison(&self.peers);
         let unreachable = |why: String| CallError::Unreachable { node: node.to_owned(), why };
         let peer = peers.get(node).ok_or_else(|| unreachable("it is not a member".into()))?;
@@ -339,10 +365,18 @@ impl Transport {
         }
         let stall_timeout = 2 * self.shared.heartbeat;
         let mut links: Vec<&Arc<MemberLink>> = peer.links.iter().filter(|link| link.lane == lane).collect();
-        links.sort_by_key(|link| link.is_stalled(stall_timeout));
-        for link in links {
+        links.sort_by_cached_key(|link| (self.shared.has_failed(node, link.address), link.is_stalled(stall_timeout)));
+        let is_doubled = links.len() > 1 && lane == Lane::Urgent && request.topic == APPEND;
+        let body = is_doubled.then(|| request.body.clone());
+        let mut links = links.into_iter();
+        while let Some(link) = links.next() {
             match link.send(request) {
-                Ok(()) => return Ok(()),
+                Ok(()) => {
+                    return Ok(body.and_then(|body| {
+                        let ((reply, response), second) = (oneshot::channel(), links.find(|it| it.is_connected())?);
+                        second.send(Outgoing { topic: APPEND.to_owned(), body, reply }).ok().map(|()| response)
+                    }));
+                }
                 Err(back) => request = back,
             }
         }
@@ -359,6 +393,10 @@ impl Transport {
     /// The status of all other members, by name.
     pub(super) fn peers(&self) -> BTreeMap<String, PeerLinkStatus> {
         lock_ignoring_poison(&self.peers).iter().map(|(name, peer)| (name.clone(), peer.status())).collect()
+    }
+
+    pub(super) fn measured_paths(&self) -> watch::Receiver<BTreeMap<String, Vec<MeasuredPath>>> {
+        self.shared.measured_paths.subscribe()
     }
 
     /// The estimated round-trip time to each member that was ever reached, by number, on the path that requests take.
@@ -438,10 +476,17 @@ impl Peer {
         if !links.is_empty() {
             return;
         }
+        let has_several = member.addresses.len() > 1;
+        if has_several {
+            let paths = member.addresses.iter().copied().map(MeasuredPath::new).collect();
+            shared.measured_paths.send_modify(|all| drop(all.insert(name.to_owned(), paths)));
+        }
         for address in &member.addresses {
             let path_failed = Arc::new(Notify::new());
             for lane in [Lane::Urgent, Lane::Bulk] {
-                let link = Arc::new(MemberLink::new(*address, lane));
+                let mut link = MemberLink::new(*address, lane);
+                link.is_compared = has_several && lane == Lane::Urgent;
+                let link = Arc::new(link);
                 links.push(Arc::clone(&link));
                 let task = link.stay_connected(Arc::clone(shared), name.to_owned(), Arc::clone(&path_failed));
                 tasks.spawn_on(boxed(task), &shared.runtime);
@@ -462,6 +507,12 @@ impl Peer {
 }
 
 impl TransportShared {
+    /// Whether a member replies only at its other addresses.
+    fn has_failed(&self, node: &str, address: SocketAddr) -> bool {
+        let has_failed = |path: &MeasuredPath| path.address == address && path.failed_at.is_some();
+        self.measured_paths.with_current(|all| all.get(node).is_some_and(|paths| paths.iter().any(has_failed)))
+    }
+
     fn hello(&self) -> Hello {
         Hello::new(
             &self.local_identity.node,

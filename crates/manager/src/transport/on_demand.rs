@@ -48,6 +48,7 @@ impl Transport {
             } else if peer.usage.is_idle() {
                 (peer.links, peer.tasks) = Default::default();
                 peer.usage.was_closed = true;
+                self.shared.measured_paths.send_if_modified(|all| all.remove(name).is_some());
             }
         }
     }
