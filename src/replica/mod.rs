@@ -94,6 +94,8 @@ pub use resync::sharing::ResyncClaim;
 pub use rules::multi_copy::MultiCopyOptions;
 pub use rules::pair::split_brain::divergence;
 pub use rules::pair::verify::differences::{DifferenceRequest, DifferenceSample, Differences};
+#[doc(hidden)]
+pub use rules::path_change::LinkFacts;
 use shimai_model::ids::Ticket;
 pub use shimai_model::mutants::mutant;
 use shimai_model::state::Role;

@@ -166,6 +166,7 @@ impl Connection {
             Sockets::Linked(link) => {
                 out.actions.extend([link.data, link.meta].map(|socket| Action::Close { socket, how }));
                 self.last_seen = Some(link.keepalive.last_received);
+                self.last_incarnation = link.incarnation();
                 let is_stand_alone =
                     link.peer_protocol().is_some_and(|theirs| theirs.word == Some(ResolutionField::Undecided));
                 Some(ClosedLink { peer_is_outdated: link.peer_is_outdated, was_connected: !is_stand_alone })

@@ -1,5 +1,6 @@
 //! The state of connections, as the resource, its peers and their volumes hold it.
 
+use shimai_model::member::Incarnation;
 use shimai_model::time::Instant;
 use shimai_wire::packet::Sizes;
 
@@ -51,7 +52,11 @@ pub(crate) struct Connection {
     pub(super) has_new_options: bool,
     /// True if the last handshake was refused because neither node has the grant.
     pub(crate) awaits_grant: bool,
+    /// The peer's daemon on the previous connection.
+    pub(crate) last_incarnation: Option<Incarnation>,
     pub(crate) probation: Probation,
+    /// A link that ends before this time is moving to another network path, and returns at once.
+    pub(crate) changes_path_until: Instant,
 }
 
 impl Connection {

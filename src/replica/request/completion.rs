@@ -81,7 +81,7 @@ impl Resource {
         }
         if self.rules.hold_replies_for_copies() {
             // The reply gate holds the reply if a required copy lacks the write.
-            if !state.net.contains(&Net::Sent) {
+            if !state.net.contains(&Net::Sent) && !self.rules.awaits_source() {
                 self.complete_write(write);
             }
             return;

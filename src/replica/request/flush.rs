@@ -171,13 +171,11 @@ impl Resource {
         };
         if !self.peers.indices().any(awaits) {
             let Flush { id, local, fails, .. } = self.volumes[volume].requests.flushes.remove(flush);
+            // A returning source flushes before the reply gate opens.
+            let has_source = self.rules.source_peer().is_some() || self.rules.awaits_source();
             self.reply(
                 id,
-                if (local == Local::Done || self.rules.source_peer().is_some()) && !fails {
-                    Ok(Vec::new())
-                } else {
-                    Err(RequestError::Disk)
-                },
+                if (local == Local::Done || has_source) && !fails { Ok(Vec::new()) } else { Err(RequestError::Disk) },
             );
         }
     }

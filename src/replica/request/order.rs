@@ -73,7 +73,7 @@ impl Resource {
 
     /// Restarts a write that no replica could take, now that one is reachable. It keeps its position in the range
     /// queue. The first attempt is retired when its epoch is confirmed.
-    pub(super) fn restart_write(&mut self, old: WriteKey) {
+    pub(crate) fn restart_write(&mut self, old: WriteKey) {
         let state = &mut self.requests.writes[old];
         let mut again = Write::new(state.parent, state.volume, state.range, state.content.clone(), state.fua);
         let (volume, held) = (state.volume, state.held.take().expect("a running write holds its interval"));

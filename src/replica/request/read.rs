@@ -209,7 +209,7 @@ impl Resource {
             return self.send(peer, Stream::Data, volume, &Packet::DataRequest(request));
         }
         self.requests.reads[read].pieces[piece].state = PieceState::Waiting;
-        if self.suspended_no_data {
+        if self.suspended_no_data || self.rules.awaits_source() {
             self.volumes[volume].requests.frozen.push(Frozen::Read(key(read, piece)));
             return;
         }

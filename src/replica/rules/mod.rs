@@ -13,6 +13,7 @@ mod in_sync;
 pub(super) mod multi_copy;
 mod packet_groups;
 pub(super) mod pair;
+pub(crate) mod path_change;
 mod questions;
 mod route;
 mod witnesses;

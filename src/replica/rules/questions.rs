@@ -175,6 +175,15 @@ impl Rules {
         }
     }
 
+    /// True while requests wait for the source of this diskless Primary to reconnect.
+    #[inline]
+    pub(crate) fn awaits_source(&self) -> bool {
+        match self {
+            Self::Pair(_) => false,
+            Self::MultiCopy(copies) => copies.awaits_source(),
+        }
+    }
+
     /// True if replies wait for the resync with the peer.
     #[inline]
     pub(crate) fn is_catch_up(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {

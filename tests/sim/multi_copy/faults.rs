@@ -157,6 +157,7 @@ impl Simulation {
             }
             Fault::CutAllData => others.for_each(|other| self.block_both(host, other, until)),
             Fault::CutSites => self.cut_sites(until),
+            Fault::Reset if self.profile.changes_paths => self.reset_links_of_primaries(),
             Fault::Reset => self.reset_connection(host),
             Fault::Exclude => self.exclude(host, until),
             Fault::Isolate => {

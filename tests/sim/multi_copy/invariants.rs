@@ -16,6 +16,7 @@ use crate::contents::{BLOCK, SECTOR};
 use crate::disk::Span;
 
 pub(super) const LEFT_DISKS: &str = "Primaries that continue without their disk";
+pub(super) const RETURNED_SOURCES: &str = "sources that return on another path";
 pub(super) const RESYNCED_DISKS: &str = "Primaries that resync their own copy";
 
 /// The faults that a host has had, and for which its copy may fall short of an invariant.
@@ -81,6 +82,8 @@ impl Simulation {
     pub(super) fn on_report(&mut self, host: HostId, report: &CopyReport) {
         let Some(replica) = &mut self.hosts[host].replica else { return };
         let before = std::mem::replace(&mut replica.report, report.clone());
+        let had_source = replica.has_had_source && before.primary_epoch == report.primary_epoch;
+        replica.has_had_source = had_source || report.has_source;
         let held = replica.view.as_ref().filter(|it| it.holder.as_deref() == Some(NAMES[host])).map(|it| it.epoch);
         if report.primary_epoch.is_some() {
             replica.behind_in = report.primary_epoch.filter(|_| report.is_own_copy_behind);
@@ -92,7 +95,9 @@ impl Simulation {
         }
         let is_holder = report.primary_epoch == Some(self.log.record().epoch);
         if is_holder && report.has_source {
-            if before.primary_epoch.is_none() || !before.has_source {
+            if had_source && !before.has_source {
+                self.count(RETURNED_SOURCES);
+            } else if before.primary_epoch.is_none() || !before.has_source {
                 self.on_first_source(host);
             }
             match (before.is_own_copy_behind, report.is_own_copy_behind) {

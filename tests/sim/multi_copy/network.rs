@@ -177,6 +177,12 @@ impl Simulation {
         if state == EndState::Open {
             self.note(|| format!("{}: socket {end} ends: {reason}", NAMES[host]));
             self.network.ends[end].state = EndState::Gone;
+            let (now, other) = (self.clock(host), self.network.ends[end ^ 1].host);
+            if let Some(replica) = self.hosts[host].replica.as_mut().filter(|_| self.profile.changes_paths)
+                && let Some(peer) = replica.peer_index(other)
+            {
+                replica.resource.expect_path_change(now, peer);
+            }
             self.deliver_event(host, run, Event::Closed { socket: SocketId(end as u64), reason: reason.into() });
         }
     }
@@ -302,6 +308,14 @@ impl Simulation {
         if !open.is_empty() {
             let end = *self.rng.pick(&open);
             self.break_connection(end, 50 * MILLISECOND);
+        }
+    }
+
+    pub(super) fn reset_links_of_primaries(&mut self) {
+        for host in 0..self.hosts.len() {
+            if self.hosts[host].replica.as_ref().is_some_and(|it| it.report.primary_epoch.is_some()) {
+                (0..self.hosts.len()).for_each(|other| self.reset_link(host, other));
+            }
         }
     }
 

@@ -194,6 +194,8 @@ pub(crate) struct Profile {
     pub(crate) has_handlers: bool,
     /// True if an operator attaches and detaches the volume.
     pub(crate) has_attachments: bool,
+    /// Whether a reset hits all links of the Primary, and each link that ends is announced as a change of its network path.
+    pub(crate) changes_paths: bool,
     /// True if the daemon after a crashed one claims its grant, as for a waiting device.
     pub(crate) claims_after_crash: bool,
     /// True if a pair is converted under its grant.
@@ -304,6 +306,13 @@ impl Profile {
     /// A host without a disk, which a location rule prefers.
     pub(crate) fn diskless(seed: u64) -> Self {
         Self::draw(seed, Features { diskless: true, ..Features::default() }).varied()
+    }
+
+    /// A diskless Primary whose links all move to another network path at once, among the other faults.
+    pub(crate) fn changing_paths(seed: u64) -> Self {
+        let profile = Self::diskless(seed);
+        let faults: Vec<Fault> = profile.faults.iter().flat_map(|fault| [*fault, Fault::Reset]).collect();
+        Self { changes_paths: true, makes_checkpoints: seed.is_multiple_of(4), ..profile.with_many(&faults) }
     }
 
     /// Two copies in a cluster of two voters, usually with fence devices or a quorum disk.
@@ -459,6 +468,7 @@ impl Profile {
             ends_with_sequential_writer: false,
             has_automatic_resync: false,
             has_attachments: false,
+            changes_paths: false,
             claims_after_crash: Rng::new(seed).fork(42).chance(300),
             converts_in_place: Rng::new(seed).fork(43).coin(),
             keeps_promotion: false,

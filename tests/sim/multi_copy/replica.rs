@@ -72,6 +72,8 @@ pub(super) struct Replica {
     pub(super) report: CopyReport,
     /// The epoch of its last period as Primary, if its own copy was behind at the end.
     pub(super) behind_in: Option<u64>,
+    /// True once the current period as Primary has had a source.
+    pub(super) has_had_source: bool,
     pub(super) view: Option<GrantView>,
     pub(super) permit: Option<Permit>,
     events: u64,
@@ -412,6 +414,7 @@ impl Simulation {
             facts: None,
             report: CopyReport::default(),
             behind_in: None,
+            has_had_source: false,
             view: None,
             permit: None,
             events: 0,

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use super::checksums::ROUNDS;
 use super::device::{DISKLESS_TAKEOVERS, TAKEOVERS};
-use super::invariants::{LEFT_DISKS, RESYNCED_DISKS};
+use super::invariants::{LEFT_DISKS, RESYNCED_DISKS, RETURNED_SOURCES};
 use super::profile::{Origin, Profile};
 use super::restarts::{self, CONVERSIONS, REPLACEMENTS};
 use super::simulation::{Scheduled, Simulation};
@@ -257,6 +257,11 @@ fn invariants_hold_with_asynchronous_copies() {
 #[test]
 fn invariants_hold_with_a_diskless_primary() {
     run_seeds("with_a_diskless_primary", Profile::diskless, &[("diskless Primaries", 700), ("failovers", 200)]);
+}
+
+#[test]
+fn invariants_hold_while_links_change_paths() {
+    run_so_many_seeds("links_change_paths", Profile::changing_paths, share_of_seeds(4), &[(RETURNED_SOURCES, 500)]);
 }
 
 #[test]

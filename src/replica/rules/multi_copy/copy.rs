@@ -21,6 +21,7 @@ use super::exchange::Incoming;
 use super::link::is_consistent;
 use super::messages::{Unexpected, expect_that};
 use super::metadata::Change;
+use super::source_return::UnflushedWrites;
 use super::state::MultiCopyState;
 use super::undo::{ImageReason, UndoWork};
 use crate::Resource;
@@ -116,6 +117,8 @@ impl MultiCopyState {
             && local.disk.as_ref().is_some_and(|disk| disk.capacity() >= terms.sectors)
             && (is_consistent(local.disk_state) || !terms.is_required && !is_trusted)
             && (terms.is_full || self.volumes[volume].invalidations.is_empty())
+            && !(terms.source == self.node_id
+                && self.volumes[volume].unflushed.is_some_and(|it| it.are_missed_by(terms)))
     }
 
     /// True if the Primary waits for this copy, as far as this node knows.
@@ -377,6 +380,7 @@ impl Resource {
 
     fn become_synchronized(&mut self, volume: VolumeIndex) {
         self.rules.copies_mut().set_copy_stage(&mut self.out, volume, CopyStage::Synchronized);
+        self.rules.copies_mut().volumes[volume].unflushed = None;
         self.resync.crashed_copies.remove(&volume);
         self.rules.copies_mut().own_lag.on_synchronized(self.out.now);
         self.settle_secondary_disk(volume);
@@ -404,6 +408,9 @@ impl Resource {
         state.commits.cancel();
         state.growth.cancel();
         state.undo = UndoWork::default();
+        if session.stage == CopyStage::Synchronized && state.received.ranges().len() > 0 {
+            state.unflushed = Some(UnflushedWrites { epoch: session.terms.epoch, may_be_lost: false });
+        }
         if session.stage == CopyStage::Synchronized && self.rules.copies().is_synchronous(session) {
             self.rules
                 .copies_mut()

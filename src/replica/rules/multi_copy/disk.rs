@@ -69,6 +69,7 @@ impl Resource {
         if let Err(refusal) = self.rules.copies().check_returning_disk(&self.volumes[volume]) {
             return self.run_backing(volume, |backing, cx| backing.fail_attach(cx, command, refusal));
         }
+        self.rules.copies_mut().volumes[volume].unflushed.iter_mut().for_each(|writes| writes.may_be_lost = true);
         self.volumes[volume].backing.accept_disk(self.out.now, state);
         if let Err(SizeConflict::Refused(refusal)) =
             self.with_backing(volume, |backing, cx| backing.fit_attached_size(cx, true))

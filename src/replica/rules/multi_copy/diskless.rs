@@ -91,7 +91,9 @@ impl MultiCopyState {
 
     /// Takes the chosen copy as the source once it has accepted the session of every volume.
     pub(super) fn on_source_accepted(&mut self, out: &mut Output, peer: PeerIndex) {
-        if self.is_synchronized(peer) {
+        if self.awaits_source() {
+            self.note_change(out);
+        } else if self.is_synchronized(peer) {
             let node = self.node_of(peer);
             self.volumes.iter_mut().for_each(|volume| volume.comparisons.on_compared(node));
             self.earlier.inherited = None;
@@ -187,7 +189,12 @@ impl Resource {
             return;
         }
         let reason = "the copy that the Primary reads is lost";
-        let Some(next) = copies.next_source() else { return self.lose_source(reason) };
+        let Some(next) = copies.next_source() else {
+            if !self.await_source(peer, reason) {
+                self.lose_source(reason);
+            }
+            return;
+        };
         copies.read_from(&mut self.out, next);
         self.close_sessions(reason, |copies, peer| {
             !copies.is_synchronized(peer) && !Mutant::ResyncOutlivesSource.active()

@@ -60,6 +60,7 @@ mod report;
 mod resume;
 mod role;
 mod session_end;
+mod source_return;
 pub(crate) mod state;
 pub(super) mod states;
 mod status;
@@ -210,6 +211,7 @@ impl Resource {
         }
         if self.rules.copies().period.is_some() {
             self.with_copies(|copies, cx| copies.choose_source(cx));
+            self.settle_returning_source();
             self.settle_own_copy();
             self.settle_primary_sessions();
             for volume in self.volumes.indices() {

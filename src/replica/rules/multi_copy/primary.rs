@@ -358,7 +358,7 @@ impl MultiCopyState {
         match self.period.as_ref()?.source {
             Source::Local => Some(self.node_id),
             Source::Peer(peer) => Some(self.node_of(peer)),
-            Source::Choosing { .. } | Source::Starting(_) | Source::Lost => None,
+            Source::Choosing { .. } | Source::Starting(_) | Source::Returning(_) | Source::Lost => None,
         }
     }
 }

@@ -50,6 +50,7 @@ impl MultiCopyState {
         }
         if members.is_diskless || self.resumes_without_own_copy() {
             let has_source = self.source_peer().is_some()
+                || self.awaits_source()
                 || self.source_candidates().any(|peer| self.has_current_disks(volumes, peer));
             return if has_source { DiskFitness::Usable } else { DiskFitness::Missing };
         }

@@ -20,6 +20,7 @@ use super::diskless::SOURCE_WAIT;
 use super::link::is_consistent;
 use super::metadata::Change;
 use super::primary::{Comparisons, Retry};
+use super::source_return::ReturningSource;
 use super::state::MultiCopyState;
 use crate::Resource;
 use crate::action::LogLevel;
@@ -55,6 +56,8 @@ pub(super) enum Source {
     /// The chosen copy has not accepted all its sessions.
     Starting(PeerIndex),
     Peer(PeerIndex),
+    /// The link to the last source is moving to another network path.
+    Returning(ReturningSource),
     Lost,
 }
 
@@ -250,22 +253,30 @@ impl Resource {
         else {
             return;
         };
-        period.source = Source::Lost;
+        let was_awaited = matches!(std::mem::replace(&mut period.source, Source::Lost), Source::Returning(_));
         self.out.log(LogLevel::Warn, format!("this node stops serving as Primary: {reason}"));
         self.rules.copies().close_gate_if_needed(&mut self.lease);
         self.close_sessions(reason, |_, _| true);
+        if was_awaited {
+            self.end_source_wait(Self::try_complete);
+        }
         self.rules.note_change(&mut self.out);
     }
 
     /// Closes the sessions that a demotion does not wait for. Returns true while held replies can still succeed.
     pub(crate) fn prepare_multi_copy_demotion(&mut self) -> bool {
         self.close_sessions("this node is being demoted", |copies, peer| !copies.is_awaited(peer));
-        let may_open = self.rules.copies().source_node().is_some() && !self.rules.copies().lacks_quorum();
+        let copies = self.rules.copies();
+        let may_open = (copies.source_node().is_some() || copies.awaits_source()) && !copies.lacks_quorum();
         self.lease.gate().lacks_copies() && self.lease.has_held_replies() && may_open
     }
 
     /// Ends the period when this node has become Secondary. No write is pending.
     pub(crate) fn end_period(&mut self) {
+        if self.rules.awaits_source() {
+            // The reads that wait for it fail.
+            self.lose_source("this node is being demoted");
+        }
         self.rules.copies_mut().earlier.last_epoch = self.rules.copies_mut().period.take().map(|period| period.epoch);
         self.rules.copies_mut().own_copy.on_period_ended();
         self.lease.set_lacks_copies(false);

@@ -22,6 +22,7 @@ use super::remote_reads::RemoteReads;
 use super::report::ReportState;
 use super::resume::InheritedSources;
 use super::role::{Period, Promotion};
+use super::source_return::UnflushedWrites;
 use super::undo::UndoWork;
 use super::verify::Verify;
 use super::writes::PendingWrites;
@@ -167,6 +168,7 @@ pub(super) struct CopyVolume {
     /// The session in which this node is the copy, and its pending writes.
     pub(super) session: Option<CopySession>,
     pub(super) received: ReceivedWrites,
+    pub(super) unflushed: Option<UnflushedWrites>,
     /// The `invalidate` commands that wait for a full resync to begin.
     pub(super) invalidations: Vec<CommandId>,
     /// The pending writes of this node as Primary.

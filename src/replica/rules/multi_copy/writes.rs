@@ -199,8 +199,9 @@ impl Resource {
     /// Submits a write that has its range and its local extents, or lets it wait for room in the copies' activity logs.
     pub(crate) fn submit_to_copies(&mut self, write: WriteKey) {
         let Write { volume, range, .. } = self.requests.writes[write];
+        let awaits_source = self.rules.awaits_source();
         let pending = &mut self.rules.copies_mut().volumes[volume].writes;
-        if pending.waiting.is_empty() && pending.has_room_for(range) {
+        if pending.waiting.is_empty() && pending.has_room_for(range) && !awaits_source {
             return self.mirror_write(write);
         }
         pending.waiting.push_back(write);
@@ -295,6 +296,7 @@ impl Resource {
     pub(super) fn settle_pending_writes(&mut self, volume: VolumeIndex) {
         self.retire_writes(volume);
         while let Some(write) = self.rules.copies().volumes[volume].writes.waiting.front().copied()
+            && !self.rules.awaits_source()
             && self.rules.copies().volumes[volume].writes.has_room_for(self.requests.writes[write].range)
         {
             self.rules.copies_mut().volumes[volume].writes.waiting.pop_front();

@@ -6,6 +6,7 @@ mod healing;
 mod lab;
 mod monitoring;
 mod sites;
+mod source_return;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
