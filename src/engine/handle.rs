@@ -134,6 +134,8 @@ pub(super) enum Control {
     Digests { id: CommandId, digests: Vec<Digests> },
     /// The options that the replica may choose by itself.
     Automatic(shimai_replica::AutomaticOptions),
+    /// The network paths to the peers.
+    Paths(super::NetworkPaths),
     /// The scrub options, by volume.
     Scrub(Vec<shimai_replica::ScrubOptions>),
     /// The checksum options, by volume.
@@ -364,6 +366,12 @@ impl ResourceHandle {
     #[doc(hidden)]
     pub fn set_automatic_options(&self, automatic: shimai_replica::AutomaticOptions) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Automatic(automatic))
+    }
+
+    /// Sets the network paths that the links may use.
+    #[doc(hidden)]
+    pub fn set_paths(&self, paths: super::NetworkPaths) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::Paths(paths))
     }
 
     /// Sets the checksum options, by volume. An attached disk gains or loses its table in the background.

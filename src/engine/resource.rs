@@ -96,7 +96,7 @@ pub(super) struct ResourceLoop {
     pub(super) spec: ResourceSpec,
     mailbox: ResourceMailbox,
     pub(super) resource: Resource,
-    now: Instant,
+    pub(super) now: Instant,
     events: VecDeque<Event>,
     actions: Vec<Action>,
     callbacks: BTreeMap<CommandId, ReplyCallback>,
@@ -111,6 +111,8 @@ pub(super) struct ResourceLoop {
     shutdown: Shutdown,
     /// The facts most recently reported to the cluster manager.
     pub(super) reported_facts: Option<TenureFacts>,
+    /// The peer whose loss is not reported yet, because its link is moving to another path, and when the report is due.
+    pub(super) delayed_loss: Option<(usize, Instant)>,
     resync_turns: ResyncTurns,
     resync_budget: super::resync_budget::BudgetShare,
     /// Whether a poll of the mailbox is in the ring.
@@ -120,7 +122,7 @@ pub(super) struct ResourceLoop {
     trim_at: Instant,
     disks: LocalDisks,
     checksums: checksums::Checksums,
-    links: PeerLinks,
+    pub(super) links: PeerLinks,
     nbd: NbdServer,
     /// The request statistics: index 0 for writes, 1 for reads.
     meters: [RequestMeter; 2],
@@ -159,7 +161,8 @@ impl ResourceLoop {
         let timeout = spec.settings.peers.iter().map(|peer| peer.connect_interval).collect();
         require_certificates(&spec, &spec.peers)?;
         let mut links =
-            PeerLinks::new(&spec.peers, spec.link_tls.clone(), timeout, pool.clone()).map_err(EngineError::Listen)?;
+            PeerLinks::new(&spec.peers, spec.link_tls.clone(), timeout, spec.manager.is_some(), pool.clone())
+                .map_err(EngineError::Listen)?;
         let mut nbd = NbdServer::new(&spec.nbd, &spec.nbd_passed, spec.nbd_limits, spec.nbd_tls.clone(), pool.clone())?;
         nbd.share_sockets(mailbox.liveness.clone());
         nbd.shared_port = extensions.shared_port;
@@ -188,6 +191,7 @@ impl ResourceLoop {
             recoveries: vec![faulty_disks::DiskRecovery::default(); volumes],
             shutdown: Shutdown::default(),
             reported_facts: None,
+            delayed_loss: None,
             resync_turns: ResyncTurns::new(volumes),
             resync_budget: spec.resync_order.join_budget(&spec.settings.name),
             is_polling: false,
@@ -317,7 +321,7 @@ impl ResourceLoop {
         match tag {
             Tag::NbdReceive(client) => self.nbd.on_received(client, take, *now, ring),
             Tag::PeerReceive(socket) => {
-                if let Some(ended) = self.links.on_received(socket, take, events) {
+                if let Some(ended) = self.links.on_received(socket, take, *now, ring, events) {
                     self.links.on_failed(ended, *now, ring, events);
                 }
             }
@@ -342,7 +346,7 @@ impl ResourceLoop {
                 let resource = &self.resource;
                 self.links.on_accepted(listener, completion, |peer| resource.expects(peer), *now, ring, events);
             }
-            Tag::PeerDial(socket) => self.links.on_dialled(socket, &completion, *now, events),
+            Tag::PeerDial(socket) => self.links.on_dialled(socket, &completion, *now, ring, events),
             tag @ (Tag::PeerReceive(_) | Tag::NbdReceive(_)) => {
                 self.on_received(tag, |stream, handshakes, out| stream.on_received(completion, handshakes, out));
             }
@@ -451,6 +455,9 @@ impl ResourceLoop {
             }
             _ => {}
         }
+        if let Some(peer) = ended.and_then(|socket| self.links.moving_peer(socket, self.now)) {
+            self.resource.expect_path_change(self.now, peer);
+        }
         self.resource.handle(self.now, event, &mut self.actions);
         if let Some(socket) = ended {
             self.links.suppress_events(socket);
@@ -515,7 +522,7 @@ impl ResourceLoop {
             }
             Action::Measure { volume } => self.events.extend(self.disks.measure_sizes(volume)),
             Action::Dial { peer } => {
-                self.links.dial(peer, self.mailbox.mailbox.waker(), &mut self.ring, &mut self.events)
+                self.links.dial(peer, self.mailbox.mailbox.waker(), self.now, &mut self.ring, &mut self.events)
             }
             Action::Send { socket, head, payload } => self.links.send(socket, head, payload),
             Action::Throttle { socket, stop } => self.links.throttle(socket, stop),
@@ -561,6 +568,7 @@ impl ResourceLoop {
         }
         self.end_stale_exports();
         let resource = &self.resource;
+        self.links.move_if_due(self.now, self.mailbox.mailbox.waker(), |peer| resource.link_facts(peer));
         self.links.retain_queued_dials(|peer| resource.expects(peer));
         self.links.listen(|peer| resource.expects(peer), self.now, &mut self.ring);
         self.pump_links();
@@ -586,7 +594,8 @@ impl ResourceLoop {
         let trim = (self.pool.cached_bytes() > 0).then_some(self.trim_at);
         let quiet = self.ring.has_quiet_sends().then(|| self.now + QUIET_CHECK_INTERVAL);
         let own = [quiet, self.snapshot_expires_at, trim, self.images.as_ref().map(Images::deadline)];
-        let parts = [of_replica, self.links.next_deadline(), self.nbd.next_deadline()];
+        let parts =
+            [of_replica, self.links.next_deadline(), self.nbd.next_deadline(), self.delayed_loss.map(|(_, due)| due)];
         let deadlines =
             own.into_iter().chain(parts).chain([self.volume_snapshots.deadline(), self.faulty_disk_deadline()]);
         let timeout = self.alarm.wait_timeout(self.now, deadlines.flatten().min(), &mut self.ring);

@@ -106,7 +106,7 @@ impl StatusWriter {
             self.volume(volume, is_trivial);
         }
         for peer in &resource.peers {
-            self.peer(peer, is_trivial, resource.peers.len() > 1);
+            self.peer(resource, peer, is_trivial, resource.peers.len() > 1);
         }
     }
 
@@ -151,7 +151,7 @@ impl StatusWriter {
         self.end();
     }
 
-    fn peer(&mut self, peer: &PeerStatus, is_trivial: bool, has_several: bool) {
+    fn peer(&mut self, resource: &ResourceStatus, peer: &PeerStatus, is_trivial: bool, has_several: bool) {
         self.begin(2);
         self.word(if self.options.verbose || has_several { &peer.name } else { "peer" }, Severity::Plain);
         if self.options.verbose {
@@ -169,6 +169,10 @@ impl StatusWriter {
         }
         if self.options.verbose || peer.congested {
             self.item("congested", yes_no(peer.congested));
+        }
+        if let Some(path) = peer.path.filter(|_| self.options.verbose && resource.is_granted && peer.is_connected()) {
+            self.item("local", path.this_host);
+            self.item("peer", path.remote_host);
         }
         if self.options.statistics {
             self.item("ap-in-flight", peer.ap_in_flight);

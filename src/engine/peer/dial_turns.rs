@@ -86,6 +86,16 @@ impl Drop for DialTurn {
     }
 }
 
+/// Reserves the time at which a working link may move to a better path. Each move pauses writes until its handshakes are done.
+pub(super) fn take_return_turn(now: Instant) -> Instant {
+    const INTERVAL: Duration = Duration::from_millis(100);
+    static NEXT: Mutex<Instant> = Mutex::new(Instant::from_nanos(0));
+    let mut next = NEXT.lock().unwrap_or_else(PoisonError::into_inner);
+    let turn = now.max(*next);
+    *next = turn + INTERVAL;
+    turn
+}
+
 fn queues() -> MutexGuard<'static, BTreeMap<IpAddr, Queue>> {
     QUEUES.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,11 +2,14 @@
 //!
 //! Each local address has one listener (`listener`). An incoming connection is identified by its source address
 //! and its listener, and is closed unread if that address is not a peer's. The replica interprets the bytes, and determines which socket
-//! carries which stream.
+//! carries which stream. `dial` opens the outgoing sockets, and `moves` takes a link to another network path.
 //!
 //! Invariants: socket ids are never reused. After the replica closes a socket, it receives no more events for it. If a
 //! socket ends for another reason, the replica is notified exactly once. With TLS, the replica learns of a socket only
 //! after the other end has presented a certificate for the peer's name. A member's certificate must be in the member list too.
+
+mod dial;
+mod moves;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -20,9 +23,8 @@ use rustls::{ClientConnection, Connection, ServerConnection};
 use shimai_control::status::PeerStatus;
 use shimai_io::buffer::BufferPool;
 use shimai_io::descriptor::Descriptor;
-use shimai_io::ring::{Completion, Operation, Ring, RingError};
+use shimai_io::ring::{Completion, Ring, RingError};
 use shimai_io::tcp::{self, SocketError};
-use shimai_io::wake::Waker;
 use shimai_io::watched::Watched;
 use shimai_model::ids::SocketId;
 use shimai_model::state::ConnectionState;
@@ -31,8 +33,10 @@ use shimai_replica::action::Closing;
 use shimai_replica::event::Event;
 use tokio::sync::watch;
 
-use super::dial_turns::{DialTurn, TURN_TIMEOUT};
+use self::dial::{Connecting, Dial};
+use self::moves::PeerPaths;
 use super::listener::PeerListener;
+use super::paths::{NetworkPath, NetworkPaths};
 use crate::framing::Framing;
 use crate::inbox::{Inbox, Plaintext};
 use crate::nbd::registry::ClientRegistry;
@@ -60,11 +64,19 @@ pub(crate) struct PeerLinks {
     /// The connect timeout for each peer.
     connect_timeouts: Vec<Duration>,
     listeners: BTreeMap<u64, PeerListener>,
+    /// The addresses that each peer may dial.
+    listen_addresses: Vec<(usize, SocketAddr)>,
+    /// Whether a configured address may be missing at the start.
+    awaits_addresses: bool,
+    network: NetworkPaths,
+    /// The same by peer, and when to decide next whether a link moves.
+    paths: Vec<PeerPaths>,
+    decide_at: Option<Instant>,
     next_socket: u64,
-    /// The dials that wait for their turn, each with its peer, and when they next look for expired turns.
-    queued_dials: Vec<(usize, DialTurn)>,
+    /// The dials that wait for their turn, and when they next look for expired turns.
+    queued_dials: Vec<Dial>,
     turn_check_at: Instant,
-    dials: BTreeMap<u64, Dial>,
+    dials: BTreeMap<u64, Connecting>,
     sockets: BTreeMap<u64, PeerSocket>,
     /// Why the last incoming connection was closed before the machine heard of it.
     rejection: Option<String>,
@@ -72,17 +84,25 @@ pub(crate) struct PeerLinks {
     pieces: Vec<Bytes>,
 }
 
-/// An outgoing connection attempt in progress.
-#[derive(Debug)]
-struct Dial {
-    peer: usize,
-    socket: Descriptor,
-    turn: Option<DialTurn>,
+/// The IP addresses at the two ends of a socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Route {
+    own: IpAddr,
+    peer: IpAddr,
+}
+
+impl From<NetworkPath> for Route {
+    fn from(path: NetworkPath) -> Self {
+        Self { own: path.own, peer: path.peer }
+    }
 }
 
 #[derive(Debug)]
 struct PeerSocket {
     peer: usize,
+    route: Route,
+    opened_at: Instant,
+    received_at: Instant,
     stream: Stream,
     is_throttled: bool,
     /// Whether the replica knows this socket and should receive its events.
@@ -96,8 +116,6 @@ struct UnverifiedPeer {
     origin: Origin,
     name: ServerName<'static>,
     until: Instant,
-    /// The turn of a dial lasts until the end of its handshake.
-    _turn: Option<DialTurn>,
 }
 
 /// Why no connection to a peer has come about.
@@ -115,24 +133,21 @@ enum ConnectError {
     Handshake(FailedSocket),
 }
 
-/// Whether a socket was dialled or accepted, with the peer's index.
-#[derive(Clone, Copy, Debug)]
+/// Whether a socket was dialled, or accepted from the peer with this index.
+#[derive(Debug)]
 enum Origin {
-    Dialled(usize),
+    Dialled(Dial),
     Accepted(usize),
 }
 
 impl Origin {
-    fn event(self, socket: Result<SocketId, ConnectError>) -> Option<Event> {
-        match (self, socket) {
-            (Self::Dialled(peer), Ok(socket)) => Some(Event::Dialled { peer, socket }),
-            (Self::Dialled(peer), Err(reason)) => Some(Event::DialFailed { peer, reason: reason.to_string() }),
-            (Self::Accepted(peer), Ok(socket)) => Some(Event::Accepted { peer, socket }),
-            (Self::Accepted(_), Err(reason)) => {
-                tracing::warn!(reason = reason.to_string(), "a connection from the peer's address was closed");
-                None
-            }
-        }
+    fn peer(&self) -> usize {
+        let (Self::Dialled(Dial { peer, .. }) | Self::Accepted(peer)) = self;
+        *peer
+    }
+
+    fn dial(&self) -> Option<&Dial> {
+        if let Self::Dialled(dial) = self { Some(dial) } else { None }
     }
 }
 
@@ -142,6 +157,7 @@ impl PeerLinks {
         peers: &[PeerAddresses],
         tls: Option<watch::Receiver<LinkTls>>,
         connect_timeouts: Vec<Duration>,
+        awaits_addresses: bool,
         pool: BufferPool,
     ) -> Result<Self, SocketError> {
         let (listeners, dials, sockets) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
@@ -152,6 +168,11 @@ impl PeerLinks {
             members: None,
             connect_timeouts,
             listeners,
+            listen_addresses: Vec::new(),
+            awaits_addresses,
+            network: NetworkPaths::default(),
+            paths: Vec::new(),
+            decide_at: None,
             next_socket: 0,
             queued_dials: Vec::new(),
             turn_check_at: Instant::default(),
@@ -181,28 +202,47 @@ impl PeerLinks {
         for peer in peers {
             if self.listeners.values().chain(new.values()).all(|listener| listener.address != peer.mine) {
                 let number = self.take_id();
-                new.insert(number, PeerListener::new(peer, number, timeout)?);
+                let mut listener = PeerListener::new(peer.mine, peer.stream, number);
+                listener.bind(timeout, self.awaits_addresses)?;
+                new.insert(number, listener);
             }
         }
+        self.listeners.extend(new);
+        self.peers = peers.to_vec();
+        self.assign_paths();
+        Ok(())
+    }
+
+    /// Keeps exactly one listener for each address that a peer may dial.
+    fn update_listeners(&mut self) {
+        self.listen_addresses.clear();
+        for (peer, (addresses, paths)) in self.peers.iter().zip(&self.paths).enumerate() {
+            let others =
+                self.network.own.iter().filter(|ip| !paths.choice.paths.is_empty() && **ip != addresses.mine.ip());
+            let all = others.map(|ip| SocketAddr::new(*ip, addresses.mine.port())).chain([addresses.mine]);
+            self.listen_addresses.extend(all.map(|address| (peer, address)));
+        }
         self.listeners.retain(|_, listener| {
-            let user = peers.iter().find(|peer| peer.mine == listener.address);
+            let user = self.listen_addresses.iter().find(|(_, address)| *address == listener.address);
             match user {
-                Some(peer) => listener.set_buffer_sizes(&peer.stream),
+                Some((peer, _)) => listener.set_buffer_sizes(&self.peers[*peer].stream),
                 None => listener.close(),
             }
             user.is_some()
         });
-        self.listeners.extend(new);
-        self.peers = peers.to_vec();
-        Ok(())
+        for (peer, address) in self.listen_addresses.clone() {
+            if self.listeners.values().all(|listener| listener.address != address) {
+                let number = self.take_id();
+                self.listeners.insert(number, PeerListener::new(address, self.peers[peer].stream, number));
+            }
+        }
     }
 
     /// Listens on the addresses where a peer is expected, and stops listening on the others.
     pub(crate) fn listen(&mut self, is_expected: impl Fn(usize) -> bool, now: Instant, ring: &mut Ring) {
-        let Self { listeners, peers, .. } = self;
-        for listener in listeners.values_mut() {
-            let mut users = peers.iter().enumerate().filter(|(_, peer)| peer.mine == listener.address);
-            listener.set_listening(users.any(|(peer, _)| is_expected(peer)), now, ring);
+        for listener in self.listeners.values_mut() {
+            let mut users = self.listen_addresses.iter().filter(|(_, address)| *address == listener.address);
+            listener.set_listening(users.any(|(peer, _)| is_expected(*peer)), now, ring);
         }
     }
 
@@ -218,7 +258,7 @@ impl PeerLinks {
         let Some(listener) = self.listeners.get_mut(&number) else { return };
         let local = listener.address;
         if let Some(connection) = listener.on_accepted(completion, ring) {
-            self.adopt(connection, local, is_expected, now, events);
+            self.adopt(connection, local, is_expected, now, ring, events);
         }
     }
 
@@ -228,11 +268,15 @@ impl PeerLinks {
         local: SocketAddr,
         is_expected: impl Fn(usize) -> bool,
         now: Instant,
+        ring: &mut Ring,
         events: &mut VecDeque<Event>,
     ) {
         let Ok(address) = tcp::peer_address(&connection) else { return };
         // Peers can share an IP address if they use different listeners, or if one of them has left the copy set.
-        let candidates = (0..self.peers.len()).filter(|peer| is_same_host(self.peers[*peer].peer.ip(), address.ip()));
+        let candidates = (0..self.peers.len()).filter(|peer| {
+            let others = self.paths[*peer].choice.paths.iter().map(|path| path.peer);
+            others.chain([self.peers[*peer].peer.ip()]).any(|ip| is_same_host(ip, address.ip()))
+        });
         let Some(peer) = candidates.max_by_key(|peer| (self.peers[*peer].mine == local, is_expected(*peer))) else {
             tracing::warn!(%address, "closed a connection from an unknown address");
             self.rejection = Some(format!(
@@ -249,37 +293,73 @@ impl PeerLinks {
             tracing::debug!(%error, "accepted socket");
         }
         self.rejection = None;
-        events.extend(self.insert(connection.into(), Origin::Accepted(peer), None, now));
+        let route = Route { own: local.ip(), peer: address.ip().to_canonical() };
+        self.insert(connection.into(), Origin::Accepted(peer), route, now, ring, events);
     }
 
     fn insert(
         &mut self,
         descriptor: Descriptor,
         origin: Origin,
-        turn: Option<DialTurn>,
+        route: Route,
         now: Instant,
-    ) -> Option<Event> {
-        let (id, Origin::Dialled(peer) | Origin::Accepted(peer)) = (self.take_id(), origin);
-        let tls = match self.peers[peer].tls_name.as_ref().map(|name| self.begin_tls(origin, name)).transpose() {
+        ring: &mut Ring,
+        events: &mut VecDeque<Event>,
+    ) {
+        let (id, peer) = (self.take_id(), origin.peer());
+        let tls = match self.peers[peer].tls_name.as_ref().map(|name| self.begin_tls(&origin, name)).transpose() {
             Ok(tls) => tls,
-            Err(error) => return origin.event(Err(ConnectError::Tls { error })),
+            Err(error) => return self.reject(origin, &ConnectError::Tls { error }, ring, events),
         };
-        let is_known = tls.is_none();
-        let mut stream =
-            Stream::new(descriptor, Inbox::small(&self.pool, if is_known { Framing::Link } else { Framing::Opaque }));
-        let unverified = tls.map(|(connection, name)| {
-            stream.start_tls(connection);
-            stream.align_plaintext(Plaintext::new(&self.pool, Framing::Link));
-            turn.iter().for_each(|turn| turn.hold_until(now + HANDSHAKE_TIMEOUT));
-            UnverifiedPeer { origin, name, until: now + HANDSHAKE_TIMEOUT, _turn: turn }
+        let framing = if tls.is_none() { Framing::Link } else { Framing::Opaque };
+        let mut socket = PeerSocket {
+            peer,
+            route,
+            opened_at: now,
+            received_at: now,
+            stream: Stream::new(descriptor, Inbox::small(&self.pool, framing)),
+            is_throttled: false,
+            is_known: false,
+            unverified: None,
+        };
+        let Some((connection, name)) = tls else {
+            self.sockets.insert(id, socket);
+            return self.admit(id, &origin, now, ring, events);
+        };
+        socket.stream.start_tls(connection);
+        socket.stream.align_plaintext(Plaintext::new(&self.pool, Framing::Link));
+        let until = now + HANDSHAKE_TIMEOUT;
+        origin.dial().into_iter().flat_map(|dial| &dial.turn).for_each(|turn| turn.hold_until(until));
+        self.note_answer(&origin, route, now);
+        self.sockets.insert(id, PeerSocket { unverified: Some(UnverifiedPeer { origin, name, until }), ..socket });
+    }
+
+    /// Gives a verified socket to the replica.
+    fn admit(&mut self, id: u64, origin: &Origin, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
+        let (peer, socket, route) = (origin.peer(), SocketId(id), self.sockets[&id].route);
+        if self.note_answer(origin, route, now) {
+            self.close_for_move(peer, route, now, ring, events);
+        }
+        self.sockets.entry(id).and_modify(|it| (it.is_known, it.opened_at) = (true, now));
+        self.note_socket_change(peer, now);
+        events.push_back(match origin {
+            Origin::Dialled(_) => Event::Dialled { peer, socket },
+            Origin::Accepted(_) => Event::Accepted { peer, socket },
         });
-        self.sockets.insert(id, PeerSocket { peer, stream, is_throttled: false, is_known, unverified });
-        origin.event(Ok(SocketId(id))).filter(|_| is_known)
+    }
+
+    /// Gives up a socket that the replica does not know.
+    fn reject(&mut self, origin: Origin, reason: &ConnectError, ring: &mut Ring, events: &mut VecDeque<Event>) {
+        let reason = reason.to_string();
+        match origin {
+            Origin::Dialled(dial) => self.on_path_failed(dial, reason, ring, events),
+            Origin::Accepted(_) => tracing::warn!(reason, "a connection from the peer's address was closed"),
+        }
     }
 
     fn begin_tls(
         &self,
-        origin: Origin,
+        origin: &Origin,
         name: &str,
     ) -> Result<(Connection, ServerName<'static>), Box<dyn std::error::Error>> {
         let LinkTls { client, server } = self.tls.as_ref().ok_or("there are no certificates")?.current();
@@ -315,72 +395,9 @@ impl PeerLinks {
         self.next_socket
     }
 
-    /// Starts connecting to a peer from the configured local address. With TLS, the dial first waits for its turn.
-    pub(crate) fn dial(&mut self, peer: usize, waker: &Waker, ring: &mut Ring, events: &mut VecDeque<Event>) {
-        let addresses = self.peers.get(peer).filter(|it| it.tls_name.is_some());
-        self.queued_dials.retain(|(other, _)| *other != peer);
-        match addresses.map(|it| DialTurn::request(it.peer.ip(), waker.clone())) {
-            // The second socket of a connection does not wait, because the first has a timeout.
-            Some(turn) if self.known_sockets(peer) == 0 => self.queued_dials.push((peer, turn)),
-            turn => self.begin_dial(peer, turn, ring, events),
-        }
-    }
-
-    fn known_sockets(&self, peer: usize) -> usize {
-        self.sockets.values().filter(|socket| socket.is_known && socket.peer == peer).count()
-    }
-
-    /// Drops the waiting dials to the peers that the replica has disconnected.
-    pub(crate) fn retain_queued_dials(&mut self, is_needed: impl Fn(usize) -> bool) {
-        self.queued_dials.retain(|(peer, _)| is_needed(*peer));
-    }
-
-    fn begin_queued_dials(&mut self, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
-        if self.turn_check_at <= now {
-            self.turn_check_at = now + TURN_TIMEOUT;
-        }
-        for (peer, turn) in std::mem::take(&mut self.queued_dials) {
-            if self.known_sockets(peer) >= 2 {
-                // The peer has opened both sockets meanwhile.
-                events.push_back(Event::DialFailed { peer, reason: nix::errno::Errno::EISCONN.desc().into() });
-            } else if turn.has_begun(now) {
-                self.begin_dial(peer, Some(turn), ring, events);
-            } else {
-                self.queued_dials.push((peer, turn));
-            }
-        }
-    }
-
-    fn begin_dial(&mut self, peer: usize, turn: Option<DialTurn>, ring: &mut Ring, events: &mut VecDeque<Event>) {
-        if let Err(reason) = self.try_dial(peer, turn, ring) {
-            events.push_back(Event::DialFailed { peer, reason: reason.to_string() });
-        }
-    }
-
-    fn try_dial(&mut self, peer: usize, turn: Option<DialTurn>, ring: &mut Ring) -> Result<(), ConnectError> {
-        let addresses = self.peers.get(peer).ok_or(ConnectError::NoPeer)?;
-        let address: SocketAddr = addresses.peer;
-        let socket = tcp::connecting(address, Some(addresses.mine.ip()), &addresses.stream)?;
-        let socket = Descriptor::from(socket);
-        let timeout = self.connect_timeouts.get(peer).copied();
-        let id = self.take_id();
-        let operation = Operation::Connect { socket: socket.clone(), address, timeout };
-        ring.push_tagged(operation, Tag::PeerDial(id).encode()).map_err(|refused| refused.reason)?;
-        self.dials.insert(id, Dial { peer, socket, turn });
-        Ok(())
-    }
-
-    pub(crate) fn on_dialled(&mut self, id: u64, completion: &Completion, now: Instant, events: &mut VecDeque<Event>) {
-        let Some(Dial { peer, socket, turn }) = self.dials.remove(&id) else { return };
-        match &completion.result {
-            Ok(_) => {
-                self.rejection = None;
-                events.extend(self.insert(socket, Origin::Dialled(peer), turn, now));
-            }
-            Err(error) => {
-                events.push_back(Event::DialFailed { peer, reason: format!("{}: {error}", self.peers[peer].peer) })
-            }
-        }
+    /// The open sockets that the replica has to a peer.
+    fn known_sockets(&self, peer: usize) -> impl Iterator<Item = (&u64, &PeerSocket)> {
+        self.sockets.iter().filter(move |(_, socket)| socket.is_known && socket.peer == peer && socket.stream.is_open())
     }
 
     pub(crate) fn send(&mut self, socket: SocketId, head: Bytes, payload: Option<Bytes>) {
@@ -401,6 +418,8 @@ impl PeerLinks {
         if let Some(socket) = self.sockets.get_mut(&socket.0) {
             socket.is_known = false;
             socket.stream.end(now, how, ring);
+            let peer = socket.peer;
+            self.note_socket_change(peer, now);
         }
     }
 
@@ -420,18 +439,22 @@ impl PeerLinks {
         &mut self,
         id: u64,
         take: impl FnOnce(&mut Stream, &mut Vec<Bytes>) -> Result<(), ReceiveEnd>,
+        now: Instant,
+        ring: &mut Ring,
         events: &mut VecDeque<Event>,
     ) -> Option<FailedSocket> {
-        let (state, socket) = (self.sockets.get_mut(&id)?, SocketId(id));
+        let (mut state, socket) = (self.sockets.get_mut(&id)?, SocketId(id));
+        state.received_at = now;
         let mut result = take(&mut state.stream, &mut self.pieces).map_err(|error| error.to_string());
-        if let (Ok(()), Some(UnverifiedPeer { origin, name, .. }), Some(tunnel)) =
+        if let (Ok(()), Some(UnverifiedPeer { name, .. }), Some(tunnel)) =
             (&result, &state.unverified, state.stream.tls_session())
         {
             if is_former_member(self.members.as_deref(), tunnel) {
                 result = Err(FORMER_MEMBER.to_owned());
             } else if tunnel.has_certificate_for(name) {
-                events.extend(origin.event(Ok(socket)));
-                (state.unverified, state.is_known) = (None, true);
+                let origin = state.unverified.take()?.origin;
+                self.admit(id, &origin, now, ring, events);
+                state = self.sockets.get_mut(&id)?;
             } else {
                 result = Err(format!("TLS: its certificate is not for {}", name.to_str()));
             }
@@ -473,8 +496,8 @@ impl PeerLinks {
             if let Origin::Accepted(_) = origin {
                 self.rejection = Some(format!("an incoming connection failed: {}", failed.reason));
             }
-            events.extend(origin.event(Err(ConnectError::Handshake(failed))));
-            return socket.stream.end(now, Closing::Drained, ring);
+            socket.stream.end(now, Closing::Drained, ring);
+            return self.reject(origin, &ConnectError::Handshake(failed), ring, events);
         }
         // The replica is notified only once, on the transition from open. Anything that it queues afterwards is
         // discarded.
@@ -545,7 +568,11 @@ impl PeerLinks {
         let sockets =
             self.sockets.values().filter_map(|it| it.unverified.as_ref().map(|it| it.until).or(it.stream.deadline()));
         let turns = (!self.queued_dials.is_empty()).then_some(self.turn_check_at);
-        sockets.chain(turns).chain(self.listeners.values().filter_map(PeerListener::deadline)).min()
+        sockets
+            .chain(turns)
+            .chain(self.decide_at)
+            .chain(self.listeners.values().filter_map(PeerListener::deadline))
+            .min()
     }
 
     /// Whether no socket is left.

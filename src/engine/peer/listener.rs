@@ -6,10 +6,11 @@
 //!
 //! It listens only while a peer is expected, so a StandAlone resource refuses connections immediately, like a node
 //! whose daemon is not running. The address is bound from the start, so a resource whose address is in use fails to
-//! come up.
+//! come up. An address that may arrive later is bound when it is there.
 //!
 //! Invariant: at most one accept, or one pause after a failed accept, is in flight.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -20,20 +21,21 @@ use shimai_io::ring::{Completion, Outcome, Ring};
 use shimai_io::tcp::{self, SocketError, StreamOptions};
 use shimai_model::time::Instant;
 
-use crate::specification::PeerAddresses;
 use crate::stream;
 use crate::tag::Tag;
 
 /// The retry interval while waiting to bind a port that is in use.
 const LISTEN_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// The retry interval for a port that another process took while this listener was closed.
+/// The retry interval for a missing address, and for a port that another process took while this listener was closed.
 const PORT_LOST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct PeerListener {
     pub(crate) address: SocketAddr,
     tag: Tag,
-    socket: Descriptor,
+    /// `None` until the address could be bound.
+    socket: Option<Descriptor>,
+    options: StreamOptions,
     is_open: bool,
     /// Whether an accept, or the pause after a failed one, is in flight.
     is_waiting: bool,
@@ -44,25 +46,30 @@ pub(crate) struct PeerListener {
 }
 
 impl PeerListener {
-    /// Binds the local address for this peer, without listening yet. If the port is in use, it blocks the thread for up
-    /// to `timeout`.
-    pub(crate) fn new(peer: &PeerAddresses, number: u64, timeout: Duration) -> Result<Self, SocketError> {
-        let socket = listen(peer, timeout)?;
+    /// Creates a listener that binds its address when it first opens.
+    pub(crate) fn new(address: SocketAddr, options: StreamOptions, number: u64) -> Self {
+        let tag = Tag::PeerAccept(number);
+        Self { address, tag, socket: None, options, is_open: false, is_waiting: false, retry_at: None, failure: None }
+    }
+
+    /// Binds the address now, without listening yet. If the port is in use, it blocks the thread for up to `timeout`.
+    /// With `may_be_late`, an address that the machine lacks is no error.
+    pub(crate) fn bind(&mut self, timeout: Duration, may_be_late: bool) -> Result<(), SocketError> {
+        let socket = match listen(self.address, &self.options, timeout) {
+            Err(SocketError::Address { source, .. }) if may_be_late && source.kind() == ErrorKind::AddrNotAvailable => {
+                return Ok(());
+            }
+            result => result?,
+        };
         tcp::stop_listening(&socket)?;
-        Ok(Self {
-            address: peer.mine,
-            tag: Tag::PeerAccept(number),
-            socket: socket.into(),
-            is_open: false,
-            is_waiting: false,
-            retry_at: None,
-            failure: None,
-        })
+        self.socket = Some(socket.into());
+        Ok(())
     }
 
     /// Sets the listener's buffer sizes, which accepted connections inherit.
-    pub(crate) fn set_buffer_sizes(&self, stream: &StreamOptions) {
-        if let Err(error) = tcp::set_buffers(&self.socket, stream) {
+    pub(crate) fn set_buffer_sizes(&mut self, stream: &StreamOptions) {
+        self.options = *stream;
+        if let Some(Err(error)) = self.socket.as_ref().map(|socket| tcp::set_buffers(socket, stream)) {
             tracing::warn!(address = %self.address, %error, "cannot set the listener's buffer sizes");
         }
     }
@@ -80,7 +87,11 @@ impl PeerListener {
     }
 
     fn open(&mut self, now: Instant, ring: &mut Ring) {
-        match tcp::begin_listening(&self.socket) {
+        let opened = match &self.socket {
+            Some(socket) => tcp::begin_listening(socket),
+            None => tcp::listener(self.address, &self.options).map(|socket| self.socket = Some(socket.into())),
+        };
+        match opened {
             Ok(()) => {
                 self.is_open = true;
                 self.retry_at = None;
@@ -100,7 +111,7 @@ impl PeerListener {
     /// Stops listening, which also ends an accept in flight.
     pub(crate) fn close(&mut self) {
         if self.is_open
-            && let Err(error) = tcp::stop_listening(&self.socket)
+            && let Some(Err(error)) = self.socket.as_ref().map(tcp::stop_listening)
         {
             tracing::warn!(%error, address = %self.address, "peers can still connect");
         }
@@ -119,8 +130,11 @@ impl PeerListener {
 
     fn accept(&mut self, after_pause: bool, ring: &mut Ring) {
         // An accept from before the listener was closed completes by itself.
-        if self.is_open && !self.is_waiting {
-            self.is_waiting = stream::accept(&self.socket, after_pause, self.tag, ring);
+        if self.is_open
+            && !self.is_waiting
+            && let Some(socket) = &self.socket
+        {
+            self.is_waiting = stream::accept(socket, after_pause, self.tag, ring);
         }
     }
 
@@ -140,15 +154,15 @@ impl PeerListener {
     }
 }
 
-/// Listens on the local address for this peer. Retries for up to `timeout` while the port is in use.
+/// Listens on a local address. Retries for up to `timeout` while the port is in use.
 #[expect(
     clippy::disallowed_methods,
     reason = "no event signals a free port, so binding is retried before the loop starts"
 )]
-fn listen(peer: &PeerAddresses, timeout: Duration) -> Result<OwnedFd, SocketError> {
+fn listen(address: SocketAddr, options: &StreamOptions, timeout: Duration) -> Result<OwnedFd, SocketError> {
     let deadline = clock::now() + timeout;
     loop {
-        match tcp::listener(peer.mine, &peer.stream) {
+        match tcp::listener(address, options) {
             Err(error) if error.is_in_use() && clock::now() < deadline => std::thread::sleep(LISTEN_RETRY_INTERVAL),
             result => return result,
         }

@@ -3,3 +3,4 @@
 mod dial_turns;
 pub(super) mod link;
 pub(super) mod listener;
+pub(super) mod paths;

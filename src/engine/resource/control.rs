@@ -58,6 +58,7 @@ impl ResourceLoop {
             Control::Digests { id, digests } => self.resource.stage_digests(id, digests),
             Control::Scrub(options) => self.set_scrub_options(options),
             Control::Automatic(automatic) => self.resource.set_automatic_options(automatic),
+            Control::Paths(paths) => self.links.set_paths(paths, self.now),
             Control::Checksums(specs) => self.set_checksums(specs),
             Control::Table { volume, call } => self.on_table_call(volume, call),
             Control::DiskReason { volume, message: text } => self.reasons.set(volume, Some(text)),
@@ -183,6 +184,7 @@ impl ResourceLoop {
     }
 
     pub(super) fn on_command_result(&mut self, id: CommandId, result: Result<(), Refusal>) {
+        self.report_delayed_loss();
         let result = result.map_err(|refusal| self.reasons.with_cause(id, refusal, &self.spec.backing));
         self.reasons.complete(id, &result);
         self.record_owners();
@@ -214,12 +216,9 @@ impl ResourceLoop {
 
     pub(super) fn status(&self) -> ResourceStatus {
         let mut status = self.resource.status(self.now);
-        for (index, (peer, ends)) in status.peers.iter_mut().zip(&self.spec.peers).enumerate() {
-            peer.path = Some(PathStatus {
-                this_host: ends.mine,
-                remote_host: ends.peer,
-                has_tls: self.links.are_encrypted(index),
-            });
+        for (index, peer) in status.peers.iter_mut().enumerate().take(self.spec.peers.len()) {
+            let (this_host, remote_host) = self.links.addresses_in_use(index, self.now);
+            peer.path = Some(PathStatus { this_host, remote_host, has_tls: self.links.are_encrypted(index) });
             self.links.add_listen_failure(peer);
         }
         self.hide_unused_peers(&mut status);
