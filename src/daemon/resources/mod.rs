@@ -13,6 +13,7 @@ pub(super) mod managed;
 pub(super) mod multi_copy;
 pub(super) mod nbd_ports;
 pub(super) mod network_nbd;
+pub(super) mod network_paths;
 pub(super) mod node;
 pub(super) mod node_ids;
 mod only_copy;

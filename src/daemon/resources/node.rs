@@ -59,6 +59,7 @@ pub(crate) struct Node {
     pub(crate) nbd_ports: NbdPorts,
     pub(crate) storage_reports: Arc<super::storage_reports::StorageReports>,
     pub(crate) clients: super::clients::Registries,
+    pub(super) network_paths: super::network_paths::VolumePaths,
     pub(crate) predecessors: super::predecessors::Predecessors,
     /// Notified when a resource has started, and so exports no snapshot yet.
     pub(crate) resource_started: tokio::sync::Notify,
@@ -97,6 +98,7 @@ impl Node {
             nbd_ports: NbdPorts::default(),
             storage_reports: Arc::default(),
             clients: super::clients::Registries::default(),
+            network_paths: super::network_paths::VolumePaths::default(),
             predecessors: super::predecessors::Predecessors::default(),
             resource_started: tokio::sync::Notify::default(),
             shared_port,
@@ -336,6 +338,7 @@ impl Node {
         super::multi_copy::forward_views(self, &running, sizes.clone());
         spawn(super::local_devices::grow_on_resize(run_dir, Arc::downgrade(&running), sizes));
         self.running().insert(name, Arc::clone(&running));
+        self.network_paths.apply(&running);
         self.resource_started.notify_one();
         super::automatic_options::apply(self, config, &running)?;
         Ok(running)

@@ -277,6 +277,11 @@ impl RunningResource {
         self.handle.set_automatic_options(automatic).map_err(|error| self.unreachable(error))
     }
 
+    pub(super) fn set_paths(&self, paths: shimai_engine::NetworkPaths) {
+        // A thread that has ended has no links.
+        let _ = self.handle.set_paths(paths);
+    }
+
     pub(super) fn checksum_options(&self) -> Vec<ChecksumConfig> {
         self.configured().checksums.clone()
     }

@@ -332,6 +332,10 @@ fn port_objection(node: &Node, needs: &Needs) -> Option<CatalogError> {
     let ip = needs.ip.or_else(|| Some(state.members.get(own)?.addresses.first()?.ip()))?;
     let address = SocketAddr::new(ip, needs.port.filter(|_| node.find(name).is_none())?);
     let error = TcpListener::bind(crate::host::bind_addresses::BindAddresses::of(node).local(address)).err()?;
+    if needs.ip.is_none() && error.kind() == std::io::ErrorKind::AddrNotAvailable {
+        // The volume uses the member's other addresses until this one is there.
+        return None;
+    }
     let error = CatalogError::new(format!("{own} cannot listen at {address} for the peers of {name}: {error}"));
     Some(error.next("help volume add-copy    (--address chooses another address or port of that node)"))
 }

@@ -8,6 +8,7 @@ use super::draft::Draft;
 use super::error::{CommandError, Inapplicable};
 use super::resource::set_utilization;
 use crate::configuration::Node;
+use crate::configuration::replication_network::{self, ReplicationNetwork};
 use crate::configuration::topology::LevelTarget;
 
 /// `node add NAME [id=ID]`: declares a node, so that a whole configuration can be saved as commands. Members are added
@@ -150,6 +151,14 @@ pub(super) fn attribute(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> R
             (!pair.name.is_empty()).then_some(()),
             "a name",
         )?;
+        if pair.name == replication_network::ATTRIBUTE && !pair.value.is_empty() {
+            let allowed = "networks such as 10.1.0.0/24, with commas between them";
+            Argument { index: pair.index, text: pair.value }.value(
+                pair.name,
+                ReplicationNetwork::parse(pair.value),
+                allowed,
+            )?;
+        }
         set(draft, &node, pair.name, pair.value);
     }
     Ok(HandlerOutcome::Changed(format!("the attributes of {node} were updated")))

@@ -13,6 +13,8 @@ pub(crate) mod option_value;
 pub(crate) mod options;
 pub mod pattern;
 pub(crate) mod relations;
+#[doc(hidden)]
+pub mod replication_network;
 pub mod rule;
 pub(crate) mod rule_text;
 pub mod score;
