@@ -2,7 +2,7 @@
 
 use crate::faulty_pool::FaultyPool;
 use crate::harness::disks::read_at;
-use crate::harness::load::BLOCK;
+use crate::harness::load::{BLOCK, Ledger};
 use crate::harness::nbd::Nbd;
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
@@ -31,7 +31,11 @@ impl VolumeLab {
 
     /// Stops the writer, waits for all copies, and asserts that each has every acknowledged write.
     pub(crate) fn check_writes(&self, volume: &str, writer: Writer) {
-        let ledger = writer.stop();
+        self.check_ledger(volume, &writer.stop());
+    }
+
+    /// Like `check_writes`, for a writer that has stopped.
+    pub(crate) fn check_ledger(&self, volume: &str, ledger: &Ledger) {
         self.wait_until_idle();
         let copy = self.copies(volume).remove(0);
         ledger.check("every copy", |block| read_at(&copy, block * BLOCK, BLOCK as usize));

@@ -65,6 +65,7 @@ mod mounts;
 mod moves;
 mod nbd_ports;
 mod network;
+mod network_paths;
 mod observers;
 mod operations;
 mod out_of_sync;

@@ -11,6 +11,7 @@ use crate::operations::BackgroundProcess;
 use crate::pause;
 use crate::volume_lab::{ALL_NAMES, VolumeLab};
 use crate::writer::Writer;
+use shimai::model::state::DiskState;
 use std::time::{Duration, Instant};
 
 /// A longer time between two acknowledgements counts as a pause.
@@ -21,6 +22,9 @@ const STEADY: Duration = Duration::from_secs(4);
 /// The leader, unless a fault needs another one.
 const SECONDARY: usize = 0;
 const PRIMARY: usize = 1;
+
+/// The fault that has a table of its own.
+const NETWORK_LOSS: &str = "One of two networks fails";
 
 /// Injects a fault into a volume with this many copies, and returns the time until writes continue.
 type Measurement = fn(usize) -> Duration;
@@ -153,6 +157,78 @@ fn power_loss_during_growth(copies: usize) -> Duration {
     stall(&writer, || cut_power(&mut lab))
 }
 
+/// Returns the longest time between two acknowledgements, from the start of `work` until [`STEADY`] after its end.
+fn longest_pause<T: Send>(writer: &Writer, work: impl FnOnce() -> T + Send) -> (Duration, T) {
+    std::thread::scope(|scope| {
+        let work = scope.spawn(|| (work(), pause(STEADY)).0);
+        let (mut count, mut last_write, mut longest) = (writer.acknowledged(), Instant::now(), Duration::ZERO);
+        while !work.is_finished() {
+            pause(Duration::from_millis(2));
+            longest = longest.max(last_write.elapsed());
+            if writer.acknowledged() > count {
+                (count, last_write) = (writer.acknowledged(), Instant::now());
+            }
+        }
+        (longest, work.join().expect("the work succeeds"))
+    })
+}
+
+/// Silently cuts the first of two networks, and repairs it. Returns the pause, the time to full redundancy, and the pause of the
+/// return.
+fn network_loss(hosts: usize, is_diskless: bool) -> [Duration; 3] {
+    let lab = VolumeLab::with_networks(3, 2);
+    let (writer, primary) = if is_diskless {
+        lab.create_with_diskless_primary("data");
+        (lab.writer("data"), 2)
+    } else {
+        (serve(&lab, hosts), PRIMARY)
+    };
+    let wait_for_redundancy = |net| {
+        until("all copies are in sync", WAIT_TIMEOUT, || {
+            (0..hosts)
+                .filter(|side| *side != primary)
+                .try_for_each(|side| lab.check_path("data", [primary, side], net))?;
+            let (status, view) = (lab.status(primary, "data")?, lab.view(primary)?);
+            let mut copies = status.peers.iter().flat_map(|peer| &peer.volumes);
+            let is_ready =
+                copies.all(|it| it.peer_disk == DiskState::UpToDate) && view["volumes"][0]["state"] == "ready";
+            if is_ready { Ok(()) } else { Err(view.to_string()) }
+        });
+    };
+    wait_for_redundancy(0);
+    let (loss, redundancy) = longest_pause(&writer, || {
+        let started = Instant::now();
+        (0..3).for_each(|side| lab.network.cut_path(0, (primary + side) % 3));
+        wait_for_redundancy(1);
+        started.elapsed()
+    });
+    lab.network.heal();
+    let (back, ()) = longest_pause(&writer, || wait_for_redundancy(0));
+    assert_eq!(writer.sessions(), 1, "the client got an error");
+    let ledger = writer.stop();
+    if is_diskless {
+        lab.remove_diskless_host("data");
+    }
+    lab.check_ledger("data", &ledger);
+    [loss, redundancy, back]
+}
+
+/// Prints the range of `SHIMAI_CLUSTER_ROUNDS` runs, or of three.
+fn measure_network_loss() {
+    let rounds = std::env::var("SHIMAI_CLUSTER_ROUNDS").map_or(3, |text| text.parse().expect("a number"));
+    println!(
+        "| {NETWORK_LOSS} | Pause (target 1 s) | Full redundancy (2 s) | Pause of the return |\n|---|---|---|---|"
+    );
+    for (name, hosts, is_diskless) in [("Two copies", 2, false), ("Three", 3, false), ("A diskless Primary", 3, true)] {
+        let runs: Vec<_> = (0..rounds).map(|_| network_loss(hosts, is_diskless)).collect();
+        let ranges = [0, 1, 2].map(|column| {
+            let times = || runs.iter().map(|run| run[column].as_secs_f32());
+            format!("{:.2} to {:.2} s", times().fold(f32::INFINITY, f32::min), times().fold(0.0, f32::max))
+        });
+        println!("| {name} | {} |", ranges.join(" | "));
+    }
+}
+
 #[test]
 fn writes_continue_after_each_fault() {
     let chosen = std::env::var("SHIMAI_STALL_FAULT").unwrap_or_default();
@@ -170,5 +246,8 @@ fn writes_continue_after_each_fault() {
         table += &format!("| {name} | {two} | {three} | {target} |\n");
     }
     println!("\n{table}");
+    if NETWORK_LOSS.contains(&chosen) {
+        measure_network_loss();
+    }
     assert_eq!(failures, 0);
 }

@@ -109,7 +109,8 @@ impl VolumeLab {
         Self::unjoined_in(count, 1, crash_point)
     }
 
-    fn unjoined_in(count: usize, networks: usize, crash_point: Option<&str>) -> Self {
+    /// Like `unjoined`, with several networks.
+    pub(crate) fn unjoined_in(count: usize, networks: usize, crash_point: Option<&str>) -> Self {
         assert_root();
         let network = Network::with_networks(count, networks);
         // A short path leaves room for the socket of a volume with the longest name.

@@ -88,6 +88,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/fencing.md", 5),
     ("docs/guide/kubernetes.md", 3),
     ("docs/guide/monitoring.md", 5),
+    ("docs/guide/networks.md", 1),
     ("docs/guide/operations.md", 12),
     ("docs/guide/pools.md", 2),
     ("docs/guide/services.md", 2),
