@@ -1,12 +1,15 @@
 //! Graceful shutdown: the node's services move elsewhere first, and the node is not declared lost.
 //!
 //! ```text
-//! the "shutdown" attribute is set ─▶ a plan without the node ─▶ nothing runs there ─▶ it has left
-//!                                 ─▶ the plan completes ─▶ (two voters) it gives up its vote ─▶ the daemon exits
+//! the stop is announced ─▶ services that need this member's vote or copies stop on all nodes (`dependents`)
+//!   ─▶ the "shutdown" attribute is set ─▶ a plan without the node ─▶ nothing runs there ─▶ it has left
+//!   ─▶ the plan completes ─▶ it passes its vote on, or keeps it until the other stopping nodes have left ─▶ the daemon exits
 //! ```
 //!
 //! Without quorum, no other node can take over. The node then stops its own services, as on any loss of quorum, and
 //! exits unless an election restores the quorum.
+
+mod dependents;
 
 use std::time::Duration;
 
@@ -15,10 +18,13 @@ use tokio::sync::oneshot;
 use super::Manager;
 use super::member::MemberRequest;
 use super::status::now;
+use dependents::Awaited;
+pub(crate) use dependents::handle_flush;
 use shimai_cluster::controller::SelfStopOutcome;
 use shimai_cluster::history::{Report, SHUTDOWN_ATTRIBUTE};
 use shimai_cluster::report::overview::LeaderActivity;
-use shimai_cluster::state::{ClusterState, Entry};
+use shimai_cluster::state::Entry;
+use shimai_cluster::state::planned_stop::{announcement, is_active, is_stopping};
 use shimai_io::watched::Watched;
 
 /// The polling interval during a shutdown.
@@ -30,6 +36,10 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 /// The longest wait for services to start elsewhere. They do not need this node, and a database's recovery may take
 /// longer than a shutdown should.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The pause after the announcement, in which members that were stopped at the same time make theirs. Otherwise services would move to
+/// a node that is about to stop, and the first copy to stop would leave the in-sync set.
+const ANNOUNCEMENT_PAUSE: Duration = Duration::from_millis(500);
 
 /// The timeout for giving up the vote, which takes two commits.
 const VOTE_RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -84,34 +94,76 @@ impl Manager {
     }
 
     async fn shut_down_gracefully(&self) {
-        let node = self.consensus.node();
-        // A lost node has not left, because its services still need to be stopped.
-        let is_active =
-            |state: &ClusterState| state.status.nodes.get(node).is_some_and(|it| it.is_member || it.is_expected);
-        if !is_active(&self.consensus.latest()) {
+        if !self.is_member() {
             return;
         }
+        self.wait_for_returning_members().await;
+        self.announce_stop().await;
+        tokio::time::sleep(ANNOUNCEMENT_PAUSE).await;
+        let have_stopped = self.wait_for_dependents(Awaited::Services).await;
+        self.flush_own_volumes().await;
+        self.leave().await;
+        let _ = tokio::time::timeout(TAKEOVER_TIMEOUT, self.wait_for_plan()).await;
+        if have_stopped {
+            // Another member may have failed during the handover.
+            self.wait_for_dependents(Awaited::Services).await;
+        }
+        if !self.is_quorum_ending() {
+            let _ = tokio::time::timeout(VOTE_RELEASE_TIMEOUT, self.release_vote()).await;
+        }
+        self.wait_for_dependents(Awaited::StoppingNodes).await;
+    }
+
+    fn is_member(&self) -> bool {
+        let (node, state) = (self.consensus.node(), self.consensus.latest());
+        is_active(&state, node) || state.members.contains_key(node) && !state.leaving.contains(node)
+    }
+
+    fn is_quorum_ending(&self) -> bool {
+        self.consensus.is_quorum_ending(&self.consensus.latest())
+    }
+
+    /// Returns when this member has applied its announcement, and so all earlier ones.
+    async fn announce_stop(&self) {
+        let (node, daemon) = (self.consensus.node(), self.consensus.incarnation());
+        let is_due = || {
+            let state = self.consensus.latest();
+            self.is_member() && !(state.start_of(node) == Some(daemon) && is_stopping(&state, node))
+        };
+        while is_due() {
+            self.report_stop(announcement(node, daemon)).await;
+            if is_due() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Has the leader move this node's services away, and waits until the node has left.
+    async fn leave(&self) {
+        let node = self.consensus.node();
         while let state = self.consensus.latest()
-            && is_active(&state)
+            && is_active(&state, node)
         {
             // A rejoin clears the attribute, so set it again if needed.
             if state.attribute(node, SHUTDOWN_ATTRIBUTE).is_none() {
                 let (node, name, value) = (node.to_owned(), SHUTDOWN_ATTRIBUTE.to_owned(), Some(now().0.to_string()));
-                if let Err(error) = self.consensus.propose(Entry::Report(Report::Attribute { node, name, value })).await
-                {
-                    tracing::debug!("the others do not know yet that this node ends: {error}");
-                }
+                self.report_stop(Report::Attribute { node, name, value }).await;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let _ = tokio::time::timeout(TAKEOVER_TIMEOUT, self.wait_for_plan()).await;
-        let releases_vote = async {
-            self.consensus.pass_vote_on().await;
-            while self.is_one_of_two_voters() {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
-        let _ = tokio::time::timeout(VOTE_RELEASE_TIMEOUT, releases_vote).await;
+    }
+
+    async fn report_stop(&self, report: Report) {
+        if let Err(error) = self.consensus.propose(Entry::Report(report)).await {
+            tracing::debug!("the others do not know yet that this node ends: {error}");
+        }
+    }
+
+    async fn release_vote(&self) {
+        self.consensus.pass_vote_on().await;
+        while self.is_vote_needed() && !self.is_quorum_ending() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Waits until the cluster has no work in progress. A plan releases a node as soon as its services have stopped,
@@ -122,13 +174,12 @@ impl Manager {
         }
     }
 
-    /// Whether this member is one of exactly two voters. If so, the other can continue only after it becomes the sole
-    /// voter.
-    fn is_one_of_two_voters(&self) -> bool {
+    /// Whether this member is one of at most two voters. If so, another can continue only after it becomes the sole voter.
+    fn is_vote_needed(&self) -> bool {
         let members = self.consensus.members();
         let voters = members.iter().filter(|(_, member)| member.votes > 0);
         let names: Vec<&str> = voters.map(|(name, _)| name.as_str()).collect();
-        names.len() == 2 && names.contains(&self.consensus.node())
+        names.len() <= 2 && names.contains(&self.consensus.node())
     }
 
     /// Returns when this member has no quorum and has stopped what it can. A member also has no quorum during an election, such as

@@ -14,7 +14,7 @@ use crate::execution::start_retry::{FailedStart, RetryCheck};
 use crate::execution::transition::ConcurrencyLimits;
 use crate::execution::{OperationKey, Transition, deferral};
 use crate::grants::{LeaseTiming, self_stop};
-use crate::scheduler::{effective, schedule};
+use crate::scheduler::{effective, planned_stop, schedule};
 use crate::state::ClusterState;
 use crate::status::plan::{Action, Plan, Task};
 use crate::status::{Status, Timestamp};
@@ -42,6 +42,8 @@ pub struct PlanRequest {
     pub(super) in_flight: Vec<(String, OperationKey)>,
     /// The failed starts whose retry delay is over.
     pub(super) due_retries: Vec<FailedStart>,
+    /// Whether the members that are shutting down take the quorum with them.
+    pub(super) is_quorum_ending: bool,
     pub(super) now: Instant,
     pub(super) date: Timestamp,
     pub(super) timing: LeaseTiming,
@@ -90,6 +92,9 @@ impl PlanRequest {
         let mut configuration = effective::configuration(&self.state);
         let mut status = effective::status(&self.state, true);
         effective::add_cluster_attributes(&mut status, &self.state.name, Some(&self.leader));
+        if self.is_quorum_ending {
+            planned_stop::prepare_for_quorum_loss(&mut configuration, &mut status);
+        }
         let self_stop_deadline = self_stop::mark_possibly_running(
             &configuration,
             &mut status,
@@ -112,7 +117,7 @@ impl PlanRequest {
             plan.retain(is_due_first);
         }
         let move_cleanup = service_control::settle(&effective::written(&self.state), &status, self.date, &plan)
-            .filter(|_| !is_partial);
+            .filter(|_| !is_partial && !self.is_quorum_ending);
         deferral::defer_related(&mut plan, &mut configuration, &self.state, &self.in_flight);
         let transition = (!plan.actions.is_empty()).then(|| {
             let limit = |count: usize| (count > 0).then_some(count);

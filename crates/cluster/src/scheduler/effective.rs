@@ -15,6 +15,7 @@ use crate::configuration::{
 };
 use crate::fencing::unfencing::NOT_UNFENCED;
 use crate::state::catalog::{MemberState, member_state};
+use crate::state::planned_stop::loses_minimum;
 use crate::state::{ClusterState, MemberKind};
 use crate::status::Status;
 
@@ -153,6 +154,9 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
             set_pair_scores(state, &mut status, &service, &resource);
         }
         super::pins::set_limit(state, &mut status, &service, &resource);
+        if loses_minimum(state, &resource) {
+            super::planned_stop::forbid_promotion(&mut status, &service);
+        }
     }
     status
 }

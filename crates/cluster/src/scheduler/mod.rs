@@ -31,6 +31,7 @@ mod part;
 pub(crate) mod pins;
 mod placement;
 mod plan_builder;
+pub(crate) mod planned_stop;
 mod promotion;
 mod shutdown;
 mod spreading;

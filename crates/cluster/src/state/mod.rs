@@ -13,6 +13,8 @@ pub(crate) mod differences;
 pub(crate) mod grants;
 pub mod history;
 pub mod log_command;
+#[doc(hidden)]
+pub mod planned_stop;
 mod restart_window;
 pub mod storage;
 pub mod timeline;

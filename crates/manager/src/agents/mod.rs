@@ -70,6 +70,7 @@ use shimai_cluster::agent::tools::Invocation;
 use shimai_cluster::agent::{AgentCall, AgentClass, AgentMetadata, AgentName, AgentResult, Native, native};
 use shimai_cluster::status::code;
 pub use volume_device::{device_contents, flush_device, sync_device};
+pub(crate) use volume_mounts::flush_volume;
 pub use volume_mounts::{mount_users, mounted_at, volume_users};
 
 // The names that release 0.1.0 used.

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use super::AgentHost;
 use super::device_users::{DeviceTree, DeviceUser, UsersError, search};
-use super::helper::HELPER_NAME;
+use super::helper::{self, HELPER_NAME, Request};
 use super::local_devices::local_devices;
 use super::mount_table::{location, mounts};
 use super::mount_users::users;
+use super::{AgentHost, AttachError};
 
 /// The names of the processes that open a device or a mount point for a moment, to check it.
 const PROBING_PROCESSES: [&str; 3] = [HELPER_NAME, "systemd-udevd", "(udev-worker)"];
@@ -23,10 +23,8 @@ pub async fn volume_users(run_dir: &Path, resource: &str) -> Result<Vec<DeviceUs
     let (run_dir, resource) = (run_dir.to_owned(), resource.to_owned());
     search(move || {
         let managed = mounted_at(&run_dir, &resource).map(|(device, _)| device);
-        let devices = local_devices(&run_dir).into_iter().filter(|device| device.resource == resource);
-        let devices: BTreeSet<PathBuf> = devices.map(|device| device.path).chain(managed.clone()).collect();
         let (table, mut users) = (mounts(), BTreeSet::new());
-        for device in devices {
+        for device in devices_of(&run_dir, &resource, managed.clone()) {
             let Some(tree) = DeviceTree::of(&device) else { continue };
             let own = table.iter().find(|mount| tree.has(mount)).filter(|_| managed.as_ref() == Some(&device));
             users.extend(tree.users(own.and_then(|own| location(&table, own)).as_ref()));
@@ -35,6 +33,28 @@ pub async fn volume_users(run_dir: &Path, resource: &str) -> Result<Vec<DeviceUs
         users.into_iter().collect()
     })
     .await
+}
+
+/// Writes the dirty pages of a resource's local block devices, and of their file systems in all mount namespaces.
+pub(crate) async fn flush_volume(run_dir: &Path, resource: &str) -> Result<(), AttachError> {
+    let (run_dir, resource) = (run_dir.to_owned(), resource.to_owned());
+    let found = search(move || {
+        let managed = mounted_at(&run_dir, &resource).map(|(device, _)| device);
+        let devices = devices_of(&run_dir, &resource, managed).into_iter();
+        Vec::from_iter(devices.filter_map(|device| Some((DeviceTree::of(&device)?.reachable_mounts(), device))))
+    });
+    for (mounts, device) in found.await? {
+        let directories = mounts.into_iter().map(|mount| mount.directory).collect();
+        let flushed = helper::run(Request::Flush { directories, device: device.clone() }).await;
+        flushed.map_err(|error| AttachError::Flush(device, error))?;
+    }
+    Ok(())
+}
+
+/// The local block devices of a resource. `managed` is the one that the cluster has mounted.
+fn devices_of(run_dir: &Path, resource: &str, managed: Option<PathBuf>) -> BTreeSet<PathBuf> {
+    let devices = local_devices(run_dir).into_iter().filter(|device| device.resource == resource);
+    devices.map(|device| device.path).chain(managed).collect()
 }
 
 pub(super) fn is_probing(user: &DeviceUser) -> bool {

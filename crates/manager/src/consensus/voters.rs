@@ -15,6 +15,7 @@ use openraft::{ChangeMembers, EmptyNode, RaftMetrics};
 use tokio::time::{sleep, timeout};
 
 use super::{Consensus, Inner, Leadership, ballots};
+use shimai_cluster::state::planned_stop::{ends_quorum, has_shut_down, is_stopping};
 use shimai_cluster::state::{ClusterState, Entry};
 use shimai_cluster::voting::{self, Votes};
 use shimai_io::clock;
@@ -60,7 +61,42 @@ impl VotingView {
     }
 }
 
+/// The votes in force, and the members that reply, divided by whether they are shutting down.
+#[derive(Debug, Default)]
+pub(crate) struct PresentMembers {
+    votes: Votes,
+    pub(crate) staying: BTreeSet<String>,
+    pub(crate) stopping: BTreeSet<String>,
+}
+
+impl PresentMembers {
+    /// Whether the quorum ends when the stopping members exit.
+    pub(crate) fn lose_quorum(&self, state: &ClusterState) -> bool {
+        ends_quorum(state, &self.votes, &self.staying, &self.stopping)
+    }
+}
+
 impl Consensus {
+    /// The members that reply to this one.
+    pub(crate) fn present_members(&self, state: &ClusterState) -> PresentMembers {
+        let (now, mut present) = (clock::now(), PresentMembers::default());
+        for (name, member) in self.members() {
+            present.votes.insert(name.clone(), member.votes);
+            if member.heard.is_some_and(|at| now.since(at) < ABSENT_AFTER) {
+                // A new daemon replies before the log has its start.
+                let has_restarted = member.start.is_some() && member.start != state.start_of(&name);
+                let stays = has_restarted || !is_stopping(state, &name);
+                if stays { &mut present.staying } else { &mut present.stopping }.insert(name);
+            }
+        }
+        present
+    }
+
+    /// Whether the quorum depends on members that are shutting down.
+    pub(crate) fn is_quorum_ending(&self, state: &ClusterState) -> bool {
+        state.members.keys().any(|name| is_stopping(state, name)) && self.present_members(state).lose_quorum(state)
+    }
+
     /// The votes in force, and those that the rules in `state` ask for.
     pub(crate) fn voting_view(&self, state: &ClusterState) -> VotingView {
         self.inner().voting_view(state)
@@ -189,11 +225,6 @@ impl Inner {
             _ => false,
         }
     }
-}
-
-/// Whether the member's daemon has shut down gracefully, and has not started since.
-fn has_shut_down(state: &ClusterState, name: &str) -> bool {
-    state.status.nodes.get(name).is_some_and(|node| node.ended.is_some() && node.ended == state.start_of(name))
 }
 
 /// The ballots that receive the log: those of all members that are not leaving. A member without a vote keeps one, as a learner.

@@ -32,6 +32,9 @@ pub(crate) const FENCING_HISTORY: &str = "fenced";
 /// Asks a node about its machine; see `manager::node_queries`.
 pub(crate) const NODE_QUERY: &str = "survey";
 
+/// Asks a Primary to flush the file systems of a list of resources. Releases up to 0.3.0 refuse the call.
+pub(crate) const FLUSH: &str = "flush";
+
 /// The kind of call with which daemons adjust a resource together. The manager only forwards it.
 pub const ROLLOUT: &str = "rollout";
 

@@ -360,6 +360,9 @@ impl MemberTask {
         self.settle_veto();
         self.settle_unfencing();
         self.extend_leases();
+        if self.controller.is_leading() {
+            self.controller.set_quorum_ending(self.consensus.is_quorum_ending(&self.state));
+        }
         self.notify_controller(controller::Event::Look(self.membership_view()));
         if cfg!(debug_assertions) {
             self.controller.check_audits();
@@ -436,6 +439,7 @@ impl MemberTask {
             message::IN_FLIGHT => call.answer(message::encode(&self.controller.in_flight(clock::now()))),
             message::FENCING_HISTORY => self.send_fencing_history(call),
             message::NODE_QUERY => super::node_queries::handle_query(call, &self.host, self.fencing.agents()),
+            message::FLUSH => super::shutdown::handle_flush(call, &self.host),
             message::ROLLOUT => drop(self.rollouts.send(call)),
             message::REPLACEMENTS => call.answer(message::encode(&self.controller.replaced_nodes())),
             message::WORK => call.answer(message::encode(&self.controller.work())),

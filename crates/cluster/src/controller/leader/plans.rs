@@ -62,6 +62,8 @@ pub(super) struct PlanState {
     is_stale: bool,
     /// Whether the last plan needs fencing that a tie-breaker forbids this node.
     is_vetoed: bool,
+    /// Whether the members that are shutting down take the quorum with them.
+    is_quorum_ending: bool,
     /// When the self-stop grace period of a lost node ends, if a service is waiting for that.
     self_stop_deadline: Option<Instant>,
     rechecked_at: Instant,
@@ -83,6 +85,7 @@ impl PlanState {
             discarded_plans: 0,
             is_stale: true,
             is_vetoed: false,
+            is_quorum_ending: false,
             self_stop_deadline: None,
             rechecked_at: now,
             last_join: now,
@@ -181,6 +184,19 @@ impl Controller {
             )),
             None => leader_state.policy.failure.clone().map_or_else(LeaderActivity::default, idle),
         }
+    }
+
+    /// Sets whether the quorum depends on members that are shutting down. While it does, the leader stops the services.
+    #[doc(hidden)]
+    pub fn set_quorum_ending(&mut self, is_ending: bool) {
+        let Some(LeaderState { plans, .. }) = &mut self.leader_state else { return };
+        if std::mem::replace(&mut plans.is_quorum_ending, is_ending) == is_ending {
+            return;
+        }
+        if is_ending {
+            self.log(LogLevel::Warn, "stopping the services, because the quorum needs members that are shutting down");
+        }
+        self.on_change("the members");
     }
 
     /// Marks the current plan as outdated, because `what` has changed.
@@ -300,6 +316,7 @@ impl Controller {
             last_contacts: last_contact,
             in_flight: leader_state.plans.awaited.clone(),
             due_retries,
+            is_quorum_ending: leader_state.plans.is_quorum_ending,
             nodes_to_probe: self.replacements.nodes_to_probe(now),
             now,
             date,

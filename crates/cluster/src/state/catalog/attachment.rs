@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{Volume, holder, is_online};
 use crate::state::ClusterState;
 use crate::state::changes::ChangedKey;
-use crate::state::history::SHUTDOWN_ATTRIBUTE;
+use crate::state::planned_stop::is_stopping;
 use crate::state::storage::StorageEvent;
 use crate::state::timeline::StorageKind;
 use crate::status::Timestamp;
@@ -73,7 +73,7 @@ pub fn attachment<'a>(state: &'a ClusterState, volume: &str) -> Option<&'a Attac
 #[must_use]
 pub fn pinned_node<'a>(state: &'a ClusterState, volume: &str) -> Option<&'a str> {
     let node = attachment(state, volume)?.node.as_str();
-    let stays = is_online(state, node) && state.attribute(node, SHUTDOWN_ATTRIBUTE).is_none();
+    let stays = is_online(state, node) && !is_stopping(state, node);
     (stays && holder(state, volume) == Some(node) && !Mutant::AttachmentPinsNothing.active()).then_some(node)
 }
 

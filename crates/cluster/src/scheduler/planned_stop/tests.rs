@@ -1,0 +1,114 @@
+//! Tests of what planned stops take away, and of the plans that prepare for that.
+
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::sample::Sample;
+use crate::scheduler::schedule;
+use crate::state::planned_stop::{announcement, ends_quorum, has_shut_down, is_needed_until_resync};
+use crate::state::voting::VotingChange;
+use crate::status::Timestamp;
+use crate::status::plan::{Plan, Task};
+
+fn names(text: &str) -> BTreeSet<String> {
+    text.split_whitespace().map(str::to_owned).collect()
+}
+
+fn announce(sample: &mut Sample, node: &str) {
+    sample.report(announcement(node, sample.grantee(node).incarnation));
+}
+
+/// A cluster whose first host serves `data`, and runs `db` with it and `web` without it.
+fn serving(hosts: &str, minimum: u8, in_sync: &str) -> Sample {
+    let (mut sample, first) = (Sample::with_copies(hosts, minimum, in_sync), &hosts[..1]);
+    sample.run("resource create db Dummy --with data\nresource create web Dummy meta resource-stickiness=1");
+    sample.grant_to(first).unwrap();
+    for (service, operation) in [("data", "promote"), ("db", "start"), ("web", "start")] {
+        sample.result(service, first, operation, 0);
+    }
+    sample
+}
+
+fn changes(plan: &Plan) -> String {
+    let actions =
+        plan.actions.iter().filter(|it| matches!(it.task, Task::Stop | Task::Demote | Task::Start | Task::Promote));
+    Vec::from_iter(BTreeSet::from_iter(actions.map(ToString::to_string))).join(", ")
+}
+
+#[test]
+fn quorum_ends_only_if_no_change_of_the_voters_keeps_it() {
+    for (members, limit, voters, staying, stopping, expected) in [
+        ("a b c", None, "a b c", "a b", "c", false),
+        ("a b c", None, "a b c", "a", "b c", true),
+        ("a b c", None, "a b c", "a", "b", true),
+        ("a b c", None, "a b c", "a", "", false),
+        ("a b", None, "a b", "a", "b", false),
+        ("a b", None, "a b", "", "a b", true),
+        ("a b", None, "a", "b", "a", false),
+        ("a b", None, "a", "", "a", true),
+        ("a b c", None, "a b", "a", "b", false),
+        ("a b c d", None, "a b c d", "a b", "c d", true),
+        ("a b c d e", None, "a b c d e", "a b c", "d", false),
+        ("a b c d e", None, "a b c d e", "a b", "c", true),
+        ("a b c d e", Some(3), "a b c", "c d e", "a b", false),
+        ("a b c d e", Some(3), "a b c", "e", "a b c d", true),
+    ] {
+        let mut state = Sample::with_copies(members, 1, members).state;
+        VotingChange::Limit(limit).apply(&mut state);
+        let votes = names(voters).into_iter().map(|name| (name, 1)).collect();
+        let ends = ends_quorum(&state, &votes, &names(staying), &names(stopping));
+        assert_eq!(ends, expected, "{voters} of {members} vote, {staying} stay, {stopping} stop");
+    }
+}
+
+#[test]
+fn volume_is_demoted_only_if_the_stops_take_its_minimum() {
+    let demoted = "demote data on a, stop db on a";
+    for (hosts, minimum, in_sync, lost, stopping, expected) in [
+        ("a b c", 2, "a b c", "", "c", ""),
+        ("a b c", 2, "a b c", "", "b c", demoted),
+        ("a b c", 2, "a b c", "c", "b", demoted),
+        ("a b c", 2, "a b", "", "b", demoted),
+        ("a b c", 2, "a b", "", "c", ""),
+        ("a b c", 1, "a b c", "", "b c", ""),
+        ("a b c", 3, "a b c", "c", "b", ""),
+        ("a b | c", 2, "a b", "", "c", ""),
+        ("x a", 1, "a", "", "a", "demote data on x, stop db on x"),
+    ] {
+        let mut sample = serving(hosts, minimum, in_sync);
+        names(lost).iter().for_each(|node| sample.lose(node));
+        names(stopping).iter().for_each(|node| announce(&mut sample, node));
+        assert_eq!(changes(&sample.plan()), expected, "{in_sync} of {hosts} in sync, {lost} lost, {stopping} stop");
+    }
+}
+
+#[test]
+fn end_of_the_quorum_demotes_volumes_and_stops_what_the_policy_would() {
+    let (all, of_volume) = ("demote data on a, stop db on a, stop web on a", "demote data on a, stop db on a");
+    for (policy, expected) in [("stop", all), ("suicide", all), ("freeze", of_volume), ("ignore", of_volume)] {
+        let mut sample = serving("a b c", 1, "a b c");
+        sample.run(&format!("property set no-quorum-policy={policy}"));
+        let (mut configuration, mut status) =
+            (effective::configuration(&sample.state), effective::status(&sample.state, true));
+        prepare_for_quorum_loss(&mut configuration, &mut status);
+        assert_eq!(changes(&schedule(&configuration, &status, Timestamp(0))), expected, "{policy}");
+    }
+}
+
+#[test]
+fn announcement_of_an_arbiter_ends_with_its_daemon() {
+    let mut sample = Sample::new("");
+    sample.add_arbiter();
+    announce(&mut sample, "z");
+    assert!(has_shut_down(&sample.state, "z"));
+    sample.restart("z");
+    assert!(!has_shut_down(&sample.state, "z"));
+}
+
+#[test]
+fn stop_waits_only_for_a_resync_that_keeps_the_minimum() {
+    for (in_sync, staying, expected) in [("a b", "a c", true), ("a b", "a", false), ("a b c", "a c", false)] {
+        let state = serving("a b c", 2, in_sync).state;
+        assert_eq!(is_needed_until_resync(&state, "data", "b", &names(staying)), expected, "{in_sync}; {staying}");
+    }
+}
