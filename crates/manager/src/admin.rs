@@ -161,6 +161,9 @@ impl Manager {
             if let Some(change) = commands::voting_change(arguments) {
                 return self.change_voting(change).await;
             }
+            if let Some(is_stopped) = commands::stops_cluster(arguments) {
+                return self.set_cluster_stopped(is_stopped, progress).await;
+            }
             for _ in 0..ATTEMPTS_MAX {
                 let state = self.consensus.latest();
                 let written = effective::written(&state);

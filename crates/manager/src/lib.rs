@@ -12,6 +12,7 @@ mod admin;
 pub mod agents;
 mod alerts;
 mod catalog;
+mod cluster_stop;
 pub mod consensus;
 mod fence_commands;
 pub mod fencing;

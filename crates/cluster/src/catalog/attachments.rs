@@ -46,6 +46,7 @@ pub fn plan_attach(
         }
         return Err(CatalogError { is_transient: is_ending, ..Writer::Attachment(existing).refusal(name) });
     }
+    super::cluster_stop::check_not_stopped(edit.state)?;
     admit_writer(edit, name, WriterKind::Attachment)?;
     check_can_serve(edit, name, node)?;
     if volume.host(node).is_none() {

@@ -189,6 +189,7 @@ impl<'a> Edit<'a> {
         let added = after.tombstones.iter().filter(|(id, it)| before.tombstones.get(*id) != Some(*it));
         let [old_requests, new_requests] =
             [before, after].map(|catalog| BTreeMap::from_iter(catalog.requests.iter().map(|it| (it.id, it))));
+        let stopped_daemons = (before.stopped_daemons != after.stopped_daemons).then(|| after.stopped_daemons.clone());
         let transaction = Transaction {
             id,
             base: before.version,
@@ -201,7 +202,8 @@ impl<'a> Edit<'a> {
                 .copied()
                 .collect(),
             next_slot: after.next_slot,
-            changes_placement: !self.grants.is_empty() || volumes.keys().any(moves),
+            changes_placement: !self.grants.is_empty() || stopped_daemons.is_some() || volumes.keys().any(moves),
+            stopped_daemons,
             volumes,
             grants: self.grants,
             events: self.events,

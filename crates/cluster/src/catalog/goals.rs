@@ -11,6 +11,7 @@ use super::{
 };
 use crate::scheduler::effective;
 use crate::state::ClusterState;
+use crate::state::planned_stop::is_cluster_stopped;
 use crate::status::{code, last_action};
 use shimai_model::error_kind::ErrorKind;
 
@@ -209,7 +210,10 @@ pub(super) fn record_undo(edit: &mut Edit<'_>, name: &str, operation: &Operation
 /// The volume's own primitives that are meant to run, starting with the volume itself. Empty if the volume is disabled.
 #[must_use]
 pub fn enabled_services(state: &ClusterState, name: &str, volume: &Volume) -> Vec<String> {
-    let Some(configuration) = state.configuration().filter(|it| !it.options.stops_all) else { return Vec::new() };
+    let Some(configuration) = state.configuration().filter(|it| !it.options.stops_all && !is_cluster_stopped(state))
+    else {
+        return Vec::new();
+    };
     let is_enabled = |id: &String| {
         !effective::primitives(configuration, id).is_empty() && effective::disabled(configuration, id).is_none()
     };

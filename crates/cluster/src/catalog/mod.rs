@@ -23,6 +23,7 @@ mod cancellation;
 mod change;
 mod change_copies;
 mod clone_snapshots;
+mod cluster_stop;
 mod command;
 mod copy_health;
 mod copy_set;
@@ -83,6 +84,8 @@ pub use change_copies::{
     plan_move_site, plan_remove_copy,
 };
 pub use clone_snapshots::{delete_spent_clone_snapshots, request_clone_snapshot, spent_clone_snapshots};
+#[doc(hidden)]
+pub use cluster_stop::{set_cluster_stopped, unstopped_services};
 pub use command::{
     NewCopy, NewVolume, PoolCommand, STORAGE_COMMAND, ScheduleCommand, SnapshotCommand, StorageCommand, VolumeCommand,
 };

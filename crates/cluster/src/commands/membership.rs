@@ -125,6 +125,27 @@ pub(super) fn resume(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<Handle
     admin_outcome(MembershipCommand::Resume)
 }
 
+pub(super) fn stop_or_start(
+    draft: &mut Draft,
+    cursor: &mut ArgumentCursor<'_>,
+) -> Result<HandlerOutcome, CommandError> {
+    if !cursor.flag("--all") {
+        return Err(cursor.missing("--all"));
+    }
+    votes(draft, cursor)
+}
+
+/// True for a valid `cluster stop --all`, and false for `cluster start --all`. The released [`AdminOperation`] cannot express them,
+/// so the manager calls this first.
+#[doc(hidden)]
+#[must_use]
+pub fn stops_cluster(arguments: &[String]) -> Option<bool> {
+    let (spec, count) = find_command(arguments).ok()?;
+    let mut cursor = ArgumentCursor::new(arguments, count, String::new());
+    let is_valid = matches!(spec.path, "cluster stop" | "cluster start") && cursor.flag("--all");
+    (is_valid && cursor.expect_end().is_ok()).then_some(spec.path == "cluster stop")
+}
+
 pub(super) fn votes(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     Ok(HandlerOutcome::Admin(AdminOperation::Votes { is_explained: false }))
 }

@@ -59,7 +59,7 @@ pub use hazard::{Hazard, hazards};
 pub use import::{ImportError, TEXT_PREFIX, import};
 pub use json::query_json;
 pub use listing::{NODE_LIST, node_list};
-pub use membership::{MembershipCommand, voting_change};
+pub use membership::{MembershipCommand, stops_cluster, voting_change};
 pub use recovery::{AcceptStore, RecoveryCommand, recovery_command};
 pub use render::{mask_secret_arguments, render, without_secrets};
 pub use safety::review;

@@ -70,6 +70,10 @@ pub const COMMANDS: &[CommandSpec] = commands! {
         "Joins this node to a cluster, with a token from standard input. An arbiter runs no services, and provides the third vote for two nodes. Behind NAT, advertise an address as PUBLIC-IP,bind=LOCAL-IP; init, readdress and rebuild take that form too." "--arbiter";
     "cluster status" "[--json]" membership::status,
         "Shows the cluster, its members, the network paths to them, and the actions in progress." "";
+    "cluster stop" "--all" membership::stop_or_start,
+        "Stops all services in order and demotes all volumes, until `cluster start --all` or a restart of all nodes. The daemons keep running; `shimai shutdown` stops one." "--all";
+    "cluster start" "--all" membership::stop_or_start,
+        "Starts the volumes and services again after `cluster stop --all`, and waits for them." "--all";
     "cluster leave" "NODE [--force]" membership::leave,
         "Removes a member and its vote permanently." "c";
     "cluster promote" "RESOURCE --alone NODE..." membership::promote,

@@ -85,6 +85,10 @@ pub(super) fn take(spec: &CommandSpec, cursor: &mut ArgumentCursor<'_>) -> Resul
 }
 
 impl WaitCondition {
+    /// Waits only until the cluster has nothing left to do.
+    #[doc(hidden)]
+    pub const IDLE: Self = Self { timeout: TIMEOUT_DEFAULT, goal: WaitGoal::Idle };
+
     /// What a valid command waits for; `None` without `--wait`. `before` returns the configuration and the plan from before
     /// the command.
     #[must_use]

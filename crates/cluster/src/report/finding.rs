@@ -164,6 +164,8 @@ codes! {
     SchedulerFailed: Error, ClusterFault;
     /// The member has no quorum.
     NoQuorum: Error, ClusterFault;
+    /// An operator has stopped all services with `cluster stop --all`.
+    ClusterStopped: Error, ClusterFault;
     /// Maintenance mode or a lock prevents every failover.
     FailoverOff: Warning, ClusterFault;
     /// Fencing is enabled, but no device can fence a node.

@@ -11,6 +11,7 @@ use crate::configuration::{Configuration, Role};
 use crate::scheduler::effective;
 use crate::scheduler::effective::OUT_OF_SYNC_SCORE;
 use crate::scheduler::effective::copies::{NO_HOST_NOTE, TOO_FEW_COPIES_NOTE, note_attribute};
+use crate::scheduler::planned_stop::STOPPED_ATTRIBUTE;
 use crate::status::plan::{Placement, Plan, Reason, Task};
 use crate::status::{NodeState, NodeStatus, Status, Timestamp, code};
 
@@ -37,6 +38,9 @@ pub(crate) fn remedy(
         return fenced
             .filter(|_| placements.iter().any(|placement| placement.before != placement.after))
             .map(|it| confirm_command(&it.node));
+    }
+    if status.nodes.values().any(|node| node.attributes.contains_key(STOPPED_ATTRIBUTE)) {
+        return Some("shimai cluster start --all".into());
     }
     if let Some(advice) = advice::search((written, configuration), status, now, service, AdviceGoal::Runs) {
         return Some(match volume.filter(|_| advice.has(&["node"]) && !advice.clears_failures()) {

@@ -15,7 +15,7 @@ use crate::configuration::{
 };
 use crate::fencing::unfencing::NOT_UNFENCED;
 use crate::state::catalog::{MemberState, member_state};
-use crate::state::planned_stop::loses_minimum;
+use crate::state::planned_stop::{is_cluster_stopped, loses_minimum};
 use crate::state::{ClusterState, MemberKind};
 use crate::status::Status;
 
@@ -76,6 +76,9 @@ pub fn configuration(state: &ClusterState) -> Configuration {
     let mut configuration = compiled(&written(state));
     super::volume_definitions::ban_undefined(&mut configuration, state);
     super::bans::add_bans(&mut configuration, state);
+    if is_cluster_stopped(state) {
+        super::planned_stop::ban_services(&mut configuration);
+    }
     configuration
 }
 
@@ -143,6 +146,9 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
     for node in status.nodes.values_mut().filter(|node| node.attributes.contains_key(NOT_UNFENCED)) {
         node.attributes.insert("standby".into(), "on".into());
     }
+    for node in status.nodes.values_mut().filter(|_| is_cluster_stopped(state)) {
+        node.attributes.insert(super::planned_stop::STOPPED_ATTRIBUTE.into(), "true".into());
+    }
     for (service, resource) in state.configuration().map(granted_volumes).unwrap_or_default() {
         if state.grants.record(&resource).is_none_or(|record| record.counted.is_empty()) {
             let score = format!("master-{service}");
@@ -154,7 +160,7 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
             set_pair_scores(state, &mut status, &service, &resource);
         }
         super::pins::set_limit(state, &mut status, &service, &resource);
-        if loses_minimum(state, &resource) {
+        if is_cluster_stopped(state) || loses_minimum(state, &resource) {
             super::planned_stop::forbid_promotion(&mut status, &service);
         }
     }

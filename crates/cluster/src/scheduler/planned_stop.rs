@@ -11,6 +11,12 @@ use crate::configuration::score::Score;
 use crate::configuration::{Configuration, Location, NoQuorum, Service, ServiceKind, tree};
 use crate::status::Status;
 
+/// The id of the derived bans, which `shimai why` prints.
+const BAN_ID: &str = "cluster-stop";
+
+/// The derived node attribute that shows `cluster stop --all` to the reports.
+pub(crate) const STOPPED_ATTRIBUTE: &str = "#cluster-stopped";
+
 /// Changes the scheduler's input for a cluster whose quorum is about to end.
 pub(crate) fn prepare_for_quorum_loss(configuration: &mut Configuration, status: &mut Status) {
     // No policy lets a volume write without quorum.
@@ -30,12 +36,12 @@ pub(super) fn forbid_promotion(status: &mut Status, service: &str) {
     }
 }
 
-/// Bans the [`stoppable_services`] from every node. `shimai why` prints the id.
+/// Bans the [`stoppable_services`] from every node.
 pub(super) fn ban_services(configuration: &mut Configuration) {
     let mut bans = Vec::new();
     for service in stoppable_services(configuration) {
         let nodes = configuration.nodes.iter();
-        bans.extend(nodes.map(|node| Location::new("cluster-stop", &service.id, &node.name, Score::NEVER)));
+        bans.extend(nodes.map(|node| Location::new(BAN_ID, &service.id, &node.name, Score::NEVER)));
     }
     configuration.locations.extend(bans);
 }

@@ -372,6 +372,7 @@ impl ClusterState {
                 if let Some(configuration) = configuration.filter(|_| self.grants.level() >= catalog::MEMBERS_LEVEL) {
                     history::forget_deleted(&mut self.status, configuration, report);
                 }
+                planned_stop::end_cluster_stop_after_restart(self);
                 Ok(())
             }
             Entry::Fencing(fencing) => {

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use super::catalog::is_online;
+use super::changes::ChangedKey;
 use super::history::{Report, SHUTDOWN_ATTRIBUTE};
 use super::voting::{self, Votes};
 use super::{ClusterState, Incarnation};
@@ -96,4 +97,26 @@ pub fn is_needed_until_resync(state: &ClusterState, resource: &str, node: &str, 
         && in_sync.contains(&node)
         && others().count() >= minimum
         && others().filter(|(name, _)| in_sync.contains(name)).count() < minimum
+}
+
+/// Whether `cluster stop --all` is in force.
+#[must_use]
+pub fn is_cluster_stopped(state: &ClusterState) -> bool {
+    !state.catalog().stopped_daemons.is_empty()
+}
+
+/// Ends `cluster stop --all` once every online node has restarted since, so that a cluster needs no command after a power-down.
+pub(super) fn end_cluster_stop_after_restart(state: &mut ClusterState) {
+    let stopped = &state.catalog().stopped_daemons;
+    let mut online = state.status.nodes.iter().filter(|(_, node)| node.is_member).peekable();
+    if !stopped.is_empty()
+        && online.peek().is_some()
+        && online.all(|(name, node)| stopped.get(name) != node.daemon.as_ref())
+    {
+        let catalog = state.grants.catalog_mut();
+        catalog.stopped_daemons.clear();
+        catalog.version += 1;
+        catalog.placement_version += 1;
+        state.grants.changes.record(ChangedKey::Everything);
+    }
 }

@@ -6,6 +6,7 @@ use crate::fencing::coverage::has_device_for;
 use crate::report::forecast::LossRisk;
 use crate::scheduler::effective;
 use crate::state::ClusterState;
+use crate::state::planned_stop::is_cluster_stopped;
 
 /// Warnings about settings that turn failover off, and about the volumes and their services that `risks` endanger.
 ///
@@ -44,6 +45,10 @@ pub fn of_failover(state: &ClusterState, configuration: &Configuration, risks: &
 fn of_settings(state: &ClusterState, configuration: &Configuration, risks: &[LossRisk]) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut warn = |code: Code, fact: &str, rule, command| found.push(code.finding(&state.name, fact, rule, command));
+    if is_cluster_stopped(state) {
+        let rule = "no service runs until the cluster is started, or all nodes have restarted";
+        warn(Code::ClusterStopped, "the cluster is stopped", rule, "shimai cluster start --all");
+    }
     if configuration.options.is_maintained {
         warn(
             Code::FailoverOff,

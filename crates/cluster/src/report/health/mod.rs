@@ -37,6 +37,7 @@ use crate::catalog::{PoolUsage, is_online};
 use crate::configuration::{Configuration, Role, Service, tree};
 use crate::grants::{CopyRecord, Record};
 use crate::scheduler::effective;
+use crate::state::planned_stop::is_cluster_stopped;
 use crate::state::storage::{StorageCondition, StorageProblem};
 use crate::state::{ClusterState, differences, storage};
 use crate::status::NodeState;
@@ -111,7 +112,12 @@ fn of_members(cluster: &Overview, node: &str) -> Vec<Finding> {
         found.push(Code::ManagerStopped.finding(node, failure, rule, status));
     } else if !cluster.has_quorum {
         let rule = "only a partition with more than half of the votes runs services";
-        found.push(Code::NoQuorum.finding(node, "this node has no quorum", rule, explain));
+        let absent = cluster.members.iter().filter(|it| it.is_voter && !it.is_heard).map(|it| it.name.as_str());
+        let fact = match Vec::from_iter(absent).join(", ") {
+            voters if voters.is_empty() => "this node has no quorum".to_owned(),
+            voters => format!("this node has no quorum, and waits for more votes from {voters}"),
+        };
+        found.push(Code::NoQuorum.finding(node, fact, rule, explain));
     } else if !cluster.survives_any_loss {
         let rule = "a failover needs a majority or power fencing";
         let absent = cluster.members.iter().filter(|it| it.is_voter && !it.is_heard).map(|it| &it.name);
@@ -378,7 +384,8 @@ fn of_grant(
         // While a copy that is in sync is online, the loss of another one does not explain this.
         let lost = record.counted.keys().filter(|_| !record.counted.keys().any(|node| is_active(&node)));
         let (fact, rule) = ("no node serves the volume", "clients cannot read or write");
-        found.push(Code::NotServed.finding(resource, fact, rule, &why).on_nodes(lost));
+        let finding = Code::NotServed.finding(resource, fact, rule, &why).on_nodes(lost);
+        found.push(if is_cluster_stopped(state) { finding.following(resource) } else { finding });
     }
     // A copy whose resource was stopped stays in the in-sync set until the next write.
     let is_down = |node: &&String| {

@@ -3,9 +3,13 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::catalog::{Edit, set_cluster_stopped, unstopped_services};
 use crate::sample::Sample;
 use crate::scheduler::schedule;
-use crate::state::planned_stop::{announcement, ends_quorum, has_shut_down, is_needed_until_resync};
+use crate::state::history::Report;
+use crate::state::planned_stop::{
+    announcement, ends_quorum, has_shut_down, is_cluster_stopped, is_needed_until_resync,
+};
 use crate::state::voting::VotingChange;
 use crate::status::Timestamp;
 use crate::status::plan::{Plan, Task};
@@ -111,4 +115,31 @@ fn stop_waits_only_for_a_resync_that_keeps_the_minimum() {
         let state = serving("a b c", 2, in_sync).state;
         assert_eq!(is_needed_until_resync(&state, "data", "b", &names(staying)), expected, "{in_sync}; {staying}");
     }
+}
+
+#[test]
+fn cluster_stop_outlasts_a_network_outage_and_ends_when_only_restarted_nodes_are_online() {
+    let mut sample = serving("a b c", 2, "a b c");
+    let mut edit = Edit::new(&sample.state, Timestamp(0), 1);
+    assert!(set_cluster_stopped(&mut edit, true).unwrap());
+    let entry = edit.into_entry(2, "a").unwrap();
+    sample.apply(&entry).unwrap();
+    assert_eq!(changes(&sample.plan()), "demote data on a, stop db on a, stop web on a");
+    let configuration = effective::configuration(&sample.state);
+    assert_eq!(Vec::from_iter(unstopped_services(&configuration, &sample.plan())), ["data", "db", "web"]);
+
+    let join = |sample: &mut Sample, node: &str| {
+        sample.report(Report::Joined { node: node.into(), daemon: sample.state.start_of(node), at: None });
+    };
+    names("a b c").iter().for_each(|node| sample.lose(node));
+    names("a b c").iter().for_each(|node| join(&mut sample, node));
+    for node in ["a", "b"] {
+        sample.restart(node);
+        join(&mut sample, node);
+    }
+    sample.state = serde_json::from_str(&serde_json::to_string(&sample.state).unwrap()).unwrap();
+    assert!(is_cluster_stopped(&sample.state));
+    sample.lose("c");
+    join(&mut sample, "c");
+    assert!(!is_cluster_stopped(&sample.state));
 }

@@ -14,7 +14,7 @@ use crate::state::changes::ChangedKey;
 use crate::state::log_command::LogCommand;
 use crate::state::storage::StorageEvent;
 use crate::state::voting::VotingChange;
-use crate::state::{ClusterState, Entry, Revision};
+use crate::state::{ClusterState, Entry, Incarnation, Revision};
 use shimai_model::copies::CopySet;
 
 /// The name of the node attribute that carries a transaction. The attribute is never stored.
@@ -101,6 +101,9 @@ pub(crate) struct Transaction {
     /// The changed records of members. `None` removes one.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) members: BTreeMap<String, Option<MemberRecord>>,
+    /// The new value of [`Catalog::stopped_daemons`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) stopped_daemons: Option<BTreeMap<String, Incarnation>>,
     /// The resources that the entry's configuration leaves out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) kept_services: Option<KeptServices>,
@@ -132,7 +135,7 @@ impl Transaction {
         let mut keys: BTreeSet<_> = volumes.cloned().map(ChangedKey::Volume).collect();
         keys.extend(self.pools.keys().cloned().map(ChangedKey::Pool));
         keys.extend(self.members.keys().cloned().map(ChangedKey::Node));
-        if self.voting.is_some() || self.level.max(1) > state.required_level() {
+        if self.voting.is_some() || self.stopped_daemons.is_some() || self.level.max(1) > state.required_level() {
             keys.insert(ChangedKey::Everything);
         }
         keys
@@ -159,6 +162,9 @@ impl Transaction {
         let is_replaced = |id| self.removed_requests.contains(&id) || self.requests.iter().any(|it| it.id == id);
         catalog.requests.retain(|record| !is_replaced(record.id));
         catalog.requests.extend(self.requests);
+        if let Some(daemons) = self.stopped_daemons {
+            catalog.stopped_daemons = daemons;
+        }
         update(&mut catalog.members, self.members);
         update(&mut catalog.pools, self.pools);
         update(&mut catalog.volumes, self.volumes);

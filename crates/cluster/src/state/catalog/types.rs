@@ -61,6 +61,9 @@ pub struct Catalog {
     /// The records of members, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) members: BTreeMap<String, super::members::MemberRecord>,
+    /// The daemons that were online at `cluster stop --all`. Empty unless that stop is in force.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) stopped_daemons: BTreeMap<String, crate::state::Incarnation>,
 }
 
 /// A place where nodes allocate disks.

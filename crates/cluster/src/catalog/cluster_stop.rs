@@ -1,0 +1,52 @@
+//! `cluster stop --all` and `cluster start --all`.
+//!
+//! Not here: the end of the stop after a restart (`state::planned_stop`), and its plans (`scheduler::planned_stop`).
+
+use std::collections::BTreeSet;
+use std::slice::from_ref;
+
+use super::{CatalogError, Edit, check_not_attached};
+use crate::configuration::{Configuration, Role, tree};
+use crate::scheduler::effective;
+use crate::scheduler::planned_stop::stoppable_services;
+use crate::state::ClusterState;
+use crate::state::planned_stop::is_cluster_stopped;
+use crate::status::plan::Plan;
+
+/// Begins or ends the stop of all services, and returns whether that is a change.
+///
+/// # Errors
+/// A volume is attached, so the cluster cannot stop its users.
+pub fn set_cluster_stopped(edit: &mut Edit<'_>, is_stopped: bool) -> Result<bool, CatalogError> {
+    let state = edit.state;
+    edit.catalog.stopped_daemons.clear();
+    if is_stopped {
+        state.catalog().volumes.keys().try_for_each(|name| check_not_attached(state, name, |_| true))?;
+        edit.require_members_level();
+        let online = state.status.nodes.iter().filter(|(_, node)| node.is_member);
+        edit.catalog.stopped_daemons.extend(online.filter_map(|(name, node)| Some((name.clone(), node.daemon?))));
+    }
+    Ok(edit.catalog.stopped_daemons != state.catalog().stopped_daemons)
+}
+
+/// Refuses a change that needs a Primary while the cluster is stopped.
+pub(super) fn check_not_stopped(state: &ClusterState) -> Result<(), CatalogError> {
+    if is_cluster_stopped(state) {
+        return Err(CatalogError::new("the cluster is stopped").next("cluster start --all"));
+    }
+    Ok(())
+}
+
+/// The services that still run, and the volumes that still have a Primary.
+#[must_use]
+pub fn unstopped_services<'a>(configuration: &Configuration, plan: &'a Plan) -> BTreeSet<&'a str> {
+    let services = stoppable_services(configuration).flat_map(|root| tree::all(from_ref(root)));
+    let services: BTreeSet<&str> = services.map(|service| service.id.as_str()).collect();
+    let volumes = effective::granted_volumes(configuration);
+    let running = plan.fates.iter().filter(|it| !it.before.nodes.is_empty()).filter(|it| {
+        // The name of a unique clone's instance ends with its number.
+        let id = it.service.split_once(':').map_or(it.service.as_str(), |(id, _)| id);
+        services.contains(id) || it.before.role == Role::Promoted && volumes.contains_key(id)
+    });
+    running.map(|placement| placement.service.as_str()).collect()
+}

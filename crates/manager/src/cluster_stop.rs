@@ -1,0 +1,34 @@
+//! Runs `cluster stop --all` and `cluster start --all`, and waits for their effect.
+
+use super::{AdminFailure, AdminReply, Manager, Progress};
+use shimai_cluster::catalog;
+use shimai_cluster::commands::WaitCondition;
+use shimai_model::error_kind::ErrorKind;
+
+impl Manager {
+    pub(super) async fn set_cluster_stopped(
+        &self,
+        is_stopped: bool,
+        progress: &Progress,
+    ) -> Result<AdminReply, AdminFailure> {
+        let committed = self.update_catalog(|edit| catalog::set_cluster_stopped(edit, is_stopped)).await;
+        let is_changed = committed.map_err(|error| {
+            let next = error.next.as_deref().unwrap_or("status");
+            AdminFailure::new(error.kind(), format!("{error} (next: shimai {next})"))
+        })?;
+        self.wait_until_idle(&WaitCondition::IDLE, 0, progress).await?;
+        if !is_stopped {
+            return Ok(AdminReply::new("the cluster is started; `shimai status` shows its health".into(), is_changed));
+        }
+        let (_, configuration, plan) = self.plan();
+        let names = Vec::from_iter(catalog::unstopped_services(&configuration, &plan)).join(", ");
+        if !names.is_empty() {
+            let message = format!(
+                "these resources have not stopped, because they are unmanaged or a stop has failed: {names}; see `shimai status`"
+            );
+            return Err(AdminFailure::new(ErrorKind::Failed, message));
+        }
+        let text = "all services have stopped; they start again after `shimai cluster start --all`, or when all nodes have restarted";
+        Ok(AdminReply::new(text.into(), is_changed))
+    }
+}
