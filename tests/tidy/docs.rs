@@ -94,6 +94,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/services.md", 2),
     ("docs/guide/shared-storage.md", 5),
     ("docs/guide/snapshots.md", 6),
+    ("docs/guide/stopping.md", 2),
     ("docs/guide/troubleshooting.md", 3),
     ("docs/guide/virtual-machines.md", 1),
     ("docs/guide/volumes.md", 3),
