@@ -74,6 +74,7 @@ mod pacemaker_tools;
 mod partitions;
 mod passing_faults;
 mod pauses;
+mod planned_stops;
 mod pod_restarts;
 mod policies;
 mod pools;

@@ -120,6 +120,32 @@ fn the_tutorials_database_survives_its_machine_and_a_route_follows() {
         journal.contains("up resource=data") && journal.contains(" is lost") && !journal.contains("run directory"),
         "{journal}"
     );
+
+    // First an operator shuts the machines down in turn, and then a UPS shuts them down at once.
+    let primary = testbed.wait_until_serving();
+    assert_database_survives_power_down(&mut testbed, &[&[CHARLIE], &[1 - primary], &[primary]]);
+    assert_database_survives_power_down(&mut testbed, &[&[CHARLIE, 0, 1]]);
+}
+
+/// Shuts each group of machines down through systemd, boots all, and checks that PostgreSQL has needed no recovery.
+fn assert_database_survives_power_down(testbed: &mut Testbed, groups: &[&[usize]]) {
+    let query = "psql -h 10.77.0.100 -U postgres -c 'TABLE answer' | grep 42";
+    testbed.sh(CHARLIE, "shimai resource update server logfile=/srv/data/db/server.log --wait");
+    testbed.wait(CHARLIE, query);
+    testbed.sh(testbed.wait_until_serving(), ": >/srv/data/db/server.log && sync -f /srv/data");
+    for group in groups {
+        // A machine may be gone before the command has returned.
+        group.iter().for_each(|side| drop(testbed.try_sh(*side, "systemctl --no-block start poweroff.target")));
+        poll_slowly("the machines are off", || {
+            if group.iter().any(|side| testbed.has_power(*side)) { Err("one still runs".into()) } else { Ok(()) }
+        });
+    }
+    groups.concat().into_iter().for_each(|side| testbed.power_on(side));
+    let primary = testbed.wait_until_serving();
+    testbed.wait(CHARLIE, query);
+    let log = testbed.sh(primary, "cat /srv/data/db/server.log");
+    assert!(log.contains("database system is shut down") && log.contains("database system was shut down at"), "{log}");
+    assert!(!log.contains("recovery") && !log.contains("Input/output error"), "{log}");
 }
 
 #[test]

@@ -1,0 +1,100 @@
+//! Graceful stops that take away the quorum or a volume's minimum, and `cluster stop --all`.
+
+use crate::doc_cluster::{commands, section};
+use crate::volume_file_systems::Machines;
+
+const GUIDE: &str = include_str!("../../docs/guide/stopping.md");
+
+/// Leaves a closed file in the page cache.
+const WRITE: &str = "seq 100000 >/srv/data/report";
+const CHECK: &str = "seq 100000 | cmp - /srv/data/report && rm /srv/data/report && sync -f /srv/data";
+const IS_UNMOUNTED: &str = "! findmnt /srv/data";
+
+/// A cluster in which alpha has mounted `data`.
+fn with_mount(options: &str) -> Machines {
+    let cluster = Machines::new();
+    cluster.sh(0, &format!("shimai volume create data --size 32M --mount /srv/data --fs ext4 {options}"));
+    cluster.sh(0, "shimai volume move data alpha");
+    cluster
+}
+
+/// Starts a daemon without waiting for the other members.
+fn start(cluster: &Machines, side: usize) {
+    cluster.wait(side, "! pgrep -r R,S,D -x shimaid");
+    cluster.sh(side, "cd -P /run/shimai/..; setsid shimaid --state-dir $PWD/state >>shimaid.log 2>&1 &");
+}
+
+fn run_section(cluster: &Machines, title: &str) {
+    commands(section(GUIDE, title)).iter().for_each(|line| drop(cluster.sh(2, line)));
+}
+
+#[test]
+fn power_down_in_turn_or_at_once_keeps_closed_files_and_needs_no_particular_node_afterwards() {
+    let cluster = with_mount("--nodes alpha,bravo");
+    cluster.sh(2, "shimai shutdown");
+    cluster.sh(0, WRITE);
+    cluster.sh(1, "shimai shutdown");
+    cluster.sh(0, IS_UNMOUNTED);
+    cluster.sh(0, "shimai shutdown");
+
+    start(&cluster, 1);
+    cluster.wait(1, "shimai status | grep 'waits for more votes from alpha, charlie'");
+    start(&cluster, 2);
+    cluster.wait(1, CHECK);
+    start(&cluster, 0);
+    cluster.wait(2, "shimai status | grep 'Health: OK'");
+
+    cluster.sh(cluster.mounted(), WRITE);
+    std::thread::scope(|scope| {
+        for side in 0..3 {
+            let cluster = &cluster;
+            scope.spawn(move || cluster.sh(side, "shimai shutdown"));
+        }
+    });
+    (0..3).for_each(|side| start(&cluster, side));
+    cluster.sh(cluster.mounted(), CHECK);
+}
+
+#[test]
+fn stop_of_a_copy_that_the_minimum_needs_unmounts_the_volume_first() {
+    let cluster = with_mount("--copies 3");
+    cluster.sh(0, &format!("shimai volume set data quorum=all; {WRITE}"));
+    cluster.sh(1, "shimai shutdown");
+    cluster.sh(0, IS_UNMOUNTED);
+    start(&cluster, 1);
+    cluster.sh(cluster.mounted(), CHECK);
+}
+
+#[test]
+fn attached_volume_is_flushed_before_a_stop_ends_the_quorum() {
+    let cluster = Machines::new();
+    cluster.sh(0, "shimai volume create data --size 32M --copies 3; mkdir -p /srv/data");
+    cluster.sh(0, "mkfs.ext4 -q $(shimai volume attach data); mount -o commit=600 /dev/shimai/data /srv/data");
+    cluster.sh(1, "shimai cluster stop --all 2>&1 | grep 'data is attached on alpha'");
+    cluster.sh(2, "shimai shutdown");
+    cluster.sh(0, WRITE);
+    cluster.sh(1, "shimai shutdown");
+    cluster.sh(0, "shimai shutdown");
+    (1..3).for_each(|side| start(&cluster, side));
+    cluster.wait(1, "shimai volume attach data");
+    cluster.sh(1, &format!("mkdir -p /srv/data; mount /dev/shimai/data /srv/data; {CHECK}"));
+}
+
+#[test]
+fn stopped_cluster_starts_at_a_command_or_after_a_restart_of_all_nodes() {
+    let cluster = with_mount("--copies 3");
+    cluster.sh(0, WRITE);
+    run_section(&cluster, "Stop the cluster");
+    cluster.sh(0, IS_UNMOUNTED);
+    cluster.sh(2, "shimai status | grep 'cluster start --all'; shimai why data | grep 'cluster start --all'");
+    cluster.sh(2, r#"shimai cluster stop --all --json | grep '"changed": *false'"#);
+    run_section(&cluster, "Start the cluster");
+    cluster.sh(cluster.mounted(), CHECK);
+
+    cluster
+        .sh(2, "shimai resource unmanage data-mount; shimai cluster stop --all 2>&1 | grep 'not stopped.*data-mount'");
+    cluster.sh(2, "shimai resource manage data-mount; shimai cluster stop --all");
+    (0..3).for_each(|side| drop(cluster.sh(side, "shimai shutdown")));
+    (0..3).for_each(|side| start(&cluster, side));
+    cluster.mounted();
+}
