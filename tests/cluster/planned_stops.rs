@@ -91,8 +91,10 @@ fn stopped_cluster_starts_at_a_command_or_after_a_restart_of_all_nodes() {
     run_section(&cluster, "Start the cluster");
     cluster.sh(cluster.mounted(), CHECK);
 
-    cluster
-        .sh(2, "shimai resource unmanage data-mount; shimai cluster stop --all 2>&1 | grep 'not stopped.*data-mount'");
+    cluster.sh(
+        2,
+        "shimai resource unmanage data-mount; shimai cluster stop --all 2>&1 | grep 'not stopped.*data, data-mount'",
+    );
     cluster.sh(2, "shimai resource manage data-mount; shimai cluster stop --all");
     (0..3).for_each(|side| drop(cluster.sh(side, "shimai shutdown")));
     (0..3).for_each(|side| start(&cluster, side));

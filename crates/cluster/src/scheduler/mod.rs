@@ -89,7 +89,9 @@ pub fn schedule(configuration: &Configuration, status: &Status, now: Timestamp) 
         return schedule(&frozen, &Status { has_quorum: false, ..status.clone() }, now);
     }
     let orphans = orphans(configuration, status);
-    Scheduler::new(configuration, &orphans, status, now).run()
+    let run = |status: &Status| Scheduler::new(configuration, &orphans, status, now).run();
+    let plan = run(status);
+    planned_stop::pin_volumes_in_use(configuration, status, &plan).map_or(plan, |status| run(&status))
 }
 
 impl<'a> Scheduler<'a> {

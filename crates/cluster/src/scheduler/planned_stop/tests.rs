@@ -1,7 +1,5 @@
 //! Tests of what planned stops take away, and of the plans that prepare for that.
 
-use std::collections::BTreeSet;
-
 use super::*;
 use crate::catalog::{Edit, set_cluster_stopped, unstopped_services};
 use crate::sample::Sample;
@@ -12,7 +10,6 @@ use crate::state::planned_stop::{
 };
 use crate::state::voting::VotingChange;
 use crate::status::Timestamp;
-use crate::status::plan::{Plan, Task};
 
 fn names(text: &str) -> BTreeSet<String> {
     text.split_whitespace().map(str::to_owned).collect()
@@ -96,6 +93,25 @@ fn end_of_the_quorum_demotes_volumes_and_stops_what_the_policy_would() {
             (effective::configuration(&sample.state), effective::status(&sample.state, true));
         prepare_for_quorum_loss(&mut configuration, &mut status);
         assert_eq!(changes(&schedule(&configuration, &status, Timestamp(0))), expected, "{policy}");
+    }
+}
+
+#[test]
+fn volume_stays_primary_under_a_mount_that_cannot_stop() {
+    for (is_managed, has_failed, is_demoted) in [(true, false, true), (false, false, false), (true, true, false)] {
+        let mut sample = serving("a b c", 2, "a b c");
+        sample.run(&format!(
+            "resource create files mount volume=data directory=/srv/data fstype=ext4 meta is-managed={is_managed}"
+        ));
+        sample.run("resource create app Dummy --with files");
+        sample.result("files", "a", "start", 0);
+        sample.result("app", "a", "start", 0);
+        if has_failed {
+            sample.result("app", "a", "stop", 1);
+        }
+        names("b c").iter().for_each(|node| announce(&mut sample, node));
+        let changes = changes(&sample.plan());
+        assert_eq!(changes.contains("demote data"), is_demoted, "{changes}");
     }
 }
 
