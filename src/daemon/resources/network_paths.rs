@@ -17,6 +17,7 @@ use shimai_manager::consensus::MeasuredPath;
 
 use super::node::Node;
 use super::running::RunningResource;
+use crate::host::bind_addresses::BindAddresses;
 
 /// The shortest interval between two updates, so that a burst of log entries causes few.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(20);
@@ -49,12 +50,16 @@ impl VolumePaths {
 
 /// Keeps the paths of the volumes current, until the manager ends.
 pub(crate) async fn keep_current(node: Weak<Node>, manager: Weak<Manager>) -> Option<()> {
+    let (mut listening, mut bind) = (None, BindAddresses::default());
     loop {
         let (node, manager) = (node.upgrade()?, manager.upgrade()?);
         let (mut states, mut measured) = (manager.consensus().state(), manager.consensus().measured_paths());
         let state = states.current_and_update();
         let own = addresses(&state, node.name());
-        let paths = of_volumes(&state, node.name(), &own, &measured.current_and_update());
+        if listening.replace((own.clone(), manager.consensus().listening())) != listening {
+            bind = BindAddresses::of(&node);
+        }
+        let paths = of_volumes(&state, node.name(), (&own, &bind), &measured.current_and_update());
         node.network_paths.replace(&node, paths);
         drop((node, manager, state));
         tokio::time::sleep(UPDATE_INTERVAL).await;
@@ -65,12 +70,14 @@ pub(crate) async fn keep_current(node: Weak<Node>, manager: Weak<Manager>) -> Op
     }
 }
 
+/// Both nodes rank the paths by their advertised addresses. The result has this node's local ones.
 fn of_volumes(
     state: &ClusterState,
     own_name: &str,
-    own: &[IpAddr],
+    (own, bind): (&[IpAddr], &BindAddresses),
     measured: &BTreeMap<String, Vec<MeasuredPath>>,
 ) -> BTreeMap<String, NetworkPaths> {
+    let local = |ip: &IpAddr| *bind.0.get(ip).unwrap_or(ip);
     let mut by_peer = BTreeMap::new();
     for (name, _) in state.members.iter().filter(|(name, it)| *name != own_name && own.len() + it.addresses.len() > 2) {
         let preferred =
@@ -78,9 +85,12 @@ fn of_volumes(
         let measure = |ip: IpAddr| {
             let path = measured.get(name)?.iter().find(|path| path.address.ip().to_canonical() == ip)?;
             let condition = path.failed_at.map(PathCondition::Failed).or(path.works_since.map(PathCondition::Working));
-            Some((path.source, condition.unwrap_or(PathCondition::Unknown)))
+            let source = own.iter().copied().find(|ip| Some(local(ip)) == path.source);
+            Some((source, condition.unwrap_or(PathCondition::Unknown)))
         };
-        by_peer.insert(name, between(own, &addresses(state, name), &preferred, measure));
+        let mut paths = between(own, &addresses(state, name), &preferred, measure);
+        paths.iter_mut().for_each(|path| path.own = local(&path.own));
+        by_peer.insert(name, paths);
     }
     if by_peer.is_empty() {
         return BTreeMap::new();
@@ -88,7 +98,7 @@ fn of_volumes(
     let volumes = state.catalog().volumes.iter().filter_map(|(name, volume)| {
         volume.host(own_name).filter(|copy| copy.address.is_none())?;
         let peers = volume.hosts().filter(|(_, copy)| copy.address.is_none()).filter_map(|(node, _)| by_peer.get(node));
-        Some((name.clone(), NetworkPaths { own: own.to_vec(), peers: peers.cloned().collect() }))
+        Some((name.clone(), NetworkPaths { own: own.iter().map(local).collect(), peers: peers.cloned().collect() }))
     });
     volumes.collect()
 }
