@@ -18,12 +18,6 @@ fn with_mount(options: &str) -> Machines {
     cluster
 }
 
-/// Starts a daemon without waiting for the other members.
-fn start(cluster: &Machines, side: usize) {
-    cluster.wait(side, "! pgrep -r R,S,D -x shimaid");
-    cluster.sh(side, "cd -P /run/shimai/..; setsid shimaid --state-dir $PWD/state >>shimaid.log 2>&1 &");
-}
-
 fn run_section(cluster: &Machines, title: &str) {
     commands(section(GUIDE, title)).iter().for_each(|line| drop(cluster.sh(2, line)));
 }
@@ -37,11 +31,11 @@ fn power_down_in_turn_or_at_once_keeps_closed_files_and_needs_no_particular_node
     cluster.sh(0, IS_UNMOUNTED);
     cluster.sh(0, "shimai shutdown");
 
-    start(&cluster, 1);
+    cluster.spawn_daemon(1);
     cluster.wait(1, "shimai status | grep 'waits for more votes from alpha, charlie'");
-    start(&cluster, 2);
+    cluster.spawn_daemon(2);
     cluster.wait(1, CHECK);
-    start(&cluster, 0);
+    cluster.spawn_daemon(0);
     cluster.wait(2, "shimai status | grep 'Health: OK'");
 
     cluster.sh(cluster.mounted(), WRITE);
@@ -51,7 +45,7 @@ fn power_down_in_turn_or_at_once_keeps_closed_files_and_needs_no_particular_node
             scope.spawn(move || cluster.sh(side, "shimai shutdown"));
         }
     });
-    (0..3).for_each(|side| start(&cluster, side));
+    (0..3).for_each(|side| cluster.spawn_daemon(side));
     cluster.sh(cluster.mounted(), CHECK);
 }
 
@@ -61,7 +55,7 @@ fn stop_of_a_copy_that_the_minimum_needs_unmounts_the_volume_first() {
     cluster.sh(0, &format!("shimai volume set data quorum=all; {WRITE}"));
     cluster.sh(1, "shimai shutdown");
     cluster.sh(0, IS_UNMOUNTED);
-    start(&cluster, 1);
+    cluster.spawn_daemon(1);
     cluster.sh(cluster.mounted(), CHECK);
 }
 
@@ -75,7 +69,7 @@ fn attached_volume_is_flushed_before_a_stop_ends_the_quorum() {
     cluster.sh(0, WRITE);
     cluster.sh(1, "shimai shutdown");
     cluster.sh(0, "shimai shutdown");
-    (1..3).for_each(|side| start(&cluster, side));
+    (1..3).for_each(|side| cluster.spawn_daemon(side));
     cluster.wait(1, "shimai volume attach data");
     cluster.sh(1, &format!("mkdir -p /srv/data; mount /dev/shimai/data /srv/data; {CHECK}"));
 }
@@ -97,6 +91,6 @@ fn stopped_cluster_starts_at_a_command_or_after_a_restart_of_all_nodes() {
     );
     cluster.sh(2, "shimai resource manage data-mount; shimai cluster stop --all");
     (0..3).for_each(|side| drop(cluster.sh(side, "shimai shutdown")));
-    (0..3).for_each(|side| start(&cluster, side));
+    (0..3).for_each(|side| cluster.spawn_daemon(side));
     cluster.mounted();
 }

@@ -94,13 +94,18 @@ impl Machines {
 
     /// Starts a daemon that has exited, so that it dies at the point in `RUN/crash-at`.
     pub(crate) fn start_daemon(&self, side: usize) {
+        self.spawn_daemon(side);
+        self.wait_for_members();
+    }
+
+    /// Like `start_daemon`, without waiting for the members.
+    pub(crate) fn spawn_daemon(&self, side: usize) {
         let dir = self.dir.path().join(NAMES[side]).display().to_string();
         self.wait(side, "! pgrep -r R,S,D -x shimaid");
         self.sh(
             side,
             &format!("SHIMAI_CRASH_POINT=trace setsid shimaid --nbd-listen 0.0.0.0:10809 --state-dir {dir}/state >>{dir}/shimaid.log 2>&1 &"),
         );
-        self.wait_for_members();
     }
 
     /// Runs a command on charlie, and kills the first of alpha and bravo that reaches the crash point.

@@ -3,9 +3,10 @@
 //!
 //! `random` injects a sequence of faults into a cluster, and `three_copies` into one with a third copy.
 //! `exhaustive` cuts a pair's power at each flush of three
-//! requests.
+//! requests. `hosts` cuts network paths and stops nodes gracefully, on ordinary disks.
 
 mod alarms;
 mod exhaustive;
+mod hosts;
 mod random;
 mod three_copies;
