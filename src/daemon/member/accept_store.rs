@@ -6,6 +6,7 @@ use shimai_cluster::commands::AcceptStore;
 use shimai_io::date::date;
 use shimai_io::task::spawn_blocking;
 use shimai_manager::joining::{AdmissionError, MovedStore, StoreError};
+use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep};
 
 use super::node::Node;
@@ -18,8 +19,12 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns the output, and whether anything has changed.
-pub(crate) async fn accept_store(node: &Node, options: AcceptStore) -> Result<(String, bool), RequestError> {
+/// Returns the output, and whether anything has changed. `turn` keeps other recovery commands waiting.
+pub(crate) async fn accept_store(
+    node: &Node,
+    options: AcceptStore,
+    turn: MutexGuard<'_, ()>,
+) -> Result<(String, bool), RequestError> {
     let pending = || node.try_manager().and_then(|manager| manager.consensus().pending_verification());
     let mut lines = Vec::new();
     if let Some(store) = open(node).await? {
@@ -37,6 +42,8 @@ pub(crate) async fn accept_store(node: &Node, options: AcceptStore) -> Result<(S
         if alone_warning(node).is_some() {
             return Ok((lines.join("\n"), true));
         }
+        // The supervisor takes the same lock for its start.
+        drop(turn);
         poll(START_TIMEOUT, || node.try_manager().is_some()).await;
     } else if options.is_dry_run || !options.is_forced || pending().is_none() {
         let unchanged = || "nothing has changed, because the store of this node is not refused as a copy".to_owned();

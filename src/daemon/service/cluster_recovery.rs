@@ -22,8 +22,8 @@ pub(super) async fn perform(node: &Arc<Node>, command: RecoveryCommand) -> Resul
 }
 
 pub(super) async fn accept_store(node: &Node, options: AcceptStore) -> Result<AdminReply, RequestError> {
-    let _turn = lock_member(node).await?;
-    let (text, is_changed) = crate::member::accept_store::accept_store(node, options).await?;
+    let turn = lock_member(node).await?;
+    let (text, is_changed) = crate::member::accept_store::accept_store(node, options, turn).await?;
     Ok(AdminReply::new(text, is_changed))
 }
 
