@@ -65,9 +65,13 @@ impl Manager {
                 // The others keep their votes only for a node that has announced its stop.
                 return;
             }
+            // A node that is still handing over must learn of this stop at once, or its copies leave the in-sync set.
+            let is_handing_over = members.stopping.iter().any(|other| is_online(&state, other));
             members.stopping.extend(members.staying.take(node));
-            let awaits_vote =
-                since.elapsed() < RECONNECT_TIMEOUT && state.members.len() > 1 && members.lose_quorum(&state);
+            let awaits_vote = !is_handing_over
+                && since.elapsed() < RECONNECT_TIMEOUT
+                && state.members.len() > 1
+                && members.lose_quorum(&state);
             let resync = state
                 .grants
                 .records()
