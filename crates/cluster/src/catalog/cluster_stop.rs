@@ -9,8 +9,8 @@ use super::{CatalogError, Edit, check_not_attached};
 use crate::configuration::{Configuration, Role, tree};
 use crate::scheduler::effective;
 use crate::scheduler::planned_stop::stoppable_services;
-use crate::state::ClusterState;
 use crate::state::planned_stop::is_cluster_stopped;
+use crate::state::{ClusterState, MemberKind};
 use crate::status::plan::Plan;
 
 /// Begins or ends the stop of all services, and returns whether that is a change.
@@ -25,6 +25,8 @@ pub fn set_cluster_stopped(edit: &mut Edit<'_>, is_stopped: bool) -> Result<bool
         edit.require_members_level();
         let online = state.status.nodes.iter().filter(|(_, node)| node.is_member);
         edit.catalog.stopped_daemons.extend(online.filter_map(|(name, node)| Some((name.clone(), node.daemon?))));
+        let arbiters = state.members.iter().filter(|(_, member)| member.kind == MemberKind::Arbiter);
+        edit.catalog.stopped_daemons.extend(arbiters.filter_map(|(name, it)| Some((name.clone(), it.incarnation?))));
     }
     Ok(edit.catalog.stopped_daemons != state.catalog().stopped_daemons)
 }

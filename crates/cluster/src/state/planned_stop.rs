@@ -106,11 +106,13 @@ pub fn is_cluster_stopped(state: &ClusterState) -> bool {
 }
 
 /// Ends `cluster stop --all` once every online node has restarted since, so that a cluster needs no command after a power-down.
+/// Half of the members must have restarted too, or one reboot and one pulled cable would end it.
 pub(super) fn end_cluster_stop_after_restart(state: &mut ClusterState) {
     let stopped = &state.catalog().stopped_daemons;
     let mut online = state.status.nodes.iter().filter(|(_, node)| node.is_member).peekable();
     if !stopped.is_empty()
         && online.peek().is_some()
+        && 2 * stopped.iter().filter(|(name, daemon)| state.start_of(name) != Some(**daemon)).count() >= stopped.len()
         && online.all(|(name, node)| stopped.get(name) != node.daemon.as_ref())
     {
         let catalog = state.grants.catalog_mut();

@@ -149,10 +149,13 @@ fn cluster_stop_outlasts_a_network_outage_and_ends_when_only_restarted_nodes_are
     };
     names("a b c").iter().for_each(|node| sample.lose(node));
     names("a b c").iter().for_each(|node| join(&mut sample, node));
-    for node in ["a", "b"] {
-        sample.restart(node);
-        join(&mut sample, node);
-    }
+    sample.restart("a");
+    join(&mut sample, "a");
+    names("b c").iter().for_each(|node| sample.lose(node));
+    join(&mut sample, "c");
+    assert!(is_cluster_stopped(&sample.state), "one reboot is no power-down");
+    sample.restart("b");
+    join(&mut sample, "b");
     sample.state = serde_json::from_str(&serde_json::to_string(&sample.state).unwrap()).unwrap();
     assert!(is_cluster_stopped(&sample.state));
     sample.lose("c");
