@@ -76,6 +76,8 @@ pub use nbd::server::{errno, request_kind};
 #[doc(hidden)]
 pub use nbd::snapshot_reader::{SnapshotExport, SnapshotHealer};
 #[doc(hidden)]
+pub use peer::avoided_paths::avoided_paths;
+#[doc(hidden)]
 pub use peer::paths::{NetworkPath, NetworkPaths, PathCondition};
 #[doc(hidden)]
 pub use resource::{ChecksumSpec, CopyRequest, MultiCopySpec, PeerSpec};

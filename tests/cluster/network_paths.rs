@@ -108,3 +108,20 @@ fn preferred_network_is_used_unless_a_firewall_closes_it() {
     lab.wait_for_output(0, "why data", "if it runs there, check the network");
     assert!(!lab.node(0).shimai(&["why", "data"]).out.contains("shimai up"));
 }
+
+#[test]
+fn network_that_drops_large_packets_is_left_and_reported() {
+    let lab = VolumeLab::with_networks(3, 2);
+    lab.ok(0, "volume create data --size 16M --nodes alpha,bravo");
+    lab.wait_for_path("data", [0, 1], 0);
+    let writer = lab.writer("data");
+    for side in 0..2 {
+        for end in ["--sport", "--dport"] {
+            let rule = format!("-d {} -p tcp {end} 17000:17999 -m length --length 1401:65535", address_in(0, side));
+            lab.network.drop_at(side, &rule.split(' ').collect::<Vec<_>>());
+        }
+    }
+    lab.wait_for_path("data", [0, 1], 1);
+    lab.check_writes("data", writer);
+    lab.wait_for_output(2, "status", "drops large packets");
+}

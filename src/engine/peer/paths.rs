@@ -122,6 +122,9 @@ impl PathChoice {
     ) -> Decision {
         if !std::mem::replace(&mut self.was_stalled, facts.is_stalled) && facts.is_stalled {
             self.stalled = self.last_used.map(|peer| (peer, now + STALL_PENALTY));
+            if let Some((peer, until)) = self.stalled.filter(|_| self.paths.len() > 1) {
+                super::avoided_paths::record(peer, until);
+            }
         }
         self.stalled.take_if(|(_, until)| *until <= now);
         let turn_at = self.turn_at.take();

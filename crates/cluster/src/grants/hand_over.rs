@@ -82,8 +82,13 @@ impl HandOver {
             *self = Self { reach: (!copies.set.has_copy(input.node)).then_some(Reach::Unproven), ..Self::default() };
             return false;
         }
-        // A new Primary may still be connecting.
-        let grace = if self.served_epoch == input.epoch { input.timing.lease() / 2 } else { input.timing.lease() * 2 };
+        // A new Primary may still be connecting, and one with several networks may be trying the next.
+        let has_spare_network = input.state.members.get(input.node).is_some_and(|it| it.addresses.len() > 1);
+        let grace = if self.served_epoch == input.epoch && !has_spare_network {
+            input.timing.lease() / 2
+        } else {
+            input.timing.lease() * 2
+        };
         let is_cut_off =
             !is_outage && lacks_links(input, report, record, copies) && !Mutant::CutOffPrimaryKeepsRole.active();
         self.cut_off_at = is_cut_off.then(|| self.cut_off_at.unwrap_or(now + grace));

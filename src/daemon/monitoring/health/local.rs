@@ -17,6 +17,15 @@ const STALL_LIMIT: Duration = Duration::from_secs(5);
 const POOL_TIMEOUT: Duration = Duration::from_millis(500);
 const POOL_WAIT_INTERVAL: Duration = Duration::from_secs(10);
 
+fn avoided_path(node: &str, peer: std::net::IpAddr) -> Finding {
+    Code::PathDown.finding(
+        node,
+        format!("the path to {peer} drops large packets"),
+        "replication avoids such a path for an hour",
+        format!("shimai replace-daemon    (on {node}, after correcting the MTU, to use the path again at once)"),
+    )
+}
+
 /// Finds stalled requests, damaged blocks, failing steps, certificate problems and, with `includes_pools`, full pools.
 pub(crate) async fn warnings(node: &Node, includes_pools: bool) -> Vec<Finding> {
     let mut found: Vec<Finding> = node.names().iter().filter_map(|name| stall(node, name)).collect();
@@ -25,6 +34,7 @@ pub(crate) async fn warnings(node: &Node, includes_pools: bool) -> Vec<Finding> 
     found.extend(node.names().iter().filter_map(|name| restores::marker::warning(node, name)));
     found.extend(export_port::warning(node));
     found.extend(node.optional_parts.warnings(node.name()));
+    found.extend(shimai_engine::avoided_paths(clock::now()).into_iter().map(|peer| avoided_path(node.name(), peer)));
     let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return found };
     found.extend(
         snapshots::damaged_snapshots(node, &state).iter().filter_map(|it| checksums::snapshot_warning(node.name(), it)),
