@@ -251,8 +251,6 @@ fn cancelled_evacuation_moves_no_further_volume() {
     let id = id_of(&json(lab, 0, "volume add-copy one charlie --no-wait")["operation"]);
     lab.wait_for_output(1, &format!("operation show {id}"), "filling the copy of one on charlie");
     check(lab, &[(&format!("operation cancel {id}"), "changed"), (&format!("operation wait {id}"), "failed")]);
-    // Until the cancelled copy is gone, the evacuation has no target for this volume, and begins with the other.
-    until("charlie has deleted its disk", WAIT_TIMEOUT, || lab.pool_files(2).pop().map_or(Ok(()), Err));
     lab.wait_until_idle();
     let id = id_of(&json(lab, 0, "node evacuate alpha --no-wait")["operation"]);
     lab.wait_for_output(0, "volume show one", "replaced-by:charlie");

@@ -34,6 +34,9 @@ const DOUBLINGS_MAX: u32 = 5;
 /// How long an obstacle that usually passes by itself is not reported.
 const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long such an obstacle to a new move holds back the next one. A copy that is starting can look like one that has failed.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Runs until the manager ends.
 pub(crate) async fn run(manager: &Weak<Manager>) {
     let watch = |manager: Arc<Manager>| (manager.consensus().state(), manager.consensus().leadership());
@@ -147,7 +150,15 @@ impl Relocator {
         let state = manager.consensus().latest();
         let moves = Vec::from_iter(catalog::host_moves(&state, node));
         let is_gone = catalog::member_state(&state, node) == Some(MemberState::Gone);
-        let mut is_moving = moves.iter().any(|(_, it)| matches!(it, HostMove::Running(_)));
+        let has_just_begun = |name: &str| {
+            let attempt = self.attempts.get(&(name.to_owned(), node.to_owned()));
+            attempt.is_some_and(|it| it.refusal.is_none() && it.at.elapsed() < START_TIMEOUT)
+        };
+        let mut is_moving = moves.iter().any(|(name, found)| match found {
+            HostMove::Running(_) => true,
+            HostMove::Blocked(obstacle) => obstacle.is_transient && has_just_begun(name),
+            HostMove::Due => false,
+        });
         let mut obstacles = Vec::new();
         for (name, found) in moves {
             match found {
