@@ -9,7 +9,12 @@ fn bad_input_is_refused_with_the_cause_and_leaves_nothing(rules: Rules) {
     let mut lab = VolumeLab::under(rules);
     lab.ok(0, "volume create data --size 8M --nodes alpha,bravo");
     lab.wait_until_idle();
-    let traces = |lab: &VolumeLab| ([0, 1, 2].map(|side| lab.pool_files(side)), lab.view(0), lab.ok(0, "config save"));
+    let traces = |lab: &VolumeLab| {
+        let mut view = lab.view(0).unwrap();
+        // The running volume's own log entries raise the version.
+        view["version"].take();
+        ([0, 1, 2].map(|side| lab.pool_files(side)), view, lab.ok(0, "config save"))
+    };
     let before = traces(&lab);
     let refused = |lab: &VolumeLab, line: &str, expected: &str| {
         let error = lab.refused(0, line);
