@@ -81,14 +81,11 @@ pub(super) fn uninstall(state_dir: &Path, node: &str, name: &str, catalog: &Cata
     if !definition.exists() {
         return Ok(());
     }
-    let resource = config_files::load(Some(&definition)).ok().and_then(|config| config.resolve(name, node).ok());
-    let volume = resource.and_then(|resource| resource.volumes.into_iter().next());
+    let volume = load(&definition, node, name).and_then(|resource| resource.volumes.into_iter().next());
     let is_discarded = |path: &str| catalog.tombstones.values().any(|it| it.node == node && it.disk.path == path);
-    let is_minor_reused =
-        |minor: u32| catalog.volumes.values().filter_map(|it| it.host(node)).any(|copy| copy.minor == minor);
     let withdraw = || match volume {
         Some(volume) if volume.disk.as_deref().is_none_or(|path| is_discarded(path) || !Path::new(path).exists()) => {
-            if disk.exists() && !is_minor_reused(volume.minor) {
+            if disk.exists() && !uses_minor(catalog, node, volume.minor) {
                 remove_records(state_dir, name, volume.minor)?;
             }
             remove(&disk).and_then(|()| remove(&definition))
@@ -96,6 +93,31 @@ pub(super) fn uninstall(state_dir: &Path, node: &str, name: &str, catalog: &Cata
         _ => remove(&disk).and_then(|()| fs::rename(&definition, &kept)),
     };
     withdraw().map_err(|error| VolumeError::Remove { path: definition, error })
+}
+
+/// Removes the records of an earlier volume with this name, whose deletion this node has missed. Call this before [`install`].
+pub(super) fn forget_former_minor(
+    state_dir: &Path,
+    node: &str,
+    name: &str,
+    copy: &VolumeCopy,
+    catalog: &Catalog,
+) -> Result<(), VolumeError> {
+    let [definition, disk] = ["res", "disk"].map(|extension| path(state_dir, name, extension));
+    if !fs::read_to_string(disk).is_ok_and(|id| id.trim_end() != copy.disk.id.to_string()) {
+        return Ok(());
+    }
+    let minor = load(&definition, node, name).and_then(|resource| Some(resource.volumes.first()?.minor));
+    let Some(minor) = minor.filter(|minor| !uses_minor(catalog, node, *minor)) else { return Ok(()) };
+    remove_records(state_dir, name, minor).map_err(|error| VolumeError::Remove { path: definition, error })
+}
+
+fn load(definition: &Path, node: &str, name: &str) -> Option<shimai_config::Resource> {
+    config_files::load(Some(definition)).ok()?.resolve(name, node).ok()
+}
+
+fn uses_minor(catalog: &Catalog, node: &str, minor: u32) -> bool {
+    catalog.volumes.values().filter_map(|it| it.host(node)).any(|copy| copy.minor == minor)
 }
 
 /// Whether this machine has attached a disk of the pool, as opposed to one that has replaced it.
@@ -151,6 +173,20 @@ mod tests {
             fs::write(&record, "").unwrap();
             install(dir.path(), "data", &copy, "text").unwrap();
             assert_eq!((record.exists(), other.exists()), (stays, true), "{copy:?}");
+        }
+    }
+
+    #[test]
+    fn new_volume_with_the_same_name_removes_the_records_of_the_former_minor() {
+        let dir = tempfile::tempdir().unwrap();
+        let text = "resource data { device minor 7; disk /dev/old; meta-disk internal;
+            on a { address 192.0.2.1:7788; } on b { address 192.0.2.2:7788; } }";
+        install(dir.path(), "data", &copy(1, Some("default")), text).unwrap();
+        let record = dir.path().join("drbd-minor-7.label");
+        fs::write(&record, "").unwrap();
+        for (disk, stays) in [(1, true), (2, false)] {
+            forget_former_minor(dir.path(), "a", "data", &copy(disk, Some("default")), &Catalog::default()).unwrap();
+            assert_eq!(record.exists(), stays);
         }
     }
 

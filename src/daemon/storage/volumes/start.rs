@@ -120,6 +120,7 @@ async fn write_definition(node: &Node, state: &Arc<ClusterState>, name: &str) ->
                     files::clear_promoted_alone(&state_dir, copy.minor)?;
                 }
                 let text = definition::render(&state, &name, volume);
+                files::forget_former_minor(&state_dir, &own_name, &name, copy, state.catalog())?;
                 files::install(&state_dir, &name, copy, &text)
             }
             None => files::uninstall(&state_dir, &own_name, &name, state.catalog()),
