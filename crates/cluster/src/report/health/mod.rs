@@ -129,12 +129,15 @@ fn of_members(cluster: &Overview, node: &str) -> Vec<Finding> {
         let state = cluster.nodes.iter().find(|it| it.name == *name).map_or("", |it| &it.state);
         let start = format!("systemctl start shimaid    (on {name}; if it runs there, check the network)");
         let only_online = "only an online node can take services over";
-        let fault = if !member.is_heard && member.is_voter {
+        let is_offline = NodeState::named(state).is_some_and(|it| it.is_offline() || it.is_unclean());
+        // The leader declares a node lost before it counts as missing here.
+        let is_silent = !member.is_heard || is_offline && member.silent_for_s.is_some_and(|seconds| seconds > 0.5);
+        let fault = if is_silent && member.is_voter {
             let rule = "its vote is missing, and it cannot take over services";
             Code::NodeUnreachable.finding(name, "it is unreachable, and its vote is missing", rule, start)
-        } else if !member.is_heard {
+        } else if is_silent {
             Code::NodeUnreachable.finding(name, "it is unreachable", only_online, start)
-        } else if NodeState::named(state).is_some_and(|it| it.is_offline() || it.is_unclean()) {
+        } else if is_offline {
             Code::NodeOffline.finding(name, format!("the node sends heartbeats, but is {state}"), only_online, status)
         } else if state == NodeState::Maintenance.name() {
             let rule = "the cluster does not start, stop or monitor the services of a node in maintenance";
