@@ -117,6 +117,7 @@ pub(crate) fn settle_healing(resource: &mut Resource, volume: VolumeIndex) {
         match outcome {
             Outcome::Read { reader, is_resolved } => checked_reads::resume(resource, volume, *reader, is_resolved),
             Outcome::Verify(id) => copy_reads::compare_again(resource, id),
+            Outcome::Adopted(blocks) => copy_reads::add_suspects(resource, volume, blocks),
         }
     }
 }

@@ -9,6 +9,7 @@ use shimai_model::units::{BLOCK_BYTES, BlockIndex, SectorRange};
 use shimai_wire::extension::Extension;
 use shimai_wire::healing_message::{BlockReport, HealingMessage, Report};
 
+use super::Place;
 use crate::disk::error::Attempt;
 use crate::disk::io::{LocalDisk, Pending};
 use crate::disk::marks::find_slot;
@@ -149,6 +150,12 @@ impl Context<'_> {
             Some(self.disk.memory_marks.as_ref()?.slot_map.owners().without(self.peers[route.peer].settings.node_id))
         });
         others.is_some_and(|all| all.iter().all(|node| self.is_marked(node, block) == Some(true)))
+    }
+
+    /// True if a third copy may keep its own version of a block that a resync reads from `source`.
+    pub(super) fn may_stay_elsewhere(&self, source: Place, block: u64) -> bool {
+        let route = if let Place::Peer(route) = source { Some(route) } else { None };
+        self.facts.other_copies.is_some_and(|others| others.len() > 1) && !self.is_marked_for_all(route, block)
     }
 
     /// True if the local state shows that the peer should have the same contents in this block.

@@ -14,6 +14,7 @@ use shimai_wire::healing_message::{BlockReport, Fix, HealingMessage, Remedy, Rep
 use shimai_wire::packet::{BlockId, BlockRequest, Packet};
 
 use super::PLAIN_READ;
+use super::adopted::Adopted;
 use super::context::{Context, Route, block_of, report_of};
 use super::decision::{Decision, UNREADABLE_SINCE_CRASH, decide};
 use crate::request::conflicts::Kind;
@@ -148,7 +149,7 @@ impl Inquiry {
     }
 
     /// Checks whether the reports suffice. With `may_yield`, writes wait for a slow peer only briefly.
-    pub(super) fn poll(&mut self, cx: &Context<'_>, may_yield: bool) -> Progress {
+    pub(super) fn poll(&mut self, cx: &Context<'_>, adopted: &Adopted, may_yield: bool) -> Progress {
         for participant in &mut self.participants {
             if !is_present(cx, participant.place) {
                 participant.reply = Reply::Failed;
@@ -166,7 +167,7 @@ impl Inquiry {
             return Progress::Wait;
         }
 
-        let judged = self.judge(cx);
+        let judged = self.judge(cx, adopted);
         let mut helpers = self.participants.iter().filter(|it| !is_over && self.may_help(cx, it, &judged));
         // A backup may have read an unverified block. Each copy that is asked for data marks it in its checkpoints.
         let needs_data = |copy: &Judged| {
@@ -200,7 +201,7 @@ impl Inquiry {
         })
     }
 
-    fn judge(&self, cx: &Context<'_>) -> Vec<Judged> {
+    fn judge(&self, cx: &Context<'_>, adopted: &Adopted) -> Vec<Judged> {
         let received = self.participants.iter().filter_map(|it| match &it.reply {
             Reply::Received(report) => Some((it, report)),
             Reply::NotAsked | Reply::Awaited | Reply::Failed => None,
@@ -229,7 +230,8 @@ impl Inquiry {
                 };
                 BlockReport { is_current: is_current && report.blocks[index].is_current, ..report.blocks[index] }
             };
-            let reports: Vec<_> = received.clone().map(of_copy).collect();
+            let mut reports: Vec<_> = received.clone().map(of_copy).collect();
+            adopted.revoke_if_contradicted(block, &mut reports);
             let decisions = decide(&reports, |copy, other| {
                 let source = match judged[copy].place {
                     Place::Local => None,

@@ -202,7 +202,7 @@ impl Job {
             }
             Stage::Asking(inquiry) => {
                 let blocks = inquiry.blocks.clone();
-                match inquiry.poll(cx, may_yield) {
+                match inquiry.poll(cx, &shared.adopted, may_yield) {
                     Progress::Wait => None,
                     Progress::SecondRound => Some(self.ask(cx, shared, blocks.start, true)),
                     Progress::Decided(judged) => Some(self.begin_fixes(cx, shared, blocks, &judged)),
@@ -237,6 +237,9 @@ impl Job {
                 let fix = |(index, block)| Some(copy.fix(index, block, copy.remedy(all, index)?));
                 blocks.clone().enumerate().filter_map(fix).collect()
             };
+            let lacks_witness =
+                |fix: &&Fix| fix.remedy == Remedy::Adopt && cx.may_stay_elsewhere(copy.place, fix.block);
+            fixes.iter().filter(lacks_witness).for_each(|fix| shared.adopted.add(fix.block, fix.crc));
             match copy.place {
                 _ if fixes.is_empty() || !copy.report.has_table => {}
                 Place::Local if self.lock.allows_fixes(cx) => local = LocalFixes::begin(cx, self.id, fixes),

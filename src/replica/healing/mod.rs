@@ -8,15 +8,18 @@
 //! |---|---|
 //! | `job`, `inquiry`, `decision`, `fixes` | The steps of a job |
 //! | `served` | The other copies' part in it |
+//! | `adopted` | Unverified blocks that a resync has sent while a witness was absent |
 //! | `scrub`, `block_set` | Reading the disk in the background |
 //! | `counters` | Counting and logging the changed blocks |
 //! | `placeholder` | A damaged block in a digest or an undo snapshot |
 //!
 //! Invariants: all copies are read at one point in the stream of writes, and fixed before the next write. A good block
-//! is never changed. Only a Primary fixes another node's disk. No lock is held for a peer without a time limit.
+//! is never changed, unless it was adopted. Only a Primary fixes another node's disk. No lock is held for a peer without a
+//! time limit.
 //!
 //! An event only records what has arrived. `Healing::poll` then takes each step whose conditions hold.
 
+mod adopted;
 mod block_set;
 pub(super) mod context;
 mod counters;
@@ -41,6 +44,7 @@ use shimai_model::time::{Instant, earlier};
 use shimai_model::units::{BLOCK_BYTES, SectorRange};
 use shimai_wire::healing_message::{Fix, HealingMessage, Remedy, Report};
 
+use self::adopted::Adopted;
 use self::context::{Context, Route};
 use self::counters::Counters;
 use self::fixes::LocalFixes;
@@ -106,6 +110,8 @@ pub(super) enum Outcome {
     Read { reader: Box<Reader>, is_resolved: bool },
     /// Compare the copies under the locked read with this id.
     Verify(u64),
+    /// Compare these blocks on all copies, also on those that return later.
+    Adopted(Vec<Range<u64>>),
 }
 
 /// The state that the jobs and the scrub have in common.
@@ -113,6 +119,7 @@ pub(super) enum Outcome {
 struct Shared {
     last_id: u64,
     counters: Counters,
+    adopted: Adopted,
     schedule: Option<Schedule>,
     wake_at: Option<Instant>,
 }
@@ -373,7 +380,10 @@ impl Healing {
             active += usize::from(job.is_active());
         }
         let ended: Vec<Job> = self.jobs.extract_if(.., |job| job.has_ended()).collect();
-        let outcomes = ended.into_iter().filter_map(|job| self.finish(cx, job)).collect();
+        // The blocks of a new table are unverified without any fault.
+        let adopted = Some(self.shared.adopted.take_new()).filter(|it| !it.is_empty() && !self.scrub.is_table_new());
+        let finished = ended.into_iter().filter_map(|job| self.finish(cx, job));
+        let outcomes = adopted.map(Outcome::Adopted).into_iter().chain(finished).collect();
 
         if self.disk.is_some()
             && let Some((task, blocks)) = self.scrub.poll(cx, &mut self.shared)

@@ -160,11 +160,12 @@ impl Served {
     }
 }
 
-/// True if the block with this index is still as the fix expects it. A good block is never changed.
+/// True if the block with this index is still as the fix expects it.
 fn is_as_reported(fix: &Fix, report: &Report, index: usize) -> bool {
     let Some((found, data)) = report.blocks.get(index).zip(block_of(report, index)) else { return false };
     let is_same = match found.entry {
-        Entry::Sure(_) => false,
+        // The Primary knows that this data was unverified, and has found a witness with other data.
+        Entry::Sure(crc) => (fix.entry, fix.crc) == (Entry::Unknown, crc) && new_data(fix).is_some(),
         // A failing disk may return other data each time.
         Entry::Bad(1..) => found.entry == fix.entry,
         Entry::Bad(0) | Entry::Hint(_) | Entry::Unknown => (found.entry, found.crc) == (fix.entry, fix.crc),

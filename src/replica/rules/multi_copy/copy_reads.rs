@@ -1,5 +1,7 @@
 //! Passes the locked and the remote reads to healing, and continues them with its result.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use shimai_model::units::{Sector, SectorRange};
 
@@ -67,4 +69,12 @@ pub(crate) fn end_locked(resource: &mut Resource, id: u64, data: Option<Bytes>, 
 pub(crate) fn compare_again(resource: &mut Resource, id: u64) {
     let read = resource.rules.copies().locked_reads.get(id);
     resource.request_digests(id, read);
+}
+
+/// Has these blocks compared on all copies that writes wait for, as soon as each is synchronized.
+pub(crate) fn add_suspects(resource: &mut Resource, volume: VolumeIndex, blocks: Vec<Range<u64>>) {
+    let Rules::MultiCopy(copies) = &mut resource.rules else { return };
+    let awaited = copies.members.copies.iter().filter(|node| copies.members.is_awaited(*node)).collect();
+    copies.volumes[volume].verify.add_suspects(awaited, blocks);
+    copies.note_change(&mut resource.out);
 }

@@ -268,3 +268,48 @@ fn partial_write_fails_while_no_connected_copy_has_its_block() {
         assert_eq!(lab.await_reply(id), Ok(vec![1; 4096]));
     }
 }
+
+/// Node 0 has resynced a rotten block without a checksum to the new node 2. Only the absent node 1 has the right data.
+fn with_resynced_rot() -> impl Iterator<Item = Lab> {
+    checked("cc").map(|mut lab| {
+        lab.isolate(1);
+        lab.drop_copy(1);
+        lab.command(0, Command::Down).unwrap();
+        let (disk, crc) = (&mut lab.nodes[0].disk, shimai_checksums::block_crc(&[1; 4096]).to_be_bytes());
+        let entry = disk.windows(4).position(|bytes| bytes == crc).expect("the table has the checksum");
+        disk[entry] ^= 1;
+        damage(&mut lab, &[0]);
+        lab.restart(0);
+        lab.promote(0);
+        lab.add_copy();
+        lab.count_copy(2);
+        assert_eq!([0, 1, 2].map(|node| *lab.stored(node, 5)), [9, 1, 9]);
+        lab
+    })
+}
+
+#[test]
+fn returning_copy_heals_the_unverified_data_of_a_resync() {
+    for mut lab in with_resynced_rot() {
+        lab.rejoin(1);
+        lab.count_copy(1);
+        settle(&mut lab);
+        assert_eq!([0, 1, 2].map(|node| *lab.stored(node, 5)), [1; 3]);
+        assert_eq!([0, 1, 2].map(|node| status(&lab, node).corrected_blocks), [1, 0, 1]);
+    }
+}
+
+#[test]
+fn restarted_primary_reports_that_a_returning_copy_differs_from_the_unverified_data_of_a_resync() {
+    for mut lab in with_resynced_rot() {
+        lab.command(0, Command::Secondary).unwrap();
+        lab.command(0, Command::Down).unwrap();
+        lab.restart(0);
+        lab.promote(0);
+        lab.rejoin(1);
+        lab.count_copy(1);
+        settle(&mut lab);
+        assert_eq!(lab.copy_status(0).verify[0].differing_kib(), 4);
+        assert_eq!(*lab.stored(1, 5), 1);
+    }
+}

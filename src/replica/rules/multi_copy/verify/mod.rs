@@ -234,7 +234,7 @@ impl Verify {
         &mut self.results.suspects
     }
 
-    /// Adds the suspects that a copy has sent.
+    /// Adds the suspects that a copy has sent, or that healing has adopted.
     pub(super) fn add_suspects(&mut self, copies: NodeSet, ranges: Vec<Range<u64>>) {
         if !ranges.is_empty() {
             self.results.request_recheck();
