@@ -126,6 +126,12 @@ impl Volume {
         self.disk.as_mut().filter(|_| usable)
     }
 
+    /// True if every completed write to the disk's data is durable.
+    #[inline]
+    pub(super) fn is_flushed(&self) -> bool {
+        self.disk.as_ref().is_some_and(|disk| disk.cache.is_clean())
+    }
+
     /// True if a usable disk is attached: it may be written, and read where the bitmap allows.
     #[inline]
     pub(super) fn has_disk(&self) -> bool {

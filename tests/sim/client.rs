@@ -19,6 +19,14 @@ use crate::oracle::write_payload;
 use crate::profile::name;
 use crate::simulation::{ScheduledEvent, Simulation};
 
+/// The requests per thousand with which a committing client alternates between a write and a flush.
+pub(crate) const COMMIT_SHARE: u64 = 920;
+
+/// True if the clients of this run mostly commit, so that the Primary predicts their flushes.
+pub(crate) fn is_committing(seed: u64) -> bool {
+    seed % 7 == 6
+}
+
 /// A request that has had no reply yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Outstanding {
@@ -175,7 +183,12 @@ impl Simulation {
         let sectors = sectors.min(usable - start);
         let span = (start, start + sectors);
         let fua = rng.chance(load.fua);
-        if rng.chance(read) {
+        if is_committing(self.profile.seed) && rng.chance(COMMIT_SHARE) {
+            match self.client.next.is_multiple_of(2) {
+                true => self.flush(node, volume),
+                false => _ = self.write(node, volume, span, false),
+            }
+        } else if rng.chance(read) {
             self.read(node, volume, span);
         } else if rng.chance(flush) {
             self.flush(node, volume);

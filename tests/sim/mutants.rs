@@ -324,6 +324,7 @@ fn every_mutant_is_found() {
         missed(checksums::PAIR_CASES, run),
         missed(CLUSTER_MUTANTS, cluster::runner::run),
         missed(multi_copy::mutants::MUTANTS, multi_copy::runner::run),
+        missed(multi_copy::mutants::STEP_MUTANTS, multi_copy::serial_steps::run),
     ]
     .concat();
     assert!(missed.is_empty(), "not as expected: {missed:?}");
@@ -352,4 +353,5 @@ fn search_for_one_mutant() {
     search_seeds(checksums::PAIR_CASES, run);
     search_seeds(CLUSTER_MUTANTS, cluster::runner::run);
     search_seeds(multi_copy::mutants::MUTANTS, multi_copy::runner::run);
+    search_seeds(multi_copy::mutants::STEP_MUTANTS, multi_copy::serial_steps::run);
 }

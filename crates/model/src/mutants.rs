@@ -414,6 +414,14 @@ pub enum Mutant {
     NewRecordRepeatsEpochs = 380,
     /// A node keeps a grant whose record was removed.
     GrantOutlivesRecord = 381,
+    /// A flush counts for the writes that complete while it runs.
+    FlushCoversLaterWrites = 410,
+    /// A FUA write counts as a flush of the writes before it, on the local disk.
+    FuaWriteFlushesDisk = 411,
+    /// The same on the peer's disk, so that the next flush sends no barrier.
+    FuaWriteFlushesPeer = 412,
+    /// The writes of a committing client do not get FUA.
+    CommitsAreNotPredicted = 413,
 }
 
 impl Mutant {

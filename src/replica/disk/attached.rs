@@ -11,6 +11,7 @@ use super::detach::Closing;
 use super::metadata_move::Move;
 use super::metadata_writer::MetadataWriter;
 use super::slots::SlotMap;
+use super::write_cache::WriteCache;
 use crate::event::DeviceFacts;
 
 /// An attached (or failing) backing device.
@@ -26,6 +27,7 @@ pub(crate) struct Disk {
     pub(crate) log: ActivityLog,
     pub(crate) writer: MetadataWriter,
     pub(crate) checksums: DiskChecksums,
+    pub(crate) cache: WriteCache,
     /// True if the node crashed as Primary and the disks have not been resynced since.
     pub(crate) crashed_primary: bool,
     /// Grows with every attach: a pin in the activity log belongs to one incarnation of the disk.

@@ -28,6 +28,7 @@ use super::checksums::ChecksumTask;
 use super::error::Attempt;
 use super::slots::MemoryMarks;
 use super::store::Store;
+use super::write_cache::CacheEffect;
 use crate::action::{Action, Area, DiskOperation};
 use crate::index::{FlushKey, KeyedSlab, PeerIndex, PeerWriteKey, ReadPieceKey, VolumeIndex, WriteKey};
 use crate::output::Output;
@@ -106,6 +107,7 @@ pub(crate) struct Ticketed {
     /// The start time for `disk-timeout`. `None` while the wait is not for the disk, but for a snapshot's store or for
     /// recording a size.
     pub(crate) since: Option<Instant>,
+    pub(crate) cache_effect: CacheEffect,
 }
 
 /// The service for one volume's local disk: its I/O, its bitmap (`marks`) and its disk record (`state::disk_record`).
@@ -181,12 +183,15 @@ impl LocalDisk<'_> {
     #[inline]
     pub(super) fn ticket(&mut self, now: Instant, pending: Pending) -> Ticket {
         *self.in_flight += 1;
-        self.pending.insert(Ticketed { pending, since: Some(now) })
+        self.pending.insert(Ticketed { pending, since: Some(now), cache_effect: CacheEffect::None })
     }
 
     /// Issues an operation that has its ticket. Every operation that changes data must go through here.
     #[inline]
     pub(crate) fn issue(&mut self, out: &mut Output, ticket: Ticket, operation: DiskOperation) {
+        if let Some(disk) = self.attached {
+            self.pending[ticket].cache_effect = disk.cache.effect_of(&operation);
+        }
         if self.has_checksums() {
             self.issue_checked(out, ticket, operation)
         } else {
@@ -207,8 +212,11 @@ impl LocalDisk<'_> {
 
     /// Accounts for a completed operation, before its result is passed to the code that submitted it.
     #[inline]
-    pub(crate) fn complete(&mut self, has_failed: bool) {
+    pub(crate) fn complete(&mut self, cache_effect: CacheEffect, has_failed: bool) {
         *self.in_flight -= 1;
+        if let Some(disk) = self.attached {
+            disk.cache.on_completed(cache_effect, !has_failed);
+        }
         if has_failed && !Mutant::CheckpointsSurviveFailedFlush.active() {
             self.checkpoints.lose();
         }

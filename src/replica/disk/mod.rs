@@ -51,3 +51,4 @@ pub(super) mod state;
 pub mod store;
 mod superblock;
 pub(super) mod timeout;
+mod write_cache;

@@ -253,12 +253,13 @@ impl Resource {
         }
     }
 
-    /// Flushes every disk of the resource, because an epoch spans volumes. That includes a closing disk, which holds
-    /// writes too.
+    /// Flushes every disk of the resource that needs it, because an epoch spans volumes. That includes a closing disk,
+    /// which holds writes too.
     fn flush_epoch(&mut self, peer: PeerIndex) {
         let mut disks = 0;
         for volume in self.volumes.indices().filter(|_| !Mutant::BarrierAckWithoutFlush.active()) {
-            if self.volumes[volume].holds_writes() && self.volumes[volume].flushes_data() {
+            let local = &self.volumes[volume];
+            if local.holds_writes() && local.flushes_data() && !local.is_flushed() {
                 disks += 1;
                 self.disk_operation(
                     volume,

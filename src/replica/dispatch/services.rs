@@ -83,7 +83,7 @@ impl Resource {
         self.volumes[volume].backing.stall.on_completion(self.out.now);
         // The checksum layer can recover from a failed read. Otherwise the ticket of its request fails too.
         let is_of_layer = matches!(pending, Pending::Checksums(_, ChecksumTask::Io(IoId::Data(_))));
-        self.local_disk(volume).complete(result.is_err() && !is_of_layer);
+        self.local_disk(volume).complete(ticketed.cache_effect, result.is_err() && !is_of_layer);
         if let (Err(error), Some(disk)) = (&result, &mut self.volumes[volume].disk) {
             disk.checksums.note_failure(ticket, error);
         }

@@ -133,6 +133,9 @@ impl Resource {
         if pieces == 0 {
             return self.reply(id, Ok(Vec::new()));
         }
+        let local = &mut self.volumes[volume];
+        let expects_flush = !fua && local.requests.commits.on_write();
+        let fua = fua || expects_flush && pieces == 1 && local.flushes_data() && self.peers.gain_from_fua(&self.rules);
         let parent = self.requests.write_requests.insert(WriteRequest { id, pieces, error: None, is_repair: false });
         for number in 0..pieces as u64 {
             let start = range.start.0 + number * most;

@@ -3,6 +3,9 @@
 //! The local disk is flushed and the open epoch is closed. With protocol C, unlike in DRBD, the reply waits until the
 //! peer has flushed and confirmed every epoch up to that one. With A and B the barrier is only sent. If the local disk
 //! is not UpToDate or its flush fails, every protocol waits for the peer.
+//!
+//! Each of these steps is left out if the disk has completed only FUA writes since its last flush. The reply still needs
+//! the lease and the reply gate.
 
 use shimai_model::ids::RequestId;
 use shimai_model::mutants::Mutant;
@@ -51,7 +54,11 @@ impl Flush {
 impl Resource {
     pub(super) fn begin_flush(&mut self, id: RequestId, volume: VolumeIndex) {
         let mut epochs = [0; PEER_SLOTS];
+        self.volumes[volume].requests.commits.on_flush();
         for (peer, epoch) in self.peers.indices().zip(epochs.iter_mut()) {
+            if !self.peers[peer].log.has_cached_writes() {
+                continue;
+            }
             let skips = Mutant::FlushSkipsClosedEpochs.active() && self.peers[peer].log.open_writes() == 0;
             self.peers[peer].close_epoch(&mut self.out);
             if !Mutant::FlushSkipsPeer.active() && !skips {
@@ -59,7 +66,7 @@ impl Resource {
             }
         }
         let local = match self.volumes[volume].has_disk() {
-            true if Mutant::FlushSkipsLocalDisk.active() => Local::Done,
+            true if self.volumes[volume].is_flushed() || Mutant::FlushSkipsLocalDisk.active() => Local::Done,
             true => Local::Running,
             false => Local::Absent,
         };
@@ -71,6 +78,8 @@ impl Resource {
         if local == Local::Running {
             let operation = DiskOperation::Flush { area: Area::Data };
             self.disk_operation(volume, Pending::LocalFlush(volume, flush), operation);
+        } else if local == Local::Done {
+            self.volumes[volume].requests.writes_flushed = covers;
         }
         self.try_complete_flush_now(volume, flush);
     }

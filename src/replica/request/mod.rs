@@ -13,12 +13,14 @@
 //! | 7. Confirm | `confirm` | `close_epoch` | The peer's P_BARRIER_ACK |
 //!
 //! `write` defines the state that these steps change, and `state` holds it. Reads (`read`) and flushes (`flush`) share
-//! steps 1 and 6. Before step 3, `partial_blocks` checks the blocks that a write changes only in part.
+//! steps 1 and 6. Before step 3, `partial_blocks` checks the blocks that a write changes only in part. In step 1,
+//! `commits` adds FUA to a write after which it expects a flush.
 
 mod acks;
 pub(super) mod activity;
 mod admit;
 pub mod block_status;
+mod commits;
 mod completion;
 mod confirm;
 pub(super) mod conflicts;

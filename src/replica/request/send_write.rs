@@ -34,9 +34,6 @@ impl Resource {
             self.peers[peer].close_epoch(&mut self.out);
         }
         let epoch = self.peers[peer].log.add(write, self.out.now);
-        if order == DataFlags::UNORDERED {
-            self.peers[peer].log.note_unordered();
-        }
         let state = &mut self.requests.writes[write];
         state.epoch[peer] = Some(epoch);
         state.net[peer] = Net::Sent;
@@ -48,6 +45,7 @@ impl Resource {
         at.counters.sectors_sent += range.sectors;
         at.counters.application_sectors += range.sectors;
         let flags = self.data_flags(volume, peer, fua).with(order);
+        self.peers[peer].log.note_flags(flags);
         let packet = self.peers[peer].write_packet(write, range, content, flags, sequence);
         self.send(peer, Stream::Data, volume, &packet);
         self.peers[peer].track_until_sent(&self.rules, write, peer);
@@ -60,7 +58,8 @@ impl Resource {
             flags = flags.with(DataFlags::FUA);
         }
         if let Some(is_awaited) = self.rules.awaits(peer) {
-            return if is_awaited { flags.with(DataFlags::SEND_WRITE_ACK) } else { flags };
+            // FUA would only slow down a copy that no reply waits for.
+            return if is_awaited { flags.with(DataFlags::SEND_WRITE_ACK) } else { DataFlags::NONE };
         }
         let syncing = self.view(volume, peer).conn.is_syncing();
         let ack = match self.peers[peer].settings.protocol {

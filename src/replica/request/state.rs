@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use crate::event::Request;
 use crate::index::{FlushKey, KeyedSlab, ReadKey, WriteKey, WriteRequestKey};
+use crate::request::commits::CommitPredictor;
 use crate::request::congestion::CatchUp;
 use crate::request::flush::Flush;
 use crate::request::read::{DeferredRead, Read};
@@ -43,6 +44,7 @@ pub(crate) struct VolumeRequests {
     /// have covered.
     pub(crate) writes_cached: u64,
     pub(crate) writes_flushed: u64,
+    pub(super) commits: CommitPredictor,
     /// For round-robin `read-balancing`: true if the next read goes to the peer.
     pub(super) reads_from_peer_next: bool,
 }

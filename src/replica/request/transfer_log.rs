@@ -10,8 +10,9 @@
 
 use std::collections::VecDeque;
 
+use shimai_model::mutants::Mutant;
 use shimai_model::time::{Instant, earlier};
-use shimai_wire::packet::BarrierId;
+use shimai_wire::packet::{BarrierId, DataFlags};
 
 use crate::index::WriteKey;
 
@@ -51,6 +52,8 @@ pub(crate) struct TransferLog {
     pages: u64,
     /// The number of the epoch that follows the last one with an unordered write.
     unordered_before: u64,
+    /// The same for a write that may be only in the peer's cache when the client gets its reply.
+    cached_before: u64,
 }
 
 impl TransferLog {
@@ -66,9 +69,23 @@ impl TransferLog {
         self.front + self.epochs.len() as u64 - 1
     }
 
-    /// Records that the last write was sent as unordered.
-    pub(super) fn note_unordered(&mut self) {
-        self.unordered_before = self.open() + 1;
+    /// Records the flags of the last write. The reply to an unordered write waits for the peer's disk, so with FUA it is
+    /// durable there.
+    pub(super) fn note_flags(&mut self, flags: DataFlags) {
+        let (is_unordered, next) = (flags.contains(DataFlags::UNORDERED), self.open() + 1);
+        if is_unordered {
+            self.unordered_before = next;
+        }
+        if !(is_unordered && flags.contains(DataFlags::FUA)) {
+            self.cached_before = next;
+        } else if Mutant::FuaWriteFlushesPeer.active() {
+            self.cached_before = 0;
+        }
+    }
+
+    /// True if a client's flush needs a barrier and its confirmation.
+    pub(super) fn has_cached_writes(&self) -> bool {
+        self.cached_before > self.front
     }
 
     /// True if an unconfirmed epoch has an unordered write.

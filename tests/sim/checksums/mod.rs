@@ -98,6 +98,13 @@ impl Checksums {
         }
     }
 
+    pub(crate) fn with_default_times(self) -> Self {
+        let defaults = ChecksumOptions::default();
+        let [write_back_after, close_after] =
+            [defaults.write_back_after, defaults.close_after].map(|it| it.as_nanos() as u64);
+        Self { write_back_after, close_after, ..self }
+    }
+
     fn options(&self, is_enabled: bool) -> ChecksumOptions {
         let mut options = ChecksumOptions::default();
         (options.is_enabled, options.geometry, options.cache_pages) = (is_enabled, self.geometry, self.cache_pages);

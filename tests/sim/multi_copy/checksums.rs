@@ -51,7 +51,7 @@ impl Profile {
     }
 
     /// Adds checksums, unless the volume is large or the run depends on exact times.
-    fn with_checksums(mut self, mode: Mode) -> Self {
+    pub(super) fn with_checksums(mut self, mode: Mode) -> Self {
         if self.data_bytes > VOLUME_BYTES_MAX || self.has_attachments || !self.script.is_empty() {
             return self;
         }

@@ -12,12 +12,14 @@ use shimai_replica::event::{Event, Request, RequestKind};
 
 use super::ledger::{CELL_SECTORS, Stamp, stamp_in, stamped};
 use super::simulation::{HostId, NAMES, Scheduled, Simulation};
+use crate::client::{COMMIT_SHARE, is_committing};
 use crate::contents::SECTOR;
 use crate::profile::{MICROSECOND, MILLISECOND};
 
 const EXTRA_BURSTS_MAX: u32 = 16;
 /// A number below this one selects the kind of a request. The highest numbers are plain writes.
 const CHOICES: u64 = 100;
+const FLUSH: u64 = 0;
 const READS: Range<u64> = 12..28;
 
 #[derive(Debug)]
@@ -39,6 +41,12 @@ enum Operation {
 pub(super) enum Chosen {
     Read(usize),
     Write(usize),
+    /// A write of the whole block that begins with this cell.
+    Block {
+        cell: usize,
+        fua: bool,
+    },
+    Flush,
 }
 
 #[derive(Debug)]
@@ -143,6 +151,12 @@ impl Simulation {
         let (cells, choice) = match chosen {
             Some(Chosen::Read(cell)) => (Some(cell..cell + 1), READS.start),
             Some(Chosen::Write(cell)) => (Some(cell..cell + 1), CHOICES - 1),
+            Some(Chosen::Block { cell, .. }) => (Some(cell..cell + 2), CHOICES - 1),
+            Some(Chosen::Flush) => (Some(0..1), FLUSH),
+            None if is_committing(self.profile.seed) && self.rng.chance(COMMIT_SHARE) => (
+                self.pick_cells(sectors),
+                if self.clients.next_request.is_multiple_of(2) { FLUSH } else { CHOICES - 1 },
+            ),
             None => (self.pick_cells(sectors), self.rng.below(CHOICES)),
         };
         let Some(cells) = cells.filter(|cells| self.profile.sector_of(cells.start) < sectors) else { return };
@@ -163,12 +177,13 @@ impl Simulation {
             }
             _ if READS.contains(&choice) => (RequestKind::Read(range), Operation::Read(answered(cells.clone()))),
             // Frequent flushes would keep a large burst from filling the activity log with pending writes.
-            0..12 if choice == 0 || self.profile.burst_max < 10 => {
+            0..12 if choice == FLUSH || self.profile.burst_max < 10 => {
                 (RequestKind::Flush, Operation::Flush(answered(0..ledger.len())))
             }
             _ => {
                 self.ledger.last_stamp += 1;
-                let (stamp, fua) = (self.ledger.last_stamp, self.rng.chance(150));
+                let stamp = self.ledger.last_stamp;
+                let fua = if let Some(Chosen::Block { fua, .. }) = chosen { fua } else { self.rng.chance(150) };
                 let kind = match choice {
                     28 | 29 => RequestKind::Trim { range, fua },
                     30 | 31 => RequestKind::WriteZeroes { range, may_unmap: self.rng.coin(), fua },

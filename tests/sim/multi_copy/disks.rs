@@ -13,6 +13,7 @@ use shimai_replica::event::{DeviceFacts, Event, RememberedSizes};
 use super::lasting::SLOW_OPERATION;
 use super::ledger::{Stamp, stamp_in};
 use super::profile::{GROWTH_BYTES, Metadata, Origin, Profile};
+use super::serial_steps::StepDelays;
 use super::simulation::{HostId, NAMES, Scheduled, Simulation};
 use crate::contents::SECTOR;
 use crate::disk::{Disk, Span, span_of};
@@ -38,6 +39,7 @@ pub(super) struct Storage {
     pub(super) has_grown: bool,
     pub(super) stalled_until: u64,
     pub(super) slow_until: u64,
+    pub(super) step_delays: StepDelays,
     /// The number of I/O errors still to inject.
     pub(super) errors_left: u32,
 }
@@ -200,7 +202,7 @@ impl Simulation {
         let longest = self.profile.disk_latency[host];
         let delay = self.rng.within(longest / 4, longest) + self.random_delay(100, 50 * longest);
         let storage = &mut self.hosts[host].storage;
-        let delay = delay + storage.stalled_until.saturating_sub(self.now);
+        let delay = delay + storage.stalled_until.saturating_sub(self.now) + storage.step_delays.of(&operation);
         let delay = delay + if self.now < storage.slow_until { SLOW_OPERATION } else { 0 };
         let fails = storage.errors_left > 0
             && self.rng.chance(300)

@@ -24,6 +24,7 @@
 //! changes               adding, removing and replacing copies
 //! operations            runs in which the catalog creates, changes and deletes volumes
 //! attachments           `volume attach` and `volume detach`
+//! serial_steps          the round trips, writes and flushes that a request waits for
 //! alone                 promotion without the cluster
 //! ```
 //!
@@ -56,6 +57,7 @@ mod resources;
 mod restarts;
 pub(crate) mod runner;
 mod scripts;
+pub(crate) mod serial_steps;
 mod simulation;
 mod two_node;
 mod undo;

@@ -13,8 +13,8 @@ use super::profile::Fault::{
     Move, PowerLoss, PromoteAlone, Reset, Standby, TotalPowerLoss,
 };
 use super::profile::{Features, Metadata, Profile};
-use super::restarts;
 use super::scripts::{DISKLESS, Line, regrown_without_the_larger_disk, scripted, smaller_and_then_larger_disk_forced};
+use super::{restarts, serial_steps};
 use crate::mutants::MutantCase;
 use crate::rng::Rng;
 
@@ -25,6 +25,9 @@ pub(crate) const MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::CopiesLogInTurn, 5, sequential_writer),
     (Mutant::PreflushBeforeEveryRecord, 5, sequential_writer),
     (Mutant::ActivityLogDoesNotGrow, 5, sequential_writer),
+    (Mutant::FlushCoversLaterWrites, 300, Profile::synchronous),
+    (Mutant::FuaWriteFlushesDisk, 300, Profile::synchronous),
+    (Mutant::FuaWriteFlushesPeer, 300, Profile::synchronous),
     (Mutant::RetireMarksNothing, 1000, Profile::synchronous),
     (Mutant::RetireIgnoresUncountedCopy, 1000, Profile::synchronous),
     (Mutant::TargetMarksOneSlot, 1000, Profile::synchronous),
@@ -78,6 +81,8 @@ pub(crate) const MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::DigestOfFirstSector, 300, |seed| with_automatic_resync(power_losses(seed))),
     (Mutant::HoleQueryWithoutRangeLock, 3000, |seed| with_automatic_resync(power_losses(seed))),
 ];
+
+pub(crate) const STEP_MUTANTS: &[MutantCase<Profile>] = &[(Mutant::CommitsAreNotPredicted, 1, serial_steps::profile)];
 
 fn with_automatic_resync(mut profile: Profile) -> Profile {
     profile.volume.discard_granularity = VolumeSettings::AUTOMATIC_DISCARD;

@@ -45,6 +45,7 @@ use super::metadata_writer::{MetadataWriter, Then, WRITE_BACK_INTERVAL};
 use super::node_ids;
 use super::slots::SlotMap;
 use super::state::Backing;
+use super::write_cache::WriteCache;
 use crate::action::{Action, Area, DiskOperation, LogLevel};
 use crate::admin::refusal::Refusal;
 use crate::event::{DeviceFacts, DiskError, RememberedSizes};
@@ -228,6 +229,7 @@ impl Backing {
             closing: None,
             incarnation: self.incarnations,
             before_invalidation: None,
+            cache: WriteCache::default(),
             facts,
             layout,
             superblock,
