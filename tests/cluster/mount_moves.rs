@@ -101,6 +101,31 @@ fn service_stays_mounted_and_running_until_its_move_can_finish() {
 }
 
 #[test]
+fn volume_stays_under_a_group_that_cannot_stop_and_the_commands_say_why() {
+    let (cluster, primary) = mounted_volume("--nodes alpha,bravo");
+    for (name, with) in [("one", "--with data-mount"), ("two", "")] {
+        let actions = format!("start='mkdir /run/{name}' stop='rm -df /run/{name}' monitor='test -e /run/{name}'");
+        cluster.sh(primary, &format!("shimai resource create {name} exec {actions} --group app {with} --wait"));
+    }
+    let move_away = || cluster.try_sh(primary, &format!("shimai volume move data {}", NAMES[1 - primary])).unwrap_err();
+    let check = |output: String, remedy: &str| {
+        assert!(output.contains(&format!("shimai resource {remedy} two")), "{output}");
+        cluster.sh(primary, "test -e /run/one; findmnt /srv/data; echo kept >>/srv/data/file; sync /srv/data/file");
+    };
+    cluster.sh(primary, "shimai resource unmanage two");
+    check(move_away(), "manage");
+    check(cluster.sh(primary, &format!("shimai node standby {}", NAMES[primary])), "manage");
+    check(standby(&cluster, primary).unwrap_err(), "manage");
+    check(cluster.sh(primary, "shimai why data"), "manage");
+
+    cluster.sh(primary, "shimai node unstandby --all --wait; touch /run/two/busy; shimai resource manage two");
+    check(move_away(), "cleanup");
+    check(standby(&cluster, primary).unwrap_err(), "cleanup");
+    cluster.sh(primary, "rm /run/two/busy; shimai resource cleanup two");
+    cluster.wait(1 - primary, "test -e /run/two; grep -c kept /srv/data/file | grep -x 6");
+}
+
+#[test]
 fn stalled_writeback_keeps_the_mount_and_its_users_until_the_node_loses_quorum() {
     let (cluster, primary) = mounted_volume("--nodes alpha,bravo");
     // A monitor that met the stall first would start a recovery, and not a planned move.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::Manager;
 use super::panics::{contain, or_empty};
 use super::status::now;
-use shimai_cluster::commands::{self, AdminOperation, ConfigurationChange, ParsedCommand};
+use shimai_cluster::commands::{self, AdminOperation, ConfigurationChange, ParsedCommand, StopObstacle};
 use shimai_cluster::quorum::VoterSet;
 use shimai_cluster::report::forecast::{self, LossRisk, PlannedChange};
 use shimai_cluster::state::ClusterState;
@@ -70,10 +70,17 @@ impl Manager {
         changed.map(|it| self.stop_warnings(PlannedChange::Configure(&it))).unwrap_or_default()
     }
 
-    /// Begins the output of a change with the volumes that it stops.
+    /// Begins the output of a change with the volumes that it stops, and ends it with those that it cannot stop or move.
     pub(super) fn announce_stops(&self, change: &mut ConfigurationChange) {
         let mut lines = self.stop_warnings(PlannedChange::Configure(&change.configuration));
         lines.push(std::mem::take(&mut change.sentence));
         change.sentence = lines.join("\n");
+        let obstacles = contain(|| {
+            let configuration = effective::compiled(&change.configuration);
+            let status = self.scheduler_status(&self.consensus().latest(), &configuration);
+            StopObstacle::all(&configuration, &status, now())
+        });
+        let delaying = obstacles.unwrap_or_default().into_iter().filter(|it| it.delays_change);
+        change.hints.extend(delaying.map(|obstacle| format!("WARNING: a stop or move cannot proceed: {obstacle}")));
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use super::admin::Progress;
 use super::status::now;
 use super::{AdminFailure, Manager};
-use shimai_cluster::commands::WaitCondition;
+use shimai_cluster::commands::{StopObstacle, WaitCondition};
 use shimai_cluster::{domain, effective};
 use shimai_io::watched::Watched;
 use shimai_model::error_kind::ErrorKind;
@@ -65,7 +65,10 @@ impl Manager {
         let status = effective::status(&state, true);
         // A move leaves no constraint, so the resource may be about to move on.
         let hints = domain::settle(&effective::written(&state), &status, now(), &plan).map(|change| change.hints);
-        let lines = wait.outcome(&configuration, &status, &plan).map_err(|why| no_effect(ErrorKind::Failed, &why))?;
+        let obstacles = StopObstacle::all(&configuration, &status, now());
+        let lines = wait
+            .outcome_with(&configuration, &status, &plan, &obstacles)
+            .map_err(|why| no_effect(ErrorKind::Failed, &why))?;
         Ok(Activity::Idle([lines, hints.unwrap_or_default()].concat()))
     }
 }

@@ -376,7 +376,14 @@ pub(super) fn check_copy_is_online(edit: &Edit<'_>, name: &str, node: &str) -> R
 }
 
 pub(super) fn check_managed(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), CatalogError> {
-    check_managed_in(&edit.configuration(), name, volume)
+    let configuration = edit.configuration();
+    check_managed_in(&configuration, name, volume)?;
+    // An evacuation checks every volume, so the scheduler runs only if it can find something.
+    let mut metas = crate::configuration::tree::all(&configuration.services).into_iter().map(|service| &service.meta);
+    if !metas.any(|meta| meta.is_managed == Some(false) || meta.is_maintained == Some(true)) {
+        return Ok(());
+    }
+    super::placement::check_no_obstacle(edit.state, name, edit.now, |obstacle| !obstacle.is_blocked)
 }
 
 pub(super) fn check_managed_in(configuration: &Configuration, name: &str, volume: &Volume) -> Result<(), CatalogError> {

@@ -387,6 +387,7 @@ pub fn plan_move_site(edit: &mut Edit<'_>, name: &str, node: &str) -> Result<u8,
     }
     check_site_is_allowed(state, name, node, edit.now)?;
     check_managed(edit, name, &volume)?;
+    super::placement::check_no_obstacle(state, name, edit.now, |_| true)?;
     set.site = site;
     edit.change_grant(name, GrantChange::SetCopies { set });
     Ok(site)

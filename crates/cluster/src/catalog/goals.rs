@@ -57,6 +57,9 @@ pub fn request_outcome(state: &ClusterState, record: &RequestRecord) -> Option<R
         }
         Goal::NodeServes if is_moving(state, name) => false,
         Goal::NodeServes if holder(state, name) != Some(node) => {
+            if let Err(error) = super::users::check_no_failed_stop(state, name, volume) {
+                return Some(Err(error.with_kind(ErrorKind::Failed)));
+            }
             let message = format!("the scheduler has not made {node} the Primary of {name}, or has not kept it there");
             return Some(Err(CatalogError::of(ErrorKind::Failed, message).next(format!("why {name}"))));
         }

@@ -13,7 +13,7 @@ use crate::state::differences::{VerifyDifferences, reported_differences};
 /// Plans `volume move`, as a temporary constraint. It changes nothing if the node is the Primary already.
 ///
 /// # Errors
-/// The volume is attached, the node cannot become its Primary, or the copies differ and the move is not forced.
+/// The volume is attached or has a service that cannot stop, the node cannot become its Primary, or the copies differ and the move is not forced.
 pub fn plan_move(edit: &mut Edit<'_>, name: &str, node: &str, is_forced: bool) -> Result<(), CatalogError> {
     let (state, volume) = (edit.state, edit.catalog.volume(name)?);
     check_node(state, node)?;
@@ -26,6 +26,9 @@ pub fn plan_move(edit: &mut Edit<'_>, name: &str, node: &str, is_forced: bool) -
         return Err(CatalogError::new(message).next(format!("volume add-copy {name} {node}")));
     };
     check_can_serve(edit, name, node)?;
+    if holder(state, name) != Some(node) {
+        super::placement::check_no_obstacle(state, name, edit.now, |_| true)?;
+    }
     if !is_forced {
         check_copies_agree(state, name, node)?;
     }

@@ -7,6 +7,7 @@ use super::writers::{Writer, check_new_services};
 use super::{CatalogError, copy_set, is_online, volume_service};
 use crate::configuration::score::Score;
 use crate::configuration::{Configuration, Location};
+use crate::scheduler::storage_in_use::StopObstacle;
 use crate::scheduler::{Scheduler, bans, effective, pins, schedule};
 use crate::state::ClusterState;
 use crate::status::plan::{Action, Task};
@@ -48,6 +49,20 @@ pub(super) fn check_not_banned(state: &ClusterState, name: &str, node: &str) -> 
     let Some(Location { id, .. }) = configuration.locations.iter().find(is_ban) else { return Ok(()) };
     Err(CatalogError::new(format!("the constraint {id} bans {name} from {node}"))
         .next(format!("constraint remove {id}")))
+}
+
+/// Refuses to stop or move a volume that the scheduler keeps on its node for an obstacle that `counts`.
+pub(super) fn check_no_obstacle(
+    state: &ClusterState,
+    name: &str,
+    now: Timestamp,
+    counts: fn(&StopObstacle) -> bool,
+) -> Result<(), CatalogError> {
+    let configuration = effective::configuration(state);
+    let Some(service) = volume_service(&configuration, name) else { return Ok(()) };
+    let mut obstacles = StopObstacle::all(&configuration, &status(state), now).into_iter().filter(counts);
+    let obstacle = obstacles.find(|it| it.storage.contains(&service));
+    obstacle.map_or(Ok(()), |it| Err(CatalogError::of(ErrorKind::InUse, it.to_string())))
 }
 
 /// What the constraints demand of a node that is to serve a volume.

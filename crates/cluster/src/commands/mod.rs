@@ -49,6 +49,8 @@ mod text;
 mod wait;
 
 pub use crate::configuration::options::{META, OptionRow, PROPERTIES};
+#[doc(hidden)]
+pub use crate::scheduler::storage_in_use::StopObstacle;
 pub use action::ClusterAction;
 pub use admin_operation::{AdminOperation, Since, TimelineOptions};
 pub use check::{ConfigurationError, check};

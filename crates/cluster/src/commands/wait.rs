@@ -12,6 +12,7 @@ use super::table::{CommandSpec, find_command};
 use crate::configuration::option_value::OptionValue;
 use crate::configuration::{Configuration, Role};
 use crate::scheduler::effective;
+use crate::scheduler::storage_in_use::StopObstacle;
 use crate::status::Status;
 use crate::status::plan::{Placement, Plan, Reason, Task};
 
@@ -141,6 +142,18 @@ impl WaitCondition {
     /// # Errors
     /// The command did not have its effect; the text says why.
     pub fn outcome(&self, configuration: &Configuration, status: &Status, plan: &Plan) -> Result<Vec<String>, String> {
+        self.outcome_with(configuration, status, plan, &[])
+    }
+
+    /// As [`outcome`](Self::outcome). The error also has a line for each of the `obstacles` that is a cause.
+    #[doc(hidden)]
+    pub fn outcome_with(
+        &self,
+        configuration: &Configuration,
+        status: &Status,
+        plan: &Plan,
+        obstacles: &[StopObstacle],
+    ) -> Result<Vec<String>, String> {
         let mut lines = Vec::new();
         let mut expect = |service: &str, is_met: &dyn Fn(&[&Placement]) -> bool| {
             let results = service_results(configuration, plan, service);
@@ -150,7 +163,11 @@ impl WaitCondition {
                 return Ok(());
             }
             let state = cause(status, &results).map_or_else(|| line.clone(), |cause| format!("{line} ({cause})"));
-            Err(format!("{state}; see `shimai why {service}`"))
+            let mut error = vec![format!("{state}; see `shimai why {service}`")];
+            let is_cause =
+                |it: &&StopObstacle| it.delays_change || results.iter().any(|result| it.concerns(&result.service));
+            error.extend(obstacles.iter().filter(is_cause).map(ToString::to_string));
+            Err(error.join("\n"))
         };
         match &self.goal {
             WaitGoal::Idle => {}

@@ -8,6 +8,7 @@ use super::remedy::remedy;
 use crate::commands::json::list;
 use crate::configuration::option_value::OptionValue;
 use crate::configuration::{Configuration, Role};
+use crate::scheduler::storage_in_use::StopObstacle;
 use crate::scheduler::{self, effective, schedule};
 use crate::state::differences::{VerifyDifferences, reported_differences};
 use crate::status::plan::{Assignment, Placement, Plan};
@@ -71,6 +72,8 @@ impl PlacementReport {
         if lines.is_empty() {
             lines.push(format!("{service}: Stopped"));
         }
+        let obstacles = StopObstacle::all(configuration, status, now).into_iter();
+        lines.extend(obstacles.filter(|it| parts.iter().any(|part| it.concerns(part))).map(|it| it.to_string()));
         lines.push(explanation.text());
         lines.extend(remedy.map(|command| format!("  next: {command}")));
         Some(Self { text: lines.join("\n"), json })

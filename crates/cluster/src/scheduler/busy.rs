@@ -33,7 +33,9 @@ impl Scheduler<'_> {
         let mut standby_nodes = Vec::new();
         for node in self.nodes() {
             let refused = self.refused_stops.iter().filter(|(part, at)| *at == node && self.may_stay(*part, node));
-            let busy: Vec<PartIndex> = refused.map(|(part, _)| *part).chain(self.pinned_on(node)).collect();
+            let in_use = self.corrections.kept.iter().filter(|(_, at)| *at == node);
+            let busy: Vec<PartIndex> =
+                refused.chain(in_use).map(|(part, _)| *part).chain(self.pinned_on(node)).collect();
             if busy.is_empty() {
                 continue;
             }
@@ -54,10 +56,7 @@ impl Scheduler<'_> {
     fn may_stay(&self, part: PartIndex, node: NodeIndex) -> bool {
         let providers = volume_users::providers(self.configuration);
         let uses = volume_users::uses(self.configuration).into_iter().filter(|it| it.user == self[part].source.id);
-        let serves = |it: &PartIndex| {
-            let has_role = self[*it].role == Role::Promoted || !self.can_be_promoted(*it);
-            has_role && self.works_on(*it, node)
-        };
+        let serves = |it: &PartIndex| self.serves_on(*it, node);
         self.can_keep_resources(node)
             && self.works_on(part, node)
             && uses.filter_map(|it| providers.get(&it.resource)).all(|it| self.parts_named(it).iter().any(serves))
@@ -68,6 +67,11 @@ impl Scheduler<'_> {
             && !self[node].is_unclean
             && !self[node].is_shutting_down
             && (self.status.has_quorum || self.no_quorum_policy() == NoQuorum::Freeze)
+    }
+
+    /// Whether a part works on a node, and is promoted if it can be.
+    pub(super) fn serves_on(&self, part: PartIndex, node: NodeIndex) -> bool {
+        (self[part].role == Role::Promoted || !self.can_be_promoted(part)) && self.works_on(part, node)
     }
 
     fn works_on(&self, part: PartIndex, node: NodeIndex) -> bool {
@@ -83,7 +87,8 @@ impl Scheduler<'_> {
         let mut kept = BTreeSet::new();
         for part in self.primitives() {
             if busy.contains(&part) {
-                self[part].stop_reason = (!self.is_pinned(part)).then_some(Reason::Blocked);
+                let is_blocked = self[part].is_blocked || self.refused_stops.contains(&(part, node));
+                self[part].stop_reason = (is_blocked && !self.is_pinned(part)).then_some(Reason::Blocked);
             } else if !needed.contains(self[part].source.id.as_str()) || !self.works_on(part, node) {
                 continue;
             }

@@ -35,6 +35,7 @@ pub(crate) mod planned_stop;
 mod promotion;
 mod shutdown;
 mod spreading;
+pub(crate) mod storage_in_use;
 mod transitions;
 pub mod volume_definitions;
 pub(crate) mod volume_users;
@@ -51,6 +52,7 @@ use location_scores::LocationScore;
 pub(crate) use node_info::{IS_DC, STATUS_POSITION, is_true};
 use node_info::{NodeIndex, NodeInfo};
 use part::{Part, PartIndex};
+use storage_in_use::Corrections;
 
 /// The inputs and working state of one scheduler run.
 pub(super) struct Scheduler<'a> {
@@ -76,6 +78,8 @@ pub(super) struct Scheduler<'a> {
     kept_on: BTreeSet<(PartIndex, NodeIndex)>,
     /// The names of the volumes whose Primaries are counted (`spreading`).
     catalog_volumes: BTreeSet<&'a str>,
+    /// Empty in the first run (`storage_in_use`).
+    corrections: Corrections,
     steps: ActionGraph,
 }
 
@@ -89,9 +93,15 @@ pub fn schedule(configuration: &Configuration, status: &Status, now: Timestamp) 
         return schedule(&frozen, &Status { has_quorum: false, ..status.clone() }, now);
     }
     let orphans = orphans(configuration, status);
-    let run = |status: &Status| Scheduler::new(configuration, &orphans, status, now).run();
-    let plan = run(status);
-    planned_stop::pin_volumes_in_use(configuration, status, &plan).map_or(plan, |status| run(&status))
+    let run = |corrections| {
+        let mut scheduler = Scheduler { corrections, ..Scheduler::new(configuration, &orphans, status, now) };
+        scheduler.replay_histories();
+        scheduler.decide();
+        scheduler
+    };
+    let first = run(Corrections::default());
+    let corrections = first.find_corrections();
+    if corrections == Corrections::default() { first.into_plan() } else { run(corrections).into_plan() }
 }
 
 impl<'a> Scheduler<'a> {
@@ -120,15 +130,15 @@ impl<'a> Scheduler<'a> {
             refused_stops: Vec::new(),
             kept_on: BTreeSet::new(),
             catalog_volumes: spreading::marked_volumes(status),
+            corrections: Corrections::default(),
             steps,
         };
         scheduler.expand();
         scheduler
     }
 
-    /// Runs all phases and returns the plan.
-    pub(super) fn run(mut self) -> Plan {
-        self.replay_histories();
+    /// Runs all phases after the replay of the histories.
+    fn decide(&mut self) {
         self.select_fence_targets();
         let standby_nodes = self.keep_busy_resources();
         self.compute_location_scores();
@@ -151,7 +161,6 @@ impl<'a> Scheduler<'a> {
         self.drop_needless_reloads();
         self.settle_migrations(&roots);
         standby_nodes.into_iter().for_each(|node| self[node].is_standby = true);
-        self.into_plan()
     }
 
     /// The top-level services, highest priority first.

@@ -59,9 +59,11 @@ impl Scheduler<'_> {
     fn order_members(&mut self, group: PartIndex) {
         let members = self[group].children.clone();
         let is_ordered = self[group].meta.is_ordered.unwrap_or(true);
-        for pair in members.windows(2).filter(|_| is_ordered) {
+        for (place, pair) in members.windows(2).enumerate().filter(|_| is_ordered) {
             self.order_parts(pair[0], Task::Start, pair[1], Task::Start, EdgeFlags::MANDATORY);
-            self.order_parts(pair[1], Task::Stop, pair[0], Task::Stop, EdgeFlags::GROUP_STOP);
+            if let Some(next) = members[place + 1..].iter().find(|it| !self.corrections.skipped.contains(it)) {
+                self.order_parts(*next, Task::Stop, pair[0], Task::Stop, EdgeFlags::GROUP_STOP);
+            }
             if self.can_be_promoted(group) {
                 self.order_parts(pair[0], Task::Promote, pair[1], Task::Promote, EdgeFlags::MANDATORY);
                 self.order_parts(pair[1], Task::Demote, pair[0], Task::Demote, EdgeFlags::ORDER_ONLY);

@@ -1,5 +1,7 @@
 //! Tests of what planned stops take away, and of the plans that prepare for that.
 
+use std::collections::BTreeSet;
+
 use super::*;
 use crate::catalog::{Edit, set_cluster_stopped, unstopped_services};
 use crate::sample::Sample;
@@ -10,6 +12,7 @@ use crate::state::planned_stop::{
 };
 use crate::state::voting::VotingChange;
 use crate::status::Timestamp;
+use crate::status::plan::{Plan, Task};
 
 fn names(text: &str) -> BTreeSet<String> {
     text.split_whitespace().map(str::to_owned).collect()

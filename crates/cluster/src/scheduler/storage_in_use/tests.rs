@@ -1,0 +1,115 @@
+//! Tests of the plans for storage whose services cannot stop.
+
+use super::*;
+use crate::sample::Sample;
+use crate::scheduler::planned_stop::prepare_for_quorum_loss;
+use crate::scheduler::schedule;
+use crate::state::history::{Report, SHUTDOWN_ATTRIBUTE};
+use crate::status::plan::Plan;
+
+/// The options of the mount `files`, and of the services `one` and `two`, each of which needs the one before it.
+const LAYOUTS: [[&str; 3]; 3] = [
+    ["", "--group app --with files", "--group app"],
+    ["--group app", "--group app", "--group app"],
+    ["", "--with files", "--with one"],
+];
+
+/// A cluster for each layout, with two and with three copies, in which `a` runs everything.
+fn samples() -> impl Iterator<Item = Sample> {
+    let mut three = Sample::with_copies("a b c", 2, "a b c");
+    three.grant_to("a").unwrap();
+    three.result("data", "a", "promote", 0);
+    [Sample::new(""), three].into_iter().flat_map(|base| {
+        LAYOUTS.map(|[files, one, two]| {
+            let mut sample = base.clone();
+            sample.run(&format!(
+                "resource create files mount volume=data directory=/srv/data fstype=ext4 {files}
+                resource create one Dummy {one}\nresource create two Dummy {two}"
+            ));
+            ["files", "one", "two"].iter().for_each(|service| _ = sample.result(service, "a", "start", 0));
+            sample
+        })
+    })
+}
+
+fn inputs(sample: &Sample) -> (Configuration, Status) {
+    (effective::configuration(&sample.state), effective::status(&sample.state, true))
+}
+
+/// The stops and demotions on `a`, and all promotions, in order.
+fn changes(plan: &Plan) -> String {
+    let actions = plan.actions.iter();
+    let actions =
+        actions.filter(|it| it.task == Task::Promote || it.node == "a" && matches!(it.task, Task::Stop | Task::Demote));
+    Vec::from_iter(actions.map(ToString::to_string)).join(", ")
+}
+
+#[test]
+fn storage_stays_under_an_unmanaged_or_blocked_service_and_the_obstacle_names_the_command() {
+    for command in [
+        "node standby a",
+        "resource move data-clone b --promoted",
+        "resource ban data-clone a",
+        "resource disable data-clone",
+    ] {
+        for (service, remedy) in
+            [("two", "manage"), ("one", "manage"), ("files", "manage"), ("two", "cleanup"), ("one", "cleanup")]
+        {
+            for (number, mut sample) in samples().enumerate() {
+                let case = format!("sample {number}, {command}, {remedy} {service}");
+                sample.run(command);
+                assert!(changes(&sample.plan()).contains("stop files on a, demote data on a"), "{case}");
+                match remedy {
+                    "manage" => sample.run(&format!("resource unmanage {service}")),
+                    _ => _ = sample.result(service, "a", "stop", 1),
+                }
+                let changes = changes(&sample.plan());
+                assert!(!changes.contains("files") && !changes.contains("data"), "{case}: {changes}");
+                let (configuration, status) = inputs(&sample);
+                let obstacles = StopObstacle::all(&configuration, &status, Timestamp(0));
+                let [obstacle] = &obstacles[..] else { panic!("{case}: {obstacles:?}") };
+                assert!(obstacle.to_string().contains(&format!("`shimai resource {remedy} {service}`")), "{case}");
+                assert!(obstacle.delays_change || command.contains("move"), "{case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn node_that_must_give_up_its_volume_stops_managed_services_first_in_spite_of_an_unmanaged_one() {
+    for event in ["no quorum", "quorum ends", "shutdown", "failure"] {
+        for (number, mut sample) in samples().enumerate() {
+            sample.run("resource unmanage two");
+            let (node, name) = ("a".into(), SHUTDOWN_ATTRIBUTE.into());
+            match event {
+                "shutdown" => sample.report(Report::Attribute { node, name, value: Some("1".into()) }),
+                "failure" => _ = sample.result("data", "a", "promote", 1),
+                _ => {}
+            }
+            let (mut configuration, mut status) = inputs(&sample);
+            status.has_quorum = event != "no quorum";
+            if event == "quorum ends" {
+                prepare_for_quorum_loss(&mut configuration, &mut status);
+            }
+            let plan = schedule(&configuration, &status, Timestamp(0));
+            let changes = changes(&plan);
+            assert!(
+                changes.starts_with("stop one on a, stop files on a, demote data on a"),
+                "{number}, {event}: {changes}"
+            );
+            assert_eq!(plan.actions.iter().any(|it| it.task == Task::Shutdown), event == "shutdown");
+        }
+    }
+}
+
+#[test]
+fn unmanaged_service_that_is_stopped_or_only_ordered_keeps_nothing() {
+    for mut sample in samples() {
+        sample.run(
+            "resource create web Dummy\nconstraint order files then web\nresource unmanage two web\nnode standby a",
+        );
+        sample.result("web", "a", "start", 0);
+        sample.result("two", "a", "stop", 0);
+        assert!(changes(&sample.plan()).contains("demote data on a"));
+    }
+}
