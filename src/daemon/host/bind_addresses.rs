@@ -33,11 +33,13 @@ impl BindAddresses {
         advertised.iter().map(|address| self.local(*address)).collect()
     }
 
-    /// Translates this node's end of each replication path.
+    /// Translates this node's end of each replication path. The host's address, which no socket uses, becomes
+    /// `PUBLIC-IP,bind=LOCAL-IP`: the two ends break ties by their advertised addresses, and the public `Peer` cannot gain a field.
     pub(crate) fn apply(&self, resource: &mut Resource) {
         for peer in &mut resource.peers {
             for own in peer.more_paths.iter_mut().map(|(own, _)| own).chain([&mut peer.my_address]) {
                 if let Some(local) = own.ip().and_then(|ip| self.0.get(&ip)) {
+                    resource.me.address.host = format!("{},bind={local}", own.host);
                     own.host = local.to_string();
                 }
             }
@@ -47,7 +49,25 @@ impl BindAddresses {
 
 #[cfg(test)]
 mod tests {
+    use shimai_config::{Config, MemoryFiles};
+
     use super::*;
+    use crate::settings::{connections, peer_settings};
+
+    #[test]
+    fn address_order_behind_nat_is_that_of_the_advertised_addresses() {
+        let text = "resource data {
+            volume 0 { device minor 3; disk /dev/vg/data; meta-disk internal; }
+            on alpha { node-id 0; address 10.0.0.1:7789; }
+            on bravo { node-id 1; address 10.0.0.2:7788; }
+        }";
+        let files = MemoryFiles::single("t.res", text);
+        let config = Config::load("t.res", &files).unwrap_or_else(|e| panic!("{e:?}"));
+        let (mut resource, local) = (config.resolve("data", "alpha").unwrap(), [192, 168, 0, 1].into());
+        BindAddresses([([10, 0, 0, 1].into(), local)].into()).apply(&mut resource);
+        assert_eq!(connections(&resource).unwrap()[0].mine.ip(), local);
+        assert!(peer_settings(&resource, &resource.peers[0]).unwrap().address_is_lower);
+    }
 
     #[test]
     fn stored_mapping_translates_only_its_addresses_and_keeps_the_ports() {

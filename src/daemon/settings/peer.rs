@@ -12,7 +12,7 @@ use shimai_wire::auth::{DigestAlgorithm, Hash, HmacAlgorithm};
 use shimai_wire::packet::{AfterSplitBrain, ReplicationProtocol};
 
 use super::SettingsError;
-use super::addresses::{own_address, peer_address};
+use super::addresses::{advertised_address, peer_address};
 
 /// Builds the settings of one peer connection.
 ///
@@ -26,7 +26,7 @@ pub fn peer_settings(resource: &Resource, peer: &Peer) -> Result<PeerSettings, S
 /// An algorithm that [`PeerSettings`] cannot name is left out here, and is in the [`digests`].
 pub(super) fn extended_peer_settings(resource: &Resource, peer: &Peer) -> Result<PeerSettings, SettingsError> {
     let net = &peer.net;
-    let own_end = own_address(resource, peer)?;
+    let own_end = advertised_address(resource, peer)?;
     let peer_end = peer_address(resource, peer)?;
     if net.protocol == ConfiguredProtocol::A && net.fencing == ConfiguredFencing::ResourceAndStonith {
         return Err(SettingsError::Stonith { resource: resource.name.clone() });
