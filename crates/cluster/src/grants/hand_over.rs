@@ -148,11 +148,18 @@ mod tests {
 
     /// Runs a Primary that has served and then reaches no copy, for ten leases. Returns its reach, and how often it releases.
     fn cut_off(lost: &[&str], is_outage: bool, has_successor: bool) -> (bool, usize) {
+        cut_off_for(10, 1, lost, is_outage, has_successor)
+    }
+
+    /// As [`cut_off`], with one check per lease. The second check is the first without links.
+    fn cut_off_for(checks: u32, networks: u8, lost: &[&str], is_outage: bool, has_successor: bool) -> (bool, usize) {
         let (mut sample, mut report) = (Sample::with_copies("a b c", 2, "a b c"), CopyReport::default());
+        let addresses = (0..networks).map(|network| ([10, network, 0, 1], 7780).into());
+        sample.state.members.get_mut("a").unwrap().addresses = addresses.collect();
         sample.grant_to("a").unwrap();
         lost.iter().for_each(|node| sample.lose(node));
         let (mut hand_over, timing, epoch) = (HandOver::default(), LeaseTiming::ORDINARY, sample.record().epoch);
-        let releases = (0..10_u32).filter(|step| {
+        let releases = (0..checks).filter(|step| {
             (report.primary_epoch, report.is_gate_open) = (Some(epoch), *step == 0);
             let input = TrackerInput {
                 now: Instant::default() + timing.lease() * *step,
@@ -174,6 +181,13 @@ mod tests {
     fn cut_off_primary_releases_once_and_only_for_a_successor() {
         assert_eq!(cut_off(&[], false, true), (true, 1));
         assert_eq!(cut_off(&[], false, false), (true, 0));
+    }
+
+    #[test]
+    fn primary_with_a_spare_network_has_two_leases_to_change_its_path() {
+        assert_eq!(cut_off_for(3, 1, &[], false, true), (true, 0));
+        assert_eq!(cut_off_for(3, 2, &[], false, true), (false, 0));
+        assert_eq!(cut_off_for(5, 2, &[], false, true), (true, 1));
     }
 
     #[test]

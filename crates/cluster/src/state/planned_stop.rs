@@ -65,6 +65,24 @@ pub fn ends_quorum(
     !voting::has_majority(&votes, |name| staying.contains(name))
 }
 
+/// Whether `node` should delay the announcement of its stop, because only the return of a missing voter would keep the quorum.
+#[must_use]
+pub fn awaits_missing_voter(
+    state: &ClusterState,
+    current: &Votes,
+    staying: &BTreeSet<String>,
+    stopping: &BTreeSet<String>,
+    node: &str,
+) -> bool {
+    // A node that is still handing over must learn of this stop at once, or its copies leave the in-sync set.
+    if state.members.len() <= 1 || stopping.iter().any(|other| is_online(state, other)) {
+        return false;
+    }
+    let (mut staying, mut stopping) = (staying.clone(), stopping.clone());
+    stopping.extend(staying.take(node));
+    ends_quorum(state, current, &staying, &stopping)
+}
+
 /// The online nodes with an in-sync copy of a resource, and how many of them a write needs.
 fn usable_copies<'a>(state: &'a ClusterState, resource: &str) -> (Vec<&'a str>, usize) {
     let Some(record) = state.grants.record(resource) else { return (Vec::new(), 1) };

@@ -64,7 +64,7 @@ impl VotingView {
 /// The votes in force, and the members that reply, divided by whether they are shutting down.
 #[derive(Debug, Default)]
 pub(crate) struct PresentMembers {
-    votes: Votes,
+    pub(crate) votes: Votes,
     pub(crate) staying: BTreeSet<String>,
     pub(crate) stopping: BTreeSet<String>,
 }

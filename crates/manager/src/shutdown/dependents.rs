@@ -20,7 +20,7 @@ use crate::member::message;
 use shimai_cluster::catalog::{holder, is_in_sync, is_online};
 use shimai_cluster::report::overview::LeaderActivity;
 use shimai_cluster::state::ClusterState;
-use shimai_cluster::state::planned_stop::{is_needed_until_resync, loses_minimum};
+use shimai_cluster::state::planned_stop::{awaits_missing_voter, is_needed_until_resync, loses_minimum};
 use shimai_io::task::{boxed, spawn, spawn_blocking};
 
 /// The longest wait for a missing voter, whose daemon may have just been started.
@@ -65,13 +65,9 @@ impl Manager {
                 // The others keep their votes only for a node that has announced its stop.
                 return;
             }
-            // A node that is still handing over must learn of this stop at once, or its copies leave the in-sync set.
-            let is_handing_over = members.stopping.iter().any(|other| is_online(&state, other));
-            members.stopping.extend(members.staying.take(node));
-            let awaits_vote = !is_handing_over
-                && since.elapsed() < RECONNECT_TIMEOUT
-                && state.members.len() > 1
-                && members.lose_quorum(&state);
+            let awaits_vote = since.elapsed() < RECONNECT_TIMEOUT
+                && awaits_missing_voter(&state, &members.votes, &members.staying, &members.stopping, node);
+            members.staying.remove(node);
             let resync = state
                 .grants
                 .records()

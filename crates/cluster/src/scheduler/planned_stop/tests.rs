@@ -8,7 +8,7 @@ use crate::sample::Sample;
 use crate::scheduler::schedule;
 use crate::state::history::Report;
 use crate::state::planned_stop::{
-    announcement, ends_quorum, has_shut_down, is_cluster_stopped, is_needed_until_resync,
+    announcement, awaits_missing_voter, ends_quorum, has_shut_down, is_cluster_stopped, is_needed_until_resync,
 };
 use crate::state::voting::VotingChange;
 use crate::status::Timestamp;
@@ -164,4 +164,18 @@ fn cluster_stop_outlasts_a_network_outage_and_ends_when_only_restarted_nodes_are
     sample.lose("c");
     join(&mut sample, "c");
     assert!(!is_cluster_stopped(&sample.state));
+}
+
+#[test]
+fn stop_waits_for_a_missing_voter_but_not_while_another_node_hands_over() {
+    let mut sample = serving("a b c", 2, "a b c");
+    let votes = names("a b c").into_iter().map(|name| (name, 1)).collect();
+    let waits = |sample: &Sample, staying, stopping| {
+        awaits_missing_voter(&sample.state, &votes, &names(staying), &names(stopping), "a")
+    };
+    assert!(!waits(&sample, "a b c", ""));
+    announce(&mut sample, "b");
+    assert!(!waits(&sample, "a c", "b"), "a UPS has reached b first");
+    sample.report(Report::Left { node: "b".into(), at: None });
+    assert!(waits(&sample, "a c", "b") && waits(&sample, "a c", ""), "b may be restarting");
 }
