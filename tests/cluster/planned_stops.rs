@@ -18,6 +18,10 @@ fn with_mount(options: &str) -> Machines {
     cluster
 }
 
+fn shut_down_at_once(cluster: &Machines) {
+    std::thread::scope(|scope| (0..3).for_each(|side| _ = scope.spawn(move || cluster.sh(side, "shimai shutdown"))));
+}
+
 fn run_section(cluster: &Machines, title: &str) {
     commands(section(GUIDE, title)).iter().for_each(|line| drop(cluster.sh(2, line)));
 }
@@ -39,12 +43,7 @@ fn power_down_in_turn_or_at_once_keeps_closed_files_and_needs_no_particular_node
     cluster.wait(2, "shimai status | grep 'Health: OK'");
 
     cluster.sh(cluster.mounted(), WRITE);
-    std::thread::scope(|scope| {
-        for side in 0..3 {
-            let cluster = &cluster;
-            scope.spawn(move || cluster.sh(side, "shimai shutdown"));
-        }
-    });
+    shut_down_at_once(&cluster);
     (0..3).for_each(|side| cluster.spawn_daemon(side));
     cluster.sh(cluster.mounted(), CHECK);
 }
@@ -93,4 +92,22 @@ fn stopped_cluster_starts_at_a_command_or_after_a_restart_of_all_nodes() {
     (0..3).for_each(|side| drop(cluster.sh(side, "shimai shutdown")));
     (0..3).for_each(|side| cluster.spawn_daemon(side));
     cluster.mounted();
+}
+
+#[test]
+fn power_down_in_turn_or_at_once_gets_no_node_fenced() {
+    let cluster = with_mount("--nodes alpha,bravo");
+    // The device cannot fence, like a BMC without power, so a node that needs fencing would keep the volume stopped.
+    cluster.sh(0, "shimai stonith create bmc fence_dummy type=fail pcmk_host_list=alpha,bravo,charlie");
+    cluster.sh(0, &format!("shimai property set stonith-enabled=true; {WRITE}"));
+    (0..3).rev().for_each(|side| drop(cluster.sh(side, "shimai shutdown")));
+    cluster.spawn_daemon(1);
+    cluster.spawn_daemon(2);
+    cluster.wait(1, CHECK);
+    cluster.start_daemon(0);
+
+    shut_down_at_once(&cluster);
+    (1..3).for_each(|side| cluster.spawn_daemon(side));
+    cluster.wait(1, "shimai status | grep 'Online: . bravo charlie'");
+    cluster.sh(1, "! shimai status | grep UNCLEAN");
 }

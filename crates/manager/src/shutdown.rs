@@ -20,6 +20,7 @@ use super::member::MemberRequest;
 use super::status::now;
 use dependents::Awaited;
 pub(crate) use dependents::handle_flush;
+use shimai_cluster::catalog::idle_nodes;
 use shimai_cluster::controller::SelfStopOutcome;
 use shimai_cluster::history::{Report, SHUTDOWN_ATTRIBUTE};
 use shimai_cluster::report::overview::LeaderActivity;
@@ -43,6 +44,9 @@ const ANNOUNCEMENT_PAUSE: Duration = Duration::from_millis(500);
 
 /// The timeout for giving up the vote, which takes two commits.
 const VOTE_RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The timeout for recording that the remaining nodes have left. A leader up to release 0.3.0 lets them join again at once.
+const IDLE_NODES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest wait for a new leader, after which a member without one exits.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -112,6 +116,26 @@ impl Manager {
             let _ = tokio::time::timeout(VOTE_RELEASE_TIMEOUT, self.release_vote()).await;
         }
         self.wait_for_dependents(Awaited::StoppingNodes).await;
+        let _ = tokio::time::timeout(IDLE_NODES_TIMEOUT, self.release_idle_nodes()).await;
+    }
+
+    /// Records that the nodes which stay behind without quorum have left, if they run no services. They cannot record their own
+    /// shutdown later, so the first members to return would fence them. They join again when the quorum is back.
+    async fn release_idle_nodes(&self) {
+        let next = || {
+            let state = self.consensus.latest();
+            let members = self.consensus.present_members(&state);
+            idle_nodes(&state).into_iter().find(|node| members.lose_quorum(&state) && members.staying.contains(node))
+        };
+        while next().is_some() {
+            // The history shows all that runs only while the leader has no action in progress.
+            if self.leader_work().await == LeaderActivity::default()
+                && let Some(node) = next()
+            {
+                self.report_stop(Report::Left { node, at: Some(now()) }).await;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     fn is_member(&self) -> bool {

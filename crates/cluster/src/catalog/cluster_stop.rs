@@ -1,16 +1,18 @@
-//! `cluster stop --all` and `cluster start --all`.
+//! `cluster stop --all` and `cluster start --all`, and what still runs after a stop of all services.
 //!
 //! Not here: the end of the stop after a restart (`state::planned_stop`), and its plans (`scheduler::planned_stop`).
 
 use std::collections::BTreeSet;
 use std::slice::from_ref;
 
-use super::{CatalogError, Edit, check_not_attached};
-use crate::configuration::{Configuration, Role, tree};
+use super::resources::has_flag;
+use super::{CatalogError, Edit, check_not_attached, holder, is_online};
+use crate::configuration::{Configuration, Role, ServiceKind, tree};
 use crate::scheduler::effective;
 use crate::scheduler::planned_stop::stoppable_services;
 use crate::state::planned_stop::is_cluster_stopped;
 use crate::state::{ClusterState, MemberKind};
+use crate::status::is_active;
 use crate::status::plan::Plan;
 
 /// Begins or ends the stop of all services, and returns whether that is a change.
@@ -51,4 +53,28 @@ pub fn unstopped_services<'a>(configuration: &Configuration, plan: &'a Plan) -> 
         services.contains(id) || it.before.role == Role::Promoted && volumes.contains_key(id)
     });
     running.map(|placement| placement.service.as_str()).collect()
+}
+
+/// The online nodes that would be fenced if they were switched off, although they run only Secondaries and fence devices.
+/// Empty while a volume has a Primary, which needs its copies.
+#[must_use]
+pub fn idle_nodes(state: &ClusterState) -> BTreeSet<String> {
+    let Some(configuration) = state.configuration() else { return BTreeSet::new() };
+    let has_primary =
+        state.grants.records().any(|(name, _)| holder(state, name).is_some_and(|it| is_online(state, it)));
+    if !configuration.options.fences || configuration.options.is_maintained || has_primary {
+        return BTreeSet::new();
+    }
+    let volumes = effective::granted_volumes(configuration);
+    let is_fence_device = |id: &str| {
+        let kind = tree::find(&configuration.services, id).map(|service| &service.kind);
+        matches!(kind, Some(ServiceKind::Primitive(it)) if it.agent.starts_with("stonith:"))
+    };
+    let idle = state.status.nodes.iter().filter(|(name, node)| {
+        let mut active = node.history.iter().filter(|(_, records)| is_active(records));
+        node.is_member
+            && !has_flag(configuration, name, "maintenance")
+            && active.all(|(id, _)| volumes.contains_key(id) || is_fence_device(id))
+    });
+    idle.map(|(name, _)| name.clone()).collect()
 }

@@ -85,7 +85,7 @@ pub use change_copies::{
 };
 pub use clone_snapshots::{delete_spent_clone_snapshots, request_clone_snapshot, spent_clone_snapshots};
 #[doc(hidden)]
-pub use cluster_stop::{set_cluster_stopped, unstopped_services};
+pub use cluster_stop::{idle_nodes, set_cluster_stopped, unstopped_services};
 pub use command::{
     NewCopy, NewVolume, PoolCommand, STORAGE_COMMAND, ScheduleCommand, SnapshotCommand, StorageCommand, VolumeCommand,
 };

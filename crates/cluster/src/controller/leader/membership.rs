@@ -76,6 +76,10 @@ impl Controller {
             let is_latest =
                 incarnation.is_some() && contact.and_then(|it| it.start).is_none_or(|start| Some(start) == incarnation);
             let has_ended = status.is_some_and(|node| node.ended.is_some() && node.ended == incarnation);
+            // A node that joined now could not record its stop, and would be fenced after a power-down.
+            let stays_out = leader_state.plans.is_quorum_ending
+                && status.is_some_and(|node| !node.is_expected)
+                && self.state.configuration().is_some_and(|it| it.options.fences);
             let node = name.clone();
             // The daemon of a planned replacement is not lost, and its successor joins.
             let is_replaced = self.replacements.is_planned(name);
@@ -83,7 +87,7 @@ impl Controller {
                 (true, _) if !is_replaced && ((has_timed_out && !may_be_reconnecting) || !is_known) => {
                     Report::Lost { node, at }
                 }
-                (false, true) if contact.is_some() && is_latest && !has_ended => {
+                (false, true) if contact.is_some() && is_latest && !has_ended && !stays_out => {
                     Report::Joined { node, daemon: incarnation, at }
                 }
                 _ => continue,

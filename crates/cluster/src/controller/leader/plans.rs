@@ -63,7 +63,7 @@ pub(super) struct PlanState {
     /// Whether the last plan needs fencing that a tie-breaker forbids this node.
     is_vetoed: bool,
     /// Whether the members that are shutting down take the quorum with them.
-    is_quorum_ending: bool,
+    pub(super) is_quorum_ending: bool,
     /// When the self-stop grace period of a lost node ends, if a service is waiting for that.
     self_stop_deadline: Option<Instant>,
     rechecked_at: Instant,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::catalog::{Edit, set_cluster_stopped, unstopped_services};
+use crate::catalog::{Edit, idle_nodes, set_cluster_stopped, unstopped_services};
 use crate::sample::Sample;
 use crate::scheduler::schedule;
 use crate::state::history::Report;
@@ -178,4 +178,19 @@ fn stop_waits_for_a_missing_voter_but_not_while_another_node_hands_over() {
     assert!(!waits(&sample, "a c", "b"), "a UPS has reached b first");
     sample.report(Report::Left { node: "b".into(), at: None });
     assert!(waits(&sample, "a c", "b") && waits(&sample, "a c", ""), "b may be restarting");
+}
+
+#[test]
+fn node_is_idle_only_without_primaries_services_and_maintenance() {
+    let mut sample =
+        Sample::new("resource create web Dummy\nstonith create power fence_dummy\nproperty set stonith-enabled=true");
+    sample.result("power", "b", "start", 0);
+    assert_eq!(idle_nodes(&sample.state), names(""));
+    sample.grant(None, &["a", "b"]);
+    for (operation, code, expected) in [("start", 0, "b"), ("stop", 1, "b"), ("stop", 0, "a b")] {
+        sample.result("web", "a", operation, code);
+        assert_eq!(idle_nodes(&sample.state), names(expected));
+    }
+    sample.run("node maintenance b");
+    assert_eq!(idle_nodes(&sample.state), names("a"));
 }
