@@ -53,7 +53,13 @@ fn renamed_members_with_moved_stores_return_after_one_command() {
     }
     assert_has(&lab.ok(0, "cluster accept-store"), "WARNING: if all members have old copies");
     lab.wait_for_output(0, "status", "compared its accepted store with bravo, charlie");
-    (1..3).for_each(|side| _ = lab.ok(side, "cluster accept-store"));
+    let address =
+        |verb| run(inside(&lab.node(1).namespace, "ip").args(["address", verb, "10.77.0.2/24", "dev", "wire0"]));
+    address("delete");
+    let output = lab.ok(1, "cluster accept-store");
+    ["is accepted", "run `shimai cluster readdress bravo=IP`"].iter().for_each(|it| assert_has(&output, it));
+    address("add");
+    lab.ok(2, "cluster accept-store");
     lab.wait_for_members();
     lab.wait_until_idle();
     assert_eq!(lab.size_and_fill("data").1, 7);

@@ -42,6 +42,15 @@ pub(crate) async fn accept_store(
         if alone_warning(node).is_some() {
             return Ok((lines.join("\n"), true));
         }
+        let MemberFile { listen, bind, .. } = MemberFile::read(node)?;
+        if let Err(error) = super::check_any_address(bind.all_local(&listen).into_iter()) {
+            lines.push(super::no_address_message(node, &error));
+            if options.is_forced {
+                lines.push("--force has had no effect yet; repeat it when this node listens".into());
+                return Err(cluster_error(lines.join("\n")));
+            }
+            return Ok((lines.join("\n"), true));
+        }
         // The supervisor takes the same lock for its start.
         drop(turn);
         poll(START_TIMEOUT, || node.try_manager().is_some()).await;

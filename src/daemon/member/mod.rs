@@ -206,11 +206,15 @@ fn check_any_address(addresses: impl Iterator<Item = SocketAddr>) -> Result<(), 
     results.reduce(Result::or).unwrap_or(Ok(()))
 }
 
-fn no_address(node: &Node, error: &SocketError) -> StartOutcome {
+fn no_address_message(node: &Node, error: &SocketError) -> String {
     let name = node.name();
-    let message = format!(
+    format!(
         "this node cannot listen for the other members, and keeps trying: {error}; if its address has changed, run `shimai cluster readdress {name}=IP`"
-    );
+    )
+}
+
+fn no_address(node: &Node, error: &SocketError) -> StartOutcome {
+    let message = no_address_message(node, error);
     node.store_error.report(message.clone());
     StartOutcome::NoAddress(message)
 }
