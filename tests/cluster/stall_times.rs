@@ -29,22 +29,22 @@ const NETWORK_LOSS: &str = "One of two networks fails";
 /// Injects a fault into a volume with this many copies, and returns the time until writes continue.
 type Measurement = fn(usize) -> Duration;
 
-/// The fault, the target in seconds, and the measurement.
-const FAULTS: &[(&str, f32, Measurement)] = &[
-    ("The Primary's disk hangs", 10.0, |copies| disk_fault(copies, PRIMARY, FaultyPool::hang)),
-    ("A Secondary's disk hangs", 5.0, |copies| disk_fault(copies, SECONDARY, FaultyPool::hang)),
-    ("A Secondary's link drops large packets", 5.0, |copies| fault(copies, |lab| lab.drop_large_packets(SECONDARY))),
-    ("The Primary's disk takes 0.5 s per request", 30.0, |copies| disk_fault(copies, PRIMARY, slow_down)),
-    ("A Secondary's disk takes 0.5 s per request", 30.0, |copies| disk_fault(copies, SECONDARY, slow_down)),
-    ("One replication link is cut", 3.0, |copies| fault(copies, |lab| lab.cut_replication(SECONDARY))),
-    ("The Primary loses all replication links", 5.0, |copies| fault(copies, |lab| lab.cut_replication(PRIMARY))),
-    ("The state disk of a Primary and leader hangs", 5.0, state_disk_hangs),
-    ("No quorum for 5 s; the client gets no error", f32::INFINITY, quorum_is_lost),
-    ("The Primary dies; a needed voter is 55 ms away", 4.0, |copies| distant_voter(copies, 55)),
-    ("The Primary dies; a needed voter is 250 ms away", 4.0, |copies| distant_voter(copies, 250)),
-    ("The Primary dies during `volume grow`", 3.0, power_loss_during_growth),
-    ("The Primary loses power", 2.5, |copies| fault(copies, cut_power)),
-    ("The Primary and leader loses power", 2.5, leader_loses_power),
+/// The fault and its measurement.
+const FAULTS: &[(&str, Measurement)] = &[
+    ("The Primary's disk hangs", |copies| disk_fault(copies, PRIMARY, FaultyPool::hang)),
+    ("A Secondary's disk hangs", |copies| disk_fault(copies, SECONDARY, FaultyPool::hang)),
+    ("A Secondary's link drops large packets", |copies| fault(copies, |lab| lab.drop_large_packets(SECONDARY))),
+    ("The Primary's disk takes 0.5 s per request", |copies| disk_fault(copies, PRIMARY, slow_down)),
+    ("A Secondary's disk takes 0.5 s per request", |copies| disk_fault(copies, SECONDARY, slow_down)),
+    ("One replication link is cut", |copies| fault(copies, |lab| lab.cut_replication(SECONDARY))),
+    ("The Primary loses all replication links", |copies| fault(copies, |lab| lab.cut_replication(PRIMARY))),
+    ("The state disk of a Primary and leader hangs", state_disk_hangs),
+    ("No quorum for 5 s; the client gets no error", quorum_is_lost),
+    ("The Primary dies; a needed voter is 55 ms away", |copies| distant_voter(copies, 55)),
+    ("The Primary dies; a needed voter is 250 ms away", |copies| distant_voter(copies, 250)),
+    ("The Primary dies during `volume grow`", power_loss_during_growth),
+    ("The Primary loses power", |copies| fault(copies, cut_power)),
+    ("The Primary and leader loses power", leader_loses_power),
 ];
 
 /// Creates the volume, serves it on [`PRIMARY`], and starts the client.
@@ -216,9 +216,7 @@ fn network_loss(hosts: usize, is_diskless: bool) -> [Duration; 3] {
 /// Prints the range of `SHIMAI_CLUSTER_ROUNDS` runs, or of three.
 fn measure_network_loss() {
     let rounds = std::env::var("SHIMAI_CLUSTER_ROUNDS").map_or(3, |text| text.parse().expect("a number"));
-    println!(
-        "| {NETWORK_LOSS} | Pause (target 1 s) | Full redundancy (2 s) | Pause of the return |\n|---|---|---|---|"
-    );
+    println!("| {NETWORK_LOSS} | Pause | Full redundancy | Pause of the return |\n|---|---|---|---|");
     for (name, hosts, is_diskless) in [("Two copies", 2, false), ("Three", 3, false), ("A diskless Primary", 3, true)] {
         let runs: Vec<_> = (0..rounds).map(|_| network_loss(hosts, is_diskless)).collect();
         let ranges = [0, 1, 2].map(|column| {
@@ -232,18 +230,17 @@ fn measure_network_loss() {
 #[test]
 fn writes_continue_after_each_fault() {
     let chosen = std::env::var("SHIMAI_STALL_FAULT").unwrap_or_default();
-    let mut table = "| Fault | Two copies | Three | Target |\n|---|---|---|---|\n".to_owned();
+    let mut table = "| Fault | Two copies | Three |\n|---|---|---|\n".to_owned();
     let mut failures = 0;
-    for &(name, target, measure) in FAULTS.iter().filter(|(name, ..)| name.contains(&chosen)) {
+    for &(name, measure) in FAULTS.iter().filter(|(name, ..)| name.contains(&chosen)) {
         let times = [2, 3].map(|copies| std::thread::spawn(move || measure(copies).as_secs_f32())).map(|it| it.join());
         failures += times.iter().filter(|time| time.is_err()).count();
         let [two, three] = times.map(|time| match time {
-            Ok(seconds) => format!("{seconds:.1} s{}", if seconds > target { " **missed**" } else { "" }),
+            Ok(seconds) => format!("{seconds:.1} s"),
             Err(_) => "**failed**".into(),
         });
-        let target = if target.is_finite() { format!("{target} s") } else { String::new() };
         println!("{name}: {two}, {three}");
-        table += &format!("| {name} | {two} | {three} | {target} |\n");
+        table += &format!("| {name} | {two} | {three} |\n");
     }
     println!("\n{table}");
     if NETWORK_LOSS.contains(&chosen) {

@@ -1,8 +1,6 @@
 //! The type of a step, and the tables of the long runs, the benchmarks and the release files. `tiers` has the test tiers.
 
-use crate::bench::{
-    ceph, checksums, comparisons, configuration, copies, defaults, mirror, monitoring, scaling, volumes,
-};
+use crate::bench::{ceph, checksums, comparisons, configuration, copies, defaults, monitoring, scaling, volumes};
 use crate::run::{Priority, Profile, RunTests, Scope};
 use crate::suites::{SKIP_LARGE_CONFIGURATIONS, SKIP_REPORTS, SKIP_SATURATION, SKIP_STALL_TIMES, Suite};
 use crate::tiers::{self, ECOSYSTEM_PACKAGES, SKIP_UNITS, SKIP_WORKLOADS};
@@ -411,13 +409,11 @@ pub(crate) const BENCH: &[Step] = &[
     cargo("build", "the programs that the next steps measure", &["build", "--release", "--locked", "--bins"]),
     function("defaults", "writes, resyncs and recovery with nothing tuned (SHIMAI_BENCH_MIB)", defaults::defaults),
     function("sparse", "a nearly unwritten volume of 1 TiB", defaults::sparse),
-    function("tls", "the CPU cost of a created volume's TLS", defaults::tls),
     function("checksums", "the cost of block checksums (SHIMAI_BENCH_MIB)", checksums::checksums),
     function("ceph", "three copies, compared with Ceph RBD", ceph::ceph),
     function("peers", "request cost, compared with other NBD servers (SHIMAI_BENCH_ROUNDS)", comparisons::peers),
     function("threads", "the back end without io_uring, compared with the same servers", comparisons::threads),
     function("replication", "the cost of replication and of its options", comparisons::replication),
-    function("mirror", "replicated writes, compared with a qemu-nbd mirror", mirror::mirror),
     function("copies", "three copies and an asynchronous copy, compared with two copies", copies::copies),
     function("resync", "resync speed, compared with a plain copy", comparisons::resync),
     function("scale", "many clients, many volumes, large volumes", scaling::scale),

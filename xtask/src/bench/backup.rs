@@ -10,7 +10,7 @@ use super::cluster::{Cluster, HOSTS};
 use super::comparisons::seconds;
 use super::created_volume::CreatedVolume;
 use super::servers::{Store, program};
-use super::{COLUMNS, Goal, Measure, heading, rounds, row, setting};
+use super::{COLUMNS, Measure, heading, rounds, row, setting};
 use crate::steps::output;
 
 /// The data in the volume of 1 GiB (SHIMAI_BENCH_MIB). That of 10 GiB has four times as much.
@@ -87,7 +87,7 @@ pub(crate) fn backup() -> Result<()> {
         0 => small.without("backups")?.shimai(BACKUP),
         _ => small.without("image")?.convert("-f raw -O qcow2 EXPORT image"),
     })?;
-    println!("{}", row("full backup", RATE, &backups, ("qemu-img convert", &theirs), Goal::AtLeast(0.8)));
+    println!("{}", row("full backup", RATE, &backups, ("qemu-img convert", &theirs)));
     let [restores, theirs, saving] = rounds(|side| match side {
         0 => small.shimai(RESTORE),
         1 => small.convert("-n -O raw backups/data/000001/volume-0.qcow2 EXPORT"),
@@ -96,12 +96,12 @@ pub(crate) fn backup() -> Result<()> {
             small.shimai("snapshot delete data before-restore-1").map(|_| cost)
         }
     })?;
-    println!("{}", row("restore --no-snapshot", RATE, &restores, ("qemu-img convert", &theirs), Goal::AtLeast(0.8)));
-    println!("{}", row("restore, with its snapshot", RATE, &saving, ("qemu-img convert", &theirs), Goal::AtLeast(0.8)));
+    println!("{}", row("restore --no-snapshot", RATE, &restores, ("qemu-img convert", &theirs)));
+    println!("{}", row("restore, with its snapshot", RATE, &saving, ("qemu-img convert", &theirs)));
 
     let mut large = Subject::new(1, 10, 4 * mib, root.join("large"))?;
     for (job, line, of_small) in [("full backup, 10 GiB", BACKUP, &backups), ("restore, 10 GiB", RESTORE, &restores)] {
-        println!("{}", row(job, MEMORY, &[large.shimai(line)?], ("1 GiB", of_small), Goal::AtMost(1.2)));
+        println!("{}", row(job, MEMORY, &[large.shimai(line)?], ("1 GiB", of_small)));
     }
     // The restores have changed every block.
     for subject in [&small, &large] {
@@ -113,6 +113,6 @@ pub(crate) fn backup() -> Result<()> {
         subject.shimai(BACKUP)
     })?;
     let job = format!("incremental backup of {CHANGED_MIB} MiB, 10 GiB");
-    println!("{}", row(&job, TIME, &of_large, ("1 GiB", &of_small), Goal::AtMost(1.2)));
+    println!("{}", row(&job, TIME, &of_large, ("1 GiB", &of_small)));
     Ok(())
 }

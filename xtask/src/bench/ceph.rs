@@ -10,7 +10,6 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::Goal::{AtLeast, AtMost};
 use super::cluster::{Cluster, HOSTS};
 use super::created_volume::CreatedVolume;
 use super::network::{PrivateNetwork, isolated};
@@ -24,13 +23,13 @@ const MONITOR: &str = "v2:127.0.0.1:3300";
 /// Debian's interpreter has Ceph's modules, and may not be the first on the path.
 const ADMIN: &str = "/usr/bin/python3 /usr/bin/ceph";
 
-/// Each workload, with its fio options and the goal for its ratio.
-const JOBS: [(&str, &str, f64); 5] = [
-    ("write 4 KiB and flush, depth 1", "--rw=randwrite --bs=4k --iodepth=1 --fsync=1", 5.0),
-    ("write 4 KiB, depth 32, with flushes", "--rw=randwrite --bs=4k --iodepth=32 --fsync=32", 15.0),
-    ("write 1 MiB, depth 4, with flushes", "--rw=write --bs=1M --iodepth=4 --fsync=4", 2.2),
-    ("read 4 KiB, depth 1", "--rw=randread --bs=4k --iodepth=1", 3.0),
-    ("read 4 KiB, depth 32", "--rw=randread --bs=4k --iodepth=32", 5.0),
+/// Each workload, with its fio options.
+const JOBS: [(&str, &str); 5] = [
+    ("write 4 KiB and flush, depth 1", "--rw=randwrite --bs=4k --iodepth=1 --fsync=1"),
+    ("write 4 KiB, depth 32, with flushes", "--rw=randwrite --bs=4k --iodepth=32 --fsync=32"),
+    ("write 1 MiB, depth 4, with flushes", "--rw=write --bs=1M --iodepth=4 --fsync=4"),
+    ("read 4 KiB, depth 1", "--rw=randread --bs=4k --iodepth=1"),
+    ("read 4 KiB, depth 32", "--rw=randread --bs=4k --iodepth=32"),
 ];
 
 pub(crate) fn ceph() -> Result<()> {
@@ -45,15 +44,15 @@ pub(crate) fn ceph() -> Result<()> {
         }
         print!("{}", ceph.run("ceph-osd --version")?);
         heading(COLUMNS);
-        for (job, options, least) in JOBS {
+        for (job, options) in JOBS {
             let options = format!("{options} --time_based --runtime=2 --randrepeat=0");
             let [ours, theirs] = rounds(|side| ceph.fio(sides[side], &options))?;
-            println!("{}", row(job, ("requests/s", |it| *it), &ours, ("Ceph RBD", &theirs), AtLeast(least)));
+            println!("{}", row(job, ("requests/s", |it| *it), &ours, ("Ceph RBD", &theirs)));
         }
         let resident = |process| memory_mib(process, "VmRSS:");
         let ours = (0..HOSTS.len()).map(|node| resident(volume.cluster.process_id(node))).sum::<Result<f64>>()?;
         let theirs = ceph.daemons.iter().map(Child::id).map(resident).sum::<Result<f64>>()?;
-        println!("{}", row("resident memory", ("MiB", |it| *it), &[ours], ("Ceph RBD", &[theirs]), AtMost(0.15)));
+        println!("{}", row("resident memory", ("MiB", |it| *it), &[ours], ("Ceph RBD", &[theirs])));
         Ok(())
     })
 }

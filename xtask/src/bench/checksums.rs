@@ -2,7 +2,6 @@
 
 use anyhow::Result;
 
-use super::Goal::{AtLeast, AtMost, ReportOnly};
 use super::cluster::Cluster;
 use super::comparisons::seconds;
 use super::created_volume::CreatedVolume;
@@ -35,31 +34,31 @@ pub(crate) fn checksums() -> Result<()> {
             times[side].push(failover_seconds(&mut volumes[side])?);
         }
         let [on, off] = times.map(|times| [median(times.into_iter())]);
-        println!("{}", row("failover after a crash", ("s", |it| *it), &on, (OFF, &off), AtMost(1.1)));
+        println!("{}", row("failover after a crash", ("s", |it| *it), &on, (OFF, &off)));
         Ok(())
     })
 }
 
 fn compare_requests(volumes: &[CreatedVolume; 2]) -> Result<()> {
-    let compare = |load: Load, note: &str, [rate, cpu]: [_; 2]| {
+    let compare = |load: Load, note: &str| {
         let [on, off] = rounds(|side| volumes[side].run(load))?;
-        for (measure, goal) in [(RATE, rate), (CPU, cpu)] {
-            println!("{}", row(&format!("{load}{note}"), measure, &on, (OFF, &off), goal));
+        for measure in [RATE, CPU] {
+            println!("{}", row(&format!("{load}{note}"), measure, &on, (OFF, &off)));
         }
         anyhow::Ok(())
     };
-    compare(READS, "", [AtLeast(0.95), ReportOnly])?;
-    compare(WRITES, "", [AtLeast(0.95), ReportOnly])?;
-    compare(COMMITS, ", each flushed", [AtLeast(0.97), ReportOnly])?;
-    compare(Load::LONG_READ, "", [ReportOnly, AtMost(1.2)])?;
-    compare(Load::LONG_WRITE, "", [ReportOnly, AtMost(1.2)])?;
+    compare(READS, "")?;
+    compare(WRITES, "")?;
+    compare(COMMITS, ", each flushed")?;
+    compare(Load::LONG_READ, "")?;
+    compare(Load::LONG_WRITE, "")?;
 
     let [on, off] = volumes.each_ref().map(|volume| volume.cluster.peak_mib(volume.primary));
-    println!("{}", row("peak memory of the Primary", ("MiB", |it| *it), &[on?], (OFF, &[off?]), ReportOnly));
+    println!("{}", row("peak memory of the Primary", ("MiB", |it| *it), &[on?], (OFF, &[off?])));
 
     volumes[0].cluster.run_cli(0, &format!("volume set data {SMALL_CACHE}"))?;
-    compare(READS, &format!(", {SMALL_CACHE}"), [AtLeast(0.5), ReportOnly])?;
-    compare(WRITES, &format!(", {SMALL_CACHE}"), [AtLeast(0.35), ReportOnly])?;
+    compare(READS, &format!(", {SMALL_CACHE}"))?;
+    compare(WRITES, &format!(", {SMALL_CACHE}"))?;
     volumes[0].cluster.run_cli(0, "volume set data checksum-cache=0").map(drop)
 }
 

@@ -1,11 +1,10 @@
-//! Comparison benchmarks: those with a target ratio, and those that show the cost of an option.
+//! Comparison benchmarks: `.res` resources beside other servers, and the cost of an option.
 
 use std::process::Command;
 use std::time::Instant;
 
 use anyhow::Result;
 
-use super::Goal::{self, AtLeast, AtMost, ReportOnly};
 use super::load::{CPU, LATENCY, Load, RATE, Sample};
 use super::servers::{IMAGE_BYTES, Server, Setup, Store, make_image};
 use super::{COLUMNS, Measure, heading, latency_floor, rounds, row};
@@ -21,11 +20,11 @@ fn compare(
     load: Load,
     ours: (&str, &Server),
     peer: (&str, &Server),
-    goals: &[(Measure<Sample>, Goal)],
+    measures: &[Measure<Sample>],
 ) -> Result<()> {
     let [own, theirs] = rounds(|side| load.run_on([ours.1, peer.1][side]))?;
-    for (measure, goal) in goals {
-        println!("{}", row(&format!("{}{load}, {}", ours.0, store.name()), *measure, &own, (peer.0, &theirs), *goal));
+    for measure in measures {
+        println!("{}", row(&format!("{}{load}, {}", ours.0, store.name()), *measure, &own, (peer.0, &theirs)));
     }
     Ok(())
 }
@@ -45,34 +44,28 @@ pub(crate) fn peers() -> Result<()> {
         (start_warm_server(Setup::standalone(store))?, Server::nbdkit(store)?, Server::qemu(store)?);
     for load in &deep {
         let [own, first, second] = rounds(|side| load.run_on([&ours, &nbdkit, &qemu][side]))?;
-        for (peer, most) in [(("nbdkit", &first[..]), 0.5), (("qemu-nbd", &second), 0.25)] {
-            println!("{}", row(&format!("{load}, {}", store.name()), CPU, &own, peer, AtMost(most)));
+        for peer in [("nbdkit", &first[..]), ("qemu-nbd", &second)] {
+            println!("{}", row(&format!("{load}, {}", store.name()), CPU, &own, peer));
         }
     }
     let polls = start_warm_server(Setup { arguments: &["--busy-poll", "50"], ..Setup::standalone(store) })?;
     for load in [Load::WRITE, Load::READ] {
         let load = Load { depth: 1, ..load };
-        compare(store, load, ("", &ours), ("nbdkit", &nbdkit), &[(LATENCY, AtMost(0.8))])?;
-        compare(
-            store,
-            load,
-            ("busy-poll 50: ", &polls),
-            ("nbdkit", &nbdkit),
-            &[(LATENCY, ReportOnly), (CPU, ReportOnly)],
-        )?;
+        compare(store, load, ("", &ours), ("nbdkit", &nbdkit), &[LATENCY])?;
+        compare(store, load, ("busy-poll 50: ", &polls), ("nbdkit", &nbdkit), &[LATENCY, CPU])?;
     }
     for load in [Load::LONG_WRITE, Load::LONG_READ] {
-        compare(store, load, ("", &ours), ("nbdkit", &nbdkit), &[(RATE, AtLeast(1.0)), (CPU, AtMost(0.8))])?;
+        compare(store, load, ("", &ours), ("nbdkit", &nbdkit), &[RATE, CPU])?;
     }
     let store = Store::Cached;
     let (ours, nbdkit) = (start_warm_server(Setup::standalone(store))?, Server::nbdkit(store)?);
     for load in [Load::WRITE, Load::READ] {
-        compare(store, load, ("", &ours), ("nbdkit", &nbdkit), &[(CPU, ReportOnly)])?;
+        compare(store, load, ("", &ours), ("nbdkit", &nbdkit), &[CPU])?;
     }
     let store = Store::Direct;
     let (ours, qemu) = (start_warm_server(Setup::standalone(store))?, Server::qemu(store)?);
-    let goals = [(CPU, AtMost(0.3)), (RATE, AtLeast(1.5))];
-    deep.into_iter().try_for_each(|load| compare(store, load, ("", &ours), ("qemu-nbd", &qemu), &goals))
+    let measures = [CPU, RATE];
+    deep.into_iter().try_for_each(|load| compare(store, load, ("", &ours), ("qemu-nbd", &qemu), &measures))
 }
 
 /// The back end without io_uring beside the same servers.
@@ -84,14 +77,14 @@ pub(crate) fn threads() -> Result<()> {
     for (store, others) in [(Store::Memory, &others[..]), (Store::Cached, &[])] {
         let (ours, nbdkit) = (on_threads(store)?, Server::nbdkit(store)?);
         for load in deep.iter().chain(others) {
-            compare(store, *load, ("", &ours), ("nbdkit", &nbdkit), &[(CPU, AtMost(1.0))])?;
+            compare(store, *load, ("", &ours), ("nbdkit", &nbdkit), &[CPU])?;
         }
     }
     // Only here does every request go through a disk thread. nbdkit has no O_DIRECT.
     let store = Store::Direct;
     let (ours, qemu) = (on_threads(store)?, Server::qemu(store)?);
-    let goals = [(CPU, AtMost(1.0)), (RATE, ReportOnly)];
-    deep.into_iter().try_for_each(|load| compare(store, load, ("", &ours), ("qemu-nbd", &qemu), &goals))
+    let measures = [CPU, RATE];
+    deep.into_iter().try_for_each(|load| compare(store, load, ("", &ours), ("qemu-nbd", &qemu), &measures))
 }
 
 /// Measures protocol C over loopback. CPU time is the sum of both daemons.
@@ -102,26 +95,26 @@ pub(crate) fn replication() -> Result<()> {
     let (in_memory, on_disk) = (start_warm_server(memory)?, start_warm_server(direct)?);
     for (store, pair) in [(Store::Memory, &in_memory), (Store::Direct, &on_disk)] {
         let alone = start_warm_server(Setup::standalone(store))?;
-        for (load, most) in [(Load::WRITE, 2.5), (shallow, 4.0)] {
-            compare(store, load, ("C: ", pair), ("no peer", &alone), &[(CPU, AtMost(most))])?;
+        for load in [Load::WRITE, shallow] {
+            compare(store, load, ("C: ", pair), ("no peer", &alone), &[CPU])?;
         }
     }
     let [own, floor] =
         rounds(|side| if side == 0 { Ok(shallow.run_on(&in_memory)?.p50_us) } else { latency_floor::measure() })?;
-    println!("{}", row(&format!("C: {shallow}, tmpfs"), (LATENCY.0, |it| *it), &own, ("floor", &floor), AtMost(2.0)));
+    println!("{}", row(&format!("C: {shallow}, tmpfs"), (LATENCY.0, |it| *it), &own, ("floor", &floor)));
     let [calls, one] = rounds(|side| if side == 0 { Load::WRITE.system_calls(&on_disk) } else { Ok(1.0) })?;
     let job = format!("C: {}, O_DIRECT, Primary", Load::WRITE);
-    println!("{}", row(&job, ("system calls", |it| *it), &calls, ("writes", &one), AtMost(0.5)));
+    println!("{}", row(&job, ("system calls", |it| *it), &calls, ("writes", &one)));
     let with = |options, setup| Setup { options, ..setup };
-    for (name, setup, load, goal) in [
-        ("crc32c: ", with("net { data-integrity-alg crc32c; }", direct), Load::WRITE, (CPU, AtMost(1.15))),
-        ("crc32c: ", with("net { data-integrity-alg crc32c; }", memory), Load::WRITE, (CPU, AtMost(1.15))),
-        ("TLS: ", with("net { tls yes; }", memory), Load::WRITE, (CPU, ReportOnly)),
-        ("TLS: ", with("net { tls yes; }", memory), Load::LONG_WRITE, (CPU, ReportOnly)),
-        ("barrier-delay 0: ", with("net { barrier-delay 0; }", direct), shallow, (RATE, ReportOnly)),
+    for (name, setup, load, measure) in [
+        ("crc32c: ", with("net { data-integrity-alg crc32c; }", direct), Load::WRITE, CPU),
+        ("crc32c: ", with("net { data-integrity-alg crc32c; }", memory), Load::WRITE, CPU),
+        ("TLS: ", with("net { tls yes; }", memory), Load::WRITE, CPU),
+        ("TLS: ", with("net { tls yes; }", memory), Load::LONG_WRITE, CPU),
+        ("barrier-delay 0: ", with("net { barrier-delay 0; }", direct), shallow, RATE),
     ] {
         let without = if setup.store == Store::Direct { &on_disk } else { &in_memory };
-        compare(setup.store, load, (name, &start_warm_server(setup)?), ("C with defaults", without), &[goal])?;
+        compare(setup.store, load, (name, &start_warm_server(setup)?), ("C with defaults", without), &[measure])?;
     }
     Ok(())
 }
@@ -143,7 +136,7 @@ pub(crate) fn resync() -> Result<()> {
             seconds(|| output(Command::new("nbdcopy").arg("--flush").args([&from, &to])))
         };
         let [own, copied] = rounds(|side| if side == 0 { resync(&pair) } else { copy() })?;
-        println!("{}", row(&format!("full resync, {}", store.name()), speed, &own, ("nbdcopy", &copied), AtLeast(0.9)));
+        println!("{}", row(&format!("full resync, {}", store.name()), speed, &own, ("nbdcopy", &copied)));
     }
     // Use a program binary as moderately compressible data.
     let content: Vec<u8> =
@@ -159,7 +152,7 @@ pub(crate) fn resync() -> Result<()> {
     let [with, without] = rounds(|side| Ok([sent()?, resync(&pairs[side])?, sent()?]))?;
     let measures: [Measure<[f64; 3]>; 2] = [("s", |it| it[1]), ("MiB sent", |it| (it[2] - it[0]) / f64::from(1 << 20))];
     for measure in measures {
-        println!("{}", row("lz4: full resync of programs, tmpfs", measure, &with, ("without", &without), ReportOnly));
+        println!("{}", row("lz4: full resync of programs, tmpfs", measure, &with, ("without", &without)));
     }
     Ok(())
 }

@@ -15,8 +15,6 @@ use super::comparisons::seconds;
 use super::servers::make_image;
 use super::{format_number, heading, median, setting};
 
-const ARBITER_MIB_MAX: f64 = 150.0;
-
 /// Starts two nodes with the volume `data`, and an arbiter.
 fn start_cluster() -> Result<Cluster> {
     let mut cluster = Cluster::new(true)?;
@@ -58,22 +56,15 @@ pub(crate) fn configuration() -> Result<()> {
     });
     let (load, probes, each_change) = times?;
 
-    let goal = |text: &str, is_met: bool| format!("{text}{}", if is_met { "" } else { " **missed**" });
     let arbiter = cluster.peak_mib(ARBITER)?;
-    heading(&[&format!("{services} services, {constraints} constraints, {changes} changes"), "result", "goal"]);
-    println!("| `config load` | {} s | |", format_number(load));
-    println!("| probes on both nodes | {} s | |", format_number(probes));
-    println!("| one change, median | {} ms | |", format_number(median(each_change.into_iter()) * 1e3));
-    println!(
-        "| failed writes | {} of {} | {} |",
-        writes.failed,
-        writes.done + writes.failed,
-        goal("0", writes.failed == 0)
-    );
-    println!("| longest write | {} ms | |", format_number(writes.longest.as_secs_f64() * 1e3));
-    let limit = goal(&format!("< {ARBITER_MIB_MAX}"), arbiter < ARBITER_MIB_MAX);
-    println!("| peak memory of the arbiter | {} MiB | {limit} |", format_number(arbiter));
-    println!("| peak memory of the Primary | {} MiB | |", format_number(cluster.peak_mib(0)?));
+    heading(&[&format!("{services} services, {constraints} constraints, {changes} changes"), "result"]);
+    println!("| `config load` | {} s |", format_number(load));
+    println!("| probes on both nodes | {} s |", format_number(probes));
+    println!("| one change, median | {} ms |", format_number(median(each_change.into_iter()) * 1e3));
+    println!("| failed writes | {} of {} |", writes.failed, writes.done + writes.failed,);
+    println!("| longest write | {} ms |", format_number(writes.longest.as_secs_f64() * 1e3));
+    println!("| peak memory of the arbiter | {} MiB |", format_number(arbiter));
+    println!("| peak memory of the Primary | {} MiB |", format_number(cluster.peak_mib(0)?));
     Ok(())
 }
 

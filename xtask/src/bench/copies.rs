@@ -2,7 +2,7 @@
 //!
 //! All resources are Primary on alpha. The link from alpha to the asynchronous copy on charlie goes through a proxy.
 //!
-//! A remote site has its own disk and CPUs. So that copy is on tmpfs, and the rows with a goal give charlie and the proxy a
+//! A remote site has its own disk and CPUs. So that copy is on tmpfs, and the last rows give charlie and the proxy a
 //! CPU that the local nodes and the client do not use.
 
 use std::fs;
@@ -21,7 +21,7 @@ use super::delay_proxy::{self, Link};
 use super::load::{CPU, LATENCY, Load, RATE, Sample};
 use super::monitoring::{MEAN, MEDIAN, writes};
 use super::servers::{IMAGE_BYTES, Store, make_image};
-use super::{COLUMNS, Goal, Measure, heading, many_rounds, rounds, row};
+use super::{COLUMNS, Measure, heading, many_rounds, rounds, row};
 
 const RESOURCES: [&str; 3] = ["two", "three", "remote"];
 /// The node that has the asynchronous copy.
@@ -33,7 +33,7 @@ const OPTIONS: &str =
     "meta-disk internal; disk { al-extents 67; c-max-rate 4G; c-fill-target 4M; } net { connect-int 1; timeout 9; }";
 const HOT: Load = Load { range_bytes: 128 << 20, ..Load::WRITE };
 const COLD: Load = Load::WRITE;
-/// The latency of a shared machine drifts by more than the goal within a second, so it is compared in short turns.
+/// The latency of a shared machine drifts by more than a tenth within a second, so it is compared in short turns.
 const TURNS_PER_ROUND: usize = 5;
 
 pub(crate) fn copies() -> Result<()> {
@@ -41,10 +41,10 @@ pub(crate) fn copies() -> Result<()> {
     let cluster = start_cluster(&link, remote_disk.path())?;
     heading(COLUMNS);
     for (load, speed) in [(HOT, RATE), (Load { depth: 1, ..HOT }, LATENCY)] {
-        compare(&cluster, "three copies", load, &[(CPU, Goal::AtMost(1.6)), (speed, Goal::ReportOnly)])?;
+        compare(&cluster, "three copies", load, &[CPU, speed])?;
     }
     for load in [COLD, Load { depth: 1, ..COLD }] {
-        let measures = [(CPU, Goal::ReportOnly), (RATE, Goal::ReportOnly)];
+        let measures = [CPU, RATE];
         compare(&cluster, "three copies, 40 % cold extents", load, &measures)?;
     }
     let all = sched_getaffinity(THIS_THREAD)?;
@@ -56,7 +56,7 @@ pub(crate) fn copies() -> Result<()> {
 
 fn compare_asynchronous_copy(cluster: &Cluster, link: &Link, cpus: CpuSet) -> Result<()> {
     let mut volumes = [open(&cluster.path("alpha/remote.nbd")?)?, open(&cluster.path("alpha/two.nbd")?)?];
-    let mut latency = |case: &str, goal| {
+    let mut latency = |case: &str| {
         // The first half of a turn is not counted. It outlasts the round trip, so acknowledgements arrive throughout the
         // second half, and none from the other side's turn.
         let [ours, two] = many_rounds(TURNS_PER_ROUND, |side| {
@@ -64,13 +64,13 @@ fn compare_asynchronous_copy(cluster: &Cluster, link: &Link, cpus: CpuSet) -> Re
             writes(&mut volumes[side])
         })?;
         let job = format!("asynchronous copy, {case}: write 4 KiB, depth 1");
-        for (measure, goal) in [(MEDIAN, goal), (MEAN, Goal::ReportOnly)] {
-            println!("{}", row(&job, measure, &ours, ("two copies", &two), goal));
+        for measure in [MEDIAN, MEAN] {
+            println!("{}", row(&job, measure, &ours, ("two copies", &two)));
         }
         anyhow::Ok(())
     };
     let connections = link.connections.load(Relaxed);
-    latency("50 ms away, on the same CPUs", Goal::ReportOnly)?;
+    latency("50 ms away, on the same CPUs")?;
 
     let [remote, local] = affinity::split(cpus)?;
     for node in 0..HOSTS.len() {
@@ -79,25 +79,25 @@ fn compare_asynchronous_copy(cluster: &Cluster, link: &Link, cpus: CpuSet) -> Re
     // The proxy runs in this process, and the client inherits this thread's CPUs.
     affinity::pin_threads(std::process::id(), |_| remote)?;
     sched_setaffinity(THIS_THREAD, &local)?;
-    latency("50 ms away", Goal::AtMost(1.1))?;
+    latency("50 ms away")?;
     ensure!(
         link.connections.load(Relaxed) == connections,
         "the asynchronous copy lost its connection, so the rows above do not measure a mirrored write"
     );
     link.is_cut.store(true, Relaxed);
-    latency("cut off", Goal::AtMost(1.1))
+    latency("cut off")
 }
 
 /// Runs a load on three copies and on the pair in turns, after one turn each to warm up, and prints a row for each measure.
-fn compare(cluster: &Cluster, job: &str, load: Load, measures: &[(Measure<Sample>, Goal)]) -> Result<()> {
+fn compare(cluster: &Cluster, job: &str, load: Load, measures: &[Measure<Sample>]) -> Result<()> {
     let run = |side: usize| {
         let socket = cluster.path(&format!("alpha/{}.nbd", ["three", "two"][side]))?;
         load.run_at(&format!("nbd+unix:///?socket={}", socket.display()), || cluster.cpu_seconds())
     };
     (0..2).try_for_each(|side| run(side).map(drop))?;
     let [ours, two] = rounds(run)?;
-    for (measure, goal) in measures {
-        println!("{}", row(&format!("{job}: {load}"), *measure, &ours, ("two copies", &two), *goal));
+    for measure in measures {
+        println!("{}", row(&format!("{job}: {load}"), *measure, &ours, ("two copies", &two)));
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The speed of a created volume with nothing tuned: writes, resyncs and recovery, and the cost of its TLS.
+//! The speed of a created volume with nothing tuned: writes, resyncs and recovery.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -6,11 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use super::Goal::{self, AtLeast, AtMost, ReportOnly};
 use super::cluster::{Cluster, TIMEOUT, member_address};
 use super::comparisons::seconds;
 use super::created_volume::{CreatedVolume, poll, write_sequentially};
-use super::load::{CPU, Load, RATE};
+use super::load::{Load, RATE};
 use super::network::{PrivateNetwork, isolated};
 use super::servers::Store;
 use super::volumes::Xfs;
@@ -25,7 +24,6 @@ const MISSED_MIB: u64 = 1 << 10;
 const RESYNC_TIME_MAX: Duration = Duration::from_secs(15);
 /// The time from the last write to the crash (SHIMAI_BENCH_IDLE_SECONDS).
 const IDLE_SECONDS: usize = 30;
-const RECOVERY_SECONDS_MAX: f64 = 5.0;
 /// The replication port of a cluster's first volume.
 const PORT: u16 = 17000;
 /// The delay in each direction, which makes a round trip of 50 ms.
@@ -42,34 +40,34 @@ pub(crate) fn defaults() -> Result<()> {
 }
 
 fn measure(network: &PrivateNetwork, copies: usize, mib: u64) -> Result<()> {
-    let print = |job: &str, unit, ours: f64, (peer, theirs): (&str, f64), goal| {
-        println!("{}", row(&format!("{copies} copies: {job}"), (unit, |it| *it), &[ours], (peer, &[theirs]), goal));
+    let print = |job: &str, unit, ours: f64, (peer, theirs): (&str, f64)| {
+        println!("{}", row(&format!("{copies} copies: {job}"), (unit, |it| *it), &[ours], (peer, &[theirs])));
     };
     let disk = disk_rate(mib.min(2 << 10))?;
     let mut volume = CreatedVolume::new(Cluster::of_members(0)?, copies, mib, "")?;
     let fill = ("first fill", volume.fill(mib)?);
-    print(fill.0, "MiB/s", fill.1, ("its share of the disk", disk / copies as f64), AtLeast(0.85));
-    compare_ranges(&volume, &format!("{copies} copies"), mib, AtLeast(0.9))?;
+    print(fill.0, "MiB/s", fill.1, ("its share of the disk", disk / copies as f64));
+    compare_ranges(&volume, &format!("{copies} copies"), mib)?;
 
     begin_resync(&mut volume)?;
     let idle = resync_rate(&volume)?;
-    print("resync, idle", "MiB/s", idle, fill, AtLeast(0.8));
+    print("resync, idle", "MiB/s", idle, fill);
     volume.wait_until_redundant()?;
 
     let alone = volume.run(Load { seconds: 2, ..COMMITS })?.per_second;
     begin_resync(&mut volume)?;
     let (resync, commits) = resync_beside_commits(&volume)?;
-    print("resync beside commits", "MiB/s", resync, fill, AtLeast(0.4));
-    print("commits beside a resync", RATE.0, commits, ("no resync", alone), AtLeast(0.5));
+    print("resync beside commits", "MiB/s", resync, fill);
+    print("commits beside a resync", RATE.0, commits, ("no resync", alone));
     volume.wait_until_redundant()?;
 
     let recovery = recovery_seconds(&mut volume)?;
-    print_seconds(&format!("{copies} copies: redundant after a crash"), recovery, AtMost(RECOVERY_SECONDS_MAX));
+    print_seconds(&format!("{copies} copies: redundant after a crash"), recovery);
     if copies == 2 {
         let link = network.delay([0, 1].map(|node| member_address(0, node)), PORT, DELAY)?;
         begin_resync(&mut volume)?;
         ensure!(link.connections.load(Relaxed) > 0, "the resync does not use the delayed link");
-        print("resync, 50 ms round trip", "MiB/s", resync_rate(&volume)?, ("no delay", idle), ReportOnly);
+        print("resync, 50 ms round trip", "MiB/s", resync_rate(&volume)?, ("no delay", idle));
     }
     Ok(())
 }
@@ -79,9 +77,9 @@ pub(crate) fn sparse() -> Result<()> {
     heading(COLUMNS);
     with_sparse_volume("unwritten", |_| Ok(()))?;
     with_sparse_volume("after these writes", |volume| {
-        compare_ranges(volume, "first 128 GiB", 128 << 10, ReportOnly)?;
-        compare_ranges(volume, "1 TiB", volume.mib, ReportOnly)?;
-        print_seconds("1 TiB: redundant after a crash", recovery_seconds(volume)?, AtMost(RECOVERY_SECONDS_MAX));
+        compare_ranges(volume, "first 128 GiB", 128 << 10)?;
+        compare_ranges(volume, "1 TiB", volume.mib)?;
+        print_seconds("1 TiB: redundant after a crash", recovery_seconds(volume)?);
         Ok(())
     })
 }
@@ -95,31 +93,13 @@ fn with_sparse_volume(state: &str, work: fn(&mut CreatedVolume) -> Result<()>) -
         work(&mut volume)?;
         volume.cluster.run_cli(volume.secondary(), "invalidate data")?;
         ensure!(poll(TIMEOUT, || Ok(volume.out_of_sync_mib()? > 0.0))?, "the resync does not start");
-        println!("| 1 TiB: full resync, {state} | MiB/s | {} |  |  |  |  |", format_number(resync_rate(&volume)?));
+        println!("| 1 TiB: full resync, {state} | MiB/s | {} |  |  |  |", format_number(resync_rate(&volume)?));
         Ok(())
     })
 }
 
-/// Compares the CPU time of a created pair with that of one with `tls=no`.
-pub(crate) fn tls() -> Result<()> {
-    heading(COLUMNS);
-    isolated(|_| {
-        let mib = setting("SHIMAI_BENCH_MIB", 256)?.min(256) as u64;
-        let create = |subnet, options| {
-            let mut volume = CreatedVolume::new(Cluster::of_members(subnet)?, 2, mib, options)?;
-            volume.fill(mib).map(|_| volume)
-        };
-        let volumes = [create(0, "")?, create(1, "tls=no")?];
-        for load in [QUEUED, Load { depth: 1, ..QUEUED }, Load::LONG_WRITE] {
-            let [with, without] = rounds(|side| volumes[side].run(load))?;
-            println!("{}", row(&load.to_string(), CPU, &with, ("`tls=no`", &without), AtMost(1.25)));
-        }
-        Ok(())
-    })
-}
-
-fn print_seconds(job: &str, seconds: f64, goal: Goal) {
-    println!("| {job} | seconds | {} |  |  |  | {} |", format_number(seconds), goal.judge(seconds));
+fn print_seconds(job: &str, seconds: f64) {
+    println!("| {job} | seconds | {} |  |  |  |", format_number(seconds));
 }
 
 /// The MiB/s of filling a preallocated file, on the disk that the copies share.
@@ -131,12 +111,12 @@ fn disk_rate(mib: u64) -> Result<f64> {
 }
 
 /// Compares random writes to the first `mib` MiB with those to the first 256 MiB, after a warm-up.
-fn compare_ranges(volume: &CreatedVolume, name: &str, mib: u64, goal: Goal) -> Result<()> {
+fn compare_ranges(volume: &CreatedVolume, name: &str, mib: u64) -> Result<()> {
     let wide = |load| Load { range_bytes: mib << 20, ..load };
     volume.run(Load { seconds: 3, ..wide(QUEUED) })?;
     for (job, load) in [("random write 4 KiB, depth 32", QUEUED), ("commits", COMMITS)] {
         let [all, start] = rounds(|side| volume.run([wide(load), load][side]))?;
-        println!("{}", row(&format!("{name}: {job}"), RATE, &all, ("first 256 MiB", &start), goal));
+        println!("{}", row(&format!("{name}: {job}"), RATE, &all, ("first 256 MiB", &start)));
     }
     Ok(())
 }

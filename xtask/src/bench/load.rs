@@ -27,7 +27,6 @@ pub(super) struct Load {
     pub(super) flush_every: u32,
 }
 
-#[derive(Default)]
 pub(super) struct Sample {
     pub(super) requests: f64,
     pub(super) per_second: f64,

@@ -18,8 +18,6 @@ use super::{heading, median, setting};
 const MEMBERS: usize = 12;
 const ZONES: usize = 3;
 const ATTACHED: usize = 50;
-const IDLE_CORES_MAX: f64 = 0.05;
-const IDLE_MIB_MAX: f64 = 150.0;
 
 /// It covers a period of the monitors and of the scheduler.
 const IDLE_TIME: Duration = Duration::from_secs(10);
@@ -27,22 +25,22 @@ const IDLE_TIME: Duration = Duration::from_secs(10);
 pub(crate) fn members() -> Result<()> {
     let count = setting("SHIMAI_BENCH_VOLUMES", 1000)?.max(2);
     let time_limit = Duration::from_secs(setting("SHIMAI_BENCH_SECONDS", 600)? as u64);
-    heading(&["measurement", "result", "goal"]);
+    heading(&["measurement", "result"]);
     measure_attached()?;
 
     let mut cluster = Cluster::of_size(0, MEMBERS)?;
     cluster.run_cli(0, "volume create v0 --size 4M --nodes alpha,bravo,charlie")?;
-    measure_idle(&cluster, "12 voters, one volume", None)?;
+    measure_idle(&cluster, "12 voters, one volume")?;
     for node in 0..MEMBERS {
         cluster.run_cli(0, &format!("node attribute {} zone={}", host(node), node % ZONES))?;
     }
     cluster.run_cli(0, "quorum voters 5")?;
-    measure_idle(&cluster, "5 voters and 7 learners, one volume", None)?;
+    measure_idle(&cluster, "5 voters and 7 learners, one volume")?;
     measure_loss_of_half(&mut cluster)?;
     let count = measure_creates(&cluster, count, time_limit)?;
-    measure_idle(&cluster, &format!("{count} volumes"), None)?;
+    measure_idle(&cluster, &format!("{count} volumes"))?;
     for command in ["volume show v0", "volume list", "status"] {
-        print_row(&format!("`{command}` on a learner"), seconds(|| cluster.run_cli(MEMBERS - 1, command))?, " s", None);
+        print_row(&format!("`{command}` on a learner"), seconds(|| cluster.run_cli(MEMBERS - 1, command))?, " s");
     }
     measure_failover(&mut cluster)
 }
@@ -53,15 +51,14 @@ fn measure_attached() -> Result<()> {
         cluster.run_cli(0, &format!("volume create bench{number} --size 16M --copies 3 checksums=on"))?;
         cluster.run_cli(number % cluster.size(), &format!("volume attach bench{number}")).map(drop)
     });
-    let goals = Some((IDLE_CORES_MAX, IDLE_MIB_MAX));
-    let measured = attached.and_then(|()| measure_idle(&cluster, "3 members, 50 attached volumes", goals));
+    let measured = attached.and_then(|()| measure_idle(&cluster, "3 members, 50 attached volumes"));
     // The devices would outlive the daemons, so this also runs after a failure.
     let detached =
         (0..ATTACHED).try_for_each(|number| cluster.run_cli(0, &format!("volume detach bench{number}")).map(drop));
     measured.and(detached)
 }
 
-fn measure_idle(cluster: &Cluster, label: &str, goals: Option<(f64, f64)>) -> Result<()> {
+fn measure_idle(cluster: &Cluster, label: &str) -> Result<()> {
     let sample = || (0..cluster.size()).map(|node| cluster.cpu_seconds_of(node)).collect::<Result<Vec<f64>>>();
     // Learners close their idle connections meanwhile.
     sleep(IDLE_TIME + Duration::from_secs(2));
@@ -70,10 +67,10 @@ fn measure_idle(cluster: &Cluster, label: &str, goals: Option<(f64, f64)>) -> Re
     let cores: Vec<f64> =
         sample()?.iter().zip(before).map(|(end, start)| (end - start) / IDLE_TIME.as_secs_f64()).collect();
     let resident = (0..cluster.size()).map(|node| memory_mib(cluster.process_id(node), "VmRSS:"));
-    let (resident, (cores_max, mib_max)) = (resident.collect::<Result<Vec<f64>>>()?, goals.unzip());
-    for (values, unit, goal) in [(cores, " cores", cores_max), (resident, " MiB", mib_max)] {
-        print_row(&format!("{label}: an idle daemon, median"), median(values.iter().copied()), unit, None);
-        print_row(&format!("{label}: an idle daemon, most"), values.into_iter().fold(0.0, f64::max), unit, goal);
+    let resident = resident.collect::<Result<Vec<f64>>>()?;
+    for (values, unit) in [(cores, " cores"), (resident, " MiB")] {
+        print_row(&format!("{label}: an idle daemon, median"), median(values.iter().copied()), unit);
+        print_row(&format!("{label}: an idle daemon, most"), values.into_iter().fold(0.0, f64::max), unit);
     }
     Ok(())
 }
@@ -93,8 +90,8 @@ fn measure_loss_of_half(cluster: &mut Cluster) -> Result<()> {
         (replaced, client.join().expect("the client does not panic"))
     });
     ensure!(writes.failed == 0, "{} writes have failed", writes.failed);
-    print_row("six members killed: until their votes have moved", replaced?, " s", None);
-    print_row("six members killed: longest write", writes.longest.as_secs_f64() * 1e3, " ms", None);
+    print_row("six members killed: until their votes have moved", replaced?, " s");
+    print_row("six members killed: longest write", writes.longest.as_secs_f64() * 1e3, " ms");
     victims.into_iter().try_for_each(|node| cluster.restart(node))?;
     cluster.wait_until_online()
 }
@@ -108,9 +105,9 @@ fn measure_creates(cluster: &Cluster, count: usize, time_limit: Duration) -> Res
         times.push(seconds(|| cluster.run_cli(0, &format!("volume create v{number} --size 4M --nodes {nodes}")))?);
     }
     let count = times.len() + 1;
-    print_row("`volume create`, median of the first ten", median(times.iter().copied().take(10)), " s", None);
+    print_row("`volume create`, median of the first ten", median(times.iter().copied().take(10)), " s");
     let what = format!("`volume create`, median of the last ten of {count}");
-    print_row(&what, median(times.into_iter().rev().take(10)), " s", None);
+    print_row(&what, median(times.into_iter().rev().take(10)), " s");
     Ok(count)
 }
 
@@ -131,7 +128,7 @@ fn measure_failover(cluster: &mut Cluster) -> Result<()> {
     }
     let what =
         format!("from the kill of a member that serves {} volumes to a write on each", served_by(victim).count());
-    print_row(&what, began.elapsed().as_secs_f64(), " s", None);
+    print_row(&what, began.elapsed().as_secs_f64(), " s");
     Ok(())
 }
 

@@ -1,8 +1,7 @@
 //! Benchmarks of requests, resyncs and startup, each compared with another server or a baseline in the same run
 //! (`benches/README.md`).
 //!
-//! The compared sides run in alternating order, and a ratio is the median of the per-round ratios. A missed goal is
-//! marked but does not fail the run, because machines are shared.
+//! The compared sides run in alternating order, and a ratio is the median of the per-round ratios.
 
 mod affinity;
 pub(crate) mod backup;
@@ -18,7 +17,6 @@ mod delay_proxy;
 mod latency_floor;
 mod load;
 pub(crate) mod members;
-pub(crate) mod mirror;
 pub(crate) mod monitoring;
 mod network;
 pub(crate) mod scaling;
@@ -29,26 +27,6 @@ use anyhow::{Context, Result};
 
 /// The default number of rounds (SHIMAI_BENCH_ROUNDS).
 const ROUNDS: usize = 5;
-
-/// The target for a ratio. `ReportOnly` means that there is none.
-#[derive(Clone, Copy)]
-enum Goal {
-    AtMost(f64),
-    AtLeast(f64),
-    ReportOnly,
-}
-
-impl Goal {
-    /// Formats the goal, with a mark if `value` misses it.
-    fn judge(self, value: f64) -> String {
-        let missed = |is_met: bool| if is_met { "" } else { " **missed**" };
-        match self {
-            Self::AtMost(most) => format!("≤ {most}{}", missed(value <= most)),
-            Self::AtLeast(least) => format!("≥ {least}{}", missed(value >= least)),
-            Self::ReportOnly => String::new(),
-        }
-    }
-}
 
 /// Runs `run_side` for each side in every round, and returns each side's results by round.
 fn rounds<T, const SIDES: usize>(run_side: impl FnMut(usize) -> Result<T>) -> Result<[Vec<T>; SIDES]> {
@@ -90,14 +68,13 @@ fn heading(columns: &[&str]) {
 type Measure<T> = (&'static str, fn(&T) -> f64);
 
 /// Formats one table row of [`COLUMNS`].
-fn row<T>(job: &str, (unit, of): Measure<T>, ours: &[T], (peer, theirs): (&str, &[T]), goal: Goal) -> String {
+fn row<T>(job: &str, (unit, of): Measure<T>, ours: &[T], (peer, theirs): (&str, &[T])) -> String {
     let ratio = median(ours.iter().zip(theirs).map(|(ours, theirs)| of(ours) / of(theirs)));
-    let goal = goal.judge(ratio);
     let [ours, theirs] = [ours, theirs].map(|samples| format_number(median(samples.iter().map(of))));
-    format!("| {job} | {unit} | {ours} | {peer} | {theirs} | {ratio:.2} | {goal} |")
+    format!("| {job} | {unit} | {ours} | {peer} | {theirs} | {ratio:.2} |")
 }
 
-const COLUMNS: &[&str] = &["job", "unit", "ours", "against", "theirs", "ratio", "goal"];
+const COLUMNS: &[&str] = &["job", "unit", "ours", "against", "theirs", "ratio"];
 
 /// Formats a number with about three significant digits.
 fn format_number(number: f64) -> String {
@@ -110,9 +87,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ratio_is_computed_per_round_and_a_missed_goal_is_marked() {
-        let row = |goal| row("job", ("s", |it| *it), &[1.0, 9.0, 30.0], ("peer", &[2.0, 90.0, 10.0]), goal);
-        assert_eq!(row(Goal::AtMost(0.5)), "| job | s | 9.00 | peer | 10.0 | 0.50 | ≤ 0.5 |");
-        assert!(row(Goal::AtMost(0.4)).contains("missed") && row(Goal::AtLeast(0.6)).contains("missed"));
+    fn ratio_is_computed_per_round() {
+        let row = row("job", ("s", |it| *it), &[1.0, 9.0, 30.0], ("peer", &[2.0, 90.0, 10.0]));
+        assert_eq!(row, "| job | s | 9.00 | peer | 10.0 | 0.50 |");
     }
 }

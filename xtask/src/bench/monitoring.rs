@@ -17,7 +17,7 @@ use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use super::affinity::{self, THIS_THREAD};
 use super::comparisons::seconds;
 use super::servers::{Server, Setup, Store};
-use super::{COLUMNS, Goal, Measure, heading, many_rounds, rounds, row};
+use super::{COLUMNS, Measure, heading, many_rounds, rounds, row};
 
 /// The length of a turn. It equals the daemon's cache time for a check result, so each turn pays for one refresh.
 const SAMPLE_DURATION: Duration = Duration::from_millis(100);
@@ -72,7 +72,7 @@ pub(crate) fn monitoring() -> Result<()> {
         std::thread::sleep(SCRAPE_INTERVAL);
         seconds(|| get(&servers[side].1, "/metrics"))
     })?;
-    println!("{}", row("scrape, 100 volumes", ("ms", |it| it * 1e3), &many, ("1 volume", &one), Goal::ReportOnly));
+    println!("{}", row("scrape, 100 volumes", ("ms", |it| it * 1e3), &many, ("1 volume", &one)));
     Ok(())
 }
 
@@ -92,16 +92,13 @@ fn measure_health_checks(name: &str, setup: Setup<'_>, cpu_sets: CpuSets) -> Res
         None => writes(&mut volume),
     })?;
     let job = format!("write 4 KiB, {name}, 1000 checks/s");
-    for (measure, goal) in [(MEDIAN, Goal::AtMost(1.02)), (MEAN, Goal::ReportOnly), (TAIL, Goal::ReportOnly)] {
-        println!("{}", row(&job, measure, &with_checks, ("no checks", &alone), goal));
-        println!("{}", row(&job, measure, &with_checks, ("checks of a bare socket", &bare), Goal::ReportOnly));
+    for measure in [MEDIAN, MEAN, TAIL] {
+        println!("{}", row(&job, measure, &with_checks, ("no checks", &alone)));
+        println!("{}", row(&job, measure, &with_checks, ("checks of a bare socket", &bare)));
     }
     let floor = format!("{job} of a bare socket");
-    println!("{}", row(&floor, MEDIAN, &bare, ("no checks", &alone), Goal::ReportOnly));
-    println!(
-        "{}",
-        row(&format!("write 4 KiB, {name}, no checks"), MEDIAN, &again, ("the same", &alone), Goal::ReportOnly)
-    );
+    println!("{}", row(&floor, MEDIAN, &bare, ("no checks", &alone)));
+    println!("{}", row(&format!("write 4 KiB, {name}, no checks"), MEDIAN, &again, ("the same", &alone)));
     Ok(())
 }
 

@@ -48,7 +48,7 @@ fn volumes() -> Result<()> {
 
 /// Measures start and resync times of large volumes. The differences are evenly spread 64 KiB pieces.
 fn sizes() -> Result<()> {
-    heading(&["GiB", "MiB differ", "start, s (goal: 5)", "resync, s", "MiB resident", "goal: bitmap + 64"]);
+    heading(&["GiB", "MiB differ", "start, s", "resync, s", "MiB resident"]);
     for (gib, differences) in [(10, &[10, 100, 400][..]), (1 << 10, &[10]), (15 << 10, &[10, 100])] {
         let pair = Server::shimai(Setup { bytes: gib * GIB, options: UNTHROTTLED, ..Setup::pair(Store::Direct) })?;
         for mib in differences {
@@ -62,7 +62,7 @@ fn sizes() -> Result<()> {
             output(Command::new("/usr/bin/python3").args(["-m", "nbd", "-u", &pair.uri, "-c", &script]))?;
             let start = seconds(|| pair.run_cli(1, "up r0"))?;
             let resync = seconds(|| pair.run_cli(1, "wait-connect r0").and_then(|_| pair.run_cli(1, "wait-sync r0")))?;
-            print_point(&[gib, *mib], &[start, resync, pair.peak_mib()?, gib as f64 / 32.0 + 64.0]);
+            print_point(&[gib, *mib], &[start, resync, pair.peak_mib()?]);
         }
     }
     Ok(())

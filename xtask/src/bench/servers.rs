@@ -106,28 +106,6 @@ impl Server {
         Self::third_party(store, Command::new("qemu-nbd").args(arguments))
     }
 
-    /// Starts a qemu-nbd whose `quorum` driver writes to its own image and to a second qemu-nbd, both with O_DIRECT. They
-    /// use a unix socket, because over TCP the queued writes of QEMU 7.2 stall for about 40 ms at a time.
-    pub(super) fn qemu_mirror() -> Result<Self> {
-        let mut server = Self::at(Store::Direct, "nbd")?;
-        let [socket, link, own, other] = ["nbd", "link", "alpha.img", "bravo.img"].map(|it| server.path(it));
-        [&own, &other].into_iter().try_for_each(|image| make_image(image, IMAGE_BYTES).and_then(|()| evict(image)))?;
-        let common = ["--persistent", "--shared=8", "--cache=none"];
-        let mut second = Command::new("qemu-nbd");
-        second.args(common).args(["--format=raw", "--aio=io_uring", "--socket"]).args([&link, &other]);
-        server.start(&mut second, &link)?;
-        let options = format!(
-            "driver=quorum,vote-threshold=2,read-pattern=fifo,children.0.driver=file,children.0.filename={},\
-             children.0.aio=io_uring,children.0.cache.direct=on,children.1.driver=nbd,children.1.server.type=unix,\
-             children.1.server.path={}",
-            own.display(),
-            link.display()
-        );
-        let mut first = Command::new("qemu-nbd");
-        server.start(first.args(common).arg("--socket").arg(&socket).args(["--image-opts", &options]), &socket)?;
-        Ok(server)
-    }
-
     /// Starts a third-party server, appending the socket and the image to `command`.
     fn third_party(store: Store, command: &mut Command) -> Result<Self> {
         let mut server = Self::at(store, "nbd")?;

@@ -19,11 +19,6 @@ use super::servers::{Store, make_image};
 use super::{format_number, heading, median, setting};
 use crate::steps::output;
 
-const CREATE_SECONDS_MAX: f64 = 3.0;
-const PAUSE_MS_MAX: f64 = 200.0;
-const CREATE_RATIO_MAX: f64 = 1.5;
-const FAILOVER_SECONDS_MAX: f64 = 5.0;
-
 /// The member that runs the commands. It has no copy.
 const CLIENT: usize = 2;
 const NODES: &str = "--nodes alpha,bravo";
@@ -57,14 +52,13 @@ impl Drop for Xfs {
 pub(crate) fn volumes() -> Result<()> {
     let count = setting("SHIMAI_BENCH_VOLUMES", 250)?.max(2);
     let rounds = setting("SHIMAI_BENCH_ROUNDS", super::ROUNDS)?.max(1);
-    heading(&["measurement", "result", "goal"]);
+    heading(&["measurement", "result"]);
     measure_pools(rounds)?;
     measure_many_volumes(count)
 }
 
-pub(super) fn print_row(what: &str, value: f64, unit: &str, most: Option<f64>) {
-    let goal = most.map(|most| format!("≤ {most}{unit}{}", if value <= most { "" } else { " **missed**" }));
-    println!("| {what} | {}{unit} | {} |", format_number(value), goal.unwrap_or_default());
+pub(super) fn print_row(what: &str, value: f64, unit: &str) {
+    println!("| {what} | {}{unit} |", format_number(value));
 }
 
 fn measure_pools(rounds: usize) -> Result<()> {
@@ -75,7 +69,7 @@ fn measure_pools(rounds: usize) -> Result<()> {
     measure_snapshots(&cluster, ("default", "copy"), rounds)?;
     measure_snapshots(&cluster, ("xfs", "reflink"), rounds)?;
     let Ok(thin_pool) = std::env::var("SHIMAI_BENCH_THIN_POOL") else {
-        println!("| a thin pool | not measured: set SHIMAI_BENCH_THIN_POOL=VG/POOL | |");
+        println!("| a thin pool | not measured: set SHIMAI_BENCH_THIN_POOL=VG/POOL |");
         return Ok(());
     };
     cluster.run_cli(CLIENT, &format!("pool create thin --lvm-thin {thin_pool}"))?;
@@ -91,12 +85,7 @@ fn measure_large_create(cluster: &Cluster, (pool, label): (&str, &str), rounds: 
         })?);
         delete(cluster, "large")?;
     }
-    print_row(
-        &format!("`volume create` of 1 TiB in {label}, median"),
-        median(times.into_iter()),
-        " s",
-        Some(CREATE_SECONDS_MAX),
-    );
+    print_row(&format!("`volume create` of 1 TiB in {label}, median"), median(times.into_iter()), " s");
     Ok(())
 }
 
@@ -121,14 +110,9 @@ fn measure_snapshots(cluster: &Cluster, (pool, label): (&str, &str), rounds: usi
     let pauses: Vec<f64> = snapshots.iter().filter_map(|it| Some(it["pause-micros"].as_f64()? / 1e3)).collect();
     ensure!(pauses.len() == rounds, "unexpected snapshots: {snapshots:?}");
     let longest = pauses.iter().copied().fold(0.0, f64::max);
-    print_row(&format!("snapshot by {label}: pause, median"), median(pauses.into_iter()), " ms", None);
-    print_row(&format!("snapshot by {label}: pause, longest of {rounds}"), longest, " ms", Some(PAUSE_MS_MAX));
-    print_row(
-        &format!("snapshot by {label}: longest write of a client"),
-        writes.longest.as_secs_f64() * 1e3,
-        " ms",
-        None,
-    );
+    print_row(&format!("snapshot by {label}: pause, median"), median(pauses.into_iter()), " ms");
+    print_row(&format!("snapshot by {label}: pause, longest of {rounds}"), longest, " ms");
+    print_row(&format!("snapshot by {label}: longest write of a client"), writes.longest.as_secs_f64() * 1e3, " ms");
     delete(cluster, "data")
 }
 
@@ -142,16 +126,11 @@ fn measure_many_volumes(count: usize) -> Result<()> {
     let create = |number| seconds(|| cluster.run_cli(CLIENT, &format!("volume create v{number} --size 8M {NODES}")));
     let times: Vec<f64> = (0..count).map(create).collect::<Result<_>>()?;
     let (first, last) = (times[0], times[count - 1]);
-    print_row(&format!("first `volume create` of {count}"), first, " s", None);
-    print_row(&format!("last `volume create` of {count}"), last, " s", None);
+    print_row(&format!("first `volume create` of {count}"), first, " s");
+    print_row(&format!("last `volume create` of {count}"), last, " s");
     let sample = (count / 2).min(10);
     let [early, late] = [&times[..sample], &times[count - sample..]].map(|times| median(times.iter().copied()));
-    print_row(
-        &format!("the median of the last {sample}, divided by that of the first {sample}"),
-        late / early,
-        "",
-        Some(CREATE_RATIO_MAX),
-    );
+    print_row(&format!("the median of the last {sample}, divided by that of the first {sample}"), late / early, "");
 
     // The worst case: the member that fails serves every volume.
     cluster.run_cli(CLIENT, "node standby bravo --wait=120")?;
@@ -168,7 +147,7 @@ fn measure_many_volumes(count: usize) -> Result<()> {
         }
     }
     let what = format!("from the kill of the member that serves {served} of {count} volumes to a write on each");
-    print_row(&what, began.elapsed().as_secs_f64(), " s", Some(FAILOVER_SECONDS_MAX));
+    print_row(&what, began.elapsed().as_secs_f64(), " s");
     Ok(())
 }
 

@@ -19,7 +19,6 @@ text { font: 12px sans-serif; fill: #1f2328 }
 .back { fill: #ffffff; stroke: #d1d9e0 }
 .grid { stroke: #d1d9e0 }
 .even { stroke: #59636e; stroke-dasharray: 3 3 }
-.goal { stroke: #1f2328; stroke-width: 2.5 }
 .first { fill: #3d8fdb }
 .second { fill: #e69f00 }
 @media (prefers-color-scheme: dark) {
@@ -28,7 +27,6 @@ text { font: 12px sans-serif; fill: #1f2328 }
   .back { fill: #0d1117; stroke: #3d444d }
   .grid { stroke: #3d444d }
   .even { stroke: #b1bac4 }
-  .goal { stroke: #f0f6fc }
 }";
 
 /// Returns the text of the SVG file.
@@ -60,9 +58,9 @@ struct Scale {
 }
 
 impl Scale {
-    /// Returns a scale that covers 1, and every ratio and goal of the table.
+    /// Returns a scale that covers 1, and every ratio of the table.
     fn of(table: &Table) -> Self {
-        let largest = table.rows.iter().flat_map(|row| row.ratios.iter().copied().chain(row.goal)).fold(1.0, f64::max);
+        let largest = table.rows.iter().flat_map(|row| row.ratios.iter().copied()).fold(1.0, f64::max);
         let step = [0.25, 0.5, 1.0, 2.0, 5.0].into_iter().find(|step| largest / step <= 8.0).unwrap_or(20.0);
         Self { step, steps: (largest / step).ceil() as u32 }
     }
@@ -100,12 +98,9 @@ impl Canvas {
             self.text("minor", "start", x + 18.0, top + 10.0, name);
             x += 160.0;
         }
-        for (class, name, x) in
-            [("goal", "Goal", AXIS[0]), ("even", "Equal speed; a longer bar is faster", AXIS[0] + 70.0)]
-        {
-            self.line(class, x, top - 1.0, top + BAR_HEIGHT + 1.0);
-            self.text("minor", "start", x + 8.0, top + 10.0, name);
-        }
+        let x = AXIS[0] + 70.0;
+        self.line("even", x, top - 1.0, top + BAR_HEIGHT + 1.0);
+        self.text("minor", "start", x + 8.0, top + 10.0, "Equal speed; a longer bar is faster");
         self.top += 24.0;
     }
 
@@ -118,9 +113,6 @@ impl Canvas {
             let top = middle - half + BAR_HEIGHT * index as f64;
             self.bar(class, AXIS[0], scale.x(*ratio), top);
             self.text("label", "end", WIDTH - MARGIN, top + 10.0, &format!("{ratio:.2}"));
-        }
-        if let Some(goal) = row.goal {
-            self.line("goal", scale.x(goal), middle - half - 3.0, middle + half + 2.0);
         }
         self.top += ROW_HEIGHT;
     }
@@ -147,11 +139,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bar_and_goal_are_proportional_and_text_is_escaped() {
-        let row = Row { workload: "a < b & c".into(), peer: "other".into(), ratios: vec![1.5], goal: Some(3.0) };
+    fn bar_is_proportional_and_text_is_escaped() {
+        let row = Row { workload: "a < b & c".into(), peer: "other".into(), ratios: vec![0.5] };
         let chart = draw(&[Table { title: "Speed".into(), series: vec!["Ratio".into()], rows: vec![row] }]);
-        // The goal is the largest number, so it is at the end of the axis, and the bar covers half of the axis.
-        for part in [r#"class="goal" x1="700.0""#, r#"width="180.0""#, ">a &lt; b &amp; c<", ">1.50<"] {
+        // Equal speed is at the end of the axis, and the bar covers half of the axis.
+        for part in [r#"class="even" x1="700.0""#, r#"width="180.0""#, ">a &lt; b &amp; c<", ">0.50<"] {
             assert!(chart.contains(part), "{part} is not in {chart}");
         }
     }

@@ -1,4 +1,4 @@
-//! Reads the ratios and goals of a benchmark from its Markdown table.
+//! Reads the ratios of a benchmark from its Markdown table.
 
 use anyhow::{Context, Result, ensure};
 
@@ -18,7 +18,6 @@ pub(super) struct Row {
     pub(super) peer: String,
     /// One ratio for each series.
     pub(super) ratios: Vec<f64>,
-    pub(super) goal: Option<f64>,
 }
 
 /// The chart has this many colours.
@@ -62,15 +61,8 @@ fn row(header: &[String], series: &[String], line: &str) -> Result<Row> {
         let column = header.iter().position(|it| it == name);
         column.map(|it| cells[it].as_str()).with_context(|| format!("the table has no column \"{name}\""))
     };
-    let goal = match cell("Goal")?.trim_end_matches("missed").trim() {
-        "" => None,
-        text => {
-            let least = text.strip_prefix('≥');
-            Some(ratio(least.with_context(|| format!("the goal \"{text}\" lacks ≥; a longer bar must mean faster"))?)?)
-        }
-    };
     let ratios = series.iter().map(|name| ratio(cell(name)?)).collect::<Result<_>>()?;
-    Ok(Row { workload: cell("Workload")?.to_owned(), peer: cell("Compared with")?.to_owned(), ratios, goal })
+    Ok(Row { workload: cell("Workload")?.to_owned(), peer: cell("Compared with")?.to_owned(), ratios })
 }
 
 /// Splits a line of a table into its cells, without the marks for code and bold text.
@@ -93,10 +85,10 @@ mod tests {
 
 Command: `run`.
 
-| Workload | Compared with | Ratio by size | Ratio by time | Goal |
-|---|---|---|---|---|
-| write | `other` | 0.50 | 1.25 | ≥ 1 **missed** |
-| read | disk | 2.00 | 3.00 |  |
+| Workload | Compared with | Ratio by size | Ratio by time |
+|---|---|---|---|
+| write | `other` | 0.50 | 1.25 |
+| read | disk | 2.00 | 3.00 |
 
 ## Next
 
@@ -105,16 +97,15 @@ Command: `run`.
 
     #[test]
     fn table_after_the_command_is_read() {
-        let row = |workload: &str, peer: &str, ratios: [f64; 2], goal| Row {
+        let row = |workload: &str, peer: &str, ratios: [f64; 2]| Row {
             workload: workload.into(),
             peer: peer.into(),
             ratios: ratios.into(),
-            goal,
         };
         let expected = Table {
             title: "Speed".into(),
             series: vec!["Ratio by size".into(), "Ratio by time".into()],
-            rows: vec![row("write", "other", [0.5, 1.25], Some(1.0)), row("read", "disk", [2.0, 3.0], None)],
+            rows: vec![row("write", "other", [0.5, 1.25]), row("read", "disk", [2.0, 3.0])],
         };
         assert_eq!(find(PAGE, "run").unwrap(), expected);
     }
@@ -125,10 +116,9 @@ Command: `run`.
             ("`run`", "`walk`", "no line has \"Command: `run`\""),
             ("`run`.\n", "`run`.\n## Other\n", "line 3: no table follows in this section"),
             ("Ratio", "Share", "line 5: 1 to 2 columns must start with \"Ratio\""),
-            ("Goal", "Aim", "line 7: the table has no column \"Goal\""),
-            ("≥ 1", "≤ 1", "line 7: the goal \"≤ 1\" lacks ≥; a longer bar must mean faster"),
+            ("Workload", "Job", "line 7: the table has no column \"Workload\""),
             ("3.00", "NaN", "line 8: \"NaN\" is not a ratio from 0 to 100"),
-            ("| disk ", "", "line 8: the row has 4 cells, but the table has 5 columns"),
+            ("| disk ", "", "line 8: the row has 3 cells, but the table has 4 columns"),
         ] {
             assert_eq!(format!("{:#}", find(&PAGE.replace(from, to), "run").unwrap_err()), expected);
         }
