@@ -2,18 +2,19 @@
 //!
 //! - The table of slots grows with the workload, up to what the ring on disk can describe.
 //! - An extent is *retired*, which empties its slot, after [`UNUSED_TICKS`] without a write to it, or after
-//!   [`QUIET_TICKS`] without a write to the volume.
+//!   [`QUIET_TICKS`] without a write to the volume. The latest extents stay longer, within the limits of [`Retention`].
 //! - A full table retires a batch of extents at once, so that most records remove nothing and need no preflush.
 //! - *Expected* extents get a slot although no request waits for them.
 //!
 //! Invariants: retiring is an eviction, with the same rules. An expected extent is hot only once its record is durable.
+//! [`Retention`] bounds what a crash resyncs beyond the extents of the last minute.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
 use shimai_model::mutants::Mutant;
-use shimai_model::units::ExtentIndex;
+use shimai_model::units::{EXTENT_SECTORS, ExtentIndex, SectorRange};
 
 use super::index::SlotIndex;
 use super::sequential::SequentialWriters;
@@ -28,21 +29,67 @@ const UNUSED_TICKS: u32 = 12;
 const QUIET_TICKS: u32 = 3;
 /// The most expected extents that wait for a record. Further ones are logged when their writes arrive.
 const EXPECTED_MAX: usize = 4 * UPDATES_MAX;
+/// The end of an extent, in which a write has the next extent logged: 512 KiB, or four queues of 32 writes of 4 KiB.
+const TAIL_SECTORS: u64 = EXTENT_SECTORS / 8;
+
+/// How many of the most recently used extents stay logged although they are due to retire, and for how long.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct Retention {
+    extents: usize,
+    /// Replaces `extents` while the whole volume is not written.
+    quiet_extents: usize,
+    ticks: u32,
+}
+
+impl Default for Retention {
+    /// 16 GiB, or 256 MiB of a quiet volume, for ten minutes. At 20 random writes a second over 8 GiB, 0.3 % of the writes
+    /// come later than that after the previous one to their extent.
+    fn default() -> Self {
+        Self { extents: 4096, quiet_extents: 64, ticks: 120 }
+    }
+}
+
+impl Retention {
+    /// Limits that a simulation of a few extents and seconds reaches. The smallest log keeps nothing.
+    pub fn scaled_down(slots_max: u16) -> Self {
+        let extents = usize::from(slots_max.saturating_sub(SLOTS_MIN)).min(8);
+        Self { extents, quiet_extents: extents / 4, ticks: UNUSED_TICKS + 2 }
+    }
+}
+
+/// The extents that a tick retires, by the tick in which they became idle.
+#[derive(Clone, Copy, Debug)]
+struct Expiry {
+    all_before: u32,
+    /// Applies only while more than `retained` extents are idle.
+    surplus_before: u32,
+    retained: usize,
+}
+
+impl Expiry {
+    fn includes(self, idle_since: u32, idle_count: usize) -> bool {
+        let is_retained =
+            idle_count <= self.retained && !Mutant::NoExtentIsRetained.active() || Mutant::RetentionHasNoLimit.active();
+        idle_since < if is_retained { self.all_before } else { self.surplus_before }
+    }
+}
 
 /// The state that only an automatic log has.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Automatic {
     writers: SequentialWriters,
     expected: BTreeSet<ExtentIndex>,
-    /// While extents are being retired: the tick before which they became idle.
-    retire_before: Option<u32>,
+    retention: Retention,
+    /// Set while extents are being retired.
+    expiry: Option<Expiry>,
 }
 
 impl Automatic {
     /// True if a record may be due although no request waits.
     #[inline]
     pub(super) fn has_work(&self) -> bool {
-        self.retire_before.is_some() || !self.expected.is_empty()
+        self.expiry.is_some() || !self.expected.is_empty()
     }
 }
 
@@ -50,7 +97,14 @@ impl ActivityLog {
     /// An empty automatic log that may grow to `slots_max` slots, for a freshly initialised ring.
     #[doc(hidden)]
     pub fn automatic(slots_max: u16) -> Self {
-        Self { automatic: Some(Automatic::default()), slots_max: slots_max.max(SLOTS_MIN), ..Self::new(SLOTS_MIN, 0) }
+        Self::with_retention(slots_max, Retention::default())
+    }
+
+    /// As [`Self::automatic`], with other limits.
+    #[doc(hidden)]
+    pub fn with_retention(slots_max: u16, retention: Retention) -> Self {
+        let automatic = Some(Automatic { retention, ..Automatic::default() });
+        Self { automatic, slots_max: slots_max.max(SLOTS_MIN), ..Self::new(SLOTS_MIN, 0) }
     }
 
     #[doc(hidden)]
@@ -66,6 +120,22 @@ impl ActivityLog {
             && !Mutant::NoLoggingAhead.active()
         {
             self.expect_writes(ahead.start..ahead.end.min(volume_extents));
+        }
+    }
+
+    /// As [`Self::predict_after`], and also expects the next extent if the write is near the end of a hot one.
+    ///
+    /// That rule has no state, so it serves any number of small writers, however slow, from their first extent on.
+    #[inline]
+    #[doc(hidden)]
+    pub fn predict_after_write(&mut self, range: SectorRange, volume_extents: u32) {
+        let (_, last) = range.extents();
+        self.predict_after(last, volume_extents);
+        let next = last.0 + 1;
+        let is_in_tail = range.end().0 + TAIL_SECTORS > u64::from(next) * EXTENT_SECTORS;
+        let is_off = Mutant::NoLoggingAhead.active() || Mutant::ExtentTailLogsNothing.active();
+        if is_in_tail && next < volume_extents && self.slot_of.contains(last) && !is_off {
+            self.expect_writes(next..next + 1);
         }
     }
 
@@ -89,7 +159,10 @@ impl ActivityLog {
         let now = self.idle.tick();
         let is_quiet = self.pinned_count() == 0 && self.idle.latest_since().is_some_and(|it| now - it > QUIET_TICKS);
         if let Some(automatic) = self.automatic.as_mut().filter(|_| !Mutant::IdleExtentsStayLogged.active()) {
-            automatic.retire_before = Some(if is_quiet { now } else { now.saturating_sub(UNUSED_TICKS) });
+            let Retention { extents, quiet_extents, ticks } = automatic.retention;
+            let (surplus_before, retained) =
+                if is_quiet { (now, quiet_extents) } else { (now.saturating_sub(UNUSED_TICKS), extents) };
+            automatic.expiry = Some(Expiry { all_before: now.saturating_sub(ticks), surplus_before, retained });
         }
     }
 
@@ -138,11 +211,13 @@ impl ActivityLog {
     /// Uses the rest of a record with so many `updates` to retire extents, and appends them to `evicted`.
     pub(super) fn retire(&mut self, updates: usize, kept: &BTreeSet<ExtentIndex>, evicted: &mut Vec<ExtentIndex>) {
         let Some(automatic) = &mut self.automatic else { return };
-        let (room, before) = (UPDATES_MAX - updates, automatic.retire_before.unwrap_or(0));
+        let room = UPDATES_MAX - updates;
         // A record that evicts has a preflush anyway.
         let spare = if evicted.is_empty() { 0 } else { self.slots.len() / 8 };
         for slot in self.idle.iter() {
-            if self.retiring.len() == room || self.retiring.len() >= spare && self.idle.since(slot) >= before {
+            let idle_count = self.idle.len() - self.retiring.len();
+            let is_due = automatic.expiry.is_some_and(|expiry| expiry.includes(self.idle.since(slot), idle_count));
+            if self.retiring.len() == room || self.retiring.len() >= spare && !is_due {
                 break;
             }
             let extent = self.slots[usize::from(slot)].expect("an idle slot holds an extent");
@@ -154,7 +229,7 @@ impl ActivityLog {
         }
         self.retiring.iter().for_each(|slot| self.idle.remove(*slot));
         if self.retiring.len() < room {
-            automatic.retire_before = None;
+            automatic.expiry = None;
         }
     }
 

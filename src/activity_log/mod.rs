@@ -35,7 +35,7 @@ use shimai_model::units::ExtentIndex;
 
 use self::automatic::Automatic;
 #[doc(hidden)]
-pub use self::automatic::TICK;
+pub use self::automatic::{Retention, TICK};
 use self::idle::IdleSlots;
 use self::index::SlotIndex;
 pub use self::plan::{CONTEXT_MAX, Plan, UPDATES_MAX};

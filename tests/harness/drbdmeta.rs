@@ -3,7 +3,6 @@
 use super::configuration::{Format, MetaDisk};
 use super::load::BLOCK;
 use super::tools::{run, tool};
-use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The location and format of one volume's metadata.
@@ -25,7 +24,7 @@ impl MetadataLocation {
 
     /// Copies the file to `copy` and returns its `MetadataLocation`, for commands that modify metadata.
     pub(crate) fn copied_to(&self, copy: &Path) -> Self {
-        fs::copy(&self.file, copy).expect("there is room");
+        run(tool("cp").arg("--sparse=always").arg(&self.file).arg(copy));
         Self { file: copy.to_owned(), ..self.clone() }
     }
 

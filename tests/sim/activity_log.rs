@@ -13,7 +13,9 @@ pub(crate) fn draw_log_scale(seed: u64) -> LogScale {
     rng.coin().then(|| (Duration::from_millis(rng.spread(5, 200)), *rng.pick(&[67, 72, 65_534])))
 }
 
-/// True if an extent may be in the log without a write: it is one of the 16 after three consecutive written ones.
+/// True if an extent may be in the log without a write: it follows a written one, or is one of the 16 after three
+/// consecutive written ones.
 pub(crate) fn may_be_logged_ahead(scale: LogScale, extent: u64, is_written: impl Fn(u64) -> bool) -> bool {
-    scale.is_some() && (extent.saturating_sub(16).max(2)..extent).any(|last| (last - 2..=last).all(&is_written))
+    let follows_run = (extent.saturating_sub(16).max(2)..extent).any(|last| (last - 2..=last).all(&is_written));
+    scale.is_some() && (follows_run || extent.checked_sub(1).is_some_and(is_written))
 }

@@ -270,6 +270,12 @@ pub enum Mutant {
     PreflushBeforeEveryRecord = 258,
     /// An automatic activity log has only `al-extents` slots.
     ActivityLogDoesNotGrow = 259,
+    /// An automatic activity log retires even its latest extents after a minute, or when the volume is quiet.
+    NoExtentIsRetained = 440,
+    /// An automatic activity log retains any number of unused extents.
+    RetentionHasNoLimit = 441,
+    /// A write near the end of an extent does not have the next one logged.
+    ExtentTailLogsNothing = 442,
     /// A link that carries pings but no data is kept.
     StalledLinkIsKept = 235,
     /// A hung or slow disk is left behind although the other copies are no better.

@@ -2,7 +2,12 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use shimai_model::units::{EXTENT_SECTORS, Sector, SectorRange};
+
 use crate::*;
+
+const EXTENT_BLOCKS: u64 = EXTENT_SECTORS / 8;
+const MINUTE_TICKS: u64 = 60 / TICK.as_secs();
 
 struct Fixture {
     log: ActivityLog,
@@ -38,6 +43,13 @@ impl Fixture {
         self.log.complete(first, last);
     }
 
+    /// Writes 4 KiB to a volume of 8 GiB, as the replica does.
+    fn write_block(&mut self, block: u64) {
+        let range = SectorRange { start: Sector(block * 8), sectors: 8 };
+        self.log.predict_after_write(range, 2048);
+        self.write(range.extents().0.0, 1);
+    }
+
     fn tick(&mut self) {
         self.log.tick();
         self.write_records();
@@ -60,7 +72,7 @@ fn ring_describes_every_hot_extent_while_the_table_grows_evicts_and_retires() {
     for step in 0..300 {
         fixture.write(random.u32(0..20_000), random.u32(1..=64));
         if step > 150 && step % 3 == 0 {
-            fixture.tick();
+            (0..3).for_each(|_| fixture.tick());
         }
         let logged = fixture.replayed().len();
         assert!(step != 150 || logged > 2600, "{logged}");
@@ -77,12 +89,16 @@ fn largest_log_evicts_only_beyond_its_slots_and_then_in_batches() {
 }
 
 #[test]
-fn quiet_volume_retires_all_extents() {
+fn quiet_volume_keeps_its_latest_extents_for_ten_minutes() {
     let mut fixture = Fixture::new(8);
     (0..4).for_each(|index| fixture.write(index * 50, 50));
     (0..3).for_each(|_| fixture.tick());
     assert_eq!(fixture.replayed().len(), 200);
     fixture.tick();
+    for _ in 4..=10 * MINUTE_TICKS {
+        assert_eq!(fixture.replayed(), Vec::from_iter(136..200));
+        fixture.tick();
+    }
     assert!(fixture.replayed().is_empty() && !fixture.log.needs_ticks());
 }
 
@@ -91,7 +107,7 @@ fn busy_volume_retires_only_extents_that_are_unused_and_not_pinned() {
     let mut fixture = Fixture::new(8);
     fixture.write(0, 3);
     fixture.log.begin(0, ExtentIndex(0), ExtentIndex(0));
-    for _ in 0..13 {
+    for _ in 0..=10 * MINUTE_TICKS {
         assert_eq!(fixture.replayed(), [0, 1, 2]);
         fixture.write(2, 1);
         fixture.tick();
@@ -104,7 +120,7 @@ fn write_waits_for_an_extent_that_is_being_retired_or_is_only_expected() {
     let mut fixture = Fixture::new(8);
     fixture.write(5, 1);
     let log = &mut fixture.log;
-    (0..4).for_each(|_| log.tick());
+    (0..=10 * MINUTE_TICKS).for_each(|_| log.tick());
     log.expect_writes(9..10);
     assert_eq!(log.next_record().unwrap().evicted, [ExtentIndex(5)]);
     for extent in [5, 9] {
@@ -128,4 +144,52 @@ fn sequential_writer_waits_three_times_and_nothing_beyond_the_volume_is_logged()
     let Counters { misses, records, .. } = fixture.log.counters();
     assert_eq!((misses, fixture.replayed().len()), (3, 200));
     assert!(records < 35, "{records}");
+}
+
+#[test]
+fn busy_volume_keeps_at_most_16_gib_for_more_than_a_minute() {
+    let mut fixture = Fixture::new(8);
+    (0..100).for_each(|index| fixture.write(index * 50, 50));
+    for _ in 0..=MINUTE_TICKS {
+        assert_eq!(fixture.replayed().len(), 5000);
+        fixture.write(4999, 1);
+        fixture.tick();
+    }
+    assert_eq!(fixture.replayed(), Vec::from_iter(5000 - 4096..5000));
+}
+
+/// The hour begins with an empty log, and the records that only retire extents count too.
+#[test]
+fn twenty_random_writes_a_second_over_8_gib_rarely_need_a_record() {
+    let (mut fixture, mut random) = (Fixture::new(8), fastrand::Rng::with_seed(1));
+    for _ in 0..60 * MINUTE_TICKS {
+        (0..20 * TICK.as_secs()).for_each(|_| fixture.write_block(random.u64(..2048 * EXTENT_BLOCKS)));
+        fixture.tick();
+    }
+    let Counters { records, hits, misses, .. } = fixture.log.counters();
+    let per_write = records as f64 / (hits + misses) as f64;
+    println!("{per_write:.3} records per write");
+    assert!(per_write <= 0.05);
+}
+
+#[test]
+fn write_after_half_an_idle_minute_needs_no_record() {
+    let mut fixture = Fixture::new(8);
+    fixture.write_block(0);
+    (0..MINUTE_TICKS / 2).for_each(|_| fixture.tick());
+    fixture.write_block(1);
+    assert_eq!(fixture.log.counters().records, 1);
+}
+
+/// Each writer takes 21 minutes for an extent, and the last one ends at the end of the volume.
+#[test]
+fn many_slow_sequential_writers_wait_only_for_their_first_write() {
+    let mut fixture = Fixture::new(8);
+    for block in 0..4 * EXTENT_BLOCKS {
+        (0..10).for_each(|writer| fixture.write_block((2044 - 100 * writer) * EXTENT_BLOCKS + block));
+        if block % 4 == 0 {
+            fixture.tick();
+        }
+    }
+    assert_eq!((fixture.log.counters().misses, fixture.replayed().pop()), (10, Some(2047)));
 }

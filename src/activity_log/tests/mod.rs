@@ -126,3 +126,15 @@ fn writes_begun_without_records_are_recorded_when_records_are_on_again() {
     assert!(log.is_complete());
     log.check();
 }
+
+#[cfg_attr(feature = "mutants", test)]
+#[cfg_attr(not(feature = "mutants"), expect(dead_code, reason = "it needs the mutants"))]
+fn suite_finds_every_mutant() {
+    use shimai_model::mutants::Mutant;
+    let survives = |mutant: &u32| {
+        let mut test = std::process::Command::new(std::env::current_exe().unwrap());
+        test.arg("tests::automatic").env("MUTANT", mutant.to_string()).output().unwrap().status.success()
+    };
+    let all = std::iter::once(0).chain(Mutant::NoExtentIsRetained as u32..=Mutant::ExtentTailLogsNothing as u32);
+    assert_eq!(all.filter(survives).collect::<Vec<_>>(), [0], "only the run without a mutant passes");
+}

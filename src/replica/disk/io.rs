@@ -143,7 +143,7 @@ impl Disk {
         if Mutant::WriteWithoutActivityRecord.active() {
             self.log.set_mode(Mode::Disabled);
         }
-        self.log.predict_after(last, self.extents());
+        self.log.predict_after_write(range, self.extents());
         self.log.begin(token, first, last) == Begin::Hot
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shimai_activity_log::{ActivityLog, SLOTS_MAX, SLOTS_MIN, TICK};
+use shimai_activity_log::{ActivityLog, Retention, SLOTS_MAX, SLOTS_MIN, TICK};
 use shimai_metadata::activity_record::slots_limit;
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
@@ -14,18 +14,20 @@ use super::context::Context;
 pub(crate) struct LogTuning {
     tick: Duration,
     slots_max: u16,
+    retention: Retention,
     tick_at: Option<Instant>,
 }
 
 impl Default for LogTuning {
     fn default() -> Self {
-        Self::new(TICK, SLOTS_MAX)
+        Self { tick: TICK, slots_max: SLOTS_MAX, retention: Retention::default(), tick_at: None }
     }
 }
 
 impl LogTuning {
-    pub(crate) fn new(tick: Duration, slots_max: u16) -> Self {
-        Self { tick, slots_max, tick_at: None }
+    /// The limits of a simulation.
+    pub(crate) fn scaled_down(tick: Duration, slots_max: u16) -> Self {
+        Self { tick, slots_max, retention: Retention::scaled_down(slots_max), tick_at: None }
     }
 
     /// Creates the empty log for a ring of so many blocks. Also returns the most slots that it can have.
@@ -34,7 +36,10 @@ impl LogTuning {
         let grows = is_automatic && !Mutant::ActivityLogDoesNotGrow.active();
         let wanted = if grows { self.slots_max } else { cx.disk.settings.al_extents };
         let slots = wanted.min(slots_limit(ring_blocks) as u16).max(SLOTS_MIN);
-        (if is_automatic { ActivityLog::automatic(slots) } else { ActivityLog::new(slots, 0) }, slots)
+        (
+            if is_automatic { ActivityLog::with_retention(slots, self.retention) } else { ActivityLog::new(slots, 0) },
+            slots,
+        )
     }
 
     #[inline]

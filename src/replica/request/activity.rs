@@ -111,7 +111,9 @@ impl Resource {
     pub fn scale_activity_logs(&mut self, automatic: Option<(Duration, u16)>) {
         self.out.automatic.al_extents = automatic.is_some();
         if let Some((tick, slots_max)) = automatic {
-            self.volumes.iter_mut().for_each(|volume| volume.backing.log_tuning = LogTuning::new(tick, slots_max));
+            self.volumes
+                .iter_mut()
+                .for_each(|volume| volume.backing.log_tuning = LogTuning::scaled_down(tick, slots_max));
         }
     }
 }
