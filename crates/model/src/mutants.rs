@@ -370,6 +370,10 @@ pub enum Mutant {
     SureAfterFailedWrite = 323,
     /// Checksums stay sure after a failed flush.
     SureAfterFailedFlush = 324,
+    /// Scattered writes open their checksum regions one by one.
+    RegionsOpenAlone = 443,
+    /// Only a strictly sequential writer has its next checksum region opened.
+    RegionTailOpensNothing = 444,
     /// A stale copy that matches a hint overwrites the block.
     HintHealsFromAnyCopy = 340,
     /// A damaged block is healed from a copy for which it is marked.

@@ -12,6 +12,9 @@ use crate::format::page::Page;
 use crate::interface::{Io, Poll, Wait};
 use crate::{Entry, ZERO_CRC};
 
+/// The regions that open together, 3.5 GiB of data. They share a page of the map, so they take one write.
+const GROUP_REGIONS: u64 = 16;
+
 /// A range of blocks, with the pages and regions that it touches.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Span {
@@ -243,6 +246,9 @@ impl Table {
         let mut is_open = true;
         for region in span.regions.clone() {
             if self.zero_blocks_after(span, region, change).is_none() {
+                if change == Change::Data && self.regions[region].is_closed() {
+                    self.open_neighbours(region);
+                }
                 self.open_region(region);
                 is_open &= self.regions[region].is_open();
             }
@@ -250,12 +256,37 @@ impl Table {
         if is_open || Mutant::WriteBeforeOpen.active() { Ok(()) } else { Err(Wait::Table) }
     }
 
-    /// Opens the next region for a sequential writer in the last quarter of its region.
+    /// Opens the whole group of a closed region if another of its regions is open, which shows scattered writes.
+    ///
+    /// A crash turns the entries of every open region into hints. So a single writer opens no neighbour, and the close of
+    /// an open neighbour is not postponed.
+    #[cold]
+    fn open_neighbours(&mut self, region: u64) {
+        let first = region - region % GROUP_REGIONS;
+        let group = first..(first + GROUP_REGIONS).min(self.anchor.regions());
+        if group.clone().any(|other| self.regions[other].is_open()) && !Mutant::RegionsOpenAlone.active() {
+            for other in group {
+                if self.regions[other].is_closed() {
+                    self.open_region(other);
+                }
+            }
+        }
+    }
+
+    /// Opens the next region for a sequential writer in the last quarter of its region, and for any writer in the last
+    /// 3.5 MiB. A database's log does not look sequential: it repeats its last block, and other writes come in between.
     #[inline]
     pub(crate) fn open_ahead(&mut self, span: &Span) {
         let is_sequential = std::mem::replace(&mut self.last_write_end, span.blocks.end) == span.blocks.start;
         let size = self.anchor.geometry.region_blocks();
-        if is_sequential && span.regions.end * size < self.anchor.blocks.min(span.blocks.end + size / 4) {
+        let distance = if is_sequential {
+            size / 4
+        } else if Mutant::RegionTailOpensNothing.active() {
+            0
+        } else {
+            size / 64
+        };
+        if span.regions.end * size < self.anchor.blocks.min(span.blocks.end + distance) {
             self.open_region(span.regions.end);
         }
     }

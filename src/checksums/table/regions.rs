@@ -63,6 +63,11 @@ impl Region {
         }
     }
 
+    #[inline]
+    pub(super) fn is_closed(&self) -> bool {
+        self.access == Access::Closed
+    }
+
     /// True if the region is durably open.
     #[inline]
     pub(super) fn is_open(&self) -> bool {
