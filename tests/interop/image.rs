@@ -112,6 +112,13 @@ impl Image {
         self
     }
 
+    /// Replaces shimai with another build.
+    #[allow(dead_code, reason = "only the benchmark runs another build")]
+    pub(crate) fn with_shimai(mut self, program: &Path) -> Self {
+        self.shimai_archive = pack_program(self.initrd.parent().expect("it is in a directory"), program, "shimai");
+        self
+    }
+
     fn with_kernel(unpacked: &str, driver: &str, additional: &[&str]) -> Self {
         let (kernel, version, root) = installed_kernel(unpacked, driver);
         let own = tempfile::Builder::new().prefix(PREFIX).tempdir().expect("a temporary directory can be created");

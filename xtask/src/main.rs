@@ -96,7 +96,9 @@ fn parse_arguments(arguments: &[&str]) -> Result<Invocation> {
         ["bench", names @ ..] => Plan::parse("bench", steps::BENCH, names, AfterFailure::Continue),
         ["dist", names @ ..] => Plan::parse("dist", steps::DIST, names, AfterFailure::Stop),
         ["interop"] => Plan::parse("interop", steps::INTEROP_ONLY, &[], AfterFailure::Stop),
-        ["mutants"] => return parse_arguments(&["full", "catalog-mutants", "checksum-mutants", "mutants"]),
+        ["mutants"] => {
+            return parse_arguments(&["full", "catalog-mutants", "log-mutants", "checksum-mutants", "mutants"]);
+        }
         ["torture"] => return parse_arguments(&["full", "packages", "torture", "kernel-torture"]),
         ["chart"] => return Ok(Invocation::Chart),
         ["messages"] => return Ok(Invocation::Messages),

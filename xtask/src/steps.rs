@@ -1,6 +1,8 @@
 //! The type of a step, and the tables of the long runs, the benchmarks and the release files. `tiers` has the test tiers.
 
-use crate::bench::{ceph, checksums, comparisons, configuration, copies, defaults, monitoring, scaling, volumes};
+use crate::bench::{
+    ceph, checksums, comparisons, configuration, copies, defaults, monitoring, postgres, scaling, volumes,
+};
 use crate::run::{Priority, Profile, RunTests, Scope};
 use crate::suites::{SKIP_LARGE_CONFIGURATIONS, SKIP_REPORTS, SKIP_SATURATION, SKIP_STALL_TIMES, Suite};
 use crate::tiers::{self, ECOSYSTEM_PACKAGES, SKIP_UNITS, SKIP_WORKLOADS};
@@ -184,6 +186,11 @@ pub(crate) const FULL: &[Step] = &[
             environment: &[],
         },
     },
+    cargo(
+        "log-mutants",
+        "mutants that the tests of the activity log must find",
+        &["test", "--locked", "--package=shimai-activity-log", "--features=mutants", "suite_finds_every_mutant"],
+    ),
     cargo(
         "checksum-mutants",
         "mutants that the tests of the checksum layer must find",
@@ -377,7 +384,11 @@ pub(crate) const FULL: &[Step] = &[
         heading: "pairs with the kernel's DRBD, an hour of random operations (SHIMAI_INTEROP_SECONDS)",
         work: Work::Target { target: "interop", environment: &[("SHIMAI_INTEROP_SECONDS", "3600")] },
     },
-    KERNEL_BENCH,
+    Step {
+        name: "kernel-bench",
+        heading: KERNEL_BENCH.heading,
+        work: Work::Tests(|scope, run_tests| dist::build_programs().and_then(|_| kernel_bench(scope, run_tests))),
+    },
     Step {
         name: "fuzz",
         heading: "every decoder against random bytes (SHIMAI_FUZZ_SECONDS each, SHIMAI_FUZZ_TARGETS)",
@@ -397,20 +408,28 @@ pub(crate) const FULL: &[Step] = &[
     },
 ];
 
-const KERNEL_BENCH: Step = cargo(
-    "kernel-bench",
-    "writes, resync and pgbench beside kernel DRBD, in an emulated machine (SHIMAI_KERNEL_BENCH_ROUNDS)",
-    &["test", "--locked", "--release", "--test", "interop", "--", "--kernel-bench"],
-);
+const KERNEL_BENCH: Step = Step {
+    name: "kernel-bench",
+    heading: "writes, resync and pgbench beside kernel DRBD, in an emulated machine (SHIMAI_KERNEL_BENCH_ROUNDS)",
+    work: Work::Tests(kernel_bench),
+};
+
+/// The test program only drives the emulator, so it needs no optimization.
+fn kernel_bench(_: &Scope, run_tests: RunTests<'_>) -> Result<()> {
+    let mut command = Profile::Development.test(&["--test=interop", "--", "--kernel-bench"]);
+    command.env(crate::bench::PROGRAMS_VARIABLE, crate::bench::programs());
+    run_tests(command)
+}
 
 /// The benchmarks.
 pub(crate) const BENCH: &[Step] = &[
     function("packages", "programs that the benchmarks use", packages::install_for_benchmarks),
-    cargo("build", "the programs that the next steps measure", &["build", "--release", "--locked", "--bins"]),
+    function("build", "the packaged programs, which the next steps measure", || dist::build_programs().map(drop)),
     function("defaults", "writes, resyncs and recovery with nothing tuned (SHIMAI_BENCH_MIB)", defaults::defaults),
     function("sparse", "a nearly unwritten volume of 1 TiB", defaults::sparse),
     function("checksums", "the cost of block checksums (SHIMAI_BENCH_MIB)", checksums::checksums),
-    function("ceph", "three copies, compared with Ceph RBD", ceph::ceph),
+    function("ceph", "default volumes, compared with Ceph RBD and the local disk", ceph::ceph),
+    function("pgbench", "PostgreSQL on new volumes, compared with the local disk", postgres::pgbench),
     function("peers", "request cost, compared with other NBD servers (SHIMAI_BENCH_ROUNDS)", comparisons::peers),
     function("threads", "the back end without io_uring, compared with the same servers", comparisons::threads),
     function("replication", "the cost of replication and of its options", comparisons::replication),

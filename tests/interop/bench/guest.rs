@@ -13,11 +13,11 @@ use nix::unistd::Pid;
 use serde_json::Value;
 use std::fmt;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The size of each RAM disk. The database needs about half of it.
-pub(super) const DISK_MIB: u32 = 128;
+/// The size of each target until the database is created. It is small, because the emulator encrypts slowly.
+pub(super) const DISK_MIB: u32 = 32;
 
 /// With `-icount`, the emulator counts instructions, and a busy machine's clock advances by one nanosecond for each.
 /// Timers and time slices therefore do not depend on the host's load. The processor model lacks `erms`, with which
@@ -74,7 +74,7 @@ impl Guest {
             archive_database(dir.path(), &disks[0]);
             std::os::unix::fs::symlink("/", dir.path().join(SYSTEM)).expect("the directory is writable");
         }
-        let (network, image) = (Network::new(), Image::with_ublk(&[]));
+        let (network, image) = (Network::new(), Image::with_ublk(&[]).with_shimai(&measured_program()));
         let place = Place {
             namespace: network.namespaces[0].clone(),
             interface: "tap0".into(),
@@ -109,6 +109,11 @@ impl Guest {
         let microseconds = times.map(|it| it.parse::<f64>().expect("it is a number") * 1e4).sum();
         Cost { instructions, microseconds }
     }
+}
+
+fn measured_program() -> PathBuf {
+    let directory = std::env::var_os("SHIMAI_BENCH_PROGRAMS");
+    Path::new(&directory.expect("SHIMAI_BENCH_PROGRAMS is set, as by `cargo xtask bench kernel-bench`")).join("shimai")
 }
 
 /// Writes a tar archive of a PostgreSQL cluster with pgbench's tables. Creating them in the VM would take minutes.

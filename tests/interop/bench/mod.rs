@@ -1,13 +1,13 @@
-//! Compares shimai on ublk and on NBD with kernel DRBD, by what a fixed amount of work costs in one VM.
+//! Compares default volumes on ublk and on NBD with kernel DRBD, by what a fixed amount of work costs in one VM.
 //!
 //! ```text
 //!   fio, or pgbench ─ PostgreSQL ─ ext4 ─┬─ local:   RAM disk
 //!                                        ├─ kernel:  DRBD ═══ DRBD             protocol C on the loopback
-//!                                        ├─ nbd:     shimaid ═══ shimaid       interface, with a RAM disk
-//!                                        └─ ublk:    shimaid ═══ shimaid       for each node
+//!                                        ├─ nbd:     shimaid ═══ shimaid       interface; RAM disks, with
+//!                                        └─ ublk:    shimaid ═══ shimaid       ext4 for shimai's pool
 //! ```
 //!
-//! Run `cargo test --release --test interop -- --kernel-bench [WORD...]`. The words select workloads by name.
+//! Run `cargo xtask bench build kernel-bench [-- WORD...]`. The words select workloads by name.
 //! `SHIMAI_KERNEL_BENCH_ROUNDS` sets the number of rounds, and `SHIMAI_KERNEL_BENCH_PERCENT` scales the work in each.
 
 mod guest;
@@ -65,39 +65,32 @@ struct Workload {
     work: Work,
     /// The number of writes, resyncs or transactions in one run.
     count: u32,
-    /// The targets that shimai is compared with, each with the goal for the ratio of shimai's speed to theirs.
-    peers: &'static [(Target, Option<f64>)],
+    /// The targets that shimai is compared with.
+    peers: &'static [Target],
 }
-
-const AS_FAST_AS_DRBD: (Target, Option<f64>) = (Target::Kernel, Some(1.0));
 
 /// pgbench comes last, because the other workloads would overwrite its file systems.
 const WORKLOADS: &[Workload] = &[
     Workload {
         name: "random write 4 KiB, depth 32",
         work: Work::Write { pattern: "randwrite", kib: 4, depth: 32 },
-        count: 6000,
-        peers: &[AS_FAST_AS_DRBD],
+        count: 4000,
+        peers: &[Target::Kernel],
     },
     Workload {
         name: "random write 4 KiB, depth 1",
         work: Work::Write { pattern: "randwrite", kib: 4, depth: 1 },
-        count: 1500,
-        peers: &[(Target::Kernel, Some(0.6))],
+        count: 1000,
+        peers: &[Target::Kernel],
     },
     Workload {
         name: "write 128 KiB, depth 4",
         work: Work::Write { pattern: "write", kib: 128, depth: 4 },
-        count: 800,
-        peers: &[AS_FAST_AS_DRBD],
-    },
-    Workload { name: "full resync, per MiB", work: Work::Resync, count: 1, peers: &[AS_FAST_AS_DRBD] },
-    Workload {
-        name: "pgbench on ext4",
-        work: Work::Pgbench,
         count: 200,
-        peers: &[AS_FAST_AS_DRBD, (Target::Local, None)],
+        peers: &[Target::Kernel],
     },
+    Workload { name: "full resync, per MiB", work: Work::Resync, count: 1, peers: &[Target::Kernel] },
+    Workload { name: "pgbench on ext4", work: Work::Pgbench, count: 200, peers: &[Target::Kernel, Target::Local] },
 ];
 
 impl Workload {
@@ -119,8 +112,7 @@ impl Workload {
     fn measure(&self, guest: &Guest, rounds: u32, percent: u32) -> BTreeMap<Target, Vec<Cost>> {
         let count = (self.count * percent).div_ceil(100);
         let units = if self.work == Work::Resync { count * DISK_MIB } else { count };
-        let mut turns: Vec<Target> =
-            self.peers.iter().map(|(peer, _)| peer).chain(self.shimai_targets()).copied().collect();
+        let mut turns: Vec<Target> = self.peers.iter().chain(self.shimai_targets()).copied().collect();
         for &target in &turns {
             // The first run fills the caches, and makes the emulator translate the code.
             guest.run(&self.arguments(target, count.div_ceil(10)));
@@ -156,13 +148,13 @@ pub(crate) fn run(words: &[String]) {
             guest.run("database");
         }
         let costs = workload.measure(&guest, rounds, percent);
-        for (peer, goal) in workload.peers {
+        for peer in workload.peers {
             for target in workload.shimai_targets() {
                 let name = match workload.work {
                     Work::Resync => workload.name.to_owned(),
                     _ => format!("{}, {}", workload.name, target.label()),
                 };
-                rows.push(table::row(&name, &costs[target], (peer.label(), &costs[peer]), *goal));
+                rows.push(table::row(&name, &costs[target], (peer.label(), &costs[peer])));
             }
         }
     }

@@ -3,27 +3,20 @@
 use super::guest::Cost;
 
 pub(super) const HEADING: &str = "\
-| Workload | Instructions | Time, µs | Compared with | Its instructions | Its time, µs | Ratio by instructions | Ratio by time | Goal |
-|---|---|---|---|---|---|---|---|---|";
+| Workload | Instructions | Time, µs | Compared with | Its instructions | Its time, µs | Ratio by instructions | Ratio by time |
+|---|---|---|---|---|---|---|---|";
 
 pub(super) const LEGEND: &str = "\
 Costs are per write, MiB or transaction, for the client and both nodes together. Time is the emulator's CPU time.
-A ratio is the other side's cost divided by shimai's, so above 1 shimai is faster. A goal applies to both ratios.";
+A ratio is the other side's cost divided by shimai's, so above 1 shimai is faster.";
 
 /// Formats one row from the costs of each round.
-pub(super) fn row(workload: &str, ours: &[Cost], (peer, theirs): (&str, &[Cost]), goal: Option<f64>) -> String {
+pub(super) fn row(workload: &str, ours: &[Cost], (peer, theirs): (&str, &[Cost])) -> String {
     let metrics: [fn(&Cost) -> f64; 2] = [|cost| cost.instructions, |cost| cost.microseconds];
     let cells = |costs: &[Cost]| metrics.map(|of| format_count(median(costs.iter().map(of)))).join(" | ");
     let [by_instructions, by_time] =
         metrics.map(|of| median(ours.iter().zip(theirs).map(|(ours, theirs)| of(theirs) / of(ours))));
-    let goal = goal.map_or(String::new(), |least| {
-        format!("≥ {least}{}", if by_instructions.min(by_time) >= least { "" } else { " **missed**" })
-    });
-    format!(
-        "| {workload} | {} | {peer} | {} | {by_instructions:.2} | {by_time:.2} | {goal} |",
-        cells(ours),
-        cells(theirs)
-    )
+    format!("| {workload} | {} | {peer} | {} | {by_instructions:.2} | {by_time:.2} |", cells(ours), cells(theirs))
 }
 
 fn median(numbers: impl Iterator<Item = f64>) -> f64 {

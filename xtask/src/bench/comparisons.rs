@@ -8,7 +8,6 @@ use anyhow::Result;
 use super::load::{CPU, LATENCY, Load, RATE, Sample};
 use super::servers::{IMAGE_BYTES, Server, Setup, Store, make_image};
 use super::{COLUMNS, Measure, heading, latency_floor, rounds, row};
-use crate::run::Profile;
 use crate::steps::output;
 
 /// Options for an unthrottled resync.
@@ -140,7 +139,7 @@ pub(crate) fn resync() -> Result<()> {
     }
     // Use a program binary as moderately compressible data.
     let content: Vec<u8> =
-        std::fs::read(Profile::Release.programs().join("shimaid"))?.into_iter().cycle().take(500 << 20).collect();
+        std::fs::read(super::programs().join("shimaid"))?.into_iter().cycle().take(500 << 20).collect();
     let packed = UNTHROTTLED.replace("net {", "net { resync-compression lz4;");
     let pairs = [packed.as_str(), UNTHROTTLED].map(|options| {
         let pair = Server::shimai(Setup { options, ..Setup::pair(Store::Memory) })?;

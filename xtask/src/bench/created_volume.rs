@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::cluster::{Cluster, HOSTS, TIMEOUT};
 use super::comparisons::seconds;
+use super::file_system::FileSystem;
 use super::load::{Load, Sample};
 use crate::steps::output;
 
@@ -46,6 +47,13 @@ impl CreatedVolume {
         volume.find_primary()?;
         volume.wait_until_redundant()?;
         Ok(volume)
+    }
+
+    /// Creates a volume with default options in a pool on `disk`, on a new cluster in this subnet.
+    pub(super) fn with_defaults(disk: &FileSystem, subnet: u8, copies: usize, mib: u64) -> Result<Self> {
+        let (cluster, pool) = (Cluster::of_members(subnet)?, disk.path().join(format!("pool{subnet}")));
+        cluster.run_cli(0, &format!("pool create bench --dir {}", pool.display()))?;
+        Self::new(cluster, copies, mib, "--pool bench")
     }
 
     /// Waits until a member is Primary, and records which.

@@ -6,26 +6,23 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use super::cluster::{Cluster, TIMEOUT, member_address};
+use super::cluster::TIMEOUT;
 use super::comparisons::seconds;
 use super::created_volume::{CreatedVolume, poll, write_sequentially};
+use super::file_system::FileSystem;
 use super::load::{Load, RATE};
 use super::network::{PrivateNetwork, isolated};
-use super::servers::Store;
-use super::volumes::Xfs;
 use super::{COLUMNS, format_number, heading, rounds, row, setting};
 use crate::steps::output;
 
-/// More than the 4948 MiB that DRBD's default activity log covers (SHIMAI_BENCH_MIB).
-const VOLUME_MIB: usize = 12 << 10;
+/// The size of the volume (SHIMAI_BENCH_MIB).
+const VOLUME_MIB: usize = 2 << 10;
 /// The data that a copy misses before a resync.
 const MISSED_MIB: u64 = 1 << 10;
 /// A resync is measured for at most this long.
-const RESYNC_TIME_MAX: Duration = Duration::from_secs(15);
+const RESYNC_TIME_MAX: Duration = Duration::from_secs(10);
 /// The time from the last write to the crash (SHIMAI_BENCH_IDLE_SECONDS).
-const IDLE_SECONDS: usize = 30;
-/// The replication port of a cluster's first volume.
-const PORT: u16 = 17000;
+const IDLE_SECONDS: usize = 25;
 /// The delay in each direction, which makes a round trip of 50 ms.
 const DELAY: Duration = Duration::from_millis(25);
 
@@ -43,8 +40,9 @@ fn measure(network: &PrivateNetwork, copies: usize, mib: u64) -> Result<()> {
     let print = |job: &str, unit, ours: f64, (peer, theirs): (&str, f64)| {
         println!("{}", row(&format!("{copies} copies: {job}"), (unit, |it| *it), &[ours], (peer, &[theirs])));
     };
-    let disk = disk_rate(mib.min(2 << 10))?;
-    let mut volume = CreatedVolume::new(Cluster::of_members(0)?, copies, mib, "")?;
+    let file_system = FileSystem::journalled(copies as u64 * mib)?;
+    let disk = disk_rate(&file_system, mib.min(1 << 10))?;
+    let mut volume = CreatedVolume::with_defaults(&file_system, 0, copies, mib)?;
     let fill = ("first fill", volume.fill(mib)?);
     print(fill.0, "MiB/s", fill.1, ("its share of the disk", disk / copies as f64));
     compare_ranges(&volume, &format!("{copies} copies"), mib)?;
@@ -61,10 +59,14 @@ fn measure(network: &PrivateNetwork, copies: usize, mib: u64) -> Result<()> {
     print("commits beside a resync", RATE.0, commits, ("no resync", alone));
     volume.wait_until_redundant()?;
 
-    let recovery = recovery_seconds(&mut volume)?;
-    print_seconds(&format!("{copies} copies: redundant after a crash"), recovery);
+    for (state, idle) in [("idle", idle_time()?), ("busy", Duration::ZERO)] {
+        print_seconds(
+            &format!("{copies} copies: redundant after a crash, {state}"),
+            recovery_seconds(&mut volume, idle)?,
+        );
+    }
     if copies == 2 {
-        let link = network.delay([0, 1].map(|node| member_address(0, node)), PORT, DELAY)?;
+        let link = network.delay(0, 2, DELAY)?;
         begin_resync(&mut volume)?;
         ensure!(link.connections.load(Relaxed) > 0, "the resync does not use the delayed link");
         print("resync, 50 ms round trip", "MiB/s", resync_rate(&volume)?, ("no delay", idle));
@@ -79,7 +81,7 @@ pub(crate) fn sparse() -> Result<()> {
     with_sparse_volume("after these writes", |volume| {
         compare_ranges(volume, "first 128 GiB", 128 << 10)?;
         compare_ranges(volume, "1 TiB", volume.mib)?;
-        print_seconds("1 TiB: redundant after a crash", recovery_seconds(volume)?);
+        print_seconds("1 TiB: redundant after a crash, idle", recovery_seconds(volume, idle_time()?)?);
         Ok(())
     })
 }
@@ -87,9 +89,8 @@ pub(crate) fn sparse() -> Result<()> {
 /// Runs `work` on a new pair of 1 TiB, and then measures the start of a full resync.
 fn with_sparse_volume(state: &str, work: fn(&mut CreatedVolume) -> Result<()>) -> Result<()> {
     isolated(|_| {
-        let (xfs, cluster) = (Xfs::new()?, Cluster::of_members(0)?);
-        cluster.run_cli(0, &format!("pool create xfs --dir {}", xfs.path()?.join("pool").display()))?;
-        let mut volume = CreatedVolume::new(cluster, 2, 1 << 20, "--pool xfs")?;
+        let xfs = FileSystem::sparse_xfs()?;
+        let mut volume = CreatedVolume::with_defaults(&xfs, 0, 2, 1 << 20)?;
         work(&mut volume)?;
         volume.cluster.run_cli(volume.secondary(), "invalidate data")?;
         ensure!(poll(TIMEOUT, || Ok(volume.out_of_sync_mib()? > 0.0))?, "the resync does not start");
@@ -103,8 +104,8 @@ fn print_seconds(job: &str, seconds: f64) {
 }
 
 /// The MiB/s of filling a preallocated file, on the disk that the copies share.
-fn disk_rate(mib: u64) -> Result<f64> {
-    let directory = Store::Direct.temporary_directory()?;
+fn disk_rate(disk: &FileSystem, mib: u64) -> Result<f64> {
+    let directory = tempfile::tempdir_in(disk.path())?;
     let file = directory.path().join("image").display().to_string();
     output(Command::new("fallocate").args(["--length", &format!("{mib}M"), &file]))?;
     write_sequentially(&file, mib, 1)
@@ -164,11 +165,15 @@ fn resync_beside_commits(volume: &CreatedVolume) -> Result<(f64, f64)> {
     })
 }
 
-/// Kills a Primary that has been idle, and returns the time from its restart until every copy is in sync.
+fn idle_time() -> Result<Duration> {
+    Ok(Duration::from_secs(setting("SHIMAI_BENCH_IDLE_SECONDS", IDLE_SECONDS)? as u64))
+}
+
+/// Kills the Primary `idle` after random writes, and returns the time from its restart until every copy is in sync.
 #[expect(clippy::disallowed_methods, reason = "the idle time is part of the scenario")]
-fn recovery_seconds(volume: &mut CreatedVolume) -> Result<f64> {
+fn recovery_seconds(volume: &mut CreatedVolume, idle: Duration) -> Result<f64> {
     volume.run(Load { range_bytes: u64::MAX, seconds: 2, ..QUEUED })?;
-    std::thread::sleep(Duration::from_secs(setting("SHIMAI_BENCH_IDLE_SECONDS", IDLE_SECONDS)? as u64));
+    std::thread::sleep(idle);
     let crashed = volume.primary;
     volume.cluster.kill(crashed)?;
     volume.find_primary()?;

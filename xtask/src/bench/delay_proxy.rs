@@ -9,7 +9,7 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How often the proxy reads. Reading in batches keeps its own CPU time out of the measurement.
+/// How often the proxy of a long link reads. Reading in batches keeps its own CPU time out of the measurement.
 const READ_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The state that the proxies of one link share.
@@ -40,7 +40,9 @@ fn forward(from: Arc<TcpStream>, to: Arc<TcpStream>, delay: Duration, link: Arc<
     thread::spawn(move || {
         let mut buffer = vec![0; 4 << 20];
         loop {
-            thread::sleep(READ_INTERVAL);
+            if delay >= 10 * READ_INTERVAL || link.is_cut.load(Relaxed) {
+                thread::sleep(READ_INTERVAL);
+            }
             if link.is_cut.load(Relaxed) {
                 continue;
             }

@@ -14,19 +14,32 @@ pub(crate) mod copies;
 mod created_volume;
 pub(crate) mod defaults;
 mod delay_proxy;
+mod file_system;
 mod latency_floor;
 mod load;
 pub(crate) mod members;
 pub(crate) mod monitoring;
 mod network;
+pub(crate) mod postgres;
 pub(crate) mod scaling;
 mod servers;
 pub(crate) mod volumes;
 
+use std::path::PathBuf;
+
 use anyhow::{Context, Result};
 
+use crate::run::build_directory;
+
 /// The default number of rounds (SHIMAI_BENCH_ROUNDS).
-const ROUNDS: usize = 5;
+const ROUNDS: usize = 3;
+/// Names a directory with `shimai` and `shimaid`, to measure those instead of the result of the step `build`.
+pub(crate) const PROGRAMS_VARIABLE: &str = "SHIMAI_BENCH_PROGRAMS";
+
+/// The directory of the programs to measure.
+pub(crate) fn programs() -> PathBuf {
+    std::env::var_os(PROGRAMS_VARIABLE).map_or_else(|| build_directory("packaged"), PathBuf::from)
+}
 
 /// Runs `run_side` for each side in every round, and returns each side's results by round.
 fn rounds<T, const SIDES: usize>(run_side: impl FnMut(usize) -> Result<T>) -> Result<[Vec<T>; SIDES]> {
@@ -69,9 +82,19 @@ type Measure<T> = (&'static str, fn(&T) -> f64);
 
 /// Formats one table row of [`COLUMNS`].
 fn row<T>(job: &str, (unit, of): Measure<T>, ours: &[T], (peer, theirs): (&str, &[T])) -> String {
-    let ratio = median(ours.iter().zip(theirs).map(|(ours, theirs)| of(ours) / of(theirs)));
-    let [ours, theirs] = [ours, theirs].map(|samples| format_number(median(samples.iter().map(of))));
-    format!("| {job} | {unit} | {ours} | {peer} | {theirs} | {ratio:.2} |")
+    let [ours, theirs] = [ours, theirs].map(|samples| samples.iter().map(of).collect::<Vec<_>>());
+    let ratio = format_ratio(&ours, &theirs);
+    format!("| {job} | {unit} | {} | {peer} | {} | {ratio} |", format_median(&ours), format_median(&theirs))
+}
+
+/// Formats the median of a side's rounds.
+fn format_median(rounds: &[f64]) -> String {
+    format_number(median(rounds.iter().copied()))
+}
+
+/// Formats the median of the ratios of each round.
+fn format_ratio(ours: &[f64], theirs: &[f64]) -> String {
+    format!("{:.2}", median(ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs)))
 }
 
 const COLUMNS: &[&str] = &["job", "unit", "ours", "against", "theirs", "ratio"];

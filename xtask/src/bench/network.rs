@@ -1,6 +1,6 @@
 //! A private network for benchmarks whose servers use fixed ports. It needs root.
 
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,8 +8,12 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use nix::sched::{CloneFlags, unshare};
 
+use super::cluster::member_address;
 use super::delay_proxy::{self, Link};
 use crate::steps::output;
+
+/// The replication port of the first volume. That of each further subnet takes the next free one.
+const PORT: u16 = 17000;
 
 /// Proof that the thread is in its own network namespace.
 pub(super) struct PrivateNetwork(());
@@ -25,15 +29,20 @@ pub(super) fn isolated(work: impl FnOnce(&PrivateNetwork) -> Result<()> + Send) 
 }
 
 impl PrivateNetwork {
-    /// Delays new connections between two hosts on a port. Each host still sees the other's address. A proxy adds the
-    /// delay, because not every kernel has `netem`.
-    pub(super) fn delay(&self, [a, b]: [IpAddr; 2], port: u16, each_way: Duration) -> Result<Arc<Link>> {
+    /// Delays new replication connections between the first `hosts` members of a subnet. Each host still sees the other's
+    /// address. A proxy adds the delay, because not every kernel has `netem`.
+    pub(super) fn delay(&self, subnet: u8, hosts: u8, each_way: Duration) -> Result<Arc<Link>> {
         let (link, mut to_proxy, mut from_proxy) = (Arc::default(), String::new(), String::new());
-        for (from, to) in [(a, b), (b, a)] {
-            let proxy = TcpListener::bind("127.0.0.1:0")?;
+        let port = PORT + u16::from(subnet);
+        for (source, target) in (0..hosts).flat_map(|a| (0..hosts).map(move |b| (a, b))).filter(|(a, b)| a != b) {
+            let ([from, to], proxy) =
+                ([source, target].map(|it| member_address(subnet, it)), TcpListener::bind("127.0.0.1:0")?);
+            // The proxy dials a port that stands for the source, and a mark carries that to the second chain.
+            let alias = PORT - 1 - u16::from(source);
             to_proxy += &format!("ip saddr {from} ip daddr {to} tcp dport {port} dnat to {};", proxy.local_addr()?);
-            from_proxy += &format!("ip daddr {to} tcp dport {port} snat to {from};");
-            delay_proxy::start(proxy, SocketAddr::new(to, port), each_way, &link);
+            to_proxy += &format!("ip daddr {to} tcp dport {alias} meta mark set {alias} dnat to {to}:{port};");
+            from_proxy += &format!("ip daddr {to} meta mark {alias} snat to {from};");
+            delay_proxy::start(proxy, SocketAddr::new(to, alias), each_way, &link);
         }
         output(Command::new("nft").arg(format!(
             "table ip bench {{ chain to_proxy {{ type nat hook output priority 0; {to_proxy} }}; \

@@ -11,7 +11,6 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::run::Profile;
 use crate::steps::{output, run};
 
 pub(super) const IMAGE_BYTES: u64 = 512 << 20;
@@ -277,7 +276,7 @@ fn ticks(stat: &str) -> Option<u64> {
 }
 
 pub(super) fn program(name: &str) -> Command {
-    Command::new(Profile::Release.programs().join(name))
+    Command::new(super::programs().join(name))
 }
 
 #[cfg(test)]

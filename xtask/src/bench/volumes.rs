@@ -3,51 +3,22 @@
 
 #![allow(clippy::disallowed_methods, reason = "the cluster is polled")]
 
-use std::fs;
-use std::path::PathBuf;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tempfile::TempDir;
 
 use super::cluster::{Cluster, TIMEOUT, keep_writing, open, write};
 use super::comparisons::seconds;
-use super::servers::{Store, make_image};
+use super::file_system::FileSystem;
 use super::{format_number, heading, median, setting};
 use crate::steps::output;
 
 /// The member that runs the commands. It has no copy.
 const CLIENT: usize = 2;
 const NODES: &str = "--nodes alpha,bravo";
-
-/// A sparse XFS file system of 4 TiB on a loop device. It has reflinks, and allocates 1 TiB without writing it.
-pub(super) struct Xfs(TempDir);
-
-impl Xfs {
-    pub(super) fn new() -> Result<Self> {
-        let xfs = Self(Store::Cached.temporary_directory()?);
-        let image = xfs.0.path().join("image");
-        make_image(&image, 4 << 40)?;
-        fs::create_dir(xfs.path()?)?;
-        output(Command::new("mkfs.xfs").args(["-q", "-m", "reflink=1", "-l", "size=64m"]).arg(&image))?;
-        output(Command::new("mount").args(["-o", "loop"]).arg(image).arg(xfs.path()?))?;
-        Ok(xfs)
-    }
-
-    pub(super) fn path(&self) -> Result<PathBuf> {
-        Ok(std::path::absolute(self.0.path().join("mounted"))?)
-    }
-}
-
-impl Drop for Xfs {
-    fn drop(&mut self) {
-        // A lazy unmount completes when the last open file is closed.
-        let _ = self.path().and_then(|path| output(Command::new("umount").arg("--lazy").arg(path)));
-    }
-}
 
 pub(crate) fn volumes() -> Result<()> {
     let count = setting("SHIMAI_BENCH_VOLUMES", 250)?.max(2);
@@ -62,9 +33,9 @@ pub(super) fn print_row(what: &str, value: f64, unit: &str) {
 }
 
 fn measure_pools(rounds: usize) -> Result<()> {
-    let xfs = Xfs::new()?;
+    let xfs = FileSystem::sparse_xfs()?;
     let cluster = Cluster::of_members(0)?;
-    cluster.run_cli(CLIENT, &format!("pool create xfs --dir {}", xfs.path()?.join("pool").display()))?;
+    cluster.run_cli(CLIENT, &format!("pool create xfs --dir {}", xfs.path().join("pool").display()))?;
     measure_large_create(&cluster, ("xfs", "a directory on XFS"), rounds)?;
     measure_snapshots(&cluster, ("default", "copy"), rounds)?;
     measure_snapshots(&cluster, ("xfs", "reflink"), rounds)?;

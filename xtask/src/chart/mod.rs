@@ -11,8 +11,11 @@ const PAGE: &str = "benches/README.md";
 const CHART: &str = "docs/guide/performance.svg";
 
 /// The benchmarks in the chart, by page and command. Each is the first table after its command in a section.
-const TABLES: [(&str, &str); 2] =
-    [(PAGE, "cargo xtask bench packages build ceph"), (PAGE, "cargo xtask bench kernel-bench")];
+const TABLES: [(&str, &str); 3] = [
+    (PAGE, "cargo xtask bench packages build ceph"),
+    (PAGE, "cargo xtask bench build pgbench"),
+    (PAGE, "cargo xtask bench build kernel-bench"),
+];
 
 /// Writes the chart for the current text of the pages.
 pub(crate) fn update() -> Result<()> {
