@@ -410,6 +410,14 @@ pub enum Mutant {
     LostVoterKeepsVote = 401,
     /// The choice of the voters ignores the zones.
     VotersIgnoreZones = 402,
+    /// A FUA write makes its whole blocks durable, but not its partial ones.
+    DurableWriteOmitsPatches = 420,
+    /// A flush after a durable write skips the sync of earlier writes.
+    DurableWriteCountsAsSync = 421,
+    /// A write does not wait for the zeroes that are written ahead of a log.
+    WriteOvertakesZeroAhead = 422,
+    /// Zeroes are written ahead of a log although a write to their range is in flight.
+    ZeroAheadOvertakesWrite = 423,
     /// A plan can demote the node that has a volume attached.
     AttachmentPinsNothing = 260,
     /// An attachment stays when another node gets the grant.
