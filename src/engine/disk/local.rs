@@ -10,7 +10,8 @@
 //!
 //! The kernel reports lost writes only once, to the first sync that checks; a concurrent sync succeeds. So each device
 //! runs one sync at a time, and requests that arrive meanwhile share the next one. An FUA write that finds no sync
-//! running has its own linked to it. A device needs no sync if no write has completed since its last sync started.
+//! running becomes a durable write, which takes a sync's turn but makes only its own bytes durable. A device needs no
+//! sync if only durable writes have completed since its last sync started.
 //!
 //! Invariants: a write starts only after its preflush has succeeded on both devices, because an activity log record
 //! implies that the extents it evicts are durable. A failed step fails its job with that error. A failed sync also
@@ -37,6 +38,7 @@ use shimai_io::descriptor::Descriptor;
 use shimai_io::page_cache::{Copier, Direction, Transfer};
 use shimai_io::ring::{Completion, OPERATIONS_MAX, Operation, Outcome, Refused, Ring, RingError};
 use shimai_model::ids::Ticket;
+use shimai_model::mutants::Mutant;
 use shimai_replica::action::{Area, DiskOperation};
 use shimai_replica::event::{DiskError, Event};
 use slab::Slab;
@@ -140,7 +142,7 @@ struct SyncWaiters {
     running: Vec<usize>,
     /// The jobs that wait for the following sync.
     next: Vec<usize>,
-    /// Whether no write has completed on the volume, and nothing has failed, since the last sync started.
+    /// Whether only durable writes have completed on the volume, and nothing has failed, since the last sync started.
     is_clean: bool,
 }
 
@@ -178,6 +180,8 @@ struct JobSteps {
     transfer: Option<Operation>,
     /// Of a read that was widened to whole blocks, the part that was asked for.
     wanted: Option<Range<usize>>,
+    /// Whether a write has or had patches, which a durable `transfer` would not make durable.
+    is_patched: bool,
     sync_after: Option<Device>,
 }
 
@@ -536,8 +540,9 @@ impl LocalDisks {
             {
                 self.propagate_sync_error(key, &error.to_string().into());
             }
-            if !matches!(completion.operation, Operation::ReadAt { .. } | Operation::Fsync { .. }) {
-                self.mark_dirty(self.jobs[key].volume);
+            match completion.operation {
+                Operation::ReadAt { .. } | Operation::Fsync { .. } | Operation::WriteAt { durable: true, .. } => {}
+                _ => self.mark_dirty(self.jobs[key].volume),
             }
             if self.jobs[key].is_read {
                 self.check_size_after_read(self.jobs[key].volume);
@@ -595,9 +600,11 @@ impl LocalDisks {
             self.advance_patch(key, &read, ring, events);
         } else if let Some(mut transfer) = steps.transfer.take() {
             if let (Operation::WriteAt { durable, .. }, Some(device)) = (&mut transfer, steps.sync_after) {
-                let SyncWaiters { running, next, .. } = &mut self.syncs[volume][device as usize];
-                if running.is_empty() && next.is_empty() {
+                let SyncWaiters { running, next, is_clean } = &mut self.syncs[volume][device as usize];
+                let covers_job = !steps.is_patched || Mutant::DurableWriteOmitsPatches.active();
+                if covers_job && running.is_empty() && next.is_empty() {
                     (*durable, steps.sync_after) = (true, None);
+                    *is_clean |= Mutant::DurableWriteCountsAsSync.active();
                     running.push(key);
                 }
             }
@@ -661,7 +668,9 @@ impl LocalDisks {
         let SyncWaiters { running, next, is_clean } = &mut self.syncs[volume][device as usize];
         let Some(&first) = next.first().filter(|_| running.is_empty()) else { return };
         std::mem::swap(running, next);
-        *is_clean = true;
+        if std::mem::replace(is_clean, true) {
+            return self.on_step(first, Ok(Bytes::new()), ring, events);
+        }
         match self.disks[volume].as_ref().map(|disk| device.file(disk).descriptor().clone()) {
             Some(file) => self.push(first, Operation::Fsync { file, data_only: true }, ring, events),
             None => self.on_step(first, Err(NO_DISK.into()), ring, events),
@@ -745,7 +754,8 @@ fn plan_steps(disk: &OpenStores, mut operation: DiskOperation, pool: &BufferPool
             });
             let syncs_before =
                 [(preflush && device != Device::Data).then_some(Device::Data), preflush.then_some(device)];
-            JobSteps { syncs_before, patches, transfer, wanted: None, sync_after: fua.then_some(device) }
+            let is_patched = !patches.is_empty();
+            JobSteps { syncs_before, patches, transfer, wanted: None, is_patched, sync_after: fua.then_some(device) }
         }
         Zero { unmap, fua, .. } => {
             let patches: Vec<_> = parts.map(|part| patch(part.clone(), vec![0; within(&part).len()].into())).collect();
