@@ -198,6 +198,12 @@ impl BlockFile {
         if let Some(zeroing) = geometry.thin {
             descriptor.set_zeroing(zeroing);
         }
+        // A buffered write gains no FUA from the flag.
+        if is_direct
+            && (descriptor.kind() == DescriptorKind::BlockDevice || file_system_kind::honours_dsync(&descriptor))
+        {
+            descriptor.use_dsync();
+        }
         Ok(Self { path: path.to_owned(), descriptor, geometry, mode, is_direct, _exclusive: exclusive })
     }
 

@@ -59,6 +59,7 @@ struct Inner {
     space_unit: u32,
     zeroing: OnceLock<Zeroing>,
     writes_need_worker: AtomicBool,
+    uses_dsync: AtomicBool,
 }
 
 impl Descriptor {
@@ -66,8 +67,9 @@ impl Descriptor {
     #[must_use]
     pub fn store(fd: OwnedFd, alignment: Alignment, space_unit: u32) -> Self {
         let kind = kind_of(fd.as_fd());
-        let (zeroing, writes_need_worker) = Default::default();
-        Self(Arc::new(Inner { fd, kind, alignment, space_unit: space_unit.max(1), zeroing, writes_need_worker }))
+        let (zeroing, writes_need_worker, uses_dsync) = Default::default();
+        let space_unit = space_unit.max(1);
+        Self(Arc::new(Inner { fd, kind, alignment, space_unit, zeroing, writes_need_worker, uses_dsync }))
     }
 
     /// The alignment that transfers need.
@@ -119,6 +121,15 @@ impl Descriptor {
     /// Has io_uring start each write on a worker thread, and not on the thread that submits it.
     pub(crate) fn send_writes_to_workers(&self) {
         self.0.writes_need_worker.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn uses_dsync(&self) -> bool {
+        self.0.uses_dsync.load(Ordering::Relaxed)
+    }
+
+    /// Has a ring perform each durable write with `RWF_DSYNC`, instead of following it with a sync.
+    pub(crate) fn use_dsync(&self) {
+        self.0.uses_dsync.store(true, Ordering::Relaxed);
     }
 
     #[doc(hidden)]

@@ -14,6 +14,8 @@ const FLAG_NO_COPY_ON_WRITE: libc::c_int = 0x0080_0000;
 const COMPRESSION_FLAGS: libc::c_int = 0x4 | 0x400;
 
 const BTRFS: u32 = 0x9123_683E;
+const EXT4: u32 = 0xEF53;
+const XFS: u32 = 0x5846_5342;
 /// tmpfs and ramfs.
 const IN_MEMORY: [u32; 2] = [0x0102_1994, 0x8584_58F6];
 
@@ -51,6 +53,11 @@ fn magic(file: impl AsFd) -> Option<u32> {
 #[must_use]
 pub fn is_btrfs(file: impl AsFd) -> bool {
     magic(file) == Some(BTRFS)
+}
+
+/// Whether a file's file system is known to honour `RWF_DSYNC`. FUSE silently ignores it in an asynchronous direct write.
+pub(crate) fn honours_dsync(file: impl AsFd) -> bool {
+    matches!(magic(file), Some(EXT4 | XFS))
 }
 
 /// Whether a file or directory is lost at a reboot.

@@ -5,7 +5,7 @@
 //! io_uring or threads, as [`backend`] selects. Threads exchange messages through a [`wake::Mailbox`].
 //!
 //! Invariants: memory given to the kernel is neither freed nor touched before its completion; no kernel error causes a
-//! panic; durability always uses an explicit fsync, never a write flag, which some file systems ignore.
+//! panic; durability uses an explicit fsync, except on stores that are known to honour `RWF_DSYNC`.
 //!
 //! This crate knows nothing of packets, requests, extents or metadata. The only type that it takes from `model` is
 //! `model::time::Instant`, which only [`clock`] may produce.

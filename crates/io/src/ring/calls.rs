@@ -53,8 +53,8 @@ pub(super) enum Call {
 #[derive(Clone, Copy)]
 pub(super) enum DiskCall {
     Read { start: *mut u8, len: usize, offset: u64 },
-    Write { start: *const u8, len: usize, offset: u64 },
-    WriteVectors { vectors: *const libc::iovec, count: usize, offset: u64 },
+    Write { start: *const u8, len: usize, offset: u64, flags: i32 },
+    WriteVectors { vectors: *const libc::iovec, count: usize, offset: u64, flags: i32 },
     Sync { data_only: bool },
     WriteBack,
     ReadAhead { offset: u64, len: u32 },
@@ -191,19 +191,20 @@ impl InFlight {
             unreachable!("called for writes only");
         };
         let offset = *offset + self.done as u64;
+        let flags = if self.is_dsync_write() { libc::RWF_DSYNC } else { 0 };
         let (call, requested) = match pieces {
             Pieces::One(bytes) => {
                 let rest = rest(bytes, self.done);
-                (DiskCall::Write { start: rest.as_ptr(), len: rest.len(), offset }, rest.len())
+                (DiskCall::Write { start: rest.as_ptr(), len: rest.len(), offset, flags }, rest.len())
             }
             Pieces::Many(pieces) => {
                 let pinned = self.pinned.get_or_insert_with(|| free.take());
                 let mut requested = 0;
                 let count = pinned.set_vectors(gather(pieces, self.done).inspect(|vector| requested += vector.iov_len));
-                (DiskCall::WriteVectors { vectors: pinned.vectors(), count, offset }, requested)
+                (DiskCall::WriteVectors { vectors: pinned.vectors(), count, offset, flags }, requested)
             }
         };
-        (Call::Disk(call), (*durable && self.done + requested == pieces.len()).then_some(Linked::Sync))
+        (Call::Disk(call), (*durable && flags == 0 && self.done + requested == pieces.len()).then_some(Linked::Sync))
     }
 
     /// The poll that waits until the operation's socket is ready.
@@ -225,7 +226,7 @@ fn zero(offset: u64, (method, len): (ZeroMethod, u64)) -> Call {
         ZeroMethod::Write => {
             let zeroes = zeroes();
             let len = usize::try_from(len).unwrap_or(usize::MAX).min(zeroes.len());
-            DiskCall::Write { start: zeroes.as_ptr(), len, offset }
+            DiskCall::Write { start: zeroes.as_ptr(), len, offset, flags: 0 }
         }
     })
 }

@@ -17,7 +17,7 @@ impl InFlight {
     /// Decides the next step once all entries of a stage have completed.
     pub(super) fn next_step(&mut self) -> Step {
         let has_failed = |result: &i32| *result < 0 && !is_transient(-result) && *result != -libc::ECANCELED;
-        let sync = if matches!(self.stage, Stage::Sync) { self.main } else { self.linked };
+        let sync = if matches!(self.stage, Stage::Sync) || self.is_dsync_write() { self.main } else { self.linked };
         if let (Operation::WriteAt { .. }, Some(result)) = (&self.operation, sync.filter(has_failed)) {
             // Report a failed sync whatever the write returned, because the kernel reports it only once.
             return Step::Finished(Err(RingError::NotDurable(io::Error::from_raw_os_error(-result))));
@@ -48,7 +48,7 @@ impl InFlight {
             Operation::WriteAt { pieces, durable, .. } => {
                 let (total, durable) = (pieces.len(), *durable);
                 match self.on_transferred(count, total as u64) {
-                    Step::Finished(Ok(_)) if durable => self.on_written_durably(),
+                    Step::Finished(Ok(_)) if durable && !self.is_dsync_write() => self.on_written_durably(),
                     step => step,
                 }
             }

@@ -12,7 +12,8 @@
 //! the buffers then.
 //!
 //! Invariants: a linked sync counts only if it completed after its write. Even if the link breaks (a short write does
-//! that), a write is reported durable only after a sync that followed all of its bytes.
+//! that), a write is reported durable only after a sync that followed all of its bytes. On a store that uses
+//! `RWF_DSYNC` there is no linked sync: every part of the write has the flag, and an error counts as a failed sync.
 
 use std::io;
 
@@ -20,7 +21,7 @@ use super::calls::{Call, DiskCall, Submission};
 use super::helper::Job;
 use super::operation::{Operation, Outcome, RingError};
 use super::pinned::{FreeList, Pinned};
-use crate::descriptor::Descriptor;
+use crate::descriptor::{Descriptor, DescriptorKind};
 use crate::zeroing::Zeroing;
 
 /// The bit of an entry's user data that marks the linked one.
@@ -137,7 +138,9 @@ impl InFlight {
         self.pending = if linked.is_some() { 2 } else { 1 };
         let may_block = matches!(call, Call::Disk(DiskCall::Write { .. } | DiskCall::WriteVectors { .. }))
             && self.descriptor().is_some_and(Descriptor::writes_need_worker);
-        let needs_worker = may_block || (self.retries > 0 && self.is_disk());
+        // If the device completes a write before its submission returns, a file system syncs on the submitting thread.
+        let may_sync = self.is_dsync_write() && self.descriptor().is_some_and(|it| it.kind() == DescriptorKind::File);
+        let needs_worker = may_block || may_sync || (self.retries > 0 && self.is_disk());
         Submission { user_data, descriptor: self.descriptor(), call, linked, needs_worker }
     }
 
@@ -199,6 +202,10 @@ impl InFlight {
             _ if left < unit => (ZeroMethod::Write, left),
             method => (method, left - left % unit),
         }
+    }
+
+    pub(super) fn is_dsync_write(&self) -> bool {
+        matches!(&self.operation, Operation::WriteAt { file, durable: true, .. } if file.uses_dsync())
     }
 
     fn is_disk(&self) -> bool {

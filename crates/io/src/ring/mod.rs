@@ -11,9 +11,9 @@
 //! ```
 //!
 //! One system call submits everything queued and waits for the next completion, not counting quiet sends
-//! (`send_quietly`). Durability always uses a sync operation: a FLUSH is `Fsync`, and a FUA write is `WriteAt {
-//! durable: true }`, which links a data sync after the write. RWF_DSYNC is never used, because FUSE file systems
-//! silently ignore it.
+//! (`send_quietly`). A FLUSH is `Fsync`, and a FUA write is `WriteAt { durable: true }`. With direct I/O on a block
+//! device, ext4 or XFS, that write has `RWF_DSYNC`, so the kernel can use the device's FUA. Elsewhere a data sync is
+//! linked after the write, because FUSE file systems silently ignore the flag.
 //!
 //! Invariants: a `InFlight` (an operation in progress) owns the memory that its entries refer to until all its
 //! completions are reaped. The caller never sees a short transfer: the ring completes it or reports an error.

@@ -116,7 +116,7 @@ pub enum Operation {
         offset: u64,
         /// The data to write.
         pieces: Pieces,
-        /// Whether the write is followed by a data sync, and completes after it (FUA).
+        /// Whether these bytes are durable when the write completes (FUA). Earlier writes need an `Fsync`.
         durable: bool,
     },
     /// Makes all completed writes durable.
@@ -330,7 +330,7 @@ pub enum RingError {
         /// The OS error.
         source: io::Error,
     },
-    /// The sync of a durable write failed: it may have lost earlier writes, too.
+    /// The sync of a durable write failed, or a write with `RWF_DSYNC` did: it may have lost earlier writes, too.
     #[error("sync of a durable write: {0}")]
     NotDurable(#[source] io::Error),
     /// A read reached the end of the file, or a write stopped making progress.

@@ -1,6 +1,7 @@
 //! The conformance suite: rings against real files and sockets, on every back end.
 
 mod block_devices;
+mod dsync;
 mod readiness;
 mod zeroing;
 

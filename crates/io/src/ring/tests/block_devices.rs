@@ -94,3 +94,28 @@ fn sectors_of_a_device_with_larger_blocks_are_zeroed_one_by_one_too() {
         }
     });
 }
+
+/// A loop device has no FUA, so the kernel flushes it for each write that has the flag.
+#[cfg_attr(not(feature = "system-tests"), ignore = "needs root")]
+#[test]
+fn durable_write_reaches_the_device_with_a_flush() {
+    on_each_backend(|backend| {
+        let directory = tempfile::tempdir().unwrap();
+        let device = LoopDevice::new(store(&directory, false).path(), 512).expect("this test needs root and losetup");
+        let file = BlockFile::open(&device.0, Mode { direct: true, ..Mode::default() }).unwrap();
+        assert!(file.descriptor().uses_dsync());
+        let flushes = || {
+            let counters = std::fs::read_to_string(device.0.replace("/dev", "/sys/block") + "/stat").unwrap();
+            counters.split_whitespace().nth(15).unwrap().parse::<u64>().unwrap()
+        };
+        let mut fixture = Fixture::new(backend);
+        let block = fixture.pattern(4096, 1);
+        for pieces in [Pieces::One(block.clone()), Pieces::Many(vec![block; 2])] {
+            for durable in [false, true] {
+                let before = flushes();
+                fixture.write(&file, 4096, pieces.clone(), durable).result.unwrap();
+                assert_eq!(flushes() - before, u64::from(durable));
+            }
+        }
+    });
+}

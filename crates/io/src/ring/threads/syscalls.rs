@@ -12,14 +12,23 @@ use crate::zeroing::BLKDISCARD;
 /// # Safety
 /// The descriptor must be open. The memory that the call names must be valid, and not in use by another thread.
 pub(super) unsafe fn disk_call(fd: RawFd, call: DiskCall) -> i32 {
-    // SAFETY: the caller guarantees the call's pointers; `range` outlives the ioctl, which only reads it.
+    // SAFETY: the caller guarantees the call's pointers; `vector` and `range` outlive the calls that read them.
     unsafe {
         match call {
             DiskCall::Read { start, len, offset } => count(libc::pread(fd, start.cast(), len, offset.cast_signed())),
-            DiskCall::Write { start, len, offset } => count(libc::pwrite(fd, start.cast(), len, offset.cast_signed())),
-            DiskCall::WriteVectors { vectors, count: len, offset } => {
+            DiskCall::Write { start, len, offset, flags: 0 } => {
+                count(libc::pwrite(fd, start.cast(), len, offset.cast_signed()))
+            }
+            DiskCall::WriteVectors { vectors, count: len, offset, flags: 0 } => {
                 let len = i32::try_from(len).expect("vectors are cut to VECTORS_MAX");
                 count(libc::pwritev(fd, vectors, len, offset.cast_signed()))
+            }
+            DiskCall::Write { start, len, offset, flags } => {
+                let vector = libc::iovec { iov_base: start.cast_mut().cast(), iov_len: len };
+                write_with_flags(fd, &raw const vector, 1, offset, flags)
+            }
+            DiskCall::WriteVectors { vectors, count, offset, flags } => {
+                write_with_flags(fd, vectors, count, offset, flags)
             }
             DiskCall::Sync { data_only: true } => status(libc::fdatasync(fd)),
             DiskCall::Sync { data_only: false } => status(libc::fsync(fd)),
@@ -37,6 +46,17 @@ pub(super) unsafe fn disk_call(fd: RawFd, call: DiskCall) -> i32 {
             }
         }
     }
+}
+
+/// Calls `pwritev2`, in the way that [`read_cached`] calls `preadv2`.
+///
+/// # Safety
+/// As for [`disk_call`].
+unsafe fn write_with_flags(fd: RawFd, vectors: *const libc::iovec, len: usize, offset: u64, flags: i32) -> i32 {
+    let (fd, flags) = (libc::c_long::from(fd), libc::c_long::from(flags));
+    // SAFETY: the caller guarantees the vectors and their memory.
+    let result = unsafe { libc::syscall(libc::SYS_pwritev2, fd, vectors, len, offset, 0_usize, flags) };
+    count(isize::try_from(result).unwrap_or(-1))
 }
 
 /// Reads what the page cache holds from `offset` on. With `O_DIRECT` this would still wait for the disk.

@@ -37,9 +37,11 @@ pub(super) fn of_linked(target: Target, linked: Linked) -> Entry {
 fn of_disk_call(fd: Fd, call: DiskCall) -> Entry {
     match call {
         DiskCall::Read { start, len, offset } => opcode::Read::new(fd, start, size(len)).offset(offset).build(),
-        DiskCall::Write { start, len, offset } => opcode::Write::new(fd, start, size(len)).offset(offset).build(),
-        DiskCall::WriteVectors { vectors, count, offset } => {
-            opcode::Writev::new(fd, vectors, size(count)).offset(offset).build()
+        DiskCall::Write { start, len, offset, flags } => {
+            opcode::Write::new(fd, start, size(len)).offset(offset).rw_flags(flags).build()
+        }
+        DiskCall::WriteVectors { vectors, count, offset, flags } => {
+            opcode::Writev::new(fd, vectors, size(count)).offset(offset).rw_flags(flags).build()
         }
         DiskCall::Sync { data_only } => {
             opcode::Fsync::new(fd).flags(if data_only { FsyncFlags::DATASYNC } else { FsyncFlags::empty() }).build()
