@@ -83,6 +83,8 @@ pub(crate) struct LocalDisks {
     jobs: Slab<DiskJob>,
     /// The sync state, indexed by volume and then by [`Device`].
     syncs: Vec<[SyncWaiters; 3]>,
+    /// An empty list of sync waiters, kept to reuse its allocation.
+    spare_waiters: Vec<usize>,
     /// For each volume, a failed sync whose event the replica has not processed yet.
     unreported_failures: Vec<Option<(Ticket, ErrorText)>>,
     /// The operations that have not started.
@@ -197,6 +199,7 @@ impl LocalDisks {
             dirty_bytes,
             jobs,
             syncs,
+            spare_waiters: Vec::new(),
             unreported_failures,
             waiting,
             stalled,
@@ -561,11 +564,12 @@ impl LocalDisks {
             return self.advance(key, result, ring, events);
         };
         let SyncWaiters { running, next, .. } = &mut self.syncs[volume][device as usize];
-        let mut over = std::mem::take(running);
+        let mut over = std::mem::replace(running, std::mem::take(&mut self.spare_waiters));
         over.extend(next.extract_if(.., |key| self.jobs[*key].sync_error.is_some()));
-        for key in over {
+        for key in over.drain(..) {
             self.advance(key, result.clone(), ring, events);
         }
+        self.spare_waiters = over;
         self.begin_sync(volume, device, ring, events);
     }
 

@@ -1,11 +1,13 @@
 //! A non-blocking receive that bypasses the ring.
 
 use std::io;
+use std::mem::MaybeUninit;
 use std::os::fd::AsRawFd;
 
 use super::calls::scatter;
 use super::completion::{distribute, is_transient};
 use super::operation::{Operation, RingError, Span};
+use super::pinned::VECTORS_MAX;
 use super::validate::why_invalid;
 
 /// Performs a receive operation immediately, without blocking. Returns the byte count, or the socket's error, which the
@@ -24,18 +26,22 @@ pub fn receive_now(operation: &mut Operation) -> Option<Result<usize, RingError>
         }
         _ => return None,
     };
-    let mut vectors: Vec<libc::iovec> = scatter(chunks, layout).collect();
+    let mut vectors = [const { MaybeUninit::<libc::iovec>::uninit() }; VECTORS_MAX];
+    let vectors = &mut vectors[..layout.len()];
+    for (slot, vector) in vectors.iter_mut().zip(scatter(chunks, layout)) {
+        slot.write(vector);
+    }
     let mut message = libc::msghdr {
         msg_name: std::ptr::null_mut(),
         msg_namelen: 0,
-        msg_iov: vectors.as_mut_ptr(),
+        msg_iov: vectors.as_mut_ptr().cast(),
         msg_iovlen: vectors.len() as _,
         msg_control: std::ptr::null_mut(),
         msg_controllen: 0,
         msg_flags: 0,
     };
     // SAFETY: the vectors point to memory of the chunks beyond what they have received, which belongs to them alone and has
-    // room for the layout; chunks, vectors and message outlive the call.
+    // room for the layout; each span has initialized one vector; chunks, vectors and message outlive the call.
     let count = unsafe { libc::recvmsg(socket.as_raw_fd(), &raw mut message, libc::MSG_DONTWAIT) };
     if let Ok(count) = usize::try_from(count) {
         distribute(chunks, layout, count);
