@@ -29,6 +29,7 @@ pub mod device_stack;
 mod exclusive;
 #[doc(hidden)]
 pub mod exit_helper;
+mod extents;
 pub mod file_system;
 pub mod file_system_kind;
 pub mod files;

@@ -7,41 +7,10 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// `FIEMAP_EXTENT_LAST` and `FIEMAP_EXTENT_SHARED` of `linux/fiemap.h`.
-const EXTENT_LAST: u32 = 0x1;
-const EXTENT_SHARED: u32 = 0x2000;
-/// The number of extents that one `FS_IOC_FIEMAP` call returns at most.
-const EXTENTS_PER_CALL: usize = 256;
-
-/// `struct fiemap_extent`.
-#[repr(C)]
-#[derive(Clone, Copy, Default)]
-struct Extent {
-    logical: u64,
-    physical: u64,
-    length: u64,
-    reserved: [u64; 2],
-    flags: u32,
-    padding: [u32; 3],
-}
-
-/// `struct fiemap`, followed by its array of extents.
-#[repr(C)]
-struct ExtentMap {
-    start: u64,
-    length: u64,
-    flags: u32,
-    mapped: u32,
-    capacity: u32,
-    reserved: u32,
-    extents: [Extent; EXTENTS_PER_CALL],
-}
-
-const _: () = assert!(size_of::<ExtentMap>() == 32 + 56 * EXTENTS_PER_CALL);
+use super::extents::{EXTENT_LAST, EXTENT_SHARED, EXTENTS_PER_CALL, map_extents};
 
 mod calls {
     nix::ioctl_write_ptr!(clone_range, 0x94, 13, libc::file_clone_range);
-    nix::ioctl_readwrite_bad!(map_extents, nix::request_code_readwrite!(b'f', 11, 32), super::ExtentMap);
 }
 
 /// Makes the first `bytes` of `target` share the extents of `source`. With 0 bytes, it clones the whole file.
@@ -81,8 +50,8 @@ pub fn is_supported(directory: &Path) -> bool {
 pub fn shared_bytes(file: &File) -> io::Result<u64> {
     let (mut shared, mut start) = (0, 0);
     loop {
-        let map = map_extents(file.as_fd(), &(start..u64::MAX))?;
-        let extents = &map.extents[..EXTENTS_PER_CALL.min(map.mapped as usize)];
+        let map = map_extents(file.as_fd(), &(start..u64::MAX), 0)?;
+        let extents = map.extents();
         shared += extents.iter().filter(|it| it.flags & EXTENT_SHARED != 0).map(|it| it.length).sum::<u64>();
         match extents.last() {
             Some(last) if last.flags & EXTENT_LAST == 0 && last.length > 0 => start = last.logical + last.length,
@@ -96,23 +65,7 @@ pub fn shared_bytes(file: &File) -> io::Result<u64> {
 /// # Errors
 /// The file system cannot list extents, or the range is empty.
 pub fn short_clone_end(file: BorrowedFd<'_>, bytes: &Range<u64>) -> io::Result<u64> {
-    let map = map_extents(file, bytes)?;
-    let last = map.extents.last().filter(|_| map.mapped == map.capacity);
+    let map = map_extents(file, bytes, 0)?;
+    let last = map.extents().get(EXTENTS_PER_CALL - 1);
     Ok(last.map_or(bytes.end, |last| bytes.end.min(last.logical + last.length)))
-}
-
-/// Lists the first extents of a range.
-fn map_extents(file: BorrowedFd<'_>, bytes: &Range<u64>) -> io::Result<ExtentMap> {
-    let mut map = ExtentMap {
-        start: bytes.start,
-        length: bytes.end - bytes.start,
-        flags: 0,
-        mapped: 0,
-        capacity: EXTENTS_PER_CALL as u32,
-        reserved: 0,
-        extents: [Extent::default(); EXTENTS_PER_CALL],
-    };
-    // SAFETY: the kernel writes the header and at most `capacity` extents, all within `map`, before the call returns.
-    unsafe { calls::map_extents(file.as_raw_fd(), &raw mut map) }?;
-    Ok(map)
 }
