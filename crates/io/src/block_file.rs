@@ -389,6 +389,16 @@ impl BlockFile {
         }
     }
 
+    /// Whether it is a [preallocated](Self::keep_allocated) file with direct I/O, in which the first durable write to
+    /// each block waits for the file system's journal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn journals_first_writes(&self) -> bool {
+        self.is_direct
+            && self.descriptor.zeroing() == Some(Zeroing::Preallocated)
+            && file_system_kind::journals_extents(&self.descriptor)
+    }
+
     /// Whether it bypasses the page cache.
     #[must_use]
     pub fn is_direct(&self) -> bool {

@@ -4,8 +4,11 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-/// `FIEMAP_EXTENT_LAST` and `FIEMAP_EXTENT_SHARED` of `linux/fiemap.h`.
+/// `FIEMAP_FLAG_SYNC`, which writes dirty pages back first.
+pub(crate) const FLAG_SYNC: u32 = 0x1;
+/// `FIEMAP_EXTENT_LAST`, `FIEMAP_EXTENT_UNWRITTEN` and `FIEMAP_EXTENT_SHARED` of `linux/fiemap.h`.
 pub(crate) const EXTENT_LAST: u32 = 0x1;
+pub(crate) const EXTENT_UNWRITTEN: u32 = 0x800;
 pub(crate) const EXTENT_SHARED: u32 = 0x2000;
 /// The number of extents that one `FS_IOC_FIEMAP` call returns at most.
 pub(crate) const EXTENTS_PER_CALL: usize = 256;

@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use nix::sys::stat::{fstat, major, minor};
 use nix::sys::statfs::fstatfs;
 
 /// `FS_NOCOW_FL` of `linux/fs.h`, which `chattr` calls `C`.
@@ -58,6 +59,17 @@ pub fn is_btrfs(file: impl AsFd) -> bool {
 /// Whether a file's file system is known to honour `RWF_DSYNC`. FUSE silently ignores it in an asynchronous direct write.
 pub(crate) fn honours_dsync(file: impl AsFd) -> bool {
     matches!(magic(file), Some(EXT4 | XFS))
+}
+
+/// Whether a file is on XFS, or on ext4 with an internal journal.
+pub(crate) fn journals_extents(file: impl AsFd) -> bool {
+    let journal = || {
+        let device = fstat(&file).ok()?.st_dev;
+        let link = std::fs::read_link(format!("/sys/dev/block/{}:{}", major(device), minor(device))).ok()?;
+        // An internal journal is inode 8.
+        std::fs::metadata(format!("/proc/fs/jbd2/{}-8", link.file_name()?.display())).ok()
+    };
+    magic(&file).is_some_and(|magic| magic == XFS || magic == EXT4 && journal().is_some())
 }
 
 /// Whether a file or directory is lost at a reboot.

@@ -5,7 +5,7 @@
 
 use std::io;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 
 use nix::errno::Errno;
 use nix::sys::uio::{pread, pwrite};
@@ -14,7 +14,8 @@ use shimai_model::zeroes::is_zero;
 
 use super::buffer::BufferPool;
 use super::descriptor::{Descriptor, DescriptorKind, checked};
-use super::holes;
+use super::extents::{EXTENT_LAST, EXTENT_UNWRITTEN, FLAG_SYNC, map_extents};
+use super::{geometry, holes};
 
 /// The ioctl that discards a range of a block device: `_IO(0x12, 119)` of linux/fs.h.
 pub(crate) const BLKDISCARD: libc::Ioctl = 0x1277;
@@ -66,6 +67,22 @@ pub(crate) fn overwrite_data(file: &Descriptor, range: Range<u64>, buffers: &Buf
             write_all(file, &buffers.take_zeroed((run.end - run.start) as usize), run.start)?;
         }
         at = piece.end;
+    }
+    Ok(())
+}
+
+/// Writes `zeroes` over the first unwritten extents of a range, which changes neither contents nor size. It blocks.
+pub(crate) fn fill_unwritten(file: &Descriptor, range: Range<u64>, zeroes: &[u8]) -> io::Result<()> {
+    // An extent is still unwritten while its data is in a dirty page, where even a direct write can leave it.
+    let map = map_extents(file.as_fd(), &range, FLAG_SYNC)?;
+    // Space can be reserved beyond the end of the file.
+    let end = range.end.min(geometry::size_of(file)?);
+    // Any other flag excludes an extent. A shared one, for example, would take new space.
+    for extent in map.extents().iter().filter(|it| it.flags & !EXTENT_LAST == EXTENT_UNWRITTEN) {
+        let end = end.min(extent.logical + extent.length);
+        for at in (range.start.max(extent.logical)..end).step_by(zeroes.len()) {
+            write_all(file, &zeroes[..zeroes.len().min((end - at) as usize)], at)?;
+        }
     }
     Ok(())
 }

@@ -220,7 +220,7 @@ impl InFlight {
 fn zero(offset: u64, (method, len): (ZeroMethod, u64)) -> Call {
     Call::Disk(match method {
         // The helper thread does the work after the no-op.
-        ZeroMethod::OverwriteData => return Call::Nop,
+        ZeroMethod::OverwriteData | ZeroMethod::FillUnwritten => return Call::Nop,
         ZeroMethod::Punch => DiskCall::Fallocate { offset, len, mode: FallocateMode::PunchHole },
         ZeroMethod::Zero => DiskCall::Fallocate { offset, len, mode: FallocateMode::ZeroRange },
         ZeroMethod::Write => {
@@ -275,8 +275,8 @@ pub(super) fn scatter(chunks: &[Chunk], layout: &[Span]) -> impl Iterator<Item =
     })
 }
 
-/// Aligned zeroes for files that cannot zero a range.
-fn zeroes() -> &'static Bytes {
+/// Aligned zeroes for files that cannot zero a range, and for unwritten extents.
+pub(super) fn zeroes() -> &'static Bytes {
     static ZEROES: OnceLock<Bytes> = OnceLock::new();
     ZEROES.get_or_init(|| BufferPool::with_limit(0).take_zeroed(ZEROES_BYTES).freeze())
 }

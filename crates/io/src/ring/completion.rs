@@ -56,6 +56,7 @@ impl InFlight {
                 let (file, range, total) = (file.clone(), *offset..*offset + *len, *len);
                 let count = match self.zero_part() {
                     (ZeroMethod::OverwriteData, _) => return Step::Offload(Job::OverwriteData { file, range }),
+                    (ZeroMethod::FillUnwritten, _) => return Step::Offload(Job::FillUnwritten { file, range }),
                     (ZeroMethod::Write, _) => count,
                     // `fallocate` returns 0 after handling the whole part.
                     (ZeroMethod::Punch | ZeroMethod::Zero, part) => usize::try_from(part).expect("u64 fits in usize"),
@@ -127,6 +128,8 @@ impl InFlight {
             _ if errno == libc::ECANCELED => Step::Finished(Err(self.cancellation())),
             Operation::Connect { .. } | Operation::Close { .. } => Step::Finished(Err(self.system(errno))),
             _ if is_transient(errno) => self.retry(errno),
+            // Every fallback would zero data.
+            _ if self.zero_method == ZeroMethod::FillUnwritten => Step::Finished(Err(self.system(errno))),
             // Marking extents as unwritten can need free space, which overwriting them does not.
             Operation::WriteZeroes { file, .. }
                 if (is_unsupported(errno) || matches!(errno, libc::EINVAL | libc::ENOSPC))

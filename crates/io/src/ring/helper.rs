@@ -7,19 +7,21 @@ use std::ops::Range;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 
+use super::calls::zeroes;
 use super::operation::{OpKey, Outcome};
 use super::worker;
 use crate::buffer::BufferPool;
 use crate::descriptor::Descriptor;
 use crate::holes;
 use crate::wake::{Mailbox, Waker};
-use crate::zeroing::{discard, overwrite_data};
+use crate::zeroing::{discard, fill_unwritten, overwrite_data};
 
 /// A blocking request for the helper thread.
 pub(super) enum Job {
     Discard { file: Descriptor, offset: u64, len: u64 },
     FindHoles { file: Descriptor, range: Range<u64>, holes_max: usize },
     OverwriteData { file: Descriptor, range: Range<u64> },
+    FillUnwritten { file: Descriptor, range: Range<u64> },
 }
 
 pub(super) struct Helper {
@@ -71,6 +73,7 @@ fn serve(queue: &mpsc::Receiver<(OpKey, Job)>, results: &Mailbox<(OpKey, io::Res
             Job::Discard { file, offset, len } => discard(&file, offset, len).map(|()| Outcome::Done),
             Job::FindHoles { file, range, holes_max } => holes::find(&file, range, holes_max).map(Outcome::Holes),
             Job::OverwriteData { file, range } => overwrite_data(&file, range, &buffers).map(|()| Outcome::Done),
+            Job::FillUnwritten { file, range } => fill_unwritten(&file, range, zeroes()).map(|()| Outcome::Done),
         };
         let posted = results.post((key, result));
         assert!(posted.is_ok(), "the mailbox has room for one result per operation in the ring");

@@ -46,6 +46,8 @@ pub(super) enum ZeroMethod {
     Write,
     /// The helper thread writes only where the range has data. It needs no alignment.
     OverwriteData,
+    /// The helper thread writes only to unwritten extents, and leaves all data; see `Ring::fill_unwritten`.
+    FillUnwritten,
 }
 
 impl ZeroMethod {
@@ -197,7 +199,7 @@ impl InFlight {
         let unit = u64::from(file.space_unit());
         let unaligned = (*offset + self.done as u64) % unit;
         match self.zero_method {
-            method @ (ZeroMethod::Write | ZeroMethod::OverwriteData) => (method, left),
+            method @ (ZeroMethod::Write | ZeroMethod::OverwriteData | ZeroMethod::FillUnwritten) => (method, left),
             _ if unaligned > 0 => (ZeroMethod::Write, left.min(unit - unaligned)),
             _ if left < unit => (ZeroMethod::Write, left),
             method => (method, left - left % unit),

@@ -44,6 +44,7 @@ mod worker;
 use std::collections::VecDeque;
 use std::io;
 use std::marker::PhantomData;
+use std::ops::Range;
 use std::time::Duration;
 
 use slab::Slab;
@@ -52,7 +53,7 @@ use self::calls::{Call, SocketCall, Submission};
 use self::commands::{Commands, FIRST_COMMAND};
 use self::driver::Driver;
 use self::helper::{Helper, Job};
-use self::in_flight::{InFlight, LINKED, Step};
+use self::in_flight::{InFlight, LINKED, Step, ZeroMethod};
 pub use self::nonblocking::receive_now;
 pub use self::operation::{Completion, FallocateMode, OpKey, Operation, Outcome, Pieces, Refused, RingError, Span};
 use self::pinned::FreeList;
@@ -192,7 +193,7 @@ impl Ring {
     /// # Errors
     /// As for `push`.
     pub fn push_tagged(&mut self, operation: Operation, tag: u64) -> Result<OpKey, Refused> {
-        self.insert(operation, tag, false)
+        self.insert(operation, tag, |_| ())
     }
 
     /// Queues a send whose completion does not end a wait, which saves a system call; it is reaped with the next other
@@ -204,7 +205,7 @@ impl Ring {
     pub fn send_quietly(&mut self, socket: Descriptor, pieces: Pieces, tag: u64) -> Result<OpKey, Refused> {
         // A send from the backlog would become quiet later, after the caller has checked `has_quiet_sends`.
         let is_quiet = self.backlog.is_empty() && self.driver.has_room();
-        self.insert(Operation::SendMsg { socket, pieces }, tag, is_quiet)
+        self.insert(Operation::SendMsg { socket, pieces }, tag, |flight| flight.is_quiet = is_quiet)
     }
 
     /// Whether quiet sends are pending, whose completions will not end the next wait.
@@ -213,7 +214,21 @@ impl Ring {
         self.quiet > 0
     }
 
-    fn insert(&mut self, operation: Operation, tag: u64, is_quiet: bool) -> Result<OpKey, Refused> {
+    /// Queues writing zeroes to the unwritten extents in a range of a file. Data, holes and shared extents stay as they
+    /// are. No other operation that changes the range may be in flight from this call until the completion.
+    ///
+    /// The completion has a `WriteZeroes`, which would zero the whole range if it were pushed again.
+    ///
+    /// # Errors
+    /// The range is invalid, or the ring is full.
+    #[doc(hidden)]
+    pub fn fill_unwritten(&mut self, file: Descriptor, range: Range<u64>, tag: u64) -> Result<OpKey, RingError> {
+        let (offset, len) = (range.start, range.end.saturating_sub(range.start));
+        let operation = Operation::WriteZeroes { file, offset, len, may_unmap: false };
+        self.insert(operation, tag, |flight| flight.zero_method = ZeroMethod::FillUnwritten).map_err(|it| it.reason)
+    }
+
+    fn insert(&mut self, operation: Operation, tag: u64, adjust: impl FnOnce(&mut InFlight)) -> Result<OpKey, Refused> {
         if let Err(reason) = self.validate(&operation) {
             return Err(Refused { reason, operation: Box::new(operation) });
         }
@@ -223,7 +238,8 @@ impl Ring {
         let generation = self.next_generation;
         // Skip `u32::MAX`, which could collide with the reserved user data values.
         self.next_generation = if generation == u32::MAX - 1 { 0 } else { generation + 1 };
-        let index = self.in_flight.insert(InFlight { is_quiet, ..InFlight::new(operation, tag, generation) });
+        let index = self.in_flight.insert(InFlight::new(operation, tag, generation));
+        adjust(&mut self.in_flight[index]);
         let key = OpKey { index: u32::try_from(index).expect("the number of operations is limited"), generation };
         self.begin(key);
         Ok(key)

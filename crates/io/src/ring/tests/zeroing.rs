@@ -1,8 +1,10 @@
 //! Zeroing of preallocated files and thin volumes.
 
-use std::os::unix::fs::MetadataExt;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileExt, MetadataExt};
 
 use super::*;
+use crate::extents::{EXTENT_UNWRITTEN, map_extents};
 use crate::zeroing::Zeroing;
 
 const MIB: usize = 1 << 20;
@@ -53,4 +55,42 @@ fn data_that_a_discard_leaves_is_overwritten_and_nothing_else_is_allocated() {
             assert_zeroes_in_place(&mut Fixture::new(backend), &std::env::temp_dir(), zeroing, direct);
         }
     });
+}
+
+#[test]
+fn filling_unwritten_extents_keeps_data_dirty_pages_holes_and_the_size() {
+    on_each_backend(|backend| {
+        let (mut fixture, directory) = (Fixture::new(backend), tempfile::tempdir().unwrap());
+        let (file, block, mut expected) = (store(&directory, true), fixture.pattern(4096, 5), vec![0; 8 * MIB]);
+        // The fourth MiB is a hole, and the ninth is beyond the end.
+        for (start, len) in [(0, 3 << 20), (4 << 20, 5 << 20)] {
+            nix::fcntl::fallocate(file.descriptor(), nix::fcntl::FallocateFlags::FALLOC_FL_KEEP_SIZE, start, len)
+                .unwrap();
+        }
+        file.write_at(&block, 2 << 20).unwrap();
+        std::fs::File::options().write(true).open(file.path()).unwrap().write_all_at(&block, 5 << 20).unwrap();
+        for at in [2 * MIB, 5 * MIB] {
+            expected[at..at + 4096].copy_from_slice(&block);
+        }
+        fixture.ring.fill_unwritten(file.descriptor().clone(), 1 << 20..9 << 20, 0).unwrap();
+        let result = fixture.wait(1).remove(0).result;
+        assert!(std::fs::read(file.path()).unwrap() == expected);
+        if crate::file_system_kind::honours_dsync(file.descriptor()) {
+            result.unwrap();
+            let map = map_extents(file.descriptor().as_fd(), &(0..9 << 20), 0).unwrap();
+            let bytes = |flag| {
+                map.extents().iter().filter(|it| it.flags & EXTENT_UNWRITTEN == flag).map(|it| it.length).sum::<u64>()
+            };
+            assert_eq!((bytes(0), bytes(EXTENT_UNWRITTEN)), (6 << 20, 2 << 20));
+        }
+    });
+}
+
+#[test]
+fn filling_unwritten_extents_has_no_fallback() {
+    let file = Descriptor::from(tempfile::tempfile().unwrap());
+    let mut flight = InFlight::new(Operation::WriteZeroes { file, offset: 0, len: 4096, may_unmap: false }, 0, 0);
+    flight.zero_method = ZeroMethod::FillUnwritten;
+    flight.prepare(0, &mut FreeList::default());
+    assert!(matches!(flight.on_result(false, -libc::EINVAL), Step::Finished(Err(_))));
 }
