@@ -41,6 +41,8 @@ pub(crate) struct OpenStores {
     /// The kinds of data transfer that the event loop performs synchronously. They block the loop, so there are none
     /// unless buffered I/O was requested.
     pub(crate) inline: Punted,
+    /// Whether zeroes are written ahead of growing logs (`local::zero_ahead`).
+    pub(crate) zeroes_ahead: bool,
     /// What the machine is told about the stores before the attach.
     pub(crate) inspected: Option<Box<OpenedStore>>,
     pub(crate) watch: Option<StoreWatch>,
@@ -63,6 +65,7 @@ impl OpenStores {
             None => None,
         };
         let inline = if direct { Punted::None } else { data.punted() };
+        let zeroes_ahead = data.journals_first_writes();
         Ok(Self {
             data,
             metadata,
@@ -70,6 +73,7 @@ impl OpenStores {
             recorded_sizes: None,
             checkpoints: None,
             inline,
+            zeroes_ahead,
             inspected: None,
             watch: None,
         })

@@ -22,9 +22,11 @@
 //! The replica orders the jobs, and `backing` opens and locks the disks.
 
 mod hole_queries;
+mod log_streams;
 mod partial_blocks;
 #[cfg(test)]
 mod tests;
+mod zero_ahead;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -44,6 +46,7 @@ use shimai_replica::event::{DiskError, Event};
 use slab::Slab;
 
 use self::partial_blocks::{BlockLocks, Patch, Stage};
+use self::zero_ahead::ZeroAhead;
 use super::backing::OpenStores;
 use super::store_watch::StoreWatch;
 use crate::tag::Tag;
@@ -108,6 +111,8 @@ pub(crate) struct LocalDisks {
     unblocked: VecDeque<usize>,
     /// Volumes whose size was checked after the completions of this pass were reaped.
     size_checked: Vec<bool>,
+    /// Indexed by volume.
+    zero_ahead: Vec<ZeroAhead>,
 }
 
 /// The message that describes a disk error.
@@ -213,6 +218,7 @@ impl LocalDisks {
             allocated: hole_queries::AllocatedRanges::new(),
             unblocked: VecDeque::new(),
             size_checked: vec![false; volumes],
+            zero_ahead: (0..volumes).map(|_| ZeroAhead::default()).collect(),
         }
     }
 
@@ -500,9 +506,14 @@ impl LocalDisks {
         let area = area_of(&operation);
         let steps = plan_steps(disk, operation, &self.pool);
         let key = self.jobs.insert(DiskJob { volume, ticket, name, offset, bytes, is_read, area, sync_error, steps });
-        self.advance(key, Ok(Bytes::new()), ring, events);
+        if !self.zero_ahead[volume].hold(key, &self.jobs[key]) {
+            self.advance(key, Ok(Bytes::new()), ring, events);
+        }
         if writes {
             self.count_dirty_bytes(volume, bytes, ring);
+        }
+        if writes && area == Area::Data {
+            self.zero_ahead_of(volume, offset..offset + bytes, ring);
         }
     }
 
@@ -531,6 +542,9 @@ impl LocalDisks {
         ring: &mut Ring,
         events: &mut VecDeque<Event>,
     ) {
+        if let Some(volume) = zero_ahead::volume_of(job) {
+            return self.on_zeroed_ahead(volume, &completion, ring, events);
+        }
         if let Some(key) = usize::try_from(job).ok().filter(|key| self.jobs.contains(*key)) {
             if matches!(completion.operation, Operation::FindHoles { .. }) {
                 return self.on_holes_found(key, &completion, ring, events);
@@ -563,6 +577,9 @@ impl LocalDisks {
         let Some(device) = [Device::Data, Device::Metadata, Device::Checksums].into_iter().find(leads) else {
             return self.advance(key, result, ring, events);
         };
+        if device == Device::Data {
+            self.zero_ahead[volume].streams.on_sync();
+        }
         let SyncWaiters { running, next, .. } = &mut self.syncs[volume][device as usize];
         let mut over = std::mem::replace(running, std::mem::take(&mut self.spare_waiters));
         over.extend(next.extract_if(.., |key| self.jobs[*key].sync_error.is_some()));

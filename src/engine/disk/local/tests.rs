@@ -1,6 +1,7 @@
 //! Tests of disk jobs on a real file, including more jobs than fit into the ring.
 
 mod durable_writes;
+mod zeroes_ahead;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
