@@ -97,7 +97,8 @@ fn parse_arguments(arguments: &[&str]) -> Result<Invocation> {
         ["dist", names @ ..] => Plan::parse("dist", steps::DIST, names, AfterFailure::Stop),
         ["interop"] => Plan::parse("interop", steps::INTEROP_ONLY, &[], AfterFailure::Stop),
         ["mutants"] => {
-            return parse_arguments(&["full", "catalog-mutants", "log-mutants", "checksum-mutants", "mutants"]);
+            let steps = ["full", "catalog-mutants", "log-mutants", "checksum-mutants", "disk-mutants", "mutants"];
+            return parse_arguments(&steps);
         }
         ["torture"] => return parse_arguments(&["full", "packages", "torture", "kernel-torture"]),
         ["chart"] => return Ok(Invocation::Chart),

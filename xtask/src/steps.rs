@@ -196,6 +196,11 @@ pub(crate) const FULL: &[Step] = &[
         "mutants that the tests of the checksum layer must find",
         &["test", "--locked", "--package=shimai-checksums", "--features=mutants", "suite_finds_every_mutant"],
     ),
+    cargo(
+        "disk-mutants",
+        "mutants that the tests of the engine's disk jobs must find",
+        &["test", "--locked", "--package=shimai-engine", "--features=mutants", "suite_finds_every_mutant"],
+    ),
     Step {
         name: "mutants",
         heading: "mutants that the simulator must find, each within its budget of seeds",

@@ -231,3 +231,15 @@ fn failed_inline_copy_spares_its_batch_and_next_flush_syncs_the_rest() {
     fixture.deliver(steps);
     assert_eq!(fixture.finish(), (0..73).filter(|ticket| *ticket != 70).collect());
 }
+
+#[cfg_attr(feature = "mutants", test)]
+#[cfg_attr(not(feature = "mutants"), expect(dead_code, reason = "it needs the mutants"))]
+fn suite_finds_every_mutant() {
+    let survives = |mutant: &u32| {
+        let mut test = std::process::Command::new(std::env::current_exe().unwrap());
+        test.args(["tests::durable_writes", "tests::zeroes_ahead"]).env("MUTANT", mutant.to_string());
+        test.output().unwrap().status.success()
+    };
+    let all = Mutant::DurableWriteOmitsPatches as u32..=Mutant::ZeroAheadOvertakesWrite as u32;
+    assert_eq!(all.chain([0]).filter(survives).collect::<Vec<_>>(), [0], "only the run without a mutant passes");
+}
