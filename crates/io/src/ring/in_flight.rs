@@ -82,6 +82,8 @@ pub(super) struct InFlight {
     pub(super) cancelled: bool,
     /// The next entry is a non-blocking send whose completion does not end the ring's wait.
     pub(super) is_quiet: bool,
+    /// The back end makes blocking calls.
+    pub(super) is_on_threads: bool,
     pub(super) stage: Stage,
     /// Bytes moved by completed entries.
     pub(super) done: usize,
@@ -106,6 +108,7 @@ impl InFlight {
             pending: 0,
             cancelled: false,
             is_quiet: false,
+            is_on_threads: false,
             stage: Stage::Main,
             done: 0,
             main: None,
@@ -207,7 +210,9 @@ impl InFlight {
     }
 
     pub(super) fn is_dsync_write(&self) -> bool {
-        matches!(&self.operation, Operation::WriteAt { file, durable: true, .. } if file.uses_dsync())
+        let Operation::WriteAt { file, durable: true, .. } = &self.operation else { return false };
+        // A blocking write to a block device would get both FUA and a flush.
+        file.uses_dsync() && !(self.is_on_threads && file.kind() == DescriptorKind::BlockDevice)
     }
 
     fn is_disk(&self) -> bool {

@@ -13,7 +13,8 @@
 //! One system call submits everything queued and waits for the next completion, not counting quiet sends
 //! (`send_quietly`). A FLUSH is `Fsync`, and a FUA write is `WriteAt { durable: true }`. With direct I/O on a block
 //! device, ext4 or XFS, that write has `RWF_DSYNC`, so the kernel can use the device's FUA. Elsewhere a data sync is
-//! linked after the write, because FUSE file systems silently ignore the flag.
+//! linked after the write, because FUSE file systems silently ignore the flag. Disk threads also link a sync on a
+//! block device.
 //!
 //! Invariants: a `InFlight` (an operation in progress) owns the memory that its entries refer to until all its
 //! completions are reaped. The caller never sees a short transfer: the ring completes it or reports an error.
@@ -310,6 +311,7 @@ impl Ring {
             return self.finish(key, Err(error));
         }
         self.quiet += u32::from(flight.is_quiet);
+        flight.is_on_threads = matches!(self.driver, Driver::Threads(_));
         let submission = flight.prepare(key.user_data(), &mut self.free);
         // SAFETY: the memory and the descriptor that the calls name are owned by the flight (see `calls`), which stays in
         // the table until `pending` results have been reaped.
