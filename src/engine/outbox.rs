@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes, BytesMut};
+use shimai_io::ring::Pieces;
 
 /// The maximum number of bytes in one send. Larger sends would report progress later, and progress is how a peer that
 /// has stopped reading is detected.
@@ -67,25 +68,28 @@ impl Outbox {
     }
 
     /// Returns the next batch to send, or `None` if nothing is waiting or a batch is in flight.
-    pub(super) fn take_batch(&mut self) -> Option<Vec<Bytes>> {
+    pub(super) fn take_batch(&mut self) -> Option<Pieces> {
         if self.batch_bytes > 0 {
             return None;
         }
         self.flush_tail();
-        let mut batch = Vec::with_capacity(self.queue.len().min(BATCH_PIECES_MAX));
-        while let Some(piece) = self.queue.front_mut()
-            && batch.len() < BATCH_PIECES_MAX
-            && self.batch_bytes < BATCH_BYTES_MAX
-        {
-            let room = BATCH_BYTES_MAX - self.batch_bytes;
-            // Do not split a piece that exceeds the limit by only a header's length; the rest is not worth a separate
-            // send.
-            let part = if piece.len() > room + SHORT_BYTES { piece.split_to(room) } else { self.queue.pop_front()? };
-            self.batch_bytes += part.len();
-            self.queued_bytes -= part.len();
-            batch.push(part);
+        if self.queue.len() <= 1 {
+            return self.take_piece().map(Pieces::One);
         }
-        (!batch.is_empty()).then_some(batch)
+        let mut batch = Vec::with_capacity(self.queue.len().min(BATCH_PIECES_MAX));
+        batch.extend(std::iter::from_fn(|| self.take_piece()).take(BATCH_PIECES_MAX));
+        Some(Pieces::Many(batch))
+    }
+
+    /// Moves as much of the first piece into the batch as fits.
+    fn take_piece(&mut self) -> Option<Bytes> {
+        let room = BATCH_BYTES_MAX.saturating_sub(self.batch_bytes);
+        let piece = self.queue.front_mut().filter(|_| room > 0)?;
+        // Do not split a piece that exceeds the limit by only a header's length; the rest is not worth a separate send.
+        let part = if piece.len() > room + SHORT_BYTES { piece.split_to(room) } else { self.queue.pop_front()? };
+        self.batch_bytes += part.len();
+        self.queued_bytes -= part.len();
+        Some(part)
     }
 
     /// Fills `slices` with the first queued bytes, up to `bytes_max`, and returns the number of slices. With `consume`,
@@ -154,12 +158,12 @@ mod tests {
         outbox.push(Bytes::from_static(b"DEF"));
         outbox.tail().extend_from_slice(b"g");
         assert_eq!(outbox.waiting_bytes(), 7);
-        assert_eq!(outbox.take_batch().unwrap().concat(), b"abcDEFg");
+        assert_eq!(outbox.take_batch().unwrap().as_slice().concat(), b"abcDEFg");
         outbox.push(Bytes::from_static(b"next"));
-        assert_eq!(outbox.take_batch(), None, "one batch at a time");
+        assert!(outbox.take_batch().is_none(), "one batch at a time");
         assert_eq!(outbox.on_sent(), 7);
-        assert_eq!(outbox.take_batch().unwrap().concat(), b"next");
-        assert_eq!((outbox.on_sent(), outbox.is_empty(), outbox.take_batch()), (11, true, None));
+        assert!(matches!(outbox.take_batch(), Some(Pieces::One(piece)) if piece == "next"));
+        assert_eq!((outbox.on_sent(), outbox.is_empty(), outbox.take_batch().is_none()), (11, true, true));
     }
 
     #[test]
@@ -167,8 +171,8 @@ mod tests {
         let mut outbox = Outbox::default();
         outbox.push(Bytes::from(vec![1; BATCH_BYTES_MAX + 100]));
         outbox.push(Bytes::from_static(b"end"));
-        assert_eq!(outbox.take_batch().unwrap().iter().map(Bytes::len).sum::<usize>(), BATCH_BYTES_MAX);
+        assert_eq!(outbox.take_batch().unwrap().len(), BATCH_BYTES_MAX);
         outbox.on_sent();
-        assert_eq!(outbox.take_batch().unwrap().iter().map(Bytes::len).collect::<Vec<_>>(), [100, 3]);
+        assert_eq!(outbox.take_batch().unwrap().as_slice().iter().map(Bytes::len).collect::<Vec<_>>(), [100, 3]);
     }
 }

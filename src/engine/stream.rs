@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use shimai_io::buffer::CHUNK_BYTES;
 use shimai_io::descriptor::Descriptor;
-use shimai_io::ring::{Completion, Operation, Outcome, Pieces, Ring, RingError, receive_now};
+use shimai_io::ring::{Completion, Operation, Outcome, Ring, RingError, receive_now};
 use shimai_io::tcp;
 use shimai_model::time::Instant;
 use shimai_replica::action::Closing;
@@ -225,9 +225,9 @@ impl Stream {
             && !is_held
             && !self.outbox.is_empty()
             && !ring.is_full()
-            && let Some(batch) = self.outbox.take_batch()
+            && let Some(pieces) = self.outbox.take_batch()
         {
-            let (socket, pieces, tag) = (self.descriptor.clone(), pieces(batch), tags.1.encode());
+            let (socket, tag) = (self.descriptor.clone(), tags.1.encode());
             let pushed = match self.may_be_quiet(now, pieces.len()) && may_receive {
                 true => ring.send_quietly(socket, pieces, tag),
                 false => ring.push_tagged(Operation::SendMsg { socket, pieces }, tag),
@@ -378,17 +378,6 @@ pub(super) fn accept(listener: &Descriptor, after_pause: bool, tag: Tag, ring: &
         true => Operation::Timeout { after: ACCEPT_PAUSE },
     };
     ring.push_tagged(operation, tag.encode()).is_ok()
-}
-
-fn pieces(mut batch: Vec<Bytes>) -> Pieces {
-    match batch.pop() {
-        Some(only) if batch.is_empty() => Pieces::One(only),
-        Some(last) => {
-            batch.push(last);
-            Pieces::Many(batch)
-        }
-        None => Pieces::Many(batch),
-    }
 }
 
 #[cfg(test)]

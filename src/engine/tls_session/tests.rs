@@ -16,7 +16,8 @@ impl End {
     fn send_to(&mut self, other: &mut Self) -> (Bytes, u64) {
         self.0.encrypt(&mut self.1, &BufferPool::new(), false).unwrap();
         assert!(self.1.waiting_bytes() < ENCRYPT_AHEAD_BYTES + CHUNK_BYTES + RECORD_BYTES);
-        let plain = other.0.decrypt(&self.1.take_batch().unwrap_or_default().concat()).unwrap();
+        let batch = self.1.take_batch().map(|pieces| pieces.as_slice().concat());
+        let plain = other.0.decrypt(&batch.unwrap_or_default()).unwrap();
         (plain, self.0.on_sent(self.1.on_sent()))
     }
 }
