@@ -192,6 +192,13 @@ impl Inbox {
         }
     }
 
+    /// Handles a completed receive of a TLS stream. The bytes are only borrowed, so the next receive reuses their memory.
+    pub(super) fn on_ciphertext(&mut self, operation: Operation) -> &[u8] {
+        let Operation::Recv { chunk, .. } = operation else { unreachable!("a TLS stream has no framing") };
+        self.was_filled = chunk.remaining() == 0;
+        &self.main.insert(chunk).received()[self.before[MAIN]..]
+    }
+
     /// Puts the spans of a completed scatter receive back into stream order.
     fn reorder_spans(&mut self, mut chunks: Vec<Chunk>, layout: &[Span]) -> Vec<Piece> {
         let mut cursors = self.before;

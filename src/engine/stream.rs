@@ -85,8 +85,6 @@ pub(super) struct Stream {
     tls_session: Option<Box<TlsSession>>,
     /// Aligns the long payloads among the decrypted bytes. Without it, each receive gives one piece.
     plaintext: Option<Box<Plaintext>>,
-    /// An empty vector, kept to reuse its allocation.
-    ciphertext: Vec<Bytes>,
     /// Whether the TLS session is currently with the handshake thread.
     is_handshake_offloaded: bool,
     state: StreamState,
@@ -108,7 +106,6 @@ impl Stream {
             outbox,
             tls_session: None,
             plaintext: None,
-            ciphertext: Vec::new(),
             is_handshake_offloaded: false,
             state,
             is_receiving: false,
@@ -270,40 +267,40 @@ impl Stream {
             Ok(_) => Ok(()),
             Err(error) => Err(error.into()),
         };
-        self.inbox.on_received(completion.operation, out);
         if !self.is_open() {
-            out.clear();
             return Ok(());
         }
+        self.take_received(completion.operation, out)?;
         let result = result.and_then(|()| self.receive_more(out));
         self.inbox.grow_to_fit(out.iter().map(Bytes::len).sum());
-        let Some(tls_session) = self.tls_session.as_mut().filter(|_| !out.is_empty()) else { return result };
-        if tls_session.is_handshaking() {
+        if !out.is_empty() && self.tls_session.as_ref().is_some_and(|tls_session| tls_session.is_handshaking()) {
+            let received = std::mem::take(out).concat();
             let queue = handshakes.queue().map_err(ReceiveEnd::Tls)?;
-            let job = (
-                Tag::decode(completion.tag),
-                self.tls_session.take().expect("the stream has a TLS session"),
-                std::mem::take(out).concat(),
-            );
+            let tls_session = self.tls_session.take().expect("the stream has a TLS session");
+            let job = (Tag::decode(completion.tag), tls_session, received);
             queue.send(job).expect("the thread lives as long as its queue");
             self.is_handshake_offloaded = true;
-            return result;
         }
-        let received = &mut self.ciphertext;
-        received.append(out);
-        if let Some(plaintext) = &mut self.plaintext {
-            plaintext.reserve(received.iter().map(Bytes::len).sum());
-            let decrypted = received
-                .drain(..)
-                .try_for_each(|piece| tls_session.decrypt_each(&piece, |part| plaintext.append(part, out)));
-            plaintext.flush(out);
-            return decrypted.map_err(ReceiveEnd::Tls).and(result);
-        }
-        received
-            .drain(..)
-            .try_for_each(|piece| tls_session.decrypt(&piece).map(|plain| out.push(plain)))
-            .map_err(ReceiveEnd::Tls)
-            .and(result)
+        result
+    }
+
+    /// Appends the data of one receive to `out`. After a TLS handshake, it is decrypted first.
+    fn take_received(&mut self, operation: Operation, out: &mut Vec<Bytes>) -> Result<(), ReceiveEnd> {
+        let Some(tls_session) = self.tls_session.as_mut().filter(|tls_session| !tls_session.is_handshaking()) else {
+            self.inbox.on_received(operation, out);
+            return Ok(());
+        };
+        let decrypted = match (self.inbox.on_ciphertext(operation), &mut self.plaintext) {
+            ([], _) => Ok(()),
+            (received, None) => tls_session.decrypt(received).map(|plain| out.push(plain)),
+            (received, Some(plaintext)) => {
+                plaintext.reserve(received.len());
+                let decrypted = tls_session.decrypt_each(received, |part| plaintext.append(part, out));
+                plaintext.flush(out);
+                decrypted
+            }
+        };
+        decrypted.map_err(ReceiveEnd::Tls)
     }
 
     /// Like `on_received`, for data that the handshake thread has processed.
@@ -336,7 +333,7 @@ impl Stream {
                 *len = left;
             }
             let result = receive_now(&mut operation).transpose();
-            self.inbox.on_received(operation, out);
+            self.take_received(operation, out)?;
             let count = result?.unwrap_or(0);
             left = left.saturating_sub(count.max(MORE_BYTES_MIN));
         }

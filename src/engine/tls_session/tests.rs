@@ -5,8 +5,15 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection};
+use shimai_io::ring::Ring;
+use shimai_model::time::Instant;
 
 use super::*;
+use crate::framing::Framing;
+use crate::inbox::{Inbox, Plaintext};
+use crate::stream::Stream;
+use crate::tag::Tag;
+use crate::tls_handshakes::HandshakeThread;
 
 /// A session and the queue of its socket.
 struct End(TlsSession, Outbox);
@@ -43,6 +50,40 @@ fn connect() -> (End, End) {
     }
     assert!(!client.0.is_handshaking() && !server.0.is_handshaking());
     (client, server)
+}
+
+#[test]
+fn stream_decrypts_records_that_span_its_receives() {
+    let expected: Vec<u8> = (0..700_000_u32).map(|at| (at % 251) as u8).collect();
+    for aligns_plaintext in [false, true] {
+        let ((client, server), (near, far)) = (connect(), shimai_io::unix::pair().unwrap());
+        let (pool, mut ring) = (BufferPool::new(), Ring::new(8).unwrap());
+        let mut sender = Stream::new(near.into(), Inbox::small(&pool, Framing::Opaque));
+        let mut receiver = Stream::new(far.into(), Inbox::small(&pool, Framing::Opaque));
+        sender.start_tls(client.0.connection);
+        receiver.start_tls(server.0.connection);
+        if aligns_plaintext {
+            receiver.align_plaintext(Plaintext::new(&pool, Framing::Opaque));
+        }
+        sender.outbox().push(expected.clone().into());
+        let mut received = Vec::<u8>::new();
+        while received.len() < expected.len() {
+            let (mut completions, mut pieces) = (Vec::new(), Vec::<Bytes>::new());
+            sender.pump(Instant::default(), false, (Tag::Ignored, Tag::PeerSend(1)), &mut ring).unwrap();
+            receiver.pump(Instant::default(), true, (Tag::PeerReceive(2), Tag::Ignored), &mut ring).unwrap();
+            ring.submit_and_wait(None).unwrap();
+            ring.completions(&mut completions);
+            for completion in completions {
+                if matches!(Tag::decode(completion.tag), Tag::PeerSend(_)) {
+                    sender.on_sent(&completion).unwrap();
+                } else {
+                    receiver.on_received(completion, &mut HandshakeThread::default(), &mut pieces).unwrap();
+                }
+            }
+            received.extend_from_slice(&pieces.concat());
+        }
+        assert!(received == expected);
+    }
 }
 
 proptest! {
