@@ -5,6 +5,7 @@
 //! protocol waits until the peer has written it. It succeeds if at least one up-to-date replica has it. `acks` finds
 //! the write that an acknowledgement names.
 
+use bytes::Bytes;
 use shimai_model::mutants::Mutant;
 use shimai_model::state::DiskState;
 use shimai_model::units::BLOCK_BYTES;
@@ -12,7 +13,7 @@ use shimai_wire::packet::ReplicationProtocol;
 
 use super::Write;
 use super::reply::Frozen;
-use super::write::{Local, Net, Stage};
+use super::write::{Content, Local, Net, Stage};
 use crate::Resource;
 use crate::action::RequestError;
 use crate::disk::error::Attempt;
@@ -83,6 +84,8 @@ impl Resource {
             // The reply gate holds the reply if a required copy lacks the write.
             if !state.net.contains(&Net::Sent) && !self.rules.awaits_source() {
                 self.complete_write(write);
+                // A lost copy is resynced, so the payload is never sent again. The next request reuses its memory.
+                self.requests.writes[write].content = Content::Data(Bytes::new());
             }
             return;
         }

@@ -1,6 +1,7 @@
 //! Scenarios for the multi-copy rules, on real state machines with a scripted manager. Most run under several seeds, which
 //! vary the order of events and the metadata format.
 
+mod costs;
 mod damaged_disks;
 mod healing;
 mod lab;
