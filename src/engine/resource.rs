@@ -584,7 +584,7 @@ impl ResourceLoop {
         let is_awaited = self.multi_copy.is_none()
             && self.spec.settings.peers.iter().any(|peer| peer.protocol == ReplicationProtocol::A);
         if self.multi_copy.is_some() {
-            self.links.allow_send_delays(|peer| self.resource.is_asynchronous_link(peer));
+            self.links.allow_send_delays(|peer, socket| self.resource.may_delay_sends(peer, socket));
         }
         self.links.pump(self.now, is_awaited, &mut self.ring, &mut self.events);
     }

@@ -2,6 +2,7 @@
 //!
 //! A send takes CPU time on the resource's thread, ahead of the disk I/O and the replies of the same pass. An asynchronous
 //! copy gets two packets for each write at depth 1, and acknowledges each write, so its link would slow the local writes.
+//! Every copy also gets a `Retire` after each flush, which can travel with the next write.
 //!
 //! Invariant: data is held for at most `DELAY_MAX`.
 

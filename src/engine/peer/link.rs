@@ -523,10 +523,10 @@ impl PeerLinks {
         }
     }
 
-    /// Sets for each peer whether its small sends may be delayed, so that they form batches.
-    pub(crate) fn allow_send_delays(&mut self, is_allowed: impl Fn(usize) -> bool) {
-        for socket in self.sockets.values_mut() {
-            socket.stream.send_delay.is_allowed = socket.is_known && is_allowed(socket.peer);
+    /// Sets for each socket of a peer whether its small sends may be delayed, so that they form batches.
+    pub(crate) fn allow_send_delays(&mut self, is_allowed: impl Fn(usize, SocketId) -> bool) {
+        for (id, socket) in &mut self.sockets {
+            socket.stream.send_delay.is_allowed = socket.is_known && is_allowed(socket.peer, SocketId(*id));
         }
     }
 

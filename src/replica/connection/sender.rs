@@ -25,6 +25,8 @@ pub(super) struct SendQueue {
     /// Total bytes queued on the data socket. `data_sent` counts those that it has accepted.
     pub(super) data_queued: u64,
     data_sent: u64,
+    /// The bytes at the end of the data stream that no request waits for.
+    deferrable_bytes: u64,
     /// Total bytes queued on the meta socket. `meta_sent` counts those that it has accepted.
     meta_queued: u64,
     meta_sent: u64,
@@ -44,6 +46,7 @@ impl SendQueue {
             // On a dialled socket, the initial packet was sent before counting began.
             data_queued: if is_data_accepted { 0 } else { INITIAL_PACKET_BYTES },
             data_sent: 0,
+            deferrable_bytes: 0,
             meta_queued: 0,
             meta_sent: 0,
             data_progress: now,
@@ -63,6 +66,7 @@ impl SendQueue {
         }
         let bytes = (head_bytes + payload_bytes) as u64;
         self.data_queued += bytes;
+        self.deferrable_bytes = 0;
         if is_reply {
             self.replies.push_back((self.data_queued, bytes));
             self.reply_bytes += bytes;
@@ -154,6 +158,19 @@ impl Link {
     pub(crate) fn send_extension(&mut self, out: &mut Output, number: VolumeNumber, message: &Extension) {
         let payload = message.encode(self.version, number, &mut out.header_buffer);
         self.enqueue(out, Stream::Data, payload, matches!(message, Extension::Repair(..) | Extension::Healing(_)));
+    }
+
+    /// As `send_extension`, for a packet that the engine may hold briefly to send it with the next one.
+    pub(crate) fn send_deferrable(&mut self, out: &mut Output, number: VolumeNumber, message: &Extension) {
+        let start = self.queue.data_queued - self.queue.deferrable_bytes;
+        self.send_extension(out, number, message);
+        self.queue.deferrable_bytes = self.queue.data_queued - start;
+    }
+
+    /// True if this is the data socket, and it has accepted everything except packets of `send_deferrable`.
+    #[inline]
+    pub(crate) fn has_only_deferrable_packets(&self, socket: SocketId) -> bool {
+        socket == self.data && (1..=self.queue.deferrable_bytes).contains(&self.backlog())
     }
 
     /// Queues the header that was just encoded into `out.heads`, with its payload.

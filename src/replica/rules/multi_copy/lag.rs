@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use shimai_model::ids::SocketId;
 use shimai_model::state::Role;
 use shimai_model::time::Instant;
 
@@ -84,6 +85,14 @@ impl MultiCopyState {
 }
 
 impl Resource {
+    /// True if no request waits for the packets that are queued on this socket of a peer.
+    #[doc(hidden)]
+    #[inline]
+    pub fn may_delay_sends(&self, peer: usize, socket: SocketId) -> bool {
+        self.is_asynchronous_link(peer)
+            || self.peers[PeerIndex(peer)].link().is_some_and(|link| link.has_only_deferrable_packets(socket))
+    }
+
     /// True if the link to a peer joins the Primary and an asynchronous copy that needs no resync. Nothing waits for its
     /// packets, so a short delay only adds to the lag.
     #[doc(hidden)]

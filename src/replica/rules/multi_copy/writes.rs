@@ -16,6 +16,7 @@ use shimai_model::ids::NodeId;
 use shimai_model::mutants::Mutant;
 use shimai_model::units::{BLOCK_SECTORS, ExtentIndex, SectorRange};
 use shimai_wire::copy_message::CopyMessage;
+use shimai_wire::extension::Extension;
 use shimai_wire::framing::Features;
 use shimai_wire::packet::DataFlags;
 
@@ -165,8 +166,9 @@ impl MultiCopyState {
                 // Its resync has copied these writes since, so the marks that the others set now are not needed.
                 self.schedule_clear_bits(cx.out, volume, NodeSet::of(self.node_of(peer)));
             }
-            if count > 0 {
-                cx.send_copy_message(volume, peer, CopyMessage::Retire { count: count as u32, lacking: lacking.0 });
+            if let Some(link) = cx.peers[peer].link_mut().filter(|_| count > 0) {
+                let message = Extension::Copy(CopyMessage::Retire { count: count as u32, lacking: lacking.0 });
+                link.send_deferrable(cx.out, cx.volumes[volume].settings.number, &message);
             }
         }
     }

@@ -1,9 +1,11 @@
 //! The work and the memory that a request must not cost.
 
 use bytes::Bytes;
+use shimai_model::ids::SocketId;
 use shimai_model::units::Sector;
 
 use super::*;
+use crate::index::PeerIndex;
 
 #[test]
 fn primary_frees_a_payload_before_the_write_is_retired() {
@@ -13,5 +15,19 @@ fn primary_frees_a_payload_before_the_write_is_retired() {
         lab.await_reply(id).unwrap();
         assert_eq!(lab.nodes[0].resource.requests.writes.iter().count(), 1);
         assert!(payload.is_unique());
+    }
+}
+
+#[test]
+fn retire_may_wait_only_until_another_packet_follows() {
+    for mut lab in labs("ccc") {
+        let data = lab.nodes[0].resource.peers[PeerIndex(0)].link().unwrap().data_socket();
+        let may_delay = |lab: &Lab, socket| lab.nodes[0].resource.may_delay_sends(0, socket);
+        lab.write(5, 1);
+        let flush = lab.request(RequestKind::Flush);
+        lab.run_until("only `Retire` is queued", |lab| may_delay(lab, data));
+        assert!(lab.replies.contains_key(&flush) && !may_delay(&lab, SocketId(data.0 + 1)));
+        lab.begin_write(6, 1);
+        assert!(!may_delay(&lab, data));
     }
 }
