@@ -223,7 +223,7 @@ impl Resource {
             Event::Request(request) => self.on_request(request),
             Event::Command { id, command } => self.on_command(id, command),
             Event::CommandGivenUp(id) => self.on_command_given_up(id),
-            Event::Disk { ticket, result } => self.on_disk(ticket, result, Vec::new()),
+            Event::Disk { ticket, result } => self.on_disk_event(ticket, result),
             Event::Stored { ticket, result } => self.on_stored(ticket, result.map_err(StoreError)),
             Event::SnapshotFound { volume, found } => self.volumes[VolumeIndex(volume)].snapshots.on_found(found),
             Event::SnapshotNumbersTaken { volume, last } => self.volumes[VolumeIndex(volume)].snapshots.skip_to(last),

@@ -6,6 +6,7 @@
 //! call, so the owner learns of a failed flush before it starts another.
 
 mod context;
+mod direct_read;
 mod locks;
 mod narrowing;
 mod partial;
@@ -86,14 +87,10 @@ impl Layer {
         (self.table.now, self.shared.volume_bytes) = (now, volume_bytes);
         let mut crcs = self.spare_crcs.pop().unwrap_or_default();
         let (blocks, work) = self.plan(request, &mut crcs);
-        if self.has_failed || blocks.end > self.anchor().blocks {
-            return self.completions.push_back((ticket, Err(IoFailed)));
+        if let Some(key) = self.add_job(ticket, blocks, work, crcs) {
+            self.run(key);
+            self.settle();
         }
-        let held = Held { span: self.table.span(blocks), lock: None, crcs, data: None };
-        self.table.pin(&held.span, matches!(work, Work::Write(_)));
-        let key = self.jobs.insert(Job { ticket, work, held, must_fail: false });
-        self.run(key);
-        self.settle();
     }
 
     /// Starts one or more writes and amendments that complete together.
@@ -320,6 +317,18 @@ impl Layer {
             Request::Holes(holes) => (0..0, TableJob::Holes { unchecked: holes.into(), allowed: Vec::new() }),
         };
         (blocks, Work::Table(job))
+    }
+
+    /// Returns the key of a new job, or fails its request.
+    #[inline]
+    fn add_job(&mut self, ticket: Ticket, blocks: Range<u64>, work: Work, crcs: Vec<u32>) -> Option<usize> {
+        if self.has_failed || blocks.end > self.anchor().blocks {
+            self.completions.push_back((ticket, Err(IoFailed)));
+            return None;
+        }
+        let held = Held { span: self.table.span(blocks), lock: None, crcs, data: None };
+        self.table.pin(&held.span, matches!(work, Work::Write(_)));
+        Some(self.jobs.insert(Job { ticket, work, held, must_fail: false }))
     }
 
     /// Runs the jobs that can continue, and starts the table's I/O. Only `expect_write` leaves this to the owner, so that

@@ -94,6 +94,14 @@ impl Cache {
         &mut self.slots[key]
     }
 
+    /// Marks a page as used. Returns false if it is not in memory.
+    #[inline]
+    pub(super) fn touch(&mut self, number: u64) -> bool {
+        let Some(slot) = self.key(number).map(|key| &mut self.slots[key]) else { return false };
+        slot.is_referenced = true;
+        slot.page.is_some()
+    }
+
     /// Keeps a page in memory, once it is there, until `unpin`.
     #[inline]
     pub(super) fn pin(&mut self, number: u64) {

@@ -54,6 +54,16 @@ impl Table {
         span.regions.clone().for_each(|region| self.regions[region].writers -= u32::from(is_writer));
     }
 
+    /// True if the span's entries can be visited now. Delays the eviction of their pages, but loads none.
+    #[inline]
+    pub(crate) fn touch(&mut self, span: &Span) -> bool {
+        span.regions.clone().all(|region| match self.regions[region].contents {
+            Contents::Blank => true,
+            Contents::Unrecovered => false,
+            Contents::Current => self.pages_in(span, region).all(|page| self.cache.touch(page)),
+        })
+    }
+
     /// Succeeds if the entries of a pinned span can be used now. Otherwise starts to load them.
     #[inline]
     pub(crate) fn fetch(&mut self, span: &Span) -> Poll {

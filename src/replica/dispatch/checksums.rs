@@ -4,7 +4,7 @@ use bytes::Bytes;
 use shimai_checksums::{ChecksumOptions, IoId, Outcome, Request};
 use shimai_model::ids::Ticket;
 use shimai_model::time::Instant;
-use shimai_model::units::SectorRange;
+use shimai_model::units::{BLOCK_SECTORS, SECTOR_BYTES, SectorRange};
 
 use super::healing::with_healing;
 use crate::Resource;
@@ -35,6 +35,18 @@ impl Resource {
         ChecksumDriver::new(self, volume).enter(now, actions, |resource, volume| {
             resource.with_backing(volume, |backing, cx| backing.set_checksum_options(cx, options));
         });
+    }
+
+    /// Handles a completion from the disk. An application's read that arrives here has bypassed the checksum layer.
+    #[inline]
+    pub(crate) fn on_disk_event(&mut self, ticket: Ticket, result: Result<Bytes, DiskError>) {
+        match self.pending[ticket].pending {
+            Pending::LocalRead(key) => {
+                let (volume, range) = (self.requests.read_volume(key), self.requests.piece_range(key));
+                ChecksumDriver::new(self, volume.0).check_direct_read(ticket, range, result);
+            }
+            _ => self.on_disk(ticket, result, Vec::new()),
+        }
     }
 }
 
@@ -165,6 +177,24 @@ impl ChecksumDriver<'_> {
             },
             // `complete` has queued the reply.
             ChecksumTask::Query(_) => {}
+        }
+    }
+
+    /// Completes a read that matches its checksums, or whose disk has no table. The layer continues any other.
+    fn check_direct_read(&mut self, ticket: Ticket, range: SectorRange, result: Result<Bytes, DiskError>) {
+        let bytes = range.start.byte()..range.end().byte();
+        let volume_bytes = self.resource.volumes[self.volume].device_sectors * SECTOR_BYTES;
+        // A read of partial blocks is direct only if it has started before the table.
+        if (range.start.0 | range.sectors).is_multiple_of(BLOCK_SECTORS)
+            && let Some(layer) = self.state().and_then(DiskChecksums::active)
+            && !result.as_ref().is_ok_and(|data| layer.is_sure(&bytes, data))
+        {
+            match layer.adopt_read(volume_bytes, ticket, bytes) {
+                Some(id) => self.on_completed(ChecksumTask::Io(id), result),
+                None => _ = self.deliver(),
+            }
+        } else {
+            self.resource.on_disk(ticket, result, Vec::new());
         }
     }
 

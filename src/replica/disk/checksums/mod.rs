@@ -5,12 +5,13 @@
 //! ```
 //!
 //! Flushes and metadata bypass the layer. `placement` starts, moves and removes the table, and `dispatch::checksums`
-//! delivers the completions.
+//! delivers the completions. An application's read keeps its ticket if its entries are in memory, and is checked there.
 
 mod placement;
 mod queries;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use shimai_checksums::{Amendment, Anchor, ChecksumOptions, Io, IoFailed, IoId, Layer, Notice, Outcome, Request};
@@ -74,7 +75,7 @@ pub(crate) struct DiskChecksums {
 impl DiskChecksums {
     /// The layer, if new operations go through it.
     #[inline]
-    fn active(&mut self) -> Option<&mut Layer> {
+    pub(crate) fn active(&mut self) -> Option<&mut Layer> {
         self.layer.as_deref_mut().filter(|_| self.stage != Stage::Draining)
     }
 
@@ -242,7 +243,9 @@ impl LocalDisk<'_> {
     pub(super) fn issue_checked(&mut self, out: &mut Output, ticket: Ticket, operation: DiskOperation) {
         use DiskOperation::{Read, Write, Zero};
         let io = match operation {
-            Read { area: Area::Data, offset, bytes } => Io::Read { offset, bytes },
+            Read { area: Area::Data, offset, bytes } if !self.reads_directly(ticket, &(offset..offset + bytes)) => {
+                Io::Read { offset, bytes }
+            }
             Write { area: Area::Data, offset, payload, preflush, fua } => Io::Write { offset, payload, preflush, fua },
             Zero { area: Area::Data, offset, bytes, unmap, fua } => Io::Zero { offset, bytes, unmap, fua },
             other => return self.emit(out, ticket, other),
@@ -252,6 +255,14 @@ impl LocalDisk<'_> {
             None => layer.submit(now, volume_bytes, ticket, Request::Data(io)),
             Some(bad) => layer.submit_all(now, volume_bytes, ticket, split_at_bad_blocks(&io, &bad)),
         });
+    }
+
+    /// True if a read needs no job of the layer. `Resource::on_disk_event` then checks its data.
+    #[inline]
+    fn reads_directly(&mut self, ticket: Ticket, bytes: &Range<u64>) -> bool {
+        let layer = self.attached.as_mut().and_then(|disk| disk.checksums.active());
+        matches!(self.pending[ticket].pending, Pending::LocalRead(_))
+            && layer.is_some_and(|layer| layer.allows_direct_read(bytes))
     }
 
     #[inline]

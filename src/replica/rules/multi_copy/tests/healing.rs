@@ -58,6 +58,22 @@ fn a_read_heals_its_block_from_the_last_good_copy_before_the_reply() {
 }
 
 #[test]
+fn a_read_of_cached_entries_has_no_job_and_still_heals_each_of_its_blocks() {
+    for mut lab in checked("ccc") {
+        for (healed, block) in (1..).zip(4..7) {
+            *lab.stored(0, block) = 9;
+            let id = lab.request(RequestKind::Read(SectorRange { start: Sector(32), sectors: 24 }));
+            lab.run_until("the read has started", |lab| lab.nodes[0].resource.requests.reads.iter().count() == 1);
+            assert!(lab.nodes[0].resource.volumes.iter().all(|volume| volume.checksums().unwrap().is_idle()));
+            assert_eq!(lab.await_reply(id), Ok([[0; 4096], [1; 4096], [0; 4096]].concat()));
+            settle(&mut lab);
+            lab.run_until_idle();
+            assert_eq!(status(&lab, 0).healed_blocks, healed);
+        }
+    }
+}
+
+#[test]
 fn a_diskless_primary_heals_its_source_and_fails_only_a_block_that_no_copy_has() {
     for mut lab in checked("dcc") {
         damage(&mut lab, &[1]);
