@@ -261,18 +261,27 @@ impl ResourceLoop {
             self.service_images();
             self.service_volume_snapshots();
             self.service_checksums();
-            self.resync_turns.publish(&self.spec, &self.resource);
-            self.report_differences();
-            self.report_sizes();
-            self.report_copies();
-            self.notify_observer();
-            self.report_facts();
+            self.report_changes();
             self.report_resume_outcome();
-            self.generations.update(&self.resource);
             if self.trim_at <= self.now {
                 self.pool.trim();
                 self.trim_at = self.now + TRIM_INTERVAL;
             }
+        }
+    }
+
+    /// Compares the state with what was last reported, unless this pass has only served requests.
+    fn report_changes(&mut self) {
+        self.report_copies();
+        let has_read_mailbox = !self.is_polling;
+        let is_due = has_read_mailbox || self.delayed_loss.is_some() || self.is_observer_stale();
+        if self.resource.take_possible_change() || is_due {
+            self.resync_turns.publish(&self.spec, &self.resource);
+            self.report_differences();
+            self.report_sizes();
+            self.notify_observer();
+            self.report_facts();
+            self.generations.update(&self.resource);
         }
     }
 

@@ -104,6 +104,7 @@ pub use state::known_generations::KnownGenerations;
 pub use undo::snapshot;
 
 use crate::action::Action;
+use crate::admin::changes::is_routine_event;
 use crate::admin::command::Commands;
 use crate::connection::state::SharedConnectionState;
 use crate::disk::io::Ticketed;
@@ -192,11 +193,7 @@ impl Resource {
 
     /// Handles one event and appends the resulting actions. `now` must have been read after the event was reaped.
     pub fn handle(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
-        self.out.now = now;
-        std::mem::swap(&mut self.out.actions, actions);
-        self.dispatch(event);
-        self.settle();
-        std::mem::swap(&mut self.out.actions, actions);
+        self.enter(now, actions, |resource| resource.dispatch(event));
     }
 
     /// Handles requests that have arrived together, as [`Self::handle`] handles one. They start in order, like requests
@@ -208,14 +205,30 @@ impl Resource {
         requests: impl IntoIterator<Item = Request>,
         actions: &mut Vec<Action>,
     ) {
+        let events = requests.into_iter().map(Event::Request);
+        self.enter(now, actions, |resource| events.for_each(|event| resource.dispatch(event)));
+    }
+
+    /// Runs `input`, starts the work that has become possible, and appends the resulting actions.
+    #[inline]
+    fn enter(&mut self, now: Instant, actions: &mut Vec<Action>, input: impl FnOnce(&mut Self)) {
         self.out.now = now;
         std::mem::swap(&mut self.out.actions, actions);
-        requests.into_iter().for_each(|request| self.dispatch(Event::Request(request)));
-        self.settle();
+        self.check_changes_are_noted(|resource| {
+            input(resource);
+            resource.settle_by_rules();
+        });
         std::mem::swap(&mut self.out.actions, actions);
     }
 
+    /// Starts the work that an input other than an event has made possible.
+    fn settle(&mut self) {
+        self.out.may_have_changed = true;
+        self.settle_by_rules();
+    }
+
     fn dispatch(&mut self, event: Event) {
+        self.out.may_have_changed |= !is_routine_event(&event);
         if self.may_start_work(&event) {
             self.connection.wake_progress(self.out.now, &self.peers);
         }

@@ -22,6 +22,8 @@ pub(super) struct Output {
     pub(super) header_buffer: BytesMut,
     /// True if the state changed in a way that needs another pass of `settle`.
     pub(super) needs_another_pass: bool,
+    /// True after a step that is not routine; see `admin::changes`.
+    pub(super) may_have_changed: bool,
     /// Kept here, like the time, because every sub-machine reads it.
     pub(super) automatic: AutomaticOptions,
 }
@@ -30,15 +32,24 @@ impl Output {
     pub(super) fn new() -> Self {
         let header_buffer = BytesMut::with_capacity(HEADER_BUFFER_BYTES);
         let automatic = AutomaticOptions::default();
-        Self { now: Instant::default(), actions: Vec::new(), header_buffer, needs_another_pass: false, automatic }
+        Self {
+            now: Instant::default(),
+            actions: Vec::new(),
+            header_buffer,
+            needs_another_pass: false,
+            may_have_changed: true,
+            automatic,
+        }
     }
 
     pub(super) fn log(&mut self, level: LogLevel, sentence: impl Into<String>) {
+        self.may_have_changed = true;
         self.actions.push(Action::Log { level, sentence: sentence.into() });
     }
 
     /// Replies to an admin command.
     pub(super) fn reply_to_command(&mut self, id: CommandId, result: Result<(), Refusal>) {
+        self.may_have_changed = true;
         self.actions.push(Action::Answer { id, result });
     }
 }

@@ -1,6 +1,6 @@
 //! Notifies an observer when a disk, the connection or a volume's size changes.
 //!
-//! Polling the status would miss a short resync, so the loop compares a few fields after each pass.
+//! Polling the status would miss a short resync, so the loop compares a few fields after each pass that may have changed them.
 
 use shimai_control::causes::Causes;
 use shimai_control::checksums::ChecksumStatus;
@@ -62,7 +62,11 @@ impl ResourceLoop {
         self.observer.iter_mut().for_each(|observer| observer.is_stale = true);
     }
 
-    /// Called after each pass of the loop. The steps of `down` are not reported.
+    pub(super) fn is_observer_stale(&self) -> bool {
+        self.observer.as_ref().is_some_and(|observer| observer.is_stale)
+    }
+
+    /// Notifies the observer of a change. The steps of `down` are not reported.
     pub(super) fn notify_observer(&mut self) {
         let is_running = self.shutdown.is_running() && !self.reasons.is_going_down();
         let Some(observer) = self.observer.as_ref().filter(|_| is_running) else { return };

@@ -1,6 +1,7 @@
 //! What the operator sees and asks for: commands, status, `why` and handlers.
 
 mod adjust;
+pub(super) mod changes;
 pub(super) mod command;
 pub mod handler;
 pub mod inspect;

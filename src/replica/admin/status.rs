@@ -40,6 +40,12 @@ pub struct VolumeCondition {
     checksums: Option<(usize, [u64; 4])>,
 }
 
+impl VolumeCondition {
+    pub(super) fn without_checksums(self) -> Self {
+        Self { checksums: None, ..self }
+    }
+}
+
 impl Resource {
     /// The condition of each volume.
     #[doc(hidden)]

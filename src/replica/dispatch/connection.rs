@@ -56,6 +56,7 @@ impl Resource {
                 self.link_if_ready(peer);
             }
         }
+        self.out.may_have_changed = true;
     }
 
     /// Processes all complete packets buffered for a stream. This may end the link.

@@ -146,6 +146,7 @@ impl Resource {
     #[inline]
     pub(crate) fn settle_disk(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].disk.as_ref().is_some_and(Disk::has_metadata_work) {
+            self.out.may_have_changed = true;
             self.advance_metadata(volume);
         }
     }

@@ -91,6 +91,7 @@ pub(crate) fn with_healing<T>(
     volume: VolumeIndex,
     call: impl FnOnce(&mut Healing, &mut Context<'_>) -> T,
 ) -> T {
+    resource.out.may_have_changed = true;
     let facts = facts(resource, volume);
     let local = resource.volumes[volume].parts(volume, &mut resource.pending, &mut resource.ready);
     let mut context = Context {

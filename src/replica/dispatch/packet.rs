@@ -9,12 +9,14 @@ use shimai_wire::packet::Packet;
 use super::healing::take_plain_reply;
 use crate::Resource;
 use crate::action::LogLevel;
+use crate::admin::changes::is_routine_packet;
 use crate::index::{PeerIndex, VolumeIndex};
 use crate::peer::Peer;
 use crate::volume::Volumes;
 
 impl Resource {
     pub(crate) fn on_packet(&mut self, peer: PeerIndex, stream: Stream, number: VolumeNumber, packet: Packet) {
+        self.out.may_have_changed |= !is_routine_packet(&packet);
         if matches!(packet, Packet::InitialData | Packet::InitialMeta) {
             return;
         }

@@ -13,6 +13,7 @@ use super::{checked_reads, healing};
 use crate::ChecksumDriver;
 use crate::Resource;
 use crate::action::DiskOperation;
+use crate::admin::changes::is_routine_operation;
 use crate::disk::checksums::ChecksumTask;
 use crate::disk::io::{LocalDisk, Pending};
 use crate::event::DiskError;
@@ -76,6 +77,7 @@ impl Resource {
         let ticketed = self.pending.remove(ticket);
         self.time_disk_operation(&ticketed);
         let pending = ticketed.pending;
+        self.out.may_have_changed |= !is_routine_operation(&pending) || result.is_err() || !findings.is_empty();
         let volume = self.volume_of_pending(&pending);
         if matches!(pending, Pending::Abandoned(_)) && self.volumes[volume].backing.has_abandoned_requests() {
             return self.with_backing(volume, |backing, cx| backing.on_abandoned_request_ended(cx));

@@ -23,7 +23,7 @@ use crate::state::{Origin, View};
 
 impl Resource {
     /// Starts all work that has become possible, and repeats until nothing changes. Never blocks.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn settle_by_rules(&mut self) {
         match self.rules {
             Rules::Pair(_) => self.settle_pair(),
             Rules::MultiCopy(_) => self.settle_multi_copy(),

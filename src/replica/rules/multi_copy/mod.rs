@@ -201,6 +201,7 @@ impl Resource {
 
     /// All work that an ordinary write does not need.
     fn settle_sessions(&mut self) {
+        self.out.may_have_changed = true;
         self.settle_multi_copy_promotion();
         for volume in self.volumes.indices() {
             self.with_copies(|copies, cx| copies.settle_invalidation(cx, volume));

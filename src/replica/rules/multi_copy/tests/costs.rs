@@ -31,3 +31,21 @@ fn retire_may_wait_only_until_another_packet_follows() {
         assert!(!may_delay(&lab, data));
     }
 }
+
+#[test]
+fn requests_cause_no_reports_but_a_lost_link_does() {
+    let take_changes = |lab: &mut Lab| [0, 1, 2].map(|node| lab.nodes[node].resource.take_possible_change());
+    let mut lab = Lab::with_checksums("ccc", 0, true);
+    lab.run_for(SECOND);
+    lab.write(5, 1);
+    lab.run_until_idle();
+    take_changes(&mut lab);
+    assert_eq!(take_changes(&mut lab), [true; 3], "nothing is skipped without a tick");
+    (0..3).for_each(|node| lab.call(node, |resource, now, _| resource.connection.progress.wake(now)));
+    lab.write(5, 2);
+    assert_eq!(lab.read(5), 2);
+    assert_eq!(take_changes(&mut lab), [false; 3]);
+    lab.cut_sockets(2);
+    lab.run_until_idle();
+    assert_eq!(take_changes(&mut lab), [true; 3]);
+}
