@@ -198,12 +198,6 @@ impl BlockFile {
         if let Some(zeroing) = geometry.thin {
             descriptor.set_zeroing(zeroing);
         }
-        // A buffered write gains no FUA from the flag.
-        if is_direct
-            && (descriptor.kind() == DescriptorKind::BlockDevice || file_system_kind::honours_dsync(&descriptor))
-        {
-            descriptor.use_dsync();
-        }
         Ok(Self { path: path.to_owned(), descriptor, geometry, mode, is_direct, _exclusive: exclusive })
     }
 
@@ -386,6 +380,16 @@ impl BlockFile {
             // Btrfs gives a zeroed range new space, and frees the old extent only when all of it is replaced.
             let is_btrfs = file_system_kind::is_btrfs(&self.descriptor);
             self.descriptor.set_zeroing(if is_btrfs { Zeroing::InPlace } else { Zeroing::Preallocated });
+        }
+    }
+
+    /// Lets durable writes use `RWF_DSYNC` if the store honours it. They then make no earlier write durable.
+    #[doc(hidden)]
+    pub fn allow_dsync(&self) {
+        let is_device = self.descriptor.kind() == DescriptorKind::BlockDevice;
+        // A buffered write gains no FUA from the flag.
+        if self.is_direct && (is_device || file_system_kind::honours_dsync(&self.descriptor)) {
+            self.descriptor.use_dsync();
         }
     }
 

@@ -142,6 +142,7 @@ fn open(path: &Path, direct: bool, claim: Claim, timeout: Duration) -> Result<Bl
         file = BlockFile::open_unused(path, Mode { direct: false, ..mode }, timeout)?;
     }
     file.leave_page_cache()?;
+    file.allow_dsync();
     Ok(file)
 }
 

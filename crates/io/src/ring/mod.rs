@@ -12,7 +12,7 @@
 //!
 //! One system call submits everything queued and waits for the next completion, not counting quiet sends
 //! (`send_quietly`). A FLUSH is `Fsync`, and a FUA write is `WriteAt { durable: true }`. With direct I/O on a block
-//! device, ext4 or XFS, that write has `RWF_DSYNC`, so the kernel can use the device's FUA. Elsewhere a data sync is
+//! device, ext4 or XFS, the owner can allow `RWF_DSYNC`, which uses the device's FUA. Elsewhere a data sync is
 //! linked after the write, because FUSE file systems silently ignore the flag. Disk threads also link a sync on a
 //! block device.
 //!

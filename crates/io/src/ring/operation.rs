@@ -116,7 +116,8 @@ pub enum Operation {
         offset: u64,
         /// The data to write.
         pieces: Pieces,
-        /// Whether these bytes are durable when the write completes (FUA). Earlier writes need an `Fsync`.
+        /// Whether the write is followed by a data sync, and completes after it (FUA). `BlockFile::allow_dsync` limits that
+        /// to its own bytes.
         durable: bool,
     },
     /// Makes all completed writes durable.

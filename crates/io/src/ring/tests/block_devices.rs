@@ -103,6 +103,8 @@ fn durable_write_reaches_the_device_with_a_flush() {
         let directory = tempfile::tempdir().unwrap();
         let device = LoopDevice::new(store(&directory, false).path(), 512).expect("this test needs root and losetup");
         let file = BlockFile::open(&device.0, Mode { direct: true, ..Mode::default() }).unwrap();
+        assert!(!file.descriptor().uses_dsync());
+        file.allow_dsync();
         assert!(file.descriptor().uses_dsync());
         let flushes = || {
             let counters = std::fs::read_to_string(device.0.replace("/dev", "/sys/block") + "/stat").unwrap();

@@ -34,6 +34,8 @@ fn failed_write_with_the_flag_counts_as_a_failed_sync() {
 
 #[test]
 fn buffered_files_and_other_file_systems_keep_the_linked_sync() {
-    assert!(!store(tempfile::tempdir().unwrap(), false).descriptor().uses_dsync());
-    assert!(!store(tempfile::tempdir_in("/dev/shm").unwrap(), true).descriptor().uses_dsync());
+    for file in [store(tempfile::tempdir().unwrap(), false), store(tempfile::tempdir_in("/dev/shm").unwrap(), true)] {
+        file.allow_dsync();
+        assert!(!file.descriptor().uses_dsync());
+    }
 }
