@@ -11,7 +11,7 @@
 //! The kernel reports lost writes only once, to the first sync that checks; a concurrent sync succeeds. So each device
 //! runs one sync at a time, and requests that arrive meanwhile share the next one. An FUA write that finds no sync
 //! running becomes a durable write, which takes a sync's turn but makes only its own bytes durable. A device needs no
-//! sync if only durable writes have completed since its last sync started.
+//! sync if only durable data writes have completed since its last sync started.
 //!
 //! Invariants: a write starts only after its preflush has succeeded on both devices, because an activity log record
 //! implies that the extents it evicts are durable. A failed step fails its job with that error. A failed sync also
@@ -149,7 +149,7 @@ struct SyncWaiters {
     running: Vec<usize>,
     /// The jobs that wait for the following sync.
     next: Vec<usize>,
-    /// Whether only durable writes have completed on the volume, and nothing has failed, since the last sync started.
+    /// Whether the volume has completed only durable data writes, and nothing has failed, since the last sync started.
     is_clean: bool,
 }
 
@@ -558,7 +558,9 @@ impl LocalDisks {
                 self.propagate_sync_error(key, &error.to_string().into());
             }
             match completion.operation {
-                Operation::ReadAt { .. } | Operation::Fsync { .. } | Operation::WriteAt { durable: true, .. } => {}
+                Operation::ReadAt { .. } | Operation::Fsync { .. } => {}
+                // The probe of a slow disk writes the superblock, and its flush must then reach the data device.
+                Operation::WriteAt { durable: true, .. } if self.jobs[key].area == Area::Data => {}
                 _ => self.mark_dirty(self.jobs[key].volume),
             }
             if self.jobs[key].is_read {

@@ -45,3 +45,12 @@ fn fua_write_with_a_partial_block_ends_with_a_sync() {
     let expected: &[_] = if has_blocks { &["read", "write", "write", "sync"] } else { &["durable write"] };
     assert_eq!(steps_of(fixture, [write]), expected);
 }
+
+#[test]
+fn flush_of_a_probe_syncs_after_its_durable_metadata_write() {
+    let fixture = &mut Fixture::new(true);
+    steps_of(fixture, [FLUSH]);
+    let payload = vec![1; 4096].into();
+    steps_of(fixture, [DiskOperation::Write { area: Area::Metadata, offset: 0, payload, preflush: false, fua: true }]);
+    assert_eq!(steps_of(fixture, [FLUSH]), ["sync"]);
+}
