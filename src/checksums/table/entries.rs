@@ -266,17 +266,17 @@ impl Table {
         if is_open || Mutant::WriteBeforeOpen.active() { Ok(()) } else { Err(Wait::Table) }
     }
 
-    /// Opens the whole group of a closed region if another of its regions is open, which shows scattered writes.
+    /// Opens the blank regions in the group of a closed one if another of them is open, which shows scattered writes.
     ///
-    /// A crash turns the entries of every open region into hints. So a single writer opens no neighbour, and the close of
-    /// an open neighbour is not postponed.
+    /// A crash turns the entries of every open region into hints. So a neighbour that holds data stays closed, and the
+    /// close of an open one is not postponed.
     #[cold]
     fn open_neighbours(&mut self, region: u64) {
         let first = region - region % GROUP_REGIONS;
         let group = first..(first + GROUP_REGIONS).min(self.anchor.regions());
         if group.clone().any(|other| self.regions[other].is_open()) && !Mutant::RegionsOpenAlone.active() {
             for other in group {
-                if self.regions[other].is_closed() {
+                if self.regions[other].is_closed() && matches!(self.regions[other].contents, Contents::Blank) {
                     self.open_region(other);
                 }
             }

@@ -51,6 +51,12 @@ impl Fixture {
         started.into_iter().map(complete).collect()
     }
 
+    fn wait_ten_seconds(&mut self) {
+        self.now = self.now + Duration::from_secs(10);
+        self.layer.on_timer(self.now);
+        while !self.complete_started().is_empty() {}
+    }
+
     fn open_regions(&self) -> Vec<u64> {
         let records = map::decode(1, REGIONS, &self.map);
         (0..REGIONS).filter(|region| matches!(records[*region as usize], Record::Open { .. })).collect()
@@ -72,9 +78,7 @@ fn neighbours_open_only_with_a_second_region_and_close_after_a_minute() {
     for _ in 0..6 {
         fixture.write(25 * REGION_BLOCKS);
         assert_eq!(fixture.open_regions(), Vec::from_iter(16..32));
-        fixture.now = fixture.now + Duration::from_secs(10);
-        fixture.layer.on_timer(fixture.now);
-        while !fixture.complete_started().is_empty() {}
+        fixture.wait_ten_seconds();
     }
     assert_eq!(fixture.open_regions(), [25]);
 }
@@ -86,4 +90,13 @@ fn log_writer_beside_another_writer_finds_its_next_region_open() {
         [block, block, 20 * REGION_BLOCKS].into_iter().for_each(|block| fixture.write(block));
     }
     assert_eq!((fixture.waits, fixture.open_regions()), (2, vec![0, 1, 20]));
+}
+
+#[test]
+fn neighbour_with_data_stays_closed() {
+    let mut fixture = Fixture::new();
+    fixture.write(15 * REGION_BLOCKS);
+    (0..7).for_each(|_| fixture.wait_ten_seconds());
+    [0, REGION_BLOCKS].into_iter().for_each(|block| fixture.write(block));
+    assert_eq!(fixture.open_regions(), Vec::from_iter(0..15));
 }
