@@ -4,6 +4,7 @@ pub(crate) mod api;
 pub(crate) mod daemons;
 pub(crate) mod guide;
 pub(crate) mod machines;
+pub(crate) mod postgres;
 pub(crate) mod writer;
 
 use std::fs;
@@ -29,9 +30,7 @@ pub(crate) fn scenario(body: fn()) {
     let started = Instant::now();
     let result = catch_unwind(|| {
         if !machines::is_on("control") || catch_unwind(reset).is_err() {
-            cluster("down");
-            cluster("up");
-            api::apply_text(include_str!("../data/snapshot-definitions.yaml"));
+            recreate();
             reset();
         }
         body();
@@ -42,6 +41,13 @@ pub(crate) fn scenario(body: fn()) {
         print_logs();
         resume_unwind(panic);
     }
+}
+
+/// Destroys etcd and all machines, and starts an empty cluster without the chart.
+pub(crate) fn recreate() {
+    cluster("down");
+    cluster("up");
+    api::apply_text(include_str!("../data/snapshot-definitions.yaml"));
 }
 
 /// Polls until `probe` returns a value.
