@@ -21,7 +21,7 @@ Suggests: resource-agents, fence-agents-all, qemu-img
 Keeps a volume equal on several machines with DRBD's protocol, metadata and
 configuration, and serves it over NBD. Its own manager, or Pacemaker with the
 agents of this package, moves the volume and its services when a machine is
-lost. No kernel module is needed.
+lost. It has no kernel module of its own.
 
 %install
 mkdir -p "%{buildroot}"
@@ -38,6 +38,7 @@ systemctl --system daemon-reload
 # An upgrade restarts nothing: both nodes might do so at once, and the clients of a Primary would be disconnected.
 if systemctl --quiet is-active shimaid.service; then
     echo "shimaid keeps running the old version; on one node at a time, run: shimai replace-daemon"
+    echo "if that is refused, run: systemctl restart shimaid && shimai wait"
 elif systemctl --quiet is-enabled shimaid.service; then
     systemctl start shimaid.service || echo "shimaid did not start; next: journalctl -u shimaid"
 fi
