@@ -5,12 +5,15 @@ use std::fs;
 
 use crate::repository::{root, sources};
 
+const INDEX: &str = "docs/README.md";
+
 #[test]
-fn the_readme_names_every_page() {
-    let readme = fs::read_to_string(root().join("README.md")).expect("the page exists");
-    let pages: Vec<String> = sources("docs", "md").into_iter().map(|(path, _)| path).collect();
-    assert_eq!(unlinked(&pages, &readme), Vec::<&String>::new());
-    assert_eq!(unlinked(&["docs/new.md".into()], &readme), ["docs/new.md"]);
+fn the_index_names_every_page() {
+    let index = fs::read_to_string(root().join(INDEX)).expect("the page exists");
+    let pages: Vec<String> =
+        sources("docs", "md").into_iter().map(|(path, _)| path).filter(|path| path != INDEX).collect();
+    assert_eq!(unlinked(&pages, &index), Vec::<&String>::new());
+    assert_eq!(unlinked(&["docs/new.md".into()], &index), ["docs/new.md"]);
 }
 
 #[test]
@@ -26,9 +29,9 @@ fn each_place_that_deletes_data_names_a_test_that_exists() {
     }
 }
 
-/// Returns the pages that `readme` does not link to.
-fn unlinked<'a>(pages: &'a [String], readme: &str) -> Vec<&'a String> {
-    pages.iter().filter(|page| !readme.contains(&format!("({page})"))).collect()
+/// Returns the pages that `index` does not link to.
+fn unlinked<'a>(pages: &'a [String], index: &str) -> Vec<&'a String> {
+    pages.iter().filter(|page| !index.contains(&format!("({})", page.trim_start_matches("docs/")))).collect()
 }
 
 #[test]
@@ -64,7 +67,7 @@ fn links_lead_to_files_and_headings() {
 /// The number of command blocks on each page. Tests in `tests/cluster` or `csi` run every block, so before you raise a number, add
 /// the new block to one of them; `ecosystem/doc_commands.rs` is the usual place.
 const COMMAND_BLOCKS: &[(&str, usize)] = &[
-    ("README.md", 1),
+    ("README.md", 2),
     ("docs/dev/scheduler.md", 1),
     ("docs/guide/attachments.md", 1),
     ("docs/guide/automation.md", 1),
@@ -90,16 +93,18 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/kubernetes.md", 3),
     ("docs/guide/monitoring.md", 5),
     ("docs/guide/networks.md", 1),
-    ("docs/guide/operations.md", 12),
+    ("docs/guide/operations.md", 11),
     ("docs/guide/pools.md", 2),
     ("docs/guide/services.md", 2),
     ("docs/guide/shared-storage.md", 5),
     ("docs/guide/snapshots.md", 6),
     ("docs/guide/stopping.md", 2),
     ("docs/guide/troubleshooting.md", 3),
+    ("docs/guide/upgrade.md", 1),
     ("docs/guide/virtual-machines.md", 4),
     ("docs/guide/volumes.md", 3),
     ("docs/install.md", 3),
+    ("docs/reference/backups.md", 1),
     ("docs/reference/commands.md", 2),
     ("docs/reference/nbd.md", 2),
     ("docs/tutorial.ja.md", 7),

@@ -14,7 +14,7 @@ use crate::operations::BackgroundProcess;
 use std::fs;
 
 /// Pages, and the start of a section title in each, whose commands work on the `.res` guide's cluster.
-const SECTIONS: [(&str, &str); 15] = [
+const SECTIONS: [(&str, &str); 16] = [
     ("guide/operations.md", "Check health"),
     ("guide/cluster.md", "Quorum"),
     ("guide/cluster.md", "Configuration history"),
@@ -22,6 +22,7 @@ const SECTIONS: [(&str, &str); 15] = [
     ("guide/troubleshooting.md", "First steps"),
     ("guide/troubleshooting.md", "A service does not start"),
     ("guide/backup.md", "# "),
+    ("guide/backup.md", "Further commands"),
     ("reference/nbd.md", "Block status"),
     ("guide/drbd/migration.md", "Import a configuration"),
     ("guide/monitoring.md", "Alert programs"),
@@ -123,7 +124,8 @@ fn a_pair_without_a_manager_is_made_backed_up_split_and_encrypted_as_the_pages_s
     let old = testbed.sh(0, &format!("shimai checkpoint create data >&2 && echo {}", name("head")));
     testbed.sh(0, &format!("shimai checkpoint release data {old}"));
     write(0, 1);
-    let page = read("guide/backup.md").replace("OLD", &old).replace("NEW?", "'NEW'?").replace("NEW", &name("tail"));
+    let page =
+        read("reference/backups.md").replace("OLD", &old).replace("NEW?", "'NEW'?").replace("NEW", &name("tail"));
     assert!(testbed.run_section(&page, "Other backup programs").contains("1  dirty"));
 
     testbed.sh(1, "shimai disconnect data && shimai primary data");

@@ -20,7 +20,8 @@ fn query(node: &Node, expression: &str) -> Result<(), String> {
 }
 
 fn prometheus(cluster: &Cluster) -> Server {
-    let text = doc_file(MONITORING, "prometheus.yml")
+    let without_arbiter = MONITORING.replace(r#", "10.0.0.3:9942""#, "");
+    let text = doc_file(&without_arbiter, "prometheus.yml")
         .replace("/usr/share/shimai", &repo_path("packaging/share").to_string_lossy());
     fs::write(cluster.scratch().join("prometheus.yml"), text.replace("5s", "2s")).unwrap();
     let mut command = inside(&cluster.a.namespace, "prometheus");

@@ -2,7 +2,7 @@
 
 use super::clients::Verifier;
 use super::testbed::{CHARLIE, PACKAGE, Testbed, package, poll_slowly};
-use super::{CLIENTS, MONITORING, OPERATIONS, RES_FILES, TUTORIAL, repo_path};
+use super::{CLIENTS, MONITORING, RES_FILES, TUTORIAL, repo_path};
 use crate::doc_cluster::{commands, section};
 use crate::harness::clients::qemu_io;
 use crate::harness::tools::{run, tool};
@@ -72,7 +72,8 @@ fn an_upgrade_is_no_error_for_a_client_also_from_a_damaged_state() {
     let client = Verifier::start(&testbed, "10.77.0.100");
     (0..3).for_each(|side| _ = fs::copy(&*PACKAGE, testbed.path(side, "/shimai.deb")).unwrap());
     testbed.sh(1, "cd /var/lib/shimai && echo '{' >proofs.json && head -c 200 /dev/urandom | dd of=cluster/log bs=1 seek=40 conv=notrunc");
-    let upgrade = testbed.run_section(&OPERATIONS.replace("freeze server", "freeze address"), "Upgrade");
+    let page = include_str!("../../../docs/guide/upgrade.md").replace("freeze server", "freeze address");
+    let upgrade = testbed.run_section(&page, "Upgrade the members");
     assert_eq!(upgrade.matches("shimaid keeps running the old version").count(), 3);
     testbed.sh(1, "journalctl -p err -u shimaid | grep cluster/log");
     testbed.sh_on_both("readlink /proc/$(systemctl show -P MainPID shimaid)/exe | grep -x /usr/sbin/shimaid");
@@ -151,9 +152,9 @@ fn assert_database_survives_power_down(testbed: &mut Testbed, groups: &[&[usize]
 #[test]
 fn readme_commands_are_refused_until_the_daemons_run_as_root() {
     let testbed = Testbed::new(3, 1);
-    testbed.run_section(&TUTORIAL.replace("shimai run-as-root ", ": "), "Create the cluster");
     let readme = &with_small_volume(include_str!("../../../README.md"));
-    let refusal = testbed.try_sh(0, &commands(section(readme, "Example"))[0]).unwrap_err();
+    testbed.run_section(&readme.replace("shimai run-as-root ", ": "), "Create the cluster");
+    let refusal = testbed.try_sh(0, &commands(section(readme, "Create a volume"))[0]).unwrap_err();
     assert!(refusal.contains("`shimai run-as-root`"), "{refusal}");
     testbed.sh(0, "runuser -u nobody shimai run-as-root 2>&1 | grep 'only root'");
 
@@ -165,7 +166,7 @@ fn readme_commands_are_refused_until_the_daemons_run_as_root() {
     testbed.sh_on_both("shimai run-as-root | grep 'another member' && until shimai top -1; do sleep 0.3; done");
     on_primary(&format!("{plain} 'read -P 7 0 4k'"));
 
-    testbed.run_section(readme, "Example");
+    testbed.run_section(readme, "Create a volume");
     let mib: u64 = on_primary("findmnt /srv/data >&2 && df -m --output=size /srv/data | tail -1").parse().unwrap();
     assert!(mib > 300, "{mib}");
     let complete = |words: &str| {

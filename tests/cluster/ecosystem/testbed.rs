@@ -93,7 +93,9 @@ impl Testbed {
     /// Opens the ports for NBD and the health checks on alpha and bravo, which restarts their daemons.
     pub(super) fn open_ports(&self) {
         self.sh_on_both("echo SHIMAI_NBD_LISTEN=0.0.0.0:10809 >>/etc/default/shimai");
-        self.run_section(MONITORING, "Health checks");
+        // There is no cluster to wait for yet, and charlie has no daemon.
+        let page = MONITORING.replace(" && shimai wait", "").replace("bravo, charlie", "bravo");
+        self.run_section(&page, "Health checks");
     }
 
     pub(super) fn power_on(&mut self, side: usize) {
