@@ -362,7 +362,7 @@ const RGMANAGER_SECTION: &str = "
 - When a group member fails, it restarts with the members that start after it. Its parents keep running unless the service moves.
 - `service enable` without a node chooses by domain and load, and does not prefer the local node.
 - `service migrate` is an alias of `relocate`. A virtual machine is live-migrated if it has `allow-migrate=true`.
-- [`policy-exec`](../guide/services.md) replaces event scripts (`central_processing`). It only chooses nodes, and starts nothing.
+- [`policy-exec`](services.md) replaces event scripts (`central_processing`). It only chooses nodes, and starts nothing.
 - `shimai import` reads `cluster.conf`. An `<action>` becomes `resource op add`, and `status` replaces `clustat`.
 - `clusvcadm -e -d -s -r -R -Z -U -l -u` are `service enable`, `disable`, `stop`, `relocate`, `restart`, `freeze`, `unfreeze`, `lock` and `unlock`.
 - `service leftovers` finds mounts and addresses by the parameters `directory`, `address` and `ip`.
@@ -590,6 +590,9 @@ pub fn manual() -> String {
     text.push_str(RGMANAGER_SECTION);
     rows(&mut text, "Resource options", META);
     rows(&mut text, "Cluster properties", PROPERTIES);
+    text.push_str(
+        "\nA new cluster overrides two defaults, with `stonith-enabled=false` and `resource-stickiness=1`.\n",
+    );
     let _ = write!(text, "\n## Configuration used in the examples\n\n```\n{SAMPLE}```\n");
     text.push_str("\n## Aliases\n\n| Alias | Command |\n|---|---|\n");
     for (alias, path) in ALIASES {
