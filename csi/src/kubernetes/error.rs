@@ -51,6 +51,8 @@ pub enum Error {
     OtherDriver(&'static str, String),
     #[error("the source has the volume mode {0}; create the claim with that mode")]
     VolumeMode(String),
+    #[error("{0}; create the claim with at least the size of its source")]
+    SmallerThanSource(String),
     #[error("shimai does not support {0}; create the claim without it")]
     Unsupported(&'static str),
     #[error("the size {0:?} is out of range; use one such as 10Gi")]

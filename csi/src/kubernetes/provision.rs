@@ -13,6 +13,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::{Resource, ResourceExt};
 use serde_json::json;
 use shimai_api::view::{StorageView, VolumeState};
+use tonic::Code;
 
 use super::cache::Objects;
 use super::context::Context;
@@ -31,6 +32,7 @@ use crate::proto::csi::volume_content_source::{SnapshotSource, Type, VolumeSourc
 use crate::proto::csi::{
     CapacityRange, CreateVolumeRequest, Topology, TopologyRequirement, VolumeCapability, VolumeContentSource,
 };
+use crate::request::{BLOCK_BYTES, Capability, signed};
 
 const FINALIZER: &str = "csi.shimai/provisioning";
 /// Kubernetes sets this annotation when the volume is due: with `WaitForFirstConsumer`, after the scheduler has selected a node.
@@ -98,16 +100,25 @@ fn request(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(Creat
     };
     let preferred = annotation(claim, SELECTED_NODE)
         .map(|node| Topology { segments: [(NODE_TOPOLOGY_KEY.into(), node.into())].into() });
+    let volume_capabilities: Vec<_> = origin.access_modes.split(',').map(capability).collect();
     let request = CreateVolumeRequest {
         name: origin.volume_name(),
-        capacity_range: Some(CapacityRange { required_bytes: bytes(requested_size(claim))?, limit_bytes: 0 }),
-        volume_capabilities: origin.access_modes.split(',').map(capability).collect(),
+        capacity_range: Some(size_range(claim, &volume_capabilities)?),
+        volume_capabilities,
         parameters,
         accessibility_requirements: preferred
             .map(|it| TopologyRequirement { requisite: Vec::new(), preferred: vec![it] }),
         ..CreateVolumeRequest::default()
     };
     Ok((request, origin))
+}
+
+/// A quota counts the request, so a clone may be no larger than a blank volume for the same claim.
+fn size_range(claim: &PersistentVolumeClaim, capabilities: &[VolumeCapability]) -> Result<CapacityRange, Error> {
+    let required_bytes = bytes(requested_size(claim))?;
+    let capabilities = Capability::parse_all(capabilities).map_err(tonic::Status::from)?;
+    let blank = capabilities.iter().map(Capability::least_bytes).fold(required_bytes.unsigned_abs(), u64::max);
+    Ok(CapacityRange { required_bytes, limit_bytes: signed(blank.next_multiple_of(BLOCK_BYTES)) })
 }
 
 fn check_supported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(), Error> {
@@ -183,8 +194,11 @@ async fn create_volume(context: &Context, claim: &PersistentVolumeClaim, class: 
         update(&context.within(Some(&origin.namespace)), claim, json!({ "metadata": { "finalizers": finalizers } }))
             .await?;
     }
-    context.driver.create_volume(request, origin.labels()).await?;
-    Ok(())
+    let has_source = request.volume_content_source.is_some();
+    context.driver.create_volume(request, origin.labels()).await.map(drop).map_err(|error| match error.code() {
+        Code::OutOfRange if has_source => Error::SmallerThanSource(error.message().into()),
+        _ => error.into(),
+    })
 }
 
 async fn source_volume(context: &Context, clone: &Origin, name: &str) -> Result<String, Error> {
@@ -261,5 +275,13 @@ mod tests {
         assert_eq!(check("/spec/volumeMode", "Filesystem").unwrap(), "pvc-c1");
         assert!(matches!(check("/spec/volumeMode", "Block"), Err(Error::VolumeMode(_))));
         assert!(matches!(check("/metadata/uid", "other"), Err(Error::NotReady(..))));
+    }
+
+    #[test]
+    fn volume_exceeds_the_request_only_by_rounding_and_the_least_size() {
+        for (size, limit) in [("1Gi", 1 << 30), ("1G", 1_000_001_536), ("1Mi", 16 << 20)] {
+            let claim = with(pending(), "/spec/resources/requests/storage", json!(size));
+            assert_eq!(request(&claim, &class()).unwrap().0.capacity_range.unwrap().limit_bytes, limit);
+        }
     }
 }

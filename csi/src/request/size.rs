@@ -5,7 +5,7 @@ use tonic::Status;
 use crate::proto::csi::CapacityRange;
 
 /// The catalog rounds sizes up to this unit.
-const BLOCK_BYTES: u64 = 4096;
+pub(crate) const BLOCK_BYTES: u64 = 4096;
 
 /// The largest volume.
 const BYTES_MAX: u64 = 1 << 50;
