@@ -15,7 +15,7 @@ impl Driver {
         if !matches!(Capability::parse_all(&request.volume_capabilities), Ok(_) | Err(CapabilityError::Missing)) {
             return Ok(GetCapacityResponse::default());
         }
-        let (copies, pool) = (parameters.copies(), parameters.pool.as_deref().unwrap_or("default"));
+        let (copies, pool) = (parameters.copies(), parameters.pool());
         // A volume with several copies can be used on any node.
         let topology = request.accessible_topology.filter(|_| copies == 1).unwrap_or_default();
         let node = topology.segments.get(NODE_TOPOLOGY_KEY);

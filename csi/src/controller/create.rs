@@ -4,7 +4,7 @@
 //! has a label with a fingerprint of the fields that must be equal.
 
 use shimai_api::action::{CreateVolume, SnapshotName};
-use shimai_api::view::{StorageView, VolumeView};
+use shimai_api::view::{StorageView, VolumeState, VolumeView};
 use shimai_api::{Action, ApiError, ChangeOptions, ErrorKind, build};
 use tonic::{Code, Status};
 
@@ -83,6 +83,9 @@ impl NewVolume {
             labels,
         });
         let source = request.volume_content_source.as_ref().map_or(Ok(""), |it| set_source(&mut action, it))?;
+        if request.volume_content_source.is_some() {
+            (action.pool, action.options) = (Some(parameters.pool().into()), parameters.clone_options());
+        }
         if let Some(requirement) = &request.accessibility_requirements {
             set_node(&mut action, requirement);
         }
@@ -160,6 +163,31 @@ pub(super) fn is_pending_clone(storage: &StorageView, name: &str) -> bool {
     find(storage, name).is_none() && snapshots.any(|it| it.for_clone.as_deref() == Some(name))
 }
 
+/// A clone that is still being created from the volume `source`.
+pub(super) fn unfinished_clone_of<'a>(storage: &'a StorageView, source: &str) -> Option<&'a str> {
+    let mut clones = find(storage, source)?.snapshots.iter().filter_map(|it| it.for_clone.as_deref());
+    clones.find(|clone| find(storage, clone).is_none_or(|it| it.state == VolumeState::Creating))
+}
+
 fn find<'a>(storage: &'a StorageView, name: &str) -> Option<&'a VolumeView> {
     storage.volumes.iter().find(|volume| volume.name == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn source_is_needed_until_its_clone_is_complete() {
+        for (name, state, expected) in
+            [("other", "ready", Some("twin")), ("twin", "creating", Some("twin")), ("twin", "ready", None)]
+        {
+            let volumes =
+                json!([{ "name": "data", "snapshots": [{ "for-clone": "twin" }] }, { "name": name, "state": state }]);
+            let storage = serde_json::from_value(json!({ "volumes": volumes })).unwrap();
+            assert_eq!(unfinished_clone_of(&storage, "data"), expected);
+        }
+    }
 }

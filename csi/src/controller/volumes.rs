@@ -5,7 +5,7 @@ use shimai_api::view::{VolumeState, VolumeView};
 use shimai_api::{Action, ChangeOptions, ErrorKind, build};
 use tonic::{Code, Status};
 
-use super::create::is_pending_clone;
+use super::create::{is_pending_clone, unfinished_clone_of};
 use super::page::page;
 use crate::Driver;
 use crate::crash_point::crash_point;
@@ -25,7 +25,11 @@ impl Driver {
     pub async fn delete_volume(&self, handle: &str) -> Result<(), Status> {
         let Some(volume) = request::possible_volume(handle)? else { return Ok(()) };
         self.exclusively("DeleteVolume", Subject::Volume(volume.clone()), |driver| async move {
-            if is_pending_clone(&driver.daemon().storage().await?, &volume) {
+            let storage = driver.daemon().storage().await?;
+            if let Some(clone) = unfinished_clone_of(&storage, &volume) {
+                return Err(Status::aborted(format!("{volume} is being cloned to {clone}; try again later")));
+            }
+            if is_pending_clone(&storage, &volume) {
                 return Err(Status::aborted(format!("{volume} is still being cloned; try again later")));
             }
             let action = Action::DeleteVolume(build!(DeleteVolume { volume, keep_snapshots: true }));

@@ -71,6 +71,16 @@ impl Parameters {
         options
     }
 
+    /// The options of a clone, which would otherwise keep those of its source. An empty value is the daemon's default.
+    pub(crate) fn clone_options(&self) -> BTreeMap<String, String> {
+        let defaults = [("checksums".into(), "on".into()), ("c-max-rate".into(), String::new())];
+        defaults.into_iter().chain(self.options()).collect()
+    }
+
+    pub(crate) fn pool(&self) -> &str {
+        self.pool.as_deref().unwrap_or("default")
+    }
+
     /// The settings as a text that does not depend on the defaults of a release.
     pub(crate) fn canonical(&self) -> String {
         serde_json::json!([self.copies, self.pool, self.options]).to_string()

@@ -170,3 +170,20 @@ async fn reported_capacity_fits_and_a_full_pool_is_named() {
     machine.delete("data").await.unwrap();
     machine.create(second).await.unwrap();
 }
+
+#[tokio::test]
+async fn clone_has_the_defaults_of_its_own_class() {
+    let (_switch, [machine]) = cluster().await;
+    machine.sh("mkdir ~/other; shimai pool create other --dir ~/other");
+    let mut source = with_parameter("pool", "other");
+    source.parameters.extend([("checksums".into(), "off".into()), ("c-max-rate".into(), "1M".into())]);
+    machine.create(source).await.unwrap();
+    machine.mount("data", "block").await.unwrap();
+    machine.sh("echo one | dd of=/srv/data conv=fsync");
+    machine.create(new_clone("twin", "block", "data")).await.unwrap();
+    machine.create(new_volume("blank", "block", 1)).await.unwrap();
+    let (twin, blank) = (machine.view("twin").await, machine.view("blank").await);
+    assert_eq!((twin.pool, twin.options), (blank.pool, blank.options));
+    machine.mount("twin", "block").await.unwrap();
+    assert_eq!(machine.sh("head -c 3 /srv/twin"), "one");
+}
