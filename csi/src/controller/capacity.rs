@@ -29,6 +29,6 @@ impl Driver {
 }
 
 /// Subtracts an upper bound for the metadata and the checksums of a disk.
-fn without_overhead(bytes: u64) -> u64 {
+pub(crate) fn without_overhead(bytes: u64) -> u64 {
     (bytes - bytes / 256).saturating_sub(4 << 20)
 }

@@ -6,4 +6,5 @@ mod page;
 mod snapshots;
 mod volumes;
 
+pub(crate) use self::capacity::without_overhead;
 pub(crate) use self::volumes::{condition, topology};

@@ -55,6 +55,10 @@ pub enum Error {
     SmallerThanSource(String),
     #[error("shimai does not support {0}; create the claim without it")]
     Unsupported(&'static str),
+    #[error("{node} cannot store the only copy: it is offline, gets no new copies, or lacks the pool {pool}")]
+    CannotStore { node: String, pool: String },
+    #[error("shimai does not support allowedTopologies; use a StorageClass whose pool has only those nodes")]
+    AllowedTopologies,
     #[error("the size {0:?} is out of range; use one such as 10Gi")]
     Size(String),
     #[error("the volume is not deleted, because the {0} {1} refers to it")]

@@ -15,7 +15,9 @@ use shimai_api::view::{ClusterView, StorageView};
 use super::cache::{self, Cache, Objects};
 use super::context::Context;
 use super::objects::CHART_LABEL;
-use super::{Local, bootstrap, drain, jobs, members, node_loss, pools, provision, reclaim, resize, resyncs, snapshots};
+use super::{
+    Local, bootstrap, capacity, drain, jobs, members, node_loss, pools, provision, reclaim, resize, resyncs, snapshots,
+};
 
 /// What the leader's driver watches.
 pub(super) struct Caches<'a> {
@@ -77,6 +79,7 @@ async fn lead(context: &Arc<Context>, local: &Local, record: ObjectReference) {
         jobs::run(context, || node_loss::jobs(context, caches)),
         jobs::run(context, || resyncs::jobs(context, caches)),
         jobs::run(context, || provision::jobs(context, caches)),
+        capacity::run(context, caches),
         jobs::run(context, || reclaim::jobs(context, caches)),
         jobs::run(context, || resize::jobs(context, caches)),
         jobs::run(context, || snapshots::jobs(context, caches)),

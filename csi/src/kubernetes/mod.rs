@@ -7,6 +7,7 @@
 
 mod bootstrap;
 mod cache;
+mod capacity;
 mod context;
 mod drain;
 mod error;

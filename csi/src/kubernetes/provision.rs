@@ -16,6 +16,7 @@ use shimai_api::view::{StorageView, VolumeState};
 use tonic::Code;
 
 use super::cache::Objects;
+use super::capacity::{accepts_copies, single_copy_pool};
 use super::context::Context;
 use super::jobs::Job;
 use super::leader::Caches;
@@ -37,6 +38,7 @@ use crate::request::{BLOCK_BYTES, Capability, signed};
 const FINALIZER: &str = "csi.shimai/provisioning";
 /// Kubernetes sets this annotation when the volume is due: with `WaitForFirstConsumer`, after the scheduler has selected a node.
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+const BETA_PROVISIONER: &str = "volume.beta.kubernetes.io/storage-provisioner";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const FS_PARAMETER: &str = "csi.storage.k8s.io/fstype";
 
@@ -98,7 +100,8 @@ fn request(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(Creat
         };
         VolumeCapability { access_mode: Some(AccessMode { mode: mode.into() }), access_type: Some(access_type.clone()) }
     };
-    let preferred = annotation(claim, SELECTED_NODE)
+    // The driver binds only a single copy to a requisite node.
+    let selected = annotation(claim, SELECTED_NODE)
         .map(|node| Topology { segments: [(NODE_TOPOLOGY_KEY.into(), node.into())].into() });
     let volume_capabilities: Vec<_> = origin.access_modes.split(',').map(capability).collect();
     let request = CreateVolumeRequest {
@@ -106,8 +109,8 @@ fn request(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(Creat
         capacity_range: Some(size_range(claim, &volume_capabilities)?),
         volume_capabilities,
         parameters,
-        accessibility_requirements: preferred
-            .map(|it| TopologyRequirement { requisite: Vec::new(), preferred: vec![it] }),
+        accessibility_requirements: selected
+            .map(|it| TopologyRequirement { requisite: vec![it.clone()], preferred: vec![it] }),
         ..CreateVolumeRequest::default()
     };
     Ok((request, origin))
@@ -126,13 +129,15 @@ fn check_supported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Resul
     if class.provisioner != DRIVER {
         return Err(Error::OtherDriver("StorageClass", class.name_any()));
     }
+    if class.allowed_topologies.as_ref().is_some_and(|it| !it.is_empty()) {
+        return Err(Error::AllowedTopologies);
+    }
     let spec = claim.spec.clone().unwrap_or_default();
     let source_namespace = spec.data_source_ref.and_then(|source| source.namespace);
     let features = [
         (spec.selector.is_some(), "a selector"),
         (spec.volume_attributes_class_name.is_some_and(|name| !name.is_empty()), "a VolumeAttributesClass"),
         (source_namespace.is_some() && source_namespace != claim.namespace(), "a source in another namespace"),
-        (class.allowed_topologies.as_ref().is_some_and(|it| !it.is_empty()), "a StorageClass with allowedTopologies"),
     ];
     features.into_iter().find(|(is_used, _)| *is_used).map_or(Ok(()), |(_, name)| Err(Error::Unsupported(name)))
 }
@@ -172,13 +177,51 @@ async fn provision(context: Arc<Context>, claim: PersistentVolumeClaim) -> Resul
             context.inform(&claim.object_ref(&()), "ProvisioningSucceeded", &message).await;
         }
     } else if wants_volume(&claim) || is_being_created(&storage, &name) {
+        let is_single = class.is_some_and(|class| single_copy_pool(&class, &storage.pools).is_some());
+        if is_single && !is_being_created(&storage, &name) && created.as_ref().is_err_and(may_succeed_elsewhere) {
+            reschedule(&context, &claim).await?;
+        }
         return created.and(Err(Error::NotReady("volume", name)));
     }
     remove_finalizer(&claims, &claim, FINALIZER).await
 }
 
+fn may_succeed_elsewhere(error: &Error) -> bool {
+    match error {
+        Error::Driver(status) => matches!(status.code(), Code::ResourceExhausted | Code::FailedPrecondition),
+        _ => matches!(error, Error::CannotStore { .. }),
+    }
+}
+
+/// Lets the scheduler select another node. The claim is not due until Kubernetes then names its provisioner again.
+async fn reschedule(context: &Context, claim: &PersistentVolumeClaim) -> Result<(), Error> {
+    let (claims, failed) = (context.within(claim.metadata.namespace.as_deref()), annotation(claim, SELECTED_NODE));
+    if failed.is_some()
+        && let Some(claim) = read_again(&claims, claim).await?.filter(|it| annotation(it, SELECTED_NODE) == failed)
+    {
+        let annotations = json!({ SELECTED_NODE: null, PROVISIONER: null, BETA_PROVISIONER: null });
+        update(&claims, &claim, json!({ "metadata": { "annotations": annotations } })).await?;
+    }
+    Ok(())
+}
+
+/// The daemon's errors for such a node have the same codes as those for an invalid class or an unfinished request.
+async fn check_selected_node(
+    context: &Context,
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+) -> Result<(), Error> {
+    let Some(node) = annotation(claim, SELECTED_NODE) else { return Ok(()) };
+    let pools = context.driver.daemon().storage().await?.pools;
+    let Some(pool) = single_copy_pool(class, &pools) else { return Ok(()) };
+    let cluster = context.driver.daemon().cluster().await?;
+    let can_store = pools.iter().any(|it| it.name == pool && it.node == node && accepts_copies(&cluster, it));
+    if can_store { Ok(()) } else { Err(Error::CannotStore { node: node.into(), pool }) }
+}
+
 async fn create_volume(context: &Context, claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(), Error> {
     let (mut request, origin) = request(claim, class)?;
+    check_selected_node(context, claim, class).await?;
     let source = match source(claim) {
         Source::Blank | Source::Populator => None,
         Source::Claim(name) => {
@@ -256,13 +299,13 @@ mod tests {
     }
 
     #[test]
-    fn request_has_the_class_and_only_prefers_the_selected_node() {
+    fn request_has_the_class_and_the_selected_node() {
         let class = with(class(), "/parameters", json!({ FS_PARAMETER: "xfs", "unknown": "1" }));
         let (made, origin) = request(&annotated(pending(), SELECTED_NODE, "b"), &class).unwrap();
         assert_eq!((made.name.as_str(), origin.fs.as_str()), ("pvc-c1", "xfs"));
         assert_eq!(json!(made.parameters), json!({ "unknown": "1" }));
         let topology = made.accessibility_requirements.unwrap();
-        assert_eq!((topology.requisite.len(), topology.preferred[0].segments[NODE_TOPOLOGY_KEY].as_str()), (0, "b"));
+        assert_eq!((topology.requisite.len(), topology.preferred[0].segments[NODE_TOPOLOGY_KEY].as_str()), (1, "b"));
         for (path, value) in [("/spec/selector", json!({})), ("/spec/dataSourceRef/namespace", json!("other"))] {
             assert!(matches!(request(&with(pending(), path, value), &class), Err(Error::Unsupported(_))), "{path}");
         }

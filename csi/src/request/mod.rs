@@ -12,7 +12,7 @@ use tonic::Status;
 
 pub(crate) use self::capability::{Access, Capability, CapabilityError, FileSystem};
 pub(crate) use self::parameters::{Labels, Parameters, snapshot_labels};
-pub(crate) use self::size::{BLOCK_BYTES, SizeRange, signed};
+pub(crate) use self::size::{BLOCK_BYTES, BYTES_MAX, SizeRange, signed};
 use crate::names::is_catalog_name;
 
 /// The limit of the specification on a name.

@@ -8,7 +8,7 @@ use crate::proto::csi::CapacityRange;
 pub(crate) const BLOCK_BYTES: u64 = 4096;
 
 /// The largest volume.
-const BYTES_MAX: u64 = 1 << 50;
+pub(crate) const BYTES_MAX: u64 = 1 << 50;
 
 /// The sizes that a caller accepts.
 #[derive(Clone, Copy, Debug)]

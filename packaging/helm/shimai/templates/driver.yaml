@@ -4,6 +4,7 @@ metadata:
   name: csi.shimai
   labels: {{ include "shimai.labels" "driver" }}
 spec:
+  storageCapacity: true
   # The catalog records attachments, and ends them with their leases.
   attachRequired: false
   fsGroupPolicy: File
