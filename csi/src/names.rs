@@ -20,6 +20,9 @@ pub(crate) const NAME_LABEL: &str = "csi.shimai/name";
 /// The label with a fingerprint of the request that has created a volume.
 pub(crate) const REQUEST_LABEL: &str = "csi.shimai/request";
 
+/// The label that allows ReadWriteMany for a raw block volume, if its value is `true`.
+pub(crate) const MIGRATABLE_LABEL: &str = "csi.shimai/migratable";
+
 /// The longest name in the catalog. A snapshot's handle has two, and fits the 128 bytes that CSI allows.
 const NAME_BYTES_MAX: usize = 63;
 

@@ -11,8 +11,9 @@ impl Driver {
     /// Returns the size of the largest volume that fits, because a scheduler compares one claim with it.
     pub(crate) async fn capacity(&self, request: GetCapacityRequest) -> Result<GetCapacityResponse, Status> {
         let parameters = Parameters::parse(&request.parameters)?;
+        let allowed = Capability::parse_all(&request.volume_capabilities).and_then(|it| parameters.check_allows(&it));
         // The standard provisioner sends a capability without an access mode.
-        if !matches!(Capability::parse_all(&request.volume_capabilities), Ok(_) | Err(CapabilityError::Missing)) {
+        if !matches!(allowed, Ok(()) | Err(CapabilityError::Missing)) {
             return Ok(GetCapacityResponse::default());
         }
         let (copies, pool) = (parameters.copies(), parameters.pool());

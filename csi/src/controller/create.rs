@@ -72,6 +72,7 @@ impl NewVolume {
         let name = request::printable_name(&request.name)?;
         let capabilities = Capability::parse_all(&request.volume_capabilities)?;
         let (parameters, range) = (Parameters::parse(&request.parameters)?, SizeRange::parse(request.capacity_range)?);
+        parameters.check_allows(&capabilities)?;
         let mut action = build!(CreateVolume {
             name: catalog_name(&request.name),
             pool: parameters.pool.clone(),

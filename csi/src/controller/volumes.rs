@@ -73,12 +73,15 @@ impl Driver {
         request: csi::ValidateVolumeCapabilitiesRequest,
     ) -> Result<csi::ValidateVolumeCapabilitiesResponse, Status> {
         let csi::ValidateVolumeCapabilitiesRequest { volume_context, volume_capabilities, parameters, .. } = request;
-        let objection = match Capability::parse_all(&volume_capabilities) {
-            Ok(_) => Parameters::parse(&parameters).err().map(|error| error.message().to_owned()),
-            Err(error @ CapabilityError::Missing) => return Err(error.into()),
+        let capabilities = Capability::parse_all(&volume_capabilities);
+        if let Err(error @ CapabilityError::Missing) = capabilities {
+            return Err(error.into());
+        }
+        let volume = self.daemon().volume(&request::volume(&request.volume_id)?).await?;
+        let objection = match capabilities.and_then(|all| all.iter().try_for_each(|it| it.check_volume(&volume))) {
+            Ok(()) => Parameters::parse(&parameters).err().map(|error| error.message().to_owned()),
             Err(unsupported) => Some(unsupported.to_string()),
         };
-        self.daemon().volume(&request::volume(&request.volume_id)?).await?;
         let confirmed = objection.is_none().then_some(Confirmed { volume_context, volume_capabilities, parameters });
         Ok(csi::ValidateVolumeCapabilitiesResponse { confirmed, message: objection.unwrap_or_default() })
     }

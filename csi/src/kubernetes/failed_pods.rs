@@ -1,9 +1,9 @@
-//! Restarts the pods on this node whose devices have failed, and removes the node's taint after it was lost.
+//! Restarts the pods on this node whose devices or file systems have failed, and removes the node's taint after it was lost.
 //!
 //! A restarted container would get the same dead mount, so the pod is deleted. That is not an eviction: a disruption budget would
 //! count the pod as healthy, and keep it.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use super::members::is_online;
 use super::objects::{controller_kind, delete, has_ended, is_deleted};
 use super::taints::LOST;
 use super::{Error, Local};
+use crate::node::{Fault, FaultyTarget};
 
 /// The interval between checks while the daemon reports no change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -26,14 +27,17 @@ enum Remedy<'a> {
     Restart(&'a Pod),
     /// Nothing would create the pod again.
     Report(&'a Pod),
+    /// The pod may be the source of a live migration, which its deletion could fail.
+    Inform(&'a Pod),
     /// The kubelet is about to remove the mount.
     Wait,
 }
 
 /// The kubelet puts the pod's UID into the target path, for file systems and for raw devices.
-fn remedy<'a>(pods: &'a [Pod], target: &Path) -> Remedy<'a> {
+fn remedy<'a>(pods: &'a [Pod], target: &Path, fault: &Fault) -> Remedy<'a> {
     let pod = pods.iter().find(|pod| target.iter().any(|part| part.to_str() == pod.metadata.uid.as_deref()));
     match pod.filter(|pod| !is_deleted(*pod) && !has_ended(pod)) {
+        Some(pod) if matches!(fault, Fault::HandedOver(_)) => Remedy::Inform(pod),
         Some(pod) if controller_kind(pod).is_some() => Remedy::Restart(pod),
         Some(pod) => Remedy::Report(pod),
         None => Remedy::Wait,
@@ -52,7 +56,7 @@ pub(super) fn jobs(context: &Arc<Context>, local: &Local) -> Option<Vec<Job>> {
 }
 
 async fn check(context: Arc<Context>, is_tainted: bool) -> Result<(), Error> {
-    let failed = context.driver.failed_targets().await?;
+    let failed = context.driver.faulty_targets().await?;
     let is_settled = failed.is_empty() || restart_pods(&context, &failed).await?;
     if is_tainted && is_settled {
         LOST.set(&context, context.driver.node(), false).await?;
@@ -61,28 +65,48 @@ async fn check(context: Arc<Context>, is_tainted: bool) -> Result<(), Error> {
 }
 
 /// Returns whether the only failed mounts are those that wait for an operator.
-async fn restart_pods(context: &Context, failed: &[(String, PathBuf)]) -> Result<bool, Error> {
+async fn restart_pods(context: &Context, failed: &[FaultyTarget]) -> Result<bool, Error> {
     let pods = context.pods_on(context.driver.node()).await?;
-    for (volume, target) in failed {
-        let (pod, message) = match remedy(&pods, target) {
+    for FaultyTarget { volume, path, fault } in failed {
+        let (reason, cause) = match fault {
+            Fault::DeviceFailed => ("DeviceFailed", format!("the device of {volume} has failed")),
+            Fault::FileSystemAborted => {
+                ("FileSystemAborted", format!("the kernel has stopped the file system of {volume} after an error"))
+            }
+            Fault::HandedOver(_) => ("VolumeHandedOver", fault.message(volume)),
+        };
+        match remedy(&pods, path, fault) {
             Remedy::Restart(pod) => {
                 delete(&context.within(pod.metadata.namespace.as_deref()), pod, None).await?;
-                (pod, format!("the pod was deleted, because the device of {volume} has failed"))
+                context.warn(&pod.object_ref(&()), reason, &format!("the pod was deleted, because {cause}")).await;
             }
             Remedy::Report(pod) => {
-                (pod, format!("the device of {volume} has failed; delete the pod and create it again"))
+                context
+                    .warn(&pod.object_ref(&()), reason, &format!("{cause}; delete the pod and create it again"))
+                    .await;
             }
-            Remedy::Wait => continue,
-        };
-        context.warn(&pod.object_ref(&()), "DeviceFailed", &message).await;
+            Remedy::Inform(pod) => context.inform(&pod.object_ref(&()), reason, &cause).await,
+            Remedy::Wait => {}
+        }
     }
-    Ok(failed.iter().all(|(_, target)| matches!(remedy(&pods, target), Remedy::Report(_))))
+    Ok(failed.iter().all(|it| matches!(remedy(&pods, &it.path, &it.fault), Remedy::Report(_) | Remedy::Inform(_))))
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::tests::*;
     use super::*;
+
+    fn remedy<'a>(pods: &'a [Pod], target: &Path) -> Remedy<'a> {
+        super::remedy(pods, target, &Fault::DeviceFailed)
+    }
+
+    #[test]
+    fn aborted_file_system_restarts_its_pod_and_a_migration_does_not() {
+        let (pods, target) = ([pod()], Path::new("/p1"));
+        assert_eq!(super::remedy(&pods, target, &Fault::FileSystemAborted), Remedy::Restart(&pod()));
+        assert_eq!(super::remedy(&pods, target, &Fault::HandedOver("b".into())), Remedy::Inform(&pod()));
+    }
 
     #[test]
     fn only_the_pod_of_the_failed_mount_is_restarted() {

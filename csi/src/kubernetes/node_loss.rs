@@ -1,7 +1,7 @@
 //! Moves the pods of a lost member: taints its Node, and deletes the pods without waiting for their kubelet.
 //!
-//! Invariant: a pod is deleted only when each of its volumes has a Primary on another node, so that it can no longer write to
-//! them. Its processes may still run. The node's own driver removes the taint (`failed_pods`).
+//! Invariant: a pod is deleted only when each of its volumes has a Primary on another node and no attachment on the lost one, so
+//! that it can no longer write to them. Its processes may still run. The node's own driver removes the taint (`failed_pods`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Volume};
 use kube::{Resource, ResourceExt};
-use shimai_api::view::{MemberView, StorageView};
+use shimai_api::view::{StorageView, VolumeView};
 
 use super::Error;
 use super::cache::Objects;
@@ -19,6 +19,7 @@ use super::leader::Caches;
 use super::members::member;
 use super::objects::{annotation, controller_kind, delete, handle, has_ended, node_of, pod_phase, volume_name};
 use super::taints::LOST;
+use crate::node::is_lost;
 
 /// With the value `ignore` on a pod or on one of its claims, the pod stays on a lost node.
 const OPT_OUT: &str = "csi.shimai/node-loss";
@@ -60,9 +61,12 @@ impl Bindings {
         Some((claim, handle(self.volumes.get(volume_name(claim)?)?)?))
     }
 
+    fn view(&self, name: &str) -> Option<&VolumeView> {
+        self.storage.volumes.iter().find(|volume| volume.name == name)
+    }
+
     fn is_served_elsewhere(&self, name: &str, node: &str) -> bool {
-        let volume = self.storage.volumes.iter().find(|volume| volume.name == name);
-        volume.and_then(|volume| volume.primary.as_ref()).is_some_and(|primary| primary != node)
+        self.view(name).and_then(|volume| volume.primary.as_ref()).is_some_and(|primary| primary != node)
     }
 
     fn judge(&self, pod: &Pod) -> Verdict {
@@ -111,10 +115,6 @@ fn is_shared_and_writable(spec: &PodSpec, volume: &Volume) -> bool {
     is_written && !(is_generated || is_private || is_read_only)
 }
 
-fn is_lost(member: &MemberView) -> bool {
-    !member.is_online && !member.is_being_replaced
-}
-
 pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
     let (cluster, nodes) = (caches.cluster.get()?, caches.nodes.get()?);
     let bindings =
@@ -149,7 +149,7 @@ async fn move_pods(context: Arc<Context>, node: String, bindings: Bindings) -> R
             return Ok(());
         }
         LOST.set(&context, &node, true).await?;
-        let deletions: Vec<_> = movable.into_iter().map(|pod| move_pod(&context, &node, pod)).collect();
+        let deletions: Vec<_> = movable.into_iter().map(|pod| move_pod(&context, &bindings, &node, pod)).collect();
         join_all(deletions).await.into_iter().collect::<Result<(), _>>()?;
     }
     for pod in &pods {
@@ -163,7 +163,12 @@ async fn move_pods(context: Arc<Context>, node: String, bindings: Bindings) -> R
     Ok(())
 }
 
-async fn move_pod(context: &Context, node: &str, pod: &Pod) -> Result<(), Error> {
+async fn move_pod(context: &Context, bindings: &Bindings, node: &str, pod: &Pod) -> Result<(), Error> {
+    for volume in pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default() {
+        if let Some(view) = bindings.resolve(pod, volume).and_then(|(_, name)| bindings.view(name)) {
+            context.driver.fence(view, node).await?;
+        }
+    }
     delete(&context.within(pod.metadata.namespace.as_deref()), pod, Some(0)).await?;
     let message = format!("the pod was deleted, because {node} is lost and can no longer write to its volumes");
     context.warn(&pod.object_ref(&()), "NodeLost", &message).await;
@@ -173,6 +178,7 @@ async fn move_pod(context: &Context, node: &str, pod: &Pod) -> Result<(), Error>
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use shimai_api::view::MemberView;
 
     use super::super::tests::*;
     use super::*;

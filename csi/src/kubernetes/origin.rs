@@ -44,13 +44,16 @@ impl Origin {
     pub(super) fn of_claim(claim: &PersistentVolumeClaim) -> Self {
         let spec = claim.spec.clone().unwrap_or_default();
         let beta_class = claim.annotations().get("volume.beta.kubernetes.io/storage-class").cloned();
+        // The kubelet passes only the first mode to the driver.
+        let mut modes = spec.access_modes.unwrap_or_default();
+        modes.sort_by_key(|mode| mode != "ReadWriteMany");
         Self {
             namespace: claim.namespace().unwrap_or_default(),
             claim: claim.name_any(),
             uid: claim.uid().unwrap_or_default(),
             class: beta_class.or(spec.storage_class_name).unwrap_or_default(),
             volume_mode: spec.volume_mode.unwrap_or_else(|| "Filesystem".into()),
-            access_modes: spec.access_modes.unwrap_or_default().join(","),
+            access_modes: modes.join(","),
             fs: String::new(),
         }
     }

@@ -1,4 +1,4 @@
-//! Makes the scheduler prefer other nodes to one whose copy is resyncing, because that node cannot stage the volume.
+//! Makes the scheduler prefer other nodes to one whose copy is resyncing, because a pod there waits, and may get a slower device.
 //!
 //! A node that has just returned has the fewest pods, so the scheduler would otherwise choose it first.
 

@@ -6,8 +6,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use super::attachment::{Attachment, RETRY_INTERVAL, failed_device};
+use super::attachment::{Attachment, RETRY_INTERVAL};
 use super::device::Device;
+use super::faults::Fault;
 use super::{file_system, mounts};
 use crate::Driver;
 use crate::exclusion::Subject;
@@ -26,8 +27,9 @@ impl Driver {
         let (range, volume) = (SizeRange::parse(request.capacity_range)?, request::volume(&request.volume_id)?);
         self.exclusively("NodeExpandVolume", Subject::Mounts(volume.clone()), |driver| async move {
             let (record, _) = driver.find_at(&volume, &request.volume_path).await?;
-            let attachment = driver.attachments().await?.remove(&volume).filter(|it| it.id == record.attachment);
-            let attachment = attachment.ok_or_else(|| Status::failed_precondition(failed_device(&volume)))?;
+            let attachment = driver.attachment(&volume).await?.filter(|it| it.id == record.attachment);
+            let attachment =
+                attachment.ok_or_else(|| Status::failed_precondition(Fault::DeviceFailed.message(&volume)))?;
             let size = driver.wait_for_growth(&volume, &attachment, range.required).await?;
             fill_device(&volume, &attachment, &record.staging_path).await?;
             Ok(NodeExpandVolumeResponse { capacity_bytes: signed(size) })

@@ -1,9 +1,10 @@
 //! Probes, creates, mounts and grows file systems with the programs of util-linux, e2fsprogs and xfsprogs.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
+use std::{fs, io};
 
+use nix::libc::{EIO, EROFS, O_TMPFILE};
 use nix::sys::stat::{major, minor};
 use shimai_api::Id;
 use tokio::process::Command;
@@ -67,14 +68,31 @@ pub(super) async fn check(device: &Device, kind: FileSystem) -> Result<(), HostE
     Ok(())
 }
 
-/// Whether an ext4 is mounted at `path`, in which the kernel has found errors. It then refuses writes.
+/// Whether an ext4 is mounted at `path`, in which the kernel has found errors.
 pub(super) async fn has_errors(path: &Path) -> bool {
-    let count = on_path("examine", path, |path| {
-        let number = path.metadata()?.dev();
-        let device = fs::read_link(format!("/sys/dev/block/{}:{}", major(number), minor(number)))?;
-        fs::read_to_string(Path::new("/sys/fs/ext4").join(device.file_name().unwrap_or_default()).join("errors_count"))
+    on_path("examine", path, |path| Ok(has_ext4_errors(path.metadata()?.dev()))).await.unwrap_or(false)
+}
+
+fn has_ext4_errors(device: u64) -> bool {
+    let count = fs::read_link(format!("/sys/dev/block/{}:{}", major(device), minor(device))).and_then(|link| {
+        fs::read_to_string(Path::new("/sys/fs/ext4").join(link.file_name().unwrap_or_default()).join("errors_count"))
     });
-    count.await.is_ok_and(|count| count.trim() != "0")
+    count.is_ok_and(|count| count.trim() != "0")
+}
+
+/// Whether the file system of `device` at `path` refuses all writes until it is mounted again.
+///
+/// An XFS that has shut down fails `stat`. An ext4 with errors works on under `errors=continue`, and its mount options show the
+/// difference only in some kernels. So this tries to create a file without a name there.
+pub(super) async fn is_aborted(path: &Path, device: u64) -> bool {
+    let probe = move |path: &Path| -> io::Result<()> {
+        if path.metadata()?.dev() == device && has_ext4_errors(device) {
+            fs::File::options().write(true).custom_flags(O_TMPFILE).open(path)?;
+        }
+        Ok(())
+    };
+    let result = on_path("examine", path, probe).await;
+    matches!(result, Err(HostError::Io { error, .. }) if matches!(error.raw_os_error(), Some(EIO | EROFS)))
 }
 
 pub(super) async fn mount(device: &Device, kind: FileSystem, flags: &[String], path: &Path) -> Result<(), HostError> {

@@ -1,4 +1,4 @@
-//! NodeGetVolumeStats, and the list of failed mounts.
+//! NodeGetVolumeStats.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use nix::sys::statvfs::statvfs;
 use tonic::Status;
 
-use super::attachment::failed_device;
 use super::device::Device;
+use super::faults::Fault;
 use super::host::{HostError, on_path};
 use super::records::Record;
 use super::{file_system, mounts};
@@ -19,31 +19,6 @@ use crate::proto::csi::{NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse, V
 use crate::request::{self, quoted, signed};
 
 impl Driver {
-    /// The volume and the target path of each publication on this node whose attachment has ended.
-    ///
-    /// # Errors
-    /// The daemon does not reply or has no quorum, so that the devices may only be paused.
-    pub async fn failed_targets(&self) -> Result<Vec<(String, PathBuf)>, Status> {
-        // The records are read first, so that none is newer than the attachments.
-        let records = self.records().all().await?;
-        if records.is_empty() {
-            return Ok(Vec::new());
-        }
-        let (attachments, mut failed) = (self.attachments().await?, Vec::new());
-        for (volume, record) in records {
-            for (path, target) in record.targets {
-                if attachments.get(&volume).is_none_or(|it| it.id != target.attachment)
-                    && mounts::at(&path).await?.is_some()
-                    // The path may have been published again meanwhile.
-                    && self.records().load(&volume).await?.is_some_and(|it| it.targets.get(&path) == Some(&target))
-                {
-                    failed.push((volume.clone(), path));
-                }
-            }
-        }
-        Ok(failed)
-    }
-
     pub(crate) async fn statistics(
         &self,
         request: NodeGetVolumeStatsRequest,
@@ -52,11 +27,8 @@ impl Driver {
         let volume = request::volume(&request.volume_id)?;
         self.exclusively("NodeGetVolumeStats", Subject::Statistics(volume.clone()), |driver| async move {
             let (record, path) = driver.find_at(&volume, &request.volume_path).await?;
-            let mut condition = match driver.daemon().volume(&volume).await {
-                Ok(view) if view.attachment.as_ref().map(|it| it.id) == record.attachment_at(&path) => condition(&view),
-                Ok(_) => abnormal(failed_device(&volume)),
-                Err(error) => abnormal(error.message().into()),
-            };
+            let mut condition =
+                driver.condition_at(&volume, &record, &path).await.unwrap_or_else(|it| abnormal(it.message().into()));
             let measured = match record.is_block {
                 true if path == record.staging_path => Ok(Vec::new()),
                 true => Device::open(&path).await.map(|it| vec![usage(Unit::Bytes, it.size, 0, 0)]),
@@ -75,6 +47,12 @@ impl Driver {
             Ok(NodeGetVolumeStatsResponse { usage, volume_condition: Some(condition) })
         })
         .await
+    }
+
+    async fn condition_at(&self, volume: &str, record: &Record, path: &Path) -> Result<VolumeCondition, Status> {
+        let (view, cluster) = (self.daemon().volume(volume).await?, self.daemon().cluster().await?);
+        let fault = record.attachment_at(path).and_then(|id| Fault::of_device(&cluster, Some(&view), record, id));
+        Ok(fault.map_or_else(|| condition(&view), |fault| abnormal(fault.message(volume))))
     }
 
     /// The record of a volume that is staged or published at a path, and that path as the record spells it.

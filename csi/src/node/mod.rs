@@ -12,6 +12,7 @@
 mod attachment;
 mod device;
 mod expand;
+mod faults;
 mod file_system;
 mod health;
 mod host;
@@ -20,5 +21,7 @@ mod publish;
 mod records;
 mod stage;
 
+pub(crate) use self::attachment::{driver_attachments, is_lost};
 pub(crate) use self::device::OpenDevices;
+pub(crate) use self::faults::{Fault, FaultyTarget};
 pub(crate) use self::records::Records;

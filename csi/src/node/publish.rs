@@ -5,10 +5,10 @@ use std::path::Path;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::attachment::failed_device;
 use super::device::Device;
+use super::faults::Fault;
 use super::mounts;
-use super::records::Target;
+use super::records::{Record, Target};
 use super::stage::Staging;
 use crate::Driver;
 use crate::crash_point::crash_point;
@@ -27,7 +27,7 @@ impl Driver {
         let path = request::path("staging_target_path", &request.staging_target_path)?;
         self.exclusively("NodePublishVolume", Subject::Mounts(volume.clone()), |driver| async move {
             let (path, target) = (mounts::resolve(&path).await?, mounts::resolve(&target).await?);
-            let staging = Staging { driver: &driver, volume: &volume, path: &path, access: &capability.access };
+            let staging = Staging { driver: &driver, volume: &volume, path: &path, capability: &capability };
             driver.check_publishable(&staging, &target).await?;
             driver.bind_target(&staging, &target, capability.is_read_only).await
         })
@@ -77,14 +77,32 @@ impl Driver {
         if record.is_none() && mounts::at(staging.path).await?.is_none() {
             return self.daemon().volume(volume).await.and(Err(not_staged(volume)));
         }
+        let Some(record) = record else { return Ok(()) };
         // A new mount at this path would not reach the running container, and would hide that it has failed.
-        if let Some(published) = record.as_ref().and_then(|it| it.targets.get(target))
+        if let Some(published) = record.targets.get(target)
             && mounts::at(target).await?.is_some()
-            && self.attachments().await?.get(volume).is_none_or(|it| it.id != published.attachment)
         {
-            return Err(Status::failed_precondition(failed_device(volume)));
+            let (cluster, volumes) = self.views().await?;
+            let fault = Fault::of_device(&cluster, volumes.get(volume), &record, published.attachment);
+            return fault.map_or(Ok(()), |fault| Err(Status::failed_precondition(fault.message(volume))));
+        }
+        if staging.capability.is_migratable {
+            self.complete_migration(volume, &record).await?;
         }
         Ok(())
+    }
+
+    /// Detaches the source of an earlier migration whose target has not written yet, so that this node attaches again.
+    ///
+    /// A guest that migrates back would otherwise get a device that fails with the other node's next write.
+    async fn complete_migration(&self, volume: &str, record: &Record) -> Result<(), Status> {
+        let Some(successor) = self.attachment(volume).await?.and_then(|it| it.successor) else { return Ok(()) };
+        if record.is_in_use().await? {
+            return Err(Status::failed_precondition(format!(
+                "{volume} is migrating from this node to {successor}; try again when one of its two users has ended"
+            )));
+        }
+        self.detach(volume).await
     }
 
     async fn bind_target(&self, staging: &Staging<'_>, target: &Path, is_read_only: bool) -> Result<(), Status> {

@@ -33,6 +33,12 @@ pub(super) struct Target {
 }
 
 impl Record {
+    /// Whether a target of the staged attachment is mounted.
+    pub(super) async fn is_in_use(&self) -> Result<bool, HostError> {
+        let table = mounts::table().await?;
+        Ok(table.iter().filter_map(|mount| self.targets.get(&mount.path)).any(|it| it.attachment == self.attachment))
+    }
+
     /// The attachment of the staging path or of a target.
     pub(super) fn attachment_at(&self, path: &Path) -> Option<Id> {
         if path == self.staging_path { Some(self.attachment) } else { self.targets.get(path).map(|it| it.attachment) }

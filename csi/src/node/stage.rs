@@ -8,6 +8,7 @@ use tonic::{Code, Status};
 
 use super::attachment::{Attachment, RETRY_INTERVAL};
 use super::device::Device;
+use super::faults::Fault;
 use super::records::Record;
 use super::{file_system, mounts};
 use crate::Driver;
@@ -19,11 +20,11 @@ use crate::request::{self, Access, Capability, FileSystem};
 impl Driver {
     pub(crate) async fn stage(&self, request: NodeStageVolumeRequest) -> Result<(), Status> {
         let path = request::path("staging_target_path", &request.staging_target_path)?;
-        let access = Capability::for_node(request.volume_capability.as_ref(), false)?.access;
+        let capability = Capability::for_node(request.volume_capability.as_ref(), false)?;
         let volume = request::volume(&request.volume_id)?;
         self.exclusively("NodeStageVolume", Subject::Mounts(volume.clone()), |driver| async move {
             let path = mounts::resolve(&path).await?;
-            let staging = Staging { driver: &driver, volume: &volume, path: &path, access: &access };
+            let staging = Staging { driver: &driver, volume: &volume, path: &path, capability: &capability };
             let (_, attachment) = staging.ensure(Instant::now() + driver.attach_wait()).await?;
             // A clone can be larger than its source. The data is usable even if this fails.
             if let Err(error) = super::expand::fill_device(&volume, &attachment, &path).await {
@@ -77,16 +78,21 @@ async fn check_unpublished(volume: &str, record: &Record) -> Result<(), Status> 
     Err(Status::failed_precondition(message))
 }
 
+async fn is_aborted(mount: Option<&mounts::Mount>) -> bool {
+    let Some(mount) = mount else { return false };
+    file_system::is_aborted(&mount.path, mount.device).await
+}
+
 /// How a caller wants a volume staged.
 pub(super) struct Staging<'a> {
     pub(super) driver: &'a Driver,
     pub(super) volume: &'a str,
     pub(super) path: &'a Path,
-    pub(super) access: &'a Access,
+    pub(super) capability: &'a Capability,
 }
 
 impl Staging<'_> {
-    /// Stages the volume unless it is staged on a working device. It waits for the cluster until `deadline`.
+    /// Stages the volume unless it is staged and works. It waits for the cluster until `deadline`.
     pub(super) async fn ensure(&self, deadline: Instant) -> Result<(Record, Attachment), Status> {
         let Self { driver, volume, path, .. } = *self;
         let (current, mount) = (self.current_attachment(deadline).await?, mounts::at(path).await?);
@@ -101,11 +107,14 @@ impl Staging<'_> {
                 self.check_compatible(record, mount.as_ref())?;
             }
             match current.filter(|_| record.is_block || mount.is_some()) {
-                Some(attachment) => return Ok((record.clone(), attachment)),
-                None => driver.unmount_staged(volume, path).await?,
+                Some(attachment) if !is_aborted(mount.as_ref()).await => return Ok((record.clone(), attachment)),
+                Some(_) if record.is_in_use().await? => {
+                    return Err(Status::failed_precondition(Fault::FileSystemAborted.message(volume)));
+                }
+                _ => driver.unmount_staged(volume, path).await?,
             }
         }
-        let (attachment, unformatted) = driver.attach(volume, deadline).await?;
+        let (attachment, unformatted) = driver.attach(volume, self.capability, deadline).await?;
         crash_point("stage:attached");
         let mut record = self.new_record(&attachment);
         // The targets of an earlier attachment stay failed until they are unpublished.
@@ -118,17 +127,17 @@ impl Staging<'_> {
 
     async fn current_attachment(&self, deadline: Instant) -> Result<Option<Attachment>, Status> {
         loop {
-            match self.driver.attachments().await {
+            match self.driver.attachment(self.volume).await {
                 Err(error) if error.code() == Code::Unavailable && Instant::now() < deadline => {
                     sleep(RETRY_INTERVAL).await
                 }
-                result => return Ok(result?.remove(self.volume)),
+                result => return result,
             }
         }
     }
 
     fn new_record(&self, attachment: &Attachment) -> Record {
-        let is_block = *self.access == Access::Block;
+        let is_block = self.capability.access == Access::Block;
         Record { staging_path: self.path.into(), attachment: attachment.id, is_block, targets: Default::default() }
     }
 
@@ -149,7 +158,7 @@ impl Staging<'_> {
         if record.staging_path != self.path {
             return Err(Status::failed_precondition(format!("{volume} is staged at {staged}; unstage it first")));
         }
-        let is_same = match self.access {
+        let is_same = match &self.capability.access {
             Access::Block => record.is_block,
             Access::Mount { kind, .. } => {
                 !record.is_block && (kind.is_none() || mount.is_none_or(|it| it.kind == *kind))
@@ -177,7 +186,7 @@ impl Staging<'_> {
     }
 
     async fn format(&self, device: &Device, volume: Id) -> Result<(), Status> {
-        if let Access::Mount { kind, .. } = self.access
+        if let Access::Mount { kind, .. } = &self.capability.access
             && file_system::probe(device).await?.is_none_or(|it| it.was_created_for(volume))
         {
             file_system::create(device, kind.unwrap_or_default(), volume).await?;
@@ -186,7 +195,7 @@ impl Staging<'_> {
     }
 
     async fn mount(&self, device: &Device) -> Result<(), Status> {
-        let Access::Mount { kind: wanted, flags } = self.access else { return Ok(()) };
+        let Access::Mount { kind: wanted, flags } = &self.capability.access else { return Ok(()) };
         let volume = self.volume;
         let Some(found) = file_system::probe(device).await?.map(|it| it.kind) else {
             return Err(Status::failed_precondition(format!(

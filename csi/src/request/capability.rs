@@ -1,8 +1,10 @@
 //! How a caller wants to use a volume.
 
+use shimai_api::view::VolumeView;
 use tonic::Status;
 
 use super::{missing, quoted};
+use crate::names::MIGRATABLE_LABEL;
 use crate::proto::csi::VolumeCapability;
 use crate::proto::csi::volume_capability::AccessType;
 use crate::proto::csi::volume_capability::access_mode::Mode;
@@ -42,6 +44,8 @@ pub(crate) enum Access {
 pub(crate) struct Capability {
     pub(crate) access: Access,
     pub(crate) is_read_only: bool,
+    /// Whether a second node may open the raw device, for a live migration.
+    pub(crate) is_migratable: bool,
 }
 
 /// Why a capability is refused. The calls have different codes for an unsupported one.
@@ -50,9 +54,17 @@ pub(crate) enum CapabilityError {
     #[error("the request has no complete volume capability")]
     Missing,
     #[error(
-        "ReadWriteMany, ReadOnlyMany and other multi-node modes are not supported, because only the Primary of a volume has its device; use ReadWriteOnce or ReadWriteOncePod (single-node-writer)"
+        "ReadWriteMany file systems, ReadOnlyMany and other multi-node modes are not supported, because only one node can use a volume at a time; use ReadWriteOnce or ReadWriteOncePod (single-node-writer)"
     )]
     ManyNodes,
+    #[error(
+        "ReadWriteMany is only for the live migration of a raw block volume; use a class with the parameter migratable=true and at least two copies, or use ReadWriteOnce"
+    )]
+    ClassNotMigratable,
+    #[error(
+        "{0} does not allow ReadWriteMany; if only one node writes at a time, as in a live migration, run `shimai volume set {0} --label {MIGRATABLE_LABEL}=true`"
+    )]
+    VolumeNotMigratable(String),
     #[error("the access mode {0} is not supported; use single-node-writer")]
     UnknownMode(i32),
     #[error("the file system {0} is not supported; use ext4 or xfs")]
@@ -83,21 +95,32 @@ impl Capability {
 
     fn parse(capability: &VolumeCapability, is_read_only: bool) -> Result<Self, CapabilityError> {
         let mode = capability.access_mode.unwrap_or_default().mode;
-        let is_read_only = match Mode::try_from(mode).map_err(|_| CapabilityError::UnknownMode(mode))? {
+        let mode = Mode::try_from(mode).map_err(|_| CapabilityError::UnknownMode(mode))?;
+        let is_migratable = mode == Mode::MultiNodeMultiWriter;
+        let is_read_only = match mode {
             Mode::Unknown => return Err(CapabilityError::Missing),
-            Mode::SingleNodeWriter => is_read_only,
+            Mode::SingleNodeWriter | Mode::MultiNodeMultiWriter => is_read_only,
             Mode::SingleNodeReaderOnly => true,
             _ => return Err(CapabilityError::ManyNodes),
         };
         let access = match capability.access_type.as_ref().ok_or(CapabilityError::Missing)? {
             AccessType::Block(_) if is_read_only => return Err(CapabilityError::ReadOnlyBlock),
             AccessType::Block(_) => Access::Block,
+            AccessType::Mount(_) if is_migratable => return Err(CapabilityError::ManyNodes),
             AccessType::Mount(mount) => match FileSystem::parse(&mount.fs_type) {
                 None if !mount.fs_type.is_empty() => return Err(CapabilityError::FileSystem(quoted(&mount.fs_type))),
                 kind => Access::Mount { kind, flags: mount.mount_flags.clone() },
             },
         };
-        Ok(Self { access, is_read_only })
+        Ok(Self { access, is_read_only, is_migratable })
+    }
+
+    /// Checks that an existing volume allows this capability.
+    pub(crate) fn check_volume(&self, volume: &VolumeView) -> Result<(), CapabilityError> {
+        if self.is_migratable && !allows_migration(volume) {
+            return Err(CapabilityError::VolumeNotMigratable(volume.name.clone()));
+        }
+        Ok(())
     }
 
     /// The smallest volume that the catalog accepts, or on which mkfs creates a file system with a journal.
@@ -108,6 +131,10 @@ impl Capability {
             Access::Mount { .. } => 16 << 20,
         }
     }
+}
+
+pub(crate) fn allows_migration(volume: &VolumeView) -> bool {
+    volume.labels.get(MIGRATABLE_LABEL).is_some_and(|it| it == "true")
 }
 
 impl From<CapabilityError> for Status {

@@ -10,7 +10,7 @@ use std::path::{Component, PathBuf};
 
 use tonic::Status;
 
-pub(crate) use self::capability::{Access, Capability, CapabilityError, FileSystem};
+pub(crate) use self::capability::{Access, Capability, CapabilityError, FileSystem, allows_migration};
 pub(crate) use self::parameters::{Labels, Parameters, snapshot_labels};
 pub(crate) use self::size::{BLOCK_BYTES, BYTES_MAX, SizeRange, signed};
 use crate::names::is_catalog_name;

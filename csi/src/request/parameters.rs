@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use tonic::Status;
 
-use super::quoted;
+use super::{Capability, CapabilityError, quoted};
+use crate::names::MIGRATABLE_LABEL;
 
 /// The labels of a volume or snapshot in the catalog.
 pub(crate) type Labels = BTreeMap<String, String>;
@@ -30,7 +31,7 @@ pub(crate) struct Parameters {
     copies: Option<usize>,
     pub(crate) pool: Option<String>,
     options: BTreeMap<String, String>,
-    /// The claim, if a sidecar has named it.
+    /// The claim, if a sidecar has named it, and whether the volume is migratable.
     pub(crate) labels: Labels,
 }
 
@@ -42,13 +43,18 @@ impl Parameters {
             match (name.as_str(), name.strip_prefix(SIDECAR_PREFIX)) {
                 ("copies", _) => parsed.copies = Some(parse_copies(value)?),
                 ("pool", _) => parsed.pool = Some(value.clone()),
+                ("migratable", _) => match value.as_str() {
+                    "true" => parsed.labels.extend([(MIGRATABLE_LABEL.into(), value.clone())]),
+                    "false" => {}
+                    _ => return Err(Status::invalid_argument("the parameter migratable must be true or false")),
+                },
                 (option, _) if OPTIONS.contains(&option) => parsed.options.extend([(name.clone(), value.clone())]),
                 (_, Some("pvc/name" | "pvc/namespace")) => parsed.labels.extend([(name.clone(), value.clone())]),
                 // The request has these in its name and its capabilities.
                 (_, Some("pv/name" | "fstype")) => {}
                 _ => {
                     return Err(Status::invalid_argument(format!(
-                        "there is no parameter {}; the parameters are copies, pool, {} and {SIDECAR_PREFIX}fstype",
+                        "there is no parameter {}; the parameters are copies, pool, migratable, {} and {SIDECAR_PREFIX}fstype",
                         quoted(name),
                         OPTIONS.join(", ")
                     )));
@@ -60,6 +66,18 @@ impl Parameters {
 
     pub(crate) fn copies(&self) -> usize {
         self.copies.unwrap_or(COPIES_DEFAULT)
+    }
+
+    fn is_migratable(&self) -> bool {
+        self.labels.contains_key(MIGRATABLE_LABEL)
+    }
+
+    /// Checks that a new volume would allow the capabilities. A single copy ties its users to one node.
+    pub(crate) fn check_allows(&self, capabilities: &[Capability]) -> Result<(), CapabilityError> {
+        if capabilities.iter().any(|it| it.is_migratable) && !(self.is_migratable() && self.copies() > 1) {
+            return Err(CapabilityError::ClassNotMigratable);
+        }
+        Ok(())
     }
 
     /// The options of the new volume.
@@ -83,7 +101,8 @@ impl Parameters {
 
     /// The settings as a text that does not depend on the defaults of a release.
     pub(crate) fn canonical(&self) -> String {
-        serde_json::json!([self.copies, self.pool, self.options]).to_string()
+        let suffix = if self.is_migratable() { " migratable" } else { "" };
+        serde_json::json!([self.copies, self.pool, self.options]).to_string() + suffix
     }
 }
 

@@ -24,13 +24,14 @@ pub(crate) fn assert_refused<T: Debug>(result: Result<T, Status>, code: Code, te
     assert!(error.code() == code && error.message().contains(text), "expected {code:?} with {text:?}: {error:?}");
 }
 
-/// A writer's capability. `kind` is `block` or a file system.
+/// A writer's capability. `kind` is a file system, `block`, or `shared` for a raw device with ReadWriteMany.
 pub(crate) fn capability(kind: &str) -> VolumeCapability {
     let access_type = Some(match kind {
-        "block" => AccessType::Block(BlockVolume {}),
+        "block" | "shared" => AccessType::Block(BlockVolume {}),
         _ => AccessType::Mount(MountVolume { fs_type: kind.into(), mount_flags: vec!["nosuid".into()] }),
     });
-    VolumeCapability { access_type, access_mode: Some(AccessMode { mode: Mode::SingleNodeWriter.into() }) }
+    let mode = if kind == "shared" { Mode::MultiNodeMultiWriter } else { Mode::SingleNodeWriter };
+    VolumeCapability { access_type, access_mode: Some(AccessMode { mode: mode.into() }) }
 }
 
 pub(crate) fn at_least(required_bytes: i64) -> Option<CapacityRange> {

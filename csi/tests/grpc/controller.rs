@@ -29,6 +29,7 @@ fn many_writers() -> VolumeCapability {
 async fn bad_requests_name_their_cause_and_create_nothing() {
     let (_switch, [machine]) = cluster().await;
     let with_capabilities = |volume_capabilities| CreateVolumeRequest { volume_capabilities, ..with_range(0, 0) };
+    let migratable = |it| CreateVolumeRequest { volume_capabilities: vec![it], ..with_parameter("migratable", "true") };
     for (request, code, text) in [
         (new_volume("", "", 1), Code::InvalidArgument, "no name"),
         (new_volume(&"x".repeat(129), "", 1), Code::InvalidArgument, "128 bytes"),
@@ -37,6 +38,10 @@ async fn bad_requests_name_their_cause_and_create_nothing() {
         (new_volume("data", "", 3), Code::FailedPrecondition, "cannot create data"),
         (with_capabilities(vec![]), Code::InvalidArgument, "capability"),
         (with_capabilities(vec![capability(""), many_writers()]), Code::InvalidArgument, "ReadWriteMany"),
+        (new_volume("data", "shared", 2), Code::InvalidArgument, "migratable=true"),
+        (migratable(capability("shared")), Code::InvalidArgument, "two copies"),
+        (migratable(many_writers()), Code::InvalidArgument, "ReadWriteMany file systems"),
+        (with_parameter("migratable", "yes"), Code::InvalidArgument, "true or false"),
         (with_parameter("replicas", "2"), Code::InvalidArgument, "no parameter \"replicas\""),
         (with_parameter("fence-peer", "/bin/true"), Code::InvalidArgument, "no parameter"),
         (with_parameter("checksums", "maybe"), Code::InvalidArgument, "on or off"),
@@ -82,7 +87,10 @@ async fn compatible_repetition_finds_the_volume_and_any_other_is_refused() {
     for bytes in [2 * MIB, 2 * MIB, MIB] {
         assert_eq!(machine.expand("data", bytes).await.unwrap(), 2 * MIB);
     }
-    for (capability, is_supported) in [(capability("block"), true), (many_writers(), false)] {
+    assert_refused(machine.stage("data", "shared").await, Code::FailedPrecondition, "csi.shimai/migratable=true");
+    for (capability, is_supported) in
+        [(capability("block"), true), (capability("shared"), false), (many_writers(), false)]
+    {
         let volume_capabilities = vec![capability];
         let request = build!(ValidateVolumeCapabilitiesRequest { volume_id: "data".into(), volume_capabilities });
         let reply = machine.controller().validate_volume_capabilities(request).await.unwrap().into_inner();

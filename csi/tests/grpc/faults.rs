@@ -123,3 +123,50 @@ async fn calls_return_while_a_mount_or_the_daemon_hangs() {
     machine.signal("daemon", "CONT");
     until("the volume is created", async || machine.create(new_volume("new", "", 1)).await.is_ok()).await;
 }
+
+#[tokio::test]
+async fn node_whose_disk_has_failed_stages_the_volume_and_stays_its_only_writer() {
+    let (_switch, [mut first, second, _third]) = cluster().await;
+    first.create(new_volume("data", "", 3)).await.unwrap();
+    first.mount("data", "").await.unwrap();
+    first.sh("echo one | dd of=/srv/data/file conv=fsync");
+    let disk = first.view("data").await.copies.remove(0).path;
+    first.sh(&format!("truncate -s 0 {disk}; dd if=/dev/shimai/data of=/dev/null iflag=direct bs=1M"));
+    until("the copy is out of sync", async || !first.view("data").await.copies[0].is_in_sync).await;
+    first.unmount("data").await.unwrap();
+
+    first.restart_driver("stage:attached", "").await;
+    first.stage("data", "").await.unwrap_err();
+    first.until_exit("driver").await;
+    first.start_driver("", "").await;
+    first.mount("data", "").await.unwrap();
+    first.sh("echo two >>/srv/data/file; sync /srv/data/file");
+    second.restart_driver("", "--attach-wait 0").await;
+    assert_refused(second.stage("data", "").await, Code::FailedPrecondition, "n1");
+
+    second.restart_driver("", "--attach-wait 90").await;
+    first.power_off();
+    second.mount("data", "").await.unwrap();
+    assert_eq!(second.sh("cat /srv/data/file"), "one\ntwo");
+    assert!(!second.view("data").await.attachment.unwrap().migratable);
+}
+
+#[tokio::test]
+async fn aborted_file_system_is_mounted_again_for_the_next_user() {
+    let (_switch, [machine]) = cluster().await;
+    for (kind, abort) in [("ext4", "mount -o remount,abort"), ("xfs", "xfs_io -xc shutdown")] {
+        machine.create(new_volume(kind, kind, 1)).await.unwrap();
+        machine.mount(kind, kind).await.unwrap();
+        machine.sh(&format!("echo one | dd of=/srv/{kind}/file conv=fsync; {abort} /srv/{kind}.staged || :"));
+        until("the error is reported", async || machine.statistics(kind).await.unwrap().1.abnormal).await;
+        assert_refused(
+            machine.publish(kind, kind, "next", false).await,
+            Code::FailedPrecondition,
+            "stop all its users",
+        );
+        machine.unpublish(kind, kind).await.unwrap();
+        machine.publish(kind, kind, "next", false).await.unwrap();
+        assert_eq!(machine.sh("echo two >>/srv/next/file; cat /srv/next/file"), "one\ntwo");
+        machine.unpublish(kind, "next").await.unwrap();
+    }
+}

@@ -8,5 +8,6 @@ mod controller;
 mod crashes;
 mod faults;
 mod machines;
+mod migration;
 mod node;
 mod sockets;
