@@ -16,7 +16,8 @@ use super::cache::{self, Cache, Objects};
 use super::context::Context;
 use super::objects::CHART_LABEL;
 use super::{
-    Local, bootstrap, capacity, drain, jobs, members, node_loss, pools, provision, reclaim, resize, resyncs, snapshots,
+    Local, bootstrap, capacity, drain, forced_detach, jobs, members, node_loss, pools, provision, reclaim, resize,
+    resyncs, snapshots,
 };
 
 /// What the leader's driver watches.
@@ -77,6 +78,7 @@ async fn lead(context: &Arc<Context>, local: &Local, record: ObjectReference) {
     let mut absences = members::Absences::default();
     tokio::join!(
         jobs::run(context, || node_loss::jobs(context, caches)),
+        jobs::run(context, || forced_detach::jobs(context, caches)),
         jobs::run(context, || resyncs::jobs(context, caches)),
         jobs::run(context, || provision::jobs(context, caches)),
         capacity::run(context, caches),

@@ -12,6 +12,7 @@ mod context;
 mod drain;
 mod error;
 mod failed_pods;
+mod forced_detach;
 mod jobs;
 mod leader;
 mod members;

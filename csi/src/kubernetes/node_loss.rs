@@ -2,6 +2,7 @@
 //!
 //! Invariant: a pod is deleted only when each of its volumes has a Primary on another node and no attachment on the lost one, so
 //! that it can no longer write to them. Its processes may still run. The node's own driver removes the taint (`failed_pods`).
+//! An ephemeral volume needs no Primary, because it is deleted with its pod.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,9 @@ use super::context::Context;
 use super::jobs::Job;
 use super::leader::Caches;
 use super::members::member;
-use super::objects::{annotation, controller_kind, delete, handle, has_ended, node_of, pod_phase, volume_name};
+use super::objects::{
+    annotation, claim_key, controller_kind, delete, handle, is_gone, node_of, pod_phase, volume_name,
+};
 use super::taints::LOST;
 use crate::node::is_lost;
 
@@ -28,8 +31,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
-    /// The pod has no shimai volume, has ended, or has a volume that no other node serves.
+    /// The pod has no shimai volume, has ended, or has a volume whose failover may be under way.
     Ignore,
+    /// No other node serves this volume.
+    Wait(String),
     Keep(Obstacle),
     Move,
 }
@@ -55,9 +60,7 @@ struct Bindings {
 impl Bindings {
     /// The claim and the name of a shimai volume.
     fn resolve(&self, pod: &Pod, volume: &Volume) -> Option<(&PersistentVolumeClaim, &str)> {
-        let ephemeral = volume.ephemeral.as_ref().map(|_| format!("{}-{}", pod.name_any(), volume.name));
-        let name = volume.persistent_volume_claim.as_ref().map(|it| &it.claim_name).or(ephemeral.as_ref())?;
-        let claim = self.claims.get(&format!("{}/{name}", pod.namespace()?))?;
+        let claim = self.claims.get(&claim_key(pod, volume)?)?;
         Some((claim, handle(self.volumes.get(volume_name(claim)?)?)?))
     }
 
@@ -69,13 +72,25 @@ impl Bindings {
         self.view(name).and_then(|volume| volume.primary.as_ref()).is_some_and(|primary| primary != node)
     }
 
+    /// Whether the node still has the role or a default attachment. The cluster ends that after 20 s, even without a failover.
+    fn is_held_by(&self, name: &str, node: &str) -> bool {
+        self.view(name).is_some_and(|volume| {
+            volume.primary.as_deref() == Some(node)
+                || volume.attachment.as_ref().is_some_and(|it| it.node == node && !it.migratable)
+        })
+    }
+
     fn judge(&self, pod: &Pod) -> Verdict {
         let Some((spec, node)) = pod.spec.as_ref().zip(node_of(pod)) else { return Verdict::Ignore };
         let volumes = || spec.volumes.iter().flatten();
         let ours: Vec<_> = volumes().filter_map(|volume| self.resolve(pod, volume)).collect();
-        let is_gone = has_ended(pod) || pod.metadata.deletion_grace_period_seconds == Some(0);
-        if is_gone || ours.is_empty() || !ours.iter().all(|(_, name)| self.is_served_elsewhere(name, node)) {
+        if is_gone(pod) || ours.is_empty() {
             return Verdict::Ignore;
+        }
+        // The next pod gets new ephemeral volumes.
+        let mut lasting = volumes().filter(|it| it.ephemeral.is_none()).filter_map(|it| self.resolve(pod, it));
+        if let Some((_, name)) = lasting.find(|(_, name)| !self.is_served_elsewhere(name, node)) {
+            return if self.is_held_by(name, node) { Verdict::Ignore } else { Verdict::Wait(name.into()) };
         }
         let mut choices = ours.iter().map(|(claim, _)| annotation(*claim, OPT_OUT)).chain([annotation(pod, OPT_OUT)]);
         if choices.any(|choice| choice == Some("ignore")) {
@@ -153,12 +168,16 @@ async fn move_pods(context: Arc<Context>, node: String, bindings: Bindings) -> R
         join_all(deletions).await.into_iter().collect::<Result<(), _>>()?;
     }
     for pod in &pods {
-        if let Verdict::Keep(obstacle) = bindings.judge(pod) {
-            let message = format!(
+        let message = match bindings.judge(pod) {
+            Verdict::Keep(obstacle) => format!(
                 "{node} is lost, but the pod stays, because {obstacle}; when the node is off, run `kubectl delete pod --force`"
-            );
-            context.warn(&pod.object_ref(&()), "NodeLost", &message).await;
-        }
+            ),
+            Verdict::Wait(volume) => format!(
+                "{node} is lost, and the pod stays until another node serves {volume}; start {node}, or run `shimai why {volume}`"
+            ),
+            Verdict::Ignore | Verdict::Move => continue,
+        };
+        context.warn(&pod.object_ref(&()), "NodeLost", &message).await;
     }
     Ok(())
 }
@@ -193,7 +212,7 @@ mod tests {
     #[test]
     fn pod_moves_only_when_another_node_serves_its_volume() {
         let verdicts = [Some("a"), None, Some("b")].map(|primary| judge(&pod(), claim(), primary));
-        assert_eq!(verdicts, [Verdict::Ignore, Verdict::Ignore, Verdict::Move]);
+        assert_eq!(verdicts, [Verdict::Ignore, Verdict::Wait("pvc-c1".into()), Verdict::Move]);
         assert!(!is_lost(&build!(MemberView { is_being_replaced: true })));
     }
 
@@ -235,5 +254,11 @@ mod tests {
             pod.spec.as_mut().unwrap().volumes.as_mut().unwrap().push(parse(json!({ "name": "x", kind: {} })));
             assert_eq!(judge(&pod, claim(), Some("b")) == Verdict::Move, moves, "{kind}");
         }
+    }
+
+    #[test]
+    fn ephemeral_volume_without_a_primary_does_not_keep_its_pod() {
+        let pod = with(pod(), "/spec/volumes", json!([{ "name": "scratch", "ephemeral": {} }]));
+        assert_eq!(judge(&pod, with(claim(), "/metadata/name", json!("db-0-scratch")), None), Verdict::Move);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Api, Resource, ResourceExt};
@@ -61,6 +61,23 @@ pub(super) fn has_ended(pod: &Pod) -> bool {
     matches!(pod_phase(pod), "Succeeded" | "Failed")
 }
 
+/// Whether a pod has ended, or was deleted without a grace period and only waits for a finalizer.
+pub(super) fn is_gone(pod: &Pod) -> bool {
+    has_ended(pod) || pod.metadata.deletion_grace_period_seconds == Some(0)
+}
+
+/// The cache key of the claim behind one of a pod's volumes.
+pub(super) fn claim_key(pod: &Pod, volume: &Volume) -> Option<String> {
+    let ephemeral = volume.ephemeral.as_ref().map(|_| format!("{}-{}", pod.name_any(), volume.name));
+    let name = volume.persistent_volume_claim.as_ref().map(|it| &it.claim_name).or(ephemeral.as_ref())?;
+    Some(format!("{}/{name}", pod.namespace()?))
+}
+
+pub(super) fn is_ready(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|it| it.type_ == "Ready" && it.status == "True")
+}
+
 /// The kind of the controller that would replace the pod.
 pub(super) fn controller_kind(pod: &Pod) -> Option<&str> {
     pod.owner_references().iter().find(|owner| owner.controller == Some(true)).map(|owner| owner.kind.as_str())
@@ -70,8 +87,7 @@ pub(super) fn controller_kind(pod: &Pod) -> Option<&str> {
 pub(super) fn live_drivers<'a>(pods: &'a [Pod], nodes: &'a [Node]) -> impl Iterator<Item = &'a Pod> {
     pods.iter().filter(|pod| {
         let node = nodes.iter().find(|node| node.metadata.name.as_deref() == node_of(pod));
-        let mut conditions = node.and_then(|node| node.status.as_ref()?.conditions.as_ref()).into_iter().flatten();
-        is_component(pod, "driver") && conditions.any(|it| it.type_ == "Ready" && it.status == "True")
+        is_component(pod, "driver") && node.is_some_and(is_ready)
     })
 }
 
