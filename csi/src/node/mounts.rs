@@ -20,6 +20,19 @@ pub(super) struct Mount {
     pub(super) device: u64,
     /// `None` for any other file system, such as that of a device node.
     pub(super) kind: Option<FileSystem>,
+    /// Whether SELinux is on, and takes the labels from the files instead of a mount option.
+    has_file_labels: bool,
+}
+
+impl Mount {
+    /// Whether the flags have an SELinux context that is not in effect. mount(8) drops it in a container that cannot see SELinux.
+    pub(super) fn lacks_context(&self, flags: &[String]) -> bool {
+        self.has_file_labels && flags.iter().any(|flag| has_context(flag))
+    }
+}
+
+fn has_context(options: &str) -> bool {
+    options.split(',').any(|option| option.starts_with("context="))
 }
 
 pub(super) async fn table() -> Result<Vec<Mount>, HostError> {
@@ -98,6 +111,9 @@ fn parse_line(line: &str) -> Option<Mount> {
         device: makedev(major.parse().ok()?, minor.parse().ok()?),
         path: unescape(mount.nth(1)?)?,
         kind: FileSystem::parse(file_system.next()?),
+        has_file_labels: file_system
+            .nth(1)
+            .is_some_and(|it| it.split(',').any(|it| it == "seclabel") && !has_context(it)),
     })
 }
 
@@ -121,6 +137,20 @@ mod tests {
     fn line_with_escapes_and_optional_fields_is_parsed() {
         let line = r"40 25 7:3 / /a\040-\040b\134040 ro shared:1 master:2 - ext4 /dev/loop3 rw,errors=remount-ro";
         let (path, kind) = (r"/a - b\040".into(), Some(FileSystem::Ext4));
-        assert_eq!(parse_line(line), Some(Mount { path, device: makedev(7, 3), kind }));
+        assert_eq!(parse_line(line), Some(Mount { path, device: makedev(7, 3), kind, has_file_labels: false }));
+    }
+
+    #[test]
+    fn context_is_missing_only_if_selinux_uses_the_labels_of_the_files() {
+        let context = r#"context="system_u:object_r:container_file_t:s0:c1,c2""#;
+        for (options, flag, expected) in [
+            ("seclabel", context, true),
+            (context, context, false),
+            ("noquota", context, false),
+            ("seclabel", "nosuid", false),
+        ] {
+            let mount = parse_line(&format!("40 25 7:3 / /a rw - xfs /dev/loop3 rw,{options}")).unwrap();
+            assert_eq!(mount.lacks_context(&[flag.into()]), expected, "{options} {flag}");
+        }
     }
 }

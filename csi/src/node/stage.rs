@@ -213,6 +213,13 @@ impl Staging<'_> {
         })?;
         mounts::create_point(self.path, false).await?;
         file_system::mount(device, kind, flags, self.path).await?;
+        // The kubelet does not relabel such a volume, so its pod could open no file.
+        if mounts::at(self.path).await?.is_some_and(|it| it.lacks_context(flags)) {
+            mounts::unmount(self.path).await?;
+            return Err(Status::failed_precondition(format!(
+                "mount has ignored the SELinux context for {volume}; give the container of shimai-csi the host's /etc/selinux and /sys/fs/selinux"
+            )));
+        }
         crash_point("stage:mounted");
         Ok(())
     }

@@ -18,6 +18,9 @@ use crate::machines::{Machine, TIMEOUT, until};
 
 pub(crate) const MIB: i64 = 1 << 20;
 
+/// The mount flag that a kubelet adds under SELinux. Its comma must not split it.
+const CONTEXT: &str = r#"context="system_u:object_r:container_file_t:s0:c1,c2""#;
+
 #[track_caller]
 pub(crate) fn assert_refused<T: Debug>(result: Result<T, Status>, code: Code, text: &str) {
     let error = result.unwrap_err();
@@ -28,7 +31,9 @@ pub(crate) fn assert_refused<T: Debug>(result: Result<T, Status>, code: Code, te
 pub(crate) fn capability(kind: &str) -> VolumeCapability {
     let access_type = Some(match kind {
         "block" | "shared" => AccessType::Block(BlockVolume {}),
-        _ => AccessType::Mount(MountVolume { fs_type: kind.into(), mount_flags: vec!["nosuid".into()] }),
+        _ => {
+            AccessType::Mount(MountVolume { fs_type: kind.into(), mount_flags: vec![CONTEXT.into(), "nosuid".into()] })
+        }
     });
     let mode = if kind == "shared" { Mode::MultiNodeMultiWriter } else { Mode::SingleNodeWriter };
     VolumeCapability { access_type, access_mode: Some(AccessMode { mode: mode.into() }) }
