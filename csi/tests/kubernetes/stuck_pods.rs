@@ -1,0 +1,46 @@
+//! Pods that need the driver's help to start: behind a dead kubelet or an aborted file system, or with a single copy.
+
+use serde_json::json;
+
+use crate::lab::api::{apply, bound_volume, kubectl, list, new_class, wait_for_event, with};
+use crate::lab::machines::{cluster, try_cluster};
+use crate::lab::writer::Writer;
+use crate::lab::{daemons, scenario, wait_until};
+
+#[test]
+fn dead_kubelet_loses_its_volume_when_its_pod_is_deleted_by_force() {
+    scenario(|| {
+        let writer = Writer::start("data", "shimai", "bravo");
+        let last = writer.next_write();
+        cluster("stop bravo kubelet");
+        wait_for_event(&writer.pod, "VolumeStranded", "bravo");
+        writer.next_write();
+        kubectl("cordon bravo");
+        kubectl("delete pod data-0 --force");
+        wait_for_event(&bound_volume("data"), "ForcedDetach", "bravo");
+        assert_ne!(writer.write_after_restart(&last).node, "bravo");
+        writer.assert_nothing_lost();
+        // The next scenario boots the node, with its kubelet.
+        cluster("off bravo");
+    });
+}
+
+#[test]
+fn pod_with_a_single_copy_restarts_on_its_node_after_ext4_aborts() {
+    scenario(|| {
+        apply(&[with(new_class("local-one", json!({ "copies": "1" })), "/volumeBindingMode", "WaitForFirstConsumer")]);
+        // The scheduler could otherwise decide when only one node has its capacity.
+        wait_until("each node has a capacity", || {
+            let all = list("/apis/storage.k8s.io/v1/csistoragecapacities");
+            all.iter().filter(|it| it["storageClassName"] == "local-one").count() == 3
+        });
+        let writer = Writer::start("data", "local-one", "bravo");
+        let (last, volume) = (writer.next_write(), bound_volume("data"));
+        assert_eq!(daemons::volume(&volume).copies[0].node, "bravo");
+        let abort = "findmnt -rno TARGET | grep /globalmount$ | xargs mount -o remount,abort || :";
+        try_cluster(&["on", "bravo", "sh", "-c", abort], "").unwrap();
+        wait_for_event(&writer.pod, "FileSystemAborted", &volume);
+        writer.write_after_restart(&last);
+        writer.assert_nothing_lost();
+    });
+}
