@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use shimai_cluster::catalog::has_lost_address;
 use shimai_cluster::configuration::replication_network::{ReplicationNetwork, difference};
 use shimai_cluster::state::ClusterState;
 use shimai_engine::{NetworkPath, NetworkPaths, PathCondition};
@@ -79,7 +80,8 @@ fn of_volumes(
 ) -> BTreeMap<String, NetworkPaths> {
     let local = |ip: &IpAddr| *bind.0.get(ip).unwrap_or(ip);
     let mut by_peer = BTreeMap::new();
-    for (name, _) in state.members.iter().filter(|(name, it)| *name != own_name && own.len() + it.addresses.len() > 2) {
+    let peers = state.members.iter().filter(|(name, _)| *name != own_name && !has_lost_address(state, name));
+    for (name, _) in peers.filter(|(_, it)| own.len() + it.addresses.len() > 2) {
         let preferred =
             state.configuration().map(|it| ReplicationNetwork::of(it, [own_name, name])).unwrap_or_default();
         let measure = |ip: IpAddr| {

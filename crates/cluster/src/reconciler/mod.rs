@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use duty::Duty;
 pub use queue::Outcome;
 
-use crate::catalog::VolumeMounts;
+use crate::catalog::{VolumeMounts, has_lost_address};
 use crate::state::changes::{ChangeCursor, ChangedKey};
 use crate::state::{ClusterState, Incarnation, Member};
 use inputs::VolumeInputs;
@@ -34,6 +34,8 @@ pub struct Reconciler {
     cursor: ChangeCursor,
     /// The members and the catalog level, on which all volumes depend.
     shared: Option<(BTreeMap<String, Member>, u32)>,
+    /// The members whose addresses the definitions omit.
+    without_address: Vec<String>,
     mounts: VolumeMounts,
     /// Whether the applied log has the start of this daemon. Until then it may be outdated.
     has_started: bool,
@@ -58,7 +60,9 @@ impl Reconciler {
             self.queues.values_mut().for_each(DutyQueue::wake_paused);
         }
         let level = state.required_level();
-        let affects_all = self.shared.as_ref().is_none_or(|known| known.0 != state.members || known.1 != level);
+        let without_address = state.members.keys().filter(|node| has_lost_address(state, node)).cloned().collect();
+        let affects_all = std::mem::replace(&mut self.without_address, without_address) != self.without_address
+            || self.shared.as_ref().is_none_or(|known| known.0 != state.members || known.1 != level);
         if affects_all {
             self.shared = Some((state.members.clone(), level));
         }

@@ -56,7 +56,7 @@ pub(crate) fn render(state: &ClusterState, name: &str, volume: &Volume) -> Strin
                 address.set_port(volume.port);
                 address
             }
-            // The node has left the cluster. It stays a peer, so that the other copy tracks what it lacks.
+            // The node has left the cluster or lost its address. It stays a peer, so that the other copy tracks what it lacks.
             None if volume.is_multi_copy => {
                 // Two peers are told apart by their IP addresses.
                 let ip = Ipv4Addr::new(127, 0, 254, copy.node_id.saturating_add(1));
@@ -74,7 +74,11 @@ pub(crate) fn render(state: &ClusterState, name: &str, volume: &Volume) -> Strin
 }
 
 fn member_addresses<'a>(state: &'a ClusterState, node: &str) -> &'a [SocketAddr] {
-    state.members.get(node).map_or(&[][..], |member| &member.addresses[..])
+    state
+        .members
+        .get(node)
+        .filter(|_| !catalog::has_lost_address(state, node))
+        .map_or(&[][..], |member| &member.addresses[..])
 }
 
 /// Whether the hosts replicate over IPv6, because both ends of a link need the same address family. `None` if no family is
@@ -520,6 +524,13 @@ mod tests {
     #[test]
     fn node_that_has_left_the_cluster_stays_a_peer() {
         assert_eq!(resolved(&volume(&[]).unwrap(), &PAIR[..1]).peers[0].name, "bravo");
+    }
+
+    #[test]
+    fn offline_member_gives_its_address_up_to_a_later_one() {
+        let resource = resolved(&volume(&[]).unwrap(), &[("bravo", &["10.0.0.1:7780"]), PAIR[0]]);
+        let peer = &resource.peers[0];
+        assert_eq!([&peer.my_address.host, &peer.address.host], ["10.0.0.1", "127.0.0.1"]);
     }
 
     #[test]

@@ -199,3 +199,16 @@ fn disk_of_a_gone_node_is_offered_when_it_returns_and_no_good_copy_is_left() {
     assert_eq!(disks_of_former_hosts(&cluster.state, "data"), [("b", &disk)]);
     assert!(cluster.progress("b").is_err());
 }
+
+#[test]
+fn shared_address_belongs_to_the_online_member_or_else_to_the_later_one() {
+    for (offline, expected) in [("", ""), ("a", "a"), ("b", "b"), ("a b c", "a")] {
+        let mut cluster = Cluster::new();
+        for (node, address) in [("a", "10.0.0.1:7780"), ("b", "10.0.0.1:7780"), ("c", "10.0.0.1:7781")] {
+            cluster.state.members.get_mut(node).unwrap().addresses = vec![address.parse().unwrap()];
+        }
+        offline.split_whitespace().for_each(|node| cluster.lose(node));
+        let found = ["a", "b", "c"].into_iter().filter(|node| has_lost_address(&cluster.state, node));
+        assert_eq!(String::from_iter(found), expected);
+    }
+}

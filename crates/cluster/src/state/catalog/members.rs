@@ -102,6 +102,16 @@ pub fn is_being_evacuated(state: &ClusterState, node: &str) -> bool {
         || running_evacuations(state).any(|(evacuated, _)| evacuated == node)
 }
 
+/// Whether a member is offline, and another one has its address: an online one, or one that has joined later.
+#[doc(hidden)]
+#[must_use]
+pub fn has_lost_address(state: &ClusterState, node: &str) -> bool {
+    let Some(member) = state.members.get(node).filter(|_| !is_online(state, node)) else { return false };
+    let mut sharing =
+        state.members.iter().filter(|(_, other)| other.addresses.iter().any(|it| member.addresses.contains(it)));
+    sharing.any(|(name, other)| other.number > member.number || is_online(state, name))
+}
+
 /// The record of a node, less what its return or its replacement has ended. The leader stores that a moment later.
 pub(crate) fn current_record(state: &ClusterState, node: &str) -> MemberRecord {
     let mut record = state.catalog().members.get(node).cloned().unwrap_or_default();

@@ -21,7 +21,7 @@ pub(super) use attachment::{end_at_foreign_grant, end_at_lossy_grant};
 pub use checksums::CHECKSUM_DISK_OPTION;
 pub use error::{CatalogError, check_name};
 pub use export::{EXPORT_PORT, ExportSession, VolumeExport};
-pub use members::{MemberState, is_being_evacuated, member_state, running_evacuations};
+pub use members::{MemberState, has_lost_address, is_being_evacuated, member_state, running_evacuations};
 pub use operation::{Failure, Operation, OperationKind, Progress, Source, Stage, StoppedDisk};
 pub use requests::{Goal, RequestKey, RequestRecord};
 pub use restore::{NewestBackup, Restore, RestoreStage};
