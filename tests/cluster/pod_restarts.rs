@@ -91,6 +91,22 @@ fn promotions_continue_although_the_next_daemon_lacks_quorum_until_its_self_stop
 }
 
 #[test]
+fn only_the_volume_that_a_stopped_pod_has_served_waits_for_it() {
+    let cluster = with_pod(3);
+    cluster.sh(0, "shimai volume create own --size 4M --copies 3; shimai volume create other --size 4M --copies 3");
+    cluster.wait(0, "shimai volume move own alpha");
+    cluster.wait(1, "shimai volume attach other");
+    let before = promotions(&cluster, "own");
+    stop_pod(&cluster);
+    cluster.wait(1, "shimai volume detach other");
+    cluster.wait(2, "dd if=/dev/urandom of=\"$(shimai volume attach other)\" bs=4k count=1 conv=fsync");
+    // This promotion would have ended if the other volume had waited for the loss of alpha.
+    start_pod(&cluster);
+    cluster.sh(0, "shimai wait-resume");
+    assert_eq!(promotions(&cluster, "own"), before);
+}
+
+#[test]
 fn fuse_device_is_flushed_and_the_next_daemon_ends_its_attachment() {
     let cluster = with_pod(3);
     cluster.sh(

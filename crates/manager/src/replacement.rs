@@ -80,7 +80,7 @@ impl Manager {
         Ok(())
     }
 
-    /// Makes every member wait for this node's next daemon, and waits until the leader runs no plan.
+    /// Makes every member wait for this node's next daemon, and waits until the leader has finished its plan.
     ///
     /// # Errors
     /// That did not happen in time. The announcement is then withdrawn.

@@ -51,6 +51,7 @@ mod policy;
 mod poll_scope;
 mod quorum_loss;
 mod replacement;
+mod replacement_plans;
 mod resource_state;
 mod succession;
 pub mod volumes;

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::LeaderTerm;
+use super::replacement_plans::IndependentVolumes;
 use crate::commands::{ConfigurationChange, service_control};
 use crate::execution::start_retry::{FailedStart, RetryCheck};
 use crate::execution::transition::ConcurrencyLimits;
@@ -38,6 +39,8 @@ pub struct PlanRequest {
     pub(super) last_contacts: BTreeMap<String, Instant>,
     /// The nodes whose daemon has just been replaced. Until they are probed, their services seem to be stopped.
     pub(super) nodes_to_probe: BTreeSet<String>,
+    /// The nodes whose daemon is being replaced.
+    pub(super) replaced_nodes: Vec<String>,
     /// The operations that earlier transitions have left running, each with its node.
     pub(super) in_flight: Vec<(String, OperationKey)>,
     /// The failed starts whose retry delay is over.
@@ -102,6 +105,9 @@ impl PlanRequest {
             (self.now, self.date),
             self.timing,
         );
+        let independent = (!self.replaced_nodes.is_empty())
+            .then(|| IndependentVolumes::find(&self.state, &configuration, &self.replaced_nodes));
+        independent.iter().for_each(|volumes| volumes.forbid_promotions(&mut status));
         let mut plan = schedule(&configuration, &status, self.date);
         let check = RetryCheck {
             state: &self.state,
@@ -111,13 +117,14 @@ impl PlanRequest {
             date: self.date,
         };
         let retries = check.select(&self.due_retries);
+        independent.iter().for_each(|volumes| volumes.reduce(&mut plan));
         let is_due_first = |action: &Action| action.task == Task::Probe && self.nodes_to_probe.contains(&action.node);
         let is_partial = plan.actions.iter().any(is_due_first);
         if is_partial {
             plan.retain(is_due_first);
         }
         let move_cleanup = service_control::settle(&effective::written(&self.state), &status, self.date, &plan)
-            .filter(|_| !is_partial && !self.is_quorum_ending);
+            .filter(|_| !is_partial && independent.is_none() && !self.is_quorum_ending);
         deferral::defer_related(&mut plan, &mut configuration, &self.state, &self.in_flight);
         let transition = (!plan.actions.is_empty()).then(|| {
             let limit = |count: usize| (count > 0).then_some(count);

@@ -49,6 +49,11 @@ pub(crate) fn defer_related(
         };
         deferred.extend(plan.actions.iter().filter(must_wait).cloned());
     }
+    defer(plan, deferred);
+}
+
+/// Removes actions, together with those that must follow them.
+pub(crate) fn defer(plan: &mut Plan, mut deferred: BTreeSet<Action>) {
     // The actions are in a valid order, so one pass finds all that follow a deferred one.
     plan.order.sort_unstable();
     for (first, then) in &plan.order {
@@ -87,7 +92,7 @@ fn relations_of(mut services: BTreeSet<&String>, configuration: &Configuration, 
 }
 
 /// Removes actions, and keeps the order between those before and after them.
-fn skip(plan: &mut Plan, is_skipped: impl Fn(&Action) -> bool) {
+pub(crate) fn skip(plan: &mut Plan, is_skipped: impl Fn(&Action) -> bool) {
     let skipped: Vec<usize> = (0..plan.actions.len()).filter(|index| is_skipped(&plan.actions[*index])).collect();
     for index in skipped {
         let firsts: Vec<usize> = plan.order.iter().filter(|edge| edge.1 == index).map(|edge| edge.0).collect();

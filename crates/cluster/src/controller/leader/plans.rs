@@ -286,17 +286,18 @@ impl Controller {
         plans.is_stale |= plans.self_stop_deadline.take_if(|end| *end <= now).is_some();
         plans.is_stale |= plans.has_awaited_operation_ended();
         plans.is_recheck = !plans.is_stale;
-        let due_retries = plans.retry_timers.due(now, &self.state);
+        let is_replacing = self.replacements.is_any_open();
+        let due_retries = if is_replacing { Vec::new() } else { plans.retry_timers.due(now, &self.state) };
         plans.is_stale |= !due_retries.is_empty();
         // The periodic review is no reason to drop a transition.
         plans.is_stale |= plans.transition.is_none() && now.since(plans.rechecked_at) >= RECHECK_INTERVAL;
         let is_busy = plans.transition.is_some()
-            || plans.in_flight_query.silent_nodes().next().is_some()
+            || plans.in_flight_query.silent_nodes().any(|node| self.replacements.nodes().all(|it| it != node))
             || !leader_state.nodes.proposals.is_empty();
         let is_joining =
             now.since(plans.last_join) < UNFENCING_TIMEOUT && unfencing::is_in_progress(&self.state.status);
         let is_busy = is_busy || is_joining || leader_state.policy.blocks_planning(now, self.state.revision());
-        if is_busy || !plans.is_stale || !self.membership.has_quorum || self.replacements.is_any_open() {
+        if is_busy || !plans.is_stale || !self.membership.has_quorum || is_replacing && plans.is_quorum_ending {
             return;
         }
         (plans.is_stale, plans.self_stop_deadline, plans.awaited) = (false, None, plans.in_flight());
@@ -318,6 +319,7 @@ impl Controller {
             due_retries,
             is_quorum_ending: leader_state.plans.is_quorum_ending,
             nodes_to_probe: self.replacements.nodes_to_probe(now),
+            replaced_nodes: self.replacements.nodes().map(str::to_owned).collect(),
             now,
             date,
             timing,
@@ -372,7 +374,7 @@ impl Controller {
         };
         let Planning::Done(computed) = std::mem::take(&mut leader_state.plans.planning) else { return };
         let is_usable = self.membership.has_quorum
-            && !self.replacements.is_any_open()
+            && self.replacements.nodes().eq(&computed.request.replaced_nodes)
             && leader_state.nodes.proposals.is_empty()
             && computed.request.has_same_nodes(&self.state);
         let is_outdated = leader_state.plans.is_stale;
@@ -422,7 +424,7 @@ impl Controller {
             return;
         }
         leader_state.plans.is_stale |= is_partial && transition.is_some();
-        if !is_partial && self.run_policy(&status, &plan) {
+        if !is_partial && request.replaced_nodes.is_empty() && self.run_policy(&status, &plan) {
             return self.on_change("the placement from policy-exec");
         }
         // A change that is based on an older revision would undo the newer one.
