@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::catalog::is_asynchronous;
+use super::catalog::members::current_record;
 use crate::state::{ClusterState, MemberKind, VOTES_MAX};
 use shimai_model::mutants::Mutant;
 
@@ -57,12 +58,19 @@ impl VotingChange {
 pub fn choose(state: &ClusterState, current: &Votes, available: &BTreeSet<String>) -> Votes {
     let (serving, remote) = hosts_by_site(state);
     let mut ranked: Vec<&String> = state.members.keys().filter(|name| !state.leaving.contains(*name)).collect();
+    let is_temporary = |name: &str| current_record(state, name).is_temporary();
     // `neighbours` is the number of voters that the member's zone has already.
     let rank = |name: &String, neighbours: usize| {
         let member = &state.members[name];
         let is_absent = !available.contains(name) && !Mutant::LostVoterKeepsVote.active();
         let is_new = current.get(name).is_none_or(|votes| *votes == 0);
-        let purpose = (remote.contains(name), member.kind != MemberKind::Arbiter, neighbours, !serving.contains(name));
+        let purpose = (
+            remote.contains(name),
+            member.kind != MemberKind::Arbiter,
+            is_temporary(name),
+            neighbours,
+            !serving.contains(name),
+        );
         (is_absent, is_absent && is_new, purpose, is_new, member.number)
     };
     ranked.sort_by_cached_key(|name| rank(name, 0));
@@ -71,7 +79,7 @@ pub fn choose(state: &ClusterState, current: &Votes, available: &BTreeSet<String
     let mut automatic: Vec<&String> = ranked.iter().copied().filter(|name| !state.votes.contains_key(*name)).collect();
     if let Some(limit) = state.catalog().voters_max {
         // Four voters survive no more failures than three, and leave no learner to replace a lost one.
-        let possible = voter_count(&votes) + automatic.len();
+        let possible = voter_count(&votes) + automatic.iter().filter(|name| !is_temporary(name)).count();
         let limit = if possible < limit { VOTERS_MIN } else { limit };
         automatic = spread_over_zones(state, &votes, automatic, limit, rank);
     }
@@ -160,7 +168,7 @@ fn hosts_by_site(state: &ClusterState) -> (BTreeSet<&String>, BTreeSet<&String>)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::Edit;
+    use crate::catalog::{Edit, MemberState, set_member_state};
     use crate::sample::Sample;
     use crate::state::catalog::SAFETY_LEVEL;
     use crate::state::{LeaderId, Member};
@@ -240,6 +248,19 @@ mod tests {
         assert_eq!(["", "f", "fg"].map(|absent| chosen(&state, "adf", absent)), ["adf", "adg", "abd"]);
         set(&mut state, "c", Some(1));
         assert_eq!(chosen(&state, "adf", ""), "cdf");
+    }
+
+    #[test]
+    fn attach_only_and_leaving_members_vote_only_to_keep_three_voters() {
+        let mut state = Sample::with_copies("a b c d e", 1, "a").state;
+        commit(&mut state, VotingChange::Limit(Some(5)));
+        for (id, node, wanted) in [(2, "a", MemberState::AttachOnly), (3, "b", MemberState::Leaving)] {
+            let mut edit = Edit::new(&state, Timestamp(0), 1);
+            set_member_state(&mut edit, node, wanted).unwrap();
+            let entry = edit.into_entry(id, "a").unwrap();
+            state.apply(LeaderId::default(), &entry).unwrap();
+        }
+        assert_eq!(["", "c"].map(|absent| chosen(&state, "abcde", absent)), ["cde", "ade"]);
     }
 
     #[test]

@@ -30,6 +30,13 @@ pub(crate) struct MemberRecord {
     pub(crate) offline_since: Option<Timestamp>,
 }
 
+impl MemberRecord {
+    /// Whether the node may leave at any time, or has done so.
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.is_attach_only || matches!(self.absence, Some(Absence::Leaving | Absence::Gone))
+    }
+}
+
 /// Why a node is offline, or will be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
