@@ -19,6 +19,10 @@ use shimai_model::error_kind::ErrorKind;
 /// minutes apart, and their clocks may be wrong.
 const OBSERVATION_MIN: Duration = Duration::from_secs(300);
 
+/// The node attribute of a member to which the Kubernetes controllers have applied their selector of storage nodes. While any member
+/// has it, the others get no copies: a waiting rebuild would use a new member before its state is set.
+const SELECTOR_ATTRIBUTE: &str = "kubernetes-selector";
+
 /// The records as the leader has to store them at the time `now`.
 pub(super) fn due_records(state: &ClusterState, now: Timestamp) -> BTreeMap<String, MemberRecord> {
     let (catalog, mut records) = (state.catalog(), BTreeMap::new());
@@ -106,6 +110,14 @@ pub(super) fn check_stores(state: &ClusterState, node: &str) -> Result<(), Catal
     if current_record(state, node).is_attach_only {
         let message = format!("{node} only attaches volumes, and gets no copies");
         return Err(CatalogError::new(message).next(format!("node state {node} storing")));
+    }
+    let nodes = state.configuration().into_iter().flat_map(|it| &it.nodes);
+    let mut checked = nodes
+        .filter(|it| it.attributes.contains_key(SELECTOR_ATTRIBUTE) && state.members.contains_key(&it.name))
+        .peekable();
+    if checked.peek().is_some() && checked.all(|it| it.name != node) {
+        let message = format!("the Kubernetes controllers have not decided yet whether {node} stores copies");
+        return Err(CatalogError::of(ErrorKind::Unavailable, message).next("status"));
     }
     Ok(())
 }

@@ -212,3 +212,13 @@ fn shared_address_belongs_to_the_online_member_or_else_to_the_later_one() {
         assert_eq!(String::from_iter(found), expected);
     }
 }
+
+#[test]
+fn new_member_gets_no_copy_before_the_selector_of_storage_nodes_is_applied() {
+    let mut cluster = Cluster::new();
+    for (node, has_enough) in [("a", false), ("b", true)] {
+        let command = format!("node attribute {node} kubernetes-selector=applied");
+        cluster.edit(|edit, _| edit.configure(&command, "")).unwrap();
+        assert_eq!(cluster.plan(&request("data"), Origin::Blank { size: MIB }).is_ok(), has_enough);
+    }
+}
