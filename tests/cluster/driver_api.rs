@@ -91,6 +91,19 @@ fn cluster_is_formed_readdressed_and_shrunk_by_repeatable_requests() {
             && it.members.iter().all(|it| it.is_voter && !it.is_needed_for_quorum)
     });
 
+    let lacks_controllers = || match api[1].call(Request::Health) {
+        Ok(Reply::Health(health)) => health.warnings.iter().any(|it| it.code == "controllers-stopped"),
+        other => panic!("{other:?}"),
+    };
+    assert!(!lacks_controllers());
+    let attributes = [("kubernetes-controllers".to_owned(), "lease".to_owned())].into();
+    api[1].change_members(&Membership::SetAttributes(build!(SetAttributes { node: "alpha".into(), attributes })));
+    until("the controllers are missed", WAIT_TIMEOUT, || lacks_controllers().then_some(()).ok_or("no warning"));
+    until("a heartbeat ends the warning", WAIT_TIMEOUT, || {
+        api[2].call(Request::ControllersHeartbeat).unwrap();
+        (!lacks_controllers()).then_some(()).ok_or("the warning")
+    });
+
     lab.kill(2);
     api[0].cluster_when(|it| !it.members[2].is_online && it.members[0].is_needed_for_quorum);
     let renumber = "ip address flush dev wire0 && ip address add 10.77.0.23/24 dev wire0";

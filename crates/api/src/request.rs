@@ -58,6 +58,9 @@ pub enum Request {
     PrepareRestore(PrepareRestore),
     /// Has another node take a backup. The reply is `Change`, which is unchanged if no other node can take it.
     ForwardBackup(ForwardBackup),
+    /// Reports that this node's CSI driver runs the Kubernetes controllers. The health has a warning if no member has received this
+    /// for 20 seconds. Only the admin socket accepts it. The reply is `Change`, which is empty.
+    ControllersHeartbeat,
 }
 
 impl Request {

@@ -45,6 +45,7 @@ pub(crate) fn call<'a>(
             | Request::ForwardBackup(_)
             | Request::Membership(_)
             | Request::JoinToken(_)
+            | Request::ControllersHeartbeat
                 if !caller.is_local =>
             {
                 return Err(ApiError::new(ErrorKind::Denied, "this request is accepted only on the admin socket"));
@@ -60,6 +61,10 @@ pub(crate) fn call<'a>(
             }
             Request::Membership(change) => Reply::Change(Box::new(membership::perform(node, caller, change).await?)),
             Request::JoinToken(name) => Reply::JoinToken(membership::join_token(node, name).await?),
+            Request::ControllersHeartbeat => {
+                node.health.controllers.record();
+                Reply::Change(Box::default())
+            }
             query => views::answer(node, &query, progress).await?,
         };
         if !caller.is_local {

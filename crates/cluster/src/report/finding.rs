@@ -254,6 +254,8 @@ codes! {
     OperationWaiting: Warning, Independent;
     /// A volume cannot move away from a node that is leaving or gone.
     EvacuationBlocked: Warning, Independent;
+    /// No CSI driver runs the Kubernetes controllers.
+    ControllersStopped: Error, Independent;
     /// The last volume operation had no effect.
     OperationUndone: Notice, Independent;
     /// The cluster has work left on a volume.

@@ -3,6 +3,7 @@
 //! Invariants: nothing is computed without a request. Network clients cause at most one round of questions to the other
 //! members per [`CACHE_TIME`]. The checks of load balancers cause none, and never wait for one.
 
+mod controllers;
 mod local;
 mod nbd_options;
 mod preview;
@@ -43,6 +44,7 @@ pub(crate) struct HealthCache {
     cluster: Mutex<Option<(Instant, Vec<Finding>)>>,
     pools: Mutex<local::PoolWarnings>,
     takeover: Arc<Mutex<takeover::Checker>>,
+    pub(crate) controllers: controllers::Heartbeat,
 }
 
 /// A member's reply to [`TOPIC`].
@@ -53,13 +55,21 @@ pub(crate) struct MemberHealth {
     nbd_options: nbd_options::NbdOptions,
     #[serde(skip_serializing_if = "PathReports::is_empty")]
     paths: PathReports,
+    /// Whether the member's CSI driver runs the Kubernetes controllers. Release 0.3.0 does not say.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    runs_controllers: Option<bool>,
 }
 
 pub(crate) async fn local_reply(node: &Node, includes_pools: bool) -> MemberHealth {
     let (mut warnings, of_takeover) = tokio::join!(local_warnings(node, includes_pools), takeover::warnings(node));
     warnings.extend(of_takeover);
     let paths = node.try_manager().map(|manager| manager.consensus().path_reports()).unwrap_or_default();
-    MemberHealth { warnings, nbd_options: nbd_options::local(node), paths }
+    MemberHealth {
+        warnings,
+        nbd_options: nbd_options::local(node),
+        paths,
+        runs_controllers: Some(node.health.controllers.is_recent()),
+    }
 }
 
 /// The health for `status` and `why`. `pools` measures the pools afresh, which also covers members of older releases.
@@ -110,6 +120,8 @@ async fn ask_members(manager: &Arc<Manager>, includes_pools: bool) -> Vec<Findin
     let mut replies: Vec<(String, MemberHealth)> = calls.join_all().await;
     replies.sort_by(|one, other| one.0.cmp(&other.0));
     let paths = replies.iter_mut().map(|(member, reply)| (member.clone(), std::mem::take(&mut reply.paths))).collect();
+    let heartbeats = replies.iter().map(|(member, reply)| (member.as_str(), reply.runs_controllers));
+    let of_controllers = manager.current_state().and_then(|state| controllers::warning(&state, heartbeats));
     let (found, options): (Vec<_>, Vec<_>) =
         replies.into_iter().map(|(member, reply)| (reply.warnings, (member, reply.nbd_options))).unzip();
     found
@@ -117,6 +129,7 @@ async fn ask_members(manager: &Arc<Manager>, includes_pools: bool) -> Vec<Findin
         .flatten()
         .chain(nbd_options::warnings(&options))
         .chain(health::of_paths(&paths, &missing))
+        .chain(of_controllers)
         .collect()
 }
 
