@@ -34,6 +34,8 @@ pub(super) const TOKENS: &str = "shimai-join";
 /// The annotation in which a driver's pod reports the identity of its node's cluster, or [`NO_CLUSTER`].
 pub(super) const REPORT: &str = "csi.shimai/cluster";
 pub(super) const NO_CLUSTER: &str = "none";
+/// The annotation that distinguishes a driver's pod from one of release 0.3.0, which ignores the controllers' lease.
+pub(super) const USES_LEASE: &str = "csi.shimai/lease";
 /// The annotation of a Node that replaces its internal IP address, for a separate storage network.
 const ADDRESS: &str = "csi.shimai/address";
 
@@ -131,8 +133,8 @@ async fn take_step(
     address: Option<IpAddr>,
 ) -> Result<(), Error> {
     let report = if cluster.is_member { &cluster.identity } else { NO_CLUSTER };
-    merge(&context.within::<Pod>(None), &context.pod, json!({ "metadata": { "annotations": { REPORT: report } } }))
-        .await?;
+    let fields = json!({ "metadata": { "annotations": { REPORT: report, USES_LEASE: "true" } } });
+    merge(&context.within::<Pod>(None), &context.pod, fields).await?;
     let addresses = address.map(|it| vec![it.to_string()]).ok_or_else(|| Error::NoAddress(cluster.node.clone()));
     match step {
         Step::BecomeFounder if may_found(&context).await? => {

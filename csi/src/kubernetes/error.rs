@@ -20,6 +20,8 @@ pub enum Error {
     Driver(#[from] Status),
     #[error("shimaid has sent a reply of the wrong type; run the same release of shimaid and shimai-csi")]
     UnexpectedReply,
+    #[error("the API server or shimaid has not replied in time")]
+    Timeout,
     #[error("this node has not joined the shimai cluster yet; the events of its Node give the reason")]
     NotMember,
     #[error("this node is not online in the shimai cluster; run `shimai status` in the daemon's pod")]
@@ -27,7 +29,7 @@ pub enum Error {
     #[error("the shimai cluster is not created until the driver and the daemon run on {0}, which may have its data")]
     Unreported(String),
     #[error(
-        "no shimai leader has sent this node a join token; start the members, or, if all of them have lost their state, delete \
+        "no driver has sent this node a join token; start the members, or, if all of them have lost their state, delete \
          the ConfigMap shimai-cluster to create a new cluster"
     )]
     NoToken,

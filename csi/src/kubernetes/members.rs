@@ -34,6 +34,11 @@ pub(super) fn is_online(cluster: &ClusterView, name: &str) -> bool {
     cluster.has_quorum && member(cluster, name).is_some_and(|member| member.is_online)
 }
 
+/// Whether a member is online, and its daemon is not being replaced.
+pub(super) fn is_available(cluster: &ClusterView, name: &str) -> bool {
+    cluster.has_quorum && member(cluster, name).is_some_and(|member| member.is_online && !member.is_being_replaced)
+}
+
 /// The nodes whose drivers wait for a token.
 fn joining<'a>(cluster: &ClusterView, pods: &'a Objects<Pod>) -> BTreeSet<&'a str> {
     let waiting =

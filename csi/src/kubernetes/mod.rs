@@ -1,6 +1,6 @@
 //! The Kubernetes controllers, which take the place of the CSI sidecars and of an operator.
 //!
-//! Every driver runs `bootstrap` and `failed_pods` for its own node. The driver beside the Raft leader runs the others. A
+//! Every driver runs `bootstrap` and `failed_pods` for its own node. The driver that holds the `lease` runs the others. A
 //! controller derives its jobs from the current objects, so that another driver can continue after any step.
 //!
 //! `docs/dev/kubernetes.md` has the rules and their reasons.
@@ -15,6 +15,7 @@ mod failed_pods;
 mod forced_detach;
 mod jobs;
 mod leader;
+mod lease;
 mod members;
 mod node_loss;
 mod objects;

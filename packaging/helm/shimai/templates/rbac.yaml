@@ -40,6 +40,9 @@ rules:
   - {apiGroups: [""], resources: [configmaps], resourceNames: [shimai-cluster], verbs: [list, watch, patch]}
   - {apiGroups: [""], resources: [secrets], resourceNames: [shimai-join], verbs: [get, list, watch, patch]}
   - {apiGroups: [""], resources: [pods], verbs: [watch, patch]}
+  # Choosing the driver that runs the controllers
+  - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create]}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [shimai-controllers], verbs: [get, patch]}
   # The drain guard
   - {apiGroups: [""], resources: [podtemplates], resourceNames: [shimai-guard], verbs: [list, watch, patch]}
   {{- if .Values.drainGuard.enabled }}
