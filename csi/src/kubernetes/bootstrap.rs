@@ -75,6 +75,11 @@ fn step(cluster: &ClusterView, record: Option<&ConfigMap>) -> Step {
     }
 }
 
+/// Refuses a daemon that has another name than its Node. A member keeps the name with which it has joined.
+pub(super) fn check_name(cluster: &ClusterView, node: &str) -> Result<(), Error> {
+    if cluster.node == node { Ok(()) } else { Err(Error::Renamed { node: node.into(), member: cluster.node.clone() }) }
+}
+
 /// Whether it is safe to create a cluster.
 #[derive(Debug, PartialEq, Eq)]
 enum Survey<'a> {
@@ -135,6 +140,7 @@ async fn take_step(
     let report = if cluster.is_member { &cluster.identity } else { NO_CLUSTER };
     let fields = json!({ "metadata": { "annotations": { REPORT: report, USES_LEASE: "true" } } });
     merge(&context.within::<Pod>(None), &context.pod, fields).await?;
+    check_name(&cluster, context.driver.node())?;
     let addresses = address.map(|it| vec![it.to_string()]).ok_or_else(|| Error::NoAddress(cluster.node.clone()));
     match step {
         Step::BecomeFounder if may_found(&context).await? => {

@@ -39,6 +39,12 @@ pub enum Error {
     )]
     OtherCluster,
     #[error(
+        "shimaid on the Node {node} has the name {member}, so pods there get no volumes; give the Node that name, or run \
+         `shimai node evacuate {member}` and `shimai cluster leave {member}`, and then `shimai cluster destroy` on the node, \
+         and restart its daemon"
+    )]
+    Renamed { node: String, member: String },
+    #[error(
         "{node} has lost its cluster state, and had the only current copy of {volume}; restore its state directory, or join it \
          with `shimai cluster token {node}` and `shimai cluster join`"
     )]

@@ -8,6 +8,7 @@ use kube::api::ListParams;
 use shimai_api::{Reply, Request, Watch};
 
 use super::Error;
+use super::bootstrap::check_name;
 use super::context::{REQUEST_TIMEOUT, connect};
 use super::members::is_online;
 use super::objects::{CHART_LABEL, is_component, is_deleted, live_drivers, node_of, pod_phase};
@@ -18,11 +19,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Checks that this node can serve volumes.
 ///
 /// # Errors
-/// Its daemon is down, or is not an online member.
+/// Its daemon is down, or is not an online member of this node's name.
 pub async fn check_ready(driver: &Driver) -> Result<(), Error> {
     let request = Request::Cluster(Watch::default());
     match driver.daemon().call(request).await? {
-        Reply::Cluster(cluster) if is_online(&cluster, &cluster.node) => Ok(()),
+        Reply::Cluster(cluster) if is_online(&cluster, &cluster.node) => check_name(&cluster, driver.node()),
         Reply::Cluster(cluster) => Err(if cluster.is_member { Error::Offline } else { Error::NotMember }),
         _ => Err(Error::UnexpectedReply),
     }
