@@ -51,6 +51,8 @@ pub enum Error {
     LostOnlyCopy { node: String, volume: String },
     #[error("the Node {0} has no valid IP address; set one in its annotation csi.shimai/address")]
     NoAddress(String),
+    #[error("write the label as NAME=VALUE")]
+    Label,
     #[error("the {0} {1} does not exist")]
     Missing(&'static str, String),
     #[error("the {0} {1} is not ready")]

@@ -19,8 +19,8 @@ use super::cache::{self, Cache, Objects};
 use super::context::Context;
 use super::objects::{CHART_LABEL, annotation, is_component, is_deleted, node_of};
 use super::{
-    Local, bootstrap, capacity, drain, forced_detach, jobs, lease, members, node_loss, pools, provision, reclaim,
-    resize, resyncs, snapshots,
+    Local, bootstrap, capacity, drain, forced_detach, jobs, lease, member_states, members, node_loss, pools, provision,
+    reclaim, resize, resyncs, snapshots,
 };
 
 /// How often the daemon is notified that the controllers run.
@@ -122,6 +122,7 @@ async fn run_controllers(context: &Arc<Context>, caches: &Caches<'_>) {
         jobs::run(context, || snapshots::jobs(context, caches)),
         jobs::run(context, || members::token_jobs(context, caches)),
         jobs::run(context, || members::jobs(context, caches, &mut absences)),
+        jobs::run(context, || member_states::jobs(context, caches)),
         jobs::run(context, || pools::jobs(context, caches)),
         jobs::run(context, || drain::jobs(context, caches)),
     );

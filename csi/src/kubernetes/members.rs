@@ -1,14 +1,14 @@
-//! The leader's part of the membership: join tokens, zones, voters, and the members whose Nodes were deleted.
+//! The leader's part of the membership: join tokens, voters, and the members whose Nodes were deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod, Secret};
-use kube::{Resource, ResourceExt};
+use kube::Resource;
 use serde_json::json;
 use shimai_api::action::EvacuateNode;
-use shimai_api::membership::{RemoveNode, SetAttributes};
+use shimai_api::membership::RemoveNode;
 use shimai_api::view::{ClusterView, MemberView, StorageView};
 use shimai_api::{Action, ChangeOptions, Membership, Reply, Request, build};
 use tokio::time::Instant;
@@ -21,9 +21,8 @@ use super::jobs::Job;
 use super::leader::Caches;
 use super::objects::{annotation, is_component, merge, node_of};
 
-const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// The node attribute of a member that has had a Node. No other member is removed for the lack of one.
-const HAS_NODE: &str = "kubernetes";
+pub(super) const HAS_NODE: &str = "kubernetes";
 const VOTERS_INTERVAL: Duration = Duration::from_secs(1800);
 
 pub(super) fn member<'a>(cluster: &'a ClusterView, name: &str) -> Option<&'a MemberView> {
@@ -81,14 +80,6 @@ async fn set_token(context: Arc<Context>, node: String, is_wanted: bool) -> Resu
     merge(&context.within::<Secret>(None), TOKENS, fields).await.map(drop)
 }
 
-/// The attributes that a member lacks. A zone that was set by hand stays unless the Node has one.
-fn missing_attributes(member: &MemberView, node: &Node) -> BTreeMap<String, String> {
-    let zone =
-        node.labels().get(ZONE_LABEL).filter(|zone| !zone.is_empty()).map(|zone| ("zone".to_owned(), zone.clone()));
-    let wanted = zone.into_iter().chain([(HAS_NODE.into(), "true".into())]);
-    wanted.filter(|(name, value)| member.attributes.get(name) != Some(value)).collect()
-}
-
 /// Since when this leader has seen each member offline and without its Node.
 #[derive(Default)]
 pub(super) struct Absences(BTreeMap<String, Instant>);
@@ -111,18 +102,6 @@ pub(super) fn jobs(context: &Arc<Context>, caches: &Caches, absences: &mut Absen
     let online: Vec<_> = cluster.members.iter().filter(|member| member.is_online).map(|member| &member.name).collect();
     let voters = Job::new(record.clone(), "VotersFailed", set_voters(Arc::clone(context), record.clone(), size));
     let mut jobs = vec![voters.depends_on(size).every(VOTERS_INTERVAL)];
-    for member in cluster.members.iter().filter(|member| member.is_online && !member.is_arbiter) {
-        let Some(node) = nodes.get(&member.name) else { continue };
-        let (context, attributes) = (Arc::clone(context), missing_attributes(member, node));
-        if !attributes.is_empty() {
-            let change = Membership::SetAttributes(build!(SetAttributes { node: member.name.clone(), attributes }));
-            jobs.push(Job::new(
-                node.object_ref(&()),
-                "ZoneFailed",
-                async move { context.change_members(change).await },
-            ));
-        }
-    }
     let delay = context.options.remove_deleted_nodes_after.map_or(Duration::MAX, Duration::from_secs);
     for name in absences.update(Instant::now(), &cluster, &nodes, delay) {
         let work = remove(Arc::clone(context), record.clone(), name.clone());
@@ -179,20 +158,12 @@ mod tests {
     fn member_is_removed_only_after_it_was_offline_and_without_its_node_for_the_delay() {
         let (mut cluster, nodes) = (cluster("aBCD"), objects([node("b")]));
         for member in &mut cluster.members[..3] {
-            member.attributes = missing_attributes(member, &node("x"));
+            member.attributes.insert(HAS_NODE.into(), "true".into());
         }
         let (mut absences, now, delay) = (Absences::default(), Instant::now(), Duration::from_secs(60));
         assert!(absences.update(now, &cluster, &nodes, delay).is_empty());
         assert_eq!(absences.update(now + delay, &cluster, &nodes, delay), ["c"]);
         absences.update(now + delay, &cluster, &objects([node("b"), node("c")]), delay);
         assert!(absences.update(now + 2 * delay, &cluster, &nodes, delay).is_empty());
-    }
-
-    #[test]
-    fn zone_label_wins_over_the_attribute() {
-        let member = with(MemberView::default(), "/attributes", json!({ HAS_NODE: "true", "zone": "old" }));
-        assert!(missing_attributes(&member, &node("a")).is_empty());
-        let labelled = with(node("a"), "/metadata/labels", json!({ ZONE_LABEL: "new" }));
-        assert_eq!(json!(missing_attributes(&member, &labelled)), json!({ "zone": "new" }));
     }
 }

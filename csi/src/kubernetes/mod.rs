@@ -16,6 +16,7 @@ mod forced_detach;
 mod jobs;
 mod leader;
 mod lease;
+mod member_states;
 mod members;
 mod node_loss;
 mod objects;
@@ -62,12 +63,19 @@ pub struct Options {
     /// Remove an offline member when its Node has been absent for this long; by default, never
     #[arg(long, value_name = "SECONDS")]
     pub remove_deleted_nodes_after: Option<u64>,
+    /// Put new copies only on Nodes that have this label; can be repeated
+    #[arg(long = "storage-node-label", value_name = "NAME=VALUE", value_parser = parse_label)]
+    pub storage_node_labels: Vec<(String, String)>,
     /// Limit the number of voters to 3 or 5
     #[arg(long, value_name = "N")]
     pub voters: Option<usize>,
     /// Create a pool, given as in the management API; can be repeated
     #[arg(long = "pool", value_name = "JSON", value_parser = |text: &str| serde_json::from_str::<CreatePool>(text))]
     pub pools: Vec<CreatePool>,
+}
+
+fn parse_label(text: &str) -> Result<(String, String), Error> {
+    text.split_once('=').map(|(name, value)| (name.into(), value.into())).ok_or(Error::Label)
 }
 
 /// Runs the controllers for ever, if `options` names a pod. They wait while the API server or the daemon is down.

@@ -20,7 +20,7 @@ pub(super) struct DriverTaint {
 
 impl DriverTaint {
     pub(super) fn is_on(self, node: &Node) -> bool {
-        taints(node).iter().any(|taint| taint.key == self.key)
+        has_taint(node, self.key)
     }
 
     /// Adds the taint to the Node `name`, or removes it.
@@ -34,6 +34,10 @@ impl DriverTaint {
         }
         Ok(())
     }
+}
+
+pub(super) fn has_taint(node: &Node, key: &str) -> bool {
+    taints(node).iter().any(|taint| taint.key == key)
 }
 
 fn taints(node: &Node) -> &[Taint] {

@@ -12,11 +12,14 @@ runDir: /run/shimai
 kubeletDir: /var/lib/kubelet
 
 # The nodes that become members. A pod with a shimai volume can run only on these, so give it the same selector.
-# Each member can get copies in the pool `default`, also a control-plane node; a pool with `nodes` limits that.
-# A daemon stops at once when its node no longer matches, so run `shimai node evacuate` first.
+# A daemon stops at once when its node no longer matches, so annotate the Node with csi.shimai/evacuate=true and drain it first.
 nodeSelector: {}
 tolerations:
   - operator: Exists
+
+# The labels of the members that get copies; by default all do, also control-plane nodes. The others reach the volumes over
+# the network, and can come and go freely. A node that no longer matches keeps the copies that it has.
+storageNodeSelector: {}
 
 daemon:
   # Set to false if shimaid runs on the hosts as a package.
@@ -71,7 +74,7 @@ nodeLoss:
 drainGuard:
   enabled: true
 
-# Move the copies of an offline member whose Node has been deleted for this long, and remove it. 0 turns that off.
+# The copies of an offline member whose Node is deleted move at once, and it is removed after this time. 0 turns both off.
 removeDeletedNodesAfterSeconds: 600
 
 # Pull the image on all nodes before an upgrade stops the first daemon. Devices wait only 30 seconds for the next one.

@@ -44,6 +44,9 @@ spec:
             - {{ printf "--registration-dir=%s/plugins_registry" .Values.kubeletDir | quote }}
             - --kubernetes-pod=$(POD_NAME)
             - --voters={{ .Values.voters }}
+            {{- range $name, $value := .Values.storageNodeSelector }}
+            - {{ printf "--storage-node-label=%s=%s" $name $value | quote }}
+            {{- end }}
             {{- if not .Values.nodeLoss.enabled }}
             - --ignore-node-loss
             {{- end }}
