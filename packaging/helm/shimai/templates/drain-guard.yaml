@@ -1,5 +1,5 @@
 {{- if .Values.drainGuard.enabled }}
-# The leader creates this pod on each node with a copy or a vote, and deletes it when a cordoned node may stop.
+# The leader creates this pod on each node with data or a vote, and deletes it when a cordoned node may stop.
 apiVersion: v1
 kind: PodTemplate
 metadata:
@@ -9,9 +9,12 @@ metadata:
 template:
   metadata:
     labels: {{ include "shimai.labels" "guard" }}
+    # The leader replaces the guards that have another version.
+    annotations: {csi.shimai/guard-version: "2"}
   spec:
     {{- include "shimai.idlePod" . | nindent 4 }}
-    tolerations: [{operator: Exists}]
+    # Karpenter ignores a pod that tolerates its NoSchedule taint. A guard names its node, and so needs no such toleration.
+    tolerations: [{operator: Exists, effect: NoExecute}]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
