@@ -9,6 +9,7 @@ mod claims;
 mod faults;
 mod guide;
 mod lab;
+mod member_states;
 mod members;
 mod migration;
 mod node_loss;

@@ -17,6 +17,9 @@ fn has_taint(node: &str, key: &str) -> bool {
 fn pods_of_a_dead_leader_move_with_two_and_three_copies() {
     scenario(|| {
         let node = daemons::leader().node;
+        kubectl(&format!(
+            r#"patch --namespace=shimai lease shimai-controllers --patch={{"spec":{{"holderIdentity":"{node}"}}}}"#
+        ));
         apply(&[with(new_class("local-two", json!({ "copies": "2" })), "/volumeBindingMode", "WaitForFirstConsumer")]);
         let writers = [Writer::start("two", "local-two", &node), Writer::start("three", "shimai", &node)];
         let last = writers.each_ref().map(Writer::next_write);
