@@ -177,6 +177,12 @@ pub(crate) async fn check(
         let is_last = Instant::now() >= deadline;
         let mut users = find(node, name).await;
         users.retain(|user| action != Action::NewWriter || !is_export_client(node, name, user));
+        if action == Action::NewWriter && users.iter().any(|user| user.kind == UserKind::Unknown) {
+            let replaced = replaced_secondaries(node, name).await;
+            users.retain(|it| {
+                it.kind != UserKind::Unknown || it.node.as_ref().is_none_or(|host| !replaced.contains(host))
+            });
+        }
         // A restore stops nothing, so it would write below the device's page cache.
         let has_device = action == Action::Restore
             && (serves_device(node, name) || users.iter().any(|user| user.kind == UserKind::Device));
@@ -186,6 +192,14 @@ pub(crate) async fn check(
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// The nodes whose daemons are being replaced while another node serves the volume. They cannot reply, and have no writer.
+async fn replaced_secondaries(node: &Node, name: &str) -> Vec<String> {
+    let Some(manager) = node.try_manager() else { return Vec::new() };
+    let (mut nodes, state) = (manager.awaited_nodes().await, manager.consensus().latest());
+    nodes.retain(|host| catalog::holder(&state, name).is_some_and(|holder| holder != host));
+    nodes
 }
 
 /// Refuses the first writable export of a volume while a block device, or a client without an export, has it open.
