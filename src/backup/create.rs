@@ -60,6 +60,7 @@ pub(super) fn take(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report: &d
     let to = Destination { directory: &backup_dir, identity: &identity, volumes, recipients, keep: job.keep, report };
     let run = Run { daemon, report, job, open, status, to };
     let written = run.take_backup(job.is_full)?;
+    report(Output::Complete);
     if freshness == Freshness::Unconfirmed {
         report(Output::Summary(format!(
             "{}: the backup may lack the latest writes, and no old backup is deleted, because this node has no quorum",

@@ -112,6 +112,8 @@ pub enum Output {
     Percent(f64),
     /// The mount point of the directory of a trial.
     MountPoint(String),
+    /// The backup is durable. A later error is one of `--keep`.
+    Complete,
 }
 
 /// The daemon that runs the resource.

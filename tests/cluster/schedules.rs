@@ -286,6 +286,13 @@ fn check_finds_damage_in_an_earlier_file_of_the_chain_and_the_schedule_replaces_
     wait_for_volume(&lab, "the check is recorded", |volume| schedule(volume, "backup")["last-check"].is_u64());
     lab.ok(2, &check);
     lab.refused(2, &format!("{check}/data/000002"));
+
+    // A failure of `--keep` does not skip the check.
+    fs::write(directory.join("data/000002/notes"), "").unwrap();
+    lab.ok(2, "schedule create data backup --keep 1 --check-every 2s");
+    lab.wait_for_output(2, "timeline -1", "old ones were not deleted");
+    let now = Some(shimai::io::clock::time_of_day().as_secs());
+    wait_for_volume(&lab, "the check runs again", |volume| schedule(volume, "backup")["last-check"].as_u64() > now);
 }
 
 /// Keeps a file system frozen.

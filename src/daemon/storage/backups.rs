@@ -49,6 +49,9 @@ pub(crate) enum BackupError {
     Reported { message: String, kind: ErrorKind },
     #[error("{0}")]
     Damaged(String),
+    /// The backup is durable, but `--keep` has failed.
+    #[error("{0}")]
+    Retention(String),
     #[error("the process for the backup has ended unexpectedly: {0}")]
     Died(ExitStatus),
     #[error("the backup did not finish within 7 days")]
@@ -113,6 +116,7 @@ async fn run_child(node: &Node, job: &Job, out: &ReplySink) -> Result<Finished, 
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     let (mut lines, mut finished) =
         (BufReader::new(child.stdout.take().expect("it is piped")).lines(), Finished::default());
+    let mut is_complete = false;
     while let Some(line) = lines.next_line().await? {
         let response = match serde_json::from_str(&line)? {
             Line::Output(Output::Summary(text)) => {
@@ -121,6 +125,10 @@ async fn run_child(node: &Node, job: &Job, out: &ReplySink) -> Result<Finished, 
             }
             Line::Output(Output::MountPoint(path)) => {
                 finished.mount_point = Some(path.into());
+                continue;
+            }
+            Line::Output(Output::Complete) => {
+                is_complete = true;
                 continue;
             }
             Line::Output(Output::Note(text)) => Response::Text(text),
@@ -134,7 +142,11 @@ async fn run_child(node: &Node, job: &Job, out: &ReplySink) -> Result<Finished, 
                 if tokio::time::timeout(EXIT_TIMEOUT, child.wait()).await.is_err() {
                     node.hung_backups.remaining().push((job.directory.clone(), child));
                 }
-                return Err(BackupError::Reported { message, kind });
+                return Err(if is_complete {
+                    BackupError::Retention(message)
+                } else {
+                    BackupError::Reported { message, kind }
+                });
             }
             Line::Damaged(cause) => return Err(BackupError::Damaged(cause)),
             Line::Done => return Ok(finished),

@@ -27,15 +27,15 @@ pub(super) async fn run(
         waits: true,
         ..Job::default()
     };
-    let summary = perform(node, &job).await?;
-    if !catalog::is_check_due(schedule) {
-        return Ok(summary);
+    let taken = perform(node, &job).await;
+    if !catalog::is_check_due(schedule) || !matches!(taken, Ok(_) | Err(BackupError::Retention(_))) {
+        return Ok(taken?);
     }
     let check = Job { is_check: true, ..job.clone() };
     let message = match perform(node, &check).await {
         Ok(verdict) => {
             *is_intact = Some(true);
-            return Ok([summary, verdict].join("; "));
+            return Ok([taken?, verdict].join("; "));
         }
         Err(BackupError::Damaged(cause)) => {
             // Nothing is deleted from storage that has just lost data.
@@ -57,7 +57,8 @@ pub(super) async fn run(
         }
         Err(error) => format!("the backup is complete, but the check could not read it: {error}"),
     };
-    Err(CatalogError::new(message).into())
+    let messages = Vec::from_iter([message].into_iter().chain(taken.err().map(|error| error.to_string())));
+    Err(CatalogError::new(messages.join("; ")).into())
 }
 
 async fn perform(node: &Node, job: &Job) -> Result<String, BackupError> {
