@@ -22,6 +22,7 @@ use super::next_backup::{Destination, NextBackup, Written};
 use super::origin::Origin;
 use super::pipeline::Pipeline;
 use super::retention;
+use super::snapshot_changes::{ChangedSnapshot, Changes};
 use super::watchdog::OpenCheckpoint;
 use super::{CopyIsBehind, Daemon, Job, Location, Output, flush, mount_check};
 
@@ -52,6 +53,8 @@ pub(super) fn take(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report: &d
     ensure!(freshness != Freshness::Behind, CopyIsBehind { name: name.clone() });
     identity.description.name.clone_from(name);
     identity.description.snapshot.clone_from(&job.snapshot);
+    identity.description.awaits_format =
+        job.snapshot.as_ref().is_some_and(|it| identity.unformatted_snapshots.contains(it));
     let _mounted = mount_check::check(daemon, &location.join(name))?;
     let mut backup_dir = BackupDirectory::open(location.join(name))?;
     backup_dir.store.lock().context(location.join(name))?;
@@ -89,13 +92,15 @@ impl Run<'_> {
         let known: Vec<_> = known.iter().filter_map(|it| CheckpointId::parse(&it.name)).collect();
         let next = NextBackup::plan(&self.to, &known, is_full)?;
         let (last, parent) = (next.last_checkpoint(), next.since());
-        let abandoned = directory.store.abandoned_checkpoints(&*directory.contents()?);
+        let mut abandoned = directory.store.abandoned_checkpoints(&*directory.contents()?);
+        // The next attempt to upload a snapshot needs its checkpoint.
+        abandoned.retain(|id| !identity.snapshots.values().any(|it| *it == id.0));
         for killed in abandoned.iter().filter(|id| known.contains(id) && last.is_some_and(|last| last != **id)) {
             // The checkpoint may already have been deleted.
             let _ = daemon.send(self.request(Verb::CheckpointForget, Some(killed.to_string())));
         }
         if let Some(snapshot) = &identity.description.snapshot {
-            return self.copy_snapshot(snapshot, &next);
+            return self.copy_snapshot(snapshot, &next, &known);
         }
         let since = parent.map(|id| id.to_string());
 
@@ -146,15 +151,45 @@ impl Run<'_> {
         written.inspect(|written| self.announce(written, kind))
     }
 
-    /// Writes a snapshot as a full backup. The changes since a snapshot are not tracked, so no chain continues from it.
-    fn copy_snapshot(&self, snapshot: &str, next: &NextBackup<'_>) -> Result<Written> {
+    /// Writes a snapshot. Only one with a checkpoint can be part of a longer chain.
+    fn copy_snapshot(&self, snapshot: &str, next: &NextBackup<'_>, known: &[CheckpointId]) -> Result<Written> {
         let name = &self.status.name;
         let checkpoint = CheckpointId(*self.to.identity.snapshots.get(snapshot).with_context(|| {
             format!("this node does not have the snapshot {name}@{snapshot}; see `shimai snapshot list {name}`")
         })?);
         let uri = self.status.volumes.first().and_then(|volume| volume.nbd.first()).context("it is not exported")?;
         let export = ExportAddress { export: format!("{name}@{snapshot}"), ..uri.parse()? };
-        self.write(next, checkpoint, &[export]).inspect(|written| self.announce(written, "full"))
+        let (written, kind) = match next.since().map(|since| self.changes_between(since, checkpoint)) {
+            None => (self.write(next, checkpoint, &[export])?, "full"),
+            Some(Ok(ref changes)) => {
+                let open =
+                    |_| Ok(ChangedSnapshot { export: Pipeline::new(Connection::open(&export)?, self.report), changes });
+                (next.write(checkpoint, &open)?, "incremental")
+            }
+            Some(Err(why)) => {
+                (self.report)(Output::Note(format!("{}: taking a full backup: {why:#}", *name)));
+                return self.take_backup(true);
+            }
+        };
+        if let Some(last) = next.last_checkpoint().filter(|it| *it != checkpoint && known.contains(&checkpoint)) {
+            // The oldest checkpoints are dropped to make room anyway.
+            let _ = self.daemon.send(self.request(Verb::CheckpointForget, Some(last.to_string())));
+        }
+        self.announce(&written, kind);
+        Ok(written)
+    }
+
+    /// The daemon exports the marks of checkpoints only with the images of a later one, so this creates one for a moment.
+    fn changes_between(&self, since: CheckpointId, snapshot: CheckpointId) -> Result<Changes> {
+        let created = self.checkpoints(Verb::CheckpointCreate, Some(snapshot.to_string()))?.pop();
+        let created = created.context("the checkpoint no longer exists")?;
+        let export = created.images.first().context("it is not exported");
+        let changes = export.and_then(|uri| Changes::read(&uri.parse()?, [since, snapshot]));
+        for verb in [Verb::CheckpointRelease, Verb::CheckpointForget] {
+            // The exports time out.
+            let _ = self.daemon.send(self.request(verb, Some(created.name.clone())));
+        }
+        changes
     }
 
     fn write(&self, next: &NextBackup<'_>, checkpoint: CheckpointId, exports: &[ExportAddress]) -> Result<Written> {

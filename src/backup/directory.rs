@@ -170,8 +170,9 @@ impl BackupDirectory {
         let (contents, mut backups, mut label) = (self.contents()?, vec![id], header.label);
         for number in (0..id.number).rev() {
             let Some(wanted) = label.parent.filter(|_| number > 0) else { break };
-            let tagged = contents.with_number(number).find(|it| it.tag.is_some_and(|tag| tag.checkpoint == wanted));
-            let parent = tagged.unwrap_or(BackupId::untagged(number));
+            let tagged = contents.with_number(number).filter(|it| it.tag.is_some_and(|tag| tag.checkpoint == wanted));
+            // A killed upload of the same snapshot has that checkpoint too.
+            let parent = tagged.max_by_key(|it| contents.is_finished(*it)).unwrap_or(BackupId::untagged(number));
             ensure!(
                 !self.is_bucket() || !contents.volumes(parent).is_empty(),
                 "{} is based on {}, which is missing; check the lifecycle rules of the bucket, and take a backup with --full",

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use shimai_control::identity::Description;
 use shimai_model::ids::CheckpointId;
 
@@ -14,7 +14,7 @@ use super::failure::Failure;
 use super::names::{BackupId, backup_number, parse_file_name};
 
 /// One backup, as `shimai backups --json` prints it.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Entry {
     pub location: String,

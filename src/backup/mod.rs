@@ -29,6 +29,7 @@ mod location;
 mod manifest;
 mod mount_check;
 pub mod mount_table;
+pub mod named;
 mod names;
 mod next_backup;
 mod origin;
@@ -37,8 +38,10 @@ mod pipeline;
 pub mod qcow2;
 pub mod restore;
 mod retention;
+pub mod room;
 #[cfg_attr(not(feature = "full"), path = "demo_build/s3.rs")]
 mod s3;
+mod snapshot_changes;
 mod store;
 mod trial;
 mod watchdog;
@@ -90,6 +93,12 @@ pub struct Job {
     /// Whether to check the latest backup instead of taking one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_check: bool,
+    /// What to do with the backup that has the name of `snapshot`, instead of taking a numbered one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub task: Option<named::Task>,
+    /// The only file of S3 settings that the daemon gives its child. It can name a program, so no other member can set it.
+    #[serde(skip)]
+    pub credentials: Option<PathBuf>,
 }
 
 /// The error of a backup on a node whose copy may lack acknowledged writes. No backup was written.
@@ -114,6 +123,8 @@ pub enum Output {
     MountPoint(String),
     /// The backup is durable. A later error is one of `--keep`.
     Complete,
+    /// A backup that a [`named::Task`] has found.
+    Found(Box<listing::Entry>),
 }
 
 /// The daemon that runs the resource.

@@ -47,6 +47,8 @@ pub(super) enum FileKind {
     Begun,
     /// Shows that the backup with this tag is based on one without a tag. Release 0.3.0 deletes no backup with such a file.
     ContinuedBy(Tag),
+    /// Shows that the backup was deleted, and stays only for those that are based on it.
+    Deleted,
 }
 
 impl BackupId {
@@ -66,6 +68,7 @@ impl BackupId {
             FileKind::Manifest => format!("manifest{tag}"),
             FileKind::Volume(volume, ending) => format!("volume-{volume}{tag}.{ending}"),
             FileKind::Begun => format!("begun{tag}"),
+            FileKind::Deleted => format!("deleted{tag}"),
             FileKind::ContinuedBy(next) => format!("continued-by.{next}"),
         }
     }
@@ -97,6 +100,7 @@ pub(super) fn parse_file_name(name: &str) -> Option<(Option<Tag>, FileKind)> {
     let (tag, kind) = match (parts.next()?, parts.next().and_then(Tag::parse)) {
         ("manifest", tag @ Some(_)) => (tag, FileKind::Manifest),
         ("begun", tag @ Some(_)) => (tag, FileKind::Begun),
+        ("deleted", tag @ Some(_)) => (tag, FileKind::Deleted),
         ("continued-by", Some(next)) => (None, FileKind::ContinuedBy(next)),
         (stem, tag) => {
             let ending = [PLAIN, ENCRYPTED, HEADER].into_iter().find(|it| name.ends_with(it))?;
@@ -113,7 +117,7 @@ mod tests {
     #[test]
     fn only_the_exact_names_belong_to_a_backup() {
         let id = BackupId::parse("000007.000000000000000100000002").unwrap();
-        for kind in [FileKind::Manifest, FileKind::Begun, FileKind::Volume(3, HEADER)] {
+        for kind in [FileKind::Manifest, FileKind::Deleted, FileKind::Begun, FileKind::Volume(3, HEADER)] {
             assert_eq!(parse_file_name(&id.file_name(kind)), Some((id.tag, kind)));
             assert_eq!(parse_file_name(&(id.file_name(kind) + ".old")), None);
         }

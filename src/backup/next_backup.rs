@@ -82,8 +82,12 @@ impl<'a> NextBackup<'a> {
         );
         let mut next =
             Self { to, inventory, number: last.map_or(1, |it| it.number + 1), previous, is_incremental: false };
-        // The changes since a snapshot are not tracked.
-        let may_continue = !is_full && to.identity.description.snapshot.is_none();
+        // Only a snapshot with a checkpoint can be compared with another backup.
+        let is_tracked = |snapshot| {
+            let own = to.identity.snapshots.get(snapshot).copied().map(CheckpointId);
+            own.is_some_and(|it| known.contains(&it)) && own != next.last_checkpoint()
+        };
+        let may_continue = !is_full && to.identity.description.snapshot.as_ref().is_none_or(is_tracked);
         if let Some(last) = last.filter(|last| may_continue && earlier.last().is_none_or(|it| it.id != *last)) {
             match next.can_continue_chain(last, known) {
                 Ok(can_continue) => next.is_incremental = can_continue,
@@ -110,6 +114,9 @@ impl<'a> NextBackup<'a> {
     /// based on it.
     fn can_continue_chain(&self, last: BackupId, known: &[CheckpointId]) -> Result<bool> {
         let Destination { directory, volumes, recipients, keep, .. } = self.to;
+        if self.inventory.contents.is_deleted(last) {
+            return Ok(false);
+        }
         let previous = self.previous.as_ref().filter(|it| it.id == last);
         if !previous.is_some_and(|it| it.has_checked_chain) {
             directory.chains(last)?;
@@ -157,6 +164,14 @@ impl<'a> NextBackup<'a> {
         let ending = if recipients.is_empty() { PLAIN } else { ENCRYPTED };
         let images = volumes.iter().map(|volume| FileKind::Volume(*volume, ending)).collect();
         let mut backup = directory.store.begin(&Attempt { id, checkpoint, parent: parent.map(|it| it.id), images })?;
+        // From here on, a deletion sees this attempt. `named::deletion` relies on this check for an earlier one.
+        if let Some(parent) = parent.filter(|_| identity.description.snapshot.is_some()) {
+            let contents = directory.list_again()?;
+            ensure!(
+                contents.is_finished(parent.id) && !contents.is_deleted(parent.id),
+                "the previous backup was deleted in the meantime; repeat the backup"
+            );
+        }
         let (mut headers, mut bytes_read) = (BTreeMap::new(), 0);
         for (index, &volume) in volumes.iter().enumerate() {
             let mut source = open(index).context("no backup was made")?;

@@ -70,33 +70,51 @@ impl<'a> Pipeline<'a> {
         only_dirty: bool,
         visit: &mut dyn FnMut(u64, &[u8]) -> Result<()>,
     ) -> Result<u64> {
+        let (mut at, mut copied) = (0, 0);
+        while at < self.connection.bytes {
+            let ranges = self.next_extents(only_dirty, &mut at)?;
+            copied += self.read_ranges(&ranges, visit)?;
+        }
+        Ok(copied)
+    }
+
+    /// Returns some of the ranges of [`Self::read_extents`] from `at` on, in order, and advances `at` beyond them.
+    pub(crate) fn next_extents(&mut self, only_dirty: bool, at: &mut u64) -> Result<Vec<Range<u64>>> {
         let is_wanted = |flags: u32| if only_dirty { flags & 1 != 0 } else { flags & 2 == 0 };
-        let (size, mut at, mut covered, mut copied) = (self.connection.bytes, 0, 0, 0);
-        while at < size {
-            self.submit(|client, cookie, out| client.block_status(cookie, at, QUERY_BYTES.min(size - at) as u32, out));
-            let (batch_start, mut reads) = (at, Vec::<Range<u64>>::new());
-            for extent in extents(self.next_reply()?) {
-                let start = (at - at % CLUSTER_BYTES).max(covered);
-                at += extent.bytes;
-                if is_wanted(extent.flags) {
-                    covered = at.next_multiple_of(CLUSTER_BYTES).min(size);
-                    reads.extend(
-                        (start..covered).step_by(READ_BYTES as usize).map(|from| from..covered.min(from + READ_BYTES)),
-                    );
-                }
+        let (size, first, mut covered, mut ranges) = (self.connection.bytes, *at, 0, Vec::new());
+        self.submit(|client, cookie, out| {
+            client.block_status(cookie, first, QUERY_BYTES.min(size - first) as u32, out)
+        });
+        for extent in extents(self.next_reply()?) {
+            let start = (*at - *at % CLUSTER_BYTES).max(covered);
+            *at += extent.bytes;
+            if is_wanted(extent.flags) {
+                covered = at.next_multiple_of(CLUSTER_BYTES).min(size);
+                ranges.push(start..covered);
             }
-            ensure!(at > batch_start, "the server returned no block status for byte {at}");
-            let mut unrequested = reads.iter();
-            for (turn, read) in reads.iter().enumerate() {
-                for next in unrequested.by_ref().take(if turn == 0 { READS_IN_FLIGHT_MAX } else { 1 }) {
-                    self.submit(|client, cookie, out| {
-                        client.read(cookie, next.start, (next.end - next.start) as u32, out)
-                    });
-                }
-                visit(read.start, &self.next_reply()?)?;
-                copied += read.end - read.start;
-                self.show_progress(read.end);
+        }
+        ensure!(*at > first, "the server returned no block status for byte {at}");
+        *at = covered.max(*at);
+        Ok(ranges)
+    }
+
+    /// Passes the data of `ranges` to `visit` in pieces, and returns the number of bytes.
+    pub(crate) fn read_ranges(
+        &mut self,
+        ranges: &[Range<u64>],
+        visit: &mut dyn FnMut(u64, &[u8]) -> Result<()>,
+    ) -> Result<u64> {
+        let reads = ranges.iter().flat_map(|range| {
+            range.clone().step_by(READ_BYTES as usize).map(|from| from..range.end.min(from + READ_BYTES))
+        });
+        let (mut unrequested, mut copied) = (reads.clone(), 0);
+        for (turn, read) in reads.enumerate() {
+            for next in unrequested.by_ref().take(if turn == 0 { READS_IN_FLIGHT_MAX } else { 1 }) {
+                self.submit(|client, cookie, out| client.read(cookie, next.start, (next.end - next.start) as u32, out));
             }
+            visit(read.start, &self.next_reply()?)?;
+            copied += read.end - read.start;
+            self.show_progress(read.end);
         }
         Ok(copied)
     }

@@ -138,6 +138,7 @@ fn summary(place: Location, header: &Header, is_latest: bool) -> BackupSummary {
         volume_id: header.origin.as_ref().and_then(|origin| origin.volume_id),
         fs: header.description.as_ref().and_then(|it| it.fs.clone()),
         is_latest,
+        ..BackupSummary::default()
     }
 }
 

@@ -34,6 +34,9 @@ pub fn take(daemon: &Daemon, job: &Job, check: fn(&Location) -> Result<()>, repo
         move || {
             check(&location)?;
             let report = &|output| drop(sender.send(output));
+            if let Some(task) = &job.task {
+                return super::named::perform(&daemon, &job, task, &open, report);
+            }
             match location {
                 Location::Directory(_) if job.is_trial => trial::run(&daemon, &job, report),
                 Location::S3 { bucket, prefix } if job.is_trial => crate::s3::trial(&bucket, &prefix, &job, report),

@@ -18,6 +18,10 @@ pub struct BackupSummary {
     pub fs: Option<String>,
     /// Whether the operator has asked for the latest backup, and not for this one by its number.
     pub is_latest: bool,
+    /// The id of the only volume that the restore may write, and only while that awaits its first data.
+    pub new_volume: Option<u64>,
+    /// Whether that volume is to await its file system afterwards.
+    pub awaits_format: bool,
 }
 
 /// A request, whose reply is a [`StepReply`].

@@ -1,6 +1,6 @@
 //! The request with which `backup` asks whose data it is about to copy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +28,8 @@ pub struct DataIdentity {
     pub description: Description,
     /// For each snapshot that this node has, a checkpoint id with its date.
     pub snapshots: BTreeMap<String, u64>,
+    /// The snapshots that were taken before the volume got its file system.
+    pub unformatted_snapshots: BTreeSet<String>,
     /// Whether a restore has begun and not finished.
     pub is_being_restored: bool,
     pub freshness: Freshness,
@@ -68,4 +70,7 @@ pub struct Description {
     /// An id that changes whenever the cluster may have given up acknowledged writes. Release 0.3.0 did not record it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<String>,
+    /// Whether the creator of the volume had yet to format it. Only the backup of a snapshot records that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_format: bool,
 }

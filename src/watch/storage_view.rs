@@ -143,6 +143,7 @@ pub fn volume_view(state: &ClusterState, name: &str, volume: &Volume) -> VolumeV
         mount: volume.mount.as_ref().map(|mount| mount.directory.clone()),
         vip: volume.vip.clone(),
         awaits_format: volume.awaits_format,
+        awaits_restore: volume.restore.as_ref().is_some_and(|it| it.is_new_volume),
         attachment: volume.attachment.clone().map(attachment_view),
         readers: volume.readers.iter().cloned().map(attachment_view).collect(),
         options: volume.options.iter().map(masked).chain(rebuild_after).chain(network_writes).collect(),

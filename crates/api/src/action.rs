@@ -197,6 +197,9 @@ pub struct CreateVolume {
     /// Serve the volume only after `shimai restore` has filled it. The called node gets a copy, and `mount` is only checked.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub awaits_restore: bool,
+    /// With `awaits-restore`: the Primary will fill the volume from a backup target, so the called node needs no copy.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub from_target: bool,
     /// Record that the caller has yet to create a file system. A clone ignores this, and has the record of its source.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub awaits_format: bool,
@@ -542,6 +545,9 @@ pub struct CreateSnapshot {
     /// Other volumes that get a snapshot of this name at the same instant.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub with: Vec<String>,
+    /// Track the changes from this instant, and allow an upload to a backup target.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub for_backup: bool,
 }
 
 /// Deletes a snapshot.

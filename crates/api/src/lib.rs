@@ -9,6 +9,7 @@
 //! Not here: any decision (`shimai-cluster`), and the handlers (the daemon's `service`).
 
 pub mod action;
+pub mod backup_target;
 mod client;
 mod error;
 pub mod http;

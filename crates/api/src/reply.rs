@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::backup_target::{StoredBackup, Transfer};
 use crate::view::{
     ActivityView, ClusterView, HealthView, List, MemberView, OperationView, PoolView, ScheduleView, SnapshotView,
     StorageView, SummaryView, VolumeView, WhyView,
@@ -46,6 +47,10 @@ pub enum Reply {
     JoinToken(String),
     /// A volume as `.res` text.
     Definition(String),
+    /// Backups in a target.
+    Backups(Vec<StoredBackup>),
+    /// The state of an upload or a restore.
+    Transfer(Transfer),
 }
 
 /// The result of a change, with the objects as they are afterwards.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::backup_target::TargetRequest;
 use crate::{Action, Id, Membership};
 
 /// A request to a daemon. Each variant names its [`Reply`](crate::Reply).
@@ -61,6 +62,8 @@ pub enum Request {
     /// Reports that this node's CSI driver runs the Kubernetes controllers. The health has a warning if no member has received this
     /// for 20 seconds. Only the admin socket accepts it. The reply is `Change`, which is empty.
     ControllersHeartbeat,
+    /// Works on the backups in a target. Only the admin socket accepts it. Each task names its reply.
+    BackupTarget(TargetRequest),
 }
 
 impl Request {

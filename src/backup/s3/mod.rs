@@ -1,7 +1,7 @@
 //! Keeps backups in an S3 bucket. It needs no conditional write and no deletion, but a listing must show each finished write.
 //!
 //! Invariants: no key is written twice, because each has the tag of its writer. The manifest of a backup is written after its other
-//! files, and deleted before them. Only the retention deletes the images of another writer.
+//! files, and deleted before them. Only the retention and `named` delete the images of another writer.
 
 pub(super) mod client;
 mod credentials;
@@ -151,6 +151,10 @@ impl Store for S3Store {
 
     fn begin(&self, attempt: &Attempt) -> Result<Box<dyn NewBackup + '_>> {
         Ok(Box::new(Uploads::begin(self, attempt).with_context(|| self.place(&directory_name(attempt.id.number)))?))
+    }
+
+    fn mark_deleted(&self, backup: BackupId) -> io::Result<()> {
+        Ok(self.client.put(&self.key(&backup.path(FileKind::Deleted)), false, Vec::new())?)
     }
 
     fn delete(&self, backup: &Permit<BackupId>, contents: &Contents) -> Result<()> {

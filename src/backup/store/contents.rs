@@ -75,6 +75,10 @@ impl Contents {
         })
     }
 
+    pub(crate) fn is_deleted(&self, id: BackupId) -> bool {
+        self.file(id, FileKind::Deleted).is_some()
+    }
+
     pub(crate) fn kinds(&self, id: BackupId) -> impl Iterator<Item = FileKind> {
         self.files.get(&id).into_iter().flat_map(BTreeMap::keys).copied()
     }

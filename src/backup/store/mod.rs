@@ -67,6 +67,11 @@ pub(super) trait Store {
 
     fn begin(&self, attempt: &Attempt) -> Result<Box<dyn NewBackup + '_>>;
 
+    /// Writes the file [`FileKind::Deleted`] of a backup with a tag.
+    fn mark_deleted(&self, _backup: BackupId) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Deletes a backup, or the remains of one.
     fn delete(&self, backup: &Permit<BackupId>, contents: &Contents) -> Result<()>;
 }

@@ -4,16 +4,9 @@ use anyhow::Result;
 use shimai_api::{ApiError, ErrorKind};
 use shimai_backup::Daemon;
 use shimai_backup::restore::{BackedUpVolume, only_overwrites};
+use shimai_backup::room::{self, measure};
 use shimai_cluster::catalog::format_size;
-use shimai_control::backup_record::{PoolRoom, Step};
-
-/// The most bytes between two measurements. A node may return, or its pool may respond again.
-const STEP_BYTES_MAX: u64 = 1 << 30;
-
-fn measure(daemon: &Daemon, name: &str, pool: Option<String>) -> Vec<PoolRoom> {
-    // An older daemon refuses the request. Without any daemon, the next write fails.
-    daemon.step(name, &Step::Room { pool }).map(|reply| reply.rooms).unwrap_or_default()
-}
+use shimai_control::backup_record::PoolRoom;
 
 /// Fails if the data of a backup does not fit beside what the pools of a new volume have now. Before the volume exists,
 /// only `pool` on this node is known.
@@ -54,13 +47,6 @@ pub(super) fn check_start(
 
 /// Returns the bytes that a restore may write before it calls this again. Fails if a pool has no room.
 pub(super) fn allowance(daemon: &Daemon, name: &str, only_overwrites: bool) -> Result<u64> {
-    let rooms = measure(daemon, name, None);
-    if let Some(PoolRoom { pool, node, .. }) =
-        rooms.iter().find(|room| room.bytes == 0 && !(only_overwrites && room.allows_overwrite))
-    {
-        let message =
-            format!("the thin pool {pool} on {node} is too full for a restore; extend the pool, or delete snapshots");
-        return Err(ApiError::new(ErrorKind::NoSpace, message).into());
-    }
-    Ok(rooms.iter().map(|room| room.step_bytes).fold(STEP_BYTES_MAX, u64::min))
+    room::allowance(daemon, name, only_overwrites)
+        .map_err(|full| ApiError::new(ErrorKind::NoSpace, full.to_string()).into())
 }

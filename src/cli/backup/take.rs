@@ -86,7 +86,7 @@ impl Printer {
         match output {
             Output::Summary(text) => tell!("{text}"),
             Output::Note(text) => remark!("{text}"),
-            Output::MountPoint(_) | Output::Complete => {}
+            Output::MountPoint(_) | Output::Complete | Output::Found(_) => {}
             Output::Percent(percent) => {
                 let (sentence, percent) = (self.activity, Some(percent));
                 let _ = line.show(&Progress { sentence, percent, rate_bytes_per_s: None, seconds_left: None });

@@ -20,7 +20,7 @@ use crate::resources::{multi_copy, nbd_ports};
 use crate::storage::forward::ForwardedJobs;
 use crate::storage::schedules::trial;
 use crate::storage::volumes::copy_reads;
-use crate::storage::{adopt, export_port, forward, probe, users};
+use crate::storage::{adopt, backup_targets, export_port, forward, probe, users};
 use crate::storage::{pools, snapshots};
 
 /// What another member asks for. A `String` is the name of the resource or pool.
@@ -33,6 +33,7 @@ enum Request {
     Snapshot(snapshots::Question),
     BackupDirectory(PathBuf),
     BackupTrial(shimai_backup::Job),
+    BackupTransfer(backup_targets::Question),
     Warnings { includes_pools: bool },
     Activity(String),
     CopyStatus(String),
@@ -61,6 +62,7 @@ impl Request {
             snapshots::TOPIC => from_str(json).map(Self::Snapshot),
             trial::TOPIC => from_str(json).map(Self::BackupTrial),
             trial::RELEASED_TOPIC => from_str(json).map(Self::BackupDirectory),
+            backup_targets::TOPIC => from_str(json).map(Self::BackupTransfer),
             multi_copy::STATUS_TOPIC => from_str(json).map(Self::CopyStatus),
             health::TOPIC => from_str(json).map(|includes_pools| Self::Warnings { includes_pools }),
             summary::ACTIVITY_TOPIC => from_str(json).map(Self::Activity),
@@ -110,6 +112,9 @@ fn dispatch(
         R::PoolSetup(setup) => on_thread(move || reply(call, setup.carry_out(&node).map_err(Into::into))),
         R::BackupDirectory(path) => in_task(async move { reply(call, trial::run_for_released(&node, path).await) }),
         R::BackupTrial(job) => in_task(async move { reply(call, trial::run_here(&node, job).await) }),
+        R::BackupTransfer(question) => {
+            in_task(async move { reply(call, backup_targets::serve(&node, question).await) })
+        }
         R::CopyStatus(name) => in_task(async move {
             reply(
                 call,

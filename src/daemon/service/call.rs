@@ -10,7 +10,7 @@ use shimai_watch::storage_view::api_error;
 use super::{membership, storage_commands, views};
 use crate::host::reply_sink::ReplySink;
 use crate::node::Node;
-use crate::storage::forward;
+use crate::storage::{backup_targets, forward};
 
 /// The sender of a request, as its transport has authenticated it.
 #[derive(Clone, Debug)]
@@ -43,6 +43,7 @@ pub(crate) fn call<'a>(
             Request::Definition(_)
             | Request::PrepareRestore(_)
             | Request::ForwardBackup(_)
+            | Request::BackupTarget(_)
             | Request::Membership(_)
             | Request::JoinToken(_)
             | Request::ControllersHeartbeat
@@ -59,6 +60,7 @@ pub(crate) fn call<'a>(
             Request::ForwardBackup(job) => {
                 Reply::Change(Box::new(forward::take_backup(node, job, progress).await.map_err(api_error)?))
             }
+            Request::BackupTarget(request) => backup_targets::perform(node, request).await.map_err(api_error)?,
             Request::Membership(change) => Reply::Change(Box::new(membership::perform(node, caller, change).await?)),
             Request::JoinToken(name) => Reply::JoinToken(membership::join_token(node, name).await?),
             Request::ControllersHeartbeat => {

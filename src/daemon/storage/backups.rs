@@ -1,10 +1,10 @@
-//! Takes the backups that the daemon runs itself: scheduled ones, and those that another member has forwarded.
+//! Takes the backups that the daemon runs itself: scheduled and forwarded ones, and those in backup targets.
 //!
 //! [`backup::take`] runs in a child of the daemon's own executable. A thread that hangs in the target's file system would
 //! keep the daemon from exiting or being replaced, with its disks locked. The daemon never touches the target.
 
 use std::env;
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::{ExitCode, ExitStatus, Stdio};
@@ -13,6 +13,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use shimai_backup::named::Task;
 use shimai_backup::{self as backup, Daemon, Job, Location, Output};
 use shimai_cluster::catalog::CatalogError;
 use shimai_control::Response;
@@ -99,6 +100,8 @@ enum Line {
 pub(crate) struct Finished {
     pub(super) summary: Vec<String>,
     pub(super) mount_point: Option<PathBuf>,
+    #[serde(skip)]
+    pub(super) found: Vec<backup::listing::Entry>,
 }
 
 /// Takes a backup into an existing directory. Dropping the future kills the backup.
@@ -112,7 +115,7 @@ async fn run_child(node: &Node, job: &Job, out: &ReplySink) -> Result<Finished, 
     }
     let daemon = Daemon { socket: node.run_dir().join("control.sock"), timeout: REQUEST_TIMEOUT };
     let mut command = Command::new(worker_program());
-    command.arg0(WORKER_NAME).arg(serde_json::to_string(&(daemon, job))?).env_clear().envs(backup::environment());
+    command.arg0(WORKER_NAME).arg(serde_json::to_string(&(daemon, job))?).env_clear().envs(environment(job));
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     let (mut lines, mut finished) =
         (BufReader::new(child.stdout.take().expect("it is piped")).lines(), Finished::default());
@@ -129,6 +132,10 @@ async fn run_child(node: &Node, job: &Job, out: &ReplySink) -> Result<Finished, 
             }
             Line::Output(Output::Complete) => {
                 is_complete = true;
+                continue;
+            }
+            Line::Output(Output::Found(entry)) => {
+                finished.found.push(*entry);
                 continue;
             }
             Line::Output(Output::Note(text)) => Response::Text(text),
@@ -156,6 +163,20 @@ async fn run_child(node: &Node, job: &Job, out: &ReplySink) -> Result<Finished, 
     Err(BackupError::Died(child.wait().await?))
 }
 
+/// The variables of the child. Those of the daemon must not override the settings of a backup target.
+fn environment(job: &Job) -> Vec<(OsString, OsString)> {
+    let mut all = Vec::from_iter(backup::environment());
+    if let Some(file) = &job.credentials {
+        all.retain(|(name, _)| name.as_encoded_bytes().starts_with(b"SSL_CERT_"));
+        all.push(("AWS_SHARED_CREDENTIALS_FILE".into(), file.into()));
+    }
+    // The caller repeats these tasks, and should get the cause of a failure before its timeout.
+    if matches!(job.task, Some(Task::List | Task::Find | Task::Delete)) {
+        all.push(("AWS_MAX_ATTEMPTS".into(), "5".into()));
+    }
+    all
+}
+
 /// This executable. For a program that only embeds the daemon, the `shimai` beside it or in its `PATH`.
 fn worker_program() -> PathBuf {
     if HAS_ENTRY_POINT.load(Ordering::Relaxed) {
@@ -177,7 +198,7 @@ pub fn run_as_backup_worker(program: &OsStr) -> Option<ExitCode> {
 fn run_worker(argument: &OsStr) -> ExitCode {
     let send = |line: Line| {
         // Without the daemon, the backup's next request fails.
-        let _ = writeln!(io::stdout(), "{}", serde_json::to_string(&line).expect("a line has no maps"));
+        let _ = writeln!(io::stdout(), "{}", serde_json::to_string(&line).expect("all keys are text"));
     };
     let work = || -> anyhow::Result<()> {
         let (daemon, job): (Daemon, Job) = serde_json::from_slice(argument.as_encoded_bytes())?;

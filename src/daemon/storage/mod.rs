@@ -3,6 +3,7 @@
 pub(super) mod adopt;
 pub(super) mod attachments;
 pub(crate) mod backup_requests;
+pub(super) mod backup_targets;
 pub(super) mod backups;
 pub(super) mod export_port;
 pub(super) mod forward;

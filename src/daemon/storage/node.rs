@@ -11,6 +11,7 @@ use crate::storage::volumes::LocalVolumes;
 pub(crate) struct Node {
     below: Arc<devices::node::Node>,
     pub(super) backup_requests: super::backup_requests::BackupRequests,
+    pub(super) backup_transfers: super::backup_targets::Transfers,
     pub(super) hung_backups: super::backups::HungBackups,
     pub(super) export_ports: super::export_port::ExportPorts,
     pub(super) forwarding: super::forwarded_attachments::Forwarding,
@@ -32,6 +33,7 @@ impl Node {
         Self {
             below: Arc::new(below),
             backup_requests: super::backup_requests::BackupRequests::default(),
+            backup_transfers: super::backup_targets::Transfers::default(),
             hung_backups: super::backups::HungBackups::default(),
             export_ports: super::export_port::ExportPorts::default(),
             forwarding: super::forwarded_attachments::Forwarding::default(),

@@ -77,7 +77,7 @@ fn volumes() -> Vec<Route> {
                 "options",
                 "labels",
             ])
-            .local(&["mount", "fs", "awaits-restore"])
+            .local(&["mount", "fs", "awaits-restore", "from-target"])
             .options(&["if-not-exists", "snapshot-id"]),
         change("PATCH", "/v1/volumes/{volume}", A::SetVolume)
             .optional(&["options", "labels", "vip", "formatted-by"])
@@ -134,6 +134,7 @@ fn snapshots() -> Vec<Route> {
         item::<SnapshotView>("/v1/volumes/{volume}/snapshots/{snapshot}", R::Snapshots)
             .named("GetSnapshot", "Returns one snapshot."),
         change("POST", "/v1/volumes/{volume}/snapshots", A::CreateSnapshot)
+            .local(&["for-backup"])
             .required(&["snapshot"])
             .optional(&["labels", "with"])
             .options(&["if-not-exists"]),

@@ -69,6 +69,9 @@ pub struct VolumeView {
     /// Whether the creator of the volume has yet to format it. Only then is it known to have no data.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub awaits_format: bool,
+    /// Whether the volume was created for a backup, and does not have all of it yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_restore: bool,
     /// The options that differ from the defaults. A secret is masked.
     pub options: BTreeMap<String, String>,
     /// The snapshots, oldest first.

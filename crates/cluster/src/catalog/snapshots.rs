@@ -18,6 +18,7 @@ use super::{
 };
 use crate::state::timeline::StorageKind;
 use crate::state::{ClusterState, Incarnation};
+use crate::status::Timestamp;
 use shimai_model::error_kind::ErrorKind;
 
 /// What the holder has observed while it captured a snapshot.
@@ -32,6 +33,8 @@ pub struct Capture {
     pub was_frozen: bool,
     /// How long writes were paused, in microseconds.
     pub pause_micros: u64,
+    /// The date of the checkpoint that was created during the pause.
+    pub checkpoint_at: Option<Timestamp>,
 }
 
 /// Plans a snapshot with a part on each online node whose copy is in sync and in the site of the Primary, and returns its id.
@@ -136,7 +139,9 @@ pub fn record_capture(edit: &mut Edit<'_>, volume: &str, id: u64, node: &str, ou
     }
     match outcome {
         Ok(capture) if epoch == Some(capture.epoch) => {
-            (snapshot.state, snapshot.at, snapshot.awaits_format) = (SnapshotState::Taken, now, awaits_format);
+            (snapshot.state, snapshot.awaits_format) = (SnapshotState::Taken, awaits_format);
+            (snapshot.at, snapshot.has_checkpoint) =
+                (capture.checkpoint_at.unwrap_or(now), capture.checkpoint_at.is_some());
             (snapshot.was_frozen, snapshot.pause_micros) = (capture.was_frozen, capture.pause_micros);
             for (node, reason) in &capture.failures {
                 discard_part(edit, volume, id, node, reason);

@@ -2,6 +2,7 @@
 
 mod bucket;
 mod faults;
+mod named;
 mod servers;
 
 use std::collections::BTreeMap;

@@ -13,6 +13,10 @@ pub(super) async fn create(context: &Context, request: &CreateSnapshot) -> Resul
     let plan = |edit: &mut Edit<'_>| {
         let ids = catalog::request_snapshots(edit, volume, with, name, None)?;
         ids.iter().try_for_each(|(volume, _)| catalog::change_labels(edit, volume, Some(name), labels))?;
+        for (volume, _) in ids.iter().filter(|_| request.for_backup) {
+            edit.require_members_level();
+            edit.volume(volume)?.snapshots.entry(name.clone()).and_modify(|it| it.is_for_backup = true);
+        }
         Ok(ids)
     };
     for (volume, id) in context.commit(Goal::SnapshotReady, plan).await? {

@@ -125,7 +125,8 @@ impl<'a> Run<'a> {
             None => Origin::Blank { size: wanted.size.unwrap_or_default() },
         };
         let mut request = api_conversion::new_volume(wanted);
-        request.restoring_node = wanted.awaits_restore.then(|| self.waiter.node.name().to_owned());
+        request.restoring_node =
+            (wanted.awaits_restore && !wanted.from_target).then(|| self.waiter.node.name().to_owned());
         request.preferred_node.clone_from(&wanted.preferred_node);
         request.awaits_format = wanted.awaits_format;
         let without_growth = self.choose_file_system(&mut request, origin).await;

@@ -1,6 +1,7 @@
 //! Tells `backup` which volume it reads, and how that is defined.
 
-use shimai_cluster::catalog::{self, Volume};
+use shimai_backup::named;
+use shimai_cluster::catalog::{self, Snapshot, Volume};
 use shimai_cluster::state::ClusterState;
 use shimai_control::Response;
 use shimai_control::identity::Description;
@@ -22,10 +23,19 @@ pub(crate) async fn send_identity(node: &Node, name: &str, out: &ReplySink) -> R
         identity.is_being_restored |= volume.restore.is_some();
         identity.description = Description { history: identity.description.history, ..describe(&state, name, volume) };
         let own = volume.snapshots.iter().filter(|(_, it)| it.parts.get(node.name()).is_some_and(|part| part.is_ready));
-        identity.snapshots = own.map(|(name, it)| (name.clone(), (it.at.0 << 32) | (it.id & 0xffff))).collect();
+        identity.snapshots = own.map(|(name, it)| (name.clone(), checkpoint_of(name, it))).collect();
+        identity.unformatted_snapshots =
+            volume.snapshots.iter().filter(|(_, it)| it.awaits_format).map(|(name, _)| name.clone()).collect();
     }
     out.send(Response::Text(serde_json::to_string(&identity).expect("an identity has only string keys"))).await;
     Ok(())
+}
+
+fn checkpoint_of(name: &str, snapshot: &Snapshot) -> u64 {
+    match snapshot.is_for_backup {
+        true => named::checkpoint(name, snapshot.at.0, snapshot.has_checkpoint).0,
+        false => (snapshot.at.0 << 32) | (snapshot.id & 0xffff),
+    }
 }
 
 fn describe(state: &ClusterState, name: &str, volume: &Volume) -> Description {

@@ -100,6 +100,11 @@ async fn begin(node: &Node, name: &str, backup: &BackupSummary) -> Result<Option
             if can_record {
                 edit.require_safety_level();
             }
+            let volume = edit.catalog.volume(name)?;
+            let is_new = volume.restore.as_ref().is_some_and(|it| it.is_new_volume);
+            if backup.new_volume.is_some_and(|id| id != volume.id || !is_new) {
+                return Err(CatalogError::new(format!("{name} was restored or replaced in the meantime")));
+            }
             catalog::begin_restore(edit, name, node.name(), &backup.location)
         };
         if let Some(id) = manager.update_catalog(begin).await? {
@@ -132,6 +137,7 @@ async fn finish(node: &Node, name: &str, id: Option<u64>, backup: &BackupSummary
         let manager = membership::manager(node).await?;
         let finish = |edit: &mut Edit<'_>| {
             catalog::adapt_mount_to_backup(edit, name, backup.fs.as_deref())?;
+            edit.volume(name)?.awaits_format |= backup.awaits_format;
             id.map_or(Ok(()), |id| catalog::finish_restore(edit, name, id))
         };
         manager.update_catalog(finish).await?;

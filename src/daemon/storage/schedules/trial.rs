@@ -43,7 +43,7 @@ pub(crate) async fn run_on_copies(
     let (mut warnings, mut mounts, mut lines) = (Vec::new(), Vec::new(), BTreeSet::new());
     for node in state.catalog().volume(volume)?.copies.keys() {
         let finished = if catalog::is_online(&state, node) { run_on(manager, node, &job).await? } else { None };
-        let Some(Finished { summary, mount_point }) = finished else {
+        let Some(Finished { summary, mount_point, .. }) = finished else {
             warnings.push(Warning::BackupLocationUntried { node: node.clone() });
             continue;
         };

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use super::barrier::{Arrival, Stage};
 use super::freeze::VolumeMount;
-use super::{Question, RETRY_DELAY, SnapshotError, ask_online, commit, engine_reply, wait_for_state};
+use super::{Question, RETRY_DELAY, SnapshotError, ask_online, checkpoint, commit, engine_reply, wait_for_state};
 use crate::host::crash_point::crash_point;
 use crate::resources::running::RunningResource;
 use crate::storage::node::Node;
@@ -130,14 +130,14 @@ impl Coordinator {
             None => None,
         };
         crash_point("snapshot:frozen");
-        let failures = self.capture_while_paused(snapshot, &running, &mut parts).await;
+        let captured = self.capture_while_paused(snapshot, &running, &mut parts).await;
         // Thawing writes to the volume, so it comes after the pause.
         if let Some(frozen) = frozen {
             frozen.thaw().await?;
         }
-        let mut capture = Capture::default();
+        let mut capture = captured?;
         capture.pause_micros = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
-        (capture.failures, capture.was_frozen) = (failures?, file_system.is_some());
+        capture.was_frozen = file_system.is_some();
         Ok(capture)
     }
 
@@ -154,38 +154,45 @@ impl Coordinator {
         }
     }
 
-    /// Returns the nodes whose parts are void, each with the reason.
+    /// Returns the nodes whose parts are void, and the checkpoint.
     async fn capture_while_paused(
         &self,
         snapshot: &Snapshot,
         running: &RunningResource,
         parts: &mut BTreeMap<String, DiskId>,
-    ) -> Result<BTreeMap<String, String>, SnapshotError> {
+    ) -> Result<Capture, SnapshotError> {
         let (drained, pause) = engine_reply();
         let request = SnapshotRequest::PauseWrites { limit: PAUSE_LIMIT, drained };
         running.request_snapshot(request)?;
         pause.await?;
         crash_point("snapshot:paused");
         let group = self.wait_for_group(snapshot, Stage::Paused, GROUP_PAUSE_TIMEOUT);
-        let failures = tokio::try_join!(group, self.capture(running, parts)).map(|((), failures)| failures);
+        let captured = tokio::try_join!(group, self.capture(snapshot, running, parts)).map(|((), it)| it);
         crash_point("snapshot:captured");
         let (callback, resumed) = engine_reply();
         running.request_snapshot(SnapshotRequest::ResumeWrites(callback))?;
-        resumed.await.and(failures)
+        resumed.await.and(captured)
     }
 
     async fn capture(
         &self,
+        snapshot: &Snapshot,
         running: &RunningResource,
         parts: &mut BTreeMap<String, DiskId>,
-    ) -> Result<BTreeMap<String, String>, SnapshotError> {
+    ) -> Result<Capture, SnapshotError> {
         let before = confirmed_status(running, |peer| parts.contains_key(peer)).await?;
         let mut failures = outdated_parts(&before, parts);
         parts.retain(|node, _| !failures.contains_key(node));
+        let (mut capture, tracking) = (Capture::default(), parts.first_key_value().filter(|_| snapshot.is_for_backup));
+        if let Some((node, disk)) = tracking {
+            capture.checkpoint_at = checkpoint::request(&self.manager, &self.volume, node, *disk).await;
+        }
         let errors = self.ask_all(parts, |disk| Question::Capture { disk }, CAPTURE_TIMEOUT).await;
         failures.extend(errors.into_iter().map(|(node, error)| (node, error.to_string())));
         failures.extend(outdated_parts(&running.status().await?, parts));
-        Ok(failures)
+        capture.checkpoint_at.take_if(|_| tracking.is_some_and(|(node, _)| failures.contains_key(node)));
+        capture.failures = failures;
+        Ok(capture)
     }
 
     /// Asks the nodes of all parts at once, and returns the errors by node.

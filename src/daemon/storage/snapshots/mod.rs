@@ -12,6 +12,7 @@
 //! Not here: the decisions (`cluster::catalog`), and rollback and clone, which are operations on a volume.
 
 mod barrier;
+mod checkpoint;
 mod checksums;
 mod chunk;
 mod condition;
@@ -115,6 +116,8 @@ pub(crate) enum Question {
     Prepare { volume: String, disk: DiskId, version: u64 },
     /// Writes are paused: keep the data as it is.
     Capture { disk: DiskId },
+    /// Writes are paused: create the checkpoint of this part's snapshot, and reply with its date. It needs catalog level 4.
+    Checkpoint { volume: String, disk: DiskId },
     /// The reply comes when all parties have arrived at the barrier.
     Arrive(barrier::Arrival),
     /// Freeze the file system until `node` has created a checkpoint. The reply says whether it was frozen.
@@ -162,6 +165,7 @@ pub(crate) fn serve_call(node: Arc<Node>, question: Question, call: MemberCall) 
     match question {
         Question::Prepare { volume, disk, version } => _ = spawn(part::build(node, volume, disk, version, call)),
         Question::Capture { disk } => part::capture(&node, disk, call),
+        Question::Checkpoint { volume, disk } => _ = spawn(checkpoint::serve(node, volume, disk, call)),
         Question::Arrive(arrival) => _ = spawn(barrier::serve(node, arrival, call)),
         Question::Freeze { volume, node: reader, id } => _ = spawn(freeze::serve(node, volume, reader, id, call)),
         Question::CheckPart { check, first } => _ = spawn(check.serve(node, first, call)),

@@ -162,3 +162,10 @@ fn stored_snapshot_keeps_its_incoming_and_missing_disks() {
     let snapshot: Snapshot = serde_json::from_str(fixture).unwrap();
     assert!(snapshot.disks().map(|(node, disk)| (node, disk.id.0)).eq([("alpha", 3), ("bravo", 4), ("bravo", 5)]));
 }
+
+#[test]
+fn stored_snapshot_for_a_backup_keeps_its_checkpoint() {
+    let fixture = include_str!("../../../../../tests/compat/fixtures/snapshot-for-backup.json");
+    let snapshot: Snapshot = serde_json::from_str(fixture).unwrap();
+    assert!(snapshot.is_for_backup && snapshot.has_checkpoint);
+}

@@ -50,6 +50,12 @@ pub struct Snapshot {
     /// The clone that the snapshot was taken for. The cluster deletes the snapshot afterwards.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub for_clone: Option<PendingClone>,
+    /// Whether the snapshot was taken to be uploaded to a backup target. It needs catalog level 4.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_for_backup: bool,
+    /// Whether a checkpoint with the date `at` was created while writes were paused.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_checkpoint: bool,
     /// How long writes were paused, in microseconds.
     pub pause_micros: u64,
     /// The labels that callers have set.
