@@ -7,9 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, Client, Resource, ResourceExt};
-use serde_json::json;
+use serde_json::{Value, json};
 use shimai_api::view::SnapshotView;
 
 use super::Error;
@@ -109,10 +111,10 @@ async fn find(context: &Context, handle: &str) -> Result<Option<SnapshotView>, E
 async fn report_orphan(context: Arc<Context>, record: ObjectReference, handle: String) -> Result<(), Error> {
     if find(&context, &handle).await?.is_some() {
         let message = format!(
-            "the snapshot {handle} has no VolumeSnapshotContent; create one with this snapshotHandle, or free the space with \
-             `shimai snapshot delete`"
+            "the snapshot {handle} is kept without a VolumeSnapshotContent, and a backup tool such as Velero may still need it; to \
+             use it, create a VolumeSnapshotContent with this snapshotHandle"
         );
-        context.warn(&record, "SnapshotUnreferenced", &message).await;
+        context.inform(&record, "SnapshotUnreferenced", &message).await;
     }
     Ok(())
 }
@@ -148,13 +150,21 @@ async fn complete(context: &Context, api: &Api<DynamicObject>, content: DynamicO
         }),
         Err(error) if error.is_unfinished() => return taken.map(drop),
         // The snapshot controller copies the error to the VolumeSnapshot, where its author can read it.
-        Err(error) => json!({ "readyToUse": false, "error": { "message": error.to_string() } }),
+        Err(error) => failed_status(&content, &error.to_string()),
     };
     if let Some(content) = read_again(api, &content).await? {
         update_status(api, &content, status).await?;
         merge(api, &content.name_any(), mark(None)).await?;
     }
     taken.map(drop)
+}
+
+/// The snapshot controller copies an error only when its time has changed.
+fn failed_status(content: &DynamicObject, message: &str) -> Value {
+    let earlier =
+        text(content, "/status/error/time").filter(|_| text(content, "/status/error/message") == Some(message));
+    let time = earlier.map_or_else(|| json!(Time(Timestamp::now())), Value::from);
+    json!({ "readyToUse": false, "error": { "message": message, "time": time } })
 }
 
 async fn take(context: &Context, content: &DynamicObject) -> Result<SnapshotView, Error> {
@@ -236,6 +246,13 @@ mod tests {
             assert_eq!(step(&content), expected, "{content:?}");
         }
         assert_eq!(handle(&new()), handle(&ready()));
+    }
+
+    #[test]
+    fn error_gets_a_new_time_only_with_a_new_message() {
+        let failed = with(new(), "/status", json!({ "error": { "message": "full", "time": "2020-01-01T00:00:00Z" } }));
+        let is_old = |message| failed_status(&failed, message)["error"]["time"].as_str().unwrap().starts_with("2020");
+        assert_eq!(["full", "offline"].map(is_old), [true, false]);
     }
 
     #[test]
