@@ -4,8 +4,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use shimai_api::backup_target::{StoredBackup, TargetRequest, TargetTask, Transfer};
 use shimai_api::view::{ClusterView, PoolView, StorageView, VolumeState, VolumeView};
-use shimai_api::{Action, ApiError, Change, ChangeOptions, Client, ErrorKind, Reply, Request, Selection, Watch};
+use shimai_api::{Action, ApiError, Change, ChangeOptions, Client, ErrorKind, Reply, Request, Selection, Watch, build};
 use tokio::net::UnixStream;
 use tonic::{Code, Status};
 
@@ -72,6 +73,22 @@ impl Daemon {
     pub(crate) async fn change(&self, action: Action, options: ChangeOptions) -> Result<Change, ApiError> {
         match self.call(Request::change(action, options)).await? {
             Reply::Change(change) => Ok(*change),
+            _ => Err(ApiError::new(ErrorKind::OutcomeUnknown, unexpected_reply().message())),
+        }
+    }
+
+    /// Lists, finds or deletes the backups in a target.
+    pub(crate) async fn backups(&self, target: &str, task: TargetTask) -> Result<Vec<StoredBackup>, ApiError> {
+        match self.call(Request::BackupTarget(build!(TargetRequest { target: target.into(), task }))).await? {
+            Reply::Backups(found) => Ok(found),
+            _ => Err(ApiError::new(ErrorKind::OutcomeUnknown, unexpected_reply().message())),
+        }
+    }
+
+    /// Starts an upload or a restore, or waits a moment for the running one.
+    pub(crate) async fn transfer(&self, target: &str, task: TargetTask) -> Result<Transfer, ApiError> {
+        match self.call(Request::BackupTarget(build!(TargetRequest { target: target.into(), task }))).await? {
+            Reply::Transfer(transfer) => Ok(transfer),
             _ => Err(ApiError::new(ErrorKind::OutcomeUnknown, unexpected_reply().message())),
         }
     }

@@ -8,6 +8,7 @@
 //! The cluster's catalog is the only database, so any node's driver can serve the Controller calls. Every call can be
 //! repeated after the driver has died at any step.
 
+mod backup_handle;
 mod controller;
 mod crash_point;
 mod daemon;

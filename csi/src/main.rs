@@ -30,6 +30,8 @@ enum Command {
     Ready(DriverOptions),
     /// Wait until the Helm chart's pre-upgrade pods have pulled the image on all nodes
     WaitForImage,
+    /// Print a VolumeSnapshot and its content for the newest backup of each claim in a backup target
+    Backups(kubernetes::BackupsOptions),
 }
 
 fn main() -> ExitCode {
@@ -57,6 +59,7 @@ fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
 async fn serve(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let (driver, sockets) = match (arguments.command, arguments.driver.zip(arguments.sockets)) {
         (Some(Command::Ready(options)), _) => return Ok(kubernetes::check_ready(&Driver::new(options)).await?),
+        (Some(Command::Backups(options)), _) => return Ok(kubernetes::print_backups(&options).await?),
         (Some(Command::WaitForImage), _) => return Ok(kubernetes::wait_for_image().await?),
         (None, Some((options, sockets))) => (Driver::new(options), sockets),
         (None, None) => unreachable!("clap requires an option of each group"),

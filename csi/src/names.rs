@@ -23,6 +23,12 @@ pub(crate) const REQUEST_LABEL: &str = "csi.shimai/request";
 /// The label that allows ReadWriteMany for a raw block volume, if its value is `true`.
 pub(crate) const MIGRATABLE_LABEL: &str = "csi.shimai/migratable";
 
+/// The parameter that makes a snapshot a backup.
+pub(crate) const TARGET_PARAMETER: &str = "backup-target";
+
+/// The label with the target of a snapshot that exists only until it has been uploaded.
+pub(crate) const TARGET_LABEL: &str = "csi.shimai/backup-target";
+
 /// The longest name in the catalog. A snapshot's handle has two, and fits the 128 bytes that CSI allows.
 const NAME_BYTES_MAX: usize = 63;
 

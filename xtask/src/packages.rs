@@ -101,6 +101,8 @@ const GROUPS: &[Group] = &[
     Group {
         steps: &["csi"],
         packages: &[
+            ("python3-pip", &["/usr/bin/pip3"]),
+            ("age", &["/usr/bin/age"]),
             IPROUTE,
             ("libnbd-bin", &["/usr/bin/nbdinfo"]),
             ("fuse3", &["/usr/bin/fusermount3"]),
@@ -403,6 +405,7 @@ pub(crate) fn install_kubernetes() -> Result<()> {
         ("containernetworking-plugins", &["/usr/lib/cni/ptp"]),
         ("busybox-static", &["/usr/bin/busybox", "/bin/busybox"]),
         IPROUTE,
+        ("python3-pip", &["/usr/bin/pip3"]),
         ("procps", &["/usr/bin/pgrep"]),
         ("postgresql-15", &["/usr/lib/postgresql/15/bin/postgres"]),
     ])?;

@@ -10,6 +10,7 @@ use tonic::{Code, Status};
 
 use super::volumes::describe;
 use crate::Driver;
+use crate::backup_handle::BackupHandle;
 use crate::crash_point::crash_point;
 use crate::daemon::{status, with_code};
 use crate::exclusion::Subject;
@@ -31,6 +32,9 @@ impl Driver {
         self.exclusively("CreateVolume", Subject::Volume(new.action.name.clone()), |driver| async move {
             let volume = driver.find_or_create(&new).await?;
             crash_point("create:committed");
+            if let Some(backup) = &new.backup {
+                driver.restore(backup, &volume).await?;
+            }
             Ok(Volume { content_source: request.volume_content_source, ..describe(&volume) })
         })
         .await
@@ -41,7 +45,13 @@ impl Driver {
         action.size = match find(&storage, &action.name) {
             // The daemon still gets the request, and replies when the volume is complete.
             Some(existing) => new.check_matches(existing).map(|()| Some(existing.size))?,
-            None => new.check_pool(&storage).and_then(|()| new.size(&storage))?,
+            None => {
+                new.check_pool(&storage)?;
+                match &new.backup {
+                    Some(backup) => Some(new.range.choose(self.backup_size(backup).await?, 0)?),
+                    None => new.size(&storage)?,
+                }
+            }
         };
         let options = build!(ChangeOptions { if_not_exists: true });
         let volume = match self.daemon().change(Action::CreateVolume(action), options).await {
@@ -63,6 +73,7 @@ impl Driver {
 struct NewVolume {
     /// The request to the daemon, without the size.
     action: CreateVolume,
+    backup: Option<BackupHandle>,
     range: SizeRange,
     least_bytes: u64,
 }
@@ -93,7 +104,13 @@ impl NewVolume {
         let settings = fingerprint(&format!("{} {} {source}", parameters.canonical(), action.awaits_format));
         action.labels.extend(parameters.labels);
         action.labels.extend([(NAME_LABEL.into(), name), (REQUEST_LABEL.into(), settings)]);
-        Ok(Self { action, range, least_bytes: capabilities.iter().map(Capability::least_bytes).max().unwrap_or(0) })
+        let backup = BackupHandle::parse(source);
+        Ok(Self {
+            action,
+            backup,
+            range,
+            least_bytes: capabilities.iter().map(Capability::least_bytes).max().unwrap_or(0),
+        })
     }
 
     fn size(&self, storage: &StorageView) -> Result<Option<u64>, Status> {
@@ -129,12 +146,16 @@ impl NewVolume {
     }
 }
 
-/// Makes the volume a clone, and returns the handle of its source.
+/// Makes the volume a clone or a restore, and returns the handle of its source.
 fn set_source<'a>(action: &mut CreateVolume, source: &'a VolumeContentSource) -> Result<&'a str, Status> {
     match source.r#type.as_ref().ok_or_else(|| request::missing("type in its volume_content_source"))? {
         Type::Volume(source) => {
             action.source_volume = Some(request::volume(&source.volume_id)?);
             Ok(&source.volume_id)
+        }
+        Type::Snapshot(source) if BackupHandle::parse(&source.snapshot_id).is_some() => {
+            (action.awaits_restore, action.from_target) = (true, true);
+            Ok(&source.snapshot_id)
         }
         Type::Snapshot(source) => {
             let handle = request::required("snapshot_id", &source.snapshot_id)?;

@@ -1,5 +1,6 @@
 //! The work of the Controller service: volumes and snapshots in the catalog.
 
+mod backups;
 mod capacity;
 mod create;
 mod page;

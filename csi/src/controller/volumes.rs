@@ -32,7 +32,9 @@ impl Driver {
             if is_pending_clone(&storage, &volume) {
                 return Err(Status::aborted(format!("{volume} is still being cloned; try again later")));
             }
-            let action = Action::DeleteVolume(build!(DeleteVolume { volume, keep_snapshots: true }));
+            // Only the restore itself can be using such a volume.
+            let force = storage.volumes.iter().any(|it| it.name == volume && it.awaits_restore);
+            let action = Action::DeleteVolume(build!(DeleteVolume { volume, keep_snapshots: true, force }));
             driver.daemon().change(action, build!(ChangeOptions { if_exists: true })).await.map_err(status)?;
             crash_point("delete:committed");
             Ok(())

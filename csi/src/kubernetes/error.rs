@@ -59,6 +59,14 @@ pub enum Error {
     NotReady(&'static str, String),
     #[error("the {0} {1} does not belong to shimai; name one that does")]
     OtherDriver(&'static str, String),
+    #[error("the snapshot {0} does not exist, and its instant cannot be captured again; delete this VolumeSnapshot")]
+    NoSnapshot(String),
+    #[error("the output lacks {0} backups that cannot be restored; add --all to choose earlier ones")]
+    UnusableBackups(usize),
+    #[error("the target {0} has no backup of such a claim; check its URL")]
+    NoBackups(String),
+    #[error("cannot write the output: {0}")]
+    Output(std::io::Error),
     #[error("the source has the volume mode {0}; create the claim with that mode")]
     VolumeMode(String),
     #[error("{0}; create the claim with at least the size of its source")]

@@ -25,6 +25,7 @@ mod pools;
 mod probes;
 mod provision;
 mod reclaim;
+mod recovery;
 mod resize;
 mod resyncs;
 mod snapshots;
@@ -43,6 +44,7 @@ use self::cache::{Cache, Objects};
 use self::context::Context;
 pub use self::error::Error;
 pub use self::probes::{check_ready, wait_for_image};
+pub use self::recovery::{BackupsOptions, print_backups};
 use crate::Driver;
 
 /// The settings of the controllers. The Helm chart gives them.

@@ -62,7 +62,8 @@ impl Origin {
     pub(super) fn of_volume(volume: &VolumeView) -> Option<Self> {
         use VolumeState::{Creating, Deleting, SnapshotsOnly, Unknown};
         let origin: Self = serde_json::from_value(json!(volume.labels)).ok()?;
-        let is_complete = !matches!(volume.state, Creating | Deleting | SnapshotsOnly | Unknown);
+        let is_complete =
+            !matches!(volume.state, Creating | Deleting | SnapshotsOnly | Unknown) && !volume.awaits_restore;
         (is_complete && origin.volume_name() == volume.name).then_some(origin)
     }
 
@@ -117,6 +118,7 @@ mod tests {
         {
             assert_eq!(Origin::of_volume(&with(volume.clone(), path, json!(value))), None, "{value}");
         }
+        assert_eq!(Origin::of_volume(&with(volume.clone(), "/awaits-restore", json!(true))), None);
         let mut retained = volume;
         retained.labels.remove(UID_LABEL);
         assert_eq!(Origin::of_volume(&retained), None);

@@ -4,7 +4,7 @@
 //! add a finalizer to the claim ─▶ create the volume ─▶ create the PersistentVolume ─▶ remove the finalizer
 //! ```
 //!
-//! A claim that is deleted on the way still gets the PersistentVolume, if its volume exists. Only `reclaim` deletes volumes.
+//! A claim that is deleted on the way still gets the PersistentVolume, if its volume exists. Only `reclaim` deletes complete volumes.
 
 use std::sync::Arc;
 
@@ -178,10 +178,13 @@ async fn provision(context: Arc<Context>, claim: PersistentVolumeClaim) -> Resul
         }
     } else if wants_volume(&claim) || is_being_created(&storage, &name) {
         let is_single = class.is_some_and(|class| single_copy_pool(&class, &storage.pools).is_some());
-        if is_single && !is_being_created(&storage, &name) && created.as_ref().is_err_and(may_succeed_elsewhere) {
+        let is_placed = volume.is_some() || is_being_created(&storage, &name);
+        if is_single && !is_placed && created.as_ref().is_err_and(may_succeed_elsewhere) {
             reschedule(&context, &claim).await?;
         }
         return created.and(Err(Error::NotReady("volume", name)));
+    } else if volume.is_some_and(|it| it.awaits_restore) {
+        context.driver.delete_volume(&name).await?;
     }
     remove_finalizer(&claims, &claim, FINALIZER).await
 }

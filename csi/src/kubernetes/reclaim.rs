@@ -1,6 +1,6 @@
 //! Applies the reclaim policy of PersistentVolumes, and writes those again that etcd has lost.
 //!
-//! Invariant: a volume is deleted only for a PersistentVolume that exists, is `Released` and has the policy `Delete`.
+//! Invariant: a complete volume is deleted only for a PersistentVolume that exists, is `Released` and has the policy `Delete`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -22,8 +22,9 @@ use super::objects::{
     annotation, has_finalizer, is_deleted, merge, read_again, remove_finalizer, update, update_status,
 };
 use super::origin::Origin;
+use crate::backup_handle::{BackupHandle, staging_name};
 use crate::names::{DRIVER, catalog_name, snapshot_handle};
-use crate::proto::csi::CreateSnapshotRequest;
+use crate::proto::csi::{CreateSnapshotRequest, Snapshot};
 
 pub(super) const GROUP: &str = "snapshot.storage.k8s.io";
 const FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
@@ -33,6 +34,7 @@ const ALLOW_MODE_CHANGE: &str = "snapshot.storage.kubernetes.io/allow-volume-mod
 /// The label of a snapshot that names its VolumeSnapshotContent.
 const CONTENT_LABEL: &str = "kubernetes/content";
 const ORPHAN_INTERVAL: Duration = Duration::from_secs(1800);
+const ORPHAN_UPLOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Step {
@@ -66,13 +68,14 @@ fn snapshot_name(content: &DynamicObject) -> Option<String> {
     Some(format!("snapshot-{}", text(content, "/spec/volumeSnapshotRef/uid")?))
 }
 
-/// The snapshot's handle, also if a driver has stopped before it could record it.
-fn handle(content: &DynamicObject) -> Option<String> {
-    recorded_handle(content).map(str::to_owned).or_else(|| {
-        let (volume, name) =
-            (text(content, "/spec/source/volumeHandle")?.into(), catalog_name(&snapshot_name(content)?));
-        Some(snapshot_handle(&shimai_api::build!(SnapshotView { volume, name })))
-    })
+/// The snapshot's handle. If a driver has stopped before it could record that, those of the local snapshots that it may have taken.
+fn handles(content: &DynamicObject) -> Vec<String> {
+    match (recorded_handle(content), text(content, "/spec/source/volumeHandle").zip(snapshot_name(content))) {
+        (None, Some((volume, name))) => [catalog_name(&name), staging_name(&name)]
+            .map(|name| snapshot_handle(&shimai_api::build!(SnapshotView { volume: volume.into(), name })))
+            .into(),
+        (recorded, _) => Vec::from_iter(recorded.map(str::to_owned)),
+    }
 }
 
 fn step(content: &DynamicObject) -> Option<Step> {
@@ -93,23 +96,24 @@ pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> 
         Some(Job::new(object, "SnapshotFailed", reconcile(Arc::clone(context), content.clone())).depends_on(step))
     };
     let mut jobs: Vec<_> = contents.values().filter_map(job).collect();
-    let known: BTreeSet<_> = contents.values().filter_map(handle).collect();
+    let known: BTreeSet<_> = contents.values().flat_map(handles).collect();
     let ours =
         storage.volumes.iter().flat_map(|volume| &volume.snapshots).filter(|it| it.labels.contains_key(CONTENT_LABEL));
-    for handle in ours.map(snapshot_handle).filter(|handle| !known.contains(handle)) {
+    for snapshot in ours.filter(|it| !known.contains(&snapshot_handle(it))) {
+        // The upload of a retained backup continues without its object.
+        let (handle, interval) = match BackupHandle::of_snapshot(snapshot).map(|it| it.to_string()) {
+            Some(backup) if known.contains(&backup) => continue,
+            Some(backup) => (backup, ORPHAN_UPLOAD_INTERVAL),
+            None => (snapshot_handle(snapshot), ORPHAN_INTERVAL),
+        };
         let work = report_orphan(Arc::clone(context), caches.record.clone(), handle.clone());
-        jobs.push(Job::new(caches.record.clone(), "SnapshotFailed", work).about(&handle).every(ORPHAN_INTERVAL));
+        jobs.push(Job::new(caches.record.clone(), "SnapshotFailed", work).about(&handle).every(interval));
     }
     Some(jobs)
 }
 
-async fn find(context: &Context, handle: &str) -> Result<Option<SnapshotView>, Error> {
-    let volumes = context.driver.daemon().storage().await?.volumes;
-    Ok(volumes.into_iter().flat_map(|volume| volume.snapshots).find(|it| snapshot_handle(it) == handle))
-}
-
 async fn report_orphan(context: Arc<Context>, record: ObjectReference, handle: String) -> Result<(), Error> {
-    if find(&context, &handle).await?.is_some() {
+    if context.driver.advance_snapshot(&handle).await?.is_some() {
         let message = format!(
             "the snapshot {handle} is kept without a VolumeSnapshotContent, and a backup tool such as Velero may still need it; to \
              use it, create a VolumeSnapshotContent with this snapshotHandle"
@@ -126,7 +130,7 @@ async fn reconcile(context: Arc<Context>, content: DynamicObject) -> Result<(), 
         None => Ok(()),
         Some(Step::Complete) => complete(&context, &api, content).await,
         Some(step) => {
-            if let Some(handle) = handle(&content).filter(|_| step == Step::Delete) {
+            for handle in handles(&content).into_iter().filter(|_| step == Step::Delete) {
                 context.driver.delete_snapshot(&handle).await?;
             }
             remove_finalizer(&api, &content, FINALIZER).await
@@ -142,13 +146,16 @@ async fn complete(context: &Context, api: &Api<DynamicObject>, content: DynamicO
     let taken = take(context, &content).await;
     let status = match &taken {
         Ok(snapshot) => json!({
-            "snapshotHandle": snapshot_handle(snapshot),
-            "creationTime": snapshot.at.saturating_mul(1_000_000_000),
-            "restoreSize": snapshot.size,
-            "readyToUse": snapshot.is_ready,
+            "snapshotHandle": snapshot.snapshot_id,
+            "creationTime": snapshot.creation_time.map(|it| it.seconds.saturating_mul(1_000_000_000)),
+            "restoreSize": snapshot.size_bytes,
+            "readyToUse": snapshot.ready_to_use,
             "error": null,
         }),
-        Err(error) if error.is_unfinished() => return taken.map(drop),
+        Err(error) if error.is_unfinished() => {
+            report_delay(context, &content, error).await;
+            return taken.map(drop);
+        }
         // The snapshot controller copies the error to the VolumeSnapshot, where its author can read it.
         Err(error) => failed_status(&content, &error.to_string()),
     };
@@ -167,24 +174,35 @@ fn failed_status(content: &DynamicObject, message: &str) -> Value {
     json!({ "readyToUse": false, "error": { "message": message, "time": time } })
 }
 
-async fn take(context: &Context, content: &DynamicObject) -> Result<SnapshotView, Error> {
-    let handle = handle(content).ok_or_else(|| Error::Missing("source of", content.name_any()))?;
-    if recorded_handle(content).is_none() {
-        let mut request = CreateSnapshotRequest {
-            source_volume_id: text(content, "/spec/source/volumeHandle").unwrap_or_default().into(),
-            name: snapshot_name(content).unwrap_or_default(),
-            ..CreateSnapshotRequest::default()
-        };
-        if let Some(name) = text(content, "/spec/volumeSnapshotClassName") {
-            let classes = Api::<DynamicObject>::all_with(context.client.clone(), &resource("VolumeSnapshotClass"));
-            let class =
-                classes.get_opt(name).await?.ok_or_else(|| Error::Missing("VolumeSnapshotClass", name.into()))?;
-            request.parameters =
-                serde_json::from_value::<Option<_>>(class.data["parameters"].clone())?.unwrap_or_default();
-        }
-        context.driver.create_snapshot(request, [(CONTENT_LABEL.into(), content.name_any())].into()).await?;
+/// An upload starts only once its handle is recorded, so that a deletion finds the target without the class.
+async fn take(context: &Context, content: &DynamicObject) -> Result<Snapshot, Error> {
+    if let Some(handle) = recorded_handle(content) {
+        return context.driver.advance_snapshot(handle).await?.ok_or_else(|| Error::NoSnapshot(handle.into()));
     }
-    find(context, &handle).await?.ok_or(Error::Missing("snapshot", handle))
+    let source = text(content, "/spec/source/volumeHandle").zip(snapshot_name(content));
+    let (volume, name) = source.ok_or_else(|| Error::Missing("source of", content.name_any()))?;
+    let mut request =
+        CreateSnapshotRequest { source_volume_id: volume.into(), name, ..CreateSnapshotRequest::default() };
+    if let Some(name) = text(content, "/spec/volumeSnapshotClassName") {
+        let classes = Api::<DynamicObject>::all_with(context.client.clone(), &resource("VolumeSnapshotClass"));
+        let class = classes.get_opt(name).await?.ok_or_else(|| Error::Missing("VolumeSnapshotClass", name.into()))?;
+        request.parameters = serde_json::from_value::<Option<_>>(class.data["parameters"].clone())?.unwrap_or_default();
+    }
+    Ok(context.driver.capture(request, [(CONTENT_LABEL.into(), content.name_any())].into()).await?)
+}
+
+/// Tells the author of the VolumeSnapshot about a temporary error. In the status, it could make a backup tool give up.
+async fn report_delay(context: &Context, content: &DynamicObject, error: &Error) {
+    let field = |name| text(content, &format!("/spec/volumeSnapshotRef/{name}")).map(str::to_owned);
+    let snapshot = ObjectReference {
+        api_version: Some(format!("{GROUP}/v1")),
+        kind: Some("VolumeSnapshot".into()),
+        namespace: field("namespace"),
+        name: field("name"),
+        uid: field("uid"),
+        ..ObjectReference::default()
+    };
+    context.warn(&snapshot, "SnapshotDelayed", &error.to_string()).await;
 }
 
 /// The handle of the VolumeSnapshot from which a claim is to be filled.
@@ -245,7 +263,7 @@ mod tests {
         ] {
             assert_eq!(step(&content), expected, "{content:?}");
         }
-        assert_eq!(handle(&new()), handle(&ready()));
+        assert_eq!(handles(&new())[..1], handles(&ready()));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tonic::Status;
 
 use super::{Capability, CapabilityError, quoted};
-use crate::names::MIGRATABLE_LABEL;
+use crate::names::{MIGRATABLE_LABEL, TARGET_LABEL, TARGET_PARAMETER};
 
 /// The labels of a volume or snapshot in the catalog.
 pub(crate) type Labels = BTreeMap<String, String>;
@@ -114,8 +114,12 @@ pub(crate) fn snapshot_labels(parameters: &BTreeMap<String, String>) -> Result<L
         match name.strip_prefix(SIDECAR_PREFIX) {
             Some("volumesnapshot/name" | "volumesnapshot/namespace") => labels.extend([(name.clone(), value.clone())]),
             Some("volumesnapshotcontent/name") => {}
+            None if name == TARGET_PARAMETER => labels.extend([(TARGET_LABEL.into(), value.clone())]),
             _ => {
-                return Err(Status::invalid_argument(format!("snapshots have no parameters; remove {}", quoted(name))));
+                return Err(Status::invalid_argument(format!(
+                    "the only parameter of a snapshot is {TARGET_PARAMETER}; remove {}",
+                    quoted(name)
+                )));
             }
         }
     }

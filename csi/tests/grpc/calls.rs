@@ -55,7 +55,7 @@ pub(crate) fn new_volume(name: &str, kind: &str, copies: usize) -> CreateVolumeR
 
 /// The request for a clone with one copy. `source` is the handle of a volume or a snapshot.
 pub(crate) fn new_clone(name: &str, kind: &str, source: &str) -> CreateVolumeRequest {
-    let r#type = Some(match source.contains('@') {
+    let r#type = Some(match source.contains(['@', ':']) {
         true => Type::Snapshot(SnapshotSource { snapshot_id: source.into() }),
         false => Type::Volume(VolumeSource { volume_id: source.into() }),
     });

@@ -64,6 +64,17 @@ impl Drop for Namespaces {
 /// The bridge between the machines of one test. It has no route out.
 pub(crate) struct Switch(Namespaces);
 
+impl Switch {
+    /// Gives the bridge an address, and returns a process in its namespace.
+    pub(crate) fn add_address(&self, address: &str) -> u32 {
+        let script = format!(
+            "ip link set lo up; ip link set br0 address 02:00:00:00:00:fe; ip address add {address}/24 dev br0"
+        );
+        assert!(self.0.enter().args(["sh", "-ec", &script]).status().unwrap().success());
+        self.0.0.id()
+    }
+}
+
 /// Starts a cluster of the members `n1` to `nN`.
 pub(crate) async fn cluster<const N: usize>() -> (Switch, [Machine; N]) {
     for (program, package) in PROGRAMS {
@@ -206,6 +217,7 @@ impl Machine {
             .env_clear()
             .envs([("PATH", path), ("SHIMAI_NODE", self.name())])
             .env("HOME", self.directory.path())
+            .env("SHIMAI_BACKUP_TARGETS", self.path("targets"))
             .env("SHIMAI_CONFIG", self.path("drbd.conf"))
             .envs([("SHIMAI_RUN_DIR", self.path("run")), ("SHIMAI_STATE_DIR", self.path("state"))])
             .output()

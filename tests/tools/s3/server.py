@@ -1,7 +1,7 @@
 """An S3 server with the bucket `vault`, behind a proxy that injects faults. Run it in a network namespace of its own.
 
-Usage: server.py moto|seaweedfs|minio|ceph DIRECTORY
-The proxy listens on 127.0.0.1:9000, and with the certificate in DIRECTORY on 9443.
+Usage: server.py moto|seaweedfs|minio|ceph DIRECTORY [ADDRESS]
+The proxy listens on 127.0.0.1:9000, and with the certificate in DIRECTORY on 9443. With ADDRESS, it listens only on ADDRESS:9000.
 Each line of standard input is a command of `perform`, and gets one line of output. The server ends with its input.
 """
 
@@ -160,6 +160,9 @@ rgw thread pool size = 8
 
 
 def start_proxies() -> None:
+    if len(sys.argv) > 3:
+        threading.Thread(target=ThreadingHTTPServer((sys.argv[3], 9000), Proxy).serve_forever, daemon=True).start()
+        return
     plain, secure = (ThreadingHTTPServer((HOST, port), Proxy) for port in (9000, 9443))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(DIRECTORY / "cert.pem", DIRECTORY / "key.pem")
@@ -231,6 +234,9 @@ def perform(command: list[str]) -> list[str]:
             for key in keys():
                 (DIRECTORY / BUCKET / key).parent.mkdir(parents=True, exist_ok=True)
                 (DIRECTORY / BUCKET / key).write_bytes(s3.get_object(Bucket=BUCKET, Key=key)["Body"].read())
+        case ["upload"]:
+            for path in filter(Path.is_file, (DIRECTORY / BUCKET).rglob("*")):
+                s3.put_object(Bucket=BUCKET, Key=str(path.relative_to(DIRECTORY / BUCKET)), Body=path.read_bytes())
         case _:
             raise ValueError(command)
     return []
