@@ -26,6 +26,10 @@ spec:
       # The daemon looks for the users of its devices in all processes, and some kernels refuse ublk in a PID namespace.
       hostPID: true
       terminationGracePeriodSeconds: 45
+      {{- if .Values.backupTargets }}
+      # An S3 endpoint can be a Service.
+      dnsPolicy: ClusterFirstWithHostNet
+      {{- end }}
       containers:
         - name: daemon
           {{- include "shimai.image" . | nindent 10 }}
@@ -56,7 +60,30 @@ spec:
             {{- range $index, $pool := .Values.pools }}
             - {name: pool-{{ $index }}, mountPath: {{ quote $pool.directory }}}
             {{- end }}
+            {{- if .Values.backupTargets }}
+            - {name: backup-targets, mountPath: /etc/shimai/backup-targets, readOnly: true}
+            {{- end }}
       volumes:
+        {{- with .Values.backupTargets }}
+        # The sources are optional, because a missing one must not keep the daemon from serving volumes.
+        - name: backup-targets
+          projected:
+            defaultMode: 0400
+            sources:
+              {{- range $target := . }}
+              - configMap:
+                  name: shimai-backup-targets
+                  optional: true
+                  items: [{key: {{ quote .name }}, path: {{ .name }}/target.json}]
+              - secret:
+                  name: {{ quote .secretName }}
+                  optional: true
+                  items:
+                    {{- range list "credentials" "ca.crt" "identity" }}
+                    - {key: {{ . }}, path: {{ $target.name }}/{{ . }}}
+                    {{- end }}
+              {{- end }}
+        {{- end }}
         - {name: dev, hostPath: {path: /dev, type: Directory}}
         - {name: modules, hostPath: {path: /lib/modules}}
         - {name: run, hostPath: {path: {{ quote .Values.runDir }}, type: DirectoryOrCreate}}
