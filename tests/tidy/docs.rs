@@ -90,6 +90,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/examples.md", 4),
     ("docs/guide/exports.md", 1),
     ("docs/guide/fencing.md", 5),
+    ("docs/guide/kubernetes-backups.md", 4),
     ("docs/guide/kubernetes-nodes.md", 2),
     ("docs/guide/kubernetes.md", 3),
     ("docs/guide/monitoring.md", 5),

@@ -406,6 +406,7 @@ pub(crate) fn install_kubernetes() -> Result<()> {
         ("busybox-static", &["/usr/bin/busybox", "/bin/busybox"]),
         IPROUTE,
         ("python3-pip", &["/usr/bin/pip3"]),
+        ("age", &["/usr/bin/age"]),
         ("procps", &["/usr/bin/pgrep"]),
         ("postgresql-15", &["/usr/lib/postgresql/15/bin/postgres"]),
     ])?;

@@ -3,6 +3,7 @@
 //! `cargo xtask full kubernetes -- NAME` runs the scenarios whose names contain NAME. They share one cluster, and run one at a
 //! time. A plain `cargo test` leaves the cluster running, for inspection with `tools/cluster`.
 
+mod backups;
 mod benchmarks;
 mod chart;
 mod claims;
@@ -15,5 +16,7 @@ mod migration;
 mod node_loss;
 mod nomad;
 mod restarts;
+#[path = "../grpc/s3_server.rs"]
+mod s3_server;
 mod snapshots;
 mod stuck_pods;
