@@ -289,7 +289,7 @@ impl Manager {
 
     /// Stops the manager without a handover. Local services keep running, and other members see a lost node.
     pub async fn stop(&self) {
-        self.controller_thread.stop();
+        self.controller_thread.stop().await;
         self.consensus.clone().stop().await;
     }
 }

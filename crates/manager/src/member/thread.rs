@@ -5,12 +5,16 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 
 use shimai_cluster::limits::STACK_BYTES;
 use shimai_io::alarm::Alarm;
+
+/// How long a stop waits for a controller that hangs.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The thread. It ends when this is dropped.
 #[derive(Debug)]
@@ -50,15 +54,16 @@ impl ControllerThread {
         Ok(Self { should_stop })
     }
 
-    pub(crate) fn stop(&self) {
+    /// Waits for the controller's current pass, which would take all members for lost once their connections are closed.
+    pub(crate) async fn stop(&self) {
         self.should_stop.send_replace(true);
+        let _ = tokio::time::timeout(STOP_TIMEOUT, self.should_stop.closed()).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc;
-    use std::time::Duration;
 
     use super::*;
     use shimai_io::clock;
