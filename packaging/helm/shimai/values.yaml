@@ -28,14 +28,14 @@ daemon:
   frontEnd: auto
   extraArgs: []
   env: []
-  # A CPU limit is refused, because a throttled daemon loses its leases.
+  # On a busy node the daemon gets only the CPU that it requests, for its leases and for all I/O. A CPU limit is refused.
   resources:
-    requests: {cpu: 100m, memory: 128Mi}
+    requests: {cpu: 500m, memory: 128Mi}
 
 driver:
   env: []
   resources:
-    requests: {cpu: 10m, memory: 32Mi}
+    requests: {cpu: 100m, memory: 32Mi}
 
 # Pools besides `default`. `thin` makes sparse files. Without `nodes`, a pool is on all nodes.
 # Keep a pool in this list until `shimai pool delete` has removed it: the daemons see only the listed directories.

@@ -83,6 +83,7 @@ spec:
             {{- range .Values.daemon.env }}
             - {{ toJson . }}
             {{- end }}
+          resources: {requests: {cpu: 10m, memory: 16Mi}}
           securityContext: {privileged: true}
           volumeMounts:
             - {name: dev, mountPath: /dev}
