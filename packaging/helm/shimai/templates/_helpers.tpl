@@ -64,6 +64,30 @@ startupProbe:
   failureThreshold: 100000000
 {{- end }}
 
+{{/* A value that is newer than release 0.3.0 needs its default in the template too, because `--reuse-values` leaves it out. */}}
+{{- define "shimai.hasPolicies" -}}
+{{ if dig "admissionPolicies" "enabled" true .Values.AsMap }}true{{ end }}
+{{- end }}
+
+{{/* The binding of the given admission policy, and the beginning of that policy. The caller continues its `spec`. */}}
+{{- define "shimai.policy" -}}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ . }}
+  labels: {{ include "shimai.labels" "driver" }}
+spec: {policyName: {{ . }}, validationActions: [Deny]}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ . }}
+  labels: {{ include "shimai.labels" "driver" }}
+spec:
+  failurePolicy: Fail
+{{- end }}
+
 {{/* Refuses an upgrade that would hide a directory from the daemons, as one without the earlier values does. */}}
 {{- define "shimai.checkDirectories" -}}
 {{- $running := lookup "apps/v1" "DaemonSet" .Release.Namespace "shimai-daemon" }}
