@@ -85,6 +85,8 @@ removeDeletedNodesAfterSeconds: 600
 
 # Pull the image on all nodes before an upgrade stops the first daemon. Devices wait only 30 seconds for the next one.
 pullBeforeUpgrade: true
+# Set this under Argo CD, which then pulls the image in a PreSync hook.
+argoCD: false
 
 # Limit the driver's token, which every node has, with ValidatingAdmissionPolicies. Another policy refuses an update that would
 # hide stateDir or a pool from the daemons.

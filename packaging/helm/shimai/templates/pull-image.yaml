@@ -1,5 +1,5 @@
 {{- /* Tools that only render the chart would also run these hooks at the installation, before the service account exists. */}}
-{{- if and .Values.pullBeforeUpgrade .Values.daemon.enabled (or .Release.IsUpgrade (lookup "v1" "Namespace" "" "kube-system")) }}
+{{- if and .Values.pullBeforeUpgrade .Values.daemon.enabled (or .Values.argoCD .Release.IsUpgrade (lookup "v1" "Namespace" "" "kube-system")) }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -7,8 +7,13 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{ include "shimai.labels" "image" }}
   annotations:
+    {{- if .Values.argoCD }}
+    argocd.argoproj.io/hook: PreSync
+    argocd.argoproj.io/hook-delete-policy: BeforeHookCreation,HookSucceeded
+    {{- else }}
     helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+    {{- end }}
 spec:
   selector:
     matchLabels: {{ include "shimai.labels" "image" }}
@@ -18,6 +23,7 @@ spec:
     spec:
       {{- include "shimai.idlePod" . | nindent 6 }}
       {{- include "shimai.nodes" . | nindent 6 }}
+{{- if not .Values.argoCD }}
 ---
 # Helm waits for the Job of a hook, but not for its DaemonSet.
 apiVersion: batch/v1
@@ -47,4 +53,5 @@ spec:
           {{- include "shimai.image" . | nindent 10 }}
           command: [shimai-csi, wait-for-image]
           {{- include "shimai.unprivileged" . | nindent 10 }}
+{{- end }}
 {{- end }}
