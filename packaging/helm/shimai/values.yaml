@@ -92,3 +92,6 @@ argoCD: false
 # hide stateDir or a pool from the daemons.
 admissionPolicies:
   enabled: true
+
+# Let the kubelet mount a volume with its pod's SELinux label, instead of relabelling every file. All nodes must have SELinux.
+seLinuxMount: false

@@ -3,6 +3,20 @@
 {{- fail "a throttled daemon loses its leases; remove daemon.resources.limits.cpu" }}
 {{- end }}
 {{- include "shimai.checkDirectories" . }}
+# It has no permissions. Admission rules can allow privileged pods for it, instead of for the default account.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: shimai-daemon
+  namespace: {{ .Release.Namespace }}
+  labels: {{ include "shimai.labels" "daemon" }}
+{{- /* The daemons of release 0.3.0 ran under the default account, and may depend on its pull secrets. */}}
+{{- with (lookup "v1" "ServiceAccount" .Release.Namespace "default").imagePullSecrets }}
+{{- if not ($.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
+imagePullSecrets: {{ toJson . }}
+{{- end }}
+{{- end }}
+---
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -22,6 +36,7 @@ spec:
     spec:
       {{- include "shimai.pod" . | nindent 6 }}
       {{- include "shimai.nodes" . | nindent 6 }}
+      serviceAccountName: shimai-daemon
       automountServiceAccountToken: false
       # The daemon looks for the users of its devices in all processes, and some kernels refuse ublk in a PID namespace.
       hostPID: true

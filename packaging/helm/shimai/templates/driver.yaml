@@ -8,6 +8,7 @@ spec:
   # The catalog records attachments, and ends them with their leases.
   attachRequired: false
   fsGroupPolicy: File
+  seLinuxMount: {{ .Values.seLinuxMount | default false }}
   volumeLifecycleModes: [Persistent]
 ---
 # The leader writes a join token here for each waiting node. A token gives access to all volumes.
@@ -73,6 +74,11 @@ spec:
             - {name: dev, mountPath: /dev}
             - {name: run, mountPath: {{ quote .Values.runDir }}}
             - {name: kubelet, mountPath: {{ quote .Values.kubeletDir }}, mountPropagation: Bidirectional}
+            {{- if .Values.seLinuxMount }}
+            # Without these, mount(8) takes SELinux for disabled, and drops the option `context`.
+            - {name: selinux, mountPath: /sys/fs/selinux}
+            - {name: selinux-config, mountPath: /etc/selinux/config, readOnly: true}
+            {{- end }}
         {{- if .Values.daemon.enabled }}
         # Fails the devices of a daemon that does not return, so it has to be outside the daemon's pod.
         - name: device-guard
@@ -93,3 +99,7 @@ spec:
         - {name: dev, hostPath: {path: /dev, type: Directory}}
         - {name: run, hostPath: {path: {{ quote .Values.runDir }}, type: DirectoryOrCreate}}
         - {name: kubelet, hostPath: {path: {{ quote .Values.kubeletDir }}, type: Directory}}
+        {{- if .Values.seLinuxMount }}
+        - {name: selinux, hostPath: {path: /sys/fs/selinux, type: Directory}}
+        - {name: selinux-config, hostPath: {path: /etc/selinux/config, type: File}}
+        {{- end }}

@@ -24,6 +24,8 @@ spec:
       {{- include "shimai.idlePod" . | nindent 6 }}
       {{- include "shimai.nodes" . | nindent 6 }}
 {{- if not .Values.argoCD }}
+      # On OpenShift, the default account may not use the host's network.
+      serviceAccountName: shimai-csi
 ---
 # Helm waits for the Job of a hook, but not for its DaemonSet.
 apiVersion: batch/v1
