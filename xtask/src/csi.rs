@@ -48,12 +48,7 @@ pub(crate) fn dist() -> Result<()> {
         .arg("target/dist/shimai-kubernetes.tar")
         .args(["shimai", "shimaid"].map(|program| programs.join(program)))
         .arg("target/release/shimai-csi"))?;
-    // This is the format of `helm package`, so a release build needs no Helm.
-    run(Command::new("tar").args(["--create", "--gzip", "--sort=name", "--owner=0", "--group=0"]).args([
-        "--file=target/dist/shimai-chart.tgz",
-        "--directory=packaging/helm",
-        "shimai",
-    ]))
+    run(Command::new("packaging/helm/pack-chart").arg("target/dist/shimai-chart.tgz"))
 }
 
 /// Runs the scenarios on Kubernetes and, unless some are named, the device tests in the emulated machine.

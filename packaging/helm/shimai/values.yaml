@@ -95,3 +95,26 @@ admissionPolicies:
 
 # Let the kubelet mount a volume with its pod's SELinux label, instead of relabelling every file. All nodes must have SELinux.
 seLinuxMount: false
+
+# Metrics, the console and the management API, on each node's own network and behind the Service shimai-console.
+http:
+  enabled: false
+  # "[::]" for IPv6.
+  address: 0.0.0.0
+  port: 9942
+  # A Secret whose key `users` has lines `viewer NAME:PASSWORD` or `operator NAME:PASSWORD`.
+  # Without it, anyone who reaches a node can read the status, and all actions are refused.
+  usersSecret: ""
+  # A Secret of the type kubernetes.io/tls.
+  tlsSecret: ""
+  # Further host names to accept, such as that of an Ingress.
+  hosts: []
+
+# Objects for the Prometheus Operator, which must be installed first.
+prometheus:
+  podMonitor: false
+  rules: false
+  # The labels by which your Prometheus selects both objects.
+  labels: {}
+  # Further fields of the PodMonitor's endpoint, such as interval, basicAuth or tlsConfig.
+  endpoint: {}

@@ -69,6 +69,10 @@ startupProbe:
 {{ if dig "admissionPolicies" "enabled" true .Values.AsMap }}true{{ end }}
 {{- end }}
 
+{{- define "shimai.httpPort" -}}
+{{ dig "http" "port" 9942 .Values.AsMap }}
+{{- end }}
+
 {{/* The binding of the given admission policy, and the beginning of that policy. The caller continues its `spec`. */}}
 {{- define "shimai.policy" -}}
 ---

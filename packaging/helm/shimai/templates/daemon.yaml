@@ -3,6 +3,7 @@
 {{- fail "a throttled daemon loses its leases; remove daemon.resources.limits.cpu" }}
 {{- end }}
 {{- include "shimai.checkDirectories" . }}
+{{- $http := and (.Values.http).enabled .Values.http | default dict }}
 # It has no permissions. Admission rules can allow privileged pods for it, instead of for the default account.
 apiVersion: v1
 kind: ServiceAccount
@@ -53,6 +54,21 @@ spec:
             - --pod-mode
             - --no-programs
             - --device-front-end={{ .Values.daemon.frontEnd }}
+            {{- if $http }}
+            - {{ printf "--http-listen=%s:%s" ($http.address | default "0.0.0.0") (include "shimai.httpPort" .) | quote }}
+            {{- range list "" ".svc" ".svc.cluster.local" }}
+            - --http-host=shimai-console.{{ $.Release.Namespace }}{{ . }}
+            {{- end }}
+            {{- range $http.hosts }}
+            - {{ print "--http-host=" . | quote }}
+            {{- end }}
+            {{- end }}
+            {{- if $http.usersSecret }}
+            - --http-users=/etc/shimai-http/users/users
+            {{- end }}
+            {{- if $http.tlsSecret }}
+            - --http-tls-certificates=/etc/shimai-http/tls
+            {{- end }}
             {{- range .Values.daemon.extraArgs }}
             - {{ quote . }}
             {{- end }}
@@ -62,6 +78,9 @@ spec:
             {{- range .Values.daemon.env }}
             - {{ toJson . }}
             {{- end }}
+          {{- if $http }}
+          ports: [{name: http, containerPort: {{ include "shimai.httpPort" . }}}]
+          {{- end }}
           resources: {{ toJson .Values.daemon.resources }}
           securityContext: {privileged: true}
           {{- include "shimai.startupProbe" "shimai" | nindent 10 }}
@@ -70,6 +89,12 @@ spec:
             - {name: modules, mountPath: /lib/modules, readOnly: true}
             - {name: run, mountPath: {{ quote .Values.runDir }}}
             - {name: state, mountPath: {{ quote .Values.stateDir }}}
+            {{- if $http.usersSecret }}
+            - {name: http-users, mountPath: /etc/shimai-http/users, readOnly: true}
+            {{- end }}
+            {{- if $http.tlsSecret }}
+            - {name: http-tls, mountPath: /etc/shimai-http/tls, readOnly: true}
+            {{- end }}
             # A snapshot freezes the staged file system.
             - {name: kubelet, mountPath: {{ quote .Values.kubeletDir }}, mountPropagation: HostToContainer}
             {{- range $index, $pool := .Values.pools }}
@@ -103,6 +128,18 @@ spec:
         - {name: modules, hostPath: {path: /lib/modules}}
         - {name: run, hostPath: {path: {{ quote .Values.runDir }}, type: DirectoryOrCreate}}
         - {name: state, hostPath: {path: {{ quote .Values.stateDir }}, type: DirectoryOrCreate}}
+        {{- /* A missing Secret must not keep the daemon from serving volumes. The daemon then closes what the Secret protects. */}}
+        {{- with $http.usersSecret }}
+        - {name: http-users, secret: {secretName: {{ quote . }}, optional: true, defaultMode: 0400}}
+        {{- end }}
+        {{- with $http.tlsSecret }}
+        - name: http-tls
+          secret:
+            secretName: {{ quote . }}
+            optional: true
+            defaultMode: 0400
+            items: [{key: tls.crt, path: server-cert.pem}, {key: tls.key, path: server-key.pem}]
+        {{- end }}
         - {name: kubelet, hostPath: {path: {{ quote .Values.kubeletDir }}, type: Directory}}
         {{- range $index, $pool := .Values.pools }}
         - {name: pool-{{ $index }}, hostPath: {path: {{ quote $pool.directory }}, type: DirectoryOrCreate}}

@@ -1,0 +1,1 @@
+../../../share/alerts.yml
