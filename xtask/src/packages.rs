@@ -408,6 +408,7 @@ pub(crate) fn install_kubernetes() -> Result<()> {
         ("python3-pip", &["/usr/bin/pip3"]),
         ("age", &["/usr/bin/age"]),
         ("procps", &["/usr/bin/pgrep"]),
+        ("curl", &["/usr/bin/curl"]),
         ("postgresql-15", &["/usr/lib/postgresql/15/bin/postgres"]),
     ])?;
     let tools = std::path::absolute("target/kubernetes/tools")?;

@@ -13,8 +13,10 @@ mod lab;
 mod member_states;
 mod members;
 mod migration;
+mod monitoring;
 mod node_loss;
 mod nomad;
+mod permissions;
 mod restarts;
 #[path = "../grpc/s3_server.rs"]
 mod s3_server;

@@ -47,18 +47,28 @@ pub(crate) fn exec(name: &str, script: &str) -> String {
     try_cluster(&["kubectl", "exec", name, "--", "sh", "-ec", script], "").unwrap()
 }
 
+/// Sends a request with further header lines, and with a body unless that is null. Returns the reply's status and body.
+#[track_caller]
+pub(crate) fn request(method: &str, path: &str, headers: &str, body: &Value) -> (u16, String) {
+    let mut stream = UnixStream::connect(directory().join("api.sock")).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let body = if body.is_null() { String::new() } else { body.to_string() };
+    let kind = if method == "PATCH" { "merge-patch+json" } else { "json" };
+    let headers = format!("{headers}Content-Type: application/{kind}\r\nContent-Length: {}\r\n", body.len());
+    stream.write_all(format!("{method} {path} HTTP/1.0\r\nHost: localhost\r\n{headers}\r\n{body}").as_bytes()).unwrap();
+    let mut reply = String::new();
+    stream.read_to_string(&mut reply).unwrap();
+    let (head, body) = reply.split_once("\r\n\r\n").expect("the reply is complete");
+    (head.split(' ').nth(1).unwrap().parse().unwrap(), body.into())
+}
+
 /// The object at a path of the API, or null if there is none.
 #[track_caller]
 pub(crate) fn get(path: &str) -> Value {
-    let mut stream = UnixStream::connect(directory().join("api.sock")).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    write!(stream, "GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
-    let mut reply = String::new();
-    stream.read_to_string(&mut reply).unwrap();
-    match (reply.split(' ').nth(1), reply.split_once("\r\n\r\n")) {
-        (Some("200"), Some((_, body))) => serde_json::from_str(body).unwrap(),
-        (Some("404"), _) => Value::Null,
-        _ => panic!("GET {path}: {reply}"),
+    match request("GET", path, "", &Value::Null) {
+        (200, body) => serde_json::from_str(&body).unwrap(),
+        (404, _) => Value::Null,
+        (status, body) => panic!("GET {path}: {status} {body}"),
     }
 }
 

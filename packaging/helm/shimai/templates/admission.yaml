@@ -103,17 +103,18 @@ validations:
     expression: oldObject.spec.driver == 'csi.shimai' && object.spec == oldObject.spec
 {{- end }}
 
-{{- define "shimai.policy.config-maps" -}}
+{{- define "shimai.policy.records" -}}
 matchConstraints:
   resourceRules:
     - {apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [configmaps]}
+    - {apiGroups: [coordination.k8s.io], apiVersions: [v1], operations: [CREATE], resources: [leases]}
 validations:
-  - message: shimai-csi may create only the ConfigMap shimai-cluster
-    expression: object.metadata.name == 'shimai-cluster'
+  - message: shimai-csi may create only the ConfigMap shimai-cluster and the Lease shimai-controllers
+    expression: "object.metadata.name == (request.kind.kind == 'Lease' ? 'shimai-controllers' : 'shimai-cluster')"
 {{- end }}
 
 {{- if include "shimai.hasPolicies" . }}
-{{- range list "metadata" "nodes" "new-pods" "deleted-pods" "volumes" "snapshots" "config-maps" }}
+{{- range list "metadata" "nodes" "new-pods" "deleted-pods" "volumes" "snapshots" "records" }}
 {{ include "shimai.policy" (print "shimai-csi-" .) }}
   matchConditions:
     - name: driver
