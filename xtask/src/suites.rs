@@ -22,7 +22,6 @@ const SKIP_DISASTER_DATABASE: &str = "--skip=disaster_database::";
 pub(crate) const SKIP_REPORTS: &str = "--skip=reports::";
 pub(crate) const SKIP_LARGE_CONFIGURATIONS: &str = "--skip=large_configurations::";
 const SKIP_COPY_TORTURE: &str = "--skip=torture::three_copies::";
-const SKIP_POD_PROMOTIONS: &str = "--skip=pod_restarts::promotions_";
 
 /// Each of these emulates a machine for four minutes. `full kubernetes` runs them.
 const SKIP_POD_DEVICES: &str = "--skip=survive_a_pod_restart";
@@ -110,7 +109,6 @@ pub(crate) const CLUSTER: Suite = Suite {
         SKIP_REPORTS,
         SKIP_LARGE_CONFIGURATIONS,
         SKIP_COPY_TORTURE,
-        SKIP_POD_PROMOTIONS,
         SKIP_POD_DEVICES,
         SKIP_RELEASED_BACKUPS,
         SKIP_SATURATION,
@@ -160,8 +158,7 @@ pub(crate) const BASIC_CLUSTER: Suite = Suite {
 
 /// Runs the cluster tests that fail if a lease lapses, or that need both cores, one at a time.
 pub(crate) fn cluster_alone(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
-    const TESTS: &[&str] =
-        &["reports::", "large_configurations::", "torture::three_copies::", "pod_restarts::promotions_"];
+    const TESTS: &[&str] = &["reports::", "large_configurations::", "torture::three_copies::"];
     run_tests(scope.profile.test(&[&["--test=cluster", "--", "--test-threads=1"], TESTS].concat()))
 }
 

@@ -83,7 +83,7 @@ fn restored_etcd_gets_back_the_volumes_that_it_does_not_know() {
         cluster("save_etcd");
         kubectl("delete pvc deleted");
         apply(&[new_claim("new", "shimai"), new_pod("new", "new", "bravo")]);
-        exec("new", "echo kept | dd of=/data/file conv=fsync");
+        exec("new", "echo kept >/data/file");
         let volume = bound_volume("new");
 
         cluster("restore_etcd");

@@ -7,6 +7,7 @@ mod backups;
 mod benchmarks;
 mod chart;
 mod claims;
+mod cpu_load;
 mod faults;
 mod guide;
 mod lab;

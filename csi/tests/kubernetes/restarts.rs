@@ -8,13 +8,7 @@ use serde_json::json;
 use crate::lab::api::{apply, bound_volume, kubectl, new_class, wait_for_event};
 use crate::lab::machines::kill_in_pods;
 use crate::lab::writer::Writer;
-use crate::lab::{self, daemons, scenario};
-
-fn restart(component: &str, node: &str) {
-    let selection = format!("--selector=app.kubernetes.io/component={component} --field-selector=spec.nodeName={node}");
-    assert!(kubectl(&format!("delete pods --namespace=shimai {selection}")).contains("deleted"));
-    lab::wait_until_healthy();
-}
+use crate::lab::{self, daemons, restart, scenario};
 
 #[test]
 fn restart_of_the_driver_or_of_a_secondarys_daemon_causes_no_error() {

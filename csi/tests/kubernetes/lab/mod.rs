@@ -83,6 +83,13 @@ pub(crate) fn upgrade(arguments: &str) {
     wait_until_healthy();
 }
 
+/// Deletes the pod of one of the chart's components on a node, and waits for the next one.
+pub(crate) fn restart(component: &str, node: &str) {
+    let selection = format!("--selector=app.kubernetes.io/component={component} --field-selector=spec.nodeName={node}");
+    assert!(kubectl(&format!("delete pods --namespace=shimai {selection}")).contains("deleted"));
+    wait_until_healthy();
+}
+
 /// Waits until the running nodes are ready members without taints, and all copies are in sync.
 #[track_caller]
 pub(crate) fn wait_until_healthy() {
