@@ -80,23 +80,58 @@ tokio = { version = "1", features = ["io-util"] }
 
 /// Checks compatibility with each release: its callers of the library, and its programs.
 pub(crate) fn run() -> Result<()> {
-    let prebuilt = std::env::var_os(PROGRAMS_VARIABLE);
-    let programs = std::path::absolute(prebuilt.clone().unwrap_or_else(|| "target/compat/programs".into()))?;
+    let programs = programs_directory()?;
     for release in &RELEASES {
         check_callers(release).with_context(|| {
             format!("the benches and fuzz targets of {} do not compile against the current library", release.version)
         })?;
-        let directory = programs.join(release.version);
-        if prebuilt.is_none() {
-            build_release(release, &directory)?;
-        }
-        for program in ["shimai", "shimaid"].map(|name| directory.join(name)) {
-            ensure!(program.is_file(), "{} does not exist; correct or unset {PROGRAMS_VARIABLE}", program.display());
-        }
+        provide_programs(release)?;
         upgrade_from(release, &programs)?;
     }
     let shared_bucket = ["test", "--locked", "--release", "--test=cluster", "s3_backups::chain_of_release"];
     execute(cargo().args(shared_bucket).env(PROGRAMS_VARIABLE, programs))
+}
+
+/// Builds the image and the chart of the first release that has them, with that release's own script.
+pub(crate) fn build_kubernetes_release() -> Result<()> {
+    let [_, _, release, ..] = &RELEASES;
+    let programs = provide_programs(release)?;
+    let (source, built) = compile(release, "csi/Cargo.toml")?;
+    let shared = std::path::absolute("target/kubernetes")?;
+    let directory = shared.join(format!("release-{}", release.version));
+    fs::create_dir_all(&directory)?;
+    // The script keeps the Debian layer there.
+    fs::create_dir_all(source.join("target"))?;
+    std::os::unix::fs::symlink(&shared, source.join("target/kubernetes"))?;
+    let mut image = Command::new(source.join("packaging/container/build-kubernetes-image"));
+    execute(image.arg(directory.join("shimai-kubernetes.tar")).args(programs).arg(built.join("shimai-csi")))?;
+    let mut chart = Command::new("tar");
+    execute(
+        chart
+            .current_dir(source.join("packaging/helm"))
+            .arg("-czf")
+            .arg(directory.join("shimai-chart.tgz"))
+            .arg("shimai"),
+    )
+}
+
+fn programs_directory() -> Result<PathBuf> {
+    Ok(std::path::absolute(std::env::var_os(PROGRAMS_VARIABLE).unwrap_or_else(|| "target/compat/programs".into()))?)
+}
+
+/// Returns the release's programs, and builds them unless [`PROGRAMS_VARIABLE`] is set.
+fn provide_programs(release: &Release) -> Result<[PathBuf; 2]> {
+    const NAMES: [&str; 2] = ["shimai", "shimaid"];
+    let directory = programs_directory()?.join(release.version);
+    if std::env::var_os(PROGRAMS_VARIABLE).is_none() {
+        let (_, built) = compile(release, "Cargo.toml")?;
+        execute(Command::new("install").current_dir(built).arg("-Dt").arg(&directory).args(NAMES))?;
+    }
+    let programs = NAMES.map(|name| directory.join(name));
+    for program in &programs {
+        ensure!(program.is_file(), "{} does not exist; correct or unset {PROGRAMS_VARIABLE}", program.display());
+    }
+    Ok(programs)
 }
 
 fn check_callers(release: &Release) -> Result<()> {
@@ -135,22 +170,16 @@ fn profiles(manifest: &str) -> String {
     tables.flat_map(|table| ["\n[", table]).collect()
 }
 
-/// Builds the release's programs and copies them to `directory`. A second run finds them up to date.
-fn build_release(release: &Release, directory: &Path) -> Result<()> {
-    let source = &PathBuf::from(format!("target/compat/source-{}", release.version));
-    extract(release, source, &["."])?;
+/// Builds the programs of one of the release's workspaces. Returns the directories of the source and of the programs.
+/// A second run finds them up to date.
+fn compile(release: &Release, manifest: &str) -> Result<(PathBuf, PathBuf)> {
+    let source = PathBuf::from(format!("target/compat/source-{}", release.version));
+    extract(release, &source, &["."])?;
     // Commits can have the same package version and old file times, so in one directory cargo could confuse their builds.
     let target = std::path::absolute(format!("target/compat/build-{}", release.version))?;
-    execute(
-        cargo().current_dir(source).args(["build", "--locked", "--release", "--bins", "--target-dir"]).arg(&target),
-    )?;
-    execute(
-        Command::new("install")
-            .current_dir(target)
-            .arg("-Dt")
-            .arg(directory)
-            .args(["release/shimai", "release/shimaid"]),
-    )
+    let arguments = ["build", "--locked", "--release", "--bins", "--manifest-path", manifest, "--target-dir"];
+    execute(cargo().current_dir(&source).args(arguments).arg(&target))?;
+    Ok((source, target.join("release")))
 }
 
 fn upgrade_from(release: &Release, programs: &Path) -> Result<()> {

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::run::{RunTests, Scope, with_defaults};
 use crate::steps::{cargo_release, cargo_with, run};
-use crate::{dist, lints, packages};
+use crate::{compat, dist, lints, packages};
 
 pub(crate) const MANIFEST: &str = "csi/Cargo.toml";
 
@@ -15,6 +15,9 @@ const CLUSTER: &str = "csi/tests/kubernetes/tools/cluster";
 
 /// The tests that restart the daemon under ublk and NBD devices. The nodes of [`CLUSTER`] have neither.
 const DEVICE_TESTS: &str = "survive_a_pod_restart";
+
+/// The scenario that needs the image of a release, whose build takes as long as that of the current one.
+const UPGRADE_TEST: &str = "released_chart::upgrade_from_the_release_keeps_its_claims";
 
 /// Cargo on the driver. It uses the workspace's target directory, where some dependencies are already built.
 fn cargo(command: &str, arguments: &[&str]) -> Command {
@@ -53,6 +56,11 @@ pub(crate) fn dist() -> Result<()> {
 
 /// Runs the scenarios on Kubernetes and, unless some are named, the device tests in the emulated machine.
 pub(crate) fn full(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
+    let mut names = scope.filter.iter().filter(|word| !word.starts_with('-')).peekable();
+    if names.peek().is_none() || names.any(|name| UPGRADE_TEST.contains(name.as_str())) {
+        packages::install_image_builder()?;
+        compat::build_kubernetes_release()?;
+    }
     let scenarios = on_kubernetes(&["--skip=benchmarks::"], run_tests);
     if scope.filter.is_empty() {
         packages::install_for(|step| step == "cluster")?;

@@ -18,6 +18,7 @@ mod monitoring;
 mod node_loss;
 mod nomad;
 mod permissions;
+mod released_chart;
 mod restarts;
 #[path = "../grpc/s3_server.rs"]
 mod s3_server;

@@ -25,17 +25,26 @@ const LOG_LINES: usize = 60;
 
 /// Runs a scenario on a healthy cluster without claims. Afterwards, deleting its claims must leave no volume and no disk.
 pub(crate) fn scenario(body: fn()) {
+    run_alone([repair, body, reset]);
+}
+
+/// Runs a scenario on a new cluster without the chart.
+pub(crate) fn first_scenario_of_cluster(body: fn()) {
+    run_alone([recreate, body, reset]);
+}
+
+fn repair() {
+    if !machines::is_on("control") || catch_unwind(reset).is_err() {
+        recreate();
+        reset();
+    }
+}
+
+fn run_alone(steps: [fn(); 3]) {
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let started = Instant::now();
-    let result = catch_unwind(|| {
-        if !machines::is_on("control") || catch_unwind(reset).is_err() {
-            recreate();
-            reset();
-        }
-        body();
-        reset();
-    });
+    let result = catch_unwind(|| steps.iter().for_each(|step| step()));
     print!("({} s) ", started.elapsed().as_secs());
     if let Err(panic) = result {
         print_logs();
@@ -115,6 +124,9 @@ pub(crate) fn wait_until_healthy() {
 
 /// Ends all faults, restores the chart's default values, and deletes the objects of the last scenario.
 fn reset() {
+    let driver = api::get("/apis/apps/v1/namespaces/shimai/daemonsets/shimai-csi");
+    let image = driver["spec"]["template"]["spec"]["containers"][0]["image"].as_str();
+    assert!(image.is_none_or(|it| it.ends_with(env!("CARGO_PKG_VERSION"))), "an earlier release is still installed");
     assert!(!machines::is_on(SPARE_NODE), "the spare node is still a member");
     for node in NODES {
         cluster(&if machines::is_on(node) { format!("link {node} up") } else { format!("boot {node}") });
