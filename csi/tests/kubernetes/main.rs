@@ -19,6 +19,7 @@ mod node_loss;
 mod nomad;
 mod permissions;
 mod released_chart;
+mod replacement;
 mod restarts;
 #[path = "../grpc/s3_server.rs"]
 mod s3_server;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use shimai_api::view::{ClusterView, VolumeView};
 use shimai_api::{Client, Reply, Request, Watch};
 
-use super::machines::{NODES, file_system};
+use super::machines::{ALL_NODES, file_system};
 use super::wait_for;
 
 fn call(node: &str, request: Request) -> Option<Reply> {
@@ -32,7 +32,7 @@ pub(crate) fn leader() -> ClusterView {
 #[track_caller]
 pub(crate) fn volumes() -> Vec<VolumeView> {
     wait_for("the catalog", || {
-        NODES.iter().find_map(|node| match call(node, Request::Watch(Watch::default()))? {
+        ALL_NODES.iter().find_map(|node| match call(node, Request::Watch(Watch::default()))? {
             Reply::Storage(view) if !view.is_stale => Some(view.volumes),
             _ => None,
         })

@@ -11,6 +11,8 @@ use nix::unistd::Pid;
 pub(crate) const NODES: [&str; 3] = ["alpha", "bravo", "charlie"];
 /// A node that is off unless a scenario adds it.
 pub(crate) const SPARE_NODE: &str = "delta";
+/// All nodes that `tools/cluster` can boot.
+pub(crate) const ALL_NODES: [&str; 6] = ["alpha", "bravo", "charlie", SPARE_NODE, "echo", "foxtrot"];
 
 /// The root of the repository.
 pub(crate) fn root() -> PathBuf {
@@ -55,7 +57,7 @@ pub(crate) fn is_on(machine: &str) -> bool {
 }
 
 pub(crate) fn running_nodes() -> Vec<&'static str> {
-    NODES.into_iter().chain([SPARE_NODE]).filter(|node| is_on(node)).collect()
+    ALL_NODES.into_iter().filter(|node| is_on(node)).collect()
 }
 
 /// All files below a directory.

@@ -33,6 +33,11 @@ pub(crate) fn first_scenario_of_cluster(body: fn()) {
     run_alone([recreate, body, reset]);
 }
 
+/// Like [`scenario`], for one whose changes cannot be undone. It then removes the cluster.
+pub(crate) fn last_scenario_of_cluster(body: fn()) {
+    run_alone([repair, body, || drop(cluster("down"))]);
+}
+
 fn repair() {
     if !machines::is_on("control") || catch_unwind(reset).is_err() {
         recreate();
@@ -160,7 +165,7 @@ fn print_logs() {
         let words: Vec<_> = ["on", "control", "timeout", "20"].into_iter().chain(command.split(' ')).collect();
         print_tail(command, &machines::try_cluster(&words, "").unwrap_or_else(|error| error.to_string()));
     }
-    for node in NODES.into_iter().chain([SPARE_NODE]) {
+    for node in machines::ALL_NODES {
         let home = machines::directory().join(node);
         for log in machines::files(&home.join("log/pods"))
             .into_iter()
