@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use shimai_csi::{Driver, DriverOptions, grpc, kubernetes};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -15,13 +15,13 @@ use tracing_subscriber::util::SubscriberInitExt;
 #[command(version, subcommand_negates_reqs = true)]
 struct Arguments {
     #[command(flatten)]
-    driver: Option<DriverOptions>,
+    driver: DriverOptions,
     #[command(flatten)]
-    sockets: Option<grpc::Sockets>,
+    sockets: grpc::Sockets,
     #[command(flatten)]
     kubernetes: kubernetes::Options,
     #[command(subcommand)]
-    command: Option<Command>,
+    _command: Option<Command>,
 }
 
 #[derive(Subcommand)]
@@ -34,12 +34,28 @@ enum Command {
     Backups(kubernetes::BackupsOptions),
 }
 
+enum Invocation {
+    Server(Box<Arguments>),
+    Command(Command),
+}
+
+impl Invocation {
+    /// A subcommand is read alone, because the environment can give some of the server's options without the required ones.
+    fn parse() -> Result<Self, clap::Error> {
+        let matches = Arguments::command().try_get_matches()?;
+        Ok(match matches.subcommand() {
+            Some(_) => Self::Command(Command::from_arg_matches(&matches)?),
+            None => Self::Server(Box::new(Arguments::from_arg_matches(&matches)?)),
+        })
+    }
+}
+
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let invocation = Invocation::parse().unwrap_or_else(|error| error.exit());
     // kube logs each failed request without its subject. The controllers report those errors themselves.
     let targets = Targets::new().with_default(LevelFilter::INFO).with_target("kube", LevelFilter::OFF);
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_target(false).finish().with(targets).init();
-    match run(arguments) {
+    match run(invocation) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("shimai-csi: {error}");
@@ -48,26 +64,28 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
+fn run(invocation: Invocation) -> Result<(), Box<dyn Error>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let result = runtime.block_on(serve(arguments));
+    let result = runtime.block_on(serve(invocation));
     // A thread may be waiting for a hung mount. The caller repeats what is unfinished.
     runtime.shutdown_background();
     result
 }
 
-async fn serve(arguments: Arguments) -> Result<(), Box<dyn Error>> {
-    let (driver, sockets) = match (arguments.command, arguments.driver.zip(arguments.sockets)) {
-        (Some(Command::Ready(options)), _) => return Ok(kubernetes::check_ready(&Driver::new(options)).await?),
-        (Some(Command::Backups(options)), _) => return Ok(kubernetes::print_backups(&options).await?),
-        (Some(Command::WaitForImage), _) => return Ok(kubernetes::wait_for_image().await?),
-        (None, Some((options, sockets))) => (Driver::new(options), sockets),
-        (None, None) => unreachable!("clap requires an option of each group"),
+async fn serve(invocation: Invocation) -> Result<(), Box<dyn Error>> {
+    let arguments = match invocation {
+        Invocation::Command(Command::Ready(options)) => {
+            return Ok(kubernetes::check_ready(&Driver::new(options)).await?);
+        }
+        Invocation::Command(Command::Backups(options)) => return Ok(kubernetes::print_backups(&options).await?),
+        Invocation::Command(Command::WaitForImage) => return Ok(kubernetes::wait_for_image().await?),
+        Invocation::Server(arguments) => *arguments,
     };
+    let driver = Driver::new(arguments.driver);
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
 
     tokio::select! {
-        result = grpc::serve(&sockets, driver.clone()) => result?,
+        result = grpc::serve(&arguments.sockets, driver.clone()) => result?,
         result = kubernetes::run(arguments.kubernetes, driver) => result?,
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}

@@ -14,6 +14,7 @@ async fn driver_registers_keeps_its_sockets_and_removes_them_at_exit() {
     let second = machine.sh(&format!("! '{}' --endpoint ~/csi.sock 2>&1", env!("CARGO_BIN_EXE_shimai-csi")));
     assert!(second.contains("already in use"), "{second}");
     assert_eq!(machine.sh("stat -c %a ~/csi.sock"), "600");
+    machine.sh(&format!("env -u SHIMAI_NODE '{}' ready --node n1", env!("CARGO_BIN_EXE_shimai-csi")));
 
     // The kubelet sends the socket's path as the authority.
     let authority = machine.path("csi@shimai.sock").display().to_string().replace('/', "%2F");
