@@ -15,6 +15,10 @@ const OUTPUT_WORDS_MAX: usize = 100;
 pub(super) enum HostError {
     #[error("cannot {verb} {path}: {error}")]
     Io { verb: &'static str, path: PathBuf, error: io::Error },
+    #[error(
+        "cannot create the mount point {0}, because the driver does not see its parent; on Kubernetes, set the chart's kubeletDir to the kubelet's --root-dir"
+    )]
+    NoParent(PathBuf),
     #[error("{program} has failed ({status}): {output}")]
     Program { program: PathBuf, status: ExitStatus, output: String },
 }

@@ -59,11 +59,12 @@ pub(super) async fn create_point(path: &Path, is_file: bool) -> Result<(), HostE
     on_path("create the mount point", path, move |path| match if_found(path.symlink_metadata())? {
         // The mount would appear under another path, and never be found again.
         Some(existing) if existing.is_symlink() => Err(std::io::Error::other("it is a symbolic link")),
-        Some(_) => Ok(()),
-        None if is_file => fs::File::create_new(path).map(drop),
-        None => fs::create_dir(path),
+        Some(_) => Ok(Some(())),
+        None if is_file => if_found(fs::File::create_new(path).map(drop)),
+        None => if_found(fs::create_dir(path)),
     })
-    .await
+    .await?
+    .ok_or_else(|| HostError::NoParent(path.into()))
 }
 
 /// Unmounts and removes a mount point. It never removes data.
@@ -132,6 +133,15 @@ fn unescape(text: &str) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn mount_point_outside_the_drivers_directories_names_the_charts_value() {
+        let directory = tempfile::tempdir().unwrap();
+        for is_file in [false, true] {
+            let error = create_point(&directory.path().join("absent/mount"), is_file).await.unwrap_err();
+            assert!(error.to_string().contains("kubeletDir"), "{error}");
+        }
+    }
 
     #[test]
     fn line_with_escapes_and_optional_fields_is_parsed() {
