@@ -137,6 +137,7 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
     if invocation.no_programs {
         shimai_io::configured_programs::forbid();
     }
+    crate::storage::pools::PoolLimits::new(&invocation).install();
     invocation.checksum_memory.into_iter().for_each(|mib| shimai_engine::set_checksum_cache_bytes(mib << 20));
     let Invocation { arguments, nbd_shared_listen, io_backend, device_front_end, device_timeout, pod_mode, .. } =
         invocation;

@@ -139,6 +139,12 @@ pub struct Invocation {
     /// Run no resource agents, handlers, alerts, fence agents or other configured programs; volumes and virtual IPs still work
     #[arg(long, env = "SHIMAI_NO_PROGRAMS")]
     pub no_programs: bool,
+    /// Pools on the file system of DIR leave this share of it free, for other programs; can be repeated
+    #[arg(long, value_name = "DIR=PERCENT", value_parser = KeepFree::parse)]
+    pub(crate) keep_free: Vec<KeepFree>,
+    /// Refuse to set up this directory pool on the file system of / or /var, as when its disk is not mounted; can be repeated
+    #[arg(long, value_name = "POOL")]
+    pub(crate) dedicated_pool: Vec<String>,
     /// Only check the options, and exit; `shimai replace-daemon` asks the installed program this way
     #[arg(long, hide = true)]
     pub check_replacement: bool,
@@ -152,6 +158,8 @@ impl From<Arguments> for Invocation {
             io_backend: None,
             checksum_memory: None,
             no_programs: false,
+            keep_free: Vec::new(),
+            dedicated_pool: Vec::new(),
             check_replacement: false,
             device_front_end: FrontEnd::Auto,
             pod_mode: false,
@@ -168,6 +176,25 @@ impl Arguments {
             client_bytes: self.nbd_client_memory << 20,
             idle: self.nbd_idle_timeout.map(|seconds| Duration::from_secs(seconds.into())),
         }
+    }
+}
+
+/// The share of a directory's file system that pools leave free.
+#[derive(Clone, Debug)]
+pub(crate) struct KeepFree {
+    pub(crate) directory: PathBuf,
+    pub(crate) percent: u8,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("expected an existing directory and a percentage up to 90, such as /var/lib/kubelet=25")]
+struct KeepFreeError;
+
+impl KeepFree {
+    fn parse(text: &str) -> Result<Self, KeepFreeError> {
+        let (directory, percent) = text.rsplit_once('=').ok_or(KeepFreeError)?;
+        let parsed = Self { directory: directory.into(), percent: percent.parse().map_err(|_| KeepFreeError)? };
+        if parsed.percent <= 90 && parsed.directory.is_dir() { Ok(parsed) } else { Err(KeepFreeError) }
     }
 }
 
@@ -191,5 +218,13 @@ mod tests {
     #[test]
     fn the_definitions_are_consistent() {
         Invocation::command().debug_assert();
+    }
+
+    #[test]
+    fn keep_free_needs_a_directory_and_a_percentage() {
+        assert_eq!(KeepFree::parse("/=90").unwrap().percent, 90);
+        for text in ["/", "25", "=25", "/=", "/=91", "/=-1", "/dev/null=25"] {
+            assert!(KeepFree::parse(text).is_err(), "{text}");
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! A pool of files in a directory. They are preallocated, or sparse in a thin pool.
 //!
 //! The free space excludes what the preallocated volumes can still consume: their holes, and the extents that they share
-//! with snapshots. On Btrfs and on the file system of the cluster log it also excludes a reserve.
+//! with snapshots. On Btrfs, on the file system of the cluster log and under `--keep-free`, it also excludes a reserve.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
@@ -80,7 +80,8 @@ impl DirectoryPool<'_> {
             Some(other) if other != self.name && self.storage.kinds.contains_key(&other) => {
                 Err(PoolError::DirectoryTaken { path: self.path.clone(), other })
             }
-            marked => Ok(marked.is_some_and(|name| name == self.name)),
+            Some(name) if name == self.name => Ok(true),
+            _ => self.storage.limits.check_disk(self.name, existing).map(|()| false),
         }
     }
 
@@ -182,7 +183,8 @@ impl DirectoryPool<'_> {
         let for_log = if self.is_beside_log(path) { reserve(total) } else { 0 };
         // Small writes split preallocated extents, and Btrfs takes the space for their records from the same supply.
         let for_metadata = if File::open(path).is_ok_and(file_system_kind::is_btrfs) { total / 20 } else { 0 };
-        Ok((total.saturating_sub(for_log + for_metadata), available.saturating_sub(for_log + for_metadata)))
+        let reserved = for_log.max(self.storage.limits.reserve(path, total)) + for_metadata;
+        Ok((total.saturating_sub(reserved), available.saturating_sub(reserved)))
     }
 
     /// Allocates the holes of a volume's disk, which release 0.2.0 punched for trims and resyncs. It changes no data.

@@ -38,6 +38,10 @@ pub(crate) enum PoolError {
     DaemonDirectory { path: PathBuf },
     #[error("shimaid does not run as root and cannot write to {0}; run `shimai run-as-root` on that node")]
     DirectoryNeedsRoot(PathBuf),
+    #[error(
+        "pool {pool} needs a dedicated disk, but {path} is on the system's disk; mount the pool's disk there, and restart shimaid if it runs in a container"
+    )]
+    OnSystemDisk { pool: String, path: PathBuf },
     #[error("{path} is already the directory of pool {other}")]
     DirectoryTaken { path: PathBuf, other: String },
     #[error("{} is missing; mount the pool's file system, or set up a new one with `shimai pool create {} --dir {}`", .marker.display(), .pool, .arguments)]
@@ -94,6 +98,7 @@ impl PoolError {
             }
             Self::DirectoryTaken { .. } | Self::Locked { .. } => ErrorKind::InUse,
             Self::DirectoryNeedsRoot(_)
+            | Self::OnSystemDisk { .. }
             | Self::LvmNeedsRoot
             | Self::Lvm(LvmError::Missing | LvmError::Failed { .. }) => ErrorKind::Refused,
             _ => ErrorKind::Failed,

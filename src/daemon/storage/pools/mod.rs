@@ -13,6 +13,7 @@ mod copy;
 mod descriptions;
 mod directory;
 mod error;
+mod limits;
 mod lvm;
 mod lvm_report;
 mod responsiveness;
@@ -41,6 +42,7 @@ use self::directory::DirectoryPool;
 pub(crate) use self::directory::check_writable;
 pub(crate) use self::error::PoolError;
 use self::error::failed;
+pub(crate) use self::limits::PoolLimits;
 use self::lvm::LvmPool;
 pub(crate) use self::responsiveness::{HungPool, PoolCalls, RESPONSE_TIMEOUT};
 pub(crate) use self::resync_room::{limit_resyncs, resync_problem};
@@ -63,6 +65,7 @@ pub(crate) struct PoolStorage {
     kinds: BTreeMap<String, PoolKind>,
     /// The disks of snapshots. They are never written, so no space is set aside for them.
     snapshots: BTreeSet<DiskId>,
+    limits: PoolLimits,
 }
 
 /// The initial data of a new disk.
@@ -107,7 +110,7 @@ impl PoolStorage {
         let snapshots = snapshots.flat_map(Snapshot::disks).map(|(_, disk)| disk.id).collect();
         // Disk paths go into the cluster log, so they must not depend on the working directory.
         let state_dir = std::path::absolute(state_dir).unwrap_or_else(|_| state_dir.to_owned());
-        Self { name: pool.to_owned(), state_dir, kinds, snapshots }
+        Self { name: pool.to_owned(), state_dir, kinds, snapshots, limits: PoolLimits::installed() }
     }
 
     fn backend(&self) -> Result<Backend<'_>, PoolError> {

@@ -165,6 +165,34 @@ fn set_up_refuses_the_daemons_directories_and_a_missing_parent() {
     assert_eq!(fs::read_dir(fixture.dir.path().join("state/cluster")).unwrap().count(), 0);
 }
 
+fn limits(options: &[&str]) -> PoolLimits {
+    PoolLimits::new(&clap::Parser::parse_from([&["shimaid"], options].concat()))
+}
+
+#[test]
+fn pool_leaves_the_largest_share_that_is_kept_free_on_its_own_file_system() {
+    let mut fixture = Fixture::new();
+    let found = nix::sys::statvfs::statvfs(fixture.dir.path()).unwrap();
+    let total = found.blocks() * found.fragment_size();
+    let [none, half] = [0, 50].map(|percent| format!("--keep-free={}={percent}", fixture.dir.path().display()));
+    for (options, kept) in
+        [([none.as_str(), "--keep-free=/proc=90"], 0), ([half.as_str(), none.as_str()], total / 100 * 50)]
+    {
+        fixture.storage.limits = limits(&options);
+        let usage = fixture.storage.usage().unwrap();
+        assert_eq!(usage.total, total - reserve(total).max(kept));
+        assert!(usage.free <= usage.total);
+    }
+}
+
+#[test]
+fn only_a_dedicated_pool_is_refused_on_the_systems_disk() {
+    let limits = limits(&["--dedicated-pool=fast"]);
+    assert!(matches!(limits.check_disk("fast", Path::new("/")), Err(PoolError::OnSystemDisk { .. })));
+    limits.check_disk("fast", Path::new("/proc")).unwrap();
+    limits.check_disk("other", Path::new("/")).unwrap();
+}
+
 #[test]
 fn pool_beside_the_cluster_log_leaves_a_reserve() {
     assert_eq!([reserve(1 << 30), reserve(20 << 30), reserve(1 << 40)], [256 * MIB, 1024 * MIB, 2048 * MIB]);
