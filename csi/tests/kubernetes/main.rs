@@ -18,6 +18,7 @@ mod monitoring;
 mod node_loss;
 mod nomad;
 mod permissions;
+mod pools;
 mod released_chart;
 mod replacement;
 mod restarts;

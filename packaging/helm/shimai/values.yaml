@@ -11,6 +11,9 @@ stateDir: /var/lib/shimai
 runDir: /run/shimai
 kubeletDir: /var/lib/kubelet
 
+# Pools on the file system of kubeletDir leave this share of it free. A default kubelet evicts pods below 10 to 15 %.
+keepFreePercent: 25
+
 # The nodes that become members. A pod with a shimai volume can run only on these, so give it the same selector.
 # A daemon stops at once when its node no longer matches, so annotate the Node with csi.shimai/evacuate=true and drain it first.
 nodeSelector: {}
@@ -39,7 +42,8 @@ driver:
 
 # Pools besides `default`. `thin` makes sparse files. Without `nodes`, a pool is on all nodes.
 # Keep a pool in this list until `shimai pool delete` has removed it: the daemons see only the listed directories.
-#   - {name: fast, directory: /mnt/nvme, thin: false, nodes: [alpha, bravo, charlie]}
+# With `dedicated`, a node on which no disk is mounted there gets an event, instead of a pool on its system disk.
+#   - {name: fast, directory: /mnt/nvme, dedicated: true, thin: false, nodes: [alpha, bravo, charlie]}
 pools: []
 
 # The most members that vote: 3 or 5.

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use shimai_api::view::{ClusterView, VolumeView};
-use shimai_api::{Client, Reply, Request, Watch};
+use shimai_api::view::{ClusterView, PoolView, VolumeView};
+use shimai_api::{Client, Reply, Request, Selection, Watch};
 
 use super::machines::{ALL_NODES, file_system};
 use super::wait_for;
@@ -42,4 +42,13 @@ pub(crate) fn volumes() -> Vec<VolumeView> {
 #[track_caller]
 pub(crate) fn volume(name: &str) -> VolumeView {
     wait_for(name, || volumes().into_iter().find(|volume| volume.name == name))
+}
+
+/// The pools of all nodes, as they measure them now.
+#[track_caller]
+pub(crate) fn pools() -> Vec<PoolView> {
+    wait_for("the pools", || match call(&leader().node, Request::Pools(Selection::default()))? {
+        Reply::Pools(list) => Some(list.items),
+        _ => None,
+    })
 }

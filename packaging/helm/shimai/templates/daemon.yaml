@@ -54,6 +54,14 @@ spec:
             - --pod-mode
             - --no-programs
             - --device-front-end={{ .Values.daemon.frontEnd }}
+            {{- with dig "keepFreePercent" 25 .Values.AsMap | int }}
+            - {{ printf "--keep-free=%s=%d" $.Values.kubeletDir . | quote }}
+            {{- end }}
+            {{- range .Values.pools }}
+            {{- if .dedicated }}
+            - --dedicated-pool={{ .name }}
+            {{- end }}
+            {{- end }}
             {{- if $http }}
             - {{ printf "--http-listen=%s:%s" ($http.address | default "0.0.0.0") (include "shimai.httpPort" .) | quote }}
             {{- range list "" ".svc" ".svc.cluster.local" }}
