@@ -31,6 +31,10 @@ fn spawn_pod(cluster: &Machines) {
 
 fn stop_pod(cluster: &Machines) {
     cluster.sh(0, &format!("kill $({FIRST_PROCESS})"));
+    wait_for_announced_exit(cluster);
+}
+
+fn wait_for_announced_exit(cluster: &Machines) {
     cluster.wait(0, "test -s /run/exit");
     cluster.sh(0, "grep -x 0 /run/exit; test -e /run/shimai/replacement.json; ! shimai ready");
 }
@@ -65,6 +69,27 @@ fn promotions_continue_with_and_without_a_local_copy_while_a_member_is_offline()
     cluster.wait(0, "shimai ready");
     assert_eq!(promotions(&cluster, "single behind remote"), before);
     cluster.sh(0, "cmp -n 4M /run/written /run/shimai/../state/pools/default/behind*.img");
+}
+
+#[test]
+fn promotions_continue_although_the_pod_is_stopped_while_the_cluster_has_no_leader() {
+    let cluster = with_pod(3);
+    cluster.sh(0, "shimai volume create own --size 4M --copies 3; shimai volume create other --size 4M --copies 3");
+    cluster.wait(0, "shimai volume move own alpha; shimai volume move other bravo");
+    let before = promotions(&cluster, "own");
+    let signal_others = |signal| [1, 2].map(|side| cluster.sh(side, &format!("kill -{signal} $(pgrep -x shimaid)")));
+    let log = "/run/shimai/../shimaid.log";
+    let earlier_lines = cluster.sh(0, &format!("wc -l <{log}"));
+    signal_others("STOP");
+    // A member loses its leader sooner than it reports a path.
+    cluster.wait(0, &format!("tail -n +{} {log} | grep 'path: down (no reply'", earlier_lines.trim()));
+    cluster.sh(0, &format!("kill $({FIRST_PROCESS})"));
+    cluster.wait(0, &format!("test -s /run/exit || grep 'waiting for quorum, to announce' {log}"));
+    signal_others("CONT");
+    wait_for_announced_exit(&cluster);
+    start_pod(&cluster);
+    cluster.sh(0, "shimai wait-resume");
+    assert_eq!(promotions(&cluster, "own"), before);
 }
 
 #[test]

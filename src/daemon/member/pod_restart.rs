@@ -9,6 +9,7 @@ use shimai_cluster::controller::REPLACEMENT_TIMEOUT;
 use shimai_engine::ResumeFile;
 use shimai_io::clock;
 use shimai_io::task::boxed;
+use shimai_manager::Manager;
 use shimai_manager::agents::{flush_device, local_devices, stop_file_system_calls};
 use shimai_model::time::Instant;
 use tokio::task::JoinSet;
@@ -21,6 +22,9 @@ use crate::host::membership;
 
 /// How long the preparation may take. The devices are served meanwhile.
 const PREPARATION_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long the announcement may wait for a leader and for its commit. Without quorum, the devices fail after 12 s.
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(9);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -77,19 +81,45 @@ fn resume_file(node: &Node, name: &str) -> Option<ResumeFile> {
 
 /// Returns the deadline for the next daemon, if the cluster waits for it.
 async fn announce(node: &Node) -> Option<Instant> {
-    let deadline = clock::now() + REPLACEMENT_TIMEOUT;
-    let is_announced = match node.try_manager() {
-        _ if node.resumptions.is_running() => false,
-        Some(manager) => manager.announce_exit().await,
-        None => !membership::is_member(node),
+    let deadline = match node.try_manager() {
+        _ if node.resumptions.is_running() => return None,
+        Some(manager) => announce_to_cluster(node, &manager).await?,
+        None if membership::is_member(node) => return None,
+        None => clock::now() + REPLACEMENT_TIMEOUT,
     };
-    if !is_announced {
-        return None;
-    }
     let resources = running_resources(node).into_iter().map(|running| {
         let name = running.name();
         (name.to_owned(), handed_resource(node, name, resume_file(node, name).is_some()))
     });
     let written = Handover::new(deadline, resources.collect()).write(node.run_dir());
     written.inspect_err(|error| tracing::warn!("cannot use the run directory: {error}")).ok().map(|()| deadline)
+}
+
+/// Busy nodes often have an election or a slow commit. A Primary waits for those, because other nodes take its volumes after an
+/// exit that is not announced.
+async fn announce_to_cluster(node: &Node, manager: &Manager) -> Option<Instant> {
+    let is_primary = || node.names().iter().any(|name| resume_file(node, name).is_some());
+    if !manager.has_joined() && is_primary() {
+        tracing::info!("waiting for quorum, to announce the replacement");
+    }
+    // It counts from before the first announcement that can reach the log, so the other members wait longer than that.
+    let mut deadline = clock::now() + REPLACEMENT_TIMEOUT;
+    let attempts = async {
+        while !manager.has_joined() && is_primary() {
+            sleep(POLL_INTERVAL).await;
+            deadline = clock::now() + REPLACEMENT_TIMEOUT;
+        }
+        loop {
+            let is_announced = manager.announce_exit().await;
+            if is_announced || !is_primary() {
+                return is_announced;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let is_announced = match timeout(ANNOUNCEMENT_TIMEOUT, attempts).await {
+        Ok(is_announced) => is_announced,
+        Err(_) => manager.awaited_nodes().await.iter().any(|it| it == node.name()),
+    };
+    is_announced.then_some(deadline)
 }
