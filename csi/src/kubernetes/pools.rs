@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use shimai_api::action::CreatePool;
-use shimai_api::view::{ClusterView, PoolKind, StorageView};
+use shimai_api::view::{ClusterView, NodeState, PoolKind, StorageView};
 use shimai_api::{Action, ChangeOptions, build};
 
 use super::cache::Objects;
@@ -25,12 +25,13 @@ fn is_mounted(pods: &Objects<Pod>, node: &str, kind: &PoolKind) -> bool {
     })
 }
 
-/// The online nodes that should have a pool, and do not.
+/// The online nodes that should have a pool, and do not. A node that gets no copies need not have the disk.
 fn missing_nodes<'a>(pool: &CreatePool, cluster: &'a ClusterView, storage: &StorageView) -> Vec<&'a String> {
     let has_pool =
         |node: &String| storage.pools.iter().any(|it| (&it.name, &it.kind, &it.node) == (&pool.name, &pool.kind, node));
     let online = cluster.members.iter().filter(|it| it.is_online && !it.is_being_replaced && !it.is_arbiter);
     online
+        .filter(|it| !matches!(it.storage, Some(NodeState::AttachOnly | NodeState::Leaving)))
         .map(|it| &it.name)
         .filter(|node| (pool.nodes.is_empty() || pool.nodes.contains(node)) && !has_pool(node))
         .collect()
@@ -66,6 +67,9 @@ mod tests {
         let storage = parse(json!({ "pools": [{ "name": "fast", "kind": pool().kind, "node": "a" }] }));
         assert_eq!(missing_nodes(&pool(), &cluster("abCd"), &storage), ["b", "d"]);
         assert_eq!(missing_nodes(&with(pool(), "/nodes", json!(["a", "d", "e"])), &cluster("abCd"), &storage), ["d"]);
+        let mut with_worker = cluster("abCd");
+        with_worker.members[1].storage = Some(NodeState::AttachOnly);
+        assert_eq!(missing_nodes(&pool(), &with_worker, &storage), ["d"]);
     }
 
     #[test]
