@@ -41,8 +41,9 @@ use super::handle::{Control, EngineError, ResourceMailbox};
 use super::nbd::access::{NbdTls, Origin, not_exported};
 use super::nbd::client::NEGOTIATION_TIMEOUT;
 use super::nbd::export_connections::{ExportConnection, ExportPeer};
+use super::nbd::listener::EXPORT_CLIENT_OPTIONS;
 use super::nbd::registry::SessionGuard;
-use super::nbd::server::{EXPORT_CLIENT_OPTIONS, RESERVED_PERCENT};
+use super::nbd::server::RESERVED_PERCENT;
 
 /// Clients that may negotiate at once. Beyond that the oldest is closed, so silent connections keep nobody out.
 const NEGOTIATING_MAX: usize = 1024;

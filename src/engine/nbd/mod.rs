@@ -7,6 +7,7 @@ pub(super) mod clients;
 pub(super) mod export_connections;
 pub(super) mod exports;
 pub(super) mod forwarded;
+pub(super) mod listener;
 pub(super) mod registry;
 pub(super) mod server;
 pub(super) mod snapshot_reader;

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use shimai_io::buffer::BufferPool;
@@ -31,6 +30,7 @@ use super::block_status::BlockStatusQueue;
 use super::client::{NbdClient, OpenExport, request_id, split_request_id};
 use super::clients::NbdClients;
 use super::exports::Exports;
+use super::listener::{CLIENT_OPTIONS, EXPORT_CLIENT_OPTIONS, NbdListener};
 use super::registry::ClientRegistry;
 use super::translation::{Dispatch, errno, translate};
 use super::unaligned::WriteSerializer;
@@ -55,61 +55,6 @@ const SCARCE_PERCENT: u64 = 50;
 /// The number of negotiating clients kept when descriptors are scarce. It is enough for a program that opens several
 /// connections at once.
 const NEGOTIATING_MAX: usize = 16;
-
-/// The socket options for TCP clients. A host that vanished would otherwise keep the volume open, and so the node
-/// Primary, forever. Keepalive probes start after 30 s of silence, and the connection is dropped after 60 s. This also
-/// drops a live client that reads no replies for a minute.
-const CLIENT_OPTIONS: StreamOptions = StreamOptions {
-    send_buffer: None,
-    receive_buffer: None,
-    keepalive: Some(Duration::from_secs(30)),
-    user_timeout: Some(Duration::from_secs(60)),
-};
-
-/// The socket options on the export port. A connection that the client has given up keeps its next one out, until a probe finds that.
-pub(crate) const EXPORT_CLIENT_OPTIONS: StreamOptions =
-    StreamOptions { keepalive: Some(Duration::from_secs(5)), ..CLIENT_OPTIONS };
-
-/// A listening socket for NBD clients.
-#[derive(Debug)]
-struct NbdListener {
-    socket: Descriptor,
-    listen_address: NbdListen,
-    /// Whether the socket was passed in by another process, which keeps it.
-    is_inherited: bool,
-    /// Whether an accept, or the pause after a failed one, is in flight.
-    is_waiting: bool,
-}
-
-impl NbdListener {
-    fn open(listen_address: &NbdListen) -> Result<Self, EngineError> {
-        let socket = match listen_address {
-            NbdListen::Unix(path) => unix::listener(path)?,
-            NbdListen::Tcp(address) => tcp::freebind_listener(*address, &CLIENT_OPTIONS)?,
-            NbdListen::Vsock(port) => listeners::vsock(*port)
-                .map_err(|source| EngineError::System { action: "listen on --nbd-vsock", source })?,
-        };
-        // Replace port 0 with the port that the kernel assigned.
-        let listen_address = tcp::local_address(&socket).map_or_else(|_| listen_address.clone(), NbdListen::Tcp);
-        Ok(Self { socket: socket.into(), listen_address, is_inherited: false, is_waiting: false })
-    }
-
-    fn inherited(socket: &Descriptor) -> Result<Self, EngineError> {
-        let listen_address = listeners::unix_path(socket)
-            .map(NbdListen::Unix)
-            .or_else(|| listeners::vsock_port(socket).map(NbdListen::Vsock));
-        let listen_address = listen_address.map_or_else(|| tcp::local_address(socket).map(NbdListen::Tcp), Ok)?;
-        Ok(Self { socket: socket.clone(), listen_address, is_inherited: true, is_waiting: false })
-    }
-}
-
-impl Drop for NbdListener {
-    fn drop(&mut self) {
-        if let (NbdListen::Unix(path), false) = (&self.listen_address, self.is_inherited) {
-            let _ = std::fs::remove_file(path);
-        }
-    }
-}
 
 #[derive(Debug)]
 pub(crate) struct NbdServer {
@@ -155,18 +100,9 @@ impl NbdServer {
         tls: Option<NbdTls>,
         pool: BufferPool,
     ) -> Result<Self, EngineError> {
-        let mut passed = passed.iter().map(NbdListener::inherited).collect::<Result<Vec<_>, _>>()?;
-        let open = |listen_address: &NbdListen| {
-            passed
-                .extract_if(.., |it| it.listen_address == *listen_address)
-                .next()
-                .map_or_else(|| NbdListener::open(listen_address), Ok)
-        };
-        let mut listeners = listen_addresses.iter().map(open).collect::<Result<Vec<_>, _>>()?;
-        listeners.append(&mut passed);
         Ok(Self {
             pool,
-            listeners,
+            listeners: NbdListener::open_all(listen_addresses, passed)?,
             shared_port: None,
             registry: Arc::default(),
             liveness: Arc::default(),
@@ -683,6 +619,8 @@ fn update_open_count(all: &mut BTreeMap<OpenExport, u32>, open: Option<OpenExpor
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use shimai_io::clock;
     use shimai_io::ring::Operation;
 
