@@ -82,8 +82,11 @@ pub trait ExportCluster: std::fmt::Debug + Send + Sync {
     fn forward(&self, client: RemoteClient);
 
     /// Records a connection that is about to open a volume. The error is the refusal for the client.
-    fn admit<'a>(&'a self, volume: &'a str, connection: ExportConnection)
-    -> Decision<'a, Result<SessionGuard, String>>;
+    fn admit<'a>(
+        &'a self,
+        volume: &'a str,
+        connection: ExportConnection,
+    ) -> Decision<'a, Result<SessionGuard, Box<dyn std::error::Error + Send + Sync>>>;
 }
 
 /// A client of the export port whose volume has its Primary on another node.
@@ -309,7 +312,7 @@ impl SharedNegotiation {
         let connection = ExportConnection::new(peer, export, Suffix::split(name).1.client.as_deref());
         match cluster.admit(volume, connection).await {
             Ok(session) => self.admitted = Some(session),
-            Err(refusal) => export.refusal = Some(refusal),
+            Err(refusal) => export.refusal = Some(refusal.to_string()),
         }
     }
 

@@ -84,8 +84,8 @@ impl ExportCluster for Member {
         &'a self,
         volume: &'a str,
         connection: ExportConnection,
-    ) -> Decision<'a, Result<SessionGuard, String>> {
-        Box::pin(async move { admission::admit(&self.0, volume, connection).await.map_err(|error| error.to_string()) })
+    ) -> Decision<'a, Result<SessionGuard, Box<dyn std::error::Error + Send + Sync>>> {
+        Box::pin(async move { admission::admit(&self.0, volume, connection).await.map_err(Into::into) })
     }
 }
 
