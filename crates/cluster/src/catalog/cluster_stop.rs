@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::slice::from_ref;
 
+use super::forwarded_attachments::check_no_reader;
 use super::resources::has_flag;
 use super::{CatalogError, Edit, check_not_attached, holder, is_online};
 use crate::configuration::{Configuration, Role, ServiceKind, tree};
@@ -23,7 +24,10 @@ pub fn set_cluster_stopped(edit: &mut Edit<'_>, is_stopped: bool) -> Result<bool
     let state = edit.state;
     edit.catalog.stopped_daemons.clear();
     if is_stopped {
-        state.catalog().volumes.keys().try_for_each(|name| check_not_attached(state, name, |_| true))?;
+        for (name, volume) in &state.catalog().volumes {
+            check_not_attached(state, name, |_| true)?;
+            check_no_reader(name, volume, |_| true)?;
+        }
         edit.require_members_level();
         let online = state.status.nodes.iter().filter(|(_, node)| node.is_member);
         edit.catalog.stopped_daemons.extend(online.filter_map(|(name, node)| Some((name.clone(), node.daemon?))));

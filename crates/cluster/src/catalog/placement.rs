@@ -6,7 +6,7 @@ use super::copy_health::{good_copies, is_out_of_service};
 use super::forwarded_attachments::check_no_reader;
 use super::forwarding_gate::snapshot_sources;
 use super::writers::{Writer, check_new_services, detach_command};
-use super::{CatalogError, copy_set, is_online, volume_service};
+use super::{CatalogError, copy_set, is_asynchronous, is_online, volume_service};
 use crate::configuration::score::Score;
 use crate::configuration::{Configuration, Location};
 use crate::scheduler::storage_in_use::StopObstacle;
@@ -98,8 +98,8 @@ fn status(state: &ClusterState) -> Status {
 }
 
 /// Refuses a new configuration that would give a volume a second writer, or that asks to move or stop an attached volume. The
-/// scheduler would leave that volume where it is, and the operator would wait in vain. Also refuses to stop the last copy
-/// that an attached device can use.
+/// scheduler would leave that volume where it is, and the operator would wait in vain. Also refuses to stop a copy
+/// that an attached device needs.
 ///
 /// # Errors
 /// The message names the volume and its writer.
@@ -137,6 +137,9 @@ pub fn check_configuration(state: &ClusterState, after: &Configuration, now: Tim
         sources.retain(|node| !is_out_of_service(state, name, node));
         let stops_all = |actions: &[Action]| sources.iter().all(|node| has(actions, Task::Stop, node));
         let loses_sources = stops_all(&planned) && !stops_all(&known);
+        let [known_copies, planned_copies] = [&known, &planned].map(|actions| {
+            sources.iter().filter(|node| !is_asynchronous(state, name, node) && !has(actions, Task::Stop, node)).count()
+        });
         let mut bound = dependents.remove(name).unwrap_or_default();
         bound.push(service);
         let mut moved = moves
@@ -156,6 +159,14 @@ pub fn check_configuration(state: &ClusterState, after: &Configuration, now: Tim
             let (node, sources) = (&attachment.node, sources.join(", "));
             let message = format!(
                 "this would stop {name} on {sources}, and its device on {node} has no other in-sync copy; let another copy resync, or detach it first"
+            );
+            return Err(CatalogError::of(ErrorKind::InUse, message).next(detach_command(name, attachment)));
+        }
+        let minimum = copy_set(state, name).map_or(0, |set| set.minimum(set.site));
+        if planned_copies < minimum && known_copies >= minimum {
+            let node = &attachment.node;
+            let message = format!(
+                "this would leave {name} with fewer than {minimum} in-sync copies, so its device on {node} could not write; let another copy resync, or detach it first"
             );
             return Err(CatalogError::of(ErrorKind::InUse, message).next(detach_command(name, attachment)));
         }

@@ -165,3 +165,24 @@ fn refusal_during_a_migration_names_the_node_to_detach() {
         assert!(next.ends_with(&format!("volume detach data --from {node}")), "{next}");
     }
 }
+
+#[test]
+fn standby_cannot_take_an_attached_volume_below_its_minimum() {
+    let mut migratable = Cluster::served_by_a(3);
+    migratable.forward("d", Purpose::Writer).unwrap();
+    for mut cluster in [migratable, Cluster::attached_on_a(3)] {
+        assert!(cluster.accepts_command("node standby b"));
+        assert!(!cluster.accepts_command("node standby b\nnode standby c"));
+        cluster.lose("c");
+        assert!(!cluster.accepts_command("node standby b"));
+    }
+}
+
+#[test]
+fn cluster_cannot_be_stopped_under_an_attached_snapshot() {
+    let mut cluster = Cluster::served_by_a(2);
+    cluster.add_snapshot("data", "first", &["b"]);
+    cluster.forward("d", Purpose::Snapshot("first")).unwrap();
+    let stop = cluster.edit(|edit, _| crate::catalog::cluster_stop::set_cluster_stopped(edit, true));
+    assert_refused(stop, "data@first is attached on d");
+}
