@@ -22,7 +22,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use shimai_cluster::catalog::Edit;
-use shimai_cluster::catalog::forwarding_gate::Gate;
+use shimai_cluster::catalog::forwarded_attachments::attached_name;
+use shimai_cluster::catalog::forwarding_gate::{Access, Gate};
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::ClusterState;
 use shimai_io::task::spawn;
@@ -130,10 +131,15 @@ pub(crate) async fn prepare_for_successor(node: &Node) {
 
 /// The health warnings about devices that reach no server.
 pub(crate) fn warnings(node: &Node) -> Vec<Finding> {
-    let warning = |(ForwardedName { volume, .. }, status): (&ForwardedName, &watch::Receiver<Status>)| {
+    let state = node.forwarding.state.current();
+    let warning = |(ForwardedName { volume, id }, status): (&ForwardedName, &watch::Receiver<Status>)| {
         let (own, (_, why)) =
             (node.name(), status.current().outage.filter(|(since, _)| since.elapsed() >= WARNING_DELAY)?);
-        let problem = format!("the attached device of {volume} on {own} is waiting: {why}");
+        let snapshot = state.as_ref().and_then(|state| Access::of(state, volume, *id)?.attachment.snapshot());
+        let problem = format!(
+            "the attached device of {volume} on {own} is waiting: {why}",
+            volume = attached_name(volume, snapshot)
+        );
         let rule = "its requests continue when this node reaches one that serves the volume";
         Some(Code::Stalled.finding(volume, problem, rule, format!("shimai why {volume}")).following(volume))
     };
