@@ -51,6 +51,7 @@ mod tests;
 mod tls_handshakes;
 mod tls_session;
 mod ublk;
+mod ublk_client;
 
 #[doc(hidden)]
 pub use checksum_cache::set_checksum_cache_bytes;
@@ -96,6 +97,8 @@ pub use specification::{BackingPaths, LinkTls, NbdLimits, NbdListen, PeerAddress
 pub use tls_session::fingerprint;
 #[doc(hidden)]
 pub use ublk::{UblkAttachment, UblkMessage};
+#[doc(hidden)]
+pub use ublk_client::serve_ublk_from_socket;
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]

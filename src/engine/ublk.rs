@@ -46,6 +46,8 @@ pub enum UblkRefusal {
     Demoted,
     #[error("the volume is not served")]
     NotServed,
+    #[error(transparent)]
+    Connect { error: std::io::Error },
     #[error("cannot fetch requests from the ublk driver: {error}")]
     Fetch {
         #[source]
@@ -223,6 +225,11 @@ impl UblkQueues {
             served.held.fill(None);
             (served.on_closed, served.is_abandoned) = (None, true);
         }
+    }
+
+    /// Whether the driver can still announce a request.
+    pub(super) fn is_fetching(&self) -> bool {
+        self.queues.values().any(|served| served.fetching > 0)
     }
 
     /// Whether no device has a volume open.

@@ -49,6 +49,12 @@ impl Drivers {
         drivers
     }
 
+    /// Like [`Self::probe`], but prefers nbd: a forwarder is an NBD server, so ublk needs one more thread.
+    pub(super) async fn probe_for_forwarder(wanted: FrontEnd) -> Self {
+        let without_ublk = Self::probe(wanted, false).await;
+        if without_ublk.has_nbd { without_ublk } else { Self::probe(wanted, has_io_uring()).await }
+    }
+
     /// Returns the front end that the daemon creates, or else the reply to the request.
     pub(super) fn choose(self, wanted: FrontEnd) -> Result<FrontEnd, DeviceReply> {
         match wanted {
@@ -78,8 +84,11 @@ impl Drivers {
 /// The node lacks what its configured front end needs.
 pub(crate) async fn would_use_fuse(node: &Node, wanted: FrontEnd) -> Result<bool, FrontEndError> {
     let wanted = if wanted == FrontEnd::Auto { node.devices.front_end } else { wanted };
-    let has_io_uring = backend::select().is_ok_and(|selection| selection.backend == Backend::Uring);
-    Drivers::probe(wanted, has_io_uring).await.would_use_fuse(wanted)
+    Drivers::probe(wanted, has_io_uring()).await.would_use_fuse(wanted)
+}
+
+fn has_io_uring() -> bool {
+    backend::select().is_ok_and(|selection| selection.backend == Backend::Uring)
 }
 
 /// Loads a kernel module unless its device file exists. Returns whether the file exists then; in a container it may not.

@@ -251,8 +251,8 @@ async fn reconnect(node: &Node, server: &Server, mut device: KernelDevice, is_pl
     if device.has_failed {
         return Err(io::Error::other("it has been failed"));
     }
-    let connection = match (device.front_end, server) {
-        (FrontEnd::Ublk, Server::Resource(running)) => Connection::Ublk(ublk::recover(running, &device).await?),
+    let connection = match device.front_end {
+        FrontEnd::Ublk => Connection::Ublk(ublk::recover(node, server, &device).await?),
         _ => Connection::Nbd(nbd::reconnect(node, server, &device).await?),
     };
     node.devices.supervise(device, connection);

@@ -74,12 +74,12 @@ async fn attach(node: &Node, record: PathBuf, target: DeviceTarget, wanted: Fron
         ));
     }
     let wanted = if wanted == FrontEnd::Auto { node.devices.front_end } else { wanted };
-    // Only the ring of a resource serves ublk queues.
-    let is_forwarded = ForwardedName::parse(&target.resource).is_some();
-    let wanted = if is_forwarded && wanted == FrontEnd::Ublk { FrontEnd::Auto } else { wanted };
-    let has_io_uring =
-        !is_forwarded && node.find(&target.resource).is_none_or(|running| running.io_backend() == Backend::Uring);
-    let front_end = match Drivers::probe(wanted, has_io_uring).await.choose(wanted) {
+    let has_io_uring = node.find(&target.resource).is_none_or(|running| running.io_backend() == Backend::Uring);
+    let drivers = match ForwardedName::parse(&target.resource) {
+        Some(_) => Drivers::probe_for_forwarder(wanted).await,
+        None => Drivers::probe(wanted, has_io_uring).await,
+    };
+    let front_end = match drivers.choose(wanted) {
         Ok(front_end) => front_end,
         Err(reply) => return reply,
     };
@@ -126,10 +126,8 @@ async fn create(node: &Node, record: PathBuf, target: DeviceTarget, front_end: F
     ensure_timeout_process(node)?;
     let (promotion_id, daemon) = (server.promotion_id().await, node.devices.daemon);
     let mut device = blocking(move || KernelDevice::create(record, target, front_end, promotion_id, daemon)).await?;
-    let connected = match (front_end, &server) {
-        (FrontEnd::Ublk, Server::Resource(running)) => {
-            ublk::create(running, &mut device, export).await.map(Connection::Ublk)
-        }
+    let connected = match front_end {
+        FrontEnd::Ublk => ublk::create(node, &server, &mut device, export).await.map(Connection::Ublk),
         _ => nbd::create(node, &server, &mut device).await.map(Connection::Nbd),
     };
     match connected {

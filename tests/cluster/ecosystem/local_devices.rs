@@ -163,8 +163,10 @@ fn ext4_on_nbd_survives_a_third_copy_kills_an_upgrade_and_the_loss_of_its_disk()
 
 #[test]
 fn migratable_attachment_survives_a_kill_and_a_replacement_of_its_daemon() {
-    let script = "env WITHOUT_PAIR=1 devices ublk".to_owned();
-    Guest::boot_image(FAST_COUNTED_TIME, &Image::with_ublk(&[]), script).step("migratable_attachment");
+    for front_end in ["ublk", "nbd"] {
+        let script = format!("env WITHOUT_PAIR=1 devices {front_end}");
+        Guest::boot_image(FAST_COUNTED_TIME, &Image::with_ublk(&[]), script).step("migratable_attachment");
+    }
 }
 
 fn attachments_outlive_the_pod(front_end: &'static str) {

@@ -35,6 +35,7 @@ const F_USER_COPY: u64 = 1 << 7;
 const F_UPDATE_SIZE: u64 = 1 << 10;
 const REQUIRED_FEATURES: u64 = F_USER_RECOVERY | F_USER_RECOVERY_REISSUE | F_USER_COPY;
 
+const ATTR_READ_ONLY: u32 = 1 << 0;
 const ATTR_ROTATIONAL: u32 = 1 << 1;
 /// Without it, the driver passes on neither flushes nor FUA.
 const ATTR_VOLATILE_CACHE: u32 = 1 << 2;
@@ -125,6 +126,8 @@ pub struct UblkGeometry {
     pub is_rotational: bool,
     /// Whether the device takes discards.
     pub may_discard: bool,
+    /// Whether the kernel refuses writes.
+    pub is_read_only: bool,
 }
 
 /// A ublk device. Dropping this value leaves the device as it is.
@@ -155,7 +158,10 @@ impl UblkDevice {
         let parameters = Parameters {
             bytes: size_of::<Parameters>() as u32,
             types: PARAM_TYPES_BASIC_AND_DISCARD,
-            attributes: ATTR_VOLATILE_CACHE | ATTR_FUA | if geometry.is_rotational { ATTR_ROTATIONAL } else { 0 },
+            attributes: ATTR_VOLATILE_CACHE
+                | ATTR_FUA
+                | if geometry.is_rotational { ATTR_ROTATIONAL } else { 0 }
+                | if geometry.is_read_only { ATTR_READ_ONLY } else { 0 },
             shifts: [SECTOR_SHIFT, PHYSICAL_BLOCK_SHIFT, PHYSICAL_BLOCK_SHIFT, PHYSICAL_BLOCK_SHIFT],
             request_sectors_max: REQUEST_BYTES_MAX >> SECTOR_SHIFT,
             sectors: geometry.bytes >> SECTOR_SHIFT,

@@ -21,6 +21,7 @@ const REPLY_INFO: u32 = 3;
 /// A reply holds at most a name or a message of 4096 bytes.
 const REPLY_BYTES_MAX: u32 = 8192;
 
+const FLAG_READ_ONLY: u16 = 1 << 1;
 const FLAG_ROTATIONAL: u16 = 1 << 4;
 const FLAG_SEND_TRIM: u16 = 1 << 5;
 
@@ -33,6 +34,12 @@ pub struct ExportInfo {
 }
 
 impl ExportInfo {
+    /// Whether the export refuses writes.
+    #[must_use]
+    pub fn is_read_only(self) -> bool {
+        self.flags & FLAG_READ_ONLY != 0
+    }
+
     /// Whether seeks are slow.
     #[must_use]
     pub fn is_rotational(self) -> bool {

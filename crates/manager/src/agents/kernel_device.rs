@@ -17,6 +17,7 @@ use super::front_end::{DeviceTarget, FrontEnd};
 use shimai_io::nbd_device::NbdDevice;
 use shimai_io::ublk::UblkDevice;
 use shimai_io::{files, random};
+use shimai_model::units::SECTOR_BYTES;
 
 /// The extension of a record's file name.
 pub(super) const EXTENSION: &str = "device";
@@ -100,6 +101,13 @@ impl KernelDevice {
                 }
                 _ => self.nbd().bytes().is_some(),
             }
+    }
+
+    /// The size of the block device, if it is usable.
+    #[must_use]
+    pub fn bytes(&self) -> Option<u64> {
+        let sectors = fs::read_to_string(Path::new("/sys/block").join(self.path().file_name()?).join("size")).ok()?;
+        self.is_usable().then_some(sectors.trim().parse::<u64>().ok()? * SECTOR_BYTES)
     }
 
     /// The ublk device.

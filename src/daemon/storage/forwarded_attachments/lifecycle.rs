@@ -110,7 +110,7 @@ impl Task<'_> {
     async fn take_over(&mut self, is_planned: bool) -> Result<(), Failure> {
         let (run_dir, resource) = (self.node.run_dir(), self.name.to_string());
         let found = KernelDevice::all(run_dir).into_iter().find(|it| it.target.resource == resource && !it.has_failed);
-        let Some((bytes, device)) = found.and_then(|device| Some((device.nbd().bytes()?, device))) else {
+        let Some((bytes, device)) = found.and_then(|device| Some((device.bytes()?, device))) else {
             return Ok(());
         };
         // The kernel keeps the device of a snapshot read-only.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use shimai_cluster::catalog::forwarded_attachments::hand_over;
 use shimai_cluster::catalog::forwarding_gate::{Access, OpenRequest};
+use shimai_io::io_flusher::set_io_flusher;
 use shimai_io::task::boxed;
 use shimai_io::watched::Watched;
 use shimai_io::{tcp, unix};
@@ -92,6 +93,8 @@ pub(super) fn start(
     };
     let (stop, stopped) = oneshot::channel();
     std::thread::Builder::new().name("forwarder".into()).spawn(move || {
+        // Writeback of the device waits for this thread. The flag needs a capability that a container may lack.
+        let _ = set_io_flusher(true);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let result = runtime.map_err(RelayError::from).and_then(|it| it.block_on(relay.run(listener, stopped)));
         relay.status.send_replace(Status { failure: result.err().map(|error| error.to_string()), ..Status::default() });
