@@ -107,3 +107,22 @@ fn console_manages_volumes_and_metrics_have_its_certificate() {
     let end = run(tool("sh").args(["-c", end]).current_dir(&dir));
     assert_contains(&metrics, &[&format!("{series} {}\n", end.trim())]);
 }
+
+#[test]
+fn console_replaces_a_lost_copy() {
+    let mut lab = VolumeLab::new();
+    lab.kill(2);
+    lab.nodes[2].daemon_arguments.extend(["--http-listen", "127.0.0.1:9942"].map(String::from));
+    super::http::add_users(&mut lab.nodes[2]);
+    lab.start(2, None);
+    lab.wait_for_members();
+    lab.ok(0, "volume create data --size 4M --nodes alpha,bravo");
+    lab.kill(1);
+    lab.wait_for_members();
+    lab.wait_for_output(2, "status", "* data: degraded, ");
+    let mut browser = inside(&lab.nodes[2].namespace, "node");
+    browser.arg(repo_path("tests/tools/page/lost-copy.js")).args([repo_path("target/page"), find("chromium")]);
+    run(browser.arg("http://localhost:9942/").env("TMPDIR", lab.scratch()));
+    lab.wait_for_output(0, "volume list", " ready ");
+    assert!(!lab.ok(0, "volume list").contains("bravo"));
+}

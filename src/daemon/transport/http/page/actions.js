@@ -51,6 +51,26 @@ export const moveVolume = (volume, nodes) => ({
   run: ({ node }) => change('POST', path(volume, 'move'), { node }),
 });
 
+/** @type {(volume: Volume, old: string, nodes: string[]) => Action} */
+export const replaceCopy = (volume, old, nodes) => ({
+  verb: 'Replace',
+  title: `Replace the copy on ${old}`,
+  effect: `The new node gets a full resync, and the volume stays in use. The copy on ${old} is removed.`,
+  fields: [{ name: 'node', label: 'New node', choices: nodes }],
+  command: ({ node }) => ['volume', 'replace-copy', volume.name, old, node],
+  run: ({ node }) => change('POST', path(volume, 'copies'), { node, replaces: old }),
+});
+
+/** @type {(volume: Volume, node: string) => Action} */
+export const replaceDisk = (volume, node) => ({
+  verb: 'New disk',
+  title: `Replace the disk on ${node}`,
+  effect: `This discards the volume's disk on ${node}, and fills a new one from the other copies.`,
+  confirmation: node,
+  command: () => ['volume', 'replace-disk', volume.name, node],
+  run: () => change('POST', path(volume, 'copies', node, 'replace-disk'), {}),
+});
+
 /** @type {(volume: Volume) => Action} */
 export const deleteVolume = volume => ({
   verb: 'Delete',

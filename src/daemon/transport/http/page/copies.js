@@ -1,16 +1,17 @@
 // The copies of one volume: their states, resyncs and checksum counts.
 
-import { pauseResync, resumeResync, verify } from './actions.js';
+import { pauseResync, replaceCopy, replaceDisk, resumeResync, verify } from './actions.js';
 import { button } from './dialog.js';
 import { h } from './dom.js';
 import { date, duration, size, speed, sum } from './format.js';
 import { badge, card, note, table } from './widgets.js';
 
 /** @import { Child, View } from './dom.js' */
-/** @import { Checksums, Host, Link, Volume, VolumeRow } from './types.js' */
+/** @import { Checksums, Host, Link, Summary, Volume, VolumeRow } from './types.js' */
 
-/** @type {(row: VolumeRow, volume: Volume | undefined, hosts: Host[], localNode: string) => View} */
-export function copies(row, volume, hosts, localNode) {
+/** @type {(row: VolumeRow, volume: Volume | undefined, hosts: Host[], summary: Summary) => View} */
+export function copies(row, volume, hosts, { node: localNode, nodes }) {
+  const spareNodes = nodes.filter(it => it.state === 'online' && !it['is-arbiter'] && !Object.hasOwn(row.copies, it.name)).map(it => it.name);
   const source = hosts.find(host => host.node === row.primary) ?? hosts.at(0);
   const rows = Object.entries(row.copies).map(([node, state]) => {
     const copy = volume?.copies.find(copy => copy.node === node);
@@ -19,7 +20,7 @@ export function copies(row, volume, hosts, localNode) {
       key: node,
       cells: [
         [h('b', {}, node), node === row.primary && h('small', {}, ' Primary')],
-        [badge(state), lag !== undefined && h('small', {}, `${duration(lag / 1000)} behind`)],
+        [badge(state), lag !== undefined && h('small', {}, `${duration(lag / 1000)} behind`), ...volume && copy ? repairs(volume, node, state, spareNodes) : []],
         replication(linksOf(node, source, hosts)),
         copy?.checksums ? checksums(copy.checksums) : '–',
       ],
@@ -29,6 +30,18 @@ export function copies(row, volume, hosts, localNode) {
     table(['Node', 'State', 'Replication', 'Checksums'], rows),
     outOfSyncMap(source?.['out-of-sync-map'] ?? []),
     volume?.minimum !== undefined && note(`A write needs ${volume.minimum} of the copies.`));
+}
+
+/**
+ * The buttons for a copy that is lost.
+ * @type {(volume: Volume, node: string, state: string, spareNodes: string[]) => Child[]}
+ */
+function repairs(volume, node, state, spareNodes) {
+  if (!['offline', 'no-disk', 'stopped'].includes(state)) return [];
+  return [
+    ' ', state !== 'offline' && button(replaceDisk(volume, node)),
+    ' ', spareNodes.length ? button(replaceCopy(volume, node, spareNodes)) : h('small', {}, 'no other node can take this copy'),
+  ];
 }
 
 /**

@@ -30,7 +30,7 @@ export function volumePage(summary, name) {
     back,
     heading(row, volume),
     details && feedState(details),
-    copies(row, volume, hosts, summary.node),
+    copies(row, volume, hosts, summary),
     why(follow(volumePath(name, 'why'), 5), name, hosts),
     graphs(activity, row.primary),
     volume && users(volume),
