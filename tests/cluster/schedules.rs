@@ -146,8 +146,8 @@ fn snapshot_schedule_in_a_small_pool_continues_and_leaves_room_for_a_rollback(ru
     let lab = VolumeLab::under(rules);
     lab.ok(0, &format!("pool create files --dir {} --nodes alpha", file_system.path().display()));
     lab.ok(0, "volume create data --size 8M --nodes bravo,alpha");
-    lab.wait_until_idle();
-    lab.wait_for_output(0, "volume replace-disk data alpha --pool files", "has a new disk");
+    lab.ok(0, "wait data");
+    lab.ok(0, "volume replace-disk data alpha --pool files");
     lab.wait_until_idle();
     lab.open(lab.primary("data"), "data").write(0, &vec![7; 8 << 20]).unwrap();
     lab.ok(0, "snapshot create data mine");

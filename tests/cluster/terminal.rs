@@ -62,7 +62,8 @@ fn status_marks_a_lost_copy_and_wait_returns_when_it_is_back() {
     lab.ok(0, "wait web");
     lab.ok(0, "wait");
     let rows = "\ndata ready 8 MiB alpha alpha, bravo, charlie\n\nSERVICE STATE NODES\nweb started alpha\n";
-    wait_for_status(&lab, |text| text.starts_with("Health: OK\n\nNODE ") && text.ends_with(rows));
+    let text = status(&lab, "");
+    assert!(text.starts_with("Health: OK\n\nNODE ") && text.ends_with(rows), "{text}");
     for detailed in [lab.ok(0, "status"), status(&lab, "--full")] {
         assert!(detailed.contains("role:Primary") && !detailed.contains("PRIMARIES"), "{detailed}");
     }
@@ -88,7 +89,8 @@ fn status_marks_a_lost_copy_and_wait_returns_when_it_is_back() {
     assert!(lab.refused(0, "wait data --timeout 1").contains("data: it is not running"));
     lab.ok(0, "volume delete data --yes");
     assert!(lab.refused(0, "wait data").contains("there is no volume or service"));
-    wait_for_status(&lab, |text| !text.contains("data"));
+    let text = status(&lab, "");
+    assert!(!text.contains("data"), "{text}");
 }
 
 #[test]

@@ -116,13 +116,11 @@ impl ModelRun {
     ///
     /// Sometimes a daemon is killed meanwhile. The command may fail only then, or while a node is down.
     fn command(&mut self, line: &str, is_done: impl Fn(&Self) -> bool) -> bool {
-        until(line, WAIT_TIMEOUT, || self.try_command(line, &is_done).ok_or("it is refused without a fault"))
-    }
-
-    /// One attempt of `command`. `None` if it was refused because the log does not show the end of a resync yet.
-    fn try_command(&mut self, line: &str, is_done: &impl Fn(&Self) -> bool) -> Option<bool> {
         let side = self.choose(self.running()).expect("a node runs");
         println!("  {}: {line}", ALL_NAMES[side]);
+        if self.down.is_none() {
+            self.lab.ok(side, "wait");
+        }
         let mut child = spawn_with_input(self.lab.node(side), &line.split(' ').collect::<Vec<_>>(), "");
         let has_crash = self.step > 0 && self.down.is_none() && self.below(6) == 0;
         if has_crash {
@@ -133,12 +131,7 @@ impl ModelRun {
         }
         until(line, 3 * WAIT_TIMEOUT, || child.try_wait().expect("it is a child").ok_or("it is still running"));
         let output = child.wait_with_output().expect("it has ended");
-        let error = String::from_utf8_lossy(&output.stderr);
-        print!("{error}");
-        let is_early = ["its resync", "in sync"].iter().any(|cause| error.contains(cause));
-        if !output.status.success() && is_early && !has_crash && self.down.is_none() {
-            return None;
-        }
+        print!("{}", String::from_utf8_lossy(&output.stderr));
         assert!(output.status.success() || has_crash || self.down.is_some(), "{line} has failed without a fault");
         if !output.status.success() {
             // An entry that the failed command has proposed is committed before these, or never.
@@ -158,7 +151,7 @@ impl ModelRun {
         let is_done = is_done(self);
         assert!(is_done || !output.status.success(), "{line} has succeeded without effect: {}", self.listed);
         assert!(!is_done || output.status.success() || has_crash, "{line} has failed, but taken effect");
-        Some(is_done)
+        is_done
     }
 
     /// A volume that the command does not delete.
