@@ -455,6 +455,11 @@ pub(crate) const BENCH: &[Step] = &[
     ),
     function("backup", "backup and restore, compared with qemu-img (SHIMAI_BENCH_MIB)", crate::bench::backup::backup),
     cargo(
+        "attachments",
+        "the default attachment, and a migratable one on the Primary and elsewhere",
+        &["test", "--locked", "--release", "--test=cluster", "guests::rates::", "--", "--nocapture"],
+    ),
+    cargo(
         "stalls",
         "how long writes pause when a part hangs, is slow or is far away",
         &["test", "--locked", "--release", "--test=cluster", "stall_times::", "--", "--nocapture"],
