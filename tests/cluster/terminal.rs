@@ -37,6 +37,9 @@ fn shimai(lab: &VolumeLab, line: &str) -> Command {
 #[test]
 fn wait_returns_without_a_tie_breaker_or_a_second_copy_but_not_on_a_dead_host() {
     let mut lab = VolumeLab::unjoined(3, None);
+    for text in [lab.ok(0, "status"), status(&lab, "")] {
+        assert!(text.ends_with("next: shimai cluster init NAME\n"), "{text}");
+    }
     lab.ok(0, &format!("cluster init lab --address {}", address(0)));
     lab.join(1, &lab.ok(0, "cluster token"));
     lab.ok(0, "volume create data --size 4M --copies 1 --nodes bravo");
