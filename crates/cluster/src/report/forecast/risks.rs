@@ -109,6 +109,7 @@ pub fn stop_warnings(
         return Vec::new();
     }
     let (mut changed, mut failures, mut only) = (state.clone(), SimulatedFailures::default(), None);
+    let mut remaining = voting.clone();
     match change {
         PlannedChange::Configure(configuration) => {
             if let Some(revision) = changed.revisions.last_mut() {
@@ -119,10 +120,14 @@ pub fn stop_warnings(
             failures = SimulatedFailures::loss_of(node);
             // A node that leaves in order has stopped its services, and is not fenced.
             changed.status.nodes.entry(node.to_owned()).and_modify(|known| *known = Default::default());
+            // One of two voters gives up its vote first.
+            if voting.voters.len() == 2 {
+                remaining.voters.retain(|voter| voter.name != node);
+            }
         }
         PlannedChange::Detach { node, resource } => (failures.bad_disks, only) = ([node.to_owned()].into(), resource),
     }
-    let predictor = Predictor::new(&changed, voting, now);
+    let predictor = Predictor::new(&changed, &remaining, now);
     let mut stopped = predictor.predict(&failures).volumes;
     stopped.retain(|name, outcome| !outcome.is_served && only.is_none_or(|only| only == name.as_str()));
     for (service, resource) in &predictor.volumes {
@@ -219,6 +224,16 @@ mod tests {
             let changed = commands::load(&effective::written(&sample.state), command).unwrap().configuration;
             let found = stop_warnings(&sample.state, &voting, PlannedChange::Configure(&changed), NOW);
             assert_eq!(found.len(), usize::from(warns), "{command}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn shutdown_of_one_of_two_voters_stops_nothing() {
+        let Sample { state, .. } = Sample::new("");
+        let voters = ["a", "b"].map(|name| (name.to_owned(), (1, true))).into();
+        let voting = VoterSet::of(&state, &voters, Default::default());
+        for node in ["a", "b"] {
+            assert_eq!(stop_warnings(&state, &voting, PlannedChange::Shutdown(node), NOW), [""; 0]);
         }
     }
 
