@@ -48,6 +48,7 @@ pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers
         edit.volume(name)?.mount.iter_mut().for_each(|mount| mount.state = MountState::NeedsGrow);
         return Ok(None);
     }
+    super::forwarded_attachments::check_devices_can_grow(name, &volume)?;
     let mut operation = new_operation(edit, OperationKind::Grow, size);
     for (node, copy) in &volume.copies {
         // Only the operator can extend an adopted disk.

@@ -249,6 +249,27 @@ pub fn record_device(edit: &mut Edit<'_>, name: &str, id: u64, path: &str, size:
     }
 }
 
+/// Records that the device of an attachment cannot grow.
+pub fn record_fixed_size(edit: &mut Edit<'_>, name: &str, id: u64) {
+    if let Some(forwarding) = find(edit, name, id).and_then(|it| it.forwarding.as_mut()) {
+        forwarding.has_fixed_size = true;
+    }
+}
+
+/// Refuses a growth that would wait for a device in vain.
+pub(super) fn check_devices_can_grow(name: &str, volume: &Volume) -> Result<(), CatalogError> {
+    let is_fixed = |it: &Forwarding| it.snapshot.is_none() && it.has_fixed_size;
+    let Some(fixed @ Attachment { node, .. }) =
+        volume.attachments().find(|it| it.forwarding.as_ref().is_some_and(is_fixed))
+    else {
+        return Ok(());
+    };
+    let message = format!(
+        "the ublk device of {name} on {node} cannot grow before Linux 6.16; detach it first, and use the front end nbd to grow a device that is in use"
+    );
+    Err(CatalogError::of(ErrorKind::InUse, message).next(detach_command(name, fixed)))
+}
+
 /// Makes the attachment `id` the writer, if it is still the incoming one.
 pub fn hand_over(edit: &mut Edit<'_>, name: &str, id: u64) {
     let volume = edit.catalog.volumes.get(name).filter(|volume| volume.incoming().is_some_and(|it| it.id == id));

@@ -203,6 +203,12 @@ impl UblkDevice {
         self.is_started
     }
 
+    /// Whether [`Self::resize`] is supported.
+    #[must_use]
+    pub fn can_resize(self) -> bool {
+        self.can_resize
+    }
+
     pub(super) fn character_device(self) -> PathBuf {
         format!("/dev/ublkc{}", self.id).into()
     }

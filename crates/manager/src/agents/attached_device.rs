@@ -97,6 +97,13 @@ impl AttachedDevice {
         self.path().is_some() && (is_connected || self.disk().kernel_device().is_some())
     }
 
+    /// Whether the device exists, and the kernel cannot resize it.
+    #[must_use]
+    pub fn has_fixed_size(&self) -> bool {
+        let device = self.disk().kernel_device().filter(|it| it.front_end == super::FrontEnd::Ublk);
+        device.is_some_and(|device| device.ublk().is_ok_and(|it| !it.can_resize()))
+    }
+
     /// Creates the device, in place of the remains of an earlier one.
     ///
     /// # Errors

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shimai_cluster::catalog::forwarded_attachments::{
-    attached_name, attract_primary, may_attract_primary, record_device,
+    attached_name, attract_primary, may_attract_primary, record_device, record_fixed_size,
 };
 use shimai_cluster::catalog::forwarding_gate::Access;
 use shimai_cluster::catalog::{self, Attachment, DetachRequest};
@@ -180,7 +180,14 @@ impl Task<'_> {
 
     async fn record(&self, size: u64) {
         let (ForwardedName { volume, id }, link) = (self.name, self.device.link());
-        commit(self.node, &|edit| record_device(edit, volume, *id, &link.to_string_lossy(), size)).await;
+        let has_fixed_size = self.device.has_fixed_size();
+        commit(self.node, &|edit| {
+            record_device(edit, volume, *id, &link.to_string_lossy(), size);
+            if has_fixed_size {
+                record_fixed_size(edit, volume, *id);
+            }
+        })
+        .await;
     }
 
     /// Returns false if the request is refused.

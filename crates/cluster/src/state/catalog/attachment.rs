@@ -44,6 +44,9 @@ pub struct Forwarding {
     pub snapshot: Option<String>,
     /// The size of the device in bytes.
     pub size: u64,
+    /// Whether the kernel cannot resize the device.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_fixed_size: bool,
     /// The daemon that last confirmed that the device works.
     pub confirmed_by: Option<crate::state::Incarnation>,
     /// Whether the node's copy becomes the Primary while it is in sync. `None` until the node or an operator has decided.
