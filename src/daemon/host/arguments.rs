@@ -187,14 +187,14 @@ pub(crate) struct KeepFree {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("expected an existing directory and a percentage up to 90, such as /var/lib/kubelet=25")]
+#[error("expected an absolute path and a percentage up to 90, such as /var/lib/kubelet=25")]
 struct KeepFreeError;
 
 impl KeepFree {
     fn parse(text: &str) -> Result<Self, KeepFreeError> {
         let (directory, percent) = text.rsplit_once('=').ok_or(KeepFreeError)?;
         let parsed = Self { directory: directory.into(), percent: percent.parse().map_err(|_| KeepFreeError)? };
-        if parsed.percent <= 90 && parsed.directory.is_dir() { Ok(parsed) } else { Err(KeepFreeError) }
+        if parsed.percent <= 90 && parsed.directory.is_absolute() { Ok(parsed) } else { Err(KeepFreeError) }
     }
 }
 
@@ -221,9 +221,9 @@ mod tests {
     }
 
     #[test]
-    fn keep_free_needs_a_directory_and_a_percentage() {
-        assert_eq!(KeepFree::parse("/=90").unwrap().percent, 90);
-        for text in ["/", "25", "=25", "/=", "/=91", "/=-1", "/dev/null=25"] {
+    fn keep_free_needs_an_absolute_path_and_a_percentage() {
+        assert_eq!(KeepFree::parse("/absent=90").unwrap().percent, 90);
+        for text in ["/", "25", "=25", "/=", "/=91", "/=-1", "kubelet=25"] {
             assert!(KeepFree::parse(text).is_err(), "{text}");
         }
     }
