@@ -19,7 +19,7 @@ use super::jobs::Job;
 use super::leader::Caches;
 use super::members::member;
 use super::objects::{
-    annotation, claim_key, controller_kind, delete, handle, is_gone, node_of, pod_phase, volume_name,
+    annotation, claim_key, controller_kind, delete, handle, is_gone, is_ready, node_of, pod_phase, volume_name,
 };
 use super::taints::LOST;
 use crate::node::is_lost;
@@ -157,13 +157,21 @@ pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> 
 
 async fn move_pods(context: Arc<Context>, node: String, bindings: Bindings) -> Result<(), Error> {
     let pods = context.pods_on(&node).await?;
-    let movable: Vec<_> = pods.iter().filter(|pod| bindings.judge(pod) == Verdict::Move).collect();
+    let mut movable: Vec<_> = pods.iter().filter(|pod| bindings.judge(pod) == Verdict::Move).collect();
+    let mut tainted = Ok(());
     if !movable.is_empty() {
         // The caches of a daemon that hangs stay as they were.
         if !member(&context.driver.daemon().cluster().await?, &node).is_some_and(is_lost) {
             return Ok(());
         }
-        LOST.set(&context, &node, true).await?;
+        tainted = LOST.set(&context, &node, true).await;
+        if tainted.as_ref().is_err_and(Error::is_conflict) {
+            return tainted;
+        }
+        if tainted.is_err() {
+            let current = context.all::<Node>().get(&node).await?;
+            movable.retain(|pod| may_move_without_taint(pod, &current));
+        }
         let deletions: Vec<_> = movable.into_iter().map(|pod| move_pod(&context, &bindings, &node, pod)).collect();
         join_all(deletions).await.into_iter().collect::<Result<(), _>>()?;
     }
@@ -179,7 +187,13 @@ async fn move_pods(context: Arc<Context>, node: String, bindings: Bindings) -> R
         };
         context.warn(&pod.object_ref(&()), "NodeLost", &message).await;
     }
-    Ok(())
+    tainted
+}
+
+/// Whether to delete a pod although a webhook or a policy has refused the taint. While the Node is ready, the scheduler can put
+/// each replacement there again. Those never start, so keeping them prevents endless deletions.
+fn may_move_without_taint(pod: &Pod, node: &Node) -> bool {
+    pod_phase(pod) != "Pending" || !is_ready(node)
 }
 
 async fn move_pod(context: &Context, bindings: &Bindings, node: &str, pod: &Pod) -> Result<(), Error> {
@@ -254,6 +268,14 @@ mod tests {
             pod.spec.as_mut().unwrap().volumes.as_mut().unwrap().push(parse(json!({ "name": "x", kind: {} })));
             assert_eq!(judge(&pod, claim(), Some("b")) == Verdict::Move, moves, "{kind}");
         }
+    }
+
+    #[test]
+    fn refused_taint_keeps_only_a_pending_pod_on_a_ready_node() {
+        let (pending, unready) = (with(pod(), "/status", json!({})), with(node("a"), "/status", json!({})));
+        assert!(may_move_without_taint(&pod(), &node("a")));
+        assert!(may_move_without_taint(&pending, &unready));
+        assert!(!may_move_without_taint(&pending, &node("a")));
     }
 
     #[test]
