@@ -188,10 +188,13 @@ pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> 
         let name = node_of(pod).unwrap_or_default();
         // A waiting drain would end with the old guard.
         let is_due = is_outdated(pod, template) && !nodes.get(name).is_some_and(is_drained);
-        if !plan.guarded.remove(name) || has_ended(pod) || is_due {
+        if !plan.guarded.remove(name) || has_ended(pod) {
             let (context, guard) = (Arc::clone(context), pod.clone());
             let work = async move { delete(&context.within(None), &guard, Some(0)).await };
             jobs.push(Job::new(pod.object_ref(&()), "DrainGuardFailed", work));
+        } else if is_due {
+            let work = delete_outdated(Arc::clone(context), template.clone(), pod.clone());
+            jobs.push(Job::new(pod.object_ref(&()), "DrainGuardFailed", work).about("outdated"));
         }
     }
     for name in plan.guarded {
@@ -220,6 +223,12 @@ async fn record_released(context: Arc<Context>, template: PodTemplate, mut input
     update(&context.within(None), &template, json!({ "metadata": { "annotations": { RELEASED: released } } }))
         .await
         .map(drop)
+}
+
+/// Keeps the guard if its successor would be refused. The API server runs admission before it finds that the name is taken.
+async fn delete_outdated(context: Arc<Context>, template: PodTemplate, guard: Pod) -> Result<(), Error> {
+    create_guard(Arc::clone(&context), template, node_of(&guard).unwrap_or_default().into()).await?;
+    delete(&context.within(None), &guard, Some(0)).await
 }
 
 async fn create_guard(context: Arc<Context>, template: PodTemplate, node: String) -> Result<(), Error> {

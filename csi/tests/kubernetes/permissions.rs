@@ -2,7 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::lab::api::{apply, get, helm, kubectl, list, new_claim, new_pod, request, text, with};
+use crate::lab::api::{
+    apply, get, helm, kubectl, list, new_claim, new_pod, patch, request, text, wait_for_event, with,
+};
 use crate::lab::machines::try_cluster;
 use crate::lab::{scenario, wait_until};
 
@@ -112,6 +114,23 @@ fn drivers_token_changes_only_what_the_controllers_write() {
             policies().iter().all(|it| it["status"]["observedGeneration"] == it["metadata"]["generation"])
         });
         policies().iter().for_each(|it| assert_eq!(it["status"]["typeChecking"]["expressionWarnings"], Value::Null));
+    });
+}
+
+#[test]
+fn outdated_guard_stays_while_its_successor_would_be_refused() {
+    scenario(|| {
+        let uid = || get(&format!("{OURS}/pods/shimai-guard-alpha"))["metadata"]["uid"].clone();
+        let set_host_pid =
+            |value: bool| patch("--namespace=shimai podtemplate/shimai-guard", "/template/spec/hostPID", value);
+        wait_until("alpha has a guard", || !uid().is_null());
+        let old = uid();
+        set_host_pid(true);
+        kubectl("--namespace=shimai annotate pod/shimai-guard-alpha csi.shimai/guard-version-");
+        wait_for_event("shimai-guard-alpha", "DrainGuardFailed", "only drain guards");
+        assert_eq!(uid(), old);
+        set_host_pid(false);
+        wait_until("the guard is replaced", || ![&old, &Value::Null].contains(&&uid()));
     });
 }
 
