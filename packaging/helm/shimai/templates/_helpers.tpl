@@ -81,7 +81,15 @@ kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: {{ . }}
   labels: {{ include "shimai.labels" "driver" }}
-spec: {policyName: {{ . }}, validationActions: [Deny]}
+spec:
+  policyName: {{ . }}
+  validationActions: [Deny]
+  {{- if eq . "shimai-csi-guard-image" }}
+  paramRef:
+    selector:
+      matchLabels: {{ include "shimai.labels" "driver" }}
+    parameterNotFoundAction: Deny
+  {{- end }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy

@@ -57,13 +57,32 @@ validations:
       {{- range list "args" "envFrom" "lifecycle" "startupProbe" "livenessProbe" "readinessProbe" }}
       !has(it.{{ . }}) &&
       {{- end }}
-      it.image == {{ (include "shimai.image" . | fromYaml).image | quote }} &&
       it.?command.orValue([]) == ['sleep', 'infinity'] &&
       it.?env.orValue([]).all(variable, !has(variable.valueFrom)) &&
       it.?securityContext.?runAsUser.orValue(0) != 0 &&
       !it.?securityContext.?privileged.orValue(false) &&
       !it.?securityContext.?allowPrivilegeEscalation.orValue(true) &&
       !it.?securityContext.?capabilities.?add.hasValue())
+{{- end }}
+
+{{- /*
+A webhook can point all images to a mirror, so a guard may also have the image of all driver pods. The token cannot create, delete
+or relabel those. The API server looks for them before it checks the user, so only a guard may match: "new-pods" requires that label.
+*/}}
+{{- define "shimai.policy.guard-image" -}}
+paramKind: {apiVersion: v1, kind: Pod}
+matchConstraints:
+  namespaceSelector:
+    matchLabels: {kubernetes.io/metadata.name: {{ quote .Release.Namespace }}}
+  objectSelector:
+    matchLabels: {app.kubernetes.io/component: guard}
+  resourceRules:
+    - {apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods]}
+validations:
+  - message: shimai-csi may create only drain guards with the image of the chart or of all driver pods; let the rollout of shimai-csi finish
+    expression: >-
+      object.spec.containers.all(it, it.image == {{ (include "shimai.image" . | fromYaml).image | quote }} ||
+      params.spec.containers.exists(driver, driver.name == 'driver' && driver.image == it.image))
 {{- end }}
 
 {{- define "shimai.policy.deleted-pods" -}}
@@ -114,7 +133,7 @@ validations:
 {{- end }}
 
 {{- if include "shimai.hasPolicies" . }}
-{{- range list "metadata" "nodes" "new-pods" "deleted-pods" "volumes" "snapshots" "records" }}
+{{- range list "metadata" "nodes" "new-pods" "guard-image" "deleted-pods" "volumes" "snapshots" "records" }}
 {{ include "shimai.policy" (print "shimai-csi-" .) }}
   matchConditions:
     - name: driver
