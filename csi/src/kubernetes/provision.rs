@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::{Resource, ResourceExt};
 use serde_json::json;
-use shimai_api::view::{StorageView, VolumeState};
+use shimai_api::view::{StorageView, VolumeState, VolumeView};
 use tonic::Code;
 
 use super::cache::Objects;
@@ -222,9 +222,33 @@ async fn check_selected_node(
     if can_store { Ok(()) } else { Err(Error::CannotStore { node: node.into(), pool }) }
 }
 
+/// Whether a volume awaits its backup on nodes where the restore cannot finish, or where its pod cannot use it.
+fn is_stranded_restore(volume: &VolumeView, is_node_unfit: bool) -> bool {
+    // A volume that is still being created may list no copies.
+    let is_offline = !volume.copies.is_empty() && volume.copies.iter().all(|copy| !copy.is_online);
+    volume.awaits_restore && (is_node_unfit || is_offline)
+}
+
+/// Lets such a restore begin again on other nodes. No client has used the volume, and the backup has its data.
+async fn delete_stranded_restore(context: &Context, name: &str, is_node_unfit: bool) -> Result<(), Error> {
+    let storage = context.driver.daemon().storage().await?;
+    let is_stranded = storage.volumes.iter().any(|it| it.name == name && is_stranded_restore(it, is_node_unfit));
+    // This node's log may lag behind an earlier leader that has finished the restore.
+    if is_stranded && context.all::<PersistentVolume>().get_opt(name).await?.is_none() {
+        context.driver.delete_volume(name).await?;
+        tracing::info!("deleted the unfinished restore {name}, because its nodes are offline or get no copies");
+    }
+    Ok(())
+}
+
 async fn create_volume(context: &Context, claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(), Error> {
     let (mut request, origin) = request(claim, class)?;
-    check_selected_node(context, claim, class).await?;
+    let selection = check_selected_node(context, claim, class).await;
+    if has_finalizer(claim, FINALIZER) {
+        let is_node_unfit = matches!(selection, Err(Error::CannotStore { .. }));
+        delete_stranded_restore(context, &origin.volume_name(), is_node_unfit).await?;
+    }
+    selection?;
     let source = match source(claim) {
         Source::Blank | Source::Populator => None,
         Source::Claim(name) => {
@@ -299,6 +323,21 @@ mod tests {
         let volumes = json!([{ "name": "new", "state": "creating" }, { "name": "source", "snapshots": [{ "for-clone": "clone" }] }]);
         let storage = with(StorageView::default(), "/volumes", volumes);
         assert_eq!(["new", "clone", "source"].map(|name| is_being_created(&storage, name)), [true, true, false]);
+    }
+
+    #[test]
+    fn only_an_unfinished_restore_without_a_usable_node_begins_again() {
+        for (awaits_restore, is_online, is_node_unfit, expected) in [
+            (true, false, false, true),
+            (true, true, true, true),
+            (true, true, false, false),
+            (false, false, true, false),
+        ] {
+            let mut volume = storage("ab", 1).volumes.remove(0);
+            (volume.awaits_restore, volume.copies[0].is_online) = (awaits_restore, is_online);
+            assert_eq!(is_stranded_restore(&volume, is_node_unfit), expected, "{volume:?}");
+        }
+        assert!(!is_stranded_restore(&build!(VolumeView { awaits_restore: true }), false));
     }
 
     #[test]
