@@ -5,6 +5,8 @@
 use ring::digest::{SHA256, digest};
 use shimai_api::view::SnapshotView;
 
+pub(crate) use crate::request::parameters::{MIGRATABLE_LABEL, TARGET_LABEL, TARGET_PARAMETER};
+
 /// The driver's name.
 pub const DRIVER: &str = "csi.shimai";
 
@@ -19,15 +21,6 @@ pub(crate) const NAME_LABEL: &str = "csi.shimai/name";
 
 /// The label with a fingerprint of the request that has created a volume.
 pub(crate) const REQUEST_LABEL: &str = "csi.shimai/request";
-
-/// The label that allows ReadWriteMany for a raw block volume, if its value is `true`.
-pub(crate) const MIGRATABLE_LABEL: &str = "csi.shimai/migratable";
-
-/// The parameter that makes a snapshot a backup.
-pub(crate) const TARGET_PARAMETER: &str = "backup-target";
-
-/// The label with the target of a snapshot that exists only until it has been uploaded.
-pub(crate) const TARGET_LABEL: &str = "csi.shimai/backup-target";
 
 /// The longest name in the catalog. A snapshot's handle has two, and fits the 128 bytes that CSI allows.
 const NAME_BYTES_MAX: usize = 63;

@@ -29,8 +29,8 @@ const SNAPSHOT_CLASSES: [&str; 3] = [
 pub(crate) struct Status(String);
 
 impl Status {
-    fn invalid_argument(message: String) -> Self {
-        Self(message)
+    fn invalid_argument(message: impl Into<String>) -> Self {
+        Self(message.into())
     }
 }
 

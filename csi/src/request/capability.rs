@@ -142,3 +142,13 @@ impl From<CapabilityError> for Status {
         Self::invalid_argument(error.to_string())
     }
 }
+
+impl super::Parameters {
+    /// Checks that a new volume would allow the capabilities. A single copy ties its users to one node.
+    pub(crate) fn check_allows(&self, capabilities: &[Capability]) -> Result<(), CapabilityError> {
+        if capabilities.iter().any(|it| it.is_migratable) && !(self.is_migratable() && self.copies() > 1) {
+            return Err(CapabilityError::ClassNotMigratable);
+        }
+        Ok(())
+    }
+}

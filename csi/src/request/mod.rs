@@ -1,7 +1,7 @@
 //! Checks the fields of requests, without I/O.
 
 mod capability;
-mod parameters;
+pub(crate) mod parameters;
 mod size;
 #[cfg(test)]
 mod tests;

@@ -1,11 +1,21 @@
 //! The parameters of a StorageClass, a VolumeSnapshotClass or a Nomad volume.
+//!
+//! `tests/compat` compiles this file alone, so it must not import more of the driver.
 
 use std::collections::BTreeMap;
 
 use tonic::Status;
 
-use super::{Capability, CapabilityError, quoted};
-use crate::names::{MIGRATABLE_LABEL, TARGET_LABEL, TARGET_PARAMETER};
+use super::quoted;
+
+/// The label that allows ReadWriteMany for a raw block volume, if its value is `true`.
+pub(crate) const MIGRATABLE_LABEL: &str = "csi.shimai/migratable";
+
+/// The parameter that makes a snapshot a backup.
+pub(crate) const TARGET_PARAMETER: &str = "backup-target";
+
+/// The label with the target of a snapshot that exists only until it has been uploaded.
+pub(crate) const TARGET_LABEL: &str = "csi.shimai/backup-target";
 
 /// The labels of a volume or snapshot in the catalog.
 pub(crate) type Labels = BTreeMap<String, String>;
@@ -68,16 +78,8 @@ impl Parameters {
         self.copies.unwrap_or(COPIES_DEFAULT)
     }
 
-    fn is_migratable(&self) -> bool {
+    pub(super) fn is_migratable(&self) -> bool {
         self.labels.contains_key(MIGRATABLE_LABEL)
-    }
-
-    /// Checks that a new volume would allow the capabilities. A single copy ties its users to one node.
-    pub(crate) fn check_allows(&self, capabilities: &[Capability]) -> Result<(), CapabilityError> {
-        if capabilities.iter().any(|it| it.is_migratable) && !(self.is_migratable() && self.copies() > 1) {
-            return Err(CapabilityError::ClassNotMigratable);
-        }
-        Ok(())
     }
 
     /// The options of the new volume.
