@@ -19,8 +19,8 @@ use super::cache::{self, Cache, Objects};
 use super::context::Context;
 use super::objects::{CHART_LABEL, annotation, is_component, is_deleted, node_of};
 use super::{
-    Local, bootstrap, capacity, drain, forced_detach, jobs, lease, member_states, members, node_loss, pools, provision,
-    reclaim, resize, resyncs, snapshots,
+    Local, blocked_rebuilds, bootstrap, capacity, drain, forced_detach, jobs, lease, member_states, members, node_loss,
+    pools, provision, reclaim, resize, resyncs, snapshots,
 };
 
 /// How often the daemon is notified that the controllers run.
@@ -114,6 +114,7 @@ async fn run_controllers(context: &Arc<Context>, caches: &Caches<'_>) {
     tokio::join!(
         jobs::run(context, || node_loss::jobs(context, caches)),
         jobs::run(context, || forced_detach::jobs(context, caches)),
+        jobs::run(context, || blocked_rebuilds::jobs(context, caches)),
         jobs::run(context, || resyncs::jobs(context, caches)),
         jobs::run(context, || provision::jobs(context, caches)),
         capacity::run(context, caches),

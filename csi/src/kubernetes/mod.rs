@@ -5,6 +5,7 @@
 //!
 //! `docs/dev/kubernetes.md` has the rules and their reasons.
 
+mod blocked_rebuilds;
 mod bootstrap;
 mod cache;
 mod capacity;

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | Migratable, beside that of one other node | The access mode is ReadWriteMany |
 //! | Migratable, and the only one | This node cannot become the Primary, because its copy is not in sync |
+//! | Migratable, and the only one | This node has no copy, and may soon have to take one over |
 //! | The default, which makes this node the Primary | Otherwise |
 
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use shimai_api::{Action, ApiError, ChangeOptions, ErrorKind, Id, build};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
+use super::spare::needs_only_spare;
 use crate::Driver;
 use crate::daemon::{status, with_code};
 use crate::names::OWNER;
@@ -113,9 +115,16 @@ impl Driver {
         for lost in cluster.members.iter().filter(|it| is_lost(it) && it.name != self.node()) {
             self.fence(&view, &lost.name).await?;
         }
-        let is_repeated = view.attachment.is_some_and(|it| it.migratable && it.node == self.node());
+        let is_repeated = view.attachment.as_ref().is_some_and(|it| it.migratable && it.node == self.node());
         if is_migratable || is_repeated {
             return send(true, !is_repeated).await;
+        }
+        let is_host = view.attachment.as_ref().is_some_and(|it| it.node == self.node());
+        if !is_host && needs_only_spare(&cluster, &view, self.node()).is_some() {
+            match send(true, false).await {
+                Err(error) if is_from_old_daemon(&error) => {}
+                result => return result,
+            }
         }
         // The default attachment is faster, and the daemon waits 30 s for a resync.
         let refusal = match send(false, false).await {

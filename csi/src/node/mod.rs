@@ -19,6 +19,7 @@ mod host;
 mod mounts;
 mod publish;
 mod records;
+pub(crate) mod spare;
 mod stage;
 
 pub(crate) use self::attachment::{driver_attachments, is_lost};
