@@ -108,7 +108,11 @@ fn last_running_copy_of_a_volume_that_is_attached_elsewhere_is_not_stopped() {
     assert!(cluster.grant("data", "d"));
     cluster.report_success("d", "promote");
     cluster.count("a");
-    assert!(cluster.accepts_command("node standby a b") && !cluster.accepts_command("node standby a b c"));
+    assert!(
+        cluster.accepts_command("node standby a")
+            && !cluster.accepts_command("node standby a b")
+            && !cluster.accepts_command("node standby a b c")
+    );
     cluster.configure("node standby a");
     cluster.lose("b");
     assert!(
