@@ -60,7 +60,8 @@ impl Controller {
             }
             let status = self.state.status.nodes.get(name);
             let (incarnation, contact) = (member.incarnation, self.membership.contacts.get(name));
-            let is_reachable = now.since(leader_state.last_contact(contact)) < timeout;
+            // An election postpones a loss, but only a message shows that a node has returned.
+            let is_reachable = contact.is_some_and(|it| now.since(it.heard) < timeout);
             let last_contact = leader_state.last_contact(contact).max(leader_state.nodes.monitored_period.start);
             let has_timed_out = now.since(last_contact) >= timeout;
             leader_state.nodes.heartbeat_deadline = leader_state
@@ -87,7 +88,7 @@ impl Controller {
                 (true, _) if !is_replaced && ((has_timed_out && !may_be_reconnecting) || !is_known) => {
                     Report::Lost { node, at }
                 }
-                (false, true) if contact.is_some() && is_latest && !has_ended && !stays_out => {
+                (false, true) if is_latest && !has_ended && !stays_out => {
                     Report::Joined { node, daemon: incarnation, at }
                 }
                 _ => continue,
@@ -130,40 +131,75 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::controller::{Action, Event, LeaderTerm, MembershipView};
+    use crate::controller::{Action, Contact, Event, LeaderTerm, MembershipView};
     use crate::grants::LeaseTiming;
     use crate::state::{ClusterState, Entry, LeaderId, Member};
     use crate::status::Timestamp;
     use shimai_model::member::Incarnation;
 
+    const INCARNATION: Incarnation = Incarnation { counter: 1, random: 1 };
+
+    fn instant(milliseconds: u64) -> Instant {
+        Instant::default() + Duration::from_millis(milliseconds)
+    }
+
+    /// The leader of a cluster with the node bravo.
+    struct Leader {
+        state: Arc<ClusterState>,
+        controller: Controller,
+    }
+
+    impl Leader {
+        fn elected(at: u64, is_bravo_lost: bool) -> Self {
+            let (addresses, fingerprint) = Default::default();
+            let member = Member { number: 1, kind: MemberKind::Node, addresses, fingerprint, incarnation: None };
+            let join = [
+                Entry::Admit { node: "bravo".into(), member },
+                Entry::Start { node: "bravo".into(), incarnation: INCARNATION },
+                Entry::Report(Report::Joined { node: "bravo".into(), daemon: Some(INCARNATION), at: None }),
+            ];
+            let loss = is_bravo_lost.then(|| Entry::Report(Report::Lost { node: "bravo".into(), at: None }));
+            let mut state = ClusterState::default();
+            for entry in join.into_iter().chain(loss) {
+                state.apply(LeaderId::default(), &entry).expect("the entry is valid");
+            }
+            let controller = Controller::new("alpha".into(), INCARNATION, LeaseTiming::ORDINARY, true);
+            let mut leader = Self { state: Arc::new(state), controller };
+            let term = LeaderTerm { number: 1, id: LeaderId::default(), since: instant(at) };
+            leader.proposals(at, Event::Reign(Some(term)));
+            leader
+        }
+
+        fn proposals(&mut self, at: u64, event: Event<'_>) -> Vec<Entry> {
+            let mut actions = Vec::new();
+            self.controller.handle((instant(at), Timestamp(0)), &self.state, event, &mut actions);
+            actions
+                .into_iter()
+                .filter_map(|it| if let Action::Insist(entry) = it { Some(*entry) } else { None })
+                .collect()
+        }
+    }
+
     /// Gives a leader each (milliseconds, has quorum) view, and returns when it declares a silent node lost.
     fn lost_at(views: impl IntoIterator<Item = (u64, bool)>) -> Option<u64> {
-        let (mut state, incarnation) = (ClusterState::default(), Incarnation { counter: 1, random: 1 });
-        let (addresses, fingerprint) = Default::default();
-        let member = Member { number: 1, kind: MemberKind::Node, addresses, fingerprint, incarnation: None };
-        for entry in [
-            Entry::Admit { node: "bravo".into(), member },
-            Entry::Start { node: "bravo".into(), incarnation },
-            Entry::Report(Report::Joined { node: "bravo".into(), daemon: Some(incarnation), at: None }),
-        ] {
-            state.apply(LeaderId::default(), &entry).expect("the entry is valid");
-        }
-        let (state, mut controller) =
-            (Arc::new(state), Controller::new("alpha".into(), incarnation, LeaseTiming::ORDINARY, true));
-        let mut finds = |milliseconds: u64, event: Event<'_>| {
-            let (now, mut actions) = (Instant::default() + Duration::from_millis(milliseconds), Vec::new());
-            controller.handle((now, Timestamp(0)), &state, event, &mut actions);
-            actions
-                .iter()
-                .any(|it| matches!(it, Action::Insist(entry) if matches!(**entry, Entry::Report(Report::Lost { .. }))))
+        let mut leader = Leader::elected(0, false);
+        views.into_iter().find_map(|(at, has_quorum)| {
+            let proposals =
+                leader.proposals(at, Event::Look(MembershipView { has_quorum, ..MembershipView::default() }));
+            proposals.iter().any(|it| matches!(it, Entry::Report(Report::Lost { .. }))).then_some(at)
+        })
+    }
+
+    #[test]
+    fn new_leader_admits_a_lost_node_only_after_a_recent_message() {
+        let mut leader = Leader::elected(10_000, true);
+        let mut admits = |at: u64, heard: u64| {
+            let contacts = [("bravo".into(), Contact { heard: instant(heard), start: Some(INCARNATION) })].into();
+            let view = MembershipView { has_quorum: true, contacts, ..MembershipView::default() };
+            leader.proposals(at, Event::Look(view)).iter().any(|it| matches!(it, Entry::Report(Report::Joined { .. })))
         };
-        finds(0, Event::Reign(Some(LeaderTerm { number: 1, id: LeaderId::default(), since: Instant::default() })));
-        let mut views = views.into_iter();
-        views
-            .find(|&(at, has_quorum)| {
-                finds(at, Event::Look(MembershipView { has_quorum, ..MembershipView::default() }))
-            })
-            .map(|sample| sample.0)
+        assert!(!admits(10_100, 2_000));
+        assert!(admits(10_200, 10_150));
     }
 
     #[test]
