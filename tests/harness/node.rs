@@ -182,10 +182,16 @@ impl Node {
         ended("shimaid", &mut child, LONG)
     }
 
-    /// Sends a signal to the daemon.
+    /// Sends a signal to the daemon. After SIGSTOP, waits until its main thread has taken it, since the others run until then.
     pub(crate) fn signal(&self, which: Signal) {
         let process = i32::try_from(self.process()).expect("process ids are small");
         signal(Pid::from_raw(process), which).expect("the daemon is our child");
+        if which == Signal::SIGSTOP {
+            until("the daemon has taken SIGSTOP", SHORT, || {
+                let status = fs::read_to_string(format!("/proc/{process}/status")).expect("the daemon is our child");
+                if status.contains("State:\tR") { Err("its main thread is still runnable") } else { Ok(()) }
+            });
+        }
     }
 
     /// Asserts that the daemon is still running.

@@ -104,7 +104,8 @@ async fn calls_return_while_a_mount_or_the_daemon_hangs() {
     machine.restart_driver("", "--timeout 1").await;
 
     let server = machine.sh("grep -lx nbdfuse /proc/[0-9]*/comm | cut -d/ -f3");
-    machine.sh(&format!("echo unsynced >/srv/data.staged/file; kill -STOP {server}"));
+    machine.sh("echo unsynced >/srv/data.staged/file");
+    machine.freeze(&server).await;
     assert_refused(machine.unstage("data").await, Code::DeadlineExceeded, "continues");
     assert_refused(machine.stage("data", "").await, Code::Aborted, "still running");
     until("another volume is published", async || machine.mount("other", "block").await.is_ok()).await;
@@ -112,7 +113,7 @@ async fn calls_return_while_a_mount_or_the_daemon_hangs() {
     until("the volume is published again", async || machine.mount("data", "").await.is_ok()).await;
     assert_eq!(machine.sh("cat /srv/data/file"), "unsynced");
 
-    machine.signal("daemon", "STOP");
+    machine.freeze(&machine.sh("cat ~/daemon.pid")).await;
     let request = ControllerGetVolumeRequest { volume_id: "data".into() };
     let mut controller = machine.controller();
     let (query, change) =

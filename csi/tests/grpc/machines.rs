@@ -168,6 +168,13 @@ impl Machine {
         self.sh(&format!("kill -{signal} $(<~/{process}.pid)"));
     }
 
+    /// Stops a process with SIGSTOP. Its other threads go on serving until the kernel has run the one that takes the signal.
+    pub(crate) async fn freeze(&self, process_id: &str) {
+        self.sh(&format!("kill -STOP {process_id}"));
+        let script = format!("grep -q '^State:.T' /proc/{process_id}/task/*/status");
+        until("the process has stopped", async || self.succeeds(&script)).await;
+    }
+
     pub(crate) async fn until_exit(&self, process: &str) {
         let script = format!("test -e /proc/$(<~/{process}.pid)");
         until(&format!("the {process} has exited"), async || !self.succeeds(&script)).await;
