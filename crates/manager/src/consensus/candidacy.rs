@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use openraft::LogId;
+use openraft::{LogId, Vote};
 
 use shimai_model::time::Instant;
 
@@ -20,6 +20,8 @@ struct Election {
     started_at: Instant,
     /// The last log entry of each ballot that has granted its vote.
     last_entries: BTreeMap<u64, LogId<u64>>,
+    /// The votes of other candidates that have refused this one, although their logs are older.
+    outdated_rivals: Vec<Vote<u64>>,
 }
 
 impl Candidacy {
@@ -27,12 +29,26 @@ impl Candidacy {
     pub(super) fn on_request(&self, term: u64, now: Instant) {
         let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if latest.as_ref().is_none_or(|election| election.term < term) {
-            *latest = Some(Election { term, started_at: now, last_entries: BTreeMap::new() });
+            *latest =
+                Some(Election { term, started_at: now, last_entries: BTreeMap::new(), outdated_rivals: Vec::new() });
         }
     }
 
     pub(super) fn on_granted(&self, term: u64, ballot: u64, last_entry: LogId<u64>) {
         self.in_term(term, |election| election.last_entries.insert(ballot, last_entry));
+    }
+
+    pub(super) fn on_outdated_rival(&self, term: u64, vote: Vote<u64>) {
+        self.in_term(term, |election| {
+            election.outdated_rivals.push(vote);
+            Some(())
+        });
+    }
+
+    /// Whether `vote` is for a candidate with an older log, which has refused this member in its latest election.
+    pub(super) fn is_outdated_rival(&self, vote: Vote<u64>) -> bool {
+        let latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        latest.as_ref().is_some_and(|election| election.outdated_rivals.contains(&vote))
     }
 
     /// When the first vote request of `term` was sent. Every vote was granted after that.
@@ -55,6 +71,16 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn outdated_rival_is_forgotten_at_the_next_election() {
+        let (candidacy, rival) = (Candidacy::default(), Vote::new(9, 2));
+        candidacy.on_request(4, Instant::default());
+        candidacy.on_outdated_rival(4, rival);
+        assert!(candidacy.is_outdated_rival(rival) && !candidacy.is_outdated_rival(Vote::new(9, 3)));
+        candidacy.on_request(10, Instant::default());
+        assert!(!candidacy.is_outdated_rival(rival));
+    }
 
     #[test]
     fn votes_count_only_for_their_own_term() {

@@ -12,10 +12,12 @@ use std::time::Duration;
 use openraft::ServerState;
 use tokio::time::{sleep, timeout};
 
+use super::backoff::ElectionBackoff;
 use super::network::REPLY_TIMEOUT;
 use super::{Inner, Leadership, RaftTiming, ballots, distance};
 use shimai_io::alarm::Alarm;
 use shimai_io::clock;
+use shimai_io::random::random_u64;
 use shimai_io::task::spawn;
 use shimai_io::watched::{WatchReceiver, Watched};
 use shimai_model::time::Instant;
@@ -103,11 +105,11 @@ impl Inner {
     /// Enables and disables elections, and reports to the peers and the manager whether there is a leader.
     pub(super) async fn control_elections(self: Arc<Self>) {
         let mut metrics = self.raft.metrics();
-        let RaftTiming { silence: leader_timeout, heartbeat, .. } = self.settings.timing;
+        let RaftTiming { silence: leader_timeout, heartbeat, election, .. } = self.settings.timing;
         let (mut published_at, mut pause) = (clock::now(), heartbeat);
         let mut leadership = self.channels.leadership.subscribe();
         let (mut vote, mut voted_at) = (metrics.current().vote, None);
-        let mut leaderless_since = None;
+        let (mut leaderless_since, mut backoff) = (None, ElectionBackoff::default());
         loop {
             // Raft publishes metrics on every tick, unless it is waiting for its disk.
             tokio::select! {
@@ -127,6 +129,8 @@ impl Inner {
                 }
                 if std::mem::replace(&mut vote, metrics.vote) != vote {
                     voted_at = (!vote.is_committed()).then(clock::now);
+                    let [jitter, ..] = random_u64().unwrap_or_default().to_le_bytes();
+                    backoff.on_vote(clock::now(), vote, election.1, jitter);
                 }
                 let acknowledged = metrics.millis_since_quorum_ack;
                 (metrics.state == ServerState::Leader, acknowledged, Arc::clone(&metrics.membership_config))
@@ -149,7 +153,13 @@ impl Inner {
             self.publish_has_leader(has_leader);
             leaderless_since = leaderless_since.or(Some(now)).filter(|_| !has_leader);
             let may_campaign = leaderless_since.is_some_and(|since| self.may_campaign(configurations, since, voted_at));
-            self.raft.runtime_config().elect(may_campaign);
+            if has_leader {
+                backoff = ElectionBackoff::default();
+            }
+            // A rival with an older log may be unable to win, and would raise its term again during every pause.
+            let is_due = backoff.is_over(now) || self.candidacy.is_outdated_rival(vote);
+            // Raft's timeout also runs during the write, so a slow disk would start the next election before any reply.
+            self.raft.runtime_config().elect(may_campaign && is_due && !self.log.is_saving_vote());
         }
         // Raft has stopped, so its last metrics are stale.
         self.publish_has_leader(false);

@@ -11,6 +11,7 @@
 //! Not here: storage (`store`), networking (`transport`), and joining a cluster (`joining`).
 
 mod addresses;
+mod backoff;
 mod ballots;
 mod candidacy;
 mod connections;

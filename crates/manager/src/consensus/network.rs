@@ -320,6 +320,10 @@ impl RaftNetwork<Types> for BallotClient {
         if let Some(last_entry) = reply.last_log_id.filter(|_| reply.vote_granted) {
             self.network.candidacy.on_granted(term, self.target, last_entry);
         }
+        let is_rival = reply.vote.leader_id().voted_for() == Some(self.target);
+        if is_rival && reply.last_log_id < request.last_log_id {
+            self.network.candidacy.on_outdated_rival(term, reply.vote);
+        }
         Ok(reply)
     }
 

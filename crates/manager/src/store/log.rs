@@ -107,6 +107,11 @@ impl LogStore {
         result.unwrap_or_else(|error| Err(io::Error::other(error)))
     }
 
+    /// Whether a vote is being written. Raft's metrics show it only afterwards.
+    pub(crate) fn is_saving_vote(&self) -> bool {
+        self.shared.is_saving_vote.load(Ordering::Relaxed)
+    }
+
     /// Watches whether a write is stalled. Raft does nothing else while it waits for a write.
     pub(crate) fn is_stalled(&self) -> watch::Receiver<bool> {
         self.shared.is_stalled.subscribe()
@@ -206,7 +211,10 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError<u64>> {
-        self.write(vec![LogChange::Vote(*vote)]).await.map_err(storage_error(ErrorSubject::Vote))
+        self.shared.is_saving_vote.store(true, Ordering::Relaxed);
+        let written = self.write(vec![LogChange::Vote(*vote)]).await;
+        self.shared.is_saving_vote.store(false, Ordering::Relaxed);
+        written.map_err(storage_error(ErrorSubject::Vote))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError<u64>> {

@@ -132,6 +132,7 @@ struct LogShared {
     dir: PathBuf,
     /// [`Journal::is_large`], for readers that must not wait for a write.
     is_large: AtomicBool,
+    is_saving_vote: AtomicBool,
     /// Whether the write in progress is overdue.
     is_stalled: watch::Sender<bool>,
     /// Locked before `log`, and held for the whole of a write.
@@ -235,6 +236,7 @@ impl Store {
         let shared = LogShared {
             dir: dir.to_owned(),
             is_large: journal.is_large().into(),
+            is_saving_vote: AtomicBool::new(false),
             is_stalled: watch::Sender::new(false),
             journal: Mutex::new(journal),
             log: Mutex::new(log),
