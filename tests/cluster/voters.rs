@@ -173,3 +173,18 @@ fn volume_leaves_a_leader_and_a_follower_whose_state_disk_hangs() {
     let log = std::fs::read_to_string(lab.node(1).log()).expect("the daemon has a log");
     assert!(log.contains("this node is offline until"), "{log}");
 }
+
+#[test]
+fn leader_transfers_the_leadership_before_its_daemon_is_replaced() {
+    let mut lab = VolumeLab::new();
+    let read_log = |lab: &VolumeLab| std::fs::read_to_string(lab.node(1).log()).expect("the daemon has a log");
+    // On a busy machine, an election can take the leadership away first.
+    until("bravo transfers the leadership", WAIT_TIMEOUT, || {
+        lab.elect(1);
+        lab.wait_for_output(1, "replace-daemon --dry-run", "can be replaced");
+        let start = read_log(&lab).len();
+        lab.nodes[1].replace_daemon();
+        let log = read_log(&lab).split_off(start);
+        if log.contains("transferring the leadership") { Ok(()) } else { Err(log) }
+    });
+}

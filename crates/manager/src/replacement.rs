@@ -139,7 +139,7 @@ impl Manager {
     }
 
     /// Leaves the virtual IPs to the kernel until `deadline`, demotes the volumes and releases their grants. Their clients must be
-    /// paused. The watchdog stays armed, because the services keep running.
+    /// paused. The watchdog stays armed, because the services keep running. A leader then transfers its leadership.
     pub async fn release_for_replacement(&self, deadline: Instant) {
         let released = async {
             self.ask(|reply| ReplacementRequest::LeaveAddresses { until: deadline, reply }).await;
@@ -149,6 +149,7 @@ impl Manager {
         if tokio::time::timeout(STEP_TIMEOUT, released).await.is_err() {
             tracing::warn!("not all grants were released in time, so the next daemon waits for their leases");
         }
+        self.consensus.resign().await;
     }
 
     /// Waits until the last step is complete on this node, or until a new daemon has taken over from the previous one.

@@ -117,6 +117,7 @@ impl Manager {
         }
         self.wait_for_dependents(Awaited::StoppingNodes).await;
         let _ = tokio::time::timeout(IDLE_NODES_TIMEOUT, self.release_idle_nodes()).await;
+        self.consensus.resign().await;
     }
 
     /// Records that the nodes which stay behind without quorum have left, if they run no services. They cannot record their own

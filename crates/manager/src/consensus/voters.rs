@@ -36,6 +36,9 @@ const REPLACE_AFTER: Duration = Duration::from_secs(3);
 /// How long a distant leader stays, so that it completes the failover for which it was elected.
 const TRANSFER_AFTER: Duration = Duration::from_secs(5);
 
+/// How long a leader that is about to leave tries to find a successor.
+const RESIGN_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The votes that the members have and should have, as one member sees them.
 #[derive(Debug)]
 pub(crate) struct VotingView {
@@ -102,6 +105,11 @@ impl Consensus {
         self.inner().voting_view(state)
     }
 
+    /// Transfers the leadership before a planned exit, if this member has it.
+    pub(crate) async fn resign(&self) {
+        self.inner().resign().await;
+    }
+
     /// Returns when a learner has taken the vote of this member, which has shut down, or if none can. A leader first transfers
     /// its leadership, so call this after the last plan.
     pub(crate) async fn pass_vote_on(&self) {
@@ -135,6 +143,9 @@ impl Inner {
         loop {
             sleep(self.settings.timing.election.1).await;
             let _ = leadership.wait_for(Leadership::is_ours).await;
+            if self.state.current().leaving.contains(&self.node) && self.resign().await {
+                continue;
+            }
             let turn = self.voter_changes.lock().await;
             let state = states.current_and_update();
             let view = self.voting_view(&state);
@@ -199,17 +210,47 @@ impl Inner {
         VotingView { wanted, current, present, is_committed }
     }
 
-    /// The voter that should lead instead of this member, because this one is far from the majority or is to lose its vote. Members
-    /// of earlier releases report no distance, and cannot be asked.
-    fn better_leader(&self, state: &ClusterState, view: &VotingView, is_exiting: bool) -> Option<String> {
-        let (metrics, since) = (self.raft.metrics().current(), self.channels.leadership.current().reign?.since);
+    /// Transfers the leadership, if the other voters keep a majority without this member. They would otherwise wait for its silence,
+    /// which uses up most of a virtual IP's lease. Returns whether this member no longer leads.
+    async fn resign(&self) -> bool {
+        let is_leader = || self.channels.leadership.current().is_ours();
+        let attempts = async {
+            while is_leader() {
+                let state = self.state.current();
+                let mut view = self.voting_view(&state);
+                view.wanted
+                    .retain(|name, _| *name != self.node && view.present.contains(name) && !is_stopping(&state, name));
+                let staying_votes: usize = view.wanted.keys().filter_map(|name| view.current.get(name)).sum();
+                if 2 * staying_votes <= view.current.values().sum::<usize>() {
+                    return;
+                }
+                if let Some((_, node)) = self.nearest_successor(&state, &view) {
+                    self.transfer_leadership(&node).await;
+                }
+                sleep(self.settings.timing.heartbeat).await;
+            }
+        };
+        let _ = timeout(RESIGN_TIMEOUT, attempts).await;
+        !is_leader()
+    }
+
+    /// The voter with the whole log that is nearest to a majority, with its distance. Members of earlier releases report no distance,
+    /// and cannot be asked to campaign.
+    fn nearest_successor(&self, state: &ClusterState, view: &VotingView) -> Option<(Duration, String)> {
+        let metrics = self.raft.metrics().current();
         let candidates = self.transport.peers().into_iter().filter_map(|(name, peer)| {
             let matching = (*metrics.replication.as_ref()?.get(&state.members.get(&name)?.number)?)?;
             let keeps_vote = *view.current.get(&name)? > 0 && *view.wanted.get(&name)? > 0;
             let is_ready = peer.has_leader && Some(matching.index) == metrics.last_log_index;
             (keeps_vote && is_ready).then_some((peer.distance?, name))
         });
-        let (distance, node) = candidates.min()?;
+        candidates.min()
+    }
+
+    /// The voter that should lead instead of this member, because this one is far from the majority or is to lose its vote.
+    fn better_leader(&self, state: &ClusterState, view: &VotingView, is_exiting: bool) -> Option<String> {
+        let since = self.channels.leadership.current().reign?.since;
+        let (distance, node) = self.nearest_successor(state, view)?;
         let is_distant = self.is_much_nearer(distance) && clock::now().since(since) >= TRANSFER_AFTER;
         // A leader that is shutting down finishes its plan.
         let loses_vote = view.wanted.get(&self.node) == Some(&0) && (is_exiting || !has_shut_down(state, &self.node));
