@@ -6,13 +6,12 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use thiserror::Error;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::{JoinReply, JoinRequest, JoinToken, MemberCertificates, NewMember, RejoinRequest};
 use crate::consensus::{Consensus, Inner, ProposeError, RaftTiming};
 use crate::identity::{Authority, IdentityError, fingerprint, fingerprint_of_pem, hexadecimal, key_fingerprint};
-use crate::transport::HANDSHAKE_TIMEOUT;
+use crate::transport::{HANDSHAKE_TIMEOUT, connect_as_member};
 use shimai_cluster::state::{Entry, Member, MemberKind, Refusal, Revision};
 use shimai_io::clock;
 use shimai_io::random::fill_random;
@@ -176,7 +175,7 @@ impl Inner {
         let is_member = self.state.current().members.contains_key(&newcomer.node);
         self.channels.invitations.redeem(secret, &newcomer.node, &key_fingerprint(request)?, is_member)?;
         for &address in newcomer.addresses.iter().filter(|address| behind_nat.contains(address)) {
-            let connected = timeout(HANDSHAKE_TIMEOUT, TcpStream::connect(address)).await;
+            let connected = timeout(HANDSHAKE_TIMEOUT, connect_as_member(&self.settings.listen, address)).await;
             let connected = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
             connected.map_err(|error| AdmissionFailure::Unreachable { node: self.node.clone(), address, error })?;
         }

@@ -21,13 +21,13 @@ use super::path_race::{self, PathEvent};
 use super::ping::{self, PingReply};
 use super::round_trip::RoundTrips;
 use super::{
-    Frame, FrameKind, HANDSHAKE_TIMEOUT, Lane, PathState, PathStatus, PeerLinkStatus, TransportShared, frame,
-    lock_ignoring_poison,
+    Frame, FrameKind, HANDSHAKE_TIMEOUT, Lane, PathState, PathStatus, PeerLinkStatus, TransportShared,
+    connect_as_member, frame, lock_ignoring_poison,
 };
 use crate::identity::fingerprint;
 use shimai_io::clock;
 use shimai_io::tcp::{self, StreamOptions};
-use shimai_io::watched::WatchReceiver;
+use shimai_io::watched::{WatchReceiver, Watched};
 use shimai_model::time::Instant;
 
 /// The length of a connection's send queue. More requests would only arrive late.
@@ -320,7 +320,9 @@ impl MemberLink {
         node: &str,
     ) -> Result<(TlsStream<TcpStream>, Duration), LinkError> {
         self.record(shared, node, PathEvent::Asked(self.round_trip().unwrap_or_default()));
-        let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(self.address)).await;
+        let own =
+            shared.directory.with_current(|it| Some(it.members.get(&shared.local_identity.node)?.addresses.clone()));
+        let socket = timeout(CONNECT_TIMEOUT, connect_as_member(&own.unwrap_or_default(), self.address)).await;
         let socket = socket.map_err(|_| LinkError::TimedOut(CONNECT_TIMEOUT))?;
         if socket.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
             let source = socket.as_ref().ok().and_then(|socket| socket.local_addr().ok());

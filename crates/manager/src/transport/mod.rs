@@ -17,6 +17,7 @@ mod on_demand;
 mod path_race;
 mod ping;
 mod round_trip;
+mod source_address;
 mod streams;
 
 use std::collections::BTreeMap;
@@ -43,6 +44,7 @@ use shimai_io::task::boxed;
 use shimai_io::tcp::SocketError;
 use shimai_io::watched::Watched;
 use shimai_model::time::Instant;
+pub(super) use source_address::connect_as_member;
 pub use streams::IncomingStream;
 pub(super) use streams::StreamHandlers;
 
