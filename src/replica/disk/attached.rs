@@ -1,10 +1,12 @@
 //! An attached backing device with its metadata in memory.
 
+use std::collections::BTreeSet;
+
 use shimai_activity_log::ActivityLog;
 use shimai_bitmap::Bitmap;
 use shimai_metadata::layout::{Format, Layout};
 use shimai_metadata::superblock::Superblock;
-use shimai_model::units::{BlockIndex, EXTENT_BLOCKS, ExtentIndex, SECTOR_BYTES};
+use shimai_model::units::{BlockIndex, EXTENT_BLOCKS, ExtentIndex, SECTOR_BYTES, SectorRange};
 
 use super::checksums::DiskChecksums;
 use super::detach::Closing;
@@ -34,6 +36,8 @@ pub(crate) struct Disk {
     pub(crate) incarnation: u64,
     /// The blocks that were out of sync before an `invalidate` set all bits.
     pub(crate) before_invalidation: Option<Bitmap>,
+    /// The extents in which a read had stalled the disk, and failed, before this attach.
+    pub(super) unreadable_extents: BTreeSet<ExtentIndex>,
     pub(super) facts: DeviceFacts,
     pub(super) layout: Layout,
     /// The stage of a clean close in progress, if any.
@@ -73,6 +77,12 @@ impl Disk {
             before.set_range(0, first, from);
         }
         self.before_invalidation = Some(before);
+    }
+
+    /// True if a read of the range may stall the disk, so that a resync must copy the range without comparing it.
+    pub(crate) fn may_stall_on(&self, range: SectorRange) -> bool {
+        let (first, last) = range.extents();
+        self.unreadable_extents.range(first..=last).next().is_some()
     }
 
     /// Marks whole extents as different from every peer.

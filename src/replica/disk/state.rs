@@ -1,8 +1,11 @@
 //! The state of a volume's backing device that outlives the attached disk.
 
+use std::collections::BTreeSet;
+
 use shimai_control::causes::DetachCause;
 use shimai_model::state::DiskState;
 use shimai_model::time::{Instant, earlier};
+use shimai_model::units::ExtentIndex;
 
 use super::attach::Attach;
 use super::checksums::VolumeChecksums;
@@ -31,6 +34,8 @@ pub(crate) struct Backing {
     pub(crate) stall: StallClock,
     /// The operations that are still in flight on a disk that the volume has given up.
     pub(super) abandoned: usize,
+    /// The extents in which such a read has failed. The next attach marks them out of sync.
+    pub(super) unreadable_extents: BTreeSet<ExtentIndex>,
     /// True from the detach of a hung or slow disk until the engine has scheduled its attach.
     pub(super) may_return: bool,
 }
@@ -51,6 +56,7 @@ impl Backing {
             detach_reason: None,
             stall: StallClock::default(),
             abandoned: 0,
+            unreadable_extents: BTreeSet::new(),
             may_return: false,
         }
     }

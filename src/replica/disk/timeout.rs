@@ -3,7 +3,7 @@
 //!
 //! An operation that times out fails, and so does the disk, regardless of `on-io-error`. Applications continue on the
 //! peer's replica. The operation cannot be cancelled and may still reach the disk. Until it completes, its buffer stays
-//! allocated and the disk stays open and locked, so that it cannot overwrite newer data. Its result is ignored. An
+//! allocated and the disk stays open and locked, so that it cannot overwrite newer data. Its data is ignored. An
 //! unmanaged volume is Failed meanwhile. A managed one is Diskless at once, so that no command waits for the disk.
 //!
 //! `state::detach` handles the consequences of losing a disk.
@@ -13,6 +13,7 @@ use std::time::Duration;
 use shimai_control::causes::DetachCause;
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
+use shimai_model::units::{ExtentIndex, SECTOR_BYTES, Sector};
 
 use super::context::Context;
 use super::io::{Pending, Ticketed};
@@ -80,7 +81,18 @@ impl Backing {
         self.abandoned > 0
     }
 
-    pub(crate) fn on_abandoned_request_ended(&mut self, cx: &mut Context<'_>) {
+    /// Accounts for the end of an abandoned operation. A drive that retries a bad sector looks hung until that read fails.
+    /// Unless the sector is rewritten, each later read of it would detach the disk again.
+    pub(crate) fn on_abandoned_request_ended(&mut self, cx: &mut Context<'_>, error: Option<&DiskError>) {
+        if let Some(error) = error.filter(|error| error.operation == "read" && error.bytes > 0)
+            && matches!(self.detach_reason, Some((DetachCause::Faulty, _)))
+        {
+            let number = cx.facts.number;
+            cx.out.log(LogLevel::Warn, format!("volume {number}: a resync will rewrite an unreadable range: {error}"));
+            let [first, last] =
+                [0, error.bytes - 1].map(|byte| Sector((error.offset + byte) / SECTOR_BYTES).extent().0);
+            self.unreadable_extents.extend((first..=last).map(ExtentIndex));
+        }
         self.abandoned -= 1;
         self.close_if_unused(cx);
     }

@@ -80,7 +80,8 @@ impl Resource {
         self.out.may_have_changed |= !is_routine_operation(&pending) || result.is_err() || !findings.is_empty();
         let volume = self.volume_of_pending(&pending);
         if matches!(pending, Pending::Abandoned(_)) && self.volumes[volume].backing.has_abandoned_requests() {
-            return self.with_backing(volume, |backing, cx| backing.on_abandoned_request_ended(cx));
+            return self
+                .with_backing(volume, |backing, cx| backing.on_abandoned_request_ended(cx, result.as_ref().err()));
         }
         self.volumes[volume].backing.stall.on_completion(self.out.now);
         // The checksum layer can recover from a failed read. Otherwise the ticket of its request fails too.

@@ -247,6 +247,7 @@ impl Syncer<'_> {
         // A waiting peer write may predate this resync and have failed on the source, so equal checksums would not stay
         // equal. Requested data is written after it.
         let compares = request.form != Form::HoleQuery
+            && !context.disk.attached.as_ref().is_some_and(|disk| disk.may_stall_on(range))
             && (context.compares_checksums() || context.compares_digests() && target.comparisons.take_turn())
             && !context.peer_writes.write_ranges(volume).any(|it| it.overlaps(range));
         // A checksum request is sent only after the local read.

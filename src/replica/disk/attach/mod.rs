@@ -229,6 +229,7 @@ impl Backing {
             closing: None,
             incarnation: self.incarnations,
             before_invalidation: None,
+            unreadable_extents: self.unreadable_extents.clone(),
             cache: WriteCache::default(),
             facts,
             layout,
@@ -283,6 +284,7 @@ impl Backing {
             }
             Replay::Empty | Replay::Hot { .. } | Replay::Unusable { .. } => {}
         }
+        disk.mark_extents(std::mem::take(&mut self.unreadable_extents));
         let disabled = disk.superblock.flags.contains(DeviceFlags::AL_DISABLED);
         let mut set_all = disk.crashed_primary && disabled;
         for index in 0..32 {

@@ -1,5 +1,6 @@
 //! Blocks that fail their checksums: healing, resync, verify, repair and the scrub.
 
+use shimai_control::causes::DetachCause;
 use shimai_control::checksums::ChecksumStatus;
 use shimai_model::ids::NodeId;
 use shimai_model::units::{Sector, SectorRange};
@@ -250,6 +251,27 @@ fn unreadable_block_is_rewritten_and_only_many_of_them_detach_the_disk() {
     lab.run_until("the disk is detached", |lab| disk_state(lab, 0) == DiskState::Diskless);
     lab.drop_copy(0);
     assert_eq!(lab.await_reply(id), Ok(vec![1; 4096]));
+}
+
+#[test]
+fn block_whose_read_fails_after_its_disk_was_detached_as_hung_is_rewritten() {
+    // Without a write, the activity log marks nothing.
+    for mut lab in labs("ccc") {
+        lab.run_until_idle();
+        lab.nodes[0].unreadable_block = Some(5);
+        let id = lab.begin_read(5);
+        lab.run_until("the read has started", |lab| lab.nodes[0].resource.requests.reads.iter().count() == 1);
+        for volume in lab.nodes[0].resource.volumes.iter_mut() {
+            volume.backing.set_detach_reason(DetachCause::Faulty, "hung".into());
+        }
+        lab.command(0, Command::Detach { volume: 0, force: true }).unwrap();
+        lab.drop_copy(0);
+        assert_eq!(lab.await_reply(id), Ok(vec![0; 4096]));
+        lab.run_until_idle();
+        lab.attach(0);
+        lab.await_synchronized();
+        assert_eq!(lab.nodes[0].unreadable_block, None);
+    }
 }
 
 fn write_sectors(lab: &mut Lab, start: u64, sectors: usize, byte: u8) -> u64 {

@@ -618,7 +618,7 @@ impl Node {
             DiskOperation::Read { offset, bytes, .. } => {
                 let range = offset..offset + bytes;
                 if self.unreadable_block.is_some_and(|block| range.contains(&(block * BLOCK as u64))) {
-                    return Err(DiskError { operation: "read", offset, bytes: 0, reason: "injected".into() });
+                    return Err(DiskError { operation: "read", offset, bytes, reason: "injected".into() });
                 }
                 return Ok(Bytes::copy_from_slice(&self.disk[offset as usize..][..bytes as usize]));
             }
