@@ -10,7 +10,7 @@ use super::copy_health::{good_copies, has_other_good_copy, is_out_of_service};
 use super::copy_set::{configured_minimum, new_host, single_site, with_current_minimums};
 use super::create::{check_node, check_pool, check_pool_on, check_room, check_schedulable, new_operation};
 use super::member_states::check_stores;
-use super::node_choice::best_replacement;
+use super::node_choice::{best_replacement, diskless_objection};
 use super::placement::check_not_banned;
 use super::resync_snapshots::RESYNC_PREFIX;
 use super::{
@@ -40,6 +40,10 @@ pub fn plan_add_copy(
 ) -> Result<u64, CatalogError> {
     let (state, volume, node) = (edit.state, volume_for_new_host(edit, name, request)?, request.node.as_str());
     check_node(state, node)?;
+    if volume.diskless_hosts.contains_key(node) && !request.is_diskless {
+        let CatalogError { message, next, .. } = diskless_objection(state, name, node);
+        return Err(CatalogError { next, ..CatalogError::of(ErrorKind::Exists, message) });
+    }
     if volume.host(node).is_some() {
         return Err(CatalogError::of(ErrorKind::Exists, format!("{node} is a host of {name} already")).next(show(name)));
     }
@@ -265,11 +269,15 @@ pub fn choose_replacement(
 ) -> Result<NewCopy, CatalogError> {
     check_site_is_known(edit.state, name, old)?;
     let volume = edit.catalog.volume(name)?;
-    let (node, objections) = best_replacement(edit, name, volume, old, offers);
+    let (node, mut objections) = best_replacement(edit, name, volume, old, offers);
     let Some(node) = node else {
+        // The health shows the message without `next`.
+        if objections.iter().all(|it| it.next.is_none()) {
+            objections.push(CatalogError::new("to add a node, begin with `shimai cluster token`"));
+        }
         let reasons: String = objections.iter().flat_map(|it| ["\n", it.message.as_str()]).collect();
         let message = format!("no other node can take the copy of {name} on {old}");
-        let next = objections.first().and_then(|first| first.next.clone());
+        let next = objections.iter().find_map(|it| it.next.clone());
         return Err(CatalogError::new(message + &reasons).next(next.unwrap_or_else(|| "cluster token".into())));
     };
     Ok(NewCopy { node, replaces: Some(old.into()), ..NewCopy::default() })

@@ -139,6 +139,32 @@ fn free_space(
     check_room(&edit.catalog, offers, (pool, node), size)
 }
 
+/// Why the diskless host `node` cannot get a copy, and what frees it.
+pub(super) fn diskless_objection(state: &ClusterState, name: &str, node: &str) -> CatalogError {
+    if super::pinning_attachment(state, name).is_some_and(|it| it.node == node) {
+        let message = format!(
+            "{node} has {name} attached without a copy, and can get one only after `shimai volume detach {name}`; an attachment with --migratable does not prevent that"
+        );
+        return CatalogError::new(message).next(format!("volume detach {name} --from {node}"));
+    }
+    let message = format!(
+        "{node} is a diskless host of {name}, and can get a copy only after `shimai volume remove-copy {name} {node}`"
+    );
+    CatalogError::new(message).next(format!("volume remove-copy {name} {node}"))
+}
+
+/// Why each host of a volume cannot take the copy on `old`. The advice to free a diskless host comes only if that can help.
+fn host_objections(edit: &Edit<'_>, name: &str, volume: &Volume, old: &str) -> Vec<CatalogError> {
+    let diskless = volume.diskless_hosts.keys().map(|node| {
+        check_stores(edit.state, node)
+            .and_then(|()| check_pool_on(&edit.catalog, copy_pool(volume, Some(old)), node))
+            .err()
+            .unwrap_or_else(|| diskless_objection(edit.state, name, node))
+    });
+    let others = volume.copies.keys().filter(|node| *node != old);
+    diskless.chain(others.map(|node| CatalogError::new(format!("{node} has a copy of {name} already")))).collect()
+}
+
 /// The best online node for the copy that is now on `old`, and the objections of the nodes that cannot take it.
 pub(super) fn best_replacement(
     edit: &Edit<'_>,
@@ -151,6 +177,7 @@ pub(super) fn best_replacement(
     candidates.follow_constraints(edit, name);
     let staying = volume.copies.keys().filter(|node| *node != old && !will_leave(edit.state, name, node));
     let best = candidates.best(&staying.cloned().collect::<Vec<_>>());
+    candidates.objections.extend(host_objections(edit, name, volume, old));
     (best.filter(|node| is_online(edit.state, node)), candidates.objections)
 }
 

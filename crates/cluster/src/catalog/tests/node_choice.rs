@@ -1,6 +1,6 @@
 //! The nodes that new copies and clones get.
 
-use super::copies::assert_refused;
+use super::copies::{assert_refused, on};
 use super::*;
 
 /// `data` with three copies, on six nodes in the zones x (a, b), y (c, d) and z (e, f).
@@ -64,4 +64,19 @@ fn preferred_node_gets_a_copy_only_if_it_can_take_one() {
         cluster.settle("data");
         assert_eq!(Vec::from_iter(cluster.volume("data").copies.keys()), expected);
     }
+}
+
+#[test]
+fn refused_replacement_names_every_host_and_what_frees_a_diskless_one() {
+    let refusal = |it: &mut Cluster| it.edit(|edit, offers| choose_replacement(edit, "data", "c", offers)).unwrap_err();
+    let mut cluster = Cluster::served_by_a(3);
+    cluster.add(&NewCopy { is_diskless: true, ..on("d") });
+    let error = refusal(&mut cluster);
+    for reason in ["a has a copy", "b has a copy", "d is a diskless host"] {
+        assert!(error.message.contains(reason), "{error}");
+    }
+    assert_eq!(error.next.as_deref(), Some("volume remove-copy data d"));
+    cluster.edit(|edit, offers| plan_attach(edit, "data", ("d", None), offers)).unwrap();
+    assert_eq!(refusal(&mut cluster).next.as_deref(), Some("volume detach data --from d"));
+    assert_refused(cluster.plan_add(&on("d")), "d has data attached without a copy");
 }

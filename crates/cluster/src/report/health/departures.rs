@@ -40,6 +40,7 @@ pub fn of_evacuations(state: &ClusterState) -> Vec<Finding> {
         let mut requests = catalog::running_evacuations(state).filter(|(evacuated, _)| *evacuated == node);
         let recorded = requests.find_map(|(_, request)| request.obstacle.as_deref());
         let warning = |subject: &str, why: &str, next: Option<&str>| {
+            let why = why.replace('\n', "; ");
             Code::EvacuationBlocked.finding(
                 subject,
                 format!("the evacuation of {node} is blocked: {why}"),
