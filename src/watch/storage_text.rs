@@ -137,7 +137,7 @@ pub fn explain_hosts(volume: &VolumeView) -> Vec<Finding> {
             }
             (None, Some(time)) if !host.is_online && !host.path.is_empty() && is_single_site => (
                 format!("the copy on {node} is replaced when that node has been offline for {time}"),
-                "a rebuild needs another node with room in the pool; the leader logs why it finds none",
+                "a rebuild needs another node with room in the pool",
             ),
             _ => return None,
         };

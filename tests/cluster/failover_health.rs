@@ -37,3 +37,15 @@ fn gone_node_is_never_to_be_started_and_its_blocked_evacuation_is_a_warning() {
         assert!(text.contains("charlie is gone") && !text.contains("start shimaid"), "{text}");
     }
 }
+
+#[test]
+fn blocked_rebuild_is_a_warning_that_says_how_to_free_the_spare_node() {
+    let mut lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 8M --nodes alpha,charlie --multi-copy");
+    lab.ok(0, "volume add-copy data bravo --diskless");
+    lab.ok(0, "volume set data rebuild-after=5s");
+    lab.kill(2);
+    for (side, line) in [(0, "status"), (1, "why data")] {
+        lab.wait_for_output(side, line, "next: shimai volume remove-copy data bravo");
+    }
+}

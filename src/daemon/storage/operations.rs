@@ -18,8 +18,8 @@ const PAUSE_PER_HUNDRED_VOLUMES: Duration = Duration::from_millis(20);
 
 /// While this member is the leader, commits or undoes the operations that a change of the cluster has made due, such as the loss of a
 /// node, and moves copies to other nodes. Runs until the manager ends.
-pub(crate) async fn advance_operations(manager: Weak<Manager>) {
-    tokio::join!(commit_due_changes(&manager), relocation::run(&manager));
+pub(crate) async fn advance_operations(manager: Weak<Manager>, blocked: relocation::BlockedRebuilds) {
+    tokio::join!(commit_due_changes(&manager), relocation::run(&manager, &blocked));
 }
 
 async fn commit_due_changes(manager: &Weak<Manager>) {

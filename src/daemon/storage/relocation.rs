@@ -3,10 +3,11 @@
 //! It keeps only timers in memory. Not here: what is due, and how a move is planned (`catalog::evacuation`).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, HostMove, MemberState, NodeOffers, OperationKind};
+use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_io::clock;
@@ -37,8 +38,22 @@ const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long such an obstacle to a new move holds back the next one. A copy that is starting can look like one that has failed.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The warnings about the rebuilds that this member, as the leader, cannot begin. A rebuild has no record in the log.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct BlockedRebuilds(Arc<Mutex<Vec<Finding>>>);
+
+impl BlockedRebuilds {
+    pub(crate) fn warnings(&self) -> Vec<Finding> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set(&self, warnings: Vec<Finding>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = warnings;
+    }
+}
+
 /// Runs until the manager ends.
-pub(crate) async fn run(manager: &Weak<Manager>) {
+pub(crate) async fn run(manager: &Weak<Manager>, blocked: &BlockedRebuilds) {
     let watch = |manager: Arc<Manager>| (manager.consensus().state(), manager.consensus().leadership());
     let Some((mut states, mut leadership)) = manager.upgrade().map(watch) else { return };
     let mut relocator = Relocator::default();
@@ -48,6 +63,7 @@ pub(crate) async fn run(manager: &Weak<Manager>) {
             Some(manager) => relocator.run_pass(&manager, &state).await,
             None => relocator = Relocator::default(),
         }
+        blocked.set(std::mem::take(&mut relocator.blocked_rebuilds));
         let has_timers = !relocator.lost_since.is_empty()
             || !relocator.attempts.is_empty()
             || catalog::running_evacuations(&state).next().is_some();
@@ -74,6 +90,8 @@ pub(crate) struct Relocator {
     attempts: BTreeMap<Host, Attempt>,
     /// Since when no volume has been moving away from each evacuated node.
     blocked_since: BTreeMap<String, Instant>,
+    /// The warnings of the current pass.
+    blocked_rebuilds: Vec<Finding>,
 }
 
 /// The last attempt to move a host.
@@ -133,8 +151,13 @@ impl Relocator {
                 let since = known.get(&host).copied().unwrap_or_else(Instant::now);
                 self.lost_since.insert(host, since);
                 if since.elapsed() >= limit {
-                    // The attempt logs its failure.
-                    let _ = self.attempt(manager, name, node, &|state| delay(state).is_some()).await;
+                    let obstacle = match catalog::host_move(state, name, node) {
+                        Some(HostMove::Blocked(obstacle)) => Some(obstacle).filter(|it| !it.is_transient),
+                        _ => self.attempt(manager, name, node, &|state| delay(state).is_some()).await.err(),
+                    };
+                    // An evacuation has its own warning.
+                    let obstacle = obstacle.filter(|_| !catalog::is_being_evacuated(state, node));
+                    self.blocked_rebuilds.extend(obstacle.map(|it| blocked_rebuild(name, node, &it)));
                 }
             }
         }
@@ -214,6 +237,16 @@ impl Relocator {
         self.attempts.insert(host, Attempt { at: Instant::now(), circumstances, repeats, refusal: refusal.clone() });
         refusal.map_or(Ok(()), Err)
     }
+}
+
+fn blocked_rebuild(name: &str, node: &str, obstacle: &CatalogError) -> Finding {
+    let why = obstacle.message.replace('\n', "; ");
+    Code::EvacuationBlocked.finding(
+        name,
+        format!("the rebuild of the copy on {node} is blocked: {why}"),
+        "the rebuild continues by itself when the cause is gone",
+        format!("shimai {}", obstacle.next.as_deref().unwrap_or("node list")),
+    )
 }
 
 /// Returns false if the move is no longer due.

@@ -252,7 +252,7 @@ codes! {
     StepFailed: Warning, Independent;
     /// A volume operation waits for a node, or for its commit.
     OperationWaiting: Warning, Independent;
-    /// A volume cannot move away from a node that is leaving or gone.
+    /// A volume cannot move away from a node that is leaving or gone, or `rebuild-after` cannot replace a copy.
     EvacuationBlocked: Warning, Independent;
     /// No CSI driver runs the Kubernetes controllers.
     ControllersStopped: Error, Independent;

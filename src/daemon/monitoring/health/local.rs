@@ -40,6 +40,7 @@ pub(crate) async fn warnings(node: &Node, includes_pools: bool) -> Vec<Finding> 
     found.extend(
         snapshots::damaged_snapshots(node, &state).iter().filter_map(|it| checksums::snapshot_warning(node.name(), it)),
     );
+    found.extend(node.blocked_rebuilds.warnings());
     for name in state.catalog().volumes.keys() {
         let problem = volumes::problem(node, name).or_else(|| snapshots::transfer_problem(node, name));
         found.extend(problem.map(|problem| storage_text::failing_step(name, node.name(), &problem)));
