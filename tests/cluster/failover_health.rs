@@ -49,3 +49,15 @@ fn blocked_rebuild_is_a_warning_that_says_how_to_free_the_spare_node() {
         lab.wait_for_output(side, line, "next: shimai volume remove-copy data bravo");
     }
 }
+
+#[test]
+fn removed_disk_file_is_a_warning_on_another_member_until_the_disk_is_replaced() {
+    let lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 8M --nodes alpha,bravo");
+    lab.fill("data", 7);
+    std::fs::remove_file(&lab.copies("data")[1]).unwrap();
+    lab.wait_for_output(2, "status", "next: shimai volume replace-disk data bravo");
+    lab.ok(2, "volume replace-disk data bravo");
+    lab.wait_for_output(2, "status", "Health: OK");
+    assert_eq!(lab.size_and_fill("data").1, 7);
+}

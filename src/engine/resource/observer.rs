@@ -37,6 +37,8 @@ pub struct ObservedVolume {
     pub verify: Option<VerifyStatus>,
     /// `None` if the disk has no checksums.
     pub checksums: Option<ChecksumStatus>,
+    /// Why the path of an open backing file no longer leads to that file.
+    pub lost_file: Option<String>,
 }
 
 /// Called on the resource's thread. It is dropped when that thread ends.
@@ -89,6 +91,7 @@ impl ResourceLoop {
                 was_detached,
                 is_asynchronous,
                 checksums: self.resource.checksum_status(index),
+                lost_file: self.disks.opened(index).and_then(|it| it.watch.as_ref()?.path_warning()).map(str::to_owned),
                 verify: copies.iter().flat_map(|it| &it.verify).find(|it| it.volume == number).cloned(),
             }
         };

@@ -96,6 +96,7 @@ impl ResourceLoop {
         if let Some(warning) = self.disks.watch_mut(volume).and_then(|watch| watch.on_finding(finding)) {
             tracing::warn!(resource = self.spec.settings.name, "{warning}");
         }
+        self.refresh_observer();
         self.fail_damaged_disks();
     }
 

@@ -6,7 +6,7 @@ use super::absent_hosts::{check_record_can_restart, is_left_out};
 use super::advance::advance_new;
 use super::attachments::check_not_pinned;
 use super::change::{begin, check_copy_is_online, check_managed, free_minor, idle_volume, plan_pair_move, prepared};
-use super::copy_health::{good_copies, has_other_good_copy, is_out_of_service};
+use super::copy_health::{check_file_exists, good_copies, has_other_good_copy, is_out_of_service};
 use super::copy_set::{configured_minimum, new_host, single_site, with_current_minimums};
 use super::create::{check_node, check_pool, check_pool_on, check_room, check_schedulable, new_operation};
 use super::member_states::check_stores;
@@ -234,6 +234,7 @@ fn plan_change_of_rules(
             continue;
         }
         check_copy_is_online(edit, name, node)?;
+        check_file_exists(edit.state, name, node)?;
         if !good.contains(&node.as_str()) || volume.needs_resize {
             let message =
                 format!("the copy of {name} on {node} is not in sync; try again when its resync has finished");
@@ -353,6 +354,9 @@ fn check_enough_remain(
         return refuse(message, format!("volume set {name} quorum= quorum-minimum-redundancy="));
     }
     let good = good_copies(state, name, volume);
+    if good.contains(&node) && check_file_exists(state, name, node).is_ok() {
+        in_site(false).try_for_each(|(other, _)| check_file_exists(state, name, other))?;
+    }
     let takes_writes = |other: &str| good.contains(&other) && !is_out_of_service(state, name, other);
     let left = in_site(false).filter(|(other, _)| takes_writes(other)).count();
     // Removing a copy that is lost or outdated takes no redundancy away.

@@ -4,7 +4,9 @@
 //! and nothing removes a copy whose disk is lost while the volume has no Primary.
 
 use super::resources::has_flag;
-use super::{Volume, copy_set, has_reached, holder, is_asynchronous, is_in_sync, is_online, volume_service};
+use super::{
+    CatalogError, Volume, copy_set, has_reached, holder, is_asynchronous, is_in_sync, is_online, volume_service,
+};
 use crate::state::ClusterState;
 use crate::state::storage::{StorageProblem, StorageReport};
 use crate::status::is_active;
@@ -25,6 +27,18 @@ pub fn has_lost_disk(state: &ClusterState, name: &str, node: &str) -> bool {
     let problems =
         || StorageReport::stored(&state.status, node, name).map(|it| it.condition.problems).unwrap_or_default();
     !is_in_sync(state, name, node) && problems().iter().any(|problem| matches!(problem, StorageProblem::NoDisk { .. }))
+}
+
+/// Refuses a change that stops or relies on a copy whose open file was removed. Such a copy can still fill a new disk.
+pub(super) fn check_file_exists(state: &ClusterState, name: &str, node: &str) -> Result<(), CatalogError> {
+    let problems = StorageReport::stored(&state.status, node, name).map(|it| it.condition.problems).unwrap_or_default();
+    if is_online(state, node) && problems.iter().any(|problem| matches!(problem, StorageProblem::FileLost { .. })) {
+        let message = format!(
+            "the disk file of {name} on {node} was removed or replaced; move it back, or replace that disk first"
+        );
+        return Err(CatalogError::new(message).next(format!("volume replace-disk {name} {node}")));
+    }
+    Ok(())
 }
 
 /// Whether an online node's copy has left the in-sync set, and has lost its disk or cannot start.

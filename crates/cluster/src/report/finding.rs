@@ -210,7 +210,7 @@ codes! {
     SplitBrain: Error, VolumeFault;
     /// A replication link is down.
     LinkDown: Warning, VolumeFault;
-    /// A copy has no disk.
+    /// A copy has no disk, or its open file was removed.
     NoDisk: Warning, VolumeFault;
     /// The Primary continues without a hung or slow copy.
     LeftBehind: Warning, VolumeFault;

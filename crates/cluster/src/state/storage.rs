@@ -67,6 +67,11 @@ pub enum StorageProblem {
         /// What is wrong with its disk or link.
         reason: String,
     },
+    /// A backing file was removed or replaced while it is open, so the copy ends with its next stop.
+    FileLost {
+        /// What has happened to which file.
+        reason: String,
+    },
     /// A problem that a later release reports.
     #[serde(other)]
     Unknown,

@@ -280,6 +280,8 @@ pub(super) fn condition(Observation { status, volumes, .. }: &Observation) -> St
             .map(str::to_owned);
         problems.extend(reason.map(|reason| StorageProblem::LeftBehind { peer: peer.name.clone(), reason }));
     }
+    problems
+        .extend(volumes.iter().filter_map(|it| it.lost_file.clone()).map(|reason| StorageProblem::FileLost { reason }));
     problems.extend(status.suspended.user.then_some(StorageProblem::Suspended));
     for state in status.volumes.iter().filter(|volume| !volume.client) {
         let (volume, activity) =

@@ -1,5 +1,6 @@
 //! Operations on a volume whose disks are in the in-sync set, but incomplete, lost or unreadable.
 
+use super::copies::{assert_refused, on};
 use super::*;
 use crate::state::storage::{self, StorageCondition, StorageProblem, StorageReport};
 
@@ -133,4 +134,17 @@ fn rollback_needs_only_one_readable_part_of_the_snapshot() {
     assert_eq!(unreadable.volume("data").failure.as_ref().unwrap().reason, "b: no such file");
     cluster.settle("data");
     assert!(cluster.in_sync("data") == ["b"] && cluster.volume("data").failure.is_none());
+}
+
+#[test]
+fn copy_with_a_removed_file_can_fill_a_disk_but_is_not_converted_or_relied_on() {
+    let [mut pair, mut three] = [2, 3].map(|copies| {
+        let mut cluster = Cluster::with_copies(copies);
+        cluster.report("a", StorageCondition::up(None, vec![StorageProblem::FileLost { reason: String::new() }]));
+        cluster
+    });
+    assert_refused(pair.plan_add(&on("c")), "the disk file of data on a was removed");
+    pair.replace("b").unwrap();
+    assert_refused(three.remove("c"), "the disk file of data on a was removed");
+    three.remove("a").unwrap();
 }

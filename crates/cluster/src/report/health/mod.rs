@@ -357,6 +357,16 @@ fn of_problem(state: &ClusterState, resource: &str, node: &str, problem: &Storag
                 .finding(resource, format!("the copy on {peer} is left behind: {reason}"), rule, why)
                 .on_node(peer)
         }
+        StorageProblem::FileLost { reason } => Code::NoDisk.finding(
+            resource,
+            format!("the copy on {node} will be lost when it stops: {reason}"),
+            "only the daemon's open file has the data; move that file back, or replace one disk at a time before any restart",
+            match state.catalog().volumes.get(resource).map(|volume| volume.copies.len()) {
+                Some(1) => format!("shimai volume add-copy {resource} NODE"),
+                Some(_) => format!("shimai volume replace-disk {resource} {node}"),
+                None => why,
+            },
+        ),
         StorageProblem::Suspended => Code::Suspended.finding(
             resource,
             format!("I/O is suspended on {node}"),
