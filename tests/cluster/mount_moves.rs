@@ -199,3 +199,16 @@ fn mount_monitor_snapshot_and_move_need_no_program_for_their_io() {
     standby(&cluster, primary).unwrap();
     cluster.sh(1 - primary, "findmnt /srv/data");
 }
+
+#[test]
+fn mount_point_that_overlaps_another_through_a_symbolic_link_is_refused() {
+    let cluster = Machines::new();
+    (0..3).for_each(|side| drop(cluster.sh(side, "ln -s . /srv/link")));
+    cluster.sh(2, "shimai volume create data --size 16M --nodes alpha,bravo --mount /srv/data");
+    for directory in ["/srv/link/data", "/srv/link/data/logs"] {
+        cluster.sh(
+            2,
+            &format!("shimai volume create logs --size 16M --mount {directory} 2>&1 | grep 'overlaps /srv/data'"),
+        );
+    }
+}

@@ -289,8 +289,11 @@ fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, devices::Fro
             format!("cannot mount a volume on {directory}: that would hide {hidden}, which shimaid on {name} needs");
         host.objection = Some(CatalogError::usage(message));
     }
-    host.objection =
-        host.objection.or_else(|| port_objection(node, needs)).or_else(|| socket_objection(node, &needs.name));
+    host.objection = host
+        .objection
+        .or_else(|| link_objection(node, needs))
+        .or_else(|| port_objection(node, needs))
+        .or_else(|| socket_objection(node, &needs.name));
     host.can_change_peer = true;
     host.lack_of_memory = node.try_manager().and_then(|manager| {
         super::memory::check(&manager.consensus().latest(), node.name(), &needs.name, needs.size, needs.is_multi_copy)
@@ -314,6 +317,29 @@ fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, devices::Fro
         host.ports.extend(fs::File::open(table).map(listening_ports).unwrap_or_default());
     }
     host
+}
+
+/// Refuses a new mount point that this node's symbolic links put at, above or below that of another volume.
+fn link_objection(node: &Node, needs: &Needs) -> Option<CatalogError> {
+    // An existing volume must still be able to replace a lost copy.
+    let directory = needs.directory.as_ref().filter(|_| needs.port.is_none())?;
+    let (state, wanted) = (node.try_manager()?.consensus().latest(), resolve_links(Path::new(directory)));
+    let others = state.catalog().volumes.iter().filter(|(name, _)| **name != needs.name);
+    let mut mounts = others.filter_map(|(name, volume)| Some((name, &volume.mount.as_ref()?.directory)));
+    let (owner, other) = mounts.find(|(_, other)| {
+        let other = resolve_links(Path::new(other));
+        other.starts_with(&wanted) || wanted.starts_with(&other)
+    })?;
+    let own = node.name();
+    Some(CatalogError::usage(format!(
+        "cannot mount a volume on {directory}: through a symbolic link on {own}, it overlaps {other}, where {owner} is mounted; choose another directory"
+    )))
+}
+
+/// Resolves the symbolic links in a path whose last components may not exist yet.
+fn resolve_links(path: &Path) -> PathBuf {
+    let resolve = |base: &Path| Some(fs::canonicalize(base).ok()?.join(path.strip_prefix(base).ok()?));
+    path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned())
 }
 
 /// Why this node could not have a unix socket for a volume.
@@ -355,8 +381,9 @@ fn needed_directories(node: &Node) -> Vec<PathBuf> {
 
 /// The first of `needed` that a file system at `mount_point` would hide, with or without symbolic links resolved.
 fn hidden_by(mount_point: &Path, needed: Vec<PathBuf>) -> Option<PathBuf> {
-    let resolve = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    needed.into_iter().find(|path| path.starts_with(mount_point) || resolve(path).starts_with(resolve(mount_point)))
+    needed
+        .into_iter()
+        .find(|path| path.starts_with(mount_point) || resolve_links(path).starts_with(resolve_links(mount_point)))
 }
 
 /// Checks that this node could format and mount the volume, and hold its address.
