@@ -140,13 +140,20 @@ fn merged_nodes(pool: &Pool, added: &[String]) -> BTreeSet<String> {
     pool.nodes.iter().chain(added).cloned().collect()
 }
 
-/// Removes a pool from the catalog, and returns it.
+/// Removes a pool from the catalog, and returns it. A volume whose disks have all left the pool gets that of its first copy.
 ///
 /// # Errors
 /// There is no such pool, it is `default`, or it still has a disk.
 pub fn delete_pool(edit: &mut Edit<'_>, name: &str) -> Result<Pool, CatalogError> {
     if name == DEFAULT_POOL {
         return Err(CatalogError::new("the pool default cannot be deleted; it takes no space while it has no volume"));
+    }
+    for volume in edit.catalog.volumes.values_mut().filter(|it| it.pool == name && it.operation.is_none()) {
+        // An adopted disk has no pool, and needs the volume's for its snapshots.
+        let pools: Option<Vec<String>> = volume.copies.values().map(|copy| copy.disk.pool.clone()).collect();
+        if let Some(pool) = pools.into_iter().flatten().next() {
+            volume.pool = pool;
+        }
     }
     let is_inside = |disk: &Disk| disk.pool.as_deref() == Some(name);
     let users = edit.catalog.volumes.iter().filter(|(_, volume)| {
@@ -211,7 +218,7 @@ fn check_lvm_name(name: &str) -> Result<(), CatalogError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::Volume;
+    use crate::catalog::{Volume, VolumeCopy};
     use crate::state::{LeaderId, Member};
     use crate::status::Timestamp;
 
@@ -277,6 +284,17 @@ mod tests {
         let mut edit = Edit::new(&state, Timestamp(2), 2);
         create_pool(&mut edit, "fast", &directory("/fast"), &["b".into()]).unwrap();
         assert_eq!(pool_nodes(&state, &edit.catalog.pools["fast"]), ["a", "b"]);
+    }
+
+    #[test]
+    fn volume_whose_disks_have_moved_gets_their_pool_when_its_own_is_deleted() {
+        let state = cluster();
+        let mut edit = Edit::new(&state, Timestamp(2), 2);
+        let copy = VolumeCopy { disk: edit.new_disk("data", DEFAULT_POOL), ..VolumeCopy::default() };
+        let volume = Volume { pool: "fast".into(), copies: [("a".to_owned(), copy)].into(), ..Volume::default() };
+        edit.catalog.volumes.insert("data".into(), volume);
+        delete_pool(&mut edit, "fast").unwrap();
+        assert_eq!(edit.catalog.volumes["data"].pool, DEFAULT_POOL);
     }
 
     #[test]
