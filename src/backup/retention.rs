@@ -21,8 +21,8 @@ use super::next_backup::{Destination, Written};
 pub(super) fn apply(to: &Destination<'_>, newest: &Written, take_full: &dyn Fn() -> Result<Written>) -> Result<()> {
     let Some(keep) = to.keep else { return Ok(()) };
     let (name, mut retention) = (&to.identity.description.name, Retention::new(to.directory, keep));
-    let mut run =
-        |newest: &Written| retention.run(to, newest).context("the backup is complete, but old ones were not deleted");
+    let not_deleted = "the backup is complete, but old ones were not deleted";
+    let mut run = |newest: &Written| retention.run(to, newest).context(not_deleted);
     if !run(newest)? {
         (to.report)(Output::Note(format!(
             "{name}: taking a full backup, because the newest chain is damaged or unreadable"
@@ -37,7 +37,7 @@ pub(super) fn apply(to: &Destination<'_>, newest: &Written, take_full: &dyn Fn()
         Some(cause) => {
             bail!("the backup is complete, but an earlier one could not be read; check the storage: {cause:#}")
         }
-        None => Ok(()),
+        None => retention.deletion_error.map_or(Ok(()), |error| Err(error.context(not_deleted))),
     }
 }
 
@@ -48,11 +48,13 @@ struct Retention<'a> {
     verified: BTreeSet<BackupId>,
     /// The backups that have failed the verification, each with the cause.
     failed: BTreeMap<BackupId, anyhow::Error>,
+    /// The first error of a deletion. It keeps only the rest of its own chain.
+    deletion_error: Option<anyhow::Error>,
 }
 
 impl<'a> Retention<'a> {
     fn new(backup_dir: &'a BackupDirectory, keep: u32) -> Self {
-        Self { backup_dir, keep, verified: BTreeSet::new(), failed: BTreeMap::new() }
+        Self { backup_dir, keep, verified: BTreeSet::new(), failed: BTreeMap::new(), deletion_error: None }
     }
 
     /// Returns false if `newest` has turned out not to be restorable.
@@ -108,13 +110,23 @@ impl<'a> Retention<'a> {
             |id: &BackupId| id.number < first_needed && last_other.is_none_or(|it| it.number < id.number);
         let leftovers = contents.unfinished().filter(|id| !obsolete.is_empty() && is_own_leftover(id));
         let successor = self.oldest_kept(own).filter(|it| self.verified.contains(&it.id));
-        let mut deleted = 0;
+        let (mut deleted, mut staying) = (0, Vec::<BackupId>::new());
+        let chain_of = |id| find(own, id).and_then(|it| it.chain_start);
         for id in obsolete.iter().map(|it| it.id).chain(leftovers) {
+            let may_share_chain = |other| chain_of(other).is_none_or(|start| Some(start) == chain_of(id));
+            if staying.iter().any(|it| it.number > id.number && may_share_chain(*it)) {
+                continue;
+            }
             let reading = successor.map_or(Reading::Unread, |_| Reading::Intact);
             let is_as_new = successor.and_then(|it| it.chain_start).is_some_and(|start| start.number > id.number);
             if let Ok(backup) = permit(id, Proof::Successor { reading, is_as_new }) {
-                self.backup_dir.store.delete(&backup, &contents).context(self.backup_dir.backup_dir(id))?;
-                deleted += usize::from(contents.is_finished(id));
+                match self.backup_dir.store.delete(&backup, &contents).context(self.backup_dir.backup_dir(id)) {
+                    Ok(()) => deleted += usize::from(contents.is_finished(id)),
+                    Err(error) => {
+                        self.deletion_error.get_or_insert(error);
+                        staying.push(id);
+                    }
+                }
             }
         }
         Ok(Some(deleted))

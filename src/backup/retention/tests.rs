@@ -172,3 +172,14 @@ fn series_stays_outside_a_cluster_if_the_disk_never_had_its_last_generation() {
         assert_eq!(left, if stays { vec![1, 2, 3] } else { vec![3] }, "{generations:?} {checkpoint}");
     }
 }
+
+#[test]
+fn foreign_file_keeps_only_its_own_chain_and_the_index_of_a_file_server_keeps_none() {
+    let own = identity("lab", Some(1), &[]);
+    let backups = Backups::new(&vec![(2, Some(Origin::new(1, &own))); 3]);
+    fs::create_dir(backups.temporary.path().join("000003/@eaDir")).unwrap();
+    for file in ["000002/notes", "000003/@eaDir/index", "000004/.DS_Store"] {
+        fs::write(backups.temporary.path().join(file), "").unwrap();
+    }
+    assert_eq!(backups.keep(1, &own, &[]), [1, 2, 5, 6]);
+}

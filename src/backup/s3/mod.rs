@@ -159,7 +159,10 @@ impl Store for S3Store {
 
     fn delete(&self, backup: &Permit<BackupId>, contents: &Contents) -> Result<()> {
         let id = *backup.target();
-        ensure!(!contents.with_foreign_files.contains(&id.number), "it has files that are not part of a backup");
+        ensure!(
+            !contents.with_foreign_files.contains(&id.number),
+            "it has files that are not part of a backup; move them elsewhere"
+        );
         if !contents.is_finished(id) && contents.file(id, FileKind::Begun).is_some() {
             // A key may lack the permission, which each backup reports.
             let _ = self.abort_uploads(id);

@@ -18,6 +18,8 @@ use crate::names::{BackupId, FileKind, backup_number, directory_name, parse_file
 const LAST_BEGUN: &str = "last-begun";
 /// The directory of the backup that is being written or deleted.
 const PARTIAL: &str = "partial";
+/// The indexes that a Synology NAS, macOS and Windows add to a directory. They are deleted with it.
+const INDEX_FILES: [&str; 4] = ["@eaDir", ".DS_Store", "._.DS_Store", "Thumbs.db"];
 /// The writeback starts after this much data, so that the disk works while the volume is read.
 const WRITEBACK_BYTES: u64 = 16 << 20;
 /// The most data that one sync waits for. A long sync would look like a hang.
@@ -35,15 +37,23 @@ impl FileStore {
 
     fn checked_files(&self, directory: &str) -> Result<Vec<String>> {
         let names = self.list(directory)?;
-        let is_own = !self.root.join(directory).is_symlink() && names.iter().all(|it| parse_file_name(it).is_some());
-        ensure!(is_own, "it has files that are not part of a backup");
+        let is_known = |name: &String| parse_file_name(name).is_some() || INDEX_FILES.contains(&name.as_str());
+        let is_own = !self.root.join(directory).is_symlink() && names.iter().all(is_known);
+        ensure!(is_own, "it has files that are not part of a backup; move them elsewhere");
         Ok(names)
     }
 
     fn remove_partial(&self) -> Result<()> {
         let partial = self.root.join(PARTIAL);
         if partial.try_exists()? {
-            self.checked_files(PARTIAL)?.iter().try_for_each(|name| fs::remove_file(partial.join(name)))?;
+            for name in self.checked_files(PARTIAL)? {
+                let path = partial.join(&name);
+                if INDEX_FILES.contains(&name.as_str()) && path.is_dir() {
+                    fs::remove_dir_all(path)?;
+                } else {
+                    fs::remove_file(path)?;
+                }
+            }
             fs::remove_dir(&partial)?;
         }
         activity::record();
