@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 
 use super::directory::BackupDirectory;
-use super::failure::Failure;
+use super::failure::{Failure, is_media_error};
 use super::listing::{self, Entry};
 use super::names::{BackupId, FileKind};
 use super::{Job, Location, Output};
@@ -14,7 +14,7 @@ use super::{Job, Location, Output};
 /// How many backups a check begins to read, if `--keep` deletes each one meanwhile.
 const ATTEMPTS_MAX: usize = 3;
 
-/// The error of a check that has found wrong or missing data. A read that has failed is another error.
+/// The error of a check that has found wrong or missing data, or a bad sector. Any other failed read is another error.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Damaged(String);
@@ -34,9 +34,9 @@ pub(super) fn run(job: &Job, report: &dyn Fn(Output)) -> Result<()> {
         let (id, verified) = latest.with_context(|| format!("there is no backup at {}", directory.location))?;
         verified.map(|()| directory.backup_dir(id))
     });
-    let backup = found.map_err(|error| match Failure::of(&error) {
-        Failure::Damaged => Damaged(format!("{error:#}")).into(),
-        _ => error,
+    let backup = found.map_err(|error| {
+        let needs_new_chain = Failure::of(&error) == Failure::Damaged || is_media_error(&error);
+        if needs_new_chain { Damaged(format!("{error:#}")).into() } else { error }
     })?;
     report(Output::Summary(format!("{backup} is intact")));
     Ok(())

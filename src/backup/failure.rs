@@ -2,6 +2,8 @@
 
 use std::io::{self, ErrorKind};
 
+use super::qcow2::BadCluster;
+
 /// Why a backup could not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
@@ -39,4 +41,25 @@ impl Failure {
 /// Turns the error for a damaged backup into `None`.
 pub(super) fn unless_damaged<T>(result: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
     result.map(Some).or_else(|error| if Failure::of(&error) == Failure::Damaged { Ok(None) } else { Err(error) })
+}
+
+/// Whether a read has failed as one of a bad sector does.
+pub(super) fn is_media_error(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<io::Error>().is_some_and(|error| {
+        error.raw_os_error() == Some(libc::EIO) || error.get_ref().is_some_and(|it| it.is::<BadCluster>())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bad_sector_is_a_media_error_and_a_denied_read_is_not() {
+        let of = io::Error::from_raw_os_error;
+        let in_block = io::Error::from(BadCluster::Unreadable { offset: 0, error: of(libc::EIO) });
+        for (error, expected) in [(in_block, true), (of(libc::EIO), true), (of(libc::EACCES), false)] {
+            assert_eq!(is_media_error(&anyhow::Error::from(error).context("file")), expected);
+        }
+    }
 }
