@@ -45,6 +45,8 @@ pub(super) enum FileKind {
     Volume(u16, &'static str),
     /// Written first, with the names of the images, so that the uploads of a killed writer can be found.
     Begun,
+    /// Written after the manifest if [`Self::Begun`] cannot be deleted, so that the loss of the manifest shows.
+    Ended,
     /// Shows that the backup with this tag is based on one without a tag. Release 0.3.0 deletes no backup with such a file.
     ContinuedBy(Tag),
     /// Shows that the backup was deleted, and stays only for those that are based on it.
@@ -68,6 +70,7 @@ impl BackupId {
             FileKind::Manifest => format!("manifest{tag}"),
             FileKind::Volume(volume, ending) => format!("volume-{volume}{tag}.{ending}"),
             FileKind::Begun => format!("begun{tag}"),
+            FileKind::Ended => format!("ended{tag}"),
             FileKind::Deleted => format!("deleted{tag}"),
             FileKind::ContinuedBy(next) => format!("continued-by.{next}"),
         }
@@ -100,6 +103,7 @@ pub(super) fn parse_file_name(name: &str) -> Option<(Option<Tag>, FileKind)> {
     let (tag, kind) = match (parts.next()?, parts.next().and_then(Tag::parse)) {
         ("manifest", tag @ Some(_)) => (tag, FileKind::Manifest),
         ("begun", tag @ Some(_)) => (tag, FileKind::Begun),
+        ("ended", tag @ Some(_)) => (tag, FileKind::Ended),
         ("deleted", tag @ Some(_)) => (tag, FileKind::Deleted),
         ("continued-by", Some(next)) => (None, FileKind::ContinuedBy(next)),
         (stem, tag) => {

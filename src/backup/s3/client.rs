@@ -249,6 +249,11 @@ impl Client {
         self.settle_write(self.send(&call).map(drop), key, call.body.len() as u64)
     }
 
+    /// Creates an empty object without which the command can continue.
+    pub(super) fn put_marker(&self, key: &str) -> Result<(), S3Error> {
+        self.send(&self.creation(Method::PUT, key, false).body(Vec::new()).optional()).map(drop)
+    }
+
     /// A write whose reply was lost can fail when it is repeated, so only the listing shows the outcome of a failed one.
     pub(super) fn settle_write(&self, sent: Result<(), S3Error>, key: &str, bytes: u64) -> Result<(), S3Error> {
         let is_stored =

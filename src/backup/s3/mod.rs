@@ -1,7 +1,7 @@
 //! Keeps backups in an S3 bucket. It needs no conditional write and no deletion, but a listing must show each finished write.
 //!
-//! Invariants: no key is written twice, because each has the tag of its writer. The manifest of a backup is written after its other
-//! files, and deleted before them. Only the retention and `named` delete the images of another writer.
+//! Invariants: no key is written twice, because each has the tag of its writer. The manifest of a backup is written after its
+//! images, and deleted before them. Only the retention and `named` delete the images of another writer.
 
 pub(super) mod client;
 mod credentials;

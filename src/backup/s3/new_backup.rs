@@ -16,11 +16,12 @@ pub(super) struct Uploads<'a> {
     current: Option<Upload>,
     /// The keys to delete on drop, the last one first.
     temporary: Vec<String>,
+    is_committed: bool,
 }
 
 impl<'a> Uploads<'a> {
     pub(super) fn begin(store: &'a S3Store, &Attempt { id, parent, ref images, .. }: &Attempt) -> Result<Self> {
-        let mut uploads = Self { store, id, current: None, temporary: Vec::new() };
+        let mut uploads = Self { store, id, current: None, temporary: Vec::new(), is_committed: false };
         let names: String = images.iter().map(|kind| id.file_name(*kind) + "\n").collect();
         store.client.put(&uploads.new_key(id, FileKind::Begun), false, names.into())?;
         if let Some((parent, tag)) = parent.filter(|it| it.tag.is_none()).zip(id.tag) {
@@ -60,7 +61,9 @@ impl NewBackup for Uploads<'_> {
     fn commit(&mut self, manifest: Vec<u8>) -> Result<()> {
         // Even a failed request may store the manifest, so from here on only the marker is deleted.
         self.temporary.truncate(1);
-        Ok(self.store.client.put(&self.store.key(&self.id.path(FileKind::Manifest)), false, manifest)?)
+        self.store.client.put(&self.store.key(&self.id.path(FileKind::Manifest)), false, manifest)?;
+        self.is_committed = true;
+        Ok(())
     }
 }
 
@@ -68,6 +71,9 @@ impl Drop for Uploads<'_> {
     fn drop(&mut self) {
         self.current = None;
         // The retention deletes what stays.
-        let _ = self.temporary.iter().rev().try_for_each(|key| self.store.client.delete(key));
+        let deleted = self.temporary.iter().rev().try_for_each(|key| self.store.client.delete(key));
+        if deleted.is_err() && self.is_committed {
+            let _ = self.store.client.put_marker(&self.store.key(&self.id.path(FileKind::Ended)));
+        }
     }
 }

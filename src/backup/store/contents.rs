@@ -63,7 +63,7 @@ impl Contents {
         let last = self.finished().next_back();
         self.unfinished().rfind(|id| {
             last.is_none_or(|last| last.number < id.number && last.tag < id.tag)
-                && self.file(*id, FileKind::Begun).is_none()
+                && (self.file(*id, FileKind::Begun).is_none() || self.file(*id, FileKind::Ended).is_some())
                 && !self.volumes(*id).is_empty()
         })
     }

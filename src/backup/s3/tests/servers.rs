@@ -204,3 +204,14 @@ fn restore_takes_an_older_backup_only_by_name_if_the_newest_has_lost_its_manifes
     assert!(choose(true).unwrap_err().to_string().contains("has no manifest"));
     choose(false).unwrap();
 }
+
+#[test]
+fn check_reports_a_lost_manifest_in_a_write_once_bucket() {
+    let lab = Lab::default();
+    lab.state().bucket.is_write_once = true;
+    let lab = lab.back_up(2);
+    let passes = || check_resource(&lab.directory(lab.transport())).unwrap().iter().all(|it| it.problem.is_none());
+    assert!(passes());
+    lab.state().bucket.objects.retain(|key, _| !key.contains("2/manifest"));
+    assert!(!passes());
+}
