@@ -49,6 +49,8 @@ pub(super) enum FileKind {
     Ended,
     /// Shows that the backup with this tag is based on one without a tag. Release 0.3.0 deletes no backup with such a file.
     ContinuedBy(Tag),
+    /// Shows that the restore with this random number is reading the backup, so that the retention keeps its chain.
+    Restoring(u32),
     /// Shows that the backup was deleted, and stays only for those that are based on it.
     Deleted,
 }
@@ -71,6 +73,7 @@ impl BackupId {
             FileKind::Volume(volume, ending) => format!("volume-{volume}{tag}.{ending}"),
             FileKind::Begun => format!("begun{tag}"),
             FileKind::Ended => format!("ended{tag}"),
+            FileKind::Restoring(random) => format!("restoring-{random}{tag}"),
             FileKind::Deleted => format!("deleted{tag}"),
             FileKind::ContinuedBy(next) => format!("continued-by.{next}"),
         }
@@ -106,6 +109,9 @@ pub(super) fn parse_file_name(name: &str) -> Option<(Option<Tag>, FileKind)> {
         ("ended", tag @ Some(_)) => (tag, FileKind::Ended),
         ("deleted", tag @ Some(_)) => (tag, FileKind::Deleted),
         ("continued-by", Some(next)) => (None, FileKind::ContinuedBy(next)),
+        (stem, tag) if stem.starts_with("restoring-") => {
+            (tag, FileKind::Restoring(stem.split_once('-')?.1.parse().ok()?))
+        }
         (stem, tag) => {
             let ending = [PLAIN, ENCRYPTED, HEADER].into_iter().find(|it| name.ends_with(it))?;
             (tag, FileKind::Volume(stem.strip_prefix("volume-")?.parse().ok()?, ending))

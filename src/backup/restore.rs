@@ -11,6 +11,7 @@ use shimai_client::nbd::{Connection, ExportAddress};
 use shimai_control::backup_record::BackupSummary;
 use shimai_control::identity::Description;
 use shimai_io::date::date;
+use shimai_io::random::random_u64;
 use shimai_model::destruction::{Permit, Proof, Reading, permit};
 use shimai_model::ids::CheckpointId;
 use shimai_nbd::terms::EXCLUSIVE;
@@ -43,6 +44,9 @@ pub type RestorePermit = Permit<ReplacedData>;
 /// A backup with all the images of its chains open.
 pub struct OpenBackup {
     directory: BackupDirectory,
+    id: BackupId,
+    /// The number of the marker that keeps `--keep` from deleting the backup.
+    marker: Option<u32>,
     /// The size of all images.
     stored_bytes: u64,
     pub summary: BackupSummary,
@@ -77,7 +81,7 @@ impl OpenBackup {
         let summary = summary(directory.backup_dir(id), &chains[0].header, is_latest);
         let ids = chains.iter().flat_map(|chain| chain.backups.iter().map(|id| (*id, chain.volume)));
         let stored_bytes = ids.map(|(id, volume)| Ok(directory.header(id, volume)?.file_bytes)).sum::<Result<u64>>()?;
-        Ok(Self { directory, stored_bytes, summary, description, volumes })
+        Ok(Self { directory, id, marker: None, stored_bytes, summary, description, volumes })
     }
 
     /// Fails if this was chosen as the latest backup among those of two volumes, or if a later one may have lost its manifest.
@@ -93,8 +97,21 @@ impl OpenBackup {
         check_latest_is_unambiguous(&BackupDirectory::open(self.directory.location.clone())?)
     }
 
+    /// Keeps `--keep` from deleting the backup until this value is dropped. A read-only location causes only a warning.
+    fn mark_in_use(&mut self, warn: &dyn Fn(&str)) -> Result<()> {
+        let random = random_u64()? as u32;
+        match self.directory.store.mark_restoring(self.id, random) {
+            Ok(()) => self.marker = Some(random),
+            Err(error) => warn(&format!(
+                "WARNING: cannot mark the backup as in use, so stop any backups with --keep to its location until the restore ends: {error}"
+            )),
+        }
+        Ok(())
+    }
+
     /// Like [`Self::verify`], and keeps what it downloads in a temporary file, from which the restore then writes.
     pub fn download_and_verify(&mut self, warn: &dyn Fn(&str)) -> Result<RestorePermit> {
+        self.mark_in_use(warn)?;
         if let Err(why) = self.directory.store.keep_downloads(self.stored_bytes) {
             warn(&format!(
                 "the backup is downloaded twice, to verify it and to write it; to avoid that, set TMPDIR: {why:#}"
@@ -105,6 +122,7 @@ impl OpenBackup {
 
     /// Permits writing to a volume that has never had data. A backup in a bucket is verified only while it is written.
     pub fn permit_for_new_volume(&mut self, warn: &dyn Fn(&str)) -> Result<RestorePermit> {
+        self.mark_in_use(warn)?;
         if !self.directory.is_bucket() {
             return self.verify(warn);
         }
@@ -121,6 +139,15 @@ impl OpenBackup {
         match permit(ReplacedData { is_verified: true }, Proof::Successor { reading, is_as_new: true }) {
             Ok(permit) => Ok(permit),
             Err(_) => Err(read.expect_err("only a failed read is an objection").context("nothing was restored")),
+        }
+    }
+}
+
+impl Drop for OpenBackup {
+    fn drop(&mut self) {
+        if let Some(random) = self.marker {
+            // A marker that stays expires.
+            let _ = self.directory.store.unmark_restoring(self.id, random);
         }
     }
 }

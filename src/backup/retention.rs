@@ -77,6 +77,12 @@ impl<'a> Retention<'a> {
         if deleted > 0 {
             (to.report)(Output::Summary(format!("{name}: old backups deleted: {deleted}")));
         }
+        let in_use = format_ranges(own.iter().map(|it| it.id).filter(|id| inventory.contents.is_being_restored(*id)));
+        if !in_use.is_empty() {
+            (to.report)(Output::Summary(format!(
+                "{name}: --keep spares the backups that a restore is reading, for up to a day: {in_use}"
+            )));
+        }
         let is_other = |id: &BackupId| find(&own, *id).or(find(&earlier, *id)).is_none();
         let numbers = format_ranges(inventory.contents.finished().filter(is_other));
         if !numbers.is_empty() {
@@ -115,6 +121,10 @@ impl<'a> Retention<'a> {
         for id in obsolete.iter().map(|it| it.id).chain(leftovers) {
             let may_share_chain = |other| chain_of(other).is_none_or(|start| Some(start) == chain_of(id));
             if staying.iter().any(|it| it.number > id.number && may_share_chain(*it)) {
+                continue;
+            }
+            if contents.is_being_restored(id) {
+                staying.push(id);
                 continue;
             }
             let reading = successor.map_or(Reading::Unread, |_| Reading::Intact);

@@ -32,9 +32,11 @@ const DESTRUCTIVE: &[&str] = &[
 /// The functions that destroy no finished data: the end of the path, the name, and what the function removes.
 const EXEMPT: &[(&str, &str, &str)] = &[
     ("backup/s3/mod.rs", "clean_up", "a marker"),
+    ("backup/s3/mod.rs", "unmark_restoring", "a marker"),
     ("backup/s3/new_backup.rs", "drop", "an unfinished backup, and its marker"),
     ("backup/s3/trial.rs", "run", "its own object"),
     ("backup/store/files.rs", "remove_partial", "an unfinished backup"),
+    ("backup/store/files.rs", "unmark_restoring", "a marker"),
     ("backup/trial.rs", "try_directory", "the files of the trial"),
     ("forwarded_attachments/lifecycle.rs", "end", "a socket and a marker"),
     ("pools/directory.rs", "set_up", "a temporary marker"),

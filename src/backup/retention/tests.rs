@@ -183,3 +183,13 @@ fn foreign_file_keeps_only_its_own_chain_and_the_index_of_a_file_server_keeps_no
     }
     assert_eq!(backups.keep(1, &own, &[]), [1, 2, 5, 6]);
 }
+
+#[test]
+fn chain_in_a_directory_stays_while_a_restore_has_marked_it() {
+    let (own, id) = (identity("lab", Some(1), &[]), BackupId::untagged(2));
+    let backups = Backups::new(&vec![(2, Some(Origin::new(1, &own))); 3]);
+    backups.dir.store.mark_restoring(id, 7).unwrap();
+    assert_eq!(backups.keep(1, &own, &[]), [1, 2, 5, 6]);
+    backups.dir.store.unmark_restoring(id, 7).unwrap();
+    assert_eq!(backups.keep(1, &own, &[]), [5, 6]);
+}

@@ -20,15 +20,13 @@ use super::settings::Settings;
 use super::signature;
 use super::xml::{field, parse_page};
 use crate::activity;
-use crate::store::{Expiry, StoredFile};
+use crate::store::{ABANDONED_SECONDS, Expiry, StoredFile};
 
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// No attempt begins later than this after the first failure.
 const RETRY_TIME: Duration = Duration::from_secs(150);
 /// The attempts until the endpoint has replied once. A wrong address should not take minutes to report.
 const FIRST_CONTACT_ATTEMPTS: u32 = 5;
-/// A writer that began this long ago is presumed dead. If it is not, it fails, and nothing is lost.
-const ABANDONED_SECONDS: u64 = 24 * 3600;
 
 /// Sends one request to the endpoint.
 pub(super) type Transport = Box<dyn Fn(Request<Bytes>) -> io::Result<Response<Vec<u8>>> + Send + Sync>;

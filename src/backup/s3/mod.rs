@@ -157,6 +157,14 @@ impl Store for S3Store {
         Ok(self.client.put(&self.key(&backup.path(FileKind::Deleted)), false, Vec::new())?)
     }
 
+    fn mark_restoring(&self, backup: BackupId, random: u32) -> io::Result<()> {
+        Ok(self.client.put_marker(&self.key(&backup.path(FileKind::Restoring(random))))?)
+    }
+
+    fn unmark_restoring(&self, backup: BackupId, random: u32) -> io::Result<()> {
+        Ok(self.client.delete(&self.key(&backup.path(FileKind::Restoring(random))))?)
+    }
+
     fn delete(&self, backup: &Permit<BackupId>, contents: &Contents) -> Result<()> {
         let id = *backup.target();
         ensure!(

@@ -13,8 +13,7 @@ pub(crate) struct StoredFile {
     pub(crate) bytes: Option<u64>,
     /// Changes when an object is replaced. It is empty in a directory.
     pub(crate) etag: String,
-    /// Whether an object is so old that its writer is presumed dead.
-    #[cfg_attr(not(feature = "full"), expect(dead_code, reason = "only buckets use it"))]
+    /// Whether the file is so old that its writer is presumed dead.
     pub(crate) is_old: bool,
 }
 
@@ -77,6 +76,11 @@ impl Contents {
 
     pub(crate) fn is_deleted(&self, id: BackupId) -> bool {
         self.file(id, FileKind::Deleted).is_some()
+    }
+
+    pub(crate) fn is_being_restored(&self, id: BackupId) -> bool {
+        let mut files = self.files.get(&id).into_iter().flatten();
+        files.any(|(kind, file)| matches!(kind, FileKind::Restoring(_)) && !file.is_old)
     }
 
     pub(crate) fn kinds(&self, id: BackupId) -> impl Iterator<Item = FileKind> {

@@ -2,15 +2,16 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use nix::fcntl::{Flock, FlockArg, PosixFadviseAdvice, posix_fadvise};
+use shimai_io::clock;
 use shimai_model::destruction::Permit;
 use shimai_model::ids::CheckpointId;
 
-use super::{Attempt, Contents, Input, NewBackup, Store, StoredFile};
+use super::{ABANDONED_SECONDS, Attempt, Contents, Input, NewBackup, Store, StoredFile};
 use crate::activity;
 use crate::names::{BackupId, FileKind, backup_number, directory_name, parse_file_name};
 
@@ -69,12 +70,15 @@ impl Store for FileStore {
 
     fn contents(&self) -> io::Result<Contents> {
         let mut contents = Contents::default();
+        let old_before = clock::time_of_day().as_secs().saturating_sub(ABANDONED_SECONDS);
         for number in self.list("")?.iter().filter_map(|name| backup_number(name)) {
             let directory = directory_name(number);
             // Reading the backup reports these errors. They must not hide the other backups.
             for name in self.list(&directory).unwrap_or_default() {
-                let bytes = self.root.join(&directory).join(&name).metadata().ok().map(|it| it.len());
-                contents.add(number, &name, StoredFile { bytes, ..StoredFile::default() });
+                let metadata = self.root.join(&directory).join(&name).metadata().ok();
+                let is_old = metadata.as_ref().is_some_and(|it| it.mtime().unsigned_abs() < old_before);
+                let bytes = metadata.map(|it| it.len());
+                contents.add(number, &name, StoredFile { bytes, is_old, ..StoredFile::default() });
             }
             contents.reserve(number);
             activity::record();
@@ -110,6 +114,14 @@ impl Store for FileStore {
         let partial = self.root.join(PARTIAL);
         DirBuilder::new().mode(0o700).create(&partial).with_context(|| partial.display().to_string())?;
         Ok(Box::new(PartialBackup { store: self, id, file: None, written: 0 }))
+    }
+
+    fn mark_restoring(&self, backup: BackupId, random: u32) -> io::Result<()> {
+        open_private(&self.root.join(backup.path(FileKind::Restoring(random)))).map(drop)
+    }
+
+    fn unmark_restoring(&self, backup: BackupId, random: u32) -> io::Result<()> {
+        fs::remove_file(self.root.join(backup.path(FileKind::Restoring(random))))
     }
 
     fn delete(&self, backup: &Permit<BackupId>, contents: &Contents) -> Result<()> {

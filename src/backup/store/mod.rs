@@ -13,6 +13,9 @@ pub(super) use self::contents::{Contents, StoredFile};
 use super::names::{BackupId, FileKind};
 use super::{Location, s3};
 
+/// A backup or a restore that began this long ago is presumed dead. If it is not, it may fail.
+pub(super) const ABANDONED_SECONDS: u64 = 24 * 3600;
+
 /// A stored file that is open for reading.
 pub(super) trait Input: Read + Seek {}
 
@@ -71,6 +74,11 @@ pub(super) trait Store {
     fn mark_deleted(&self, _backup: BackupId) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
+
+    /// Writes a file [`FileKind::Restoring`] of a backup.
+    fn mark_restoring(&self, backup: BackupId, random: u32) -> io::Result<()>;
+
+    fn unmark_restoring(&self, backup: BackupId, random: u32) -> io::Result<()>;
 
     /// Deletes a backup, or the remains of one.
     fn delete(&self, backup: &Permit<BackupId>, contents: &Contents) -> Result<()>;
