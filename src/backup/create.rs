@@ -62,7 +62,9 @@ pub(super) fn take(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report: &d
     let volumes = status.volumes.iter().map(|it| it.number).collect();
     let to = Destination { directory: &backup_dir, identity: &identity, volumes, recipients, keep: job.keep, report };
     let run = Run { daemon, report, job, open, status, to };
-    let written = run.take_backup(job.is_full)?;
+    let write = || run.take_backup(job.is_full);
+    let written =
+        if freshness == Freshness::Unconfirmed { write()? } else { retention::take_with_room(&run.to, &write)? };
     report(Output::Complete);
     if freshness == Freshness::Unconfirmed {
         report(Output::Summary(format!(

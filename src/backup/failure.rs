@@ -50,6 +50,12 @@ pub(super) fn is_media_error(error: &anyhow::Error) -> bool {
     })
 }
 
+/// Whether a write has failed because the location is full, or over its quota.
+pub(super) fn is_out_of_space(error: &anyhow::Error) -> bool {
+    let kind = error.downcast_ref().map(io::Error::kind);
+    matches!(kind, Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,10 +12,32 @@ use shimai_model::destruction::{Proof, Reading, permit};
 
 use super::Output;
 use super::directory::BackupDirectory;
-use super::failure::Failure;
+use super::failure::{Failure, is_out_of_space};
 use super::inventory::{Inventory, ListedBackup, find, format_ranges, newer_than_last_snapshot};
 use super::names::BackupId;
 use super::next_backup::{Destination, Written};
+
+/// Takes a backup. If the location is full, deletes what `--keep` allows without the new backup, and tries once more.
+pub(super) fn take_with_room(to: &Destination<'_>, take: &dyn Fn() -> Result<Written>) -> Result<Written> {
+    let taken = take();
+    let Some(keep) = to.keep.filter(|_| taken.as_ref().is_err_and(is_out_of_space)) else { return taken };
+    // If this fails too, the lack of space is the error to report.
+    let Ok(Some(deleted @ 1..)) = make_room(to, keep) else { return taken };
+    let name = &to.identity.description.name;
+    (to.report)(Output::Summary(format!("{name}: old backups deleted: {deleted}")));
+    take()
+}
+
+/// Applies `--keep` to the existing backups, and returns how many it has deleted.
+fn make_room(to: &Destination<'_>, keep: u32) -> Result<Option<usize>> {
+    let mut inventory = Inventory::read(to.directory)?;
+    inventory.check_requests_from(0)?;
+    let own = inventory.by_history(to.identity, &[]).0;
+    if newer_than_last_snapshot(to.directory, &own)?.is_some() {
+        return Ok(None);
+    }
+    Retention::new(to.directory, keep).delete_old_backups(&inventory, &own)
+}
 
 /// Deletes old backups after `newest` was written. Fails if it finds a damaged one, after `take_full` has replaced its chain.
 pub(super) fn apply(to: &Destination<'_>, newest: &Written, take_full: &dyn Fn() -> Result<Written>) -> Result<()> {

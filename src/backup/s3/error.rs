@@ -49,6 +49,14 @@ impl S3Error {
         matches!(self, Self::Status { status: 404, code } if code == "NoSuchKey" || code == "NoSuchUpload")
     }
 
+    fn is_out_of_space(&self) -> bool {
+        match self {
+            Self::Status { status: 507, .. } => true,
+            Self::Status { code, .. } | Self::Denied { code } => code.ends_with("QuotaExceeded"),
+            _ => false,
+        }
+    }
+
     /// Whether other credentials may help. The reply to HEAD has no code, and a server may close a refused upload.
     pub(super) const fn may_be_of_credentials(&self) -> bool {
         matches!(self, Self::Denied { .. } | Self::Expired | Self::Status { status: 400, .. } | Self::Connection { .. })
@@ -72,7 +80,8 @@ impl From<S3Error> for io::Error {
         if error.is_missing() {
             return Self::new(io::ErrorKind::NotFound, error);
         }
-        Self::other(FailedRequest { is_archived: matches!(error, S3Error::Archived), cause: error.into() })
+        let kind = if error.is_out_of_space() { io::ErrorKind::StorageFull } else { io::ErrorKind::Other };
+        Self::new(kind, FailedRequest { is_archived: matches!(error, S3Error::Archived), cause: error.into() })
     }
 }
 

@@ -23,9 +23,12 @@ impl<'a> Uploads<'a> {
     pub(super) fn begin(store: &'a S3Store, &Attempt { id, parent, ref images, .. }: &Attempt) -> Result<Self> {
         let mut uploads = Self { store, id, current: None, temporary: Vec::new(), is_committed: false };
         let names: String = images.iter().map(|kind| id.file_name(*kind) + "\n").collect();
-        store.client.put(&uploads.new_key(id, FileKind::Begun), false, names.into())?;
+        store.client.put(&uploads.new_key(id, FileKind::Begun), false, names.into()).map_err(io::Error::from)?;
         if let Some((parent, tag)) = parent.filter(|it| it.tag.is_none()).zip(id.tag) {
-            store.client.put(&uploads.new_key(parent, FileKind::ContinuedBy(tag)), false, Vec::new())?;
+            store
+                .client
+                .put(&uploads.new_key(parent, FileKind::ContinuedBy(tag)), false, Vec::new())
+                .map_err(io::Error::from)?;
         }
         Ok(uploads)
     }
@@ -61,7 +64,8 @@ impl NewBackup for Uploads<'_> {
     fn commit(&mut self, manifest: Vec<u8>) -> Result<()> {
         // Even a failed request may store the manifest, so from here on only the marker is deleted.
         self.temporary.truncate(1);
-        self.store.client.put(&self.store.key(&self.id.path(FileKind::Manifest)), false, manifest)?;
+        let key = self.store.key(&self.id.path(FileKind::Manifest));
+        self.store.client.put(&key, false, manifest).map_err(io::Error::from)?;
         self.is_committed = true;
         Ok(())
     }

@@ -137,7 +137,8 @@ impl Lab {
             self.state().kinds.push(if since == 0 { 'F' } else { 'i' });
             Ok(written)
         };
-        let result = take(self.is_full).and_then(|written| retention::apply(&to, &written, &|| take(true)));
+        let taken = retention::take_with_room(&to, &|| take(self.is_full));
+        let result = taken.and_then(|written| retention::apply(&to, &written, &|| take(true)));
         result.inspect_err(|error| self.state().output += &format!("{error:#}\n"))
     }
 

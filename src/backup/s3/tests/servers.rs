@@ -231,3 +231,20 @@ fn keep_spares_the_chain_of_a_restore_until_that_ends_or_a_day_has_passed() {
         }
     }
 }
+
+#[test]
+fn full_bucket_gets_room_only_from_backups_beyond_keep() {
+    for (keep, status, code, latest) in
+        [(1, 507, "Full", 4), (1, 403, "QuotaExceeded", 4), (2, 507, "Full", 2), (1, 403, "AccessDenied", 2)]
+    {
+        let lab = Lab { keep: Some(keep), ..Lab { is_full: true, ..Lab::default() }.back_up(2) };
+        let server = lab.clone();
+        let transport: Transport = Box::new(move |request| {
+            let bucket = &mut server.state().bucket;
+            let has_first = bucket.objects.keys().any(|key| key.starts_with("data/000001/"));
+            Ok(if has_first && request.method() == "PUT" { refusal(status, code) } else { bucket.serve(&request) })
+        });
+        assert_eq!(lab.back_up_to(&lab.directory(transport)).is_ok(), latest == 4, "{keep} {code}");
+        assert_eq!(lab.restore(None).unwrap(), latest);
+    }
+}
