@@ -21,7 +21,10 @@ fn of_volume(name: &str, volume: &Volume) -> Option<Finding> {
     let command = match restore_snapshot(volume) {
         _ if *stage != RestoreStage::Incomplete => format!("shimai volume show {name}"),
         Some(snapshot) => format!("shimai snapshot rollback {name} {snapshot}"),
-        None if *is_new_volume => format!("shimai volume create {name} --from-backup {backup}"),
+        None if *is_new_volume => match waiting_claim(name, volume, backup) {
+            Some((namespace, claim)) => format!("kubectl --namespace {namespace} describe pvc {claim}"),
+            None => format!("shimai volume create {name} --from-backup {backup}"),
+        },
         None => format!("shimai restore {name} {backup}"),
     };
     Some(Code::Restore.finding(
@@ -30,4 +33,27 @@ fn of_volume(name: &str, volume: &Volume) -> Option<Finding> {
         "a volume is not served until it has all of a backup, or all of its previous data",
         command,
     ))
+}
+
+/// The namespace and the name of the claim for which the CSI driver repeats the restore. The claim's events have the cause.
+///
+/// A volume that an operator restores under its old name has these labels too, but its backup is in a directory of that name.
+fn waiting_claim<'a>(name: &str, volume: &'a Volume, backup: &str) -> Option<(&'a String, &'a String)> {
+    let claim = volume.labels.get("kubernetes/namespace").zip(volume.labels.get("kubernetes/claim"));
+    claim.filter(|_| backup.split('/').all(|directory| directory != name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_restore_by_the_csi_driver_has_a_waiting_claim() {
+        let labels = [("kubernetes/namespace", "app"), ("kubernetes/claim", "data")];
+        let volume =
+            Volume { labels: labels.map(|(key, value)| (key.into(), value.into())).into(), ..Volume::default() };
+        assert!(waiting_claim("pvc-2", &volume, "s3://vault/pvc-1/000001").is_some());
+        assert!(waiting_claim("pvc-1", &volume, "s3://vault/pvc-1/000001").is_none());
+        assert!(waiting_claim("pvc-2", &Volume::default(), "s3://vault/pvc-1/000001").is_none());
+    }
 }
