@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, umount2};
@@ -84,6 +85,21 @@ pub(super) async fn unmount(path: &Path) -> Result<(), HostError> {
         on_path("unmount", path, |path| Ok(umount2(path, MntFlags::UMOUNT_NOFOLLOW)?)).await?;
     }
     Ok(())
+}
+
+/// Removes the mounts that other namespaces have at an empty directory, by replacing the directory.
+///
+/// A container with a private copy of the kubelet's mounts does not see an unmount, and would keep the device in use. Its open
+/// files stay valid, and the daemon refuses a detach until they are closed.
+pub(super) async fn release_copies(path: &Path) -> Result<(), HostError> {
+    on_path("replace the mount point", path, |path| {
+        let Some(old) = if_found(path.symlink_metadata())? else { return Ok(()) };
+        fs::remove_dir(path)?;
+        fs::create_dir(path)?;
+        fs::set_permissions(path, old.permissions())?;
+        chown(path, Some(old.uid()), Some(old.gid()))
+    })
+    .await
 }
 
 pub(super) async fn bind(source: &Path, target: &Path) -> Result<(), HostError> {

@@ -151,3 +151,16 @@ async fn ext4_error_is_reported_and_cleared_by_the_next_staging() {
     assert!(!machine.statistics("data").await.unwrap().1.abnormal);
     assert_eq!(machine.sh("echo two >>/srv/data/file; cat /srv/data/file"), "one\ntwo");
 }
+
+#[tokio::test]
+async fn volume_is_unstaged_although_a_container_has_a_private_copy_of_its_mounts() {
+    let (_switch, [machine]) = cluster().await;
+    machine.create(new_volume("data", "", 1)).await.unwrap();
+    machine.mount("data", "").await.unwrap();
+    machine.sh("echo unsynced >/srv/data/file; unshare --mount setsid --fork sleep infinity >/dev/null 2>&1");
+    machine.unmount("data").await.unwrap();
+    assert!(machine.view("data").await.attachment.is_none());
+    machine.sh("test -d /srv/data.staged");
+    machine.mount("data", "").await.unwrap();
+    assert_eq!(machine.sh("cat /srv/data/file"), "unsynced");
+}
