@@ -105,6 +105,16 @@ pub(super) async fn mount(device: &Device, kind: FileSystem, flags: &[String], p
     run(Command::new("mount").args(["-t", kind.name(), "-o", &options]).arg(&device.path).arg(path)).await.map(drop)
 }
 
+/// Ends a freeze that a backup hook has left at the mount point `path`.
+///
+/// A frozen file system keeps its device in use after its last unmount, and then has no path at which it can be thawed.
+pub(super) async fn thaw(path: &Path) {
+    // This fails if the file system is not frozen.
+    if run(Command::new("fsfreeze").arg("--unfreeze").arg(path)).await.is_ok() {
+        tracing::warn!("thawed {}, which was still frozen", path.display());
+    }
+}
+
 /// Grows the file system that is mounted at `path` to the size of its device.
 ///
 /// ext4 is never grown while it is unmounted, because that does not use the journal and would not survive a crash.

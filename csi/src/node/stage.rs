@@ -66,6 +66,9 @@ impl Driver {
 
     async fn unmount_staged(&self, volume: &str, path: &Path) -> Result<(), Status> {
         mounts::remove_point(&self.records().scratch_path(volume).await?).await?;
+        if mounts::at(path).await?.is_some() {
+            file_system::thaw(path).await;
+        }
         mounts::unmount(path).await?;
         // Usually there is no copy. If one remains, the daemon names it when it refuses the detach.
         mounts::release_copies(path).await.unwrap_or_else(|error| tracing::warn!("{error}"));

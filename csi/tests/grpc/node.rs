@@ -164,3 +164,13 @@ async fn volume_is_unstaged_although_a_container_has_a_private_copy_of_its_mount
     machine.mount("data", "").await.unwrap();
     assert_eq!(machine.sh("cat /srv/data/file"), "unsynced");
 }
+
+#[tokio::test]
+async fn file_system_that_its_user_left_frozen_is_unstaged() {
+    let (_switch, [machine]) = cluster().await;
+    machine.create(new_volume("data", "", 1)).await.unwrap();
+    machine.mount("data", "").await.unwrap();
+    machine.sh("fsfreeze --freeze /srv/data");
+    machine.unmount("data").await.unwrap();
+    machine.assert_released().await;
+}
