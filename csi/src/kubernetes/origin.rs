@@ -78,6 +78,8 @@ impl Origin {
 
     /// The PersistentVolume, reserved for the claim. Without a class, its policy is `Retain`.
     pub(super) fn persistent_volume(&self, volume: &VolumeView, class: Option<&StorageClass>) -> Value {
+        // A clone or a restore has the file system of its source, whatever its class names. Staging finds the type.
+        let fs = if volume.awaits_format { self.fs.as_str() } else { "" };
         let mut object = json!({
             "metadata": { "name": volume.name, "annotations": { PROVISIONED_BY: DRIVER }, "finalizers": [VOLUME_FINALIZER] },
             "spec": {
@@ -87,7 +89,7 @@ impl Origin {
                 "storageClassName": self.class,
                 "persistentVolumeReclaimPolicy": class.and_then(|it| it.reclaim_policy.as_deref()).unwrap_or("Retain"),
                 "mountOptions": class.and_then(|it| it.mount_options.as_ref()),
-                "csi": { "driver": DRIVER, "volumeHandle": volume.name, "fsType": self.fs },
+                "csi": { "driver": DRIVER, "volumeHandle": volume.name, "fsType": fs },
                 "claimRef": {
                     "apiVersion": "v1", "kind": "PersistentVolumeClaim",
                     "namespace": self.namespace, "name": self.claim, "uid": self.uid,
@@ -122,6 +124,15 @@ mod tests {
         let mut retained = volume;
         retained.labels.remove(UID_LABEL);
         assert_eq!(Origin::of_volume(&retained), None);
+    }
+
+    #[test]
+    fn file_system_of_the_class_applies_only_to_a_volume_without_one() {
+        let origin = Origin { fs: "xfs".into(), ..Origin::of_claim(&claim()) };
+        for (awaits_format, expected) in [(true, "xfs"), (false, "")] {
+            let volume = build!(VolumeView { awaits_format });
+            assert_eq!(origin.persistent_volume(&volume, None)["spec"]["csi"]["fsType"], expected);
+        }
     }
 
     #[test]
