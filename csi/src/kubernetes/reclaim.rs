@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
 use kube::{Resource, ResourceExt};
 use shimai_api::action::SetVolume;
 use shimai_api::view::StorageView;
@@ -137,10 +138,15 @@ async fn recover(context: Arc<Context>, origin: Origin) -> Result<(), Error> {
     let Some(volume) = storage.volumes.iter().find(|it| it.name == name && Origin::of_volume(it).is_some()) else {
         return Ok(());
     };
-    if let Some(created) = create(&api, origin.persistent_volume(volume, None)).await? {
+    // The class supplies the mount options. The policy is always `Retain`, because the claim may be gone.
+    let class =
+        if origin.class.is_empty() { None } else { context.all::<StorageClass>().get_opt(&origin.class).await? };
+    let class = class.filter(|it| it.provisioner == DRIVER).map(|it| StorageClass { reclaim_policy: None, ..it });
+    if let Some(created) = create(&api, origin.persistent_volume(volume, class.as_ref())).await? {
         let message = format!(
             "the volume of the claim {}/{} had no PersistentVolume; remove spec.claimRef.uid to bind a new claim of that name, or \
-             set the reclaim policy to Delete to free the space",
+             set the reclaim policy to Delete to free the space; to write your own PersistentVolume, first run \
+             `shimai volume set {name} --label {UID_LABEL}=`",
             origin.namespace, origin.claim
         );
         context.warn(&created.object_ref(&()), "VolumeRecovered", &message).await;
