@@ -78,6 +78,7 @@ struct Sent {
 pub struct Forwarder {
     phase: Phase,
     may_trim: bool,
+    may_ignore_trims: bool,
     writes_through: bool,
     waiting: VecDeque<(u32, CommandKind)>,
     sent: BTreeMap<u64, Sent>,
@@ -105,6 +106,12 @@ impl Forwarder {
         self.stamp = stamp;
     }
 
+    /// Sets whether a trim that the server does not offer succeeds without effect. By default it is refused, because a loop device
+    /// writes zeroes as a trim.
+    pub fn set_may_ignore_trims(&mut self, may_ignore_trims: bool) {
+        self.may_ignore_trims = may_ignore_trims;
+    }
+
     /// The stamp from before the oldest unflushed write, if there is such a write.
     #[must_use]
     pub fn unflushed_stamp(&self) -> Option<u64> {
@@ -125,7 +132,6 @@ impl Forwarder {
 
     /// Takes a command of the device.
     pub fn submit(&mut self, slot: u32, command: CommandKind, actions: &mut Vec<Action>) {
-        let refusal = |errno| Reply::Error(errno, String::new());
         let reply = match command {
             CommandKind::Cache { .. } | CommandKind::Disconnect => Reply::Done,
             CommandKind::BlockStatus(_) | CommandKind::WriteZeroes { fast: true, .. } => refusal(NbdErrno::ENOTSUP),
@@ -257,7 +263,10 @@ impl Forwarder {
                 *fua |= self.writes_through;
             }
             match command {
-                CommandKind::Trim { .. } if !self.may_trim => actions.push(Action::Reply(slot, Reply::Done)),
+                CommandKind::Trim { .. } if !self.may_trim => {
+                    let reply = if self.may_ignore_trims { Reply::Done } else { refusal(NbdErrno::ENOTSUP) };
+                    actions.push(Action::Reply(slot, reply));
+                }
                 _ => self.send(Some(slot), command, actions),
             }
         }
@@ -283,4 +292,8 @@ impl Forwarder {
         self.sent
             .insert(self.next_cookie, Sent { slot, command, position: self.unflushed.position(), stamp: self.stamp });
     }
+}
+
+fn refusal(errno: NbdErrno) -> Reply {
+    Reply::Error(errno, String::new())
 }

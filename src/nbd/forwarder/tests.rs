@@ -95,3 +95,15 @@ fn no_unflushed_write_is_left_after_two_ticks_or_with_write_through() {
     assert_eq!(forwarder.run(write(1, "b", false)), [CommandKind::Flush, write(1, "b", true)]);
     assert_eq!(forwarder.unflushed_stamp(), None);
 }
+
+#[test]
+fn trim_that_the_server_does_not_offer_succeeds_only_if_the_device_expects_no_zeroes() {
+    for (may_ignore_trims, expected) in [(false, refusal(NbdErrno::ENOTSUP)), (true, Reply::Done)] {
+        let (mut forwarder, mut actions) = (Forwarder::new(None), Vec::new());
+        forwarder.set_may_ignore_trims(may_ignore_trims);
+        forwarder.on_connected(true, false, &mut Vec::new()).unwrap();
+        forwarder.settle();
+        forwarder.submit(7, CommandKind::Trim { offset: 0, bytes: 4096, fua: false }, &mut actions);
+        assert_eq!(actions, [Action::Reply(7, expected)]);
+    }
+}

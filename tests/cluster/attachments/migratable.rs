@@ -101,6 +101,17 @@ fn write_that_a_cut_off_node_holds_fails_only_if_it_was_replaced() {
 }
 
 #[test]
+fn zeroes_are_written_through_a_primary_that_offers_no_trim() {
+    find("qemu-io");
+    let cluster = Machines::new();
+    cluster.sh(0, "shimai volume create data --size 8M --copies 3");
+    cluster.wait(0, "shimai volume move data alpha; shimai volume show data | grep '^state *ready'");
+    cluster.sh(0, "shimai detach data; shimai volume attach data --migratable");
+    let commands = "-c 'write -P 9 0 2M' -c 'write -z -u 0 1M' -c 'read -P 0 0 1M' -c 'discard 1M 1M'";
+    cluster.sh(0, &format!("qemu-io -f raw -t none -d unmap {commands} {DEVICE}"));
+}
+
+#[test]
 fn snapshot_is_attached_read_only_on_any_node_and_outlasts_one_that_has_it() {
     let cluster = with_volume(Rules::Pair);
     cluster.sh(

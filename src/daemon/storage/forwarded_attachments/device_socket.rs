@@ -50,12 +50,16 @@ pub(super) struct DeviceConnection {
     session: Session,
     geometry: Geometry,
     outputs: Vec<Output>,
+    /// Whether it is an `nbd` or `ublk` device. The daemon connects those itself, whereas nbdfuse is another process.
+    pub(super) is_kernel_device: bool,
 }
 
 impl DeviceConnection {
     /// Fails for a client that only asks for the size.
     pub(super) async fn negotiate(stream: UnixStream, geometry: Geometry) -> io::Result<Self> {
         unix::enlarge_send_buffer(&std::os::fd::AsFd::as_fd(&stream).try_clone_to_owned()?);
+        let is_kernel_device =
+            stream.peer_cred()?.pid().is_some_and(|pid| u32::try_from(pid) == Ok(std::process::id()));
         let (mut wire, mut session, mut outputs) = (Wire::new(stream), Session::new(Limits::default()), Vec::new());
         session.greeting(&mut outputs);
         while session.export().is_none() {
@@ -68,7 +72,7 @@ impl DeviceConnection {
         }
         // The serving node checks each request against the current size.
         session.extend_export(GROWABLE_BYTES);
-        Ok(Self { wire: Some(wire), session, geometry, outputs })
+        Ok(Self { wire: Some(wire), session, geometry, outputs, is_kernel_device })
     }
 
     /// Sends replies until input arrives or the connection ends. Cancelling it loses nothing.

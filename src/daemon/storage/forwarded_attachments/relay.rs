@@ -175,6 +175,8 @@ impl Relay {
                 }
                 Some(negotiated) = negotiations.join_next() => {
                     if let (Ok(Ok(device)), None) = (negotiated, &self.device) {
+                        // A kernel device would report a refused trim as an I/O error.
+                        self.forwarder.set_may_ignore_trims(device.is_kernel_device);
                         self.device = Some(device);
                         self.status.send_modify(|status| status.has_device = true);
                     }
