@@ -48,6 +48,21 @@ fn snapshot_heals_from_its_other_part_for_an_export_a_clone_and_a_rollback(rules
 under_both_rules!(snapshot_heals_from_its_other_part_for_an_export_a_clone_and_a_rollback);
 
 #[test]
+fn export_of_an_unreadable_part_serves_the_intact_blocks_of_another() {
+    let lab = VolumeLab::new();
+    create(&lab, "--size 4M");
+    lab.ok(2, "snapshot create data one");
+    lab.fill("data", 8);
+    damage(&part(&lab, 1), 9);
+    // A directory can be neither read nor healed, and does not count as missing.
+    let (unreadable, link) = (part(&lab, 0), lab.pool_directory(0).join("link"));
+    std::os::unix::fs::symlink(".", &link).unwrap();
+    std::fs::rename(link, unreadable).unwrap();
+    assert_only_unreadable(&lab, 0, "data@one", 9);
+    assert_eq!(lab.open(0, "data@one").read(3584, 1024).unwrap(), vec![7; 1024]);
+}
+
+#[test]
 fn block_that_no_part_has_stays_unreadable_through_a_transfer_and_a_rollback() {
     let lab = VolumeLab::new();
     create(&lab, "--size 4M");

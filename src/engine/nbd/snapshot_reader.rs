@@ -3,6 +3,7 @@
 //! A thread reads it, so a slow or failing snapshot never delays the volume. The thread exists only while the snapshot
 //! has clients, because an open logical volume cannot be removed.
 
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::{fmt, io};
@@ -26,7 +27,7 @@ pub struct SnapshotExport {
     pub healer: SnapshotHealer,
 }
 
-/// The help that a snapshot gets from other nodes. Both functions block.
+/// The help that a snapshot gets from other nodes. All functions block.
 #[derive(Clone)]
 #[doc(hidden)]
 pub struct SnapshotHealer {
@@ -34,9 +35,12 @@ pub struct SnapshotHealer {
     pub open: Arc<Open>,
     /// Rewrites these damaged blocks, as far as it can.
     pub heal: Arc<Heal>,
+    /// Reads and checks this byte range on the other nodes, for a disk that can be neither read nor healed.
+    pub read_remote: Arc<ReadRemote>,
 }
 
 type Open = dyn Fn() -> io::Result<DiskImage> + Send + Sync;
+type ReadRemote = dyn Fn(Range<u64>) -> Option<Vec<u8>> + Send + Sync;
 type Heal = dyn Fn(&[u64]) + Send + Sync;
 
 impl fmt::Debug for SnapshotHealer {
@@ -61,7 +65,9 @@ impl SnapshotReader {
             let (mut opened, path) = (None, &export.path);
             for (id, command) in queue {
                 let failure = |error| Reply::Error(NbdErrno::EIO, format!("cannot read {}: {error}", path.display()));
-                reply(id, execute(&export, &mut opened, command).unwrap_or_else(failure));
+                let result = execute(&export, &mut opened, command.clone())
+                    .or_else(|error| execute_without_disk(&export, command).ok_or(error));
+                reply(id, result.unwrap_or_else(failure));
             }
         })?;
         Ok(Self(commands))
@@ -70,6 +76,17 @@ impl SnapshotReader {
     pub(crate) fn submit(&self, id: RequestId, command: CommandKind) {
         self.0.send((id, command)).expect("the thread runs until the sender is dropped");
     }
+}
+
+/// Serves a command that this node's disk has failed.
+fn execute_without_disk(export: &SnapshotExport, command: CommandKind) -> Option<Reply> {
+    Some(match command {
+        CommandKind::Read { offset, bytes } => {
+            Reply::Data(vec![(export.healer.read_remote)(offset..offset + u64::from(bytes))?.into()])
+        }
+        CommandKind::BlockStatus(query) => Reply::Status(vec![query.answer(Context::Allocation, std::iter::empty())]),
+        _ => Reply::Done,
+    })
 }
 
 fn execute(export: &SnapshotExport, opened: &mut Option<DiskImage>, command: CommandKind) -> io::Result<Reply> {

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use shimai_cluster::catalog::Disk;
 use shimai_cluster::report::timeline::StorageKind;
@@ -27,12 +27,23 @@ pub(super) fn healer(node: &Arc<Node>, disk: &Disk, size: u64) -> SnapshotHealer
         let _context = runtime.enter();
         part_table::open(&node.upgrade().ok_or(io::ErrorKind::Interrupted)?, &disk, size)
     });
+    let (node, disk, runtime) = captured.clone();
+    let warning = Once::new();
+    let read_remote = Arc::new(move |range: Range<u64>| {
+        let _context = runtime.enter();
+        let data = PartReader::new(&node.upgrade()?, &disk).ok()?.read_without(disk.id, range)?;
+        let path = &disk.path;
+        warning.call_once(|| {
+            tracing::warn!(resource = disk.volume, "cannot read the snapshot in {path}; reading it from other nodes");
+        });
+        Some(data)
+    });
     let (node, disk, runtime) = captured;
     let heal = Arc::new(move |blocks: &[u64]| {
         let _context = runtime.enter();
         node.upgrade().iter().for_each(|node| heal(node, &disk, blocks));
     });
-    SnapshotHealer { open, heal }
+    SnapshotHealer { open, heal, read_remote }
 }
 
 /// Tries again to recover the lost checksums and to heal the bad blocks of a part that is marked busy. It blocks.

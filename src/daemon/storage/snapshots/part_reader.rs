@@ -4,11 +4,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shimai_checksums::{Entry, block_crc};
+use shimai_checksums::{Entry, Verdict, block_crc};
 use shimai_cluster::catalog::{Disk, DiskId};
 use shimai_engine::offline::Entries;
 use shimai_io::task::{spawn, spawn_blocking};
 use shimai_manager::consensus::{CallError, MemberCall};
+use shimai_model::units::BLOCK_BYTES;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::Instant;
@@ -120,8 +121,30 @@ impl PartReader {
         Err(failure)
     }
 
+    /// Reads a byte range from the parts other than `failed`. Returns `None` if none of them has one of its blocks intact.
+    pub(super) fn read_without(mut self, failed: DiskId, range: Range<u64>) -> Option<Vec<u8>> {
+        // The failed part is asked last, because it may have a checksum that the others lack.
+        self.parts.sort_by_key(|part| part.disk == failed);
+        self.parts.first().filter(|part| part.disk != failed)?;
+        let blocks = range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES);
+        let entries = self.entries(blocks.clone()).ok()?.to_list(blocks.clone().count());
+        self.parts.retain(|part| part.disk != failed);
+        let mut data = Vec::new();
+        for (block, entry) in blocks.zip(entries) {
+            let bytes = block * BLOCK_BYTES..self.size.min((block + 1) * BLOCK_BYTES);
+            data.extend(self.find_intact_block(bytes, entry)?);
+        }
+        data.drain(..(range.start % BLOCK_BYTES) as usize);
+        data.truncate((range.end - range.start) as usize);
+        Some(data)
+    }
+
     /// Returns the block in this byte range from any part in which it has the checksum `expected`.
     pub(super) fn find_block(&mut self, range: Range<u64>, expected: u32) -> Option<Vec<u8>> {
+        self.find_intact_block(range, Entry::Sure(expected))
+    }
+
+    fn find_intact_block(&mut self, range: Range<u64>, entry: Entry) -> Option<Vec<u8>> {
         // A part that hangs must not cost its timeout for every block.
         for part in self.parts.iter_mut().filter(|part| part.failures < 2) {
             if part.chunk.as_ref().and_then(|chunk| chunk.bytes(&range)).is_none() {
@@ -132,7 +155,7 @@ impl PartReader {
                 part.failures = if part.chunk.is_some() { 0 } else { part.failures + 1 };
             }
             let data = part.chunk.as_ref().and_then(|chunk| chunk.bytes(&range));
-            if let Some(data) = data.filter(|data| block_crc(data) == expected) {
+            if let Some(data) = data.filter(|data| entry.verdict(block_crc(data)) != Verdict::Damaged) {
                 return Some(data);
             }
         }
