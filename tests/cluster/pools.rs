@@ -66,6 +66,16 @@ fn assert_refused(lab: &VolumeLab, line: &str, cause: &str) {
 }
 
 #[test]
+fn pool_on_a_shut_down_ext4_is_unreachable() {
+    let file_system = FileSystem::mount("mkfs.ext4", 96 * MIB);
+    let lab = VolumeLab::new();
+    lab.ok(2, &format!("pool create files --dir {}", file_system.path().join("pool").display()));
+    assert!(free_mib(&lab) > 0);
+    run(tool("xfs_io").args(["-x", "-c", "shutdown"]).arg(file_system.path()));
+    lab.wait_for_output(0, "pool list", "Input/output error");
+}
+
+#[test]
 fn ext4_pool_refuses_what_does_not_fit_and_deletes_only_its_own_files() {
     let file_system = FileSystem::mount("mkfs.ext4", 96 * MIB);
     let (lab, directory) = (VolumeLab::new(), file_system.path().join("pool"));

@@ -129,6 +129,10 @@ impl DirectoryPool<'_> {
 
     fn check_reachable(&self) -> Result<(), PoolError> {
         let marker = self.path.join(MARKER);
+        // A shut-down ext4 still finds cached names, and reports its free space.
+        if let Some(error) = fs::read(&marker).err().filter(|error| error.raw_os_error() == Some(Errno::EIO as i32)) {
+            return Err(failed("read", &marker)(error));
+        }
         if self.name == DEFAULT_POOL || marker.try_exists().map_err(failed("read", &marker))? {
             return Ok(());
         }
