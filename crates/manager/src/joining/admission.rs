@@ -175,7 +175,7 @@ impl Inner {
         let is_member = self.state.current().members.contains_key(&newcomer.node);
         self.channels.invitations.redeem(secret, &newcomer.node, &key_fingerprint(request)?, is_member)?;
         for &address in newcomer.addresses.iter().filter(|address| behind_nat.contains(address)) {
-            let connected = timeout(HANDSHAKE_TIMEOUT, connect_as_member(&self.settings.listen, address)).await;
+            let connected = timeout(HANDSHAKE_TIMEOUT, connect_as_member(&self.settings.listen, address, None)).await;
             let connected = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
             connected.map_err(|error| AdmissionFailure::Unreachable { node: self.node.clone(), address, error })?;
         }

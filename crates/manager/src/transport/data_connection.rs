@@ -71,7 +71,7 @@ impl DataConnection {
         addresses.sort_by_cached_key(|address| self.shared.has_failed(&self.node, *address));
         for address in addresses {
             let link = MemberLink::new(address, Lane::Bulk);
-            let connected = timeout(HANDSHAKE_TIMEOUT, link.connect(&self.shared, &self.node)).await;
+            let connected = timeout(HANDSHAKE_TIMEOUT, link.connect(&self.shared, &self.node, None)).await;
             match connected.unwrap_or(Err(LinkError::TimedOut(HANDSHAKE_TIMEOUT))) {
                 Ok((stream, _)) => return Ok(Box::new(stream)),
                 Err(error) => why = format!("{address}: {error}"),

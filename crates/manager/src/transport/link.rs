@@ -58,6 +58,10 @@ const PENDING_SWEEP_THRESHOLD: usize = 256;
 /// The socket buffer size of an urgent connection. It is small, because a heartbeat waits behind buffered bytes.
 const URGENT_BUFFER: usize = 64 << 10;
 
+/// The largest TCP segment of both lanes, which fits IPv6's minimum MTU. A path with a wrong MTU would otherwise carry the pings,
+/// so that the member seems healthy, but no log entries.
+const SEGMENT_BYTES_MAX: u32 = 1220;
+
 /// A request that is queued for sending.
 #[derive(Debug)]
 pub(super) struct Outgoing {
@@ -263,7 +267,7 @@ impl MemberLink {
 
     /// Connects, and exchanges requests and replies until the connection fails.
     async fn run_connection(&self, shared: &Arc<TransportShared>, node: &str) -> Result<Infallible, LinkError> {
-        let connected = timeout(HANDSHAKE_TIMEOUT, self.connect(shared, node)).await;
+        let connected = timeout(HANDSHAKE_TIMEOUT, self.connect(shared, node, Some(SEGMENT_BYTES_MAX))).await;
         let (stream, round_trip) = connected.map_err(|_| LinkError::TimedOut(HANDSHAKE_TIMEOUT))??;
         let (mut reader, mut writer) = tokio::io::split(stream);
         let pending: Mutex<BTreeMap<u64, ReplySender>> = Mutex::default();
@@ -318,11 +322,13 @@ impl MemberLink {
         &self,
         shared: &TransportShared,
         node: &str,
+        segment_max: Option<u32>,
     ) -> Result<(TlsStream<TcpStream>, Duration), LinkError> {
         self.record(shared, node, PathEvent::Asked(self.round_trip().unwrap_or_default()));
         let own =
             shared.directory.with_current(|it| Some(it.members.get(&shared.local_identity.node)?.addresses.clone()));
-        let socket = timeout(CONNECT_TIMEOUT, connect_as_member(&own.unwrap_or_default(), self.address)).await;
+        let socket =
+            timeout(CONNECT_TIMEOUT, connect_as_member(&own.unwrap_or_default(), self.address, segment_max)).await;
         let socket = socket.map_err(|_| LinkError::TimedOut(CONNECT_TIMEOUT))?;
         if socket.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
             let source = socket.as_ref().ok().and_then(|socket| socket.local_addr().ok());

@@ -6,6 +6,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::{TcpSocket, TcpStream};
 
 use shimai_cluster::configuration::replication_network::difference;
@@ -13,8 +14,17 @@ use shimai_io::netlink::{Address, Netlink};
 use shimai_io::task::spawn_blocking;
 
 /// Connects to `peer`, from one of this member's `own` addresses if the route leaves through that address's network.
-pub(crate) async fn connect_as_member(own: &[SocketAddr], peer: SocketAddr) -> io::Result<TcpStream> {
+/// `segment_max` limits the TCP segments in both directions.
+pub(crate) async fn connect_as_member(
+    own: &[SocketAddr],
+    peer: SocketAddr,
+    segment_max: Option<u32>,
+) -> io::Result<TcpStream> {
     let socket = if peer.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if let Some(bytes) = segment_max {
+        // Most networks work without the limit, and an emulated kernel may lack the option.
+        let _ = setsockopt(&socket, sockopt::TcpMaxSeg, &bytes);
+    }
     if let Ok(chosen) = kernel_choice(peer)
         && !chosen.is_loopback()
         && own.iter().all(|address| address.ip() != chosen)
