@@ -4,6 +4,7 @@ use crate::faulty_pool::FaultyPool;
 use crate::harness::disks::read_at;
 use crate::harness::load::{BLOCK, Ledger};
 use crate::harness::nbd::Nbd;
+use crate::harness::network::address;
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
 use crate::volume_lab::{ALL_NAMES, VolumeLab};
@@ -107,6 +108,21 @@ fn primary_that_is_cut_off_from_its_copies_hands_over() {
     lab.cut_replication(primary);
     lab.wait_for_output(primary, "role data", "Secondary");
     writer.wait_for(500, WAIT_TIMEOUT);
+    lab.network.heal();
+    lab.check_writes("data", writer);
+}
+
+#[test]
+fn primary_that_replies_but_cannot_connect_to_the_leader_fails_over() {
+    let lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 16M --nodes alpha,bravo");
+    lab.elect(2);
+    let (writer, primary) = (lab.writer("data"), lab.primary("data"));
+    for side in [1 - primary, 2] {
+        lab.network.drop_at(side, &["-s", &address(primary).to_string(), "-p", "tcp", "--dport", "7780"]);
+    }
+    lab.wait_for_output(2, "status", &format!("granted to {}", ALL_NAMES[1 - primary]));
+    writer.wait_for(50, WAIT_TIMEOUT);
     lab.network.heal();
     lab.check_writes("data", writer);
 }

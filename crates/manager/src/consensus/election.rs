@@ -110,6 +110,7 @@ impl Inner {
         let mut leadership = self.channels.leadership.subscribe();
         let (mut vote, mut voted_at) = (metrics.current().vote, None);
         let (mut leaderless_since, mut backoff) = (None, ElectionBackoff::default());
+        let mut leading_since = None;
         loop {
             // Raft publishes metrics on every tick, unless it is waiting for its disk.
             tokio::select! {
@@ -151,6 +152,8 @@ impl Inner {
             let has_leader = left.is_some();
             pause = left.unwrap_or(heartbeat);
             self.publish_has_leader(has_leader);
+            leading_since = leading_since.or(Some(now)).filter(|_| is_leader && has_leader);
+            self.check_one_way_members(&mut leading_since);
             leaderless_since = leaderless_since.or(Some(now)).filter(|_| !has_leader);
             let may_campaign = leaderless_since.is_some_and(|since| self.may_campaign(configurations, since, voted_at));
             if has_leader {

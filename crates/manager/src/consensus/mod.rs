@@ -23,6 +23,7 @@ mod lost_peer;
 mod maintenance;
 mod network;
 mod newcomers;
+mod one_way;
 mod path_reports;
 mod proposals;
 mod renumbering;

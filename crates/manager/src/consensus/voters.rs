@@ -212,7 +212,7 @@ impl Inner {
 
     /// Transfers the leadership, if the other voters keep a majority without this member. They would otherwise wait for its silence,
     /// which uses up most of a virtual IP's lease. Returns whether this member no longer leads.
-    async fn resign(&self) -> bool {
+    pub(super) async fn resign(&self) -> bool {
         let is_leader = || self.channels.leadership.current().is_ours();
         let attempts = async {
             while is_leader() {

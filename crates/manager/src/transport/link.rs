@@ -163,6 +163,11 @@ impl MemberLink {
         lock_ignoring_poison(&self.link_state).queue.is_some()
     }
 
+    pub(super) fn up_since(&self) -> Option<Instant> {
+        let link_state = lock_ignoring_poison(&self.link_state);
+        link_state.queue.is_some().then_some(link_state.since)
+    }
+
     /// Whether the first attempt to connect is still in progress.
     pub(super) fn is_untried(&self) -> bool {
         let link_state = lock_ignoring_poison(&self.link_state);

@@ -22,6 +22,7 @@ use super::{
     Caller, Frame, FrameKind, HANDSHAKE_TIMEOUT, IncomingRequest, TransportShared, frame, lock_ignoring_poison,
 };
 use crate::identity::{fingerprint, is_valid_for};
+use shimai_io::clock;
 use shimai_io::task::{boxed, spawn};
 use shimai_io::tcp::{self, StreamOptions};
 use shimai_io::watched::{WatchReceiver, Watched};
@@ -215,6 +216,7 @@ async fn serve_requests(
                 Some(request) => request,
                 None => Frame::read(&mut reader, frame::MESSAGE_BYTES_MAX).await?,
             };
+            lock_ignoring_poison(&shared.callers).on_request(node, clock::now());
             if request.topic == "ping" {
                 let has_leader = shared.has_leader.current();
                 let distance = *lock_ignoring_poison(&shared.distance);

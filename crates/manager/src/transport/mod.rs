@@ -7,6 +7,7 @@
 //! Not here: the contents of requests.
 
 mod binding;
+mod callers;
 mod data_connection;
 mod failure;
 mod frame;
@@ -214,6 +215,7 @@ struct TransportShared {
     directory: watch::Sender<MemberDirectory>,
     /// The latest incarnation seen of each member, by number. A member may connect before the log has its incarnation.
     incarnations: Mutex<BTreeMap<u64, Incarnation>>,
+    callers: Mutex<callers::Callers>,
     rejected_callers: Mutex<BTreeMap<String, RejectedCaller>>,
     /// Whether the voters have continued in a membership epoch that excludes this member.
     is_superseded: watch::Sender<bool>,
@@ -268,6 +270,7 @@ impl Transport {
             rejected_callers: Mutex::default(),
             is_superseded,
             is_stalled,
+            callers: Mutex::default(),
             has_leader: watch::Sender::new(false),
             distance: Mutex::default(),
             measured_paths: watch::Sender::default(),
@@ -400,7 +403,16 @@ impl Transport {
 
     /// The status of all other members, by name.
     pub(super) fn peers(&self) -> BTreeMap<String, PeerLinkStatus> {
-        lock_ignoring_poison(&self.peers).iter().map(|(name, peer)| (name.clone(), peer.status())).collect()
+        lock_ignoring_poison(&self.peers)
+            .iter()
+            .map(|(name, peer)| (name.clone(), self.status_of(name, peer)))
+            .collect()
+    }
+
+    fn status_of(&self, node: &str, peer: &Peer) -> PeerLinkStatus {
+        let mut status = peer.status();
+        status.last_contact = lock_ignoring_poison(&self.shared.callers).last_contact(node, status.last_contact);
+        status
     }
 
     pub(super) fn measured_paths(&self) -> watch::Receiver<BTreeMap<String, Vec<MeasuredPath>>> {
@@ -436,7 +448,7 @@ impl Transport {
 
     /// When a member last replied, on any path.
     pub(super) fn last_contact(&self, node: &str) -> Option<Instant> {
-        lock_ignoring_poison(&self.peers).get(node)?.status().last_contact
+        self.status_of(node, lock_ignoring_poison(&self.peers).get(node)?).last_contact
     }
 
     /// The incarnation in a member's most recent handshake.
