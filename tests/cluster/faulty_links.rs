@@ -4,7 +4,8 @@ use crate::faulty_pool::FaultyPool;
 use crate::harness::disks::read_at;
 use crate::harness::load::{BLOCK, Ledger};
 use crate::harness::nbd::Nbd;
-use crate::harness::network::address;
+use crate::harness::network::{address, inside};
+use crate::harness::tools::run;
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
 use crate::volume_lab::{ALL_NAMES, VolumeLab};
@@ -125,4 +126,18 @@ fn primary_that_replies_but_cannot_connect_to_the_leader_fails_over() {
     writer.wait_for(50, WAIT_TIMEOUT);
     lab.network.heal();
     lab.check_writes("data", writer);
+}
+
+#[test]
+fn members_reconnect_and_commit_on_a_network_that_drops_large_packets() {
+    let mut lab = VolumeLab::new();
+    for side in 0..3 {
+        // Without this, the filter would see many segments as one packet.
+        run(inside(&lab.node(side).namespace, "ip").args(["link", "set", "group", "default", "gso_max_segs", "1"]));
+        lab.network.drop_at(side, &["-m", "length", "--length", "1281:65535"]);
+    }
+    lab.kill(1);
+    lab.start(1, None);
+    lab.wait_for_members();
+    lab.wait_for_output(1, "node attribute bravo rack=1", "updated");
 }
