@@ -120,7 +120,7 @@ fn primary_that_replies_but_cannot_connect_to_the_leader_fails_over() {
     lab.elect(2);
     let (writer, primary) = (lab.writer("data"), lab.primary("data"));
     for side in [1 - primary, 2] {
-        lab.network.drop_at(side, &["-s", &address(primary).to_string(), "-p", "tcp", "--dport", "7780"]);
+        lab.network.drop_at(side, &["-s", &address(primary), "-p", "tcp", "--dport", "7780"]);
     }
     lab.wait_for_output(2, "status", &format!("granted to {}", ALL_NAMES[1 - primary]));
     writer.wait_for(50, WAIT_TIMEOUT);
