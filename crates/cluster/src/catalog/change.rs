@@ -395,6 +395,13 @@ pub(super) fn check_managed_in(configuration: &Configuration, name: &str, volume
     if resources::is_managed(configuration, name, volume) {
         return Ok(());
     }
+    // The health does not show the maintenance of a node that is offline.
+    if let Some((node, _)) = volume.hosts().find(|(node, _)| resources::has_flag(configuration, node, "maintenance")) {
+        let message = format!(
+            "the cluster cannot stop {name} while {node} is in maintenance; run `shimai node unmaintenance {node}`"
+        );
+        return Err(CatalogError::new(message));
+    }
     let message = format!("the cluster cannot stop {name}: it is unmanaged or in maintenance");
     Err(CatalogError::new(message).next("status"))
 }

@@ -222,3 +222,13 @@ fn new_member_gets_no_copy_before_the_selector_of_storage_nodes_is_applied() {
         assert_eq!(cluster.plan(&request("data"), Origin::Blank { size: MIB }).is_ok(), has_enough);
     }
 }
+
+#[test]
+fn evacuation_of_a_node_that_was_lost_in_maintenance_says_how_to_continue() {
+    let mut cluster = Cluster::with_copies(3);
+    cluster.configure("node maintenance c");
+    cluster.lose("c");
+    assert_refused(cluster.edit(|edit, offers| plan_host_move(edit, "data", "c", offers)), "node unmaintenance c");
+    cluster.configure("node unmaintenance c");
+    assert!(cluster.move_away("c").is_some());
+}
