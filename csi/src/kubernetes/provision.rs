@@ -80,6 +80,11 @@ fn is_being_created(storage: &StorageView, name: &str) -> bool {
     })
 }
 
+fn has_complete_volume(storage: &StorageView, claim: &PersistentVolumeClaim) -> bool {
+    let name = Origin::of_claim(claim).volume_name();
+    storage.volumes.iter().any(|it| it.name == name && Origin::of_volume(it).is_some())
+}
+
 /// The request without its source, and the labels for it.
 fn request(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(CreateVolumeRequest, Origin), Error> {
     check_supported(claim, class)?;
@@ -145,9 +150,12 @@ fn check_supported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Resul
 pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
     let (claims, volumes) = (caches.claims.get()?, caches.volumes.get()?);
     let online = caches.cluster.get()?.members.iter().filter(|member| member.is_online).count();
+    let storage = caches.storage.get();
     let job = |claim: &PersistentVolumeClaim| {
+        // A restore continues, and can end, during the pause after a failed attempt.
+        let is_complete = storage.as_ref().is_some_and(|it| has_complete_volume(it, claim));
         Job::new(claim.object_ref(&()), "ProvisioningFailed", provision(Arc::clone(context), claim.clone()))
-            .depends_on((wants_volume(claim), online))
+            .depends_on((wants_volume(claim), online, is_complete))
     };
     Some(claims.values().filter(|claim| is_due(claim, &volumes)).map(job).collect())
 }
@@ -323,6 +331,14 @@ mod tests {
         let volumes = json!([{ "name": "new", "state": "creating" }, { "name": "source", "snapshots": [{ "for-clone": "clone" }] }]);
         let storage = with(StorageView::default(), "/volumes", volumes);
         assert_eq!(["new", "clone", "source"].map(|name| is_being_created(&storage, name)), [true, true, false]);
+    }
+
+    #[test]
+    fn volume_of_a_claim_is_complete_when_its_restore_has_ended() {
+        let mut storage = storage("ab", 1);
+        assert!(has_complete_volume(&storage, &pending()));
+        storage.volumes[0].awaits_restore = true;
+        assert!(!has_complete_volume(&storage, &pending()));
     }
 
     #[test]
