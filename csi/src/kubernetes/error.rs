@@ -83,6 +83,8 @@ pub enum Error {
     Referenced(&'static str, String),
     #[error("the volume is deleted when the kubelet on {0} has unmounted it")]
     StillMounted(String),
+    #[error("the {0} {1} does not exist; create it, or replace this claim with one that has another dataSource")]
+    NoSource(&'static str, String),
 }
 
 impl Error {

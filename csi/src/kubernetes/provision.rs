@@ -281,7 +281,7 @@ async fn create_volume(context: &Context, claim: &PersistentVolumeClaim, class: 
 
 async fn source_volume(context: &Context, clone: &Origin, name: &str) -> Result<String, Error> {
     let claim = context.within(Some(&clone.namespace)).get_opt(name).await?;
-    let claim = claim.ok_or_else(|| Error::Missing("claim", name.into()))?;
+    let claim = claim.ok_or_else(|| Error::NoSource("claim", name.into()))?;
     let volume = context.all().get(volume_name(&claim).ok_or_else(|| Error::NotReady("claim", name.into()))?).await?;
     check_source(clone, &claim, &volume).map(str::to_owned)
 }

@@ -208,7 +208,7 @@ async fn report_delay(context: &Context, content: &DynamicObject, error: &Error)
 /// The handle of the VolumeSnapshot from which a claim is to be filled.
 pub(super) async fn source(context: &Context, claim: &Origin, name: &str) -> Result<String, Error> {
     let snapshots = Api::namespaced_with(context.client.clone(), &claim.namespace, &resource("VolumeSnapshot"));
-    let snapshot = snapshots.get_opt(name).await?.ok_or_else(|| Error::Missing("VolumeSnapshot", name.into()))?;
+    let snapshot = snapshots.get_opt(name).await?.ok_or_else(|| Error::NoSource("VolumeSnapshot", name.into()))?;
     let bound = text(&snapshot, "/status/boundVolumeSnapshotContentName");
     let content =
         contents(&context.client).get(bound.ok_or_else(|| Error::NotReady("VolumeSnapshot", name.into()))?).await?;
