@@ -217,7 +217,7 @@ pub fn of_pool(pool: &str, node: &str, usage: &PoolUsage) -> Option<Finding> {
         return Some(Code::PoolFull.finding(
             pool,
             format!("the pool is full on {node}"),
-            "its volumes keep their space, but snapshots, rollbacks and new disks fail",
+            "snapshots, rollbacks and new disks fail; on XFS and Btrfs, writes to a volume with snapshots can fail too",
             "shimai pool list    (then make room, or delete snapshots)",
         ));
     }
