@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use shimai_cluster::agent::AgentName;
 use shimai_manager::address::LinkFault;
@@ -67,7 +68,14 @@ pub(super) fn check_program(node: &str, (program, package): (&'static str, &'sta
     if is_installed { Ok(()) } else { Err(Lack::Program { node: node.into(), program, package }) }
 }
 
+/// The daemon's capabilities. While they cannot be read, as at the limit of open files, the last known ones.
 pub(super) fn effective_capabilities() -> u64 {
+    static LAST_KNOWN: AtomicU64 = AtomicU64::new(0);
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok()).unwrap_or(0)
+    if let Some(current) =
+        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok())
+    {
+        LAST_KNOWN.store(current, Ordering::Relaxed);
+    }
+    LAST_KNOWN.load(Ordering::Relaxed)
 }
