@@ -60,7 +60,7 @@ pub(crate) struct SnapshotReader(mpsc::Sender<(RequestId, CommandKind)>);
 
 impl SnapshotReader {
     pub(crate) fn start(export: SnapshotExport, reply: impl Fn(RequestId, Reply) + Send + 'static) -> io::Result<Self> {
-        let (commands, queue) = mpsc::channel();
+        let (commands, queue) = mpsc::channel::<(RequestId, CommandKind)>();
         std::thread::Builder::new().name("snapshot".into()).spawn(move || {
             let (mut opened, path) = (None, &export.path);
             for (id, command) in queue {
