@@ -106,7 +106,10 @@ fn zeroes_are_written_through_a_primary_that_offers_no_trim() {
     let cluster = Machines::new();
     cluster.sh(0, "shimai volume create data --size 8M --copies 3");
     cluster.wait(0, "shimai volume move data alpha; shimai volume show data | grep '^state *ready'");
-    cluster.sh(0, "shimai detach data; shimai volume attach data --migratable");
+    cluster.sh(0, "truncate -c -s 0 /run/shimai/../state/pools/default/data-*.img");
+    let read = "qemu-io -r -f raw -c 'read 0 8M' 'nbd+unix:///data?socket=/run/shimai/data.nbd'";
+    cluster.wait(0, &format!("{read}; shimai dstate data | grep ^Diskless"));
+    cluster.wait(0, "shimai volume attach data --migratable");
     let commands = "-c 'write -P 9 0 2M' -c 'write -z -u 0 1M' -c 'read -P 0 0 1M' -c 'discard 1M 1M'";
     cluster.sh(0, &format!("qemu-io -f raw -t none -d unmap {commands} {DEVICE}"));
 }
