@@ -269,8 +269,8 @@ fn block_whose_read_fails_after_its_disk_was_detached_as_hung_is_rewritten() {
         assert_eq!(lab.await_reply(id), Ok(vec![0; 4096]));
         lab.run_until_idle();
         lab.attach(0);
+        lab.run_until("the block is rewritten", |lab| lab.nodes[0].unreadable_block.is_none());
         lab.await_synchronized();
-        assert_eq!(lab.nodes[0].unreadable_block, None);
     }
 }
 
