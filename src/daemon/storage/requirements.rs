@@ -71,11 +71,27 @@ pub(super) fn check_program(node: &str, (program, package): (&'static str, &'sta
 /// The daemon's capabilities. While they cannot be read, as at the limit of open files, the last known ones.
 pub(super) fn effective_capabilities() -> u64 {
     static LAST_KNOWN: AtomicU64 = AtomicU64::new(0);
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    if let Some(current) =
-        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok())
-    {
-        LAST_KNOWN.store(current, Ordering::Relaxed);
+    capabilities_from(fs::read_to_string("/proc/self/status"), &LAST_KNOWN)
+}
+
+fn capabilities_from(status: std::io::Result<String>, last_known: &AtomicU64) -> u64 {
+    let parse = |line: &str| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok();
+    if let Some(current) = status.unwrap_or_default().lines().find_map(parse) {
+        last_known.store(current, Ordering::Relaxed);
     }
-    LAST_KNOWN.load(Ordering::Relaxed)
+    last_known.load(Ordering::Relaxed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_read_keeps_the_last_known_capabilities() {
+        let last_known = AtomicU64::new(0);
+        let read = |bits: &str| capabilities_from(Ok(format!("CapPrm:\tffff\nCapEff:\t{bits}\n")), &last_known);
+        let fail = || capabilities_from(Err(nix::errno::Errno::EMFILE.into()), &last_known);
+        assert_eq!([read("3000"), fail()], [ADDRESS_CAPABILITIES; 2]);
+        assert_eq!([read("0000"), fail()], [0; 2]);
+    }
 }
