@@ -188,3 +188,12 @@ fn leader_transfers_the_leadership_before_its_daemon_is_replaced() {
         if log.contains("transferring the leadership") { Ok(()) } else { Err(log) }
     });
 }
+
+#[test]
+fn leader_and_follower_that_remove_themselves_report_that_they_have_left() {
+    let lab = VolumeLab::with_nodes(4);
+    lab.elect(2);
+    for side in [3, 2] {
+        assert_prints(&lab, side, &format!("cluster leave {}", ALL_NAMES[side]), "has left");
+    }
+}

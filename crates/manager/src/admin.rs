@@ -458,12 +458,9 @@ impl Manager {
             return Err(AdminError::Unfit(why));
         }
         self.consensus.dismiss(node).await??;
-        let (started_at, mut states) = (clock::now(), self.consensus.state());
-        while states.current().members.contains_key(node) && clock::now().since(started_at) < LEAVE_TIMEOUT {
-            let _ = tokio::time::timeout(LEAVE_TIMEOUT, states.changed()).await;
-        }
-        let state = states.current();
-        let is = match state.members.contains_key(node) {
+        let is_pending = tokio::time::timeout(LEAVE_TIMEOUT, self.consensus.wait_for_dismissal(node)).await.is_err();
+        let state = self.consensus.state().current();
+        let is = match is_pending {
             true => "will leave as soon as the other members have quorum without it",
             false => "has left",
         };

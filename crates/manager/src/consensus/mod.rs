@@ -400,6 +400,18 @@ impl Consensus {
         self.inner().channels.is_superseded.subscribe()
     }
 
+    /// Returns when a leaving member has been removed. That member no longer receives the log, so it learns this from its peers'
+    /// rejections.
+    pub(crate) async fn wait_for_dismissal(&self, node: &str) {
+        let (inner, mut states) = (self.inner(), self.state());
+        let is_removed = async { states.wait_for(|state| !state.members.contains_key(node)).await.is_ok() };
+        tokio::select! {
+            true = is_removed => {}
+            () = inner.transport.dismissed(), if node == self.node() => {}
+            else => std::future::pending().await,
+        }
+    }
+
     /// Commits an entry through the current leader. Returns once this member has applied it too, or after a short wait
     /// for that.
     ///

@@ -220,6 +220,9 @@ impl MemberLink {
             }
             if let LinkError::RejectedByPeer(rejection) = &reason {
                 shared.supersede(rejection.makes_store_obsolete());
+                if matches!(rejection, Rejection::UnknownMember(_)) && self.round_trip().is_some() {
+                    shared.dismissed.notify_waiters();
+                }
             }
             let was_up = self.set_down(&node, reason.to_string());
             if was_up {

@@ -232,6 +232,8 @@ struct TransportShared {
     member_connected: Notify,
     /// Signals that an outgoing connection was established or has failed.
     attempt_ended: Notify,
+    /// Signals each rejection by a peer that has removed this member from its list.
+    dismissed: Notify,
     inbox: mpsc::Sender<IncomingRequest>,
     streams: StreamHandlers,
 }
@@ -276,6 +278,7 @@ impl Transport {
             measured_paths: watch::Sender::default(),
             heartbeat_signal: Arc::default(),
             member_connected: Notify::new(),
+            dismissed: Notify::new(),
             attempt_ended: Notify::new(),
             inbox,
             streams,
@@ -454,6 +457,11 @@ impl Transport {
     /// The incarnation in a member's most recent handshake.
     pub(super) fn incarnation_of(&self, number: u64) -> Option<Incarnation> {
         lock_ignoring_poison(&self.shared.incarnations).get(&number).copied()
+    }
+
+    /// Returns when a peer that once accepted this member rejects it as no member.
+    pub(super) async fn dismissed(&self) {
+        self.shared.dismissed.notified().await;
     }
 
     /// The recently refused callers, by name or address.
