@@ -141,3 +141,18 @@ fn members_reconnect_and_commit_on_a_network_that_drops_large_packets() {
     lab.wait_for_members();
     lab.wait_for_output(1, "node attribute bravo rack=1", "updated");
 }
+
+#[test]
+fn primary_that_accepts_no_connection_but_reaches_the_leader_fails_over() {
+    let lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 16M --nodes alpha,bravo");
+    lab.elect(2);
+    let (writer, primary) = (lab.writer("data"), lab.primary("data"));
+    lab.network.drop_at(primary, &["-p", "tcp", "--dport", "7780"]);
+    // Without its replication link, the Primary also proposes to continue alone.
+    lab.network.drop_at(primary, &["-s", &address(1 - primary)]);
+    lab.wait_for_output(2, "status", &format!("granted to {}", ALL_NAMES[1 - primary]));
+    writer.wait_for(50, WAIT_TIMEOUT);
+    lab.network.heal();
+    lab.check_writes("data", writer);
+}

@@ -11,10 +11,11 @@ use tokio::sync::mpsc;
 use super::distance::CAMPAIGN;
 use super::newcomers::MEMBER_LIST;
 use super::verification::LOG_POSITION;
-use super::{Inner, MemberCall, URGENT_BYTES_MAX, network};
+use super::{Inner, MemberCall, ProposeError, URGENT_BYTES_MAX, network};
 use crate::joining::IS_ACTIVE;
 use crate::store::from_json;
 use crate::transport::{Caller, IncomingRequest, RequestFailure};
+use shimai_cluster::state::Entry;
 use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
 use shimai_io::watched::Watched;
@@ -66,7 +67,14 @@ impl Inner {
                 self.verification.current().check_leader(&chunk.vote)?;
                 encode(&self.raft.install_snapshot(chunk).await.map_err(failed)?)
             }
-            (Caller::Member(_), "propose") => encode(&self.propose_here(decode_large(body).await?).await),
+            (Caller::Member(node), "propose") => {
+                let entry: Entry = decode_large(body).await?;
+                let outcome = match self.proposal_blocks_failover(node, &entry) {
+                    true => Err(ProposeError::NoLeader),
+                    false => self.propose_here(entry).await,
+                };
+                encode(&outcome)
+            }
             (Caller::Member(node), CAMPAIGN) => {
                 self.campaign(node).await;
                 Ok(Vec::new())

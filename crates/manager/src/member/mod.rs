@@ -463,6 +463,7 @@ impl MemberTask {
 
     fn on_renewal(&mut self, call: MemberCall) {
         match message::decode::<Renewal>(&call.body) {
+            Ok(renewal) if self.consensus.renewal_blocks_failover(&renewal) => {}
             Ok(renewal) => {
                 self.renewing.insert(renewal.node.clone(), call);
                 self.notify_controller(controller::Event::Renewal(renewal));
