@@ -88,6 +88,24 @@ fn file_system_that_was_already_on_the_directory_stays_mounted_with_its_users() 
     cluster.script("findmnt /srv/home && findmnt /srv/parent/inner && pgrep -r S -x user");
 }
 
+#[test]
+fn bind_or_loop_mount_takes_over_only_a_mount_of_its_own_source() {
+    let cluster = DocCluster::build(PAGE, "Node", &["alpha"]);
+    cluster.script("mkdir /srv/bind; truncate -s 8M /srv/loop; mkfs.ext4 -q /srv/loop");
+    for kind in ["bind", "loop"] {
+        cluster.script(&format!(
+            "mkdir /srv/{kind}-own /srv/{kind}-other
+            mount -o {kind} /srv/{kind} /srv/{kind}-own; mount -t tmpfs home /srv/{kind}-other
+            for name in {kind}-own {kind}-other; do
+                shimai resource create $name mount device=/srv/{kind} directory=/srv/$name options={kind}
+            done"
+        ));
+        cluster.wait_started(&format!("{kind}-own"));
+        cluster.wait_for(&format!("shimai status | grep 'home is mounted at /srv/{kind}-other'"));
+        cluster.script(&format!("shimai resource debug-stop {kind}-other; findmnt /srv/{kind}-other"));
+    }
+}
+
 /// In another mount namespace, sets up a loop device for another file with the path of ours.
 const OTHER_CONTAINER: &str = r#"folder=$(realpath /run/shimai)/devices/disks; mkdir -p $folder
     unshare --mount sh -ec "mount -t tmpfs other $folder; truncate -s 1M $folder/data.0

@@ -16,7 +16,9 @@ use super::call_timer::CallTimer;
 use super::checks::write_marker;
 use super::disk::{VolumeDisk, is_free};
 use super::helper::{self, Reply, Request};
+use super::loop_device::attribute;
 use super::mount_table::{MountEntry, mounts};
+use super::mount_users::mount_id;
 use super::script::{plain_environment, run_for_result};
 use shimai_cluster::agent::{AgentCall, AgentResult};
 use shimai_cluster::status::code;
@@ -278,9 +280,11 @@ impl MountParameters<'_> {
         let number = device.filter(|file| file.file_type().is_block_device()).map(|file| file.rdev());
         mounted.source == self.device
             || number.is_some_and(|number| (major(number), minor(number)) == mounted.device)
-            || path.is_ok_and(|path| fs::canonicalize(&mounted.source).is_ok_and(|source| source == path))
-            // For these mounts, the kernel reports the underlying device instead of the configured source.
+            || path.as_ref().is_ok_and(|path| fs::canonicalize(&mounted.source).is_ok_and(|source| source == *path))
+            // For these mounts, the kernel reports the underlying device instead of the configured source. The marker
+            // covers a source that was renamed or hidden after this agent had mounted it.
             || self.options().any(|option| matches!(option, "bind" | "rbind" | "loop"))
+                && (self.marker.exists() || path.is_ok_and(|path| is_mount_of(mounted, &path)))
     }
 
     fn options(&self) -> impl Iterator<Item = &str> {
@@ -295,4 +299,12 @@ impl MountParameters<'_> {
         let words = format!("{} is mounted at {}, not {}", mounted.source, self.directory.display(), self.device);
         AgentResult::because(code::FAILED, words)
     }
+}
+
+/// Whether a mount is a bind mount of the canonical path `source`, or has a loop device on that file.
+fn is_mount_of(mounted: &MountEntry, source: &Path) -> bool {
+    let id = mount_id(source);
+    let origin = mounts().into_iter().find(|it| Some(it.id) == id && it.device == mounted.device);
+    origin.is_some_and(|it| source.strip_prefix(&it.directory).is_ok_and(|rest| it.root.join(rest) == mounted.root))
+        || attribute(Path::new(&mounted.source), "loop/backing_file").is_ok_and(|file| Path::new(&file) == source)
 }
