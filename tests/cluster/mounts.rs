@@ -106,6 +106,19 @@ fn bind_or_loop_mount_takes_over_only_a_mount_of_its_own_source() {
     }
 }
 
+#[test]
+fn mount_on_a_parent_directory_fails_the_monitor() {
+    let cluster = DocCluster::build(PAGE, "Node", &["alpha"]);
+    cluster.script(
+        "shimai resource create files mount device=own directory=/srv/app/files fstype=tmpfs op monitor interval=1h",
+    );
+    cluster.wait_started("files");
+    cluster.script("mount -t tmpfs other /srv/app; mkdir /srv/app/files");
+    let output = cluster.output_of("shimai resource debug-monitor files");
+    cluster.script("umount /srv/app");
+    assert!(output.contains("the mount at /srv/app hides /srv/app/files"), "{output}");
+}
+
 /// In another mount namespace, sets up a loop device for another file with the path of ours.
 const OTHER_CONTAINER: &str = r#"folder=$(realpath /run/shimai)/devices/disks; mkdir -p $folder
     unshare --mount sh -ec "mount -t tmpfs other $folder; truncate -s 1M $folder/data.0

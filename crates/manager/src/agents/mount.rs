@@ -17,7 +17,7 @@ use super::checks::write_marker;
 use super::disk::{VolumeDisk, is_free};
 use super::helper::{self, Reply, Request};
 use super::loop_device::attribute;
-use super::mount_table::{MountEntry, mounts};
+use super::mount_table::{MountEntry, hiding, mounts};
 use super::mount_users::mount_id;
 use super::script::{plain_environment, run_for_result};
 use shimai_cluster::agent::{AgentCall, AgentResult};
@@ -115,7 +115,9 @@ async fn run(call: &AgentCall, disk: Option<&VolumeDisk>, marker: &Path, timer: 
 impl MountParameters<'_> {
     async fn start(&self) -> AgentResult {
         match self.current_mount() {
-            Some(mounted) if self.is_ours(&mounted) => return AgentResult::of(code::OK),
+            Some(mounted) if self.is_ours(&mounted) => {
+                return self.hidden_error().unwrap_or_else(|| AgentResult::of(code::OK));
+            }
             Some(mounted) => return self.occupied_error(&mounted),
             None => {}
         }
@@ -225,6 +227,9 @@ impl MountParameters<'_> {
                 AgentResult::because(code::FAILED, words)
             }
             Some(mounted) => {
+                if let Some(error) = self.hidden_error() {
+                    return error;
+                }
                 let probed = self.probe(&mounted, call).await;
                 // After an unmount, the probe has tested the directory below.
                 if self.current_mount().is_some() { probed } else { AgentResult::of(code::NOT_RUNNING) }
@@ -293,6 +298,15 @@ impl MountParameters<'_> {
 
     fn wants_read_only(&self) -> bool {
         self.options().any(|option| option == "ro")
+    }
+
+    /// The failure for a directory whose path leads to another file system, although its mount still exists.
+    fn hidden_error(&self) -> Option<AgentResult> {
+        let table = mounts();
+        let (own, other) = (self.directory.display(), hiding(&table, &self.directory)?.directory.display());
+        let words =
+            format!("the mount at {other} hides {own}, and receives its new files; save them, and unmount {other}");
+        Some(AgentResult::because(code::FAILED, words))
     }
 
     fn occupied_error(&self, mounted: &MountEntry) -> AgentResult {

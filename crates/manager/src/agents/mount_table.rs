@@ -52,22 +52,37 @@ pub(super) fn location(table: &[MountEntry], mount: &MountEntry) -> Option<Mount
 ///
 /// A target that another file system hides is left out, because its path leads to that file system. So is the root.
 pub(super) fn removable(table: &[MountEntry], is_target: impl Fn(&MountEntry) -> bool) -> Vec<&MountEntry> {
-    let is_hidden = |mount: &MountEntry| {
-        let path = ancestry(table, mount);
-        let covers = |other: &MountEntry| {
-            let is_beside = path.iter().any(|it| it.id == other.parent) && !path.contains(&other);
-            is_beside && mount.directory.starts_with(&other.directory)
-                // Of two mounts on the same parent, the one with the shorter path hides the other.
-                && path.iter().all(|it| it.parent != other.parent || it.directory.starts_with(&other.directory))
-        };
-        table.iter().any(|other| covers(other) && !is_target(other))
-    };
+    let is_hidden = |mount: &MountEntry| covering(table, mount).into_iter().any(|other| !is_target(other));
     let targets: Vec<_> =
         table.iter().filter(|it| is_target(it) && it.directory.parent().is_some() && !is_hidden(it)).collect();
     let is_inside = |mount: &&MountEntry| targets.iter().any(|target| ancestry(table, mount).contains(target));
     let mut found: Vec<&MountEntry> = table.iter().filter(is_inside).collect();
     found.sort_by_cached_key(|mount| std::cmp::Reverse(ancestry(table, mount).len()));
     found
+}
+
+/// The mount on a parent directory that hides all mounts at `directory`, if any.
+pub(super) fn hiding<'a>(table: &'a [MountEntry], directory: &Path) -> Option<&'a MountEntry> {
+    let mut found = None;
+    // Propagation can leave a hidden duplicate of a visible mount.
+    for mount in table.iter().filter(|it| it.directory == directory) {
+        // A process keeps its root directory under a mount on `/`.
+        let mut others = covering(table, mount).into_iter();
+        found = Some(others.find(|it| it.directory != directory && it.directory.parent().is_some())?);
+    }
+    found
+}
+
+/// The mounts to which the path of `mount` leads instead.
+fn covering<'a>(table: &'a [MountEntry], mount: &MountEntry) -> Vec<&'a MountEntry> {
+    let path = ancestry(table, mount);
+    let covers = |other: &MountEntry| {
+        let is_beside = path.iter().any(|it| it.id == other.parent) && !path.contains(&other);
+        is_beside && mount.directory.starts_with(&other.directory)
+            // Of two mounts on the same parent, the one with the shorter path hides the other.
+            && path.iter().all(|it| it.parent != other.parent || it.directory.starts_with(&other.directory))
+    };
+    table.iter().filter(|other| covers(other)).collect()
 }
 
 /// A mount, its parent, and so on up to the root.
@@ -137,6 +152,18 @@ mod tests {
         assert_eq!(removed(&["3 2 7:0 / /srv/data"]), [3, 2]);
         assert!(removed(&["3 2 0:9 / /srv/data"]).is_empty());
         assert!(removed(&["3 1 0:9 / /srv", "4 3 7:1 / /srv/data"]).is_empty());
+    }
+
+    #[test]
+    fn mount_is_hidden_only_if_no_duplicate_is_visible() {
+        let hidden_by = |others: &[&str]| {
+            let lines = ["1 0 8:1 / /", "2 1 7:0 / /srv/data"].into_iter().chain(others.iter().copied());
+            let table: Vec<_> = lines.filter_map(|it| parse_line(&format!("{it} rw - ext4 x rw"))).collect();
+            hiding(&table, Path::new("/srv/data")).map(|it| it.id)
+        };
+        assert_eq!(hidden_by(&["3 1 0:9 / /srv"]), Some(3));
+        assert_eq!(hidden_by(&["3 1 8:1 /srv /srv", "4 3 7:0 / /srv/data"]), None);
+        assert_eq!(hidden_by(&["3 1 0:9 / /", "4 2 0:8 / /srv/data/tmp"]), None);
     }
 
     #[test]

@@ -199,6 +199,9 @@ impl MountParameters<'_> {
     }
 
     fn busy_message(&self, users: &BTreeSet<DeviceUser>, reason: &str) -> String {
+        if let Some(error) = self.hidden_error() {
+            return error.reason;
+        }
         match (users.is_empty(), self.current_mount()) {
             (false, _) => format!("it is still used by {}", describe(users)),
             (true, Some(_)) => format!("cannot unmount it, although no process uses it: {reason}"),
