@@ -119,6 +119,23 @@ fn mount_on_a_parent_directory_fails_the_monitor() {
     assert!(output.contains("the mount at /srv/app hides /srv/app/files"), "{output}");
 }
 
+#[test]
+fn stop_ends_a_server_whose_socket_is_on_the_file_system_and_spares_another() {
+    let cluster = DocCluster::build(PAGE, "Node", &["alpha"]);
+    cluster.script(
+        "image=/run/shimai/image; truncate -s 8M $image; mkfs.ext4 -q $image
+        shimai resource create files mount device=$(losetup --find --show $image) directory=/srv/files",
+    );
+    cluster.wait_started("files");
+    cluster.script(
+        "for path in /srv/files/socket /srv/socket; do
+            python3 -c 'import signal, socket, sys; s = socket.socket(socket.AF_UNIX); s.bind(sys.argv[1]); signal.pause()' $path >&- 2>&- &
+            until [ -S $path ]; do sleep 0.1; done
+        done",
+    );
+    cluster.script("shimai resource disable files --wait && ! findmnt /srv/files && grep /srv/socket /proc/net/unix");
+}
+
 /// In another mount namespace, sets up a loop device for another file with the path of ours.
 const OTHER_CONTAINER: &str = r#"folder=$(realpath /run/shimai)/devices/disks; mkdir -p $folder
     unshare --mount sh -ec "mount -t tmpfs other $folder; truncate -s 1M $folder/data.0

@@ -12,6 +12,7 @@ mod addresses;
 mod demo_build;
 #[cfg(feature = "full")]
 mod links;
+mod socket_files;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -23,6 +24,9 @@ use netlink_packet_core::{
 use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
+
+#[doc(hidden)]
+pub use socket_files::socket_file_devices;
 
 /// The multicast group for interface changes (`RTMGRP_LINK`).
 const LINK_GROUP: u32 = 1;

@@ -22,6 +22,7 @@ use super::mount_table::{
 use super::mount_users::{file_links, mapping, mount_id, process_name, processes};
 use shimai_io::file_system::cached_status;
 use shimai_io::loop_device::backing_file;
+use shimai_io::netlink::socket_file_devices;
 
 /// How long a search may take. It normally takes milliseconds.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -173,7 +174,8 @@ impl DeviceTree {
                 found.push(mount.clone());
             }
         }
-        users.extend(processes().filter_map(|(pid, directory)| self.process(pid, &directory, &found)));
+        let sockets = self.sockets(&found);
+        users.extend(processes().filter_map(|(pid, directory)| self.process(pid, &directory, &found, &sockets)));
         users.extend(self.holders().chain(self.loop_devices(&found)).map(|name| DeviceUser::Holder { name }));
         let swaps = fs::read_to_string("/proc/swaps").unwrap_or_default();
         let areas = swaps.lines().skip(1).filter_map(|line| line.split_whitespace().next().map(unescape));
@@ -187,10 +189,29 @@ impl DeviceTree {
         path.starts_with("/dev") && number().is_some_and(|number| self.numbers.contains(&number))
     }
 
-    fn process(&self, pid: i32, directory: &Path, mounts: &[MountEntry]) -> Option<DeviceUser> {
+    /// The sockets that are bound to a file on the devices, named as in `/proc/PID/fd`. Each keeps its mount busy.
+    fn sockets(&self, mounts: &[MountEntry]) -> BTreeSet<PathBuf> {
+        let mut sockets = socket_file_devices().unwrap_or_default();
+        sockets.retain(|_, device| self.has_file_system(*device, mounts));
+        sockets.keys().map(|inode| PathBuf::from(format!("socket:[{inode}]"))).collect()
+    }
+
+    fn has_file_system(&self, device: DeviceNumber, mounts: &[MountEntry]) -> bool {
+        self.numbers.contains(&device) || mounts.iter().any(|mount| mount.device == device)
+    }
+
+    fn process(
+        &self,
+        pid: i32,
+        directory: &Path,
+        mounts: &[MountEntry],
+        sockets: &BTreeSet<PathBuf>,
+    ) -> Option<DeviceUser> {
         let maps = fs::read(directory.join("maps")).unwrap_or_default();
-        let is_ours = |device| self.numbers.contains(&device) || mounts.iter().any(|mount| mount.device == device);
-        let access = if String::from_utf8_lossy(&maps).lines().filter_map(mapping).any(|(device, _)| is_ours(device)) {
+        let maps = String::from_utf8_lossy(&maps);
+        let has_mapping = maps.lines().filter_map(mapping).any(|(device, _)| self.has_file_system(device, mounts));
+        let is_socket = |link: PathBuf| fs::read_link(link).is_ok_and(|target| sockets.contains(&target));
+        let access = if has_mapping || !sockets.is_empty() && file_links(directory).any(is_socket) {
             Access::File
         } else {
             file_links(directory).filter_map(|link| self.access(&link, mounts)).max()?
