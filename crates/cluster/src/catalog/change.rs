@@ -8,7 +8,7 @@ use super::absent_hosts::{check_enough_take_part, check_record_can_restart, is_l
 use super::advance::{advance_new, replaced_copy, undo};
 use super::attachments::{check_not_attached, check_not_pinned};
 use super::change_copies::check_no_copy_leaves;
-use super::copy_health::{can_spare, has_disk_problem, has_other_good_copy};
+use super::copy_health::{can_spare, check_file_exists, has_disk_problem, has_other_good_copy};
 use super::copy_set::last_forced_epoch;
 use super::create::{
     check_has_source, check_node, check_pool, check_pool_on, check_room, check_unused_name, finished_snapshot,
@@ -124,6 +124,7 @@ pub fn plan_rollback(
         if is_left_out(edit, name, node)? {
             continue;
         }
+        check_file_exists(edit.state, name, node)?;
         let pool = copy.disk.pool.as_ref().unwrap_or(&volume.pool);
         check_room(&edit.catalog, offers, (pool, node), volume.stored_bytes(source.size))?;
         let was_resync_target = has_disk_problem(edit.state, name, &volume, node)

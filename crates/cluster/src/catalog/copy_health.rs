@@ -36,9 +36,19 @@ pub(super) fn check_file_exists(state: &ClusterState, name: &str, node: &str) ->
         let message = format!(
             "the disk file of {name} on {node} was removed or replaced; move it back, or replace that disk first"
         );
-        return Err(CatalogError::new(message).next(format!("volume replace-disk {name} {node}")));
+        return Err(CatalogError::new(message).next(match state.catalog().volumes.get(name) {
+            Some(volume) if volume.copies.len() == 1 => format!("volume add-copy {name} NODE"),
+            _ => format!("volume replace-disk {name} {node}"),
+        }));
     }
     Ok(())
+}
+
+/// The nodes whose removed files hold the only current data of a volume. Empty if a good synchronous copy has its file.
+pub(super) fn last_open_files<'a>(state: &ClusterState, name: &str, volume: &'a Volume) -> Vec<&'a str> {
+    let mut good = good_copies(state, name, volume);
+    good.retain(|node| !is_asynchronous(state, name, node));
+    if good.iter().any(|node| check_file_exists(state, name, node).is_ok()) { Vec::new() } else { good }
 }
 
 /// Whether an online node's copy has left the in-sync set, and has lost its disk or cannot start.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::copy_health::{good_copies, is_out_of_service};
+use super::copy_health::{check_file_exists, good_copies, is_out_of_service, last_open_files};
 use super::forwarded_attachments::check_no_reader;
 use super::forwarding_gate::snapshot_sources;
 use super::writers::{Writer, check_new_services, detach_command};
@@ -99,7 +99,7 @@ fn status(state: &ClusterState) -> Status {
 
 /// Refuses a new configuration that would give a volume a second writer, or that asks to move or stop an attached volume. The
 /// scheduler would leave that volume where it is, and the operator would wait in vain. Also refuses to stop a copy
-/// that an attached device needs.
+/// that an attached device needs, or whose removed file has the only current data.
 ///
 /// # Errors
 /// The message names the volume and its writer.
@@ -112,10 +112,21 @@ pub fn check_configuration(state: &ClusterState, after: &Configuration, now: Tim
     check_new_services(state, &before, after)?;
     let attached = volumes.iter().flat_map(|(name, volume)| volume.attachments().map(move |it| (name, it)));
     let attached: Vec<_> = attached.filter(|(_, it)| is_online(state, &it.node)).collect();
-    if attached.is_empty() {
+    let open_files: Vec<_> = volumes
+        .iter()
+        .flat_map(|(name, volume)| last_open_files(state, name, volume).into_iter().map(move |node| (name, node)))
+        .collect();
+    if attached.is_empty() && open_files.is_empty() {
         return Ok(());
     }
     let (known, planned) = (actions_without_pins(state, &before, now), actions_without_pins(state, after, now));
+    for (name, node) in open_files {
+        let Some(service) = volume_service(after, name) else { continue };
+        let is_stop = |it: &Action| it.task == Task::Stop && it.service == service && it.node == node;
+        if planned.iter().any(is_stop) && !known.iter().any(is_stop) {
+            check_file_exists(state, name, node)?;
+        }
+    }
     let is_new_move = |it: &&Location| it.is_temporary && it.score == Score::ALWAYS && !before.locations.contains(it);
     let moves: Vec<&Location> = after.locations.iter().filter(is_new_move).collect();
     let mut dependents = effective::dependents(&effective::compiled(after));

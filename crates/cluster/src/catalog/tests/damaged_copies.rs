@@ -148,3 +148,18 @@ fn copy_with_a_removed_file_can_fill_a_disk_but_is_not_converted_or_relied_on() 
     assert_refused(three.remove("c"), "the disk file of data on a was removed");
     three.remove("a").unwrap();
 }
+
+#[test]
+fn standby_and_rollback_do_not_close_the_last_removed_files() {
+    for nodes in [&["a"][..], &["a", "b"], &["a", "b", "c"]] {
+        let mut cluster = Cluster::served_by_a(nodes.len());
+        cluster.add_snapshot("data", "s", nodes);
+        for node in nodes {
+            assert!(cluster.accepts_command("node standby a"));
+            cluster.report(node, StorageCondition::up(None, vec![StorageProblem::FileLost { reason: String::new() }]));
+        }
+        assert!(!cluster.accepts_command("node standby a") && !cluster.accepts_command("resource disable data-clone"));
+        assert!(cluster.accepts_command("node standby d"));
+        assert_refused(cluster.edit(|edit, offers| plan_rollback(edit, "data", "s", offers)), "was removed");
+    }
+}
