@@ -133,7 +133,7 @@ impl ResourceLoop {
             let explain = |fact: String, rule: &str| Explanation { fact, rule: rule.to_owned(), command: None };
             if let Some(fact) = opened.watch.as_ref().and_then(StoreWatch::path_warning) {
                 let rule = "writes go to the file that was opened, and the next attach will not find them; move that file \
-                            back, or treat the disk as failed: detach it, run create-md on a new file and resync from the peer";
+                            back, or replace the disk while another copy is up to date";
                 notes.push(warning(explain(fact.to_owned(), rule)));
             }
             if let Some(fact) = self.resource.contents_past_end(index) {
