@@ -349,7 +349,7 @@ pub enum VolumeArguments {
         #[arg(long, conflicts_with = "pool")]
         undo: bool,
         /// Do not ask for confirmation
-        #[arg(long, short = 'y', requires = "undo")]
+        #[arg(long, short = 'y')]
         yes: bool,
         #[command(flatten)]
         flags: VolumeFlags,
