@@ -57,7 +57,7 @@ fn removed_disk_file_is_a_warning_on_another_member_until_the_disk_is_replaced()
     lab.fill("data", 7);
     std::fs::remove_file(&lab.copies("data")[1]).unwrap();
     lab.wait_for_output(2, "status", "next: shimai volume replace-disk data bravo");
-    assert!(!lab.ok(1, "why data").contains("create-md"));
+    lab.wait_for_output(1, "why data", "move that file back, or replace the disk");
     lab.ok(2, "volume replace-disk data bravo --yes");
     lab.wait_for_output(2, "status", "Health: OK");
     assert_eq!(lab.size_and_fill("data").1, 7);
