@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 
 use super::change::check_managed_in;
 use super::change_copies::will_leave;
-use super::copy_health::has_failed_copy;
+use super::copy_health::{good_copies, has_failed_copy};
 use super::create::{check_node, check_schedulable};
 use super::placement::check_not_banned;
+use super::resources::has_flag;
 use super::{
     Activity, CatalogError, Edit, NewCopy, NodeOffers, OperationKind, RequestRecord, SAFETY_LEVEL, Volume,
     choose_replacement, copy_set, enabled_services, has_good_copy, holder, is_being_evacuated, is_in_sync, is_leaving,
@@ -127,6 +128,13 @@ fn filling(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> Res
     check_node(state, node).map_err(transient)?;
     state.configuration().map_or(Ok(()), |configuration| check_schedulable(state, configuration, node))?;
     check_not_banned(state, name, node)?;
+    let sources = good_copies(state, name, volume);
+    let is_in_standby = |source: &&str| state.configuration().is_some_and(|it| has_flag(it, source, "standby"));
+    if let Some(source) = sources.first().filter(|_| sources.iter().all(is_in_standby)) {
+        let message =
+            format!("the new copy of {name} cannot be filled while {source}, which has the data, is in standby");
+        return Err(CatalogError::new(message).next(format!("node unstandby {source}")));
+    }
     if has_failed_copy(state, name, node) {
         let message = format!("the new copy of {name} on {node} has failed");
         return Err(transient(CatalogError::new(message).next(format!("why {name}"))));

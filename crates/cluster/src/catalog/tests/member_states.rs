@@ -232,3 +232,16 @@ fn evacuation_of_a_node_that_was_lost_in_maintenance_says_how_to_continue() {
     cluster.configure("node unmaintenance c");
     assert!(cluster.move_away("c").is_some());
 }
+
+#[test]
+fn evacuation_of_the_only_copy_is_blocked_while_its_node_is_in_standby() {
+    for copies in [1, 3] {
+        let mut cluster = Cluster::with_copies(copies);
+        cluster.move_away("a");
+        cluster.configure("node standby a");
+        let next = cluster.progress("a").err().and_then(|error| error.next);
+        assert_eq!(next.as_deref(), (copies == 1).then_some("node unstandby a"));
+        cluster.configure("node unstandby a");
+        cluster.progress("a").unwrap();
+    }
+}
