@@ -303,6 +303,16 @@ pub(super) fn manage(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resu
             draft.service_mut(*id)?.meta.is_managed = Some(true);
         }
     }
+    for id in &ids {
+        let name = id.text;
+        let own = draft.metas_with_ancestors(name).into_iter().find_map(|meta| meta.is_maintained);
+        if own.or(inherited_meta(draft, *id)?.is_maintained) == Some(true) {
+            draft.hint(format!("WARNING: {name} stays unmanaged until its maintenance ends; run `shimai resource meta {name} maintenance=false`"));
+        }
+    }
+    if draft.configuration.options.is_maintained {
+        draft.hint("WARNING: all resources stay unmanaged until `shimai property unset maintenance-mode`");
+    }
     Ok(HandlerOutcome::Changed(format!("{} is managed", join_arguments(&ids))))
 }
 

@@ -428,3 +428,17 @@ fn enabling_a_member_enables_its_disabled_group() {
     let on = edit(&off, &split_arguments("resource enable files")).unwrap().configuration;
     assert_eq!(on, sample());
 }
+
+#[test]
+fn manage_warns_if_maintenance_keeps_the_resource_unmanaged() {
+    for (line, warns) in [
+        ("resource unmanage web", false),
+        ("resource meta web maintenance=true", true),
+        ("resource defaults maintenance=true", true),
+        ("property set maintenance-mode=true", true),
+    ] {
+        let before = load(&sample(), line).unwrap().configuration;
+        let hints = edit(&before, &split_arguments("resource manage web")).unwrap().hints;
+        assert_eq!(hints.iter().any(|hint| hint.contains("unmanaged until")), warns, "{line}");
+    }
+}
