@@ -89,6 +89,8 @@ fn older_backup_than_the_cluster_knows_must_be_named() {
         let error = lab.refused(primary, &format!("{command} {location}/data"));
         assert!(error.contains("-newer/data/000001"), "{error}");
     }
+    let dry_run = lab.node(primary).shimai(&["restore", "--dry-run", "data", &location]);
+    assert!(dry_run.out.contains("is intact") && dry_run.err.contains("-newer/data/000001"), "{dry_run:?}");
     lab.ok(primary, &format!("restore --yes data {location}/data/000001"));
     io(&lab, "data", "read -P 1 0 32M");
 }
@@ -116,6 +118,7 @@ fn backup_of_an_old_snapshot_does_not_take_the_place_of_newer_ones() {
     assert!(lab.ok(primary, &format!("backup data@twos {location} --keep 1")).contains("deletes nothing"));
     let restore = format!("restore --yes --no-snapshot data {location}/data");
     assert!(lab.refused(primary, &restore).contains("000002 has newer data"));
+    assert!(lab.refused(primary, &format!("restore --dry-run data {location}")).contains("000002 has newer data"));
     for (number, byte) in [(3, 2), (2, 3)] {
         lab.ok(primary, &format!("{restore}/{number:06}"));
         assert_eq!(lab.size_and_fill("data").1, byte);

@@ -18,12 +18,13 @@ use crate::{confirmation, storage};
 pub(crate) fn restore(common: &Common, options: &Restore) -> Result<u8> {
     let name = &options.resource;
     let mut backup = OpenBackup::find(&options.backup, name, common.added.identity.as_deref())?;
+    backup.check_is_unambiguous()?;
     if options.dry_run {
+        warn_of_newer_backup(common, name, &backup);
         backup.verify(&|warning| remark!("{warning}"))?;
         tell!("{backup} is intact");
         return Ok(0);
     }
-    backup.check_is_unambiguous()?;
     let run = Restoration::new(common, name)?;
     run.exports(&backup)?.1.iter().for_each(|warning| remark!("{warning}"));
     let takes_snapshot = run.check_with_cluster(&backup)? && !common.added.no_snapshot;
@@ -40,6 +41,17 @@ pub(crate) fn restore(common: &Common, options: &Restore) -> Result<u8> {
         tell!("{}", api::Note::ReplacedDataSaved { volume: name.clone(), snapshot });
     }
     Ok(0)
+}
+
+/// Asks the daemon, if one runs, whether the cluster knows a newer backup. That is no error for a dry run, because it is normal for
+/// a volume with two locations.
+fn warn_of_newer_backup(common: &Common, name: &str, backup: &OpenBackup) {
+    if backup.summary.is_latest
+        && Restoration::new(common, name).is_ok_and(|run| !run.has_old_daemon)
+        && let Err(why) = daemon(common).step(name, &Step::Check(backup.summary.clone()))
+    {
+        remark!("WARNING: a restore from this location would fail: {why:#}");
+    }
 }
 
 /// The restore of one resource on this node.
