@@ -159,11 +159,12 @@ fn restored_xfs_is_mounted_before_its_origin_also_on_a_volume_that_had_ext4() {
     cluster.sh(
         0,
         "set -e; shimai volume create data --size 300M --copies 1 --nodes alpha --mount /srv/data --fs xfs
-        shimai volume create trial --size 300M --copies 1 --nodes alpha --mount /srv/trial --fs ext4
+        shimai volume create trial --size 320M --copies 1 --nodes alpha --mount /srv/trial --fs ext4
         echo kept >/srv/data/file
         shimai resource disable data-mount trial-mount --wait
         shimai backup data /srv/backups
-        shimai restore --yes --no-snapshot trial /srv/backups/data
+        shimai restore --yes --no-snapshot trial /srv/backups/data >/srv/output
+        grep 'shimai volume grow trial --size 327680K' /srv/output
         shimai resource enable trial-mount --wait; shimai resource enable data-mount --wait",
     );
     cluster.wait(0, "cmp /srv/data/file /srv/trial/file");

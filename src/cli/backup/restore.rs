@@ -40,7 +40,22 @@ pub(crate) fn restore(common: &Common, options: &Restore) -> Result<u8> {
     if let Some(snapshot) = snapshot {
         tell!("{}", api::Note::ReplacedDataSaved { volume: name.clone(), snapshot });
     }
+    report_unused_space(common, name, &backup);
     Ok(0)
+}
+
+/// Says how to grow a file system that the cluster had mounted, if the volume is larger than its backup.
+fn report_unused_space(common: &Common, name: &str, backup: &OpenBackup) {
+    // A volume of the cluster is a resource with one volume.
+    if backup.description.mount.is_some()
+        && let Some(bytes) = status(common, name).ok().and_then(|it| Some(it.volumes.first()?.size_sectors * 512))
+        && bytes > backup.volumes[0].bytes
+    {
+        let size = format!("{}K", bytes >> 10);
+        tell!(
+            "{name} is larger than its backup, and a restored file system has its former size; once the cluster mounts it again, run `shimai volume grow {name} --size {size}`"
+        );
+    }
 }
 
 /// Asks the daemon, if one runs, whether the cluster knows a newer backup. That is no error for a dry run, because it is normal for
