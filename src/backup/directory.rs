@@ -128,7 +128,11 @@ impl BackupDirectory {
             // The listing does not keep the error of one directory.
             self.store.list(&directory_name(id.number)).with_context(|| self.backup_dir(id))?;
         }
-        ensure!(!volumes.is_empty(), "{} has no volume", self.backup_dir(id));
+        ensure!(
+            !volumes.is_empty(),
+            "{} has no volume; put its files back, or delete that backup",
+            self.backup_dir(id)
+        );
         Ok(volumes)
     }
 

@@ -103,6 +103,9 @@ fn damaged_backup_is_refused_before_its_volume_is_created() {
     let error = lab.refused(0, &format!("volume create trial --from-backup {location}/data"));
     let expected = "at byte 917504 of the volume; bad blocks of 64 KiB in all: 1; restore an earlier backup";
     assert!(error.contains(expected) && lab.volume("trial").is_none(), "{error}");
+    std::fs::create_dir(lab.scratch().join("backups/data/000002")).unwrap();
+    let error = lab.refused(0, &format!("volume create trial --from-backup {location}/data"));
+    assert!(error.contains("000002 has no volume; put its files back"), "{error}");
 }
 
 #[test]
