@@ -20,6 +20,7 @@ use super::directory::BackupDirectory;
 use super::encryption::check_recipients;
 use super::next_backup::{Destination, NextBackup, Written};
 use super::origin::Origin;
+use super::owner::DaemonUser;
 use super::pipeline::Pipeline;
 use super::retention;
 use super::snapshot_changes::{ChangedSnapshot, Changes};
@@ -56,6 +57,7 @@ pub(super) fn take(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report: &d
     identity.description.awaits_format =
         job.snapshot.as_ref().is_some_and(|it| identity.unformatted_snapshots.contains(it));
     let _mounted = mount_check::check(daemon, &location.join(name))?;
+    let _user = DaemonUser::switch_for(location.join(name), &daemon.socket);
     let mut backup_dir = BackupDirectory::open(location.join(name))?;
     backup_dir.store.lock().context(location.join(name))?;
     backup_dir.store.warnings().into_iter().map(Output::Summary).for_each(report);

@@ -33,6 +33,7 @@ pub mod named;
 mod names;
 mod next_backup;
 mod origin;
+mod owner;
 mod pipeline;
 #[warn(missing_docs)]
 pub mod qcow2;
