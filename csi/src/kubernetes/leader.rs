@@ -19,8 +19,8 @@ use super::cache::{self, Cache, Objects};
 use super::context::Context;
 use super::objects::{CHART_LABEL, annotation, is_component, is_deleted, node_of};
 use super::{
-    Local, blocked_rebuilds, bootstrap, capacity, drain, forced_detach, jobs, lease, member_states, members, node_loss,
-    pools, provision, reclaim, resize, resyncs, snapshots,
+    Local, blocked_rebuilds, bootstrap, capacity, claim_labels, drain, forced_detach, jobs, lease, member_states,
+    members, node_loss, pools, provision, reclaim, resize, resyncs, snapshots,
 };
 
 /// How often the daemon is notified that the controllers run.
@@ -119,6 +119,7 @@ async fn run_controllers(context: &Arc<Context>, caches: &Caches<'_>) {
         jobs::run(context, || provision::jobs(context, caches)),
         capacity::run(context, caches),
         jobs::run(context, || reclaim::jobs(context, caches)),
+        jobs::run(context, || claim_labels::jobs(context, caches)),
         jobs::run(context, || resize::jobs(context, caches)),
         jobs::run(context, || snapshots::jobs(context, caches)),
         jobs::run(context, || members::token_jobs(context, caches)),

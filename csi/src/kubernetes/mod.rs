@@ -9,6 +9,7 @@ mod blocked_rebuilds;
 mod bootstrap;
 mod cache;
 mod capacity;
+mod claim_labels;
 mod context;
 mod drain;
 mod error;

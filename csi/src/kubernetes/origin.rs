@@ -1,5 +1,5 @@
 //! The claim for which a volume was created. The catalog stores it as labels, so that the PersistentVolume can be written again
-//! without etcd.
+//! without etcd. If the volume is bound to another claim, `claim_labels` updates them, except for the UID.
 
 use std::collections::BTreeMap;
 

@@ -64,10 +64,10 @@ pub async fn print_backups(options: &BackupsOptions) -> Result<(), Error> {
 fn select<'a>(options: &BackupsOptions, stored: &'a [StoredBackup]) -> (Vec<Value>, Vec<&'a StoredBackup>) {
     let (mut by_claim, mut items, mut unusable) = (BTreeMap::<_, Vec<_>>::new(), Vec::new(), Vec::new());
     for backup in stored {
-        // A backup without a readable header belongs to the claim of the others in its directory.
+        // A backup without a readable header belongs to the claim of the latest readable one in its directory.
         let directory = |it: &'a StoredBackup| it.location.rsplit_once('/').map(|parts| parts.0);
         let neighbours = stored.iter().filter(|it| backup.problem.is_some() && directory(it) == directory(backup));
-        match [backup].into_iter().chain(neighbours).find_map(origin_of) {
+        match [backup].into_iter().chain(neighbours.rev()).find_map(origin_of) {
             Some(origin) if options.namespace.as_ref().is_some_and(|it| *it != origin.namespace) => {}
             Some(origin) => {
                 by_claim.entry((origin.namespace.clone(), origin.claim.clone())).or_default().push((backup, origin))
@@ -162,5 +162,13 @@ mod tests {
             [backup("a", 1), parse(json!({ "location": "s3://b/a/2", "at": 2, "problem": "it is truncated" }))];
         assert_eq!(printed(&stored, false), (String::new(), 0, 1));
         assert_eq!(printed(&stored, true), ("backup:t/a/1".into(), 0, 1));
+    }
+
+    #[test]
+    fn damaged_backup_belongs_to_the_latest_claim_of_its_volume() {
+        let rebound = with(backup("a", 2), "/labels", json!({ "kubernetes/claim": "archive" }));
+        let damaged = parse(json!({ "location": "s3://b/a/3", "at": 3, "problem": "it is truncated" }));
+        let stored = [backup("a", 1), rebound, damaged, backup("b", 4)];
+        assert_eq!(printed(&stored, false), ("backup:t/b/4".into(), 1, 1));
     }
 }

@@ -106,6 +106,7 @@ fn retained_volume_can_be_bound_again() {
             new_pod("second", "second", "bravo"),
         ]);
         assert_eq!(exec("second", "cat /data/file"), "kept\n");
+        wait_until("the labels name the new claim", || daemons::volume(&volume).labels["kubernetes/claim"] == "second");
         patch(&format!("pv/{volume}"), "/spec/persistentVolumeReclaimPolicy", "Delete");
     });
 }
