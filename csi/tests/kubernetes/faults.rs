@@ -78,20 +78,25 @@ fn writes_continue_without_the_api_server_also_when_a_copy_is_lost() {
 fn restored_etcd_gets_back_the_volumes_that_it_does_not_know() {
     scenario(|| {
         let writer = Writer::start("old", "shimai", "alpha");
-        apply(&[new_class("plain", Value::Null), new_claim("deleted", "plain")]);
+        let class = with(new_class("noexec", Value::Null), "/mountOptions", vec!["noexec"]);
+        apply(&[class, new_claim("deleted", "noexec")]);
         bound_volume("deleted");
         cluster("save_etcd");
         kubectl("delete pvc deleted");
-        apply(&[new_claim("new", "shimai"), new_pod("new", "new", "bravo")]);
+        apply(&[new_claim("new", "noexec"), new_pod("new", "new", "bravo")]);
         exec("new", "echo kept >/data/file");
         let volume = bound_volume("new");
 
         cluster("restore_etcd");
         assert!(api::claim("new").is_null());
         api::wait_for_event(&volume, "VolumeRecovered", "default/new");
+        let recovered = api::get(&format!("{}/{volume}", api::VOLUMES));
+        assert_eq!(recovered["spec"]["persistentVolumeReclaimPolicy"], "Retain");
         patch(&format!("pv/{volume}"), "/spec/claimRef/uid", Value::Null);
-        apply(&[with(new_claim("new", "shimai"), "/spec/volumeName", &*volume), new_pod("reader", "new", "charlie")]);
+        apply(&[with(new_claim("new", "noexec"), "/spec/volumeName", &*volume), new_pod("reader", "new", "charlie")]);
         assert_eq!(exec("reader", "cat /data/file"), "kept\n");
+        let mount = exec("reader", "grep ' /data ' /proc/mounts");
+        assert!(mount.contains(",noexec"), "{mount}");
         writer.assert_undisturbed();
         patch(&format!("pv/{volume}"), "/spec/persistentVolumeReclaimPolicy", "Delete");
     });
