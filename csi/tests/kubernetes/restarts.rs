@@ -5,8 +5,8 @@
 
 use serde_json::json;
 
-use crate::lab::api::{apply, bound_volume, kubectl, new_class, wait_for_event};
-use crate::lab::machines::kill_in_pods;
+use crate::lab::api::{apply, bound_volume, helm, kubectl, new_class, wait_for_event};
+use crate::lab::machines::{cluster, kill_in_pods};
 use crate::lab::writer::Writer;
 use crate::lab::{self, daemons, restart, scenario};
 
@@ -58,5 +58,16 @@ fn upgrade_replaces_all_daemons_under_load_and_adds_a_pool() {
         assert!(refusal.to_string().contains("would lose the pool"), "{refusal}");
         let annotation = "csi.shimai/unused-directories=/var/lib/shimai/pools/fast";
         kubectl(&format!("annotate --namespace=shimai daemonset shimai-daemon {annotation}"));
+    });
+}
+
+/// The hook's pod first goes to the dead node, which is still ready, and must then leave it.
+#[test]
+fn upgrade_ends_although_the_scheduler_prefers_a_dead_node() {
+    scenario(|| {
+        kubectl("taint nodes alpha bravo busy:PreferNoSchedule");
+        cluster("off charlie");
+        helm("upgrade shimai target/dist/shimai-chart.tgz --timeout=4m");
+        kubectl("taint nodes alpha bravo busy-");
     });
 }

@@ -44,8 +44,15 @@ spec:
       labels: {{ include "shimai.labels" "wait-for-image" }}
     spec:
       {{- include "shimai.pod" . | nindent 6 }}
-      {{- /* A dead node has a NoExecute taint, and must not get this pod. */}}
-      {{- $placement := dict "nodeSelector" .Values.nodeSelector "tolerations" (list (dict "operator" "Exists" "effect" "NoSchedule")) }}
+      {{- /*
+      A dead node has a NoExecute taint, and must not get this pod. Kubernetes adds a toleration for that taint unless the pod has
+      one with its key, so the pod has one whose value never matches.
+      */}}
+      {{- $tolerations := list (dict "operator" "Exists" "effect" "NoSchedule") }}
+      {{- range list "node.kubernetes.io/not-ready" "node.kubernetes.io/unreachable" }}
+      {{- $tolerations = append $tolerations (dict "key" . "value" "never" "effect" "NoExecute") }}
+      {{- end }}
+      {{- $placement := dict "nodeSelector" .Values.nodeSelector "tolerations" $tolerations }}
       {{- include "shimai.nodes" (dict "Values" $placement) | nindent 6 }}
       serviceAccountName: shimai-csi
       restartPolicy: OnFailure
