@@ -179,13 +179,15 @@ impl Resource {
                 && (self.rules.awaits(peer) == Some(true) || log.has_unordered_writes())
         };
         if !self.peers.indices().any(awaits) {
-            let Flush { id, local, fails, .. } = self.volumes[volume].requests.flushes.remove(flush);
+            let requests = &mut self.volumes[volume].requests;
+            let Flush { id, local, covers, fails, .. } = requests.flushes.remove(flush);
             // A returning source flushes before the reply gate opens.
             let has_source = self.rules.source_peer().is_some() || self.rules.awaits_source();
-            self.reply(
-                id,
-                if (local == Local::Done || has_source) && !fails { Ok(Vec::new()) } else { Err(RequestError::Disk) },
-            );
+            if fails || local == Local::Failed && !has_source && covers > requests.writes_flushed {
+                // This error is not held until the tenure ends: a resent flush would succeed without the lost writes.
+                return self.lease.reply(&mut self.out, self.role, id, Err(RequestError::Disk));
+            }
+            self.reply(id, if local == Local::Done || has_source { Ok(Vec::new()) } else { Err(RequestError::Disk) });
         }
     }
 }

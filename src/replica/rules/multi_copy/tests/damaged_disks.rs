@@ -1,4 +1,4 @@
-//! Disks that were reverted or truncated, that are too small, or that have an unreadable block.
+//! Disks that were reverted or truncated, that are too small, that have an unreadable block, or that fail a flush.
 
 use super::lab::truncated_disk;
 use super::*;
@@ -103,5 +103,27 @@ fn primary_gives_up_its_disk_if_it_cannot_read_a_block_for_a_catch_up() {
         lab.run_until("the Primary has lost its source", |lab| lab.nodes[0].report.has_lost_source);
         assert!(!lab.replies.contains_key(&write));
         assert_eq!(disk_state(&lab, 1), DiskState::UpToDate);
+    }
+}
+
+#[test]
+fn flush_that_fails_on_every_copy_gets_an_io_error() {
+    for mut lab in ["c", "cc", "ccc", "cr"].into_iter().flat_map(labs) {
+        lab.write(5, 1);
+        lab.nodes.iter_mut().for_each(|node| node.fails_flushes = true);
+        let flush = lab.request(RequestKind::Flush);
+        assert_eq!(lab.await_reply(flush), Err(RequestError::Disk));
+    }
+}
+
+#[test]
+fn flush_that_fails_only_on_the_primary_succeeds_on_the_other_copies() {
+    for mut lab in labs("ccc") {
+        lab.write(5, 1);
+        lab.nodes[0].fails_flushes = true;
+        let flush = lab.request(RequestKind::Flush);
+        lab.run_for(SECOND);
+        lab.drop_copy(0);
+        lab.await_reply(flush).unwrap();
     }
 }

@@ -48,6 +48,7 @@ pub(super) struct Node {
     peers: Vec<usize>,
     remembered: Option<RememberedSizes>,
     pub(super) fails_writes: bool,
+    pub(super) fails_flushes: bool,
     /// The block whose reads fail until it is written.
     pub(super) unreadable_block: Option<u64>,
     /// The blocks that have been written to the volume's part of the disk.
@@ -192,6 +193,7 @@ impl Lab {
             peers,
             remembered: None,
             fails_writes: false,
+            fails_flushes: false,
             unreadable_block: None,
             written: BTreeSet::new(),
         }
@@ -626,6 +628,9 @@ impl Node {
                 self.disk[offset as usize..][..payload.len()].copy_from_slice(payload)
             }
             DiskOperation::Zero { offset, bytes, .. } => self.disk[offset as usize..][..bytes as usize].fill(0),
+            DiskOperation::Flush { .. } if self.fails_flushes => {
+                return Err(DiskError { operation: "flush", offset: 0, bytes: 0, reason: "injected".into() });
+            }
             DiskOperation::Flush { .. } => {}
         }
         Ok(Bytes::new())
