@@ -5,6 +5,7 @@ use shimai_metadata::probe::HEAD_BYTES;
 
 use super::*;
 use crate::disk::store::{Damage, ExpectedOwner, OpenedStore, StoreEvent};
+use crate::index::VolumeIndex;
 
 /// The sectors of the XFS file system in [`xfs_head`].
 const XFS_SECTORS: u64 = 4096;
@@ -128,4 +129,20 @@ fn damaged_data_is_recorded_in_intact_metadata_before_the_disk_is_released() {
     fixture.lose_power();
     assert_eq!(fixture.state().disk, DiskState::Inconsistent);
     assert_eq!(fixture.bits().len() as u64, fixture.resource.device_sectors(0) / BLOCK_SECTORS);
+}
+
+#[test]
+fn size_option_is_checked_against_the_grown_disk_before_its_metadata_has_moved() {
+    let mut fixture = Fixture::new();
+    let sectors = fixture.resource.device_sectors(0);
+    fixture.run_command(Command::Detach { volume: 0, force: false });
+    fixture.resource.volumes[VolumeIndex(0)].settings.size_sectors = 3 * sectors;
+
+    for (factor, is_attached) in [(2, false), (4, true)] {
+        fixture.view.resize(factor * DEVICE_BYTES, 0);
+        fixture.stable.resize(factor * DEVICE_BYTES, 0);
+        fixture.command(Command::Attach { volume: 0, facts: fixture.device() });
+        assert_eq!(fixture.state().disk >= DiskState::Inconsistent, is_attached);
+    }
+    assert_eq!(fixture.resource.device_sectors(0), sectors);
 }

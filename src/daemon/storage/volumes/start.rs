@@ -60,7 +60,7 @@ pub(crate) async fn before_start(node: &Node, name: &str) -> Result<(), RequestE
         room = volume.filter(|it| it.has_checksums()).map(|it| (pool.clone(), disk_bytes(it.size, true)));
         blocking(move || Ok(pool.activate(&disk)?)).await?;
     }
-    // After an interrupted grow the metadata is still at the old end, and an attach would find no room for the new size.
+    // After an interrupted grow the metadata is still at the old end.
     if copy.disk.meta_disk.is_none() {
         let state_dir = node.state_dir().to_owned();
         let check = spawn_blocking(move || {

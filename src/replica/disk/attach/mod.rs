@@ -203,7 +203,9 @@ impl Backing {
         additions: Additions,
         bytes: &[u8],
     ) -> Result<Replay, Refusal> {
-        let sectors = size::initial_sectors(cx, &superblock, capacity(&layout, &facts))?;
+        let before_move = capacity(&layout, &facts);
+        let after_move = self.measured.and_then(|measured| size::capacity_after_move(&layout, &measured));
+        let sectors = size::initial_sectors(cx, &superblock, before_move, after_move.unwrap_or(before_move))?;
         node_ids::assign(cx, &mut superblock);
         superblock.effective_size_sectors = sectors;
         let ring: Vec<&[u8]> = (0..layout.striping.ring_blocks())

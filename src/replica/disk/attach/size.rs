@@ -2,13 +2,16 @@
 
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_metadata::flags::DeviceFlags;
+use shimai_metadata::layout::Layout;
 use shimai_metadata::superblock::Superblock;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 
 use crate::admin::refusal::Refusal;
+use crate::disk::attached::capacity;
 use crate::disk::context::{Context, PeerFacts};
 use crate::disk::resize::min_not_zero;
 use crate::disk::state::Backing;
+use crate::event::DeviceFacts;
 use crate::index::PeerIndex;
 
 /// Why an attaching disk cannot take the size of the replicated device.
@@ -19,8 +22,21 @@ pub(crate) enum SizeConflict {
     Refused(Refusal),
 }
 
-/// The size in sectors that a disk with this superblock and capacity is attached with.
-pub(super) fn initial_sectors(cx: &Context<'_>, superblock: &Superblock, most: u64) -> Result<u64, Refusal> {
+/// The capacity in sectors once the attach has moved the metadata to the end of the `measured` device.
+pub(super) fn capacity_after_move(old: &Layout, measured: &DeviceFacts) -> Option<u64> {
+    let layout =
+        Layout::compute(old.format, old.placement, measured.metadata_bytes, old.max_peers, old.striping).ok()?;
+    Some(capacity(&layout, measured))
+}
+
+/// The size in sectors that a disk with this superblock is attached with. Its capacity is `before_move` now, and `most` at the end
+/// of the attach.
+pub(super) fn initial_sectors(
+    cx: &Context<'_>,
+    superblock: &Superblock,
+    before_move: u64,
+    most: u64,
+) -> Result<u64, Refusal> {
     let agreed = superblock.effective_size_sectors;
     let wanted = cx.disk.settings.size_sectors;
     if wanted > most {
@@ -28,11 +44,11 @@ pub(super) fn initial_sectors(cx: &Context<'_>, superblock: &Superblock, most: u
         return Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, message));
     }
     let consistent = superblock.flags.contains(DeviceFlags::CONSISTENT);
-    if consistent && agreed > most {
-        let message = format!("the replicated device had {agreed} sectors, but the disk has room for {most}");
+    if consistent && agreed > before_move {
+        let message = format!("the replicated device had {agreed} sectors, but the disk has room for {before_move}");
         return Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, message));
     }
-    let size = if agreed == 0 { most } else { agreed.min(most) };
+    let size = if agreed == 0 { before_move } else { agreed.min(before_move) };
     let size = if wanted == 0 || cx.facts.takes_size_from_primary && agreed > 0 { size } else { size.min(wanted) };
     Ok(match exposed_sectors(cx) {
         Some(exposed) => {
