@@ -170,7 +170,7 @@ pub(super) fn record_backlog_step(edit: &mut Edit<'_>, node: &str, name: &str, s
             host.backlog.needs_preparation = false;
             if disk.is_some() && !has_good_copy {
                 // An operator may force this copy, whose replica and file system can have an earlier size.
-                volume.needs_resize = true;
+                (volume.needs_resize, volume.size_before_resize) = (true, None);
                 let formatted = volume.mount.iter_mut().filter(|mount| mount.state == MountState::Ready);
                 formatted.for_each(|mount| mount.state = MountState::NeedsGrow);
             }

@@ -189,6 +189,9 @@ fn advance_grow(edit: &mut Edit<'_>, name: &str, mut volume: Volume, mut operati
         return;
     }
     defer_growth(edit, name, &mut volume, &operation);
+    if !volume.needs_resize && state.required_level() >= super::MEMBERS_LEVEL {
+        volume.size_before_resize = Some(volume.size);
+    }
     (volume.size, volume.needs_resize) = (operation.size, true);
     if let Some(mount) = &mut volume.mount {
         mount.state = MountState::NeedsGrow;
@@ -230,7 +233,7 @@ fn commit_rollback(
         edit.redirect_former_copies(name, &volume, saved.id);
         volume.snapshots.insert(saved_as, saved);
     }
-    (volume.size, volume.needs_resize) = (operation.size, false);
+    (volume.size, volume.needs_resize, volume.size_before_resize) = (operation.size, false, None);
     volume.restore = None;
     volume.awaits_format = volume.snapshots.get(snapshot).is_some_and(|it| it.awaits_format);
     replace_contents(edit, &mut volume);

@@ -140,11 +140,12 @@ fn admit_volume(edit: &mut Edit<'_>, name: &str) -> Result<u64, CatalogError> {
     if volume.restore.is_some() {
         return Err(CatalogError::busy(name, "restore"));
     }
-    if volume.needs_resize {
-        return Err(transient(CatalogError::busy(name, "volume grow")));
-    }
     if volume.has_asynchronous_protocol() {
         return Err(needs_protocol_c(name).next(format!("volume set {name} protocol=C")));
+    }
+    if volume.needs_resize {
+        // The resize can wait for a copy without a limit. The device grows after it.
+        return volume.size_before_resize.ok_or_else(|| transient(CatalogError::busy(name, "volume grow")));
     }
     Ok(volume.size)
 }

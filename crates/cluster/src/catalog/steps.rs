@@ -246,7 +246,7 @@ fn record_success(edit: &mut Edit<'_>, node: &str, name: &str, step: &Step, resu
             volume.copies.get_mut(node)?.member = edit.state.members.get(node)?.number
         }
         (Step::Resize { .. }, StepResult::Done) => {
-            volume.needs_resize = false;
+            (volume.needs_resize, volume.size_before_resize) = (false, None);
             defer_missed_resize(edit.state, name, volume, node);
         }
         (Step::GrowFileSystem { .. }, StepResult::Done) => volume.mount.as_mut()?.state = MountState::Ready,

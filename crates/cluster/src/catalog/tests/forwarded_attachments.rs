@@ -62,6 +62,28 @@ fn attachment_outlasts_failovers_and_its_nodes_outage_until_it_is_replaced() {
 }
 
 #[test]
+fn attachment_during_a_waiting_resize_has_the_old_size_and_grows_after_it() {
+    for copies in [2, 3] {
+        let mut cluster = Cluster::served_by_a(copies);
+        let earlier = cluster.forward("c", Purpose::Writer).unwrap();
+        cluster.commit_edit(|edit| crate::catalog::end_attachment(edit, "data", earlier, None));
+        for size in [16 * MIB, 24 * MIB] {
+            cluster.edit(|edit, offers| plan_grow(edit, "data", size, offers)).unwrap();
+            while cluster.volume("data").size < size {
+                assert!(cluster.step("data"));
+            }
+        }
+        let ids = [("c", Purpose::Writer), ("d", Purpose::Incoming)].map(|(node, purpose)| {
+            cluster.edit(|edit, _| forwarded::plan_attach(edit, "data", (node, None), purpose)).unwrap()
+        });
+        let sizes = |cluster: &Cluster| ids.map(|id| Access::of(&cluster.state, "data", id).unwrap().size);
+        assert_eq!(sizes(&cluster), [8 * MIB; 2]);
+        cluster.settle("data");
+        assert_eq!(sizes(&cluster), [24 * MIB; 2]);
+    }
+}
+
+#[test]
 fn grant_that_may_lose_flushed_writes_ends_both_attachments() {
     let mut forced = Cluster::served_by_a(2);
     forced.forward("c", Purpose::Writer).unwrap();

@@ -221,6 +221,9 @@ pub struct Volume {
     pub(crate) export_serials: BTreeMap<String, u64>,
     /// Whether the disks have grown, and the replicas may not use the new size yet.
     pub needs_resize: bool,
+    /// While `needs_resize` is set, a size in bytes that every Primary serves, if one is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) size_before_resize: Option<u64>,
     /// The operation in progress.
     pub operation: Option<Operation>,
     /// The restore that has begun and not finished.
