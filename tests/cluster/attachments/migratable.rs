@@ -115,6 +115,16 @@ fn zeroes_are_written_through_a_primary_that_offers_no_trim() {
 }
 
 #[test]
+fn snapshot_flushes_the_device_on_another_node_unless_that_is_unreachable() {
+    let cluster = with_volume(Rules::Pair);
+    cluster.sh(2, &format!("shimai volume attach data --migratable; {HOLD}"));
+    cluster.sh(2, "echo cached >/dev/shimai/data; shimai snapshot create data first");
+    assert_eq!(cluster.sh(0, "head -c 6 $(shimai volume attach data --snapshot first)"), "cached");
+    cluster.network.unplug(2);
+    cluster.wait(0, "shimai snapshot create data second-$$");
+}
+
+#[test]
 fn snapshot_is_attached_read_only_on_any_node_and_outlasts_one_that_has_it() {
     let cluster = with_volume(Rules::Pair);
     cluster.sh(

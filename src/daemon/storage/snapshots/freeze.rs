@@ -18,11 +18,14 @@ use tokio::sync::OwnedMutexGuard;
 use super::barrier::{Arrival, Stage};
 use super::coordinator::{confirmed_status, is_current, wait_until_serving};
 use super::{Question, SnapshotError, ask_online};
-use crate::host::member_calls::reply;
+use crate::host::member_calls::{AskError, reply};
 use crate::storage::node::Node;
 
 /// How long a backup waits for the Primary to flush and freeze.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// How long the Primary waits for the flush of a device on another node. That node's own timeout comes first, as an error.
+const REMOTE_FLUSH_TIMEOUT: Duration = Duration::from_secs(330);
 
 /// How long the file system stays frozen for a backup. A group snapshot that waits for its turn allows more.
 const HOLD_LIMIT: Duration = Duration::from_secs(3);
@@ -45,13 +48,17 @@ pub(super) struct FrozenMount {
 }
 
 impl<'a> VolumeMount<'a> {
-    /// Finds the file system, if there is one. Flushes the device of `volume attach`.
-    pub(super) async fn find(node: &'a Node, volume: &'a str) -> Result<Option<Self>, FreezeError> {
+    /// Finds the file system, if there is one. Flushes the device of `volume attach`, also on another node.
+    pub(super) async fn find(node: &'a Node, volume: &'a str) -> Result<Option<Self>, SnapshotError> {
         let state = node.try_manager().map(|manager| manager.consensus().latest());
         let attachment =
             state.as_ref().and_then(|state| catalog::attachment(state, volume)).filter(|it| it.device.is_some());
         let is_attached = attachment.is_some();
         let found = match attachment {
+            Some(remote) if remote.forwarding.is_some() && remote.node != node.name() => {
+                flush_remote_device(node, volume, remote).await?;
+                None
+            }
             Some(&catalog::Attachment { id, forwarding: Some(_), .. }) => {
                 let name = ForwardedName { volume: volume.into(), id }.to_string();
                 MountedFileSystem::flush_attached(node.run_dir(), &name).await?
@@ -85,6 +92,29 @@ impl FrozenMount {
             None => Ok(()),
         }
     }
+}
+
+/// Has the node of a migratable attachment write its page cache. An unreachable node is skipped, because its attachment outlasts
+/// any outage.
+async fn flush_remote_device(node: &Node, volume: &str, attachment: &catalog::Attachment) -> Result<(), SnapshotError> {
+    let manager = Arc::downgrade(&node.try_manager().ok_or(SnapshotError::ManagerStopped)?);
+    let question = Question::FlushDevice { volume: volume.into(), id: attachment.id };
+    match ask_online::<()>(&manager, &attachment.node, &question, REMOTE_FLUSH_TIMEOUT).await {
+        Err(error @ (SnapshotError::Offline { .. } | SnapshotError::Call(AskError::NoReply(_)))) => {
+            tracing::warn!(resource = volume, "continuing without a flush of the attached device: {error}");
+            Ok(())
+        }
+        result => {
+            result.map_err(|error| SnapshotError::OnNode { node: attachment.node.clone(), source: Box::new(error) })
+        }
+    }
+}
+
+/// The attached node's part of [`flush_remote_device`].
+pub(super) async fn serve_flush(node: Arc<Node>, volume: String, id: u64, call: MemberCall) {
+    let name = ForwardedName { volume, id }.to_string();
+    let flushed = MountedFileSystem::flush_attached(node.run_dir(), &name).await;
+    reply(call, flushed.map(drop).map_err(|error| catalog::CatalogError::from(&SnapshotError::Freeze(error))));
 }
 
 /// A freeze that the Primary holds for a backup on this node.

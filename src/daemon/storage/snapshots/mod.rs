@@ -122,6 +122,8 @@ pub(crate) enum Question {
     Arrive(barrier::Arrival),
     /// Freeze the file system until `node` has created a checkpoint. The reply says whether it was frozen.
     Freeze { volume: String, node: String, id: u64 },
+    /// Flush the device of the migratable attachment `id`. Members up to 0.3.0 have no such device.
+    FlushDevice { volume: String, id: u64 },
     /// Check and heal a ready part from this block on. Release 0.3.0 refuses this question and the next.
     CheckPart { check: PartCheck, first: u64 },
     /// The reply is this block of a disk that has a tombstone.
@@ -168,6 +170,7 @@ pub(crate) fn serve_call(node: Arc<Node>, question: Question, call: MemberCall) 
         Question::Checkpoint { volume, disk } => _ = spawn(checkpoint::serve(node, volume, disk, call)),
         Question::Arrive(arrival) => _ = spawn(barrier::serve(node, arrival, call)),
         Question::Freeze { volume, node: reader, id } => _ = spawn(freeze::serve(node, volume, reader, id, call)),
+        Question::FlushDevice { volume, id } => _ = spawn(freeze::serve_flush(node, volume, id, call)),
         Question::CheckPart { check, first } => _ = spawn(check.serve(node, first, call)),
         Question::ReadSpare { disk, block } => _ = spawn(spare_disks::serve_block(node, disk, block, call)),
         Question::Progress { disk } => member_calls::reply(call, Ok(part::copied_bytes(&node, disk))),
