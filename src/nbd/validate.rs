@@ -50,7 +50,11 @@ pub fn validate(
         return refuse(NbdErrno::EPERM, format!("\"{}\" is read-only", export.name));
     }
     if !offered.contains(rule.needs) {
-        return refuse(NbdErrno::EINVAL, format!("\"{}\" does not offer {}", export.name, request.command));
+        // A client that reconnects, and so writes through, resends a trim that its previous connection has offered. QEMU passes
+        // every error but ENOTSUP to the guest.
+        let may_be_resent = request.command == CommandNumber::TRIM && terms.suffix.writes_through;
+        let errno = if may_be_resent { NbdErrno::ENOTSUP } else { NbdErrno::EINVAL };
+        return refuse(errno, format!("\"{}\" does not offer {}", export.name, request.command));
     }
     check_flags(request, terms.headers, &rule)?;
     match rule.extent {
@@ -344,6 +348,15 @@ mod tests {
         for (command, bytes) in [(0, 512), (3, 0), (5, 512)] {
             assert_eq!(validation_error(&export, false, command, 0, 0, bytes), None);
         }
+    }
+
+    #[test]
+    fn trim_of_a_reconnecting_client_is_unsupported_if_the_export_offers_none() {
+        let export = Export { may_trim: false, ..disk() };
+        let terms = Terms { suffix: crate::terms::Suffix::with_defaults("data", true), ..Terms::default() };
+        let request =
+            RequestHeader { flags: CommandFlags::NONE, command: CommandNumber::TRIM, cookie: 1, offset: 0, bytes: 512 };
+        assert_eq!(validate(&request, &export, &terms, &Limits::default()).unwrap_err().errno, NbdErrno::ENOTSUP);
     }
 
     #[test]
