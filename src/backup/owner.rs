@@ -48,11 +48,9 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg_attr(not(feature = "system-tests"), ignore = "needs root")]
     fn root_writes_as_the_daemon_only_in_a_directory_that_the_daemon_owns_and_reaches() {
         const DAEMON: u32 = 999;
-        if !geteuid().is_root() {
-            return;
-        }
         for (owner, parent_mode, expected) in [(DAEMON, 0o755, DAEMON), (DAEMON, 0o700, 0), (1000, 0o755, 0)] {
             // TMPDIR may be private.
             let parent = tempfile::tempdir_in("/tmp").unwrap();
