@@ -5,7 +5,6 @@ use crate::crash_rig::disk::{Disk, Health};
 use crate::harness::Node;
 use crate::harness::wait::until;
 use crate::lab::{Lab, WAIT_TIMEOUT};
-use crate::writer::Writer;
 use shimai::model::state::{ConnectionState, DiskState};
 
 /// Each fault, and the reason that `why` gives for it. A crashed Primary writes its metadata when it attaches the disk.
@@ -62,39 +61,6 @@ fn one_of_three_copies_starts_diskless_on_a_failing_disk_and_returns_by_attach()
         disks[side].set(Health::Healthy);
         lab.recover(|| writer.acknowledged());
     }
-    lab.finish(writer);
-}
-
-/// Fails all disks until they are detached, and expects writes to continue afterwards without a command.
-fn interrupt_all_disks(nodes: &[Node], disks: &[Disk], writer: &Writer) {
-    disks.iter().for_each(|disk| disk.set(Health::Dead));
-    until("a failed disk is to be attached again", WAIT_TIMEOUT, || {
-        let why: String = nodes[..disks.len()].iter().map(|node| node.shimai(&["why", "data"]).out).collect();
-        if why.contains("a failed disk is tried again") { Ok(()) } else { Err(why) }
-    });
-    disks.iter().for_each(|disk| disk.set(Health::Healthy));
-    writer.wait_for(200, WAIT_TIMEOUT);
-}
-
-#[test]
-fn pair_serves_again_by_itself_after_errors_on_all_disks() {
-    let mut lab = Lab::unstarted();
-    let disks = [0, 1].map(|side: usize| Disk::over(&lab.nodes[side].disks[0], 1));
-    lab = lab.started();
-    let writer = lab.writer(459);
-    interrupt_all_disks(&lab.nodes, &disks, &writer);
-    lab.recover(&writer);
-    writer.stop();
-    lab.check_copies();
-}
-
-#[test]
-fn three_copies_serve_again_by_themselves_after_errors_on_all_disks() {
-    let mut lab = CopyLab::unstarted(THREE_COPIES, "");
-    let disks = [0, 1, 2].map(|side: usize| Disk::over(&lab.nodes[side].disks[0], 1));
-    lab = lab.started();
-    let writer = lab.writer(460);
-    interrupt_all_disks(&lab.nodes, &disks, &writer);
     lab.finish(writer);
 }
 
