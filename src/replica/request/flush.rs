@@ -149,7 +149,9 @@ impl Resource {
         }
         let saved = is_on_local_disk || is_on_peer;
         let lacks_replica = self.suspended_no_data && !saved && !fails;
-        if lacks_replica || !self.may_send_replies(volume) {
+        // A closed gate may end the tenure, and a resent flush would succeed without the lost writes.
+        let reports_loss = self.lease.gate().is_managed() && self.has_lost_writes(volume, flush, saved);
+        if !reports_loss && (lacks_replica || !self.may_send_replies(volume)) {
             let state = &mut self.volumes[volume].requests.flushes[flush];
             state.frozen = true;
             state.lacked_replica |= lacks_replica;
@@ -170,6 +172,13 @@ impl Resource {
         self.reply(state.id, result);
     }
 
+    /// True if the flush covers an acknowledged write that may be on no disk.
+    fn has_lost_writes(&self, volume: VolumeIndex, flush: FlushKey, has_good_copy: bool) -> bool {
+        let requests = &self.volumes[volume].requests;
+        let flush = &requests.flushes[flush];
+        flush.fails || flush.local == Local::Failed && !has_good_copy && flush.covers > requests.writes_flushed
+    }
+
     /// Completes a flush whose local part has ended, once every awaited copy has confirmed its epochs or is lost.
     fn try_complete_gated_flush(&mut self, volume: VolumeIndex, flush: FlushKey) {
         let epochs = self.volumes[volume].requests.flushes[flush].epochs;
@@ -179,11 +188,11 @@ impl Resource {
                 && (self.rules.awaits(peer) == Some(true) || log.has_unordered_writes())
         };
         if !self.peers.indices().any(awaits) {
-            let requests = &mut self.volumes[volume].requests;
-            let Flush { id, local, covers, fails, .. } = requests.flushes.remove(flush);
             // A returning source flushes before the reply gate opens.
             let has_source = self.rules.source_peer().is_some() || self.rules.awaits_source();
-            if fails || local == Local::Failed && !has_source && covers > requests.writes_flushed {
+            let has_lost_writes = self.has_lost_writes(volume, flush, has_source);
+            let Flush { id, local, .. } = self.volumes[volume].requests.flushes.remove(flush);
+            if has_lost_writes {
                 // This error is not held until the tenure ends: a resent flush would succeed without the lost writes.
                 return self.lease.reply(&mut self.out, self.role, id, Err(RequestError::Disk));
             }
