@@ -347,6 +347,7 @@ impl ResourceLoop {
             Tag::Disk(job) => {
                 self.disks.on_completion(job, completion, ring, events);
                 for (volume, error) in self.disks.take_errors() {
+                    self.recoveries[volume].has_error = true;
                     let disk = self.resource.volume_facts(volume).disk;
                     self.reasons.record_error(volume, !matches!(disk, DiskState::Diskless | DiskState::Failed), &error);
                 }

@@ -3,8 +3,10 @@
 use crate::copy_lab::{CopyLab, THREE_COPIES};
 use crate::crash_rig::disk::{Disk, Health};
 use crate::harness::Node;
+use crate::harness::nbd::Nbd;
 use crate::harness::wait::until;
 use crate::lab::{Lab, WAIT_TIMEOUT};
+use crate::writer::{Connector, Writer};
 use shimai::model::state::{ConnectionState, DiskState};
 
 /// Each fault, and the reason that `why` gives for it. A crashed Primary writes its metadata when it attaches the disk.
@@ -61,6 +63,70 @@ fn one_of_three_copies_starts_diskless_on_a_failing_disk_and_returns_by_attach()
         disks[side].set(Health::Healthy);
         lab.recover(|| writer.acknowledged());
     }
+    lab.finish(writer);
+}
+
+/// Waits until `why` on one of the nodes with a disk has this text.
+fn wait_for_reason(nodes: &[Node], expected: &str) {
+    until(expected, WAIT_TIMEOUT, || {
+        let why: String = nodes.iter().map(|node| node.shimai(&["why", "data"]).out).collect();
+        if why.contains(expected) { Ok(()) } else { Err(why) }
+    });
+}
+
+/// Fails all disks below a client that writes through, and expects writes to continue afterwards without a command.
+fn interrupt_all_disks(nodes: &[Node], disks: &[Disk]) -> Writer {
+    let connector = |node: &Node| -> Connector {
+        let socket = node.nbd_socket();
+        Box::new(move || Nbd::open(&socket, "data/writethrough"))
+    };
+    let nodes = &nodes[..disks.len()];
+    let writer = Writer::start(nodes.iter().map(connector).collect(), 459);
+    writer.wait_for(50, WAIT_TIMEOUT);
+    disks.iter().for_each(|disk| disk.set(Health::Dead));
+    wait_for_reason(nodes, "a failed disk is tried again");
+    disks.iter().for_each(|disk| disk.set(Health::Healthy));
+    writer.wait_for(200, WAIT_TIMEOUT);
+    writer
+}
+
+#[test]
+fn flush_that_fails_on_both_disks_gets_an_io_error_and_the_primary_stays_diskless() {
+    let mut lab = Lab::unstarted();
+    let disks = [0, 1].map(|side: usize| Disk::over(&lab.nodes[side].disks[0], 1));
+    lab = lab.started();
+    let side = lab.serving();
+    let primary = &lab.nodes[side];
+    let mut client = until("the export opens", WAIT_TIMEOUT, || Nbd::open(&primary.nbd_socket(), "data"));
+    // The first write activates the extent, which flushes the disks.
+    client.write(0, &[6; 4096]).unwrap();
+    client.flush().unwrap();
+    disks[1 - side].set(Health::StallsAfter(0));
+    client.write(0, &[7; 4096]).unwrap();
+    disks.iter().for_each(|disk| disk.set(Health::Dead));
+    client.begin_flush().unwrap();
+    let (_, result) = client.reply().unwrap();
+    assert_eq!(result.unwrap_err().0, 5, "EIO");
+    wait_for_reason(std::slice::from_ref(primary), "failed with unflushed writes");
+}
+
+#[test]
+fn pair_serves_again_by_itself_after_errors_on_all_disks() {
+    let mut lab = Lab::unstarted();
+    let disks = [0, 1].map(|side: usize| Disk::over(&lab.nodes[side].disks[0], 1));
+    lab = lab.started();
+    let writer = interrupt_all_disks(&lab.nodes, &disks);
+    lab.recover(&writer);
+    writer.stop();
+    lab.check_copies();
+}
+
+#[test]
+fn three_copies_serve_again_by_themselves_after_errors_on_all_disks() {
+    let mut lab = CopyLab::unstarted(THREE_COPIES, "");
+    let disks = [0, 1, 2].map(|side: usize| Disk::over(&lab.nodes[side].disks[0], 1));
+    lab = lab.started();
+    let writer = interrupt_all_disks(&lab.nodes, &disks);
     lab.finish(writer);
 }
 

@@ -137,6 +137,7 @@ impl ResourceLoop {
                 self.disks.install(volume, *opened, &mut self.ring);
                 self.apply_checksum_options(volume);
                 self.reasons.on_opened(id);
+                self.recoveries[volume].has_error = false;
                 self.events.push_back(Event::Command { id, command: Command::Attach { volume, facts } });
             }
         }

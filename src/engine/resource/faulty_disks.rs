@@ -1,4 +1,6 @@
 //! Attaches a disk again that was detached as hung, slow or full, and lets the resource start and stop without it.
+//!
+//! A disk that has reported an I/O error is attached again only if the volume cannot serve without it.
 
 use std::time::Duration;
 
@@ -23,6 +25,10 @@ pub(super) struct DiskRecovery {
     schedule: ReattachSchedule,
     /// Whether the disk was detached for lack of space.
     is_full: bool,
+    /// Whether the disk has reported an I/O error since it was opened.
+    pub(super) has_error: bool,
+    /// Whether the pending attach follows such an error. The disk may fail again at once, so the pause always applies.
+    follows_error: bool,
     /// When the command whose stores are being opened stops waiting for them.
     open_deadline: Option<Instant>,
 }
@@ -49,6 +55,7 @@ impl ResourceLoop {
                 self.fail_snapshot_copy("the disk was detached or shrunk");
             }
             self.schedule_full_disk(volume);
+            self.schedule_failed_disk(volume);
             let deadline = self.recoveries[volume].open_deadline.take_if(|at| *at <= self.now);
             if let Some(id) = deadline.and(self.opening[volume]).filter(|id| self.callbacks.contains_key(id)) {
                 self.on_command_result(id, Err(hung_refusal()));
@@ -59,7 +66,7 @@ impl ResourceLoop {
             }
             if self.resource.volume_facts(volume).disk >= DiskState::Inconsistent {
                 self.recoveries[volume].schedule.on_attached(self.now);
-                self.recoveries[volume].is_full = false;
+                (self.recoveries[volume].is_full, self.recoveries[volume].follows_error) = (false, false);
             } else if self.reattach_due_at(volume).is_some_and(|at| at <= self.now) {
                 self.recoveries[volume].schedule.on_attempt(self.now);
                 // The status shows a refusal, as that of any attach.
@@ -80,12 +87,32 @@ impl ResourceLoop {
         }
     }
 
+    /// Has a needed disk attached again after an I/O error, unless it may have lost writes. A client that reconnects would not
+    /// notice that loss, so the operator decides.
+    fn schedule_failed_disk(&mut self, volume: usize) {
+        if self.needs_failed_disk(volume) && !self.resource.may_have_lost_writes(volume) {
+            self.recoveries[volume].schedule.on_fault(self.now);
+            self.recoveries[volume].follows_error = true;
+        }
+    }
+
+    /// True if a managed volume cannot serve without its failed disk, and no attach is scheduled.
+    fn needs_failed_disk(&self, volume: usize) -> bool {
+        self.recoveries[volume].has_error
+            && !self.recoveries[volume].schedule.is_pending()
+            && !self.disks.has(volume)
+            && self.spec.manager.is_some()
+            && !self.reasons.is_detached(volume)
+            && self.resource.lacks_other_disks(volume)
+    }
+
     /// The time of the next attempt. There is none before the disk has completed its old requests and is closed.
     fn reattach_due_at(&self, volume: usize) -> Option<Instant> {
         let schedule = Some(&self.recoveries[volume].schedule).filter(|it| it.is_pending())?;
         let is_running = self.shutdown.is_running() && !self.reasons.is_going_down();
         let is_free = !self.disks.has(volume) && self.opening[volume].is_none();
-        schedule.due_at(self.resource.is_own_copy_needed()).filter(|_| is_running && is_free && !self.is_paused)
+        let is_urgent = self.resource.is_own_copy_needed() && !self.recoveries[volume].follows_error;
+        schedule.due_at(is_urgent).filter(|_| is_running && is_free && !self.is_paused)
     }
 
     pub(super) fn faulty_disk_deadline(&self) -> Option<Instant> {
@@ -111,11 +138,14 @@ impl ResourceLoop {
 
     /// Keeps a disk detached at an operator's command. Returns true if the volume is Diskless and no more is to be done.
     pub(super) fn cancel_reattach(&mut self, volume: usize) -> bool {
-        let is_done = self.recoveries.get_mut(volume).is_some_and(|it| it.schedule.cancel())
+        let Some(recovery) = self.recoveries.get_mut(volume) else { return false };
+        recovery.has_error = false;
+        let is_done = recovery.schedule.cancel()
             && self.resource.volume_facts(volume).disk == DiskState::Diskless
             && (!self.disks.has(volume) || self.resource.has_abandoned_requests(volume));
         if is_done {
-            self.recoveries[volume].is_full = false;
+            let recovery = &mut self.recoveries[volume];
+            (recovery.is_full, recovery.follows_error) = (false, false);
             self.cancel_opening(volume);
         }
         is_done
@@ -124,8 +154,19 @@ impl ResourceLoop {
     /// Explains what a detached disk waits for.
     pub(super) fn faulty_disk_note(&self, volume: usize) -> Option<Explanation> {
         let number = self.spec.settings.volumes[volume].number;
+        if self.needs_failed_disk(volume) && self.resource.may_have_lost_writes(volume) {
+            return Some(Explanation {
+                fact: format!("the disk of volume {number} failed with unflushed writes, which may be lost"),
+                rule:
+                    "a client that reconnects would not notice the loss; stop such clients before you attach the disk"
+                        .into(),
+                command: Some(format!("shimai attach {}/{number}", self.spec.settings.name)),
+            });
+        }
         let rule = if self.recoveries[volume].is_full {
             "a full disk needs free space in its pool; the pause doubles with each fault"
+        } else if self.recoveries[volume].follows_error {
+            "a failed disk is tried again if too few other copies have a disk; the pause doubles with each fault"
         } else {
             "a hung or slow disk must complete its old requests and pass a speed test; the pause doubles with each fault"
         };

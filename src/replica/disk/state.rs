@@ -38,6 +38,8 @@ pub(crate) struct Backing {
     pub(super) unreadable_extents: BTreeSet<ExtentIndex>,
     /// True from the detach of a hung or slow disk until the engine has scheduled its attach.
     pub(super) may_return: bool,
+    /// True if the last disk had unflushed writes when it was released.
+    pub(crate) may_have_lost_writes: bool,
 }
 
 impl Backing {
@@ -58,6 +60,7 @@ impl Backing {
             abandoned: 0,
             unreadable_extents: BTreeSet::new(),
             may_return: false,
+            may_have_lost_writes: false,
         }
     }
 

@@ -24,12 +24,21 @@ pub(crate) struct WriteCache {
     writes: u64,
     /// How many of them are durable. `None` before the first flush, because an earlier daemon may have left writes.
     flushed: Option<u64>,
+    /// The value of `writes` after the last one that succeeded.
+    last_success: u64,
+    /// True if a flush has failed while the cache held such a write. No later flush proves that write durable.
+    has_failed_flush: bool,
 }
 
 impl WriteCache {
     #[inline]
     pub(crate) fn is_clean(&self) -> bool {
         self.flushed == Some(self.writes)
+    }
+
+    /// True if a write has succeeded since the attach and is not known to be durable.
+    pub(crate) fn may_lose_writes(&self) -> bool {
+        self.has_failed_flush || self.last_success > self.flushed.unwrap_or(0)
     }
 
     /// The effect of an operation that is issued now.
@@ -48,7 +57,14 @@ impl WriteCache {
     pub(super) fn on_completed(&mut self, effect: CacheEffect, is_ok: bool) {
         match (effect, is_ok) {
             (CacheEffect::None, true) => {}
-            (CacheEffect::Write, _) | (_, false) => self.writes += 1,
+            (CacheEffect::Write, true) => {
+                self.writes += 1;
+                self.last_success = self.writes;
+            }
+            (_, false) => {
+                self.has_failed_flush |= matches!(effect, CacheEffect::Flush(_)) && self.may_lose_writes();
+                self.writes += 1;
+            }
             (CacheEffect::Flush(_), true) if Mutant::FlushCoversLaterWrites.active() => {
                 self.flushed = Some(self.writes)
             }
@@ -62,6 +78,23 @@ mod tests {
     use super::*;
 
     const FLUSH: DiskOperation = DiskOperation::Flush { area: Area::Data };
+
+    #[test]
+    fn only_a_successful_write_whose_first_flush_has_not_succeeded_may_be_lost() {
+        for (is_written, flushes, may_lose) in [
+            (false, &[false][..], false),
+            (true, &[], true),
+            (true, &[true, false], false),
+            (true, &[false, true], true),
+        ] {
+            let mut cache = WriteCache::default();
+            cache.on_completed(CacheEffect::Write, is_written);
+            for is_ok in flushes {
+                cache.on_completed(cache.effect_of(&FLUSH), *is_ok);
+            }
+            assert_eq!(cache.may_lose_writes(), may_lose, "{is_written}, {flushes:?}");
+        }
+    }
 
     #[test]
     fn flush_is_needed_after_the_attach_a_failure_and_a_write_beside_a_flush() {

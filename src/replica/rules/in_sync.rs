@@ -67,6 +67,21 @@ impl Resource {
         }
     }
 
+    /// True if the local copy is needed, or too few others have a disk. Copies that fail together stay in the in-sync set.
+    #[doc(hidden)]
+    pub fn lacks_other_disks(&self, volume: usize) -> bool {
+        let may_serve = |peer: &PeerIndex| {
+            let is_copy = match self.rules {
+                Rules::Pair(_) => true,
+                Rules::MultiCopy(ref copies) => copies.is_awaited_copy(*peer),
+            };
+            is_copy && self.view(VolumeIndex(volume), *peer).pdsk > DiskState::Failed
+        };
+        self.is_own_copy_needed()
+            || self.own_membership().is_some()
+                && self.peers.indices().filter(may_serve).count() < self.rules.minimum_copies()
+    }
+
     /// Whether the local copy is in the in-sync set. `None` until the cluster manager has reported that.
     pub(crate) fn own_membership(&self) -> Option<bool> {
         let gate = self.lease.gate();

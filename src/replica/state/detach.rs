@@ -226,6 +226,12 @@ impl Resource {
         self.release_if_drained(volume);
     }
 
+    /// True if the volume's former disk had unflushed writes when it was released.
+    #[doc(hidden)]
+    pub fn may_have_lost_writes(&self, volume: usize) -> bool {
+        self.volumes[VolumeIndex(volume)].backing.may_have_lost_writes
+    }
+
     /// Aborts or resumes all work that waited for a disk that has just failed.
     fn on_disk_failed(&mut self, volume: VolumeIndex) {
         for peer in self.peers.indices() {
@@ -288,6 +294,10 @@ impl Resource {
     }
 
     fn release_disk(&mut self, volume: VolumeIndex) {
+        let state = &mut self.volumes[volume];
+        if let Some(disk) = &state.disk {
+            state.backing.may_have_lost_writes = disk.cache.may_lose_writes();
+        }
         let waiters = self.with_backing(volume, Backing::release);
         self.volumes[volume].requests.awaited_superblock = None;
         self.volumes[volume].receiver.await_superblock(None);
