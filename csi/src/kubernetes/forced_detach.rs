@@ -38,7 +38,7 @@ fn stranded(cluster: &ClusterView, storage: &StorageView, nodes: &Objects<Node>)
 }
 
 /// The pods that have the claim of the volume `name`.
-fn users<'a>(pods: &'a [Pod], volumes: &Objects<PersistentVolume>, name: &str) -> Vec<&'a Pod> {
+pub(super) fn users<'a>(pods: &'a [Pod], volumes: &Objects<PersistentVolume>, name: &str) -> Vec<&'a Pod> {
     let references =
         volumes.values().filter(|it| handle(it) == Some(name)).filter_map(|it| it.spec.as_ref()?.claim_ref.as_ref());
     let claims: Vec<_> =

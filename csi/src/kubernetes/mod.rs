@@ -1,7 +1,7 @@
 //! The Kubernetes controllers, which take the place of the CSI sidecars and of an operator.
 //!
-//! Every driver runs `bootstrap` and `failed_pods` for its own node. The driver that holds the `lease` runs the others. A
-//! controller derives its jobs from the current objects, so that another driver can continue after any step.
+//! Every driver runs `bootstrap`, `failed_pods` and `unused_volumes` for its own node. The driver that holds the `lease` runs the
+//! others. A controller derives its jobs from the current objects, so that another driver can continue after any step.
 //!
 //! `docs/dev/kubernetes.md` has the rules and their reasons.
 
@@ -34,6 +34,7 @@ mod snapshots;
 mod taints;
 #[cfg(test)]
 mod tests;
+mod unused_volumes;
 
 use std::sync::Arc;
 
@@ -101,6 +102,7 @@ pub async fn run(options: Options, driver: Driver) -> Result<(), Error> {
     tokio::join!(
         jobs::run(&context, || bootstrap::jobs(&context, &local)),
         jobs::run(&context, || failed_pods::jobs(&context, &local)),
+        jobs::run(&context, || unused_volumes::jobs(&context, &local)),
         leader::run(&context, &local),
     );
     Ok(())

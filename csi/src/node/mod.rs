@@ -19,6 +19,7 @@ mod host;
 mod mounts;
 mod publish;
 mod records;
+mod release;
 pub(crate) mod spare;
 mod stage;
 

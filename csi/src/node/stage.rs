@@ -64,7 +64,7 @@ impl Driver {
         Ok(!records.is_empty() && !records.contains_key(volume))
     }
 
-    async fn unmount_staged(&self, volume: &str, path: &Path) -> Result<(), Status> {
+    pub(super) async fn unmount_staged(&self, volume: &str, path: &Path) -> Result<(), Status> {
         mounts::remove_point(&self.records().scratch_path(volume).await?).await?;
         if mounts::at(path).await?.is_some() {
             file_system::thaw(path).await;
@@ -76,7 +76,7 @@ impl Driver {
     }
 }
 
-async fn check_unpublished(volume: &str, record: &Record) -> Result<(), Status> {
+pub(super) async fn check_unpublished(volume: &str, record: &Record) -> Result<(), Status> {
     let Some(mount) = mounts::table().await?.into_iter().find(|it| record.targets.contains_key(&it.path)) else {
         return Ok(());
     };

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::lab::api::{apply, bound_volume, kubectl, list, new_class, wait_for_event, with};
+use crate::lab::api::{apply, bound_volume, exec, kubectl, list, new_claim, new_class, new_pod, wait_for_event, with};
 use crate::lab::machines::{cluster, try_cluster};
 use crate::lab::writer::Writer;
 use crate::lab::{daemons, scenario, wait_until};
@@ -22,6 +22,24 @@ fn dead_kubelet_loses_its_volume_when_its_pod_is_deleted_by_force() {
         writer.assert_nothing_lost();
         // The next scenario boots the node, with its kubelet.
         cluster("off bravo");
+    });
+}
+
+#[test]
+fn volume_is_released_after_a_kubelet_restart_has_interrupted_its_unstaging() {
+    scenario(|| {
+        apply(&[new_claim("data", "shimai"), new_pod("first", "data", "bravo")]);
+        exec("first", "echo kept >/data/file");
+        // The working directory of this process makes the unmount fail.
+        let hold = "cd $(findmnt -rno TARGET | grep /globalmount$) && touch held && exec sleep infinity";
+        try_cluster(&["start", "bravo", "sh", "-c", hold], "").unwrap();
+        wait_until("the mount is busy", || exec("first", "ls /data").contains("held"));
+        kubectl("delete pod first");
+        cluster("restart_kubelets");
+        wait_for_event("bravo", "VolumeReleaseFailed", "busy");
+        cluster("stop bravo sh");
+        apply(&[new_pod("second", "data", "alpha")]);
+        assert_eq!(exec("second", "cat /data/file"), "kept\n");
     });
 }
 
