@@ -12,6 +12,7 @@
 //!
 //! `config` supplies a volume's path and placement, and `metadata` defines the formats.
 
+mod bad_sectors;
 mod check_resize;
 mod device;
 mod image;
@@ -34,10 +35,11 @@ use shimai_metadata::superblock::{DeviceFlags, Superblock, SuperblockError};
 use shimai_model::destruction::Proof;
 use shimai_model::units::BLOCK_BYTES;
 
+#[doc(hidden)]
+pub use self::bad_sectors::{is_medium_error, read_single_block};
 pub use self::check_resize::check_resize;
 pub use self::device::Obstacle;
 use self::device::{ExistingMetadata, MetadataDevice};
-#[doc(hidden)]
 pub use self::image::{DiskImage, Entries, OtherCopies, RegionRecovery};
 #[doc(hidden)]
 pub use self::import::{FoundMetadata, read_found_metadata, read_found_metadata_at, reset_for_import};

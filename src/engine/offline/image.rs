@@ -22,7 +22,7 @@ use shimai_metadata::layout::{Placement, superblock_offset};
 use shimai_model::time::Instant;
 use shimai_model::units::BLOCK_BYTES;
 
-use super::NewTable;
+use super::{NewTable, read_single_block};
 
 /// The number of regions whose entries stay in memory. They cover 14 GiB of data, and take 28 MiB.
 const CACHED_REGIONS_MAX: usize = 64;
@@ -352,17 +352,16 @@ impl DiskImage {
 
     fn read_blocks(&self, first: u64, entries: &[Entry]) -> Result<Vec<u8>, Vec<DamagedBlock>> {
         let (mut data, mut damaged) = (Vec::new(), Vec::new());
-        match (self.read_raw(self.byte_range(first, entries.len())), entries) {
-            (Ok(all), _) => {
+        match self.read_raw(self.byte_range(first, entries.len())) {
+            Ok(all) => {
                 damaged.extend(mismatches(first, entries, all.chunks(BLOCK_BYTES as usize).map(block_crc)));
                 data = all;
             }
-            (Err(_), [entry]) => damaged.push(DamagedBlock::of(first, *entry)),
-            (Err(_), _) => {
+            Err(_) => {
                 for (block, entry) in (first..).zip(entries) {
-                    match self.read_blocks(block, &[*entry]) {
-                        Ok(one) => data.extend(one),
-                        Err(one) => damaged.extend(one),
+                    match read_single_block(&self.path, self.byte_range(block, 1)) {
+                        Ok(one) if entry.verdict(block_crc(&one)) != Verdict::Damaged => data.extend(one),
+                        _ => damaged.push(DamagedBlock::of(block, *entry)),
                     }
                 }
             }
