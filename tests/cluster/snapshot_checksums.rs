@@ -1,6 +1,7 @@
 //! Damaged blocks in snapshots: exports, the scrub, clones, rollbacks and transfers.
 
 use crate::checksums::{assert_only_unreadable, create, damage, wait_until_healed};
+use crate::crash_rig::disk::Disk;
 use crate::harness::disks::{read_at, write_at};
 use crate::harness::wait::{SHORT, until};
 use crate::pools::FileSystem;
@@ -79,6 +80,36 @@ fn block_that_no_part_has_stays_unreadable_through_a_transfer_and_a_rollback() {
     assert!(refusal.contains("the block at byte 36864 of the snapshot is damaged"), "{refusal}");
     lab.ok(2, "snapshot rollback data one --yes");
     assert_only_unreadable(&lab, lab.primary("data"), "data", 9);
+}
+
+/// Takes the snapshot `one` of a new volume, and gives each of its parts bad sectors in these blocks.
+fn snapshot_with_bad_sectors(lab: &VolumeLab, options: &str, blocks: [&[u64]; 2]) -> [Disk; 2] {
+    create(lab, options);
+    lab.ok(2, "snapshot create data one");
+    lab.fill("data", 8);
+    [0, 1].map(|side| {
+        Disk::with_bad_sectors(&part(lab, side), 1, &Vec::from_iter(blocks[side].iter().map(|it| it * 4096)))
+    })
+}
+
+#[test]
+fn bad_sectors_in_all_parts_cost_only_the_block_that_none_can_read() {
+    let lab = VolumeLab::new();
+    let _disks = snapshot_with_bad_sectors(&lab, "--size 4M", [&[8, 9, 1023], &[9, 10]]);
+    lab.ok(2, "volume clone data@one remote --copies 1 --nodes charlie");
+    assert_only_unreadable(&lab, 2, "remote", 9);
+    lab.ok(2, "snapshot rollback data one --yes");
+    assert_only_unreadable(&lab, lab.primary("data"), "data", 9);
+    (0..2).for_each(|side| assert_only_unreadable(&lab, side, "data@one", 9));
+}
+
+#[test]
+fn rollback_without_checksums_is_refused_for_a_block_that_no_part_can_read() {
+    let lab = VolumeLab::new();
+    let _disks = snapshot_with_bad_sectors(&lab, "--size 4M checksums=off", [&[3, 9], &[5, 9]]);
+    let refusal = lab.refused(2, "snapshot rollback data one --yes");
+    assert!(refusal.contains("the block at byte 36864 of the snapshot is damaged"), "{refusal}");
+    assert_eq!(lab.size_and_fill("data").1, 8);
 }
 
 #[test]

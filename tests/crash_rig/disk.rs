@@ -34,6 +34,8 @@ struct State {
     media: VolatileMedia,
     health: Health,
     rng: Rng,
+    /// The offsets of the bytes that fail every read until they are written.
+    unreadable: Vec<u64>,
 }
 
 #[derive(Clone)]
@@ -49,8 +51,13 @@ pub(crate) struct Disk {
 impl Disk {
     /// Mounts the disk over the file `path`, starting with that file's contents.
     pub(crate) fn over(path: &Path, seed: u64) -> Self {
+        Self::with_bad_sectors(path, seed, &[])
+    }
+
+    /// Like [`Self::over`], with a bad sector at each of these byte offsets.
+    pub(crate) fn with_bad_sectors(path: &Path, seed: u64, unreadable: &[u64]) -> Self {
         let media = VolatileMedia::new(std::fs::read(path).expect("the file is there"));
-        let state = State { media, health: Health::Healthy, rng: Rng::new(seed) };
+        let state = State { media, health: Health::Healthy, rng: Rng::new(seed), unreadable: unreadable.to_vec() };
         let shared = Shared(Arc::new((Mutex::new(state), Condvar::new())));
         let session = fuser::spawn_mount(shared.clone(), path, &fuser::Config::default());
         Self { shared, path: path.to_owned(), _session: session.expect("the kernel has FUSE") }
@@ -109,6 +116,7 @@ impl Shared {
         if state.health == Health::Full || offset as usize + data.len() > state.media.bytes.len() {
             return Err(Errno::ENOSPC);
         }
+        state.unreadable.retain(|at| !(offset..offset + data.len() as u64).contains(at));
         state.media.write(offset as usize, data);
         Ok(())
     }
@@ -179,6 +187,9 @@ impl Filesystem for Shared {
         reply: ReplyData,
     ) {
         match self.wait_until_ready() {
+            Ok(state) if state.unreadable.iter().any(|at| (offset..offset + u64::from(size)).contains(at)) => {
+                reply.error(Errno::EIO)
+            }
             Ok(state) => {
                 let rest = state.media.bytes.get(offset as usize..).unwrap_or_default();
                 reply.data(&rest[..rest.len().min(size as usize)]);

@@ -33,9 +33,28 @@ pub(crate) struct FilledDisk<'a> {
     pub(crate) path: &'a Path,
     /// The size of its data. What exceeds the snapshot reads as zeroes.
     pub(crate) size: u64,
+    /// The blocks that have zeroes because no part could be read there.
+    pub(crate) placeholders: &'a [u64],
     /// Whether it shares its blocks with the snapshot. With a table, they are then checked only when they are read.
     pub(crate) is_shared: bool,
     pub(crate) is_wanted: &'a dyn Fn() -> bool,
+}
+
+/// Fails if a disk without checksums has placeholders, because they would be served as data.
+pub(crate) fn require_no_placeholders(placeholders: &[u64]) -> Result<(), TransferError> {
+    placeholders.first().map_or(Ok(()), |block| Err(TransferError::BadBlock { offset: block * BLOCK_BYTES }))
+}
+
+/// Marks those placeholders among `blocks` as bad that no checksum would expose.
+fn mark_placeholders(entries: &mut Entries, blocks: &Range<u64>, placeholders: &[u64]) {
+    let Entries::Listed(list) = entries else { return };
+    for block in placeholders.iter().filter(|block| blocks.contains(*block)) {
+        list.resize((blocks.end - blocks.start) as usize, Entry::Unknown);
+        let entry = &mut list[(block - blocks.start) as usize];
+        if !matches!(entry, Entry::Sure(_)) {
+            *entry = entry.after_read_error();
+        }
+    }
 }
 
 impl SnapshotChecksums {
@@ -77,6 +96,7 @@ impl SnapshotChecksums {
         let (mut entries, mut damaged) = (Entries::Zeroes, Vec::new());
         if !copied.is_empty() {
             entries = self.parts.entries(copied.clone()).map_err(io::Error::other)?;
+            mark_placeholders(&mut entries, &copied, disk.placeholders);
             if !(disk.is_shared && has_table) {
                 damaged = image.compare(copied.clone(), &entries)?;
             }
@@ -95,5 +115,17 @@ impl SnapshotChecksums {
         let mut list = entries.to_list(copied.count());
         list.resize(used.count(), Entry::Sure(ZERO_CRC));
         Ok(Entries::Listed(list))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn placeholder_without_a_sure_checksum_is_bad() {
+        let mut entries = Entries::Listed(vec![Entry::Sure(1), Entry::Hint(2)]);
+        mark_placeholders(&mut entries, &(10..14), &[9, 10, 11, 13, 14]);
+        assert_eq!(entries, Entries::Listed(vec![Entry::Sure(1), Entry::Bad(0), Entry::Unknown, Entry::Bad(0)]));
     }
 }

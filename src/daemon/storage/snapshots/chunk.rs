@@ -14,6 +14,8 @@ use std::path::Path;
 use nix::errno::Errno;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::unistd::{Whence, lseek};
+use shimai_engine::offline::{is_medium_error, read_single_block};
+use shimai_model::units;
 
 /// The most data in a chunk. The thread that sends heartbeats encrypts it, which must take about a millisecond at most.
 const DATA_BYTES_MAX: u64 = 1 << 20;
@@ -38,25 +40,38 @@ pub(super) struct Chunk {
 }
 
 impl Chunk {
-    /// Reads the chunk at `offset` of a snapshot that has `size` bytes.
+    /// Reads the chunk at `offset` of a snapshot that has `size` bytes. It ends before a bad sector.
     pub(super) fn read(path: &Path, offset: u64, size: u64) -> io::Result<Self> {
         if offset >= size {
             return Err(ErrorKind::InvalidInput.into());
         }
         let file = File::open(path)?;
         // Without this check, the missing end of a truncated file would look like a hole.
-        file.read_exact_at(&mut [0], size - 1)?;
+        file.read_exact_at(&mut [0], size - 1)
+            .or_else(|error| if is_medium_error(&error) { Ok(()) } else { Err(error) })?;
         let mut start = offset;
         for _ in 0..SCAN_BYTES_MAX / DATA_BYTES_MAX {
             start = next_data(&file, start).min(size);
             let mut data = vec![0; DATA_BYTES_MAX.min(size - start) as usize];
-            file.read_exact_at(&mut data, start)?;
+            if let Err(error) = file.read_exact_at(&mut data, start) {
+                let chunk = Self {
+                    offset,
+                    zeroes: start - offset,
+                    data: readable_start(path, start, start + data.len() as u64),
+                };
+                return if chunk.end() > offset { Ok(chunk) } else { Err(error) };
+            }
             if start == size || !data.chunks(BLOCK_BYTES).all(is_zero) {
                 return Ok(Self { offset, zeroes: start - offset, data });
             }
             start += data.len() as u64;
         }
         Ok(Self { offset, zeroes: start - offset, data: Vec::new() })
+    }
+
+    /// Zeroes in place of the rest of the block at `offset`.
+    pub(super) fn placeholder(offset: u64, size: u64) -> Self {
+        Self { offset, zeroes: block_end(offset).min(size) - offset, data: Vec::new() }
     }
 
     /// The offset of the next chunk.
@@ -169,6 +184,22 @@ impl<'a> ChunkWriter<'a> {
         }
         Ok(())
     }
+}
+
+fn block_end(offset: u64) -> u64 {
+    (offset + 1).next_multiple_of(units::BLOCK_BYTES)
+}
+
+/// Reads from `offset` to `end`, or to the first unreadable block.
+fn readable_start(path: &Path, mut offset: u64, end: u64) -> Vec<u8> {
+    let mut data = Vec::new();
+    while offset < end
+        && let Ok(block) = read_single_block(path, offset..block_end(offset).min(end))
+    {
+        data.extend(block);
+        offset = block_end(offset);
+    }
+    data
 }
 
 fn is_zero(block: &[u8]) -> bool {

@@ -13,11 +13,12 @@ use shimai_engine::offline::Entries;
 use shimai_io::task::{spawn, spawn_blocking};
 use shimai_manager::consensus::{CallError, DataConnection};
 use shimai_manager::{Manager, ROLLOUT};
+use shimai_model::units::BLOCK_BYTES;
 use tokio::sync::{mpsc, oneshot};
 
 use super::chunk::{Chunk, ChunkWriter, InitialContents};
 use super::part_reader::local_entries;
-use super::transfer::{QUEUE_MAX, TransferError, check_room, read_part, snapshots_of};
+use super::transfer::{QUEUE_MAX, TransferError, check_room, is_unreadable, read_part, snapshots_of};
 use super::{Question, TOPIC, entries};
 use crate::storage::node::Node;
 use crate::storage::pools::{PoolError, PoolStorage};
@@ -28,6 +29,16 @@ const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often each source is asked for a chunk, and the pause after a failure. A short outage must not restart a long transfer.
 pub(super) const READ_ATTEMPTS: usize = 5;
 pub(super) const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The most unreadable blocks that are skipped in one snapshot. More mean that its disks have failed.
+const PLACEHOLDERS_MAX: usize = 256;
+
+/// A chunk on its way to the new disk.
+pub(super) struct Fetched {
+    pub(super) chunk: Chunk,
+    /// The block that no source could read, if the chunk is only its placeholder.
+    pub(super) placeholder: Option<u64>,
+}
 
 /// A part from which chunks can be read.
 pub(super) struct Source {
@@ -64,28 +75,63 @@ impl Fetcher {
         &self,
         mut sources: VecDeque<Source>,
         size: u64,
-        queue: mpsc::Sender<Chunk>,
+        queue: mpsc::Sender<Fetched>,
         set_percent: &(dyn Fn(u8) + Sync),
     ) -> Result<(), TransferError> {
-        let (mut offset, mut failures) = (0, 0);
+        let (mut offset, mut placeholders) = (0, 0);
         while offset < size && !queue.is_closed() {
-            let read = self.read(sources.front_mut().ok_or(TransferError::NoSource)?, offset, size).await;
-            match read {
-                Ok(chunk) => {
-                    (offset, failures) = (chunk.end(), 0);
-                    set_percent((u128::from(offset) * 100 / u128::from(size)) as u8);
-                    // The writer reports why it has ended.
-                    let _ = queue.send(chunk).await;
-                }
-                Err(error) if failures + 1 == READ_ATTEMPTS * sources.len() => return Err(error),
-                Err(_) => {
-                    failures += 1;
-                    sources.rotate_left(1);
-                    tokio::time::sleep(READ_RETRY_DELAY).await;
-                }
-            }
+            let fetched = self.read_any(&mut sources, offset, size, placeholders < PLACEHOLDERS_MAX).await?;
+            offset = fetched.chunk.end();
+            placeholders += usize::from(fetched.placeholder.is_some());
+            set_percent((u128::from(offset) * 100 / u128::from(size)) as u8);
+            // The writer reports why it has ended.
+            let _ = queue.send(fetched).await;
         }
         Ok(())
+    }
+
+    /// Reads a chunk from the first source that can. If `may_skip`, a bad sector that no other source replaces gives a placeholder.
+    async fn read_any(
+        &self,
+        sources: &mut VecDeque<Source>,
+        offset: u64,
+        size: u64,
+        may_skip: bool,
+    ) -> Result<Fetched, TransferError> {
+        let (mut failures, mut has_bad_sector) = (0, false);
+        loop {
+            let source = sources.front_mut().ok_or(TransferError::NoSource)?;
+            let error = match self.read(source, offset, size).await {
+                Ok(chunk) => return Ok(Fetched { chunk, placeholder: None }),
+                Err(error) => error,
+            };
+            failures += 1;
+            has_bad_sector = has_bad_sector || may_skip && error.is_reply() && self.is_unreadable(source, offset).await;
+            if has_bad_sector && failures >= sources.len() {
+                return Ok(Fetched {
+                    chunk: Chunk::placeholder(offset, size),
+                    placeholder: Some(offset / BLOCK_BYTES),
+                });
+            }
+            if failures == READ_ATTEMPTS * sources.len() {
+                return Err(error);
+            }
+            sources.rotate_left(1);
+            if !has_bad_sector {
+                tokio::time::sleep(READ_RETRY_DELAY).await;
+            }
+        }
+    }
+
+    async fn is_unreadable(&self, source: &mut Source, offset: u64) -> bool {
+        let (volume, disk) = (self.volume.clone(), source.disk);
+        if source.node == self.node.name() {
+            return self
+                .read_locally(move |node| Ok(is_unreadable(node, &volume, disk, offset)))
+                .await
+                .unwrap_or(false);
+        }
+        source.ask(&Question::IsUnreadable { volume, disk, offset }).await.is_ok_and(|reply| reply == [1])
     }
 
     pub(super) async fn read(&self, source: &mut Source, offset: u64, size: u64) -> Result<Chunk, TransferError> {
@@ -124,10 +170,10 @@ impl Source {
     }
 }
 
-/// A snapshot that arrives from other nodes, for the disk of a clone. Dropping it ends the reading.
+/// A snapshot that is read from any of its parts, for the disk of a clone or a rollback. Dropping it ends the reading.
 pub(crate) struct Download {
     size: u64,
-    chunks: mpsc::Receiver<Chunk>,
+    chunks: mpsc::Receiver<Fetched>,
     failure: oneshot::Receiver<TransferError>,
 }
 
@@ -154,27 +200,32 @@ impl Download {
     }
 
     /// Writes the snapshot to a blank disk of `pool`, and reads it back. `progress` cancels by returning false. It blocks.
+    ///
+    /// Returns the blocks that have only a placeholder.
     pub(crate) fn write_to(
         mut self,
         pool: &PoolStorage,
         path: &Path,
         progress: &dyn Fn(u64) -> bool,
-    ) -> Result<(), TransferError> {
+    ) -> Result<Vec<u64>, TransferError> {
         let usage = check_room(pool)?;
         let initial = if usage.reads_zeroes { InitialContents::Zeroes } else { InitialContents::Undefined };
         let has_room = || if usage.is_thin { check_room(pool).map(drop).map_err(io::Error::other) } else { Ok(()) };
         let failed = |source| PoolError::Io { action: "write", path: path.to_owned(), source };
         let (mut writer, mut offset) = (ChunkWriter::open(path, initial, &has_room).map_err(failed)?, 0);
+        let mut placeholders = Vec::new();
         while offset < self.size {
-            let Some(chunk) = self.chunks.blocking_recv() else {
+            let Some(Fetched { chunk, placeholder }) = self.chunks.blocking_recv() else {
                 return Err(self.failure.blocking_recv().unwrap_or(TransferError::Cancelled));
             };
             if !progress(offset) {
                 return Err(TransferError::Cancelled);
             }
             writer.write(&chunk).map_err(failed)?;
+            placeholders.extend(placeholder);
             offset = chunk.end();
         }
-        Ok(writer.flush().map_err(failed)?)
+        writer.flush().map_err(failed)?;
+        Ok(placeholders)
     }
 }

@@ -52,7 +52,7 @@ use shimai_manager::consensus::MemberCall;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-pub(crate) use self::checksums::{FilledDisk, SnapshotChecksums};
+pub(crate) use self::checksums::{FilledDisk, SnapshotChecksums, require_no_placeholders};
 pub(crate) use self::condition::Condition;
 pub(crate) use self::coordinator::take_requested;
 pub(crate) use self::error::SnapshotError;
@@ -134,6 +134,8 @@ pub(crate) enum Question {
     Export { volume: String, version: u64 },
     /// The reply is the chunk of a ready part at this offset, in binary. Only members of catalog level 3 are asked.
     Read { volume: String, disk: DiskId, offset: u64 },
+    /// The reply is the byte 1 if a ready part has a bad sector in the block at this offset. Members up to 0.3.0 refuse it.
+    IsUnreadable { volume: String, disk: DiskId, offset: u64 },
     /// The reply has the checksums of these blocks of a ready part, in binary. It also needs catalog level 3.
     Checksums { volume: String, disk: DiskId, blocks: std::ops::Range<u64> },
     /// Check and heal a ready part for a short time, from this block on. Members up to 0.3.0 refuse it as unsupported.
@@ -175,6 +177,9 @@ pub(crate) fn serve_call(node: Arc<Node>, question: Question, call: MemberCall) 
         Question::ReadSpare { disk, block } => _ = spawn(spare_disks::serve_block(node, disk, block, call)),
         Question::Progress { disk } => member_calls::reply(call, Ok(part::copied_bytes(&node, disk))),
         Question::Read { volume, disk, offset } => transfer::serve(node, volume, disk, offset, call),
+        Question::IsUnreadable { volume, disk, offset } => {
+            spawn_blocking(move || call.answer(vec![u8::from(transfer::is_unreadable(&node, &volume, disk, offset))]));
+        }
         Question::Checksums { volume, disk, blocks } => part_reader::serve(node, volume, disk, blocks, call),
         Question::Verify { volume, disk, block } => _ = spawn(verify::serve(node, volume, disk, block, call)),
         Question::Condition { volume, disk, version, scrubs } => {

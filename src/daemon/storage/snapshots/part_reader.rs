@@ -38,7 +38,7 @@ struct Part {
     source: Arc<Mutex<Source>>,
     /// The chunk that was read last. Damaged blocks are often neighbours.
     chunk: Option<Chunk>,
-    /// The number of reads in a row that have failed.
+    /// The number of reads in a row that have got no reply.
     failures: usize,
 }
 
@@ -151,8 +151,9 @@ impl PartReader {
                 let (fetcher, source) = (Arc::clone(&self.fetcher), Arc::clone(&part.source));
                 let (offset, size) = (range.start, self.size);
                 let read = async move { fetcher.read(&mut *source.lock().await, offset, size).await };
-                part.chunk = wait(&self.runtime, read).ok();
-                part.failures = if part.chunk.is_some() { 0 } else { part.failures + 1 };
+                let read = wait(&self.runtime, read);
+                part.failures = if read.as_ref().is_err_and(|error| !error.is_reply()) { part.failures + 1 } else { 0 };
+                part.chunk = read.ok();
             }
             let data = part.chunk.as_ref().and_then(|chunk| chunk.bytes(&range));
             if let Some(data) = data.filter(|data| entry.verdict(block_crc(data)) != Verdict::Damaged) {

@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 
 use shimai_cluster::catalog::{self, Disk, DiskId, PoolUsage, Snapshot};
 use shimai_cluster::state::ClusterState;
-use shimai_engine::offline::{NewTable, erase_stale_anchor};
+use shimai_engine::offline::{NewTable, erase_stale_anchor, is_medium_error, read_single_block};
 use shimai_io::task::spawn_blocking;
 use shimai_manager::Manager;
 use shimai_manager::consensus::{CallError, MemberCall};
@@ -21,9 +21,9 @@ use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::task::JoinError;
 
-use super::checksums::{FilledDisk, SnapshotChecksums};
+use super::checksums::{FilledDisk, SnapshotChecksums, require_no_placeholders};
 use super::chunk::{Chunk, ChunkWriter, InitialContents};
-use super::fetch::Fetcher;
+use super::fetch::{Fetched, Fetcher};
 use super::part::BusyMark;
 use super::{commit, lock, wait_for_state};
 use crate::host::crash_point::crash_point;
@@ -65,6 +65,13 @@ pub(crate) enum TransferError {
     Thread(#[from] JoinError),
 }
 
+impl TransferError {
+    /// Whether a part has failed a request, as opposed to hanging or being unreachable.
+    pub(super) const fn is_reply(&self) -> bool {
+        matches!(self, Self::Read { .. } | Self::Call(CallError::Failed { .. }))
+    }
+}
+
 /// Replies to another node's `Read`.
 pub(super) fn serve(node: Arc<Node>, volume: String, disk: DiskId, offset: u64, call: MemberCall) {
     spawn_blocking(move || match read_part(&node, &volume, disk, offset) {
@@ -77,6 +84,14 @@ pub(super) fn serve(node: Arc<Node>, volume: String, disk: DiskId, offset: u64, 
 pub(super) fn read_part(node: &Node, volume: &str, disk: DiskId, offset: u64) -> Result<Chunk, TransferError> {
     let (Disk { path, .. }, size) = ready_part(node, volume, disk)?;
     Chunk::read(Path::new(&path), offset, size).map_err(|source| TransferError::Read { path, source })
+}
+
+/// Whether a ready part on this node has a bad sector in the block at `offset`. It blocks.
+pub(super) fn is_unreadable(node: &Node, volume: &str, disk: DiskId, offset: u64) -> bool {
+    ready_part(node, volume, disk).is_ok_and(|(disk, size)| {
+        offset < size
+            && read_single_block(Path::new(&disk.path), offset..offset + 1).is_err_and(|it| is_medium_error(&it))
+    })
 }
 
 /// Activates a ready part on this node, and returns it with the size of its snapshot. It blocks.
@@ -188,7 +203,7 @@ struct Target {
 }
 
 impl Target {
-    fn build(self, mut chunks: mpsc::Receiver<Chunk>) -> Result<String, TransferError> {
+    fn build(self, mut chunks: mpsc::Receiver<Fetched>) -> Result<String, TransferError> {
         let (mut first, mut usage, mut checksums) = (None, PoolUsage::default(), None);
         if !self.pool.exists(&self.disk)? {
             // Nothing is allocated before a source has replied.
@@ -206,23 +221,28 @@ impl Target {
         // Any other pool has allocated the whole disk.
         let has_room =
             || if usage.is_thin { check_room(&self.pool).map(drop).map_err(io::Error::other) } else { Ok(()) };
-        let mut fill = |path: &Path| -> io::Result<()> {
+        let mut fill = |path: &Path| -> io::Result<Vec<u64>> {
+            let mut placeholders = Vec::new();
             let (mut writer, mut offset) = (ChunkWriter::open(path, initial, &has_room)?, 0);
             while offset < self.size {
-                let chunk = first.take().or_else(|| chunks.blocking_recv()).ok_or(io::ErrorKind::Interrupted)?;
+                let Fetched { chunk, placeholder } =
+                    first.take().or_else(|| chunks.blocking_recv()).ok_or(io::ErrorKind::Interrupted)?;
                 writer.write(&chunk)?;
+                placeholders.extend(placeholder);
                 offset = chunk.end();
                 crash_point("transfer:writing");
             }
-            writer.flush()
+            writer.flush().map(|()| placeholders)
         };
         let (size, bytes) = (self.size, part_bytes(self.size, checksums.is_some()));
         let mut prepare = |path: &Path| -> Result<(), TransferError> {
             let failed = |source| PoolError::Io { action: "write", path: path.to_owned(), source };
-            fill(path).and_then(|()| erase_stale_anchor(path, size)).map_err(failed)?;
-            let Some(checksums) = checksums.take() else { return Ok(()) };
+            let placeholders = &fill(path).map_err(failed)?;
+            erase_stale_anchor(path, size).map_err(failed)?;
+            let Some(checksums) = checksums.take() else { return require_no_placeholders(placeholders) };
             let table = NewTable::plan(path, size, None).map_err(failed)?;
-            checksums.apply(&FilledDisk { path, size, is_shared: false, is_wanted: &|| self.is_wanted() }, Some(table))
+            let disk = FilledDisk { path, size, placeholders, is_shared: false, is_wanted: &|| self.is_wanted() };
+            checksums.apply(&disk, Some(table))
         };
         self.pool.build(&self.disk, bytes, contents, &|_| true, &mut prepare)
     }

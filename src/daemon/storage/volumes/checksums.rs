@@ -18,7 +18,7 @@ use super::reconciler::VolumeTask;
 use super::steps::{self, Unfinished};
 use crate::storage::node::Node;
 use crate::storage::pools::{Contents, PoolError, PoolStorage};
-use crate::storage::snapshots::{FilledDisk, SnapshotChecksums};
+use crate::storage::snapshots::{FilledDisk, SnapshotChecksums, require_no_placeholders};
 
 /// How long the other steps of a volume wait for its resource to reply.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,6 +28,8 @@ pub(super) struct NewDisk<'a> {
     pub(super) pool: &'a PoolStorage,
     pub(super) path: &'a Path,
     pub(super) size: u64,
+    /// As in [`FilledDisk`].
+    pub(super) placeholders: &'a [u64],
     /// Where the checksum table ends, if the disk is to have one.
     pub(super) table_end: Option<u64>,
     /// Receives the number of bytes written, and cancels the build by returning false.
@@ -37,13 +39,16 @@ pub(super) struct NewDisk<'a> {
 impl NewDisk<'_> {
     /// Checks the data of a snapshot, and writes the table. Without known checksums, the first attach starts one. It blocks.
     pub(super) fn add_checksums(&self, node: &Arc<Node>, source: &Source) -> Result<(), VolumeError> {
-        let Self { pool, path, size, table_end, progress } = *self;
+        let Self { pool, path, size, placeholders, table_end, progress } = *self;
         let failed = |error: io::Error| VolumeError::Write { path: path.to_owned(), error };
         let table = table_end.map(|end| NewTable::plan(path, size, Some(end))).transpose().map_err(failed)?;
         if let Source::Snapshot { disk: part, .. } | Source::RemoteSnapshot { disk: part, .. } = source {
-            let Some(checksums) = SnapshotChecksums::of(node, part)? else { return Ok(()) };
+            let Some(checksums) = SnapshotChecksums::of(node, part)? else {
+                return Ok(require_no_placeholders(placeholders)?);
+            };
             let is_shared = matches!(source, Source::Snapshot { .. }) && pool.shares_blocks_with(part)?;
-            return Ok(checksums.apply(&FilledDisk { path, size, is_shared, is_wanted: &|| progress(size) }, table)?);
+            let disk = FilledDisk { path, size, placeholders, is_shared, is_wanted: &|| progress(size) };
+            return Ok(checksums.apply(&disk, table)?);
         }
         let Some(table) = table else { return Ok(()) };
         let usage = pool.usage()?;

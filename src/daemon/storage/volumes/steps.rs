@@ -12,7 +12,7 @@ use shimai_control::Verb;
 use shimai_control::status::PeerStatus;
 use shimai_engine::has_abandoned_requests;
 use shimai_engine::memory::MULTI_COPY_SLOTS;
-use shimai_engine::offline::{MetadataLocation, create_initial_md, read_stopped_disk};
+use shimai_engine::offline::{MetadataLocation, create_initial_md, is_medium_error, read_stopped_disk};
 use shimai_io::clock;
 use shimai_io::task::spawn_blocking;
 use shimai_io::watched::Watched;
@@ -32,7 +32,7 @@ use crate::resources::running::RunningResource;
 use crate::settings;
 use crate::storage::node::Node;
 use crate::storage::pools::{
-    Contents, HungPool, PoolStorage, RESPONSE_TIMEOUT, adopted_disk_bytes, disk_bytes, extended_bytes,
+    Contents, HungPool, PoolError, PoolStorage, RESPONSE_TIMEOUT, adopted_disk_bytes, disk_bytes, extended_bytes,
 };
 use crate::storage::snapshots;
 
@@ -191,6 +191,7 @@ pub(super) async fn require_responsive_pool(
 }
 
 /// What a new disk is to hold, and the operation that wants it.
+#[derive(Clone)]
 struct NewContents {
     operation: u64,
     source: Source,
@@ -215,8 +216,32 @@ async fn build(
     disk: Disk,
     new: NewContents,
 ) -> Result<String, VolumeError> {
+    source_check::heal_source(task, state, &new.source).await?;
+    let built = build_once(task, state, disk.clone(), new.clone()).await;
+    if let Source::Snapshot { disk: part, bytes } = &new.source
+        && let Err(VolumeError::Pool(PoolError::Io { path, source: error, .. })) = &built
+        && path == Path::new(&part.path)
+        && is_medium_error(error)
+    {
+        // A download gets each block from any part that can read it, including this node's.
+        tracing::warn!(
+            resource = task.name,
+            "cannot read the snapshot in {}: {error}; reading it from all nodes",
+            part.path
+        );
+        let source = Source::RemoteSnapshot { disk: part.clone(), bytes: *bytes };
+        return build_once(task, state, disk, NewContents { source, ..new }).await;
+    }
+    built
+}
+
+async fn build_once(
+    task: &VolumeTask,
+    state: &Arc<ClusterState>,
+    disk: Disk,
+    new: NewContents,
+) -> Result<String, VolumeError> {
     let NewContents { operation, source, size, generation } = new;
-    source_check::heal_source(task, state, &source).await?;
     let (node, name, states) = (Arc::clone(&task.node), task.name.clone(), task.manager()?.consensus().state());
     let is_multi_copy = state.catalog().volumes.get(&name).is_some_and(Volume::will_be_multi_copy);
     let slots = if is_multi_copy { MULTI_COPY_SLOTS } else { 1 };
@@ -246,12 +271,10 @@ async fn build(
         let generation = (source != Source::Peer).then_some(generation);
         let mut prepare = |path: &Path| -> Result<(), VolumeError> {
             crash_point("build:allocated");
-            if let Some(download) = download.take() {
-                download.write_to(pool, path, &progress)?;
-            }
+            let placeholders = &download.take().map_or(Ok(Vec::new()), |it| it.write_to(pool, path, &progress))?;
             pool.zero_rest(path, contents, total..size, &progress)?;
             let table_end = Some(create_initial_md(path, size, generation, slots)?).filter(|_| has_table);
-            NewDisk { pool, path, size, table_end, progress: &progress }.add_checksums(&node, &source)?;
+            NewDisk { pool, path, size, placeholders, table_end, progress: &progress }.add_checksums(&node, &source)?;
             crash_point("build:prepared");
             Ok(())
         };
