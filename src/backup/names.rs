@@ -49,8 +49,6 @@ pub(super) enum FileKind {
     Ended,
     /// Shows that the backup with this tag is based on one without a tag. Release 0.3.0 deletes no backup with such a file.
     ContinuedBy(Tag),
-    /// Shows that the restore with this random number is reading the backup, so that the retention keeps its chain.
-    Restoring(u32),
     /// Shows that the backup was deleted, and stays only for those that are based on it.
     Deleted,
 }
@@ -73,7 +71,6 @@ impl BackupId {
             FileKind::Volume(volume, ending) => format!("volume-{volume}{tag}.{ending}"),
             FileKind::Begun => format!("begun{tag}"),
             FileKind::Ended => format!("ended{tag}"),
-            FileKind::Restoring(random) => format!("restoring-{random}{tag}"),
             FileKind::Deleted => format!("deleted{tag}"),
             FileKind::ContinuedBy(next) => format!("continued-by.{next}"),
         }
@@ -88,6 +85,30 @@ impl fmt::Display for BackupId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&directory_name(self.number))?;
         self.tag.map_or(Ok(()), |tag| write!(f, ".{tag}"))
+    }
+}
+
+/// The name of the file that shows that a restore is reading a backup, so that the retention keeps its chain.
+///
+/// The file is beside the backup's directory, because release 0.3.0 deletes no directory that has an unknown file.
+#[derive(Clone, Copy)]
+pub(super) struct RestoreMarker {
+    pub(super) backup: BackupId,
+    /// Distinguishes two restores of one backup.
+    pub(super) random: u32,
+}
+
+impl RestoreMarker {
+    pub(super) fn parse(name: &str) -> Option<Self> {
+        let (backup, random) = name.strip_prefix("restoring-")?.split_once('-')?;
+        Some(Self { backup: BackupId::parse(backup)?, random: random.parse().ok()? })
+            .filter(|it| it.to_string() == name)
+    }
+}
+
+impl fmt::Display for RestoreMarker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "restoring-{}-{}", self.backup, self.random)
     }
 }
 
@@ -109,9 +130,6 @@ pub(super) fn parse_file_name(name: &str) -> Option<(Option<Tag>, FileKind)> {
         ("ended", tag @ Some(_)) => (tag, FileKind::Ended),
         ("deleted", tag @ Some(_)) => (tag, FileKind::Deleted),
         ("continued-by", Some(next)) => (None, FileKind::ContinuedBy(next)),
-        (stem, tag) if stem.starts_with("restoring-") => {
-            (tag, FileKind::Restoring(stem.split_once('-')?.1.parse().ok()?))
-        }
         (stem, tag) => {
             let ending = [PLAIN, ENCRYPTED, HEADER].into_iter().find(|it| name.ends_with(it))?;
             (tag, FileKind::Volume(stem.strip_prefix("volume-")?.parse().ok()?, ending))

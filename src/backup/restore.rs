@@ -22,7 +22,7 @@ use super::directory::BackupDirectory;
 use super::encryption::Identities;
 use super::header::Header;
 use super::inventory::check_latest_is_unambiguous;
-use super::names::BackupId;
+use super::names::{BackupId, RestoreMarker};
 use super::pipeline::Pipeline;
 use super::qcow2::CLUSTER_BYTES;
 use super::{Location, Output};
@@ -45,8 +45,8 @@ pub type RestorePermit = Permit<ReplacedData>;
 pub struct OpenBackup {
     directory: BackupDirectory,
     id: BackupId,
-    /// The number of the marker that keeps `--keep` from deleting the backup.
-    marker: Option<u32>,
+    /// The marker that keeps `--keep` from deleting the backup.
+    marker: Option<RestoreMarker>,
     /// The size of all images.
     stored_bytes: u64,
     pub summary: BackupSummary,
@@ -99,9 +99,9 @@ impl OpenBackup {
 
     /// Keeps `--keep` from deleting the backup until this value is dropped. A read-only location causes only a warning.
     fn mark_in_use(&mut self, warn: &dyn Fn(&str)) -> Result<()> {
-        let random = random_u64()? as u32;
-        match self.directory.store.mark_restoring(self.id, random) {
-            Ok(()) => self.marker = Some(random),
+        let marker = RestoreMarker { backup: self.id, random: random_u64()? as u32 };
+        match self.directory.store.mark_restoring(marker) {
+            Ok(()) => self.marker = Some(marker),
             Err(error) => warn(&format!(
                 "WARNING: cannot mark the backup as in use, so stop any backups with --keep to its location until the restore ends: {error}"
             )),
@@ -145,9 +145,9 @@ impl OpenBackup {
 
 impl Drop for OpenBackup {
     fn drop(&mut self) {
-        if let Some(random) = self.marker {
+        if let Some(marker) = self.marker {
             // A marker that stays expires.
-            let _ = self.directory.store.unmark_restoring(self.id, random);
+            let _ = self.directory.store.unmark_restoring(marker);
         }
     }
 }

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::Location;
 use crate::inventory::{Inventory, check_latest_is_unambiguous};
-use crate::names::{FileKind, PLAIN, directory_name};
+use crate::names::{FileKind, PLAIN, RestoreMarker, directory_name};
 use crate::origin::Origin;
 use crate::qcow2::{CLUSTER_BYTES, ImageLabel, Writer};
 
@@ -186,10 +186,21 @@ fn foreign_file_keeps_only_its_own_chain_and_the_index_of_a_file_server_keeps_no
 
 #[test]
 fn chain_in_a_directory_stays_while_a_restore_has_marked_it() {
-    let (own, id) = (identity("lab", Some(1), &[]), BackupId::untagged(2));
+    let (own, marker) = (identity("lab", Some(1), &[]), RestoreMarker { backup: BackupId::untagged(2), random: 7 });
     let backups = Backups::new(&vec![(2, Some(Origin::new(1, &own))); 3]);
-    backups.dir.store.mark_restoring(id, 7).unwrap();
+    backups.dir.store.mark_restoring(marker).unwrap();
     assert_eq!(backups.keep(1, &own, &[]), [1, 2, 5, 6]);
-    backups.dir.store.unmark_restoring(id, 7).unwrap();
+    backups.dir.store.unmark_restoring(marker).unwrap();
     assert_eq!(backups.keep(1, &own, &[]), [5, 6]);
+}
+
+#[test]
+fn marker_of_a_killed_restore_is_outside_its_backup_and_is_deleted_with_it() {
+    let own = identity("lab", Some(1), &[]);
+    let backups = Backups::new(&vec![(1, Some(Origin::new(1, &own))); 2]);
+    backups.dir.store.mark_restoring(RestoreMarker { backup: BackupId::untagged(1), random: 7 }).unwrap();
+    let marker = backups.temporary.path().join("restoring-000001-7");
+    File::open(&marker).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    assert_eq!(backups.keep(1, &own, &[]), [2]);
+    assert!(!marker.exists());
 }

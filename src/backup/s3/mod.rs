@@ -38,7 +38,7 @@ use self::spool::Spool;
 pub(super) use self::trial::trial;
 use super::Location;
 use super::failure::FailedRequest;
-use super::names::{BackupId, FileKind, backup_number, directory_name, parse_file_name};
+use super::names::{BackupId, FileKind, RestoreMarker, backup_number, directory_name, parse_file_name};
 use super::store::{Attempt, ChainLimits, Contents, Expiry, Input, NewBackup, Store};
 
 /// The number of killed writers that one backup cleans up after. A write-once bucket keeps listing them.
@@ -108,6 +108,8 @@ impl Store for S3Store {
                 && let Some(number) = backup_number(directory)
             {
                 contents.add(number, name, file);
+            } else if let Some(marker) = RestoreMarker::parse(&path) {
+                contents.restores.push((marker, file));
             }
         }
         Ok(contents)
@@ -157,12 +159,12 @@ impl Store for S3Store {
         Ok(self.client.put(&self.key(&backup.path(FileKind::Deleted)), false, Vec::new())?)
     }
 
-    fn mark_restoring(&self, backup: BackupId, random: u32) -> io::Result<()> {
-        Ok(self.client.put_marker(&self.key(&backup.path(FileKind::Restoring(random))))?)
+    fn mark_restoring(&self, marker: RestoreMarker) -> io::Result<()> {
+        Ok(self.client.put_marker(&self.key(&marker.to_string()))?)
     }
 
-    fn unmark_restoring(&self, backup: BackupId, random: u32) -> io::Result<()> {
-        Ok(self.client.delete(&self.key(&backup.path(FileKind::Restoring(random))))?)
+    fn unmark_restoring(&self, marker: RestoreMarker) -> io::Result<()> {
+        Ok(self.client.delete(&self.key(&marker.to_string()))?)
     }
 
     fn delete(&self, backup: &Permit<BackupId>, contents: &Contents) -> Result<()> {
@@ -175,6 +177,7 @@ impl Store for S3Store {
             // A key may lack the permission, which each backup reports.
             let _ = self.abort_uploads(id);
         }
+        self.unmark_all_restores(id, contents);
         Ok(contents.kinds(id).try_for_each(|kind| self.client.delete(&self.key(&id.path(kind))))?)
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crc32c::crc32c_append;
 
-use crate::names::{BackupId, ENCRYPTED, FileKind, parse_file_name};
+use crate::names::{BackupId, ENCRYPTED, FileKind, RestoreMarker, parse_file_name};
 
 /// What a listing says about one file.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +23,8 @@ pub(crate) struct Contents {
     files: BTreeMap<BackupId, BTreeMap<FileKind, StoredFile>>,
     /// The numbers whose directories have other files too.
     pub(crate) with_foreign_files: BTreeSet<u32>,
+    /// The markers of running and killed restores.
+    pub(crate) restores: Vec<(RestoreMarker, StoredFile)>,
 }
 
 impl Contents {
@@ -79,8 +81,7 @@ impl Contents {
     }
 
     pub(crate) fn is_being_restored(&self, id: BackupId) -> bool {
-        let mut files = self.files.get(&id).into_iter().flatten();
-        files.any(|(kind, file)| matches!(kind, FileKind::Restoring(_)) && !file.is_old)
+        self.restores.iter().any(|(marker, file)| marker.backup == id && !file.is_old)
     }
 
     pub(crate) fn kinds(&self, id: BackupId) -> impl Iterator<Item = FileKind> {

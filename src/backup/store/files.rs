@@ -13,7 +13,7 @@ use shimai_model::ids::CheckpointId;
 
 use super::{ABANDONED_SECONDS, Attempt, Contents, Input, NewBackup, Store, StoredFile};
 use crate::activity;
-use crate::names::{BackupId, FileKind, backup_number, directory_name, parse_file_name};
+use crate::names::{BackupId, FileKind, RestoreMarker, backup_number, directory_name, parse_file_name};
 
 /// The file that names the checkpoint of the last attempt, which a killed backup has not deleted.
 const LAST_BEGUN: &str = "last-begun";
@@ -71,14 +71,20 @@ impl Store for FileStore {
     fn contents(&self) -> io::Result<Contents> {
         let mut contents = Contents::default();
         let old_before = clock::time_of_day().as_secs().saturating_sub(ABANDONED_SECONDS);
-        for number in self.list("")?.iter().filter_map(|name| backup_number(name)) {
+        let describe = |path: PathBuf| {
+            let metadata = path.metadata().ok();
+            let is_old = metadata.as_ref().is_some_and(|it| it.mtime().unsigned_abs() < old_before);
+            StoredFile { bytes: metadata.map(|it| it.len()), is_old, ..StoredFile::default() }
+        };
+        let names = self.list("")?;
+        for name in &names {
+            contents.restores.extend(RestoreMarker::parse(name).map(|it| (it, describe(self.root.join(name)))));
+        }
+        for number in names.iter().filter_map(|name| backup_number(name)) {
             let directory = directory_name(number);
             // Reading the backup reports these errors. They must not hide the other backups.
             for name in self.list(&directory).unwrap_or_default() {
-                let metadata = self.root.join(&directory).join(&name).metadata().ok();
-                let is_old = metadata.as_ref().is_some_and(|it| it.mtime().unsigned_abs() < old_before);
-                let bytes = metadata.map(|it| it.len());
-                contents.add(number, &name, StoredFile { bytes, is_old, ..StoredFile::default() });
+                contents.add(number, &name, describe(self.root.join(&directory).join(&name)));
             }
             contents.reserve(number);
             activity::record();
@@ -116,16 +122,17 @@ impl Store for FileStore {
         Ok(Box::new(PartialBackup { store: self, id, file: None, written: 0 }))
     }
 
-    fn mark_restoring(&self, backup: BackupId, random: u32) -> io::Result<()> {
-        open_private(&self.root.join(backup.path(FileKind::Restoring(random)))).map(drop)
+    fn mark_restoring(&self, marker: RestoreMarker) -> io::Result<()> {
+        open_private(&self.root.join(marker.to_string())).map(drop)
     }
 
-    fn unmark_restoring(&self, backup: BackupId, random: u32) -> io::Result<()> {
-        fs::remove_file(self.root.join(backup.path(FileKind::Restoring(random))))
+    fn unmark_restoring(&self, marker: RestoreMarker) -> io::Result<()> {
+        fs::remove_file(self.root.join(marker.to_string()))
     }
 
     fn delete(&self, backup: &Permit<BackupId>, contents: &Contents) -> Result<()> {
         let (id, directory) = (*backup.target(), &directory_name(backup.target().number));
+        self.unmark_all_restores(id, contents);
         // In the copy of a bucket, backups can share a directory.
         if self.checked_files(directory)?.iter().filter_map(|name| parse_file_name(name)).any(|it| it.0 != id.tag) {
             return Ok(contents.kinds(id).try_for_each(|kind| fs::remove_file(self.root.join(id.path(kind))))?);

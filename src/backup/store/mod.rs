@@ -10,7 +10,7 @@ use shimai_model::destruction::Permit;
 use shimai_model::ids::CheckpointId;
 
 pub(super) use self::contents::{Contents, StoredFile};
-use super::names::{BackupId, FileKind};
+use super::names::{BackupId, FileKind, RestoreMarker};
 use super::{Location, s3};
 
 /// A backup or a restore that began this long ago is presumed dead. If it is not, it may fail.
@@ -75,10 +75,18 @@ pub(super) trait Store {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Writes a file [`FileKind::Restoring`] of a backup.
-    fn mark_restoring(&self, backup: BackupId, random: u32) -> io::Result<()>;
+    /// Writes the marker of a restore.
+    fn mark_restoring(&self, marker: RestoreMarker) -> io::Result<()>;
 
-    fn unmark_restoring(&self, backup: BackupId, random: u32) -> io::Result<()>;
+    fn unmark_restoring(&self, marker: RestoreMarker) -> io::Result<()>;
+
+    /// Removes the restore markers of a backup that is being deleted.
+    fn unmark_all_restores(&self, backup: BackupId, contents: &Contents) {
+        for (marker, _) in contents.restores.iter().filter(|it| it.0.backup == backup) {
+            // A marker without its backup has no effect.
+            let _ = self.unmark_restoring(*marker);
+        }
+    }
 
     /// Deletes a backup, or the remains of one.
     fn delete(&self, backup: &Permit<BackupId>, contents: &Contents) -> Result<()>;
