@@ -22,10 +22,23 @@ pub(super) fn take_with_room(to: &Destination<'_>, take: &dyn Fn() -> Result<Wri
     let taken = take();
     let Some(keep) = to.keep.filter(|_| taken.as_ref().is_err_and(is_out_of_space)) else { return taken };
     // If this fails too, the lack of space is the error to report.
-    let Ok(Some(deleted @ 1..)) = make_room(to, keep) else { return taken };
+    let Ok(Some(deleted @ 1..)) = make_room(to, keep) else { return taken.map_err(|error| name_restores(to, error)) };
     let name = &to.identity.description.name;
     (to.report)(Output::Summary(format!("{name}: old backups deleted: {deleted}")));
     take()
+}
+
+/// Adds the markers of restores to the error of a full location, because an interrupted restore keeps its chain for a day.
+fn name_restores(to: &Destination<'_>, error: anyhow::Error) -> anyhow::Error {
+    let contents = to.directory.known_contents().unwrap_or_default();
+    let valid = contents.restores.iter().filter(|(marker, file)| !file.is_old && contents.is_finished(marker.backup));
+    let files = Vec::from_iter(valid.map(|it| to.directory.location.join(&it.0.to_string()).to_string())).join(" ");
+    if files.is_empty() {
+        return error;
+    }
+    error.context(format!(
+        "the location is full, and --keep spares the backups of a restore for up to a day; if no restore is running, delete {files}"
+    ))
 }
 
 /// Applies `--keep` to the existing backups, and returns how many it has deleted.

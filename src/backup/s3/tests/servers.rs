@@ -248,3 +248,16 @@ fn full_bucket_gets_room_only_from_backups_beyond_keep() {
         assert_eq!(lab.restore(None).unwrap(), latest);
     }
 }
+
+#[test]
+fn error_of_a_full_bucket_names_the_marker_of_a_restore() {
+    let lab = Lab { keep: Some(1), ..Lab::default().back_up(1) };
+    let mut backup = lab.open(None).unwrap();
+    backup.permit_for_new_volume(&|warning| panic!("{warning}")).unwrap();
+    let server = lab.clone().back_up(1);
+    let transport: Transport = Box::new(move |request| {
+        Ok(if request.method() == "PUT" { refusal(507, "Full") } else { server.state().bucket.serve(&request) })
+    });
+    assert!(lab.back_up_to(&lab.directory(transport)).is_err());
+    lab.assert_said("if no restore is running, delete s3://vault/data/restoring-000001.");
+}
