@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, anyhow, ensure};
 use nix::fcntl::{Flock, FlockArg, PosixFadviseAdvice, posix_fadvise};
 use shimai_io::clock;
+use shimai_io::random::random_u64;
 use shimai_model::destruction::Permit;
 use shimai_model::ids::CheckpointId;
 
@@ -19,6 +20,8 @@ use crate::names::{BackupId, FileKind, RestoreMarker, backup_number, directory_n
 const LAST_BEGUN: &str = "last-begun";
 /// The directory of the backup that is being written or deleted.
 const PARTIAL: &str = "partial";
+/// The prefix of a former [`PARTIAL`] in which a deleted file is still open. A random number follows it.
+const STILL_OPEN: &str = "deleted-but-open-";
 /// The indexes that a Synology NAS, macOS and Windows add to a directory. They are deleted with it.
 const INDEX_FILES: [&str; 4] = ["@eaDir", ".DS_Store", "._.DS_Store", "Thumbs.db"];
 /// The writeback starts after this much data, so that the disk works while the volume is read.
@@ -38,16 +41,28 @@ impl FileStore {
 
     fn checked_files(&self, directory: &str) -> Result<Vec<String>> {
         let names = self.list(directory)?;
-        let is_known = |name: &String| parse_file_name(name).is_some() || INDEX_FILES.contains(&name.as_str());
+        let is_known = |name: &String| {
+            parse_file_name(name).is_some() || INDEX_FILES.contains(&name.as_str()) || is_deleted_file(name)
+        };
         let is_own = !self.root.join(directory).is_symlink() && names.iter().all(is_known);
         ensure!(is_own, "it has files that are not part of a backup; move them elsewhere");
         Ok(names)
     }
 
-    fn remove_partial(&self) -> Result<()> {
-        let partial = self.root.join(PARTIAL);
+    /// Frees the name [`PARTIAL`], which the next backup needs, even while another program has one of its files open.
+    fn clear_partial(&self) -> Result<()> {
+        let removed = self.remove_partial(PARTIAL);
+        if removed.is_err() && self.checked_files(PARTIAL).is_ok_and(|all| all.iter().any(|it| is_deleted_file(it))) {
+            let name = format!("{STILL_OPEN}{}", random_u64()?);
+            return Ok(fs::rename(self.root.join(PARTIAL), self.root.join(name))?);
+        }
+        removed
+    }
+
+    fn remove_partial(&self, directory: &str) -> Result<()> {
+        let partial = self.root.join(directory);
         if partial.try_exists()? {
-            for name in self.checked_files(PARTIAL)? {
+            for name in self.checked_files(directory)? {
                 let path = partial.join(&name);
                 if INDEX_FILES.contains(&name.as_str()) && path.is_dir() {
                     fs::remove_dir_all(path)?;
@@ -105,7 +120,11 @@ impl Store for FileStore {
         let lock = Flock::lock(open_private(&self.root.join("lock"))?, FlockArg::LockExclusiveNonblock);
         self.lock =
             Some(lock.map_err(|(_, errno)| anyhow!("another backup is being written to this directory ({errno})"))?);
-        self.remove_partial().context(PARTIAL)
+        for name in self.list("")?.iter().filter(|name| name.starts_with(STILL_OPEN)) {
+            // The next backup tries again.
+            let _ = self.remove_partial(name);
+        }
+        self.clear_partial().context(PARTIAL)
     }
 
     fn abandoned_checkpoints(&self, _contents: &Contents) -> Vec<CheckpointId> {
@@ -140,7 +159,7 @@ impl Store for FileStore {
         // The next backup removes this name if the deletion is interrupted.
         fs::rename(self.root.join(directory), self.root.join(PARTIAL))?;
         File::open(&self.root)?.sync_all()?;
-        self.remove_partial()
+        self.clear_partial()
     }
 }
 
@@ -195,8 +214,14 @@ impl Drop for PartialBackup<'_> {
         // NFS would keep an open file under another name.
         self.file = None;
         // The next backup tries again.
-        let _ = self.store.remove_partial();
+        let _ = self.store.clear_partial();
     }
+}
+
+/// Whether this is the name under which NFS or FUSE keeps a deleted file until it is closed.
+fn is_deleted_file(name: &str) -> bool {
+    let number = name.strip_prefix(".nfs").or_else(|| name.strip_prefix(".fuse_hidden"));
+    number.is_some_and(|it| u128::from_str_radix(it, 16).is_ok())
 }
 
 /// Starts the writeback of a file's dirty pages and drops its clean ones, if the file system takes the advice.
@@ -221,10 +246,32 @@ mod tests {
         for name in ["volume-0.qcow2", "volume-1.qcow2.age", "notes"] {
             fs::write(partial.join(name), "data").unwrap();
         }
-        assert!(store.remove_partial().is_err());
+        assert!(store.clear_partial().is_err());
         assert_eq!(fs::read_dir(&partial).unwrap().count(), 3);
         fs::remove_file(partial.join("notes")).unwrap();
-        store.remove_partial().unwrap();
+        store.clear_partial().unwrap();
         assert!(!partial.exists());
+    }
+
+    #[test]
+    fn deleted_file_that_is_still_open_blocks_no_backup_and_is_removed_later() {
+        for name in [".nfs00000000000a1b2c00000001", ".fuse_hidden0000000400000001"] {
+            let root = tempfile::tempdir().unwrap();
+            let names_after_lock = || {
+                let mut store = FileStore::new(root.path().into());
+                store.lock().unwrap();
+                Vec::from_iter(store.list("").unwrap().into_iter().filter(|it| it != "lock"))
+            };
+            // Like an open file on NFS, a directory cannot be unlinked.
+            fs::create_dir_all(root.path().join(PARTIAL).join(name)).unwrap();
+            let left = names_after_lock();
+            assert!(matches!(&left[..], [only] if only.starts_with(STILL_OPEN)), "{left:?}");
+            assert_eq!(names_after_lock(), left);
+            // A client that crashes leaves an ordinary file.
+            let file = root.path().join(&left[0]).join(name);
+            fs::remove_dir(&file).unwrap();
+            fs::write(&file, "data").unwrap();
+            assert!(names_after_lock().is_empty());
+        }
     }
 }
