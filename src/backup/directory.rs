@@ -23,6 +23,8 @@ pub(super) struct BackupDirectory {
     pub(super) location: Location,
     pub(super) store: Box<dyn Store>,
     identities: Identities,
+    /// Whether this is a restore without a key, which can read only the decrypted copy of an encrypted image.
+    needs_plain_files: bool,
     /// The last listing.
     contents: RefCell<Option<Rc<Contents>>>,
     /// The headers that were read, by backup and volume, with the fingerprint of the backup. Each costs a request to S3.
@@ -51,14 +53,16 @@ impl BackupDirectory {
             store,
             location,
             identities: Identities::default(),
+            needs_plain_files: false,
             contents: RefCell::default(),
             headers: RefCell::default(),
         }
     }
 
-    /// Sets the secret keys. The headers of encrypted images then come from the images.
+    /// Sets the secret keys of a restore. The headers of encrypted images then come from the images.
     pub(super) fn set_identities(&mut self, identities: Identities) {
         self.headers.get_mut().retain(|_, header| header.encryption.is_none());
+        self.needs_plain_files = identities.is_empty();
         self.identities = identities;
     }
 
@@ -265,10 +269,17 @@ impl BackupDirectory {
         (checksum == encryption.checksum).then_some(()).context("its checksum is wrong").context(place)
     }
 
-    /// The file of an image: the plain one, unless there is only an encrypted one.
+    /// The file of an image: the one that the backup has written, unless only a decrypted copy of it can be read.
     pub(super) fn image_kind(&self, id: BackupId, volume: u16) -> Result<FileKind> {
-        let (contents, kinds) = (self.contents()?, [PLAIN, ENCRYPTED].map(|it| FileKind::Volume(volume, it)));
-        Ok(kinds.into_iter().find(|it| contents.file(id, *it).is_some()).unwrap_or(kinds[0]))
+        let contents = self.contents()?;
+        let has = |ending| contents.file(id, FileKind::Volume(volume, ending)).is_some();
+        let is_encrypted = match (has(PLAIN), has(ENCRYPTED)) {
+            (true, true) => !self.identities.is_empty() || has(HEADER) && !self.needs_plain_files,
+            // An error will name the missing file. A backup is encrypted like the one that is based on it.
+            (false, false) => has(HEADER) || contents.with_number(id.number + 1).any(|it| contents.is_encrypted(it)),
+            (_, has_encrypted) => has_encrypted,
+        };
+        Ok(FileKind::Volume(volume, if is_encrypted { ENCRYPTED } else { PLAIN }))
     }
 
     fn plain_text(&self, id: BackupId, kind: FileKind) -> Result<Box<dyn Input>> {

@@ -216,6 +216,19 @@ fn encrypted_chain_is_restored_by_shimai_and_by_the_commands_of_the_guide() {
     run(tool("sh").args(["-ec", script.unwrap()]).current_dir(&s3.dir));
     assert!(fs::read(s3.dir.join("data.raw")).unwrap() == expected);
 
+    // The decrypted files serve a restore without a key, and hide neither a wrong key nor damage.
+    let (dry_run, check) = (format!("restore -d {RESOURCE} data"), "backups --check data");
+    assert_prints(s3.shimai(node, &dry_run), "is intact");
+    assert_fails(s3.shimai(node, &format!("{dry_run} --identity other.key")), "not encrypted to a key");
+    for (damage, error) in [
+        ("truncate -s 1M data/000001/*.age", ".qcow2.age: it is truncated"),
+        ("rm data/000001/*.age data/000001/*.qcow2", ".qcow2.age: No such file"),
+        ("rm -r data/000001", ".qcow2.age: No such file"),
+    ] {
+        run(tool("sh").args(["-ec", damage]).current_dir(&s3.dir));
+        assert_fails(s3.shimai(node, check), error);
+    }
+
     // The retention finds damage without a secret key.
     let to_directory = || s3.shimai(node, &format!("backup {RESOURCE} vault --keep 2 --encrypt-to other.pub"));
     assert_prints(to_directory(), "000003: full");
