@@ -356,7 +356,7 @@ impl<S: Environment> Member<S> {
             Action::Confirm(round) => self.drive_raft(sim, |raft, now, out| raft.confirm(round, now, out)),
             Action::Renew(renewal) => self.send_to_leader(sim, event(Event::Renewal(renewal)), 0),
             Action::Answer { node, answer } => {
-                if let Some(start) = self.renewing.remove(&node) {
+                if let Some(start) = self.renewing.get(&node).copied() {
                     self.send_to_node(sim, &node, ControlMessage::Reply(start, Box::new(Event::Renewed(answer))));
                 }
             }

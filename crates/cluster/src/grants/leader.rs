@@ -118,9 +118,9 @@ pub struct Leader {
 struct TermState {
     leader: LeaderId,
     since: Instant,
-    /// The running confirmation round: its number, its start, and the renewals that it will answer.
-    round: Option<(u64, Instant, BTreeMap<String, Renewal>)>,
-    /// The latest renewal of each node that arrived after the running round started.
+    /// The running confirmation rounds, oldest first.
+    rounds: Vec<ConfirmationRound>,
+    /// The latest renewal of each node that arrived after the newest round started.
     waiting: BTreeMap<String, Renewal>,
     /// By resource: which epoch was renewed last, and when that was answered.
     last_renewed: BTreeMap<String, (u64, Instant)>,
@@ -129,6 +129,14 @@ struct TermState {
     /// By resource: the epoch of the grant whose successor is proposed but undecided.
     proposed: BTreeMap<String, u64>,
     forced: BTreeMap<String, PendingForce>,
+}
+
+#[derive(Clone, Debug)]
+struct ConfirmationRound {
+    number: u64,
+    since: Instant,
+    /// The renewals that arrived before its start, by node. A later round answers them too.
+    renewals: BTreeMap<String, Renewal>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -218,8 +226,8 @@ impl Leader {
             return self.reply_to_renewal(now, state, &renewal, actions);
         }
         term.waiting.insert(renewal.node.clone(), renewal);
-        // Abandon a round that hangs. The next one answers its renewals.
-        if term.round.as_ref().is_none_or(|(_, since, _)| now.since(*since) >= interval) {
+        // Do not wait for a round that may hang. It stays valid, because every round may be that slow.
+        if term.rounds.last().is_none_or(|round| now.since(round.since) >= interval) {
             self.begin_round(now, actions);
         }
     }
@@ -227,15 +235,20 @@ impl Leader {
     fn begin_round(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let Some(term) = &mut self.term else { return };
         self.round_count += 1;
-        let mut renewals = term.round.take().map(|(_, _, renewals)| renewals).unwrap_or_default();
-        renewals.append(&mut term.waiting);
-        term.round = Some((self.round_count, now, renewals));
+        // The leases that an older round would renew have expired already.
+        term.rounds.retain(|round| now.since(round.since) < self.timing.lease());
+        let renewals = std::mem::take(&mut term.waiting);
+        term.rounds.push(ConfirmationRound { number: self.round_count, since: now, renewals });
         actions.push(Action::Confirm { round: self.round_count });
     }
 
     fn on_confirmed(&mut self, now: Instant, state: &ClusterState, round: u64, actions: &mut Vec<Action>) {
         let Some(term) = &mut self.term else { return };
-        let Some((_, _, renewals)) = term.round.take_if(|(number, _, _)| *number == round) else { return };
+        let Some(position) = term.rounds.iter().position(|it| it.number == round) else { return };
+        let mut renewals = BTreeMap::new();
+        for confirmed in term.rounds.drain(..=position) {
+            renewals.extend(confirmed.renewals);
+        }
         if !term.waiting.is_empty() {
             self.begin_round(now, actions);
         }
@@ -245,7 +258,7 @@ impl Leader {
     fn on_unconfirmed(&mut self, round: u64) {
         if let Some(term) = &mut self.term {
             // Its renewals get no reply. The next renewal starts a new round.
-            term.round.take_if(|(number, _, _)| *number == round);
+            term.rounds.retain(|it| it.number != round);
         }
     }
 
@@ -347,7 +360,7 @@ impl TermState {
         Self {
             leader,
             since,
-            round: None,
+            rounds: Vec::new(),
             waiting: BTreeMap::new(),
             last_renewed: BTreeMap::new(),
             unacknowledged: BTreeMap::new(),

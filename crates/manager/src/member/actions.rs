@@ -1,5 +1,7 @@
 //! Starts the controller's actions: log entries, calls to other members, and requests to replicas.
 
+use std::collections::VecDeque;
+
 use tokio::sync::oneshot;
 
 use super::RequestRefusal;
@@ -93,7 +95,7 @@ impl MemberTask {
     }
 
     fn confirm(&self, round: u64) {
-        let (consensus, events, timeout) = (self.consensus.clone(), self.lease_events.clone(), self.timing.renewal());
+        let (consensus, events, timeout) = (self.consensus.clone(), self.lease_events.clone(), self.timing.lease() / 2);
         self.consensus.runtime().spawn(boxed(async move {
             let is_confirmed = consensus.confirm(timeout).await.is_ok();
             let _ = events.send(controller::Event::Confirmed { round, is_confirmed });
@@ -135,7 +137,7 @@ impl MemberTask {
     fn reply_to_holder(&mut self, node: &str, reply: grants::RenewalReply) {
         if node == self.node {
             self.queue_lease_event(controller::Event::Renewed(reply));
-        } else if let Some(call) = self.renewing.remove(node) {
+        } else if let Some(call) = self.renewing.get_mut(node).and_then(VecDeque::pop_front) {
             call.answer(message::encode(&reply));
         }
     }

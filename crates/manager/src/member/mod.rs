@@ -69,6 +69,9 @@ const RESULTS_IN_FLIGHT_MAX: usize = 4;
 /// per event would make the failover of many volumes quadratic. The limit bounds the delay of timers.
 const QUEUED_EVENTS_MAX: usize = 16;
 
+/// The pending renewal calls of one holder: two in overlapping confirmation rounds, and one that waits for the next round.
+const RENEWAL_CALLS_MAX: usize = 3;
+
 /// The result of a background task.
 #[derive(Debug)]
 enum TaskEvent {
@@ -173,8 +176,8 @@ pub(super) struct MemberTask {
     revision: Option<u64>,
     /// Until when this node may keep running, based on its last contact with a majority.
     quorate_until: Instant,
-    /// The pending lease renewal calls, by holder.
-    renewing: BTreeMap<String, MemberCall>,
+    /// The pending lease renewal calls, by holder, newest first. A reply names its renewal, so any of them can carry it.
+    renewing: BTreeMap<String, VecDeque<MemberCall>>,
     timing: LeaseTiming,
     has_quorum: bool,
     unfencing: unfence::Unfencing,
@@ -465,7 +468,9 @@ impl MemberTask {
         match message::decode::<Renewal>(&call.body) {
             Ok(renewal) if self.consensus.renewal_blocks_failover(&renewal) => {}
             Ok(renewal) => {
-                self.renewing.insert(renewal.node.clone(), call);
+                let calls = self.renewing.entry(renewal.node.clone()).or_default();
+                calls.push_front(call);
+                calls.truncate(RENEWAL_CALLS_MAX);
                 self.notify_controller(controller::Event::Renewal(renewal));
             }
             Err(why) => call.refuse(why.to_string()),

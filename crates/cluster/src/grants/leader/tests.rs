@@ -130,6 +130,21 @@ fn an_answer_needs_a_round_that_began_after_the_renewal() {
 }
 
 #[test]
+fn round_that_outlasts_the_renewal_interval_answers_only_the_renewals_before_it() {
+    let mut fixture = Fixture::new();
+    for nonce in 1..=3 {
+        let grants = BTreeMap::from([("data".into(), 1)]);
+        let renewal = Renewal { node: "a".into(), incarnation: INCARNATION, nonce, heard: None, grants };
+        assert_eq!(fixture.handle(10_000 + 375 * nonce, Event::Renewal(renewal)), [Action::Confirm { round: nonce }]);
+    }
+    for round in [1, 3] {
+        fixture.nonce = round;
+        assert_eq!(fixture.handle(11_200, Event::Confirmed { round }), [fixture.reply()]);
+    }
+    assert_eq!(fixture.handle(11_200, Event::Confirmed { round: 2 }), []);
+}
+
+#[test]
 fn holder_that_receives_no_replies_is_replaced() {
     let mut fixture = Fixture::new();
     for milliseconds in (10_100..11_600).step_by(375) {
