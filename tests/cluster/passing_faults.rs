@@ -98,3 +98,12 @@ fn bad_http_files_admit_no_client_and_prevent_only_a_replacement() {
     assert_eq!(http_status(&lab, anonymous), "401");
     assert!(!lab.ok(0, "status").contains("does not work"));
 }
+
+#[test]
+fn partition_between_two_members_is_a_warning_on_the_third() {
+    let lab = VolumeLab::new();
+    lab.network.partition(1, 2);
+    lab.wait_for_output(0, "status", "charlie: it is unreachable from bravo");
+    lab.network.heal();
+    lab.wait_for_output(0, "status", "Health: OK");
+}

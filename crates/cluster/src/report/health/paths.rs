@@ -1,4 +1,4 @@
-//! The warnings about the spare networks between members.
+//! The warnings about the networks between members that this one reaches.
 //!
 //! Every member dials every address, including those on a direct cable between two other members. So a path that is down is a
 //! fault only if the dialling member expects it to work, or if no member reaches that address.
@@ -22,7 +22,7 @@ pub struct PathReport {
     pub is_expected: bool,
 }
 
-/// One member's paths to those members that have several addresses.
+/// One member's paths to those members that have several addresses, or that it cannot reach.
 #[doc(hidden)]
 pub type PathReports = BTreeMap<String, BTreeMap<SocketAddr, PathReport>>;
 
@@ -40,7 +40,25 @@ pub fn is_on_cluster_network(address: IpAddr, listening: &[SocketAddr], interfac
 pub fn of_paths(reports: &BTreeMap<String, PathReports>, missing: &[String]) -> Vec<Finding> {
     let targets = reports.values().flatten().filter(|(member, _)| reports.contains_key(*member));
     let addresses = BTreeSet::from_iter(targets.flat_map(|(member, paths)| paths.keys().map(move |it| (member, it))));
-    addresses.into_iter().filter_map(|(member, address)| of_address(reports, missing, member, address)).collect()
+    let of_addresses =
+        addresses.into_iter().filter_map(|(member, address)| of_address(reports, missing, member, address));
+    reports.keys().filter_map(|member| of_partition(reports, member)).chain(of_addresses).collect()
+}
+
+/// The warning about a member that this one reaches, but to which others have no path at all.
+fn of_partition(reports: &BTreeMap<String, PathReports>, member: &str) -> Option<Finding> {
+    let is_cut_off = |all: &PathReports| {
+        all.get(member).is_some_and(|paths| !paths.is_empty() && paths.values().all(|it| !it.is_up))
+    };
+    let observers: Vec<String> =
+        reports.iter().filter(|(_, all)| is_cut_off(all)).map(|(name, _)| name.clone()).collect();
+    let (node, nodes) = (observers.first()?, name_list(&observers));
+    Some(Code::PathDown.finding(
+        member,
+        format!("it is unreachable from {nodes}"),
+        "members that cannot connect to each other may find no majority for a failover",
+        format!("shimai cluster status    (on {node})"),
+    ))
 }
 
 fn of_address(
@@ -91,7 +109,6 @@ mod tests {
             ("+-", "++", None),
             ("+-", "-+", None),
             ("+-", "", None),
-            ("!!", "++", None),
             ("+!", "++", Some("a")),
             ("+-", "+!", Some("b")),
             ("+-", "+-", Some("a, b")),
@@ -101,6 +118,16 @@ mod tests {
             let facts = of_paths(&reports.into(), &[]).into_iter().map(|it| it.fact);
             assert!(facts.eq(expected.map(|it| format!("its address 10.1.0.3:1 is unreachable from {it}"))), "{a} {b}");
         }
+    }
+
+    #[test]
+    fn member_without_any_path_from_another_gets_one_warning_unless_it_is_missing() {
+        let dead = |net: u8| (SocketAddr::from(([10, net, 0, 3], 1)), PathReport { is_up: false, is_expected: true });
+        let of_a = PathReports::from([("c".to_owned(), BTreeMap::from([dead(0), dead(1)]))]);
+        let mut reports = BTreeMap::from([("a".to_owned(), of_a)]);
+        assert!(of_paths(&reports, &["c".to_owned()]).is_empty());
+        reports.insert("c".to_owned(), PathReports::new());
+        assert!(of_paths(&reports, &[]).into_iter().map(|it| it.fact).eq(["it is unreachable from a"]));
     }
 
     #[test]
