@@ -97,6 +97,21 @@ impl VipParameters {
         self.addresses.iter().map(|(address, prefix)| self.assign(*address, *prefix, interfaces)).collect()
     }
 
+    /// Where a held address belongs now. That changes only if its network has moved to another interface, such as a new bridge.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn current_place(&self, held: &VirtualIp, interfaces: &[Interface]) -> VirtualIp {
+        let is_its_network =
+            |(own, length): &(IpAddr, u8)| *own != held.address && is_in_network(held.address, *own, *length);
+        let has_lost_network = |it: &Interface| {
+            it.index == held.index && it.link == LinkState::Up && !it.networks.iter().any(is_its_network)
+        };
+        match self.assign(held.address, Some(held.prefix), interfaces) {
+            Ok(place) if interfaces.iter().any(has_lost_network) => place,
+            _ => held.clone(),
+        }
+    }
+
     fn assign(&self, address: IpAddr, prefix: Option<u8>, interfaces: &[Interface]) -> Result<VirtualIp, AssignError> {
         let candidates =
             interfaces.iter().filter(|interface| self.interface.as_ref().is_none_or(|name| *name == interface.name));
@@ -206,6 +221,19 @@ mod tests {
         );
         check(&[("ip", "2001:db8::5"), ("iflabel", "web")], "2001:db8::5/64 dev eth0");
         check(&[("ip", "fe80::5"), ("nic", "eth0")], "fe80::5/64 dev eth0");
+    }
+
+    #[test]
+    fn held_address_changes_its_interface_only_if_its_network_has_moved() {
+        let parameters = VipParameters::parse(&[("ip".to_owned(), "10.1.2.100".to_owned())].into()).unwrap();
+        let network = ["10.1.2.1/24"];
+        let held = parameters.places(&[interface("eth0", 2, &network)]).unwrap().remove(0);
+        let current = |card: &[&str], bridge: &[&str]| {
+            parameters.current_place(&held, &[interface("eth0", 2, card), interface("br0", 3, bridge)]).interface
+        };
+        assert_eq!(current(&[], &network), "br0");
+        assert_eq!(current(&network, &network), "eth0");
+        assert_eq!(current(&[], &[]), "eth0");
     }
 
     #[test]

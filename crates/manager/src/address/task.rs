@@ -279,7 +279,7 @@ impl AddressTask {
     }
 
     /// The places of a service's addresses. Held addresses keep theirs, because an interface that loses its link may
-    /// also lose the network by which it was chosen.
+    /// also lose the network by which it was chosen. The exception is a network that has moved to another interface.
     fn places(
         &self,
         service: &str,
@@ -287,7 +287,10 @@ impl AddressTask {
         interfaces: &[Interface],
     ) -> Result<Vec<VirtualIp>, AssignError> {
         let held = |(address, _): &(IpAddr, _)| self.held.get(address).filter(|held| held.service == service);
-        let places = parameters.addresses.iter().map(|address| held(address).map(|held| held.place.clone()));
+        let places = parameters
+            .addresses
+            .iter()
+            .map(|address| held(address).map(|held| parameters.current_place(&held.place, interfaces)));
         places.collect::<Option<Vec<VirtualIp>>>().map_or_else(|| parameters.places(interfaces), Ok)
     }
 
