@@ -1,5 +1,6 @@
 //! Checks changes of volumes against the location constraints, and changes of the configuration against the attachments.
 
+use core::net::IpAddr;
 use std::collections::BTreeSet;
 
 use super::copy_health::{check_file_exists, good_copies, is_out_of_service, last_open_files};
@@ -7,6 +8,7 @@ use super::forwarded_attachments::check_no_reader;
 use super::forwarding_gate::snapshot_sources;
 use super::writers::{Writer, check_new_services, detach_command};
 use super::{CatalogError, copy_set, is_asynchronous, is_online, volume_service};
+use crate::commands::{ADDRESS_AGENTS, catalogue};
 use crate::configuration::score::Score;
 use crate::configuration::{Configuration, Location};
 use crate::scheduler::storage_in_use::StopObstacle;
@@ -97,13 +99,38 @@ fn status(state: &ClusterState) -> Status {
     status
 }
 
+fn virtual_ips(configuration: &Configuration) -> BTreeSet<IpAddr> {
+    let primitives = catalogue::primitives(configuration);
+    let holders =
+        primitives.values().filter(|it| it.agent.rsplit(':').next().is_some_and(|kind| ADDRESS_AGENTS.contains(&kind)));
+    let lists = holders.flat_map(|it| ["address", "ip", "ipv6addr"].map(|name| it.parameters.get(name))).flatten();
+    lists.flat_map(|list| list.split([',', ' '])).filter_map(|vip| vip.split('/').next()?.parse().ok()).collect()
+}
+
+/// Refuses to add a member's address as a virtual IP. The probe for duplicates misses a member that is off, which then cannot return.
+fn check_new_virtual_ips(state: &ClusterState, after: &Configuration) -> Result<(), CatalogError> {
+    let wanted = virtual_ips(after);
+    let is_new = |ip: &IpAddr| {
+        wanted.contains(ip) && state.configuration().is_none_or(|before| !virtual_ips(before).contains(ip))
+    };
+    for (owner, member) in &state.members {
+        if let Some(vip) = member.addresses.iter().map(|address| address.ip()).find(is_new) {
+            return Err(
+                CatalogError::usage(format!("the address {vip} belongs to {owner} already")).next("cluster status")
+            );
+        }
+    }
+    Ok(())
+}
+
 /// Refuses a new configuration that would give a volume a second writer, or that asks to move or stop an attached volume. The
 /// scheduler would leave that volume where it is, and the operator would wait in vain. Also refuses to stop a copy
-/// that an attached device needs, or whose removed file has the only current data.
+/// that an attached device needs, or whose removed file has the only current data, and a virtual IP that is the address of a member.
 ///
 /// # Errors
 /// The message names the volume and its writer.
 pub fn check_configuration(state: &ClusterState, after: &Configuration, now: Timestamp) -> Result<(), CatalogError> {
+    check_new_virtual_ips(state, after)?;
     let volumes = &state.catalog().volumes;
     if volumes.is_empty() {
         return Ok(());

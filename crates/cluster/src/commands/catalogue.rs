@@ -51,7 +51,7 @@ pub struct ValidationError {
 const VOLUME_PARAMETERS: [&str; 3] = ["resource", "drbd_resource", "peer-kind"];
 
 /// All templates and primitives by id. Each primitive includes the parameters from its template and from any rule.
-fn primitives(configuration: &Configuration) -> BTreeMap<&str, Primitive> {
+pub(crate) fn primitives(configuration: &Configuration) -> BTreeMap<&str, Primitive> {
     let mut found: BTreeMap<_, _> =
         configuration.templates.iter().map(|it| (it.id.as_str(), it.primitive.clone())).collect();
     for service in tree::all(&configuration.services) {

@@ -32,7 +32,7 @@ impl fmt::Display for Hazard {
 }
 
 /// The agent types that provide IP addresses.
-const ADDRESS_AGENTS: [&str; 4] = ["vip", "IPaddr2", "IPaddr", "IPv6addr"];
+pub(crate) const ADDRESS_AGENTS: [&str; 4] = ["vip", "IPaddr2", "IPaddr", "IPv6addr"];
 const FILE_SYSTEM_AGENTS: [&str; 2] = ["mount", "Filesystem"];
 const CLUSTER_FILE_SYSTEMS: [&str; 3] = ["gfs2", "ocfs2", "gfs"];
 

@@ -57,6 +57,7 @@ pub use check::{ConfigurationError, check};
 pub use conditional::{IF_EXISTS, IF_NOT_EXISTS};
 pub use diff::{difference, is_same_configuration};
 pub use error::{CommandError, Inapplicable};
+pub(crate) use hazard::ADDRESS_AGENTS;
 pub use hazard::{Hazard, hazards};
 pub use import::{ImportError, TEXT_PREFIX, import};
 pub use json::query_json;

@@ -275,3 +275,13 @@ fn snapshot_for_a_clone_is_deleted_when_its_daemon_is_gone() {
         assert_eq!((cluster.volume("data").snapshots.len(), cluster.state.catalog().tombstones.len()), (0, 3));
     }
 }
+
+#[test]
+fn address_of_a_member_is_refused_as_a_virtual_ip() {
+    let mut cluster = Cluster::served_by_a(2);
+    cluster.state.members.get_mut("c").unwrap().addresses = vec!["198.51.100.3:7780".parse().unwrap()];
+    assert!(!cluster.accepts_command("resource create web vip address=198.51.100.9,198.51.100.3/24"));
+    assert!(!cluster.accepts_command("resource create web IPaddr2 ip=198.51.100.3"));
+    assert!(cluster.accepts_command("resource create web vip address=198.51.100.30/24"));
+    assert!(cluster.accepts_command("resource create web portblock ip=198.51.100.3"));
+}
