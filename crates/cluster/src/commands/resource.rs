@@ -13,11 +13,12 @@ use super::set_option::set_meta;
 use super::{HandlerOutcome, rule};
 use crate::configuration::option_value::OptionValue;
 use crate::configuration::template::replaces;
-use crate::configuration::tree::{self, children, find, for_each_primitive, parent, root};
+use crate::configuration::tree::{self, children, find, for_each_primitive, frozen_root, parent, root};
 use crate::configuration::{
     Configuration, Meta, MetaRule, Operation, OperationDefaults, ParameterRule, PlacementStrategy, Primitive, Role,
     Service, ServiceKind,
 };
+use crate::scheduler::is_true;
 
 /// The primitive or template that an argument names.
 fn primitive<'a>(draft: &'a mut Draft, id: Argument<'_>) -> Result<(&'a mut Meta, &'a mut Primitive), CommandError> {
@@ -271,6 +272,7 @@ pub(super) fn enable(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resu
             draft.hint(format!("these members of {} are still disabled: {}", id.text, stopped.join(", ")));
         }
     }
+    warn_of_maintenance(draft, &ids)?;
     Ok(HandlerOutcome::Changed(format!("{} is enabled", join_arguments(&ids))))
 }
 
@@ -287,6 +289,7 @@ pub(super) fn disable(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Res
     for id in &ids {
         draft.service_mut(*id)?.meta.target_role = Some(Role::Stopped);
     }
+    warn_of_maintenance(draft, &ids)?;
     Ok(HandlerOutcome::Changed(format!("{} is disabled and will be stopped", join_arguments(&ids))))
 }
 
@@ -303,17 +306,36 @@ pub(super) fn manage(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resu
             draft.service_mut(*id)?.meta.is_managed = Some(true);
         }
     }
-    for id in &ids {
+    warn_of_maintenance(draft, &ids)?;
+    Ok(HandlerOutcome::Changed(format!("{} is managed", join_arguments(&ids))))
+}
+
+/// Warns of each maintenance or freeze that keeps the cluster from starting and stopping the resources.
+fn warn_of_maintenance(draft: &mut Draft, ids: &[Argument<'_>]) -> Result<(), CommandError> {
+    for id in ids {
         let name = id.text;
         let own = draft.metas_with_ancestors(name).into_iter().find_map(|meta| meta.is_maintained);
         if own.or(inherited_meta(draft, *id)?.is_maintained) == Some(true) {
             draft.hint(format!("WARNING: {name} stays unmanaged until its maintenance ends; run `shimai resource meta {name} maintenance=false`"));
         }
+        if let Some(service) = frozen_root(&draft.configuration, name).map(str::to_owned) {
+            draft.hint(format!("WARNING: {name} stays unmanaged until `shimai service unfreeze {service}`"));
+        }
+    }
+    let in_maintenance = draft
+        .configuration
+        .nodes
+        .iter()
+        .filter(|it| it.attributes.get("maintenance").is_some_and(|value| is_true(value)));
+    for node in in_maintenance.map(|it| &it.name) {
+        draft
+            .hints
+            .push(format!("WARNING: the resources on {node} stay unmanaged until `shimai node unmaintenance {node}`"));
     }
     if draft.configuration.options.is_maintained {
         draft.hint("WARNING: all resources stay unmanaged until `shimai property unset maintenance-mode`");
     }
-    Ok(HandlerOutcome::Changed(format!("{} is managed", join_arguments(&ids))))
+    Ok(())
 }
 
 /// Handles the command `resource unmanage ID...`.

@@ -44,6 +44,12 @@ pub(crate) fn root<'a>(services: &'a [Service], id: &str) -> Option<&'a Service>
     services.iter().find(|service| service.id == id || find(children(service), id).is_some())
 }
 
+/// The id of the top-level service that is or contains `id`, if that service is frozen.
+pub(crate) fn frozen_root<'a>(configuration: &'a Configuration, id: &str) -> Option<&'a str> {
+    let outer = root(&configuration.services, id)?.id.as_str();
+    configuration.policies.get(outer)?.frozen_on.as_ref().map(|_| outer)
+}
+
 /// The result of [`root`] for every id.
 pub(crate) fn roots(services: &[Service]) -> std::collections::BTreeMap<&str, &Service> {
     services

@@ -430,15 +430,19 @@ fn enabling_a_member_enables_its_disabled_group() {
 }
 
 #[test]
-fn manage_warns_if_maintenance_keeps_the_resource_unmanaged() {
+fn manage_enable_and_disable_warn_if_maintenance_keeps_the_resource_unmanaged() {
     for (line, warns) in [
         ("resource unmanage web", false),
         ("resource meta web maintenance=true", true),
         ("resource defaults maintenance=true", true),
         ("property set maintenance-mode=true", true),
+        ("node maintenance a", true),
+        ("service update web frozen=a", true),
     ] {
         let before = load(&sample(), line).unwrap().configuration;
-        let hints = edit(&before, &split_arguments("resource manage web")).unwrap().hints;
-        assert_eq!(hints.iter().any(|hint| hint.contains("unmanaged until")), warns, "{line}");
+        for verb in ["manage", "enable", "disable"] {
+            let hints = edit(&before, &split_arguments(&format!("resource {verb} web"))).unwrap().hints;
+            assert_eq!(hints.iter().any(|hint| hint.contains("unmanaged until")), warns, "{line}: {verb}");
+        }
     }
 }
