@@ -403,6 +403,13 @@ pub(super) fn check_managed_in(configuration: &Configuration, name: &str, volume
         );
         return Err(CatalogError::new(message));
     }
+    let own = resources::own_services(configuration, name, volume);
+    if let Some(service) = own.iter().find_map(|id| crate::configuration::tree::frozen_root(configuration, id)) {
+        let message = format!(
+            "the cluster cannot stop {name} while {service} is frozen; run `shimai service unfreeze {service}`"
+        );
+        return Err(CatalogError::new(message));
+    }
     let message = format!("the cluster cannot stop {name}: it is unmanaged or in maintenance");
     Err(CatalogError::new(message).next("status"))
 }

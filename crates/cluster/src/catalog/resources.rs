@@ -105,10 +105,13 @@ pub(super) fn service_with(
     tree::all(&configuration.services).into_iter().find(has).map(|service| service.id.clone())
 }
 
-/// Whether the scheduler may stop a volume. It may not in maintenance, or if the resource is unmanaged.
+/// Whether the scheduler may stop a volume. It may not in maintenance, or if the resource is unmanaged or frozen.
 pub(super) fn is_managed(configuration: &Configuration, name: &str, volume: &Volume) -> bool {
     let mut metas = vec![configuration.defaults.clone()];
     for id in own_services(configuration, name, volume) {
+        if tree::frozen_root(configuration, &id).is_some() {
+            return false;
+        }
         let services = [tree::find(&configuration.services, &id), tree::root(&configuration.services, &id)];
         metas.extend(services.into_iter().flatten().map(|service| service.meta.clone()));
     }

@@ -2,6 +2,7 @@
 
 mod absent_hosts;
 mod attachments;
+mod configuration_changes;
 mod copies;
 mod damaged_copies;
 mod deleted_records;
