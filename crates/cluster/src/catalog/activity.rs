@@ -1,5 +1,6 @@
 //! What a running request waits for. A command shows this as its progress, and `operation show` prints it.
 
+use super::copy_health::has_failed_copy;
 use super::{
     Goal, MountState, Operation, OperationKind, RequestRecord, SnapshotState, Source, Stage, Volume, enabled_services,
     has_reached, holder, is_leaving, is_online, mount_service,
@@ -19,6 +20,8 @@ pub struct Activity {
     pub is_unbounded: bool,
     /// Whether the work is the transfer of snapshots, whose progress and problems concern no other command.
     pub is_transfer: bool,
+    /// Whether `text` names a failure that keeps the work from continuing.
+    pub is_blocked: bool,
 }
 
 impl Activity {
@@ -96,6 +99,10 @@ impl Activity {
     }
 
     pub(super) fn of_new_host(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> Self {
+        if volume.copies.contains_key(node) && is_online(state, node) && has_failed_copy(state, name, node) {
+            let text = format!("the new copy of {name} on {node} has failed");
+            return Self { is_blocked: true, ..Self::new(text, [&node.to_owned()], false) };
+        }
         let text = match volume.copies.contains_key(node) {
             _ if !is_online(state, node) => format!("waiting for {node}, which is offline"),
             false => format!("connecting {node} to the copies of {name}"),

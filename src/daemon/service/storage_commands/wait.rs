@@ -283,6 +283,7 @@ impl Waiter<'_> {
                 problem = problem.or(own.map(|why| format!("{node}: {why}")));
             }
         }
+        let problem = problem.or_else(|| pending.is_blocked.then(|| pending.text.clone()));
         let (sentence, percent) = (pending.text.clone(), percents.into_iter().min().map(f64::from));
         self.out.send(Response::Progress { sentence, percent, rate_bytes_per_s: None, seconds_left: None }).await;
         problem.map_or(Ok(percent.is_some()), |why| Err(self.unfinished(&why)))

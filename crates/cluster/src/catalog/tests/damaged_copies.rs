@@ -163,3 +163,17 @@ fn standby_and_rollback_do_not_close_the_last_removed_files() {
         assert_refused(cluster.edit(|edit, offers| plan_rollback(edit, "data", "s", offers)), "was removed");
     }
 }
+
+#[test]
+fn new_copy_is_reported_as_blocked_while_it_has_no_disk() {
+    let mut cluster = Cluster::with_copies(3);
+    cluster.plan_add(&on("d")).unwrap();
+    cluster.finish();
+    for (problems, is_blocked) in
+        [(vec![StorageProblem::NoDisk { volume: 0, reason: None }], true), (Vec::new(), false)]
+    {
+        cluster.report("d", StorageCondition::up(None, problems));
+        let activity = Activity::of_new_host(&cluster.state, "data", cluster.volume("data"), "d");
+        assert_eq!((activity.is_blocked, activity.text.ends_with("has failed")), (is_blocked, is_blocked));
+    }
+}
