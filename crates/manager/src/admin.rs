@@ -178,6 +178,7 @@ impl Manager {
                         }
                     }
                 };
+                shimai_cluster::catalog::keep_hosts_running(state.catalog(), &mut change);
                 if commands::is_unforced_move(arguments)
                     && let Some(objection) = self.unsafe_move_reason(&state, &change.configuration)
                 {

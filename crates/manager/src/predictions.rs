@@ -67,7 +67,10 @@ impl Manager {
             }
             _ => None,
         };
-        changed.map(|it| self.stop_warnings(PlannedChange::Configure(&it))).unwrap_or_default()
+        let Some(configuration) = changed else { return Vec::new() };
+        let mut change = ConfigurationChange { configuration, ..ConfigurationChange::default() };
+        shimai_cluster::catalog::keep_hosts_running(state.catalog(), &mut change);
+        self.stop_warnings(PlannedChange::Configure(&change.configuration))
     }
 
     /// Begins the output of a change with the volumes that it stops, and ends it with those that it cannot stop or move.

@@ -126,7 +126,7 @@ pub use node_choice::crowded_zone;
 pub use placement::{check_configuration, check_site_is_allowed};
 pub use pools::{PoolPlan, create_pool, delete_pool, plan_pool, pool_nodes};
 pub use removal::{RemovalCheck, RemovalFindings, is_proof_current};
-pub use resources::{address_service, check_volumes_are_kept, mount_service, volume_service};
+pub use resources::{address_service, check_volumes_are_kept, keep_hosts_running, mount_service, volume_service};
 pub use restores::{
     adapt_mount_to_backup, await_restore, begin_restore, begin_restore_writes, finish_restore, newer_backup,
     record_backup, request_restore_snapshot, restore_snapshot, restore_snapshot_obstacle, take_over_restore,

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::{Catalog, Mount, Volume};
+use crate::commands::ConfigurationChange;
 use crate::configuration::option_value::quoted;
 use crate::configuration::{Configuration, Primitive, Service, ServiceKind, tree};
 use crate::scheduler::{effective, volume_users};
@@ -42,6 +43,24 @@ pub fn check_volumes_are_kept(catalog: &Catalog, before: &Configuration, after: 
             "the change would remove the cluster resource of the volume {name}; to delete the volume, run `shimai volume delete {name}`"
         )),
         None => Ok(()),
+    }
+}
+
+/// Raises each `clone-max` that would stop a host of a volume. A saved configuration or an old revision lacks the hosts
+/// that were added later.
+#[doc(hidden)]
+pub fn keep_hosts_running(catalog: &Catalog, change: &mut ConfigurationChange) {
+    let volumes = effective::granted_volumes(&change.configuration);
+    for clone in &mut change.configuration.services {
+        let ServiceKind::Clone(inner) = &clone.kind else { continue };
+        let Some((name, volume)) = volumes.get(&inner.id).and_then(|name| catalog.volumes.get_key_value(name)) else {
+            continue;
+        };
+        let (id, hosts) = (&clone.id, volume.hosts().count());
+        if clone.meta.clone_max.is_some_and(|limit| limit < hosts) {
+            clone.meta.clone_max = Some(hosts);
+            change.hints.push(format!("{id} keeps clone-max={hosts}, one for each host; to remove a host, run `shimai volume remove-copy {name} NODE`"));
+        }
     }
 }
 
