@@ -42,6 +42,10 @@ pub fn plan_mount(
     let mut mount = new_mount(&request, if may_format { volume.size } else { u64::MAX }, None)?.unwrap_or_default();
     if let Some(existing) = &volume.mount {
         if existing.directory == mount.directory && fs.is_none_or(|fs| fs == existing.fs) {
+            let is_pending = existing.check.is_some() || existing.state == MountState::Unformatted;
+            if !is_pending && tree::find(&configuration.services, &mount_service(name)).is_none() {
+                return Err(missing_service(name, &mount_service(name), "--no-mount"));
+            }
             return Ok(existing.check.map(|check| check.id));
         }
         let message = format!("{name} has a mount at {} already; remove that first", existing.directory);
@@ -120,7 +124,13 @@ pub fn plan_unmount(edit: &mut Edit<'_>, name: &str) -> Result<(), CatalogError>
 /// The address is invalid or taken, an export or another cluster resource needs the old one, or the volume is busy.
 pub fn plan_address(edit: &mut Edit<'_>, name: &str, address: Option<&str>) -> Result<(), CatalogError> {
     match (edit.volume(name)?.vip.clone(), address) {
-        (old, new) if old.as_deref() == new => return Ok(()),
+        (None, None) => return Ok(()),
+        (Some(old), Some(new)) if old == new => {
+            let is_idle = edit.volume(name)?.operation.is_none();
+            if is_idle && tree::find(&edit.configuration().services, &address_service(name)).is_none() {
+                return Err(missing_service(name, &address_service(name), "--no-vip"));
+            }
+        }
         (_, None) => {
             super::exports::check_virtual_ip_is_unused(name, edit.volume(name)?)?;
             super::exports::check_virtual_ip_is_unshared(&edit.catalog, name)?;
@@ -146,6 +156,14 @@ pub fn plan_address(edit: &mut Edit<'_>, name: &str, address: Option<&str>) -> R
     }
     edit.volume(name)?.vip = address.map(str::to_owned);
     Ok(())
+}
+
+/// The refusal for a mount or an address that the catalog has and the configuration lacks.
+fn missing_service(name: &str, id: &str, option: &str) -> CatalogError {
+    let message = format!(
+        "the cluster resource {id} was deleted; run `shimai volume set {name} {option}`, and repeat this command"
+    );
+    CatalogError::of(ErrorKind::Conflict, message)
 }
 
 /// Deletes one of the volume's own cluster resources, unless an operator has deleted or changed it.

@@ -518,14 +518,15 @@ impl<'a> Run<'a> {
         let Some(primary) = catalog::holder(state, name) else { return };
         let uris = probe::probe(&self.manager, primary, name).await.map(|probe| probe.uris).unwrap_or_default();
         uris.iter().for_each(|uri| context.note(Note::Served { node: primary.into(), uri: uri.clone() }));
-        if let Some(mount) = &volume.mount {
+        let enabled = catalog::enabled_services(state, name, volume);
+        if let Some(mount) = volume.mount.as_ref().filter(|_| enabled.contains(&catalog::mount_service(name))) {
             context.note(Note::Mounted { node: primary.into(), directory: mount.directory.clone() });
         }
         let is_read_only = !catalog::VolumeMounts::of(state).protected_volumes(state, name).is_empty();
         if is_read_only && uris.iter().any(|uri| !uri.starts_with("nbd+unix:")) {
             context.note(Note::ReadOnlyOverNetwork { volume: name.into() });
         }
-        if let Some(vip) = volume.vip.clone() {
+        if let Some(vip) = volume.vip.clone().filter(|_| enabled.contains(&catalog::address_service(name))) {
             context.note(Note::AddressStarted { vip, node: primary.into() });
         }
     }

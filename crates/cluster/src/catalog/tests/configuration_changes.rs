@@ -20,3 +20,19 @@ fn clone_max_stays_at_least_at_the_number_of_hosts() {
         assert_eq!((change.configuration.services[0].meta.clone_max, change.hints.len()), (Some(expected), hints));
     }
 }
+
+#[test]
+fn mount_or_address_whose_resource_was_deleted_is_not_reported_as_set() {
+    let mut cluster = Cluster::with_copies(2);
+    let mount = |it: &mut Cluster| it.edit(|edit, _| plan_mount(edit, "data", ("/srv/data", None), false));
+    let address = |it: &mut Cluster| it.edit(|edit, _| plan_address(edit, "data", Some("192.0.2.1/24")));
+    address(&mut cluster).unwrap();
+    let id = mount(&mut cluster).unwrap().unwrap();
+    cluster.commit_edit(|edit| record_contents(edit, "data", id, &VolumeContents::Signature("ext4".into())));
+    assert!(mount(&mut cluster).is_ok() && address(&mut cluster).is_ok());
+    cluster.configure("resource delete data-mount data-ip");
+    assert_refused(mount(&mut cluster), "volume set data --no-mount");
+    assert_refused(address(&mut cluster), "volume set data --no-vip");
+    cluster.edit(|edit, _| plan_unmount(edit, "data").and_then(|()| plan_address(edit, "data", None))).unwrap();
+    assert!(address(&mut cluster).is_ok() && mount(&mut cluster).is_ok());
+}
