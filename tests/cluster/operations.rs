@@ -239,3 +239,14 @@ fn node_settles_after_losing_quorum_while_a_deleted_service_stops() {
     shop.lab.run(0, "cluster promote data --alone bravo charlie");
     assert!(!shop.lab.scratch().join("runs-alpha").exists());
 }
+
+#[test]
+fn deleted_service_whose_stop_has_failed_is_cleaned_up_by_name() {
+    let cluster = crate::doc_cluster::DocCluster::build(crate::mounts::PAGE, "Node", &["alpha"]);
+    cluster.script("shimai resource create web exec start='touch /run/web' stop=false monitor='test -e /run/web'");
+    cluster.wait_started("web");
+    cluster.script("shimai resource delete web");
+    cluster.wait_for("shimai status | grep 'shimai resource cleanup web'");
+    assert!(cluster.output_of("shimai resource cleanup web").contains("stop it by hand"));
+    cluster.wait_for("! shimai status | grep 'cleanup web'");
+}

@@ -167,7 +167,10 @@ impl Manager {
             for _ in 0..ATTEMPTS_MAX {
                 let state = self.consensus.latest();
                 let written = effective::written(&state);
-                let (command, is_skipped) = commands::interpret(&written, &Default::default(), arguments)?;
+                let is_cleanup = arguments.iter().take(2).eq(["resource", "cleanup"]);
+                let with_orphans = is_cleanup.then(|| effective::with_orphans(&state));
+                let (command, is_skipped) =
+                    commands::interpret(with_orphans.as_ref().unwrap_or(&written), &Default::default(), arguments)?;
                 let mut change = match command {
                     ParsedCommand::Show(text) => return Ok(AdminReply::new(text, false)),
                     ParsedCommand::Edit(change) => self.validate_with_metadata(&written, *change, arguments).await?,
@@ -373,12 +376,19 @@ impl Manager {
                 Ok(AdminOutcome::Change(Box::new(domain::operate(&written, &status, now(), wanted)?)))
             }
             AdminOperation::Cleanup { services, node, .. } => {
+                let mut lines = vec!["the failures were cleared, and the services will be probed again".to_owned()];
+                let deleted = effective::with_orphans(&state).services.into_iter().skip(written.services.len());
+                for id in deleted.map(|it| it.id).filter(|id| services.is_empty() || services.contains(id)) {
+                    lines.push(format!(
+                        "WARNING: {id} was deleted, and is not probed; if it still runs, stop it by hand"
+                    ));
+                }
                 let all = if services.is_empty() { vec![None] } else { services.into_iter().map(Some).collect() };
                 for service in all {
                     let node = node.clone();
                     self.commit(Entry::Report(Report::Cleanup { service, node })).await?;
                 }
-                acted("the failures were cleared, and the services will be probed again".into())
+                acted(lines.join("\n"))
             }
             // The client formats the events, in its own language.
             AdminOperation::Timeline(timeline_options) => {

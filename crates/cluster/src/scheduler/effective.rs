@@ -125,6 +125,17 @@ pub fn written(state: &ClusterState) -> Configuration {
     configuration
 }
 
+/// Like [`written`], followed by a placeholder for each deleted resource that still has a history, so that a command can name it.
+#[doc(hidden)]
+#[must_use]
+pub fn with_orphans(state: &ClusterState) -> Configuration {
+    let mut configuration = written(state);
+    let mut orphans = super::orphans(&configuration, &state.status);
+    orphans.retain(|it| tree::find(&configuration.services, &it.id).is_none());
+    configuration.services.extend(orphans);
+    configuration
+}
+
 /// The status that the scheduler uses, with promotion scores derived from the grant records.
 #[must_use]
 pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
