@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::agents::{AgentCall, AgentClass, AgentName, Native};
 use crate::configuration::score::Score;
+use crate::configuration::topology::LevelTarget;
 use crate::configuration::{
     Configuration, Node, OnFail, Operation, Primitive, Role, Service, ServiceKind, domain, tree,
 };
@@ -110,7 +111,8 @@ fn default_on_fail_demote(service: &mut Service) {
     }
 }
 
-/// The configuration as the operator wrote it, with the node list taken from the current members.
+/// The configuration as the operator wrote it, with the node list taken from the current members. References to
+/// former members are left out, because they would make every change invalid.
 #[must_use]
 pub fn written(state: &ClusterState) -> Configuration {
     let mut configuration = state.configuration().cloned().unwrap_or_default();
@@ -122,6 +124,17 @@ pub fn written(state: &ClusterState) -> Configuration {
             Node { name: name.clone(), id: member.number.to_string(), ..known }
         })
         .collect();
+    let Configuration { nodes, locations, levels, domains, .. } = &mut configuration;
+    let is_node = |name: &String| nodes.iter().any(|node| node.name == *name);
+    locations.retain(|location| is_node(&location.node));
+    for departed in known.into_iter().filter(|node| !is_node(&node.name)) {
+        let target = LevelTarget::Node(departed.name);
+        levels.retain(|level| level.target != target);
+    }
+    // A domain cannot be empty, and removing it would let its services run anywhere.
+    for domain in domains.iter_mut().filter(|domain| domain.members.keys().any(is_node)) {
+        domain.members.retain(|name, _| is_node(name));
+    }
     configuration
 }
 

@@ -36,3 +36,14 @@ fn mount_or_address_whose_resource_was_deleted_is_not_reported_as_set() {
     cluster.edit(|edit, _| plan_unmount(edit, "data").and_then(|()| plan_address(edit, "data", None))).unwrap();
     assert!(address(&mut cluster).is_ok() && mount(&mut cluster).is_ok());
 }
+
+#[test]
+fn constraint_on_a_former_member_blocks_no_change() {
+    let mut cluster = Cluster::with_copies(2);
+    cluster.configure("constraint location data-clone prefers a=5 c=10\ndomain create near a c");
+    cluster.remove_member("c");
+    cluster.configure("node standby b");
+    let configuration = cluster.state.configuration().unwrap();
+    assert_eq!(Vec::from_iter(configuration.locations.iter().map(|it| it.node.as_str())), ["a"]);
+    assert_eq!(Vec::from_iter(configuration.domains[0].members.keys()), ["a"]);
+}
