@@ -250,3 +250,18 @@ fn deleted_service_whose_stop_has_failed_is_cleaned_up_by_name() {
     assert!(cluster.output_of("shimai resource cleanup web").contains("stop it by hand"));
     cluster.wait_for("! shimai status | grep 'cleanup web'");
 }
+
+#[test]
+fn restart_is_refused_while_the_cluster_cannot_stop_the_service() {
+    let cluster = crate::doc_cluster::DocCluster::build(crate::mounts::PAGE, "Node", &["alpha"]);
+    cluster
+        .script("shimai resource create web exec start='touch /run/web' stop='rm /run/web' monitor='test -e /run/web'");
+    cluster.wait_started("web");
+    for (begin, end) in
+        [("node maintenance alpha", "node unmaintenance alpha"), ("service freeze web", "service unfreeze web")]
+    {
+        let said = cluster.script(&format!("shimai {begin}; shimai resource restart web 2>&1 || shimai {end}"));
+        assert!(said.contains("cannot restart web on alpha"), "{said}");
+    }
+    cluster.script("shimai resource restart web");
+}

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use super::Manager;
 use super::admin::{AdminError, Progress};
+use super::status::now;
+use shimai_cluster::commands::StopObstacle;
 use shimai_cluster::domain::Restart;
 use shimai_cluster::effective;
 use shimai_cluster::plan::Placement;
@@ -39,6 +41,14 @@ impl Manager {
         let written = effective::written(&state);
         if let Some(outer) = effective::disabled(&written, &service) {
             return Err(AdminError::Unfit(format!("{outer} is disabled; `shimai resource enable {outer}` starts it")));
+        }
+        let configuration = effective::configuration(&state);
+        let stuck =
+            StopObstacle::nodes_of(&configuration, &self.scheduler_status(&state, &configuration), now(), &service);
+        if let Some(host) = stuck.iter().find(|host| node.as_ref().is_none_or(|node| node == *host)) {
+            return Err(AdminError::Unfit(format!(
+                "cannot restart {service} on {host}: it is unmanaged, frozen, blocked or in maintenance; see `shimai why {service}`"
+            )));
         }
         let restart = Restart::new(&written, &self.plan().2, &service, node.as_deref())?;
         self.commit_change(|it| restart.stop(it), &format!("resource restart {service}: stopping"), &by).await?;

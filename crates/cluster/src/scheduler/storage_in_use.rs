@@ -78,6 +78,16 @@ impl StopObstacle {
         by_cause.into_iter().map(obstacle).collect()
     }
 
+    /// The nodes on which a primitive of `service` runs, and is unmanaged or blocked.
+    #[must_use]
+    pub fn nodes_of(configuration: &Configuration, status: &Status, now: Timestamp, service: &str) -> Vec<String> {
+        let mut scheduler = Scheduler::new(configuration, &[], status, now);
+        scheduler.replay_histories();
+        let ids = effective::primitives(configuration, service);
+        let stuck = scheduler.parts.iter().filter(|part| !part.is_managed && ids.contains(&part.source.id));
+        stuck.flat_map(|part| &part.running_on).map(|node| scheduler[*node].name.clone()).collect()
+    }
+
     /// Whether this primitive is the obstacle, or is kept by it.
     pub(crate) fn concerns(&self, id: &str) -> bool {
         self.service == id || self.storage.contains(id)
