@@ -88,12 +88,18 @@ impl MountParameters<'_> {
         let (mut signalled, mut reason) = (BTreeSet::new(), String::new());
         // If the data cannot be written, the users keep running.
         self.flush(own.as_ref()).await?;
+        let mut has_killed = false;
         loop {
             let is_graceful = self.timer.used() < limit / 3;
             let mut blockers = self.device_users(own.as_ref()).await;
             let has_processes = self.signal(&blockers, is_graceful, &mut signalled);
-            self.flush(own.as_ref()).await?;
-            if !has_processes {
+            // A supervisor can restart a user before each search. Only an unmount right after the kill succeeds then.
+            let is_restarted = has_processes && has_killed;
+            has_killed = has_processes && !is_graceful;
+            if !is_restarted {
+                self.flush(own.as_ref()).await?;
+            }
+            if !has_processes || is_restarted {
                 // Nested mounts go first.
                 for mounted in mounts().into_iter().rev().filter(|other| other.directory.starts_with(&self.directory)) {
                     reason = self.unmount(&mounted.directory).await.reason;
@@ -106,6 +112,9 @@ impl MountParameters<'_> {
                 let users = self.directory_users().await;
                 self.signal(&users, is_graceful, &mut signalled);
                 blockers.extend(users);
+            }
+            if is_restarted {
+                self.flush(own.as_ref()).await?;
             }
             if self.timer.used() >= limit.saturating_sub(TIMEOUT_RESERVE).max(limit / 2) {
                 blockers.retain(
