@@ -1,10 +1,13 @@
 //! A node's own disk hangs or is slow, with default options.
 
+use crate::checksums::{create, damage};
 use crate::faulty_pool::FaultyPool;
 use crate::harness::disks::read_at;
 use crate::harness::load::BLOCK;
+use crate::harness::tools::{run, tool};
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
+use crate::snapshot_transfers::parts_in;
 use crate::volume_lab::{ALL_NAMES, VolumeLab, items};
 use crate::writer::{Writer, local_connector};
 use std::time::Duration;
@@ -88,4 +91,22 @@ fn rebuild_after_replaces_a_hung_disk_on_a_live_node() {
     assert!(items(&volume["copies"]).all(|copy| copy["node"] != ALL_NAMES[hung]), "{volume}");
     pools[hung].recover();
     check_data(&lab, writer);
+}
+
+#[test]
+fn snapshot_on_a_hung_disk_is_read_from_the_other_node_until_the_disk_recovers() {
+    let lab = VolumeLab::new();
+    let pool = FaultyPool::on(&lab, 0);
+    create(&lab, "--size 4M");
+    lab.ok(2, "snapshot create data one");
+    let mut client = lab.open(0, "data@one");
+    let parts = [0, 1].map(|side| parts_in(&lab, &lab.pool_directory(side)).remove(0));
+    run(tool("dd").arg(format!("if={}", parts[0].display())).args(["iflag=nocache", "count=0"]));
+    pool.hang();
+    for block in [0, 100] {
+        assert!(client.read(block * 4096, 4096).unwrap() == vec![7; 4096]);
+    }
+    pool.recover();
+    damage(&parts[1], 200);
+    assert!(client.read(200 * 4096, 4096).unwrap() == vec![7; 4096]);
 }
