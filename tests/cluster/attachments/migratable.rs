@@ -101,6 +101,16 @@ fn write_that_a_cut_off_node_holds_fails_only_if_it_was_replaced() {
 }
 
 #[test]
+fn health_names_the_user_of_a_failed_fuse_device_until_it_exits() {
+    let cluster = with_volume(Rules::Pair);
+    cluster.sh(2, &format!("shimai volume attach data --migratable; {HOLD} echo $! >/run/user.pid"));
+    cluster.sh(2, "kill -KILL $(pidof nbdfuse)");
+    cluster.wait(0, "shimai status | grep 'data on charlie has failed, and is still in use by sleep'");
+    cluster.sh(2, "kill $(cat /run/user.pid)");
+    cluster.wait(0, "shimai status | grep 'Health: OK'");
+}
+
+#[test]
 fn zeroes_are_written_through_a_primary_that_offers_no_trim() {
     find("qemu-io");
     let cluster = Machines::new();

@@ -256,6 +256,8 @@ codes! {
     EvacuationBlocked: Warning, Independent;
     /// No CSI driver runs the Kubernetes controllers.
     ControllersStopped: Error, Independent;
+    /// A program still uses the failed FUSE device of a migratable attachment or of a snapshot.
+    DeviceFailed: Error, Independent;
     /// The last volume operation had no effect.
     OperationUndone: Notice, Independent;
     /// The cluster has work left on a volume.

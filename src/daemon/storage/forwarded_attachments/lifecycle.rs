@@ -16,10 +16,10 @@ use shimai_manager::agents::{AttachError, AttachedDevice, ForwardedName, KernelD
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::commit;
 use super::device_socket::Geometry;
 use super::relay::{self, RelayError, RelayHandle, Status};
 use super::stamp_file::StampFile;
+use super::{commit, failed_device_warning};
 use crate::devices::resume::TakeoverError;
 use crate::devices::take_over_forwarded;
 use crate::host::crash_point::crash_point;
@@ -209,7 +209,7 @@ impl Task<'_> {
         let (ForwardedName { volume, id }, run_dir) = (self.name, self.node.run_dir());
         self.relay = None;
         let _ = [self.name.socket(run_dir), StampFile::path(run_dir, self.name)].map(std::fs::remove_file);
-        let mut is_removed = self.device.discard().await.is_ok();
+        let mut is_removed = self.discard(failure.is_some()).await;
         let is_recorded = || self.node.forwarding.state.current().is_none_or(|it| self.inputs(Some(&it)).is_some());
         while self.is_member() && is_recorded() {
             commit(self.node, &|edit| catalog::end_attachment(edit, volume, *id, failure)).await;
@@ -217,7 +217,19 @@ impl Task<'_> {
         }
         while !is_removed {
             sleep(REMOVAL_INTERVAL).await;
-            is_removed = self.device.discard().await.is_ok();
+            is_removed = self.discard(failure.is_some()).await;
         }
+    }
+
+    /// Tries to remove the device, and returns whether it is gone. With `has_failed`, the health names its remaining users.
+    async fn discard(&self, has_failed: bool) -> bool {
+        let result = self.device.discard().await;
+        let mut warnings = self.node.forwarding.failed_devices();
+        if has_failed && let Err(AttachError::InUse(_, users)) = &result {
+            warnings.insert(self.name.clone(), failed_device_warning(&self.name.volume, self.node.name(), users));
+        } else {
+            warnings.remove(self.name);
+        }
+        result.is_ok()
     }
 }

@@ -50,6 +50,8 @@ pub(crate) struct Forwarding {
     gate: watch::Sender<Gate>,
     /// The status of each attachment that has a task.
     statuses: Mutex<BTreeMap<ForwardedName, watch::Receiver<Status>>>,
+    /// The health warning about each device that has failed, and is still in use.
+    failed_devices: Mutex<BTreeMap<ForwardedName, Finding>>,
     /// Signals that this daemon is about to be replaced.
     replacement: watch::Sender<()>,
 }
@@ -57,6 +59,10 @@ pub(crate) struct Forwarding {
 impl Forwarding {
     fn statuses(&self) -> MutexGuard<'_, BTreeMap<ForwardedName, watch::Receiver<Status>>> {
         self.statuses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn failed_devices(&self) -> MutexGuard<'_, BTreeMap<ForwardedName, Finding>> {
+        self.failed_devices.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -129,7 +135,7 @@ pub(crate) async fn prepare_for_successor(node: &Node) {
     }
 }
 
-/// The health warnings about devices that reach no server.
+/// The health warnings about devices that reach no server, or have failed under their users.
 pub(crate) fn warnings(node: &Node) -> Vec<Finding> {
     let state = node.forwarding.state.current();
     let warning = |(ForwardedName { volume, id }, status): (&ForwardedName, &watch::Receiver<Status>)| {
@@ -143,5 +149,13 @@ pub(crate) fn warnings(node: &Node) -> Vec<Finding> {
         let rule = "its requests continue when this node reaches one that serves the volume";
         Some(Code::Stalled.finding(volume, problem, rule, format!("shimai why {volume}")).following(volume))
     };
-    node.forwarding.statuses().iter().filter_map(warning).collect()
+    let mut found: Vec<Finding> = node.forwarding.statuses().iter().filter_map(warning).collect();
+    found.extend(node.forwarding.failed_devices().values().cloned());
+    found
+}
+
+fn failed_device_warning(volume: &str, own: &str, users: &str) -> Finding {
+    let problem = format!("an attached device of {volume} on {own} has failed, and is still in use by {users}");
+    let rule = "all its requests fail; stop its users, attach it again, and restart them";
+    Code::DeviceFailed.finding(volume, problem, rule, format!("shimai volume show {volume}"))
 }
