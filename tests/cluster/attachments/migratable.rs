@@ -147,6 +147,7 @@ fn snapshot_is_attached_read_only_on_any_node_and_outlasts_one_that_has_it() {
         assert_eq!(cluster.sh(side, "shimai volume attach data --snapshot first"), "/dev/shimai/data@first\n");
         assert_eq!(cluster.sh(side, "blockdev --getro /dev/shimai/data@first"), "1\n");
     }
+    cluster.wait(2, "shimai replace-daemon --dry-run 2>&1 | grep 'volume detach data --snapshot first'");
     assert_refused(&cluster, 1, "snapshot delete data first", "data@first is attached on alpha");
     cluster.sh(0, "shimai volume detach data --snapshot first --from alpha; test -b /dev/shimai/data");
     cluster.network.unplug(0);

@@ -55,8 +55,12 @@ pub fn check_devices_outlive_daemon(run_dir: &Path) -> Result<(), String> {
     let found = local_devices(run_dir).into_iter().find(|device| device.promotion_id.is_none());
     let Some(LocalDevice { resource, volume, .. }) = found else { return Ok(()) };
     if let Some(super::ForwardedName { volume, .. }) = super::ForwardedName::parse(&resource) {
+        // The link of a snapshot's device is named `VOLUME@SNAPSHOT`.
+        let link = super::AttachedDevice::new(run_dir, &resource).map(|it| it.link()).unwrap_or_default();
+        let name = link.file_name().and_then(|it| it.to_str()).filter(|it| *it != resource.as_str());
+        let arguments = name.unwrap_or(volume.as_str()).replace('@', " --snapshot ");
         return Err(format!(
-            "the attached device of {volume} would fail, because it outlives the daemon only with the kernel module nbd; migrate its user, or run `shimai volume detach {volume}`"
+            "the attached device of {volume} would fail, because it outlives the daemon only with the kernel module nbd; migrate its user, or run `shimai volume detach {arguments}`"
         ));
     }
     Err(format!(
