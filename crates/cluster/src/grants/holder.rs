@@ -212,7 +212,7 @@ pub struct Holder {
     /// The grants in the last renewal, and when it was sent.
     last_renewal: Option<(BTreeMap<String, u64>, Instant)>,
     /// The send time of the last answered renewal (initially, of the first one), and whether `Silence` was reported
-    /// since.
+    /// since the last prompt reply.
     last_replied: (Instant, bool),
 }
 
@@ -447,7 +447,9 @@ impl Holder {
         let Some(sent) = self.sent.remove(&reply.nonce) else { return };
         self.last_reply = self.last_reply.max(Some(reply.nonce));
         if sent >= self.last_replied.0 {
-            self.last_replied = (sent, false);
+            // Late replies would otherwise repeat the warning at every renewal.
+            let is_late = now.since(sent) >= self.settings.timing.renewal();
+            self.last_replied = (sent, self.last_replied.1 && is_late);
         }
         let ends = if Mutant::LeaseStartsAtReply.active() { now } else { sent } + self.settings.timing.lease();
         for (resource, epoch) in &reply.grants {

@@ -252,6 +252,15 @@ fn restarted_peer_is_dropped_before_it_rejoins_the_in_sync_set() {
 }
 
 #[test]
+fn late_reply_does_not_repeat_the_warning() {
+    let mut fixture = Fixture::serving();
+    let Some(Action::Renew(Renewal { nonce, grants, .. })) = fixture.handle(375, Event::Tick).pop() else { panic!() };
+    assert!(fixture.handle(750, Event::Tick).contains(&Action::Silence));
+    fixture.handle(765, Event::Answer(RenewalReply { nonce, grants }));
+    assert!(!fixture.handle(1125, Event::Tick).contains(&Action::Silence));
+}
+
+#[test]
 fn sessions_close_one_lease_period_after_the_lease_expires() {
     let mut fixture = Fixture::serving();
     assert_eq!(fixture.holder.next_deadline(), Some(at(375)));
