@@ -29,7 +29,7 @@ pub(crate) fn restore(common: &Common, options: &Restore) -> Result<u8> {
     run.exports(&backup)?.1.iter().for_each(|warning| remark!("{warning}"));
     let takes_snapshot = run.check_with_cluster(&backup)? && !common.added.no_snapshot;
     let losses = Vec::from_iter(
-        (!options.yes).then(|| format!("all data on {name} will be replaced by {backup}, on both nodes")),
+        (!options.yes).then(|| format!("all data on {name} will be replaced by {backup}, on every copy")),
     );
     if let Err(exit) = confirmation::require_confirmation(&losses, "Restore it?", "restore --yes") {
         return Ok(exit);
