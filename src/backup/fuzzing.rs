@@ -32,7 +32,7 @@ fn fuzz_keys_and_s3(bytes: &[u8]) {
     let (text, mut profiles) = (super::key_file::decode(bytes), std::collections::BTreeMap::new());
     let _ = parse_profiles(&text, &mut profiles).and_then(|()| Settings::resolve("bucket", profiles, &|_| None));
     let _ = (Identities::parse(&text), parse_recipient(&text), field(&text, "Code"), parse_content_range(&text));
-    let _ = parse_page(&text, "");
+    let _ = parse_page(&text, 0);
 }
 
 #[cfg(test)]

@@ -38,6 +38,7 @@ mod pipeline;
 #[warn(missing_docs)]
 pub mod qcow2;
 pub mod restore;
+mod restore_lease;
 mod retention;
 pub mod room;
 #[cfg_attr(not(feature = "full"), path = "demo_build/s3.rs")]

@@ -25,6 +25,7 @@ use super::inventory::check_latest_is_unambiguous;
 use super::names::{BackupId, RestoreMarker};
 use super::pipeline::Pipeline;
 use super::qcow2::CLUSTER_BYTES;
+use super::restore_lease::{RENEWAL_INTERVAL, RestoreLease};
 use super::{Location, Output};
 
 /// Adjacent clusters are sent in writes of this size.
@@ -45,8 +46,8 @@ pub type RestorePermit = Permit<ReplacedData>;
 pub struct OpenBackup {
     directory: BackupDirectory,
     id: BackupId,
-    /// The marker that keeps `--keep` from deleting the backup.
-    marker: Option<RestoreMarker>,
+    /// Keeps `--keep` from deleting the backup.
+    lease: Option<RestoreLease>,
     /// The size of all images.
     stored_bytes: u64,
     pub summary: BackupSummary,
@@ -81,7 +82,7 @@ impl OpenBackup {
         let summary = summary(directory.backup_dir(id), &chains[0].header, is_latest);
         let ids = chains.iter().flat_map(|chain| chain.backups.iter().map(|id| (*id, chain.volume)));
         let stored_bytes = ids.map(|(id, volume)| Ok(directory.header(id, volume)?.file_bytes)).sum::<Result<u64>>()?;
-        Ok(Self { directory, id, marker: None, stored_bytes, summary, description, volumes })
+        Ok(Self { directory, id, lease: None, stored_bytes, summary, description, volumes })
     }
 
     /// Fails if this was chosen as the latest backup among those of two volumes, or if a later one may have lost its manifest.
@@ -100,8 +101,8 @@ impl OpenBackup {
     /// Keeps `--keep` from deleting the backup until this value is dropped. A read-only location causes only a warning.
     fn mark_in_use(&mut self, warn: &dyn Fn(&str)) -> Result<()> {
         let marker = RestoreMarker { backup: self.id, random: random_u64()? as u32 };
-        match self.directory.store.mark_restoring(marker) {
-            Ok(()) => self.marker = Some(marker),
+        match RestoreLease::acquire(self.directory.store.markers(), marker, RENEWAL_INTERVAL) {
+            Ok(lease) => self.lease = Some(lease),
             Err(error) => warn(&format!(
                 "WARNING: cannot mark the backup as in use, so stop any backups with --keep to its location until the restore ends: {error}"
             )),
@@ -139,15 +140,6 @@ impl OpenBackup {
         match permit(ReplacedData { is_verified: true }, Proof::Successor { reading, is_as_new: true }) {
             Ok(permit) => Ok(permit),
             Err(_) => Err(read.expect_err("only a failed read is an objection").context("nothing was restored")),
-        }
-    }
-}
-
-impl Drop for OpenBackup {
-    fn drop(&mut self) {
-        if let Some(marker) = self.marker {
-            // A marker that stays expires.
-            let _ = self.directory.store.unmark_restoring(marker);
         }
     }
 }

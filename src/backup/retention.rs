@@ -28,7 +28,7 @@ pub(super) fn take_with_room(to: &Destination<'_>, take: &dyn Fn() -> Result<Wri
     take()
 }
 
-/// Adds the markers of restores to the error of a full location, because an interrupted restore keeps its chain for a day.
+/// Adds the markers of restores to the error of a full location, because an interrupted restore keeps its chain for an hour.
 fn name_restores(to: &Destination<'_>, error: anyhow::Error) -> anyhow::Error {
     let contents = to.directory.known_contents().unwrap_or_default();
     let valid = contents.restores.iter().filter(|(marker, file)| !file.is_old && contents.is_finished(marker.backup));
@@ -37,7 +37,7 @@ fn name_restores(to: &Destination<'_>, error: anyhow::Error) -> anyhow::Error {
         return error;
     }
     error.context(format!(
-        "the location is full, and --keep spares the backups of a restore for up to a day; if no restore is running, delete {files}"
+        "the location is full, and --keep spares the backups of a restore until an hour after its interruption; if no restore is running, delete {files}"
     ))
 }
 
@@ -115,7 +115,7 @@ impl<'a> Retention<'a> {
         let in_use = format_ranges(own.iter().map(|it| it.id).filter(|id| inventory.contents.is_being_restored(*id)));
         if !in_use.is_empty() {
             (to.report)(Output::Summary(format!(
-                "{name}: --keep spares the backups that a restore is reading, for up to a day: {in_use}"
+                "{name}: --keep spares the backups that a restore is reading, or was reading within the last hour: {in_use}"
             )));
         }
         let is_other = |id: &BackupId| find(&own, *id).or(find(&earlier, *id)).is_none();

@@ -188,9 +188,9 @@ fn foreign_file_keeps_only_its_own_chain_and_the_index_of_a_file_server_keeps_no
 fn chain_in_a_directory_stays_while_a_restore_has_marked_it() {
     let (own, marker) = (identity("lab", Some(1), &[]), RestoreMarker { backup: BackupId::untagged(2), random: 7 });
     let backups = Backups::new(&vec![(2, Some(Origin::new(1, &own))); 3]);
-    backups.dir.store.mark_restoring(marker).unwrap();
+    backups.dir.store.markers().mark_restoring(marker).unwrap();
     assert_eq!(backups.keep(1, &own, &[]), [1, 2, 5, 6]);
-    backups.dir.store.unmark_restoring(marker).unwrap();
+    backups.dir.store.markers().unmark_restoring(marker).unwrap();
     assert_eq!(backups.keep(1, &own, &[]), [5, 6]);
 }
 
@@ -198,9 +198,10 @@ fn chain_in_a_directory_stays_while_a_restore_has_marked_it() {
 fn marker_of_a_killed_restore_is_outside_its_backup_and_is_deleted_with_it() {
     let own = identity("lab", Some(1), &[]);
     let backups = Backups::new(&vec![(1, Some(Origin::new(1, &own))); 2]);
-    backups.dir.store.mark_restoring(RestoreMarker { backup: BackupId::untagged(1), random: 7 }).unwrap();
+    backups.dir.store.markers().mark_restoring(RestoreMarker { backup: BackupId::untagged(1), random: 7 }).unwrap();
     let marker = backups.temporary.path().join("restoring-000001-7");
-    File::open(&marker).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    let expired = marker.metadata().unwrap().modified().unwrap() - std::time::Duration::from_secs(3601);
+    File::open(&marker).unwrap().set_modified(expired).unwrap();
     assert_eq!(backups.keep(1, &own, &[]), [2]);
     assert!(!marker.exists());
 }

@@ -12,13 +12,12 @@ use bytes::Bytes;
 use hyper::{Method, Request, Response};
 use md5::{Digest, Md5};
 use shimai_io::clock;
-use shimai_io::date::date;
 
 use super::credentials::{Credentials, Source};
 use super::error::{S3Error, unless_missing};
 use super::settings::Settings;
 use super::signature;
-use super::xml::{field, parse_page};
+use super::xml::{field, parse_page, time_before};
 use crate::activity;
 use crate::store::{ABANDONED_SECONDS, Expiry, StoredFile};
 
@@ -94,7 +93,7 @@ impl Reply {
 
     /// The text that sorts after the ISO 8601 times of abandoned uploads.
     pub(super) fn old_before(&self) -> String {
-        date(self.now().saturating_sub(ABANDONED_SECONDS)).replacen(' ', "T", 1)
+        time_before(self.now(), ABANDONED_SECONDS)
     }
 }
 
@@ -198,7 +197,7 @@ impl Client {
         let (mut found, mut tokens) = (BTreeMap::new(), BTreeSet::new());
         loop {
             let reply = self.send(&call)?;
-            let page = parse_page(reply.text(), &reply.old_before()).ok_or(S3Error::InvalidReply)?;
+            let page = parse_page(reply.text(), reply.now()).ok_or(S3Error::InvalidReply)?;
             for (key, file) in page.entries {
                 found.insert(key.strip_prefix(prefix).ok_or(S3Error::InvalidReply)?.to_owned(), file);
             }

@@ -39,7 +39,7 @@ pub(super) use self::trial::trial;
 use super::Location;
 use super::failure::FailedRequest;
 use super::names::{BackupId, FileKind, RestoreMarker, backup_number, directory_name, parse_file_name};
-use super::store::{Attempt, ChainLimits, Contents, Expiry, Input, NewBackup, Store};
+use super::store::{Attempt, ChainLimits, Contents, Expiry, Input, MarkerStore, NewBackup, Store};
 
 /// The number of killed writers that one backup cleans up after. A write-once bucket keeps listing them.
 const CLEANUPS_MAX: usize = 4;
@@ -159,12 +159,8 @@ impl Store for S3Store {
         Ok(self.client.put(&self.key(&backup.path(FileKind::Deleted)), false, Vec::new())?)
     }
 
-    fn mark_restoring(&self, marker: RestoreMarker) -> io::Result<()> {
-        Ok(self.client.put_marker(&self.key(&marker.to_string()))?)
-    }
-
-    fn unmark_restoring(&self, marker: RestoreMarker) -> io::Result<()> {
-        Ok(self.client.delete(&self.key(&marker.to_string()))?)
+    fn markers(&self) -> Box<dyn MarkerStore> {
+        Box::new(S3Markers { client: Arc::clone(&self.client), prefix: self.prefix.clone() })
     }
 
     fn delete(&self, backup: &Permit<BackupId>, contents: &Contents) -> Result<()> {
@@ -179,6 +175,21 @@ impl Store for S3Store {
         }
         self.unmark_all_restores(id, contents);
         Ok(contents.kinds(id).try_for_each(|kind| self.client.delete(&self.key(&id.path(kind))))?)
+    }
+}
+
+struct S3Markers {
+    client: Arc<Client>,
+    prefix: String,
+}
+
+impl MarkerStore for S3Markers {
+    fn mark_restoring(&self, marker: RestoreMarker) -> io::Result<()> {
+        Ok(self.client.put_marker(&format!("{}{marker}", self.prefix))?)
+    }
+
+    fn unmark_restoring(&self, marker: RestoreMarker) -> io::Result<()> {
+        Ok(self.client.delete(&format!("{}{marker}", self.prefix))?)
     }
 }
 

@@ -4,6 +4,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use nix::fcntl::{Flock, FlockArg, PosixFadviseAdvice, posix_fadvise};
@@ -12,7 +13,7 @@ use shimai_io::random::random_u64;
 use shimai_model::destruction::Permit;
 use shimai_model::ids::CheckpointId;
 
-use super::{ABANDONED_SECONDS, Attempt, Contents, Input, NewBackup, Store, StoredFile};
+use super::{Attempt, Contents, Input, MarkerStore, NewBackup, Store, StoredFile, abandoned_after};
 use crate::activity;
 use crate::names::{BackupId, FileKind, RestoreMarker, backup_number, directory_name, parse_file_name};
 
@@ -85,8 +86,9 @@ impl Store for FileStore {
 
     fn contents(&self) -> io::Result<Contents> {
         let mut contents = Contents::default();
-        let old_before = clock::time_of_day().as_secs().saturating_sub(ABANDONED_SECONDS);
+        let now = clock::time_of_day().as_secs();
         let describe = |path: PathBuf| {
+            let old_before = now.saturating_sub(abandoned_after(&path.to_string_lossy()));
             let metadata = path.metadata().ok();
             let is_old = metadata.as_ref().is_some_and(|it| it.mtime().unsigned_abs() < old_before);
             StoredFile { bytes: metadata.map(|it| it.len()), is_old, ..StoredFile::default() }
@@ -141,12 +143,8 @@ impl Store for FileStore {
         Ok(Box::new(PartialBackup { store: self, id, file: None, written: 0 }))
     }
 
-    fn mark_restoring(&self, marker: RestoreMarker) -> io::Result<()> {
-        open_private(&self.root.join(marker.to_string())).map(drop)
-    }
-
-    fn unmark_restoring(&self, marker: RestoreMarker) -> io::Result<()> {
-        fs::remove_file(self.root.join(marker.to_string()))
+    fn markers(&self) -> Box<dyn MarkerStore> {
+        Box::new(Self::new(self.root.clone()))
     }
 
     fn delete(&self, backup: &Permit<BackupId>, contents: &Contents) -> Result<()> {
@@ -160,6 +158,19 @@ impl Store for FileStore {
         fs::rename(self.root.join(directory), self.root.join(PARTIAL))?;
         File::open(&self.root)?.sync_all()?;
         self.clear_partial()
+    }
+}
+
+impl MarkerStore for FileStore {
+    fn mark_restoring(&self, marker: RestoreMarker) -> io::Result<()> {
+        let file = open_private(&self.root.join(marker.to_string()))?;
+        // The age is judged by the clock of a node, and that of a file server may be wrong. Some shares refuse this.
+        let _ = file.set_modified(UNIX_EPOCH + clock::time_of_day());
+        Ok(())
+    }
+
+    fn unmark_restoring(&self, marker: RestoreMarker) -> io::Result<()> {
+        fs::remove_file(self.root.join(marker.to_string()))
     }
 }
 

@@ -13,8 +13,16 @@ pub(super) use self::contents::{Contents, StoredFile};
 use super::names::{BackupId, FileKind, RestoreMarker};
 use super::{Location, s3};
 
-/// A backup or a restore that began this long ago is presumed dead. If it is not, it may fail.
+/// A backup that began this long ago is presumed dead. If it is not, it may fail.
 pub(super) const ABANDONED_SECONDS: u64 = 24 * 3600;
+/// A restore that has not renewed its marker for this long is presumed dead.
+pub(super) const RESTORE_MARKER_SECONDS: u64 = 3600;
+
+/// The age in seconds from which the writer of the file at `path` is presumed dead.
+pub(super) fn abandoned_after(path: &str) -> u64 {
+    let is_marker = path.rsplit('/').next().and_then(RestoreMarker::parse).is_some();
+    if is_marker { RESTORE_MARKER_SECONDS } else { ABANDONED_SECONDS }
+}
 
 /// A stored file that is open for reading.
 pub(super) trait Input: Read + Seek {}
@@ -75,21 +83,25 @@ pub(super) trait Store {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Writes the marker of a restore.
-    fn mark_restoring(&self, marker: RestoreMarker) -> io::Result<()>;
-
-    fn unmark_restoring(&self, marker: RestoreMarker) -> io::Result<()>;
+    fn markers(&self) -> Box<dyn MarkerStore>;
 
     /// Removes the restore markers of a backup that is being deleted.
     fn unmark_all_restores(&self, backup: BackupId, contents: &Contents) {
         for (marker, _) in contents.restores.iter().filter(|it| it.0.backup == backup) {
             // A marker without its backup has no effect.
-            let _ = self.unmark_restoring(*marker);
+            let _ = self.markers().unmark_restoring(*marker);
         }
     }
 
     /// Deletes a backup, or the remains of one.
     fn delete(&self, backup: &Permit<BackupId>, contents: &Contents) -> Result<()>;
+}
+
+/// Writes and removes the markers of restores. Unlike a [`Store`], it can move to another thread.
+pub(super) trait MarkerStore: Send {
+    fn mark_restoring(&self, marker: RestoreMarker) -> io::Result<()>;
+
+    fn unmark_restoring(&self, marker: RestoreMarker) -> io::Result<()>;
 }
 
 /// When a chain ends.

@@ -217,14 +217,15 @@ fn check_reports_a_lost_manifest_in_a_write_once_bucket() {
 }
 
 #[test]
-fn keep_spares_the_chain_of_a_restore_until_that_ends_or_a_day_has_passed() {
+fn keep_spares_the_chain_of_a_restore_until_that_ends_or_its_marker_is_an_hour_old() {
     for prepare in [OpenBackup::download_and_verify, OpenBackup::permit_for_new_volume] {
         let lab = Lab { keep: Some(1), ..Lab::default().back_up(2) };
         let mut backup = lab.open(None).unwrap();
         prepare(&mut backup, &|warning| panic!("{warning}")).unwrap();
+        lab.state().bucket.now += 3599;
         assert_eq!(lab.clone().back_up(2).restore(Some(BackupId::untagged(2))).unwrap(), 2);
         let killed = lab.fork();
-        killed.state().bucket.now += DAY + 1;
+        killed.state().bucket.now += 2;
         drop(backup);
         for lab in [lab, killed] {
             assert_eq!(lab.back_up(1).state().bucket.objects.len(), 2);
