@@ -48,6 +48,8 @@ pub struct OpenBackup {
     id: BackupId,
     /// Keeps `--keep` from deleting the backup.
     lease: Option<RestoreLease>,
+    /// A location that has refused the lease is not asked again.
+    has_requested_lease: bool,
     /// The size of all images.
     stored_bytes: u64,
     pub summary: BackupSummary,
@@ -82,7 +84,7 @@ impl OpenBackup {
         let summary = summary(directory.backup_dir(id), &chains[0].header, is_latest);
         let ids = chains.iter().flat_map(|chain| chain.backups.iter().map(|id| (*id, chain.volume)));
         let stored_bytes = ids.map(|(id, volume)| Ok(directory.header(id, volume)?.file_bytes)).sum::<Result<u64>>()?;
-        Ok(Self { directory, id, lease: None, stored_bytes, summary, description, volumes })
+        Ok(Self { directory, id, lease: None, has_requested_lease: false, stored_bytes, summary, description, volumes })
     }
 
     /// Fails if this was chosen as the latest backup among those of two volumes, or if a later one may have lost its manifest.
@@ -99,7 +101,10 @@ impl OpenBackup {
     }
 
     /// Keeps `--keep` from deleting the backup until this value is dropped. A read-only location causes only a warning.
-    fn mark_in_use(&mut self, warn: &dyn Fn(&str)) -> Result<()> {
+    pub fn mark_in_use(&mut self, warn: &dyn Fn(&str)) -> Result<()> {
+        if std::mem::replace(&mut self.has_requested_lease, true) {
+            return Ok(());
+        }
         let marker = RestoreMarker { backup: self.id, random: random_u64()? as u32 };
         match RestoreLease::acquire(self.directory.store.markers(), marker, RENEWAL_INTERVAL) {
             Ok(lease) => self.lease = Some(lease),

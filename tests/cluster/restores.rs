@@ -1,5 +1,8 @@
 //! Restores that are interrupted or stale, and new volumes from backups.
 
+use std::io::{BufRead, BufReader, Write};
+use std::process::Stdio;
+
 use serde_json::Value;
 
 use crate::harness::clients::qemu_io;
@@ -92,6 +95,24 @@ fn older_backup_than_the_cluster_knows_must_be_named() {
     let dry_run = lab.node(primary).shimai(&["restore", "--dry-run", "data", &location]);
     assert!(dry_run.out.contains("is intact") && dry_run.err.contains("-newer/data/000001"), "{dry_run:?}");
     lab.ok(primary, &format!("restore --yes data {location}/data/000001"));
+    io(&lab, "data", "read -P 1 0 32M");
+}
+
+#[test]
+fn keep_spares_the_backup_of_a_restore_that_waits_at_its_prompt() {
+    let lab = VolumeLab::new();
+    let (location, primary) = (prepare(&lab, "--copies 1"), lab.primary("data"));
+    let mut command = tool("script");
+    command.args(["-qfec", &format!("{SHIMAI} restore data {location}"), "/dev/null"]);
+    command.env("SHIMAI_RUN_DIR", lab.node(primary).run_dir());
+    let mut restore = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(restore.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.find(|line| line.contains("will be replaced")).unwrap().contains("on every copy"));
+    lab.ok(primary, &format!("backup data {location} --keep 1"));
+    assert!(lab.scratch().join("backups/data/000001").exists());
+    restore.stdin.as_mut().unwrap().write_all(b"yes\n").unwrap();
+    let rest = Vec::from_iter(lines);
+    assert!(restore.wait().unwrap().success(), "{rest:?}");
     io(&lab, "data", "read -P 1 0 32M");
 }
 

@@ -28,6 +28,8 @@ pub(crate) fn restore(common: &Common, options: &Restore) -> Result<u8> {
     let run = Restoration::new(common, name)?;
     run.exports(&backup)?.1.iter().for_each(|warning| remark!("{warning}"));
     let takes_snapshot = run.check_with_cluster(&backup)? && !common.added.no_snapshot;
+    // A schedule may run while the prompt waits.
+    backup.mark_in_use(&|warning| remark!("{warning}"))?;
     let losses = Vec::from_iter(
         (!options.yes).then(|| format!("all data on {name} will be replaced by {backup}, on every copy")),
     );

@@ -135,6 +135,8 @@ fn create_and_restore(
 
     let plain = &ChangeOptions::default();
     let mut result = Change::default();
+    // Measuring the backup reads its whole chain of tables.
+    backup.mark_in_use(&|warning| remark!("{warning}"))?;
     // An interrupted run has taken a part of the room already, so only the writes check it.
     if !exists {
         check_backup_fits(&daemon(common), &name, wanted.pool.clone(), &mut backup.volumes[0])?;
