@@ -12,7 +12,7 @@ use super::encryption::Identities;
 use super::failure::{Failure, unless_damaged};
 use super::header::{Checksummed, Header};
 use super::manifest;
-use super::names::{BackupId, ENCRYPTED, FileKind, HEADER, PLAIN, backup_number, directory_name};
+use super::names::{BackupId, ENCRYPTED, FileKind, HEADER, LOCK, PLAIN, backup_number, directory_name};
 use super::qcow2::{Reader, read_header};
 use super::store::{self, Contents, Input, Store};
 
@@ -89,7 +89,10 @@ impl BackupDirectory {
     pub(super) fn backups(&self) -> Result<Vec<BackupId>> {
         let names = self.store.list("").with_context(|| self.location.clone())?;
         let has_numbers = names.iter().any(|name| backup_number(name).is_some());
-        Ok(if has_numbers { self.contents()?.finished().collect() } else { Vec::new() })
+        // Other programs name their directories by date, which looks like the number of a backup.
+        let has_backups =
+            has_numbers && (names.iter().any(|name| name == LOCK) || !self.contents()?.has_only_foreign_files());
+        Ok(if has_backups { self.contents()?.finished().collect() } else { Vec::new() })
     }
 
     /// The backup with the highest number. Of several, the newest that has its chain.

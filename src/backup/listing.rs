@@ -108,3 +108,28 @@ pub(super) fn entry(directory: &BackupDirectory, id: BackupId) -> Entry {
         is_unread: false,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn dated_directories_of_other_programs_are_not_listed_and_hide_no_damaged_backup() {
+        let root = tempfile::tempdir().unwrap();
+        for file in [
+            "20261231/dump.sql",
+            "mysql/202612/dump.sql",
+            "copy/000001/volume-0.qcow2",
+            "data/000001/volume-0.qcow2.gz",
+            "data/lock",
+        ] {
+            let path = root.path().join(file);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, "").unwrap();
+        }
+        let listed = Vec::from_iter(list(root.path()).unwrap().into_iter().map(|it| it.location));
+        assert_eq!(listed, ["copy/000001", "data/000001"].map(|it| root.path().join(it).display().to_string()));
+    }
+}

@@ -6,6 +6,8 @@ use std::fmt;
 pub(super) const PLAIN: &str = "qcow2";
 pub(super) const ENCRYPTED: &str = "qcow2.age";
 pub(super) const HEADER: &str = "qcow2.json";
+/// The file that the first backup creates in the directory of a resource, and that each one locks.
+pub(super) const LOCK: &str = "lock";
 
 /// What distinguishes the files of one writer from those of another that has chosen the same number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

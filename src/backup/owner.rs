@@ -10,6 +10,7 @@ use std::path::Path;
 use nix::unistd::{Gid, Uid, geteuid, setfsgid, setfsuid};
 
 use super::Location;
+use super::names::LOCK;
 
 /// While this value exists, the thread that created it accesses files as the daemon's user.
 pub(super) struct DaemonUser {
@@ -22,7 +23,7 @@ impl DaemonUser {
         let Location::Directory(directory) = location.absolute() else { return None };
         let daemon = socket.metadata().ok().filter(|it| geteuid().is_root() && it.uid() != 0)?;
         // The lock belongs to the user of the first backup. Before that, the nearest directory decides.
-        let lock = directory.join("lock");
+        let lock = directory.join(LOCK);
         let nearest = lock.ancestors().find(|it| it.exists())?;
         if nearest.metadata().ok()?.uid() != daemon.uid() {
             return None;

@@ -76,6 +76,11 @@ impl Contents {
         })
     }
 
+    /// Whether each numbered directory has files, and none of them is part of a backup.
+    pub(crate) fn has_only_foreign_files(&self) -> bool {
+        self.files.iter().all(|(id, files)| files.is_empty() && self.with_foreign_files.contains(&id.number))
+    }
+
     pub(crate) fn is_deleted(&self, id: BackupId) -> bool {
         self.file(id, FileKind::Deleted).is_some()
     }

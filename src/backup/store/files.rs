@@ -15,7 +15,7 @@ use shimai_model::ids::CheckpointId;
 
 use super::{Attempt, Contents, Input, MarkerStore, NewBackup, Store, StoredFile, abandoned_after};
 use crate::activity;
-use crate::names::{BackupId, FileKind, RestoreMarker, backup_number, directory_name, parse_file_name};
+use crate::names::{BackupId, FileKind, LOCK, RestoreMarker, backup_number, directory_name, parse_file_name};
 
 /// The file that names the checkpoint of the last attempt, which a killed backup has not deleted.
 const LAST_BEGUN: &str = "last-begun";
@@ -119,7 +119,7 @@ impl Store for FileStore {
 
     fn lock(&mut self) -> Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.root)?;
-        let lock = Flock::lock(open_private(&self.root.join("lock"))?, FlockArg::LockExclusiveNonblock);
+        let lock = Flock::lock(open_private(&self.root.join(LOCK))?, FlockArg::LockExclusiveNonblock);
         self.lock =
             Some(lock.map_err(|(_, errno)| anyhow!("another backup is being written to this directory ({errno})"))?);
         for name in self.list("")?.iter().filter(|name| name.starts_with(STILL_OPEN)) {
