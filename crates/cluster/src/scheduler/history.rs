@@ -45,7 +45,7 @@ enum ResultClass {
 impl Scheduler<'_> {
     /// Replays the recorded operations of all nodes, to derive the state of each service.
     pub(super) fn replay_histories(&mut self) {
-        let mut possibly_active = Vec::new();
+        let (mut possibly_active, mut possibly_stale) = (Vec::new(), Vec::new());
         let mut nodes: Vec<NodeIndex> = self.nodes().collect();
         nodes.sort_by_key(|node| self[*node].attributes.get(STATUS_POSITION).and_then(|it| it.parse::<usize>().ok()));
         for node in nodes {
@@ -57,6 +57,7 @@ impl Scheduler<'_> {
             }
             for (service, records) in &status.history {
                 match self.part_of_history(service, node, records) {
+                    Some(part) if self.may_be_stale(part, node, records) => possibly_stale.push((part, node, records)),
                     Some(part) => self.replay(part, node, records),
                     // No instance is free and none is active there. Still record that the state is known.
                     None => {
@@ -67,6 +68,7 @@ impl Scheduler<'_> {
                 }
             }
         }
+        possibly_stale.into_iter().for_each(|(part, node, records)| self.replay(part, node, records));
         possibly_active.into_iter().for_each(|(node, service)| self.ban_until_fenced(node, service));
         for part in self.primitives() {
             if self[part].running_on.len() > 1 && self[part].is_managed {
@@ -171,6 +173,9 @@ impl Scheduler<'_> {
             if let Some(role) = self.apply_migration_record(part, node, record, !is_failure) {
                 replay.role = role;
             }
+        }
+        if replay.role != Role::Stopped && self.isolate_if_stale(part, node, records) {
+            replay.role = Role::Stopped;
         }
         if is_known {
             self.apply_replay(part, node, replay);

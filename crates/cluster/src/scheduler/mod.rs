@@ -35,6 +35,7 @@ pub(crate) mod planned_stop;
 mod promotion;
 mod shutdown;
 mod spreading;
+mod stale_mounts;
 pub(crate) mod storage_in_use;
 mod transitions;
 pub mod volume_definitions;
@@ -76,6 +77,8 @@ pub(super) struct Scheduler<'a> {
     refused_stops: Vec<(PartIndex, NodeIndex)>,
     /// The outermost resources that stay on a node for that reason.
     kept_on: BTreeSet<(PartIndex, NodeIndex)>,
+    /// The mounts and disks to stop on a former Primary, each with that node (`stale_mounts`).
+    stale_mounts: Vec<(PartIndex, NodeIndex)>,
     /// The names of the volumes whose Primaries are counted (`spreading`).
     catalog_volumes: BTreeSet<&'a str>,
     /// Empty in the first run (`storage_in_use`).
@@ -129,6 +132,7 @@ impl<'a> Scheduler<'a> {
             failcounts_to_clear,
             refused_stops: Vec::new(),
             kept_on: BTreeSet::new(),
+            stale_mounts: Vec::new(),
             catalog_volumes: spreading::marked_volumes(status),
             corrections: Corrections::default(),
             steps,
@@ -156,6 +160,7 @@ impl<'a> Scheduler<'a> {
         }
         self.order_all();
         self.order_fencing();
+        self.schedule_stale_stops();
         self.schedule_cleanup_and_shutdown();
         self.settle();
         self.drop_needless_reloads();
