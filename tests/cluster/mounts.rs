@@ -136,20 +136,6 @@ fn stop_ends_a_server_whose_socket_is_on_the_file_system_and_spares_another() {
     cluster.script("shimai resource disable files --wait && ! findmnt /srv/files && grep /srv/socket /proc/net/unix");
 }
 
-#[test]
-fn stop_unmounts_although_a_supervisor_restarts_the_user() {
-    let cluster = DocCluster::build(PAGE, "Node", &["alpha"]);
-    cluster.script(
-        "image=/run/shimai/image; truncate -s 8M $image; mkfs.ext4 -q $image
-        shimai resource create files mount device=$(losetup --find --show $image) directory=/srv/files",
-    );
-    cluster.wait_started("files");
-    cluster.script(
-        "touch /srv/files/file; bash -c 'while :; do sleep 999 </srv/files/file; sleep 0.2; done' >/dev/null 2>&1 &",
-    );
-    cluster.script("shimai resource disable files --wait && ! findmnt /srv/files");
-}
-
 /// In another mount namespace, sets up a loop device for another file with the path of ours.
 const OTHER_CONTAINER: &str = r#"folder=$(realpath /run/shimai)/devices/disks; mkdir -p $folder
     unshare --mount sh -ec "mount -t tmpfs other $folder; truncate -s 1M $folder/data.0

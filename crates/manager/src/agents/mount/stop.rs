@@ -41,6 +41,33 @@ struct OwnDevice {
     home: Option<MountLocation>,
 }
 
+/// What the stop does after it has signalled the users.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum UnmountStep {
+    /// The users may still exit.
+    FlushOnly,
+    FlushThenUnmount,
+    /// A supervisor can restart a user before each search. Only an unmount right after the kill succeeds then.
+    UnmountThenFlush,
+}
+
+/// Chooses the step that follows each search for users.
+#[derive(Default)]
+struct UnmountAttempts {
+    /// Whether the previous search has led to a SIGKILL.
+    has_killed: bool,
+}
+
+impl UnmountAttempts {
+    fn next_step(&mut self, has_processes: bool, is_graceful: bool) -> UnmountStep {
+        match (has_processes, std::mem::replace(&mut self.has_killed, has_processes && !is_graceful)) {
+            (false, _) => UnmountStep::FlushThenUnmount,
+            (true, false) => UnmountStep::FlushOnly,
+            (true, true) => UnmountStep::UnmountThenFlush,
+        }
+    }
+}
+
 impl MountParameters<'_> {
     pub(super) async fn stop(&self, limit: Duration) -> AgentResult {
         // A mistyped directory such as /home must not get its file system unmounted and its users killed.
@@ -88,18 +115,16 @@ impl MountParameters<'_> {
         let (mut signalled, mut reason) = (BTreeSet::new(), String::new());
         // If the data cannot be written, the users keep running.
         self.flush(own.as_ref()).await?;
-        let mut has_killed = false;
+        let mut attempts = UnmountAttempts::default();
         loop {
             let is_graceful = self.timer.used() < limit / 3;
             let mut blockers = self.device_users(own.as_ref()).await;
             let has_processes = self.signal(&blockers, is_graceful, &mut signalled);
-            // A supervisor can restart a user before each search. Only an unmount right after the kill succeeds then.
-            let is_restarted = has_processes && has_killed;
-            has_killed = has_processes && !is_graceful;
-            if !is_restarted {
+            let step = attempts.next_step(has_processes, is_graceful);
+            if step != UnmountStep::UnmountThenFlush {
                 self.flush(own.as_ref()).await?;
             }
-            if !has_processes || is_restarted {
+            if step != UnmountStep::FlushOnly {
                 // Nested mounts go first.
                 for mounted in mounts().into_iter().rev().filter(|other| other.directory.starts_with(&self.directory)) {
                     reason = self.unmount(&mounted.directory).await.reason;
@@ -113,7 +138,7 @@ impl MountParameters<'_> {
                 self.signal(&users, is_graceful, &mut signalled);
                 blockers.extend(users);
             }
-            if is_restarted {
+            if step == UnmountStep::UnmountThenFlush {
                 self.flush(own.as_ref()).await?;
             }
             if self.timer.used() >= limit.saturating_sub(TIMEOUT_RESERVE).max(limit / 2) {
@@ -215,6 +240,27 @@ impl MountParameters<'_> {
             (false, _) => format!("it is still used by {}", describe(users)),
             (true, Some(_)) => format!("cannot unmount it, although no process uses it: {reason}"),
             (true, None) => format!("{} is still in use", self.device),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unmount_follows_the_kill_at_once_only_if_a_killed_user_has_returned() {
+        let mut attempts = UnmountAttempts::default();
+        for (has_processes, is_graceful, expected) in [
+            (true, true, UnmountStep::FlushOnly),
+            (true, true, UnmountStep::FlushOnly),
+            (true, false, UnmountStep::FlushOnly),
+            (true, false, UnmountStep::UnmountThenFlush),
+            (true, false, UnmountStep::UnmountThenFlush),
+            (false, false, UnmountStep::FlushThenUnmount),
+            (true, false, UnmountStep::FlushOnly),
+        ] {
+            assert_eq!(attempts.next_step(has_processes, is_graceful), expected);
         }
     }
 }
