@@ -1,6 +1,7 @@
 //! Decides whether `cluster leave` may remove a node that has volumes or snapshots.
 
 use super::{CatalogError, check_not_attached, is_in_sync, snapshots_only_on};
+use crate::scheduler::effective;
 use crate::state::ClusterState;
 
 /// Refuses an unforced `cluster leave` of a node that has the only in-sync copy of a volume, or the only part of a snapshot.
@@ -39,6 +40,12 @@ pub fn check_departure(state: &ClusterState, node: &str, is_forced: bool) -> Res
     for (name, _) in state.catalog().volumes.iter().filter(|(_, volume)| volume.diskless_hosts.contains_key(node)) {
         notes
             .push(format!("{name} has lost a diskless host; remove it with `shimai volume remove-copy {name} {node}`"));
+    }
+    let configuration = effective::written(state);
+    for domain in configuration.domains.iter().filter(|it| it.is_restricted && it.members.keys().all(|it| it == node)) {
+        for (service, _) in configuration.policies.iter().filter(|(_, it)| it.domain.as_ref() == Some(&domain.id)) {
+            notes.push(format!("{service} was restricted to {node}, and is now disabled; `shimai service enable {service}` lets it run on any node"));
+        }
     }
     Ok(notes)
 }

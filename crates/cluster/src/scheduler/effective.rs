@@ -131,11 +131,31 @@ pub fn written(state: &ClusterState) -> Configuration {
         let target = LevelTarget::Node(departed.name);
         levels.retain(|level| level.target != target);
     }
-    // A domain cannot be empty, and removing it would let its services run anywhere.
-    for domain in domains.iter_mut().filter(|domain| domain.members.keys().any(is_node)) {
+    for domain in domains {
         domain.members.retain(|name, _| is_node(name));
     }
+    remove_empty_domains(&mut configuration);
     configuration
+}
+
+/// Removes the domains without nodes, which are invalid. The services of a restricted one are disabled, or they would run anywhere.
+fn remove_empty_domains(configuration: &mut Configuration) {
+    let Configuration { domains, services, policies, .. } = configuration;
+    for domain in domains.iter().filter(|it| it.members.is_empty()) {
+        for service in services.iter_mut() {
+            let policy = policies.get_mut(&service.id).filter(|it| it.domain.as_ref() == Some(&domain.id));
+            let Some(policy) = policy else { continue };
+            policy.domain = None;
+            if domain.is_restricted {
+                (policy.starts_itself, policy.is_paused) = (None, false);
+                service.meta.target_role = Some(Role::Stopped);
+            }
+            if *policy == domain::Policy::default() {
+                policies.remove(&service.id);
+            }
+        }
+    }
+    domains.retain(|it| !it.members.is_empty());
 }
 
 /// Like [`written`], followed by a placeholder for each deleted resource that still has a history, so that a command can name it.

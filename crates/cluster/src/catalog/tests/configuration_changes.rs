@@ -47,3 +47,20 @@ fn constraint_on_a_former_member_blocks_no_change() {
     assert_eq!(Vec::from_iter(configuration.locations.iter().map(|it| it.node.as_str())), ["a"]);
     assert_eq!(Vec::from_iter(configuration.domains[0].members.keys()), ["a"]);
 }
+
+#[test]
+fn domain_goes_with_its_only_node_and_a_restricted_one_leaves_its_services_disabled() {
+    let mut cluster = Cluster::with_copies(2);
+    cluster.configure(
+        "domain create only restricted c\nresource create bound Dummy\nservice update bound domain=only
+        domain create near c\nresource create free Dummy\nservice update free domain=near",
+    );
+    let notes = crate::catalog::check_departure(&cluster.state, "c", true).unwrap().join("\n");
+    assert!(notes.contains("service enable bound") && !notes.contains("free"), "{notes}");
+    cluster.remove_member("c");
+    cluster.configure("node standby b");
+    let configuration = cluster.state.configuration().unwrap();
+    assert!(configuration.domains.is_empty());
+    let is_disabled = |service| crate::scheduler::effective::disabled(configuration, service).is_some();
+    assert_eq!(["bound", "free"].map(is_disabled), [true, false]);
+}
