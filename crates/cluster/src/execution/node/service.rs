@@ -86,6 +86,8 @@ pub(super) struct ServiceOperations {
     has_failed: bool,
     /// Whether the log may still show the service in the role that a self-stop has ended.
     pub(super) awaits_probe: bool,
+    /// The number of the last probe that was repeated with the parameters of the start.
+    repeated_probe: Option<i64>,
     pause: Option<Pause>,
 }
 
@@ -96,6 +98,11 @@ fn recorded_operation<'a>(call: &'a AgentCall, reply: &AgentResult) -> &'a str {
         ("reload-agent", _) => "monitor",
         (other, _) => other,
     }
+}
+
+/// Whether a monitor's exit code says that the service runs.
+fn is_up(exit: u8) -> bool {
+    is_expected(exit, code::OK) || is_expected(exit, code::PROMOTED)
 }
 
 impl RecurringOperation {
@@ -255,6 +262,15 @@ impl ServiceOperations {
 
     pub(super) fn on_call_ended(&mut self, context: &mut NodeContext<'_>, reply: AgentResult) {
         let Some(running) = self.running.take() else { return };
+        if reply.code == Some(code::NOT_RUNNING)
+            && let Some(probe) = self.probe_as_started(&running)
+        {
+            self.repeated_probe = Some(probe.number);
+            return self.queue.push_front(probe);
+        }
+        // The earlier agent or parameters may no longer work. The first result stands then.
+        let is_absent = self.repeated_probe == Some(running.number) && !reply.code.is_some_and(is_up);
+        let reply = if is_absent { AgentResult::of(code::NOT_RUNNING) } else { reply };
         if matches!(running.call.operation.as_str(), "start" | "monitor") {
             self.has_failed = running.has_timed_out || reply.code != Some(code::OK);
         }
@@ -268,6 +284,19 @@ impl ServiceOperations {
         if let Some(monitor) = self.recurring.values_mut().find(|monitor| monitor.run == Some(running.number)) {
             (monitor.run, monitor.due) = (None, context.now + monitor.call.interval);
         }
+    }
+
+    /// The same probe with the parameters of the start, if they have changed. With the new ones, the agent does not find an
+    /// earlier address or directory, which would then never be stopped.
+    fn probe_as_started(&self, running: &RunningCall) -> Option<QueuedOperation> {
+        let Cause::Queued(operation_id) = running.cause else { return None };
+        let is_probe = running.call.operation == "monitor" && !running.has_timed_out;
+        let (agent, parameters) = self.started.clone().filter(|(_, it)| is_probe && *it != running.call.parameters)?;
+        let mut result_context = running.result_context.clone();
+        // This digest makes the scheduler restart the service.
+        result_context.told.as_mut()?.digest = digest::of(&parameters, None);
+        let call = AgentCall { agent, parameters, ..running.call.clone() };
+        Some(QueuedOperation { number: running.number, operation_id, call, result_context, since: running.since })
     }
 
     /// The result to report for an agent's reply.
@@ -290,7 +319,6 @@ impl ServiceOperations {
 
     /// Updates the remembered start parameters from a call's result.
     fn update_start_parameters(&mut self, call: &AgentCall, found: Option<u8>) {
-        let is_up = |found: u8| is_expected(found, code::OK) || is_expected(found, code::PROMOTED);
         match (call.operation.as_str(), found) {
             ("stop", Some(code::OK)) => self.started = None,
             ("reload-agent", Some(code::OK)) => self.started = Some((call.agent.clone(), call.parameters.clone())),

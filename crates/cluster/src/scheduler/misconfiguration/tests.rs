@@ -430,3 +430,12 @@ proptest! {
         prop_assert_eq!(cluster.fenced, Vec::<String>::new());
     }
 }
+
+#[test]
+fn service_that_a_probe_with_new_parameters_misses_is_stopped_with_the_old_ones() {
+    let mut cluster = after(&[WEB, "resource unmanage web", "resource update web mode=7"]);
+    cluster.change_and_settle(|it| it.record(&Report::Cleanup { service: Some("web".into()), node: None }));
+    assert_eq!(cluster.role("web", 0), Role::Started);
+    cluster.run("resource manage web");
+    assert_eq!(cluster.role("web", 0), Role::Stopped);
+}
