@@ -15,6 +15,7 @@ use shimai_control::{Request, Response, Verb};
 use shimai_model::ids::CheckpointId;
 use shimai_model::state::{DiskState, Role};
 use shimai_nbd::client::ClientError;
+use shimai_nbd::wire::OptionReplyKind;
 
 use super::directory::BackupDirectory;
 use super::encryption::check_recipients;
@@ -140,10 +141,7 @@ impl Run<'_> {
             let exports = created.images.iter().map(|uri| uri.parse()).collect::<Result<Vec<_>>>()?;
             self.write(&next, checkpoint, &exports)
         });
-        let written = written.map_err(|error| match why_images_ended(status, &created) {
-            Some(cause) => anyhow!("no backup was made: {cause}"),
-            None => error,
-        });
+        let written = written.map_err(|error| explain_failure(error, why_images_ended(status, &created)));
         self.open.replace(None);
         let obsolete = if written.is_ok() { last } else { Some(checkpoint) };
         let forget = obsolete.map(|id| (Verb::CheckpointForget, id.to_string()));
@@ -243,13 +241,21 @@ fn fetch_identity(daemon: &Daemon, resource: &str) -> Result<DataIdentity> {
 }
 
 /// Why the daemon has ended the images of a checkpoint, if it has. It then refuses to open them, with the reason.
-fn why_images_ended(status: &ResourceStatus, created: &CheckpointStatus) -> Option<String> {
+fn why_images_ended(status: &ResourceStatus, created: &CheckpointStatus) -> Option<ClientError> {
     let volume = status.volumes.first()?;
     let export = format!("{}/{}/{}", status.name, volume.number, created.name);
     let address = ExportAddress { export, ..volume.nbd.first()?.parse().ok()? };
-    match Connection::open(&address).map(Connection::close).err()?.downcast().ok()? {
-        ClientError::Refused { message, .. } => Some(message),
-        _ => None,
+    Connection::open(&address).map(Connection::close).err()?.downcast().ok()
+}
+
+/// The error of a failed backup, given the daemon's `refusal` to open its images again.
+fn explain_failure(error: anyhow::Error, refusal: Option<ClientError>) -> anyhow::Error {
+    match refusal {
+        // The daemon no longer knows a reason, so the original error stays.
+        Some(ClientError::Refused { reply: OptionReplyKind::ERR_UNKNOWN, .. }) => error
+            .context("the checkpoint was closed by a stop of the volume, a rollback or a timeout; repeat the backup"),
+        Some(ClientError::Refused { message: cause, .. }) => anyhow!("no backup was made: {cause}"),
+        _ => error,
     }
 }
 
@@ -285,4 +291,21 @@ fn reason_to_use_peer(status: &ResourceStatus) -> Option<String> {
     }
     (is_peer_usable && (comes_first || !is_local_usable))
         .then(|| format!("{} is {} and UpToDate, so it takes the backup", peer.name, peer.role))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_export_keeps_the_original_error_and_a_refusal_with_a_reason_replaces_it() {
+        for (reply, ending) in [
+            (OptionReplyKind::ERR_UNKNOWN, "repeat the backup: original"),
+            (OptionReplyKind::ERR_POLICY, "no backup was made: reason"),
+        ] {
+            let refusal = ClientError::Refused { reply, message: "reason".into() };
+            let text = format!("{:#}", explain_failure(anyhow!("original"), Some(refusal)));
+            assert!(text.ends_with(ending), "{text}");
+        }
+    }
 }
