@@ -168,7 +168,7 @@ fn of_standby(cluster: &Overview, others: &[Finding]) -> Vec<Finding> {
 fn of_services(cluster: &Overview) -> Vec<Finding> {
     let mut found = Vec::new();
     let blocked = Reason::Blocked.to_string();
-    let intended = [Reason::Disabled, Reason::EnoughInstances].map(|it| it.to_string());
+    let intended = [Reason::Disabled, Reason::EnoughInstances, Reason::Leftover].map(|it| it.to_string());
     let is_absent = |node: &str| cluster.members.iter().any(|it| it.name == node && !it.is_heard);
     for line in &cluster.services {
         let service = &line.service;

@@ -45,6 +45,15 @@ fn each_reported_problem_degrades_the_cluster_until_it_is_gone() {
 }
 
 #[test]
+fn deleted_service_with_a_history_on_a_lost_node_is_no_warning() {
+    let mut sample = Sample::new("resource create web Dummy");
+    sample.result("web", "b", "stop", 0);
+    sample.report(Report::Lost { node: "b".into(), at: None });
+    sample.run("resource delete web");
+    assert!(!health(&sample).to_string().contains("web"), "{}", health(&sample));
+}
+
+#[test]
 fn missing_copy_is_a_warning_without_any_report() {
     let mut sample = Sample::new("");
     sample.grant(Some("a"), &["a"]);
