@@ -169,7 +169,13 @@ pub fn delete_pool(edit: &mut Edit<'_>, name: &str) -> Result<Pool, CatalogError
     }
     if let Some(tombstone) = edit.catalog.tombstones.values().find(|it| is_inside(&it.disk)) {
         let (node, volume) = (&tombstone.node, &tombstone.disk.volume);
-        let message = format!("cannot delete pool {name} until {node} has removed a deleted disk of {volume}");
+        let message = if is_online(edit.state, node) {
+            format!("cannot delete pool {name} until {node} has removed a deleted disk of {volume}")
+        } else {
+            format!(
+                "cannot delete pool {name} until {node} has removed a deleted disk of {volume}; start that node, or run `shimai cluster leave {node}` if it will not return"
+            )
+        };
         return Err(CatalogError::of(ErrorKind::Busy, message).next("status"));
     }
     let missing =
@@ -310,6 +316,8 @@ mod tests {
         let disk = edit.new_disk("data", "fast");
         edit.retire("a", disk, crate::catalog::tombstones::Cause::Deleted);
         assert!(refusal(&mut edit, "fast").contains("until a has removed"));
+        edit.catalog.tombstones.values_mut().for_each(|it| it.node = "absent".into());
+        assert!(refusal(&mut edit, "fast").contains("`shimai cluster leave absent`"));
         edit.catalog.tombstones.clear();
         assert_eq!(delete_pool(&mut edit, "fast").unwrap().kind, directory("/fast"));
     }
