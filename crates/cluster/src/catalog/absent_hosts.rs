@@ -7,12 +7,14 @@
 //! ```
 //!
 //! An *absent* host is one that does not take part in the operation. The commit gives it a [`Backlog`](super::Backlog).
+//! A failed copy on an online node only confirms that it has stopped, and gets the same backlog.
 //!
 //! Invariants: an unprepared host is banned, and outside the in-sync set. Old data is discarded only while a good copy is
 //! online. The grant record never starts again while an absent host holds the grant, because its lease may not have expired.
 
 use super::change::check_copy_is_online;
-use super::copy_health::good_copies;
+use super::copy_health::{good_copies, has_failed_copy};
+use super::exports::has_members_level;
 use super::tombstones::Cause;
 use super::{
     CatalogError, Edit, MountState, OldData, Operation, SAFETY_LEVEL, Step, StepResult, Volume, VolumeCopy, copy_set,
@@ -39,6 +41,29 @@ pub(super) fn is_left_out(edit: &Edit<'_>, name: &str, node: &str) -> Result<boo
     }
 }
 
+/// The online copies that get no new disk when the data is replaced, because their pools may be dead. Empty unless the other
+/// copies suffice, and `is_source` holds for one of them.
+pub(super) fn dispensable_failed_copies<'a>(
+    edit: &Edit<'_>,
+    name: &str,
+    volume: &'a Volume,
+    is_source: impl Fn(&str) -> bool,
+) -> Vec<&'a String> {
+    let state = edit.state;
+    let online = volume.copies.keys().filter(|node| is_online(state, node));
+    let (failed, others): (Vec<&String>, Vec<&String>) =
+        online.partition(|node| volume.is_unprepared(node) || has_failed_copy(state, name, node));
+    let do_others_suffice = others.iter().any(|node| is_source(node))
+        && check_enough_copies(state, name, volume, |node| others.iter().any(|other| other.as_str() == node)).is_ok();
+    // A member of a lower level would commit the operation without a backlog for these copies.
+    if do_others_suffice && has_members_level(edit) { failed } else { Vec::new() }
+}
+
+/// Whether an operation applies to the disk of a copy.
+pub(super) fn copy_takes_part(operation: &Operation, node: &str) -> bool {
+    operation.nodes.get(node).is_some_and(|progress| progress.new_disk.is_some() || !operation.kind.replaces_data())
+}
+
 /// The hosts that do not take part in an operation on all hosts.
 pub(super) fn absent_hosts(volume: &Volume, operation: &Operation) -> Vec<String> {
     volume.hosts().map(|(node, _)| node).filter(|node| !operation.nodes.contains_key(*node)).cloned().collect()
@@ -51,8 +76,17 @@ pub(super) fn check_enough_take_part(
     volume: &Volume,
     operation: &Operation,
 ) -> Result<(), CatalogError> {
+    check_enough_copies(state, name, volume, |node| copy_takes_part(operation, node))
+}
+
+fn check_enough_copies(
+    state: &ClusterState,
+    name: &str,
+    volume: &Volume,
+    takes_part: impl Fn(&str) -> bool,
+) -> Result<(), CatalogError> {
     let (present, absent): (Vec<&str>, Vec<&str>) =
-        volume.copies.keys().map(String::as_str).partition(|node| operation.nodes.contains_key(*node));
+        volume.copies.keys().map(String::as_str).partition(|node| takes_part(node));
     if absent.is_empty() {
         return Ok(());
     }
@@ -115,7 +149,7 @@ pub(super) fn defer_missed_resize(state: &ClusterState, name: &str, volume: &mut
 pub(super) fn defer_restart(edit: &mut Edit<'_>, name: &str, volume: &mut Volume, operation: &Operation, old: OldData) {
     let is_absent = |(node, _): &(&String, &mut VolumeCopy)| !operation.nodes.contains_key(*node);
     volume.diskless_hosts.iter_mut().filter(is_absent).for_each(|(_, host)| host.backlog.needs_preparation = true);
-    for (node, copy) in volume.copies.iter_mut().filter(is_absent) {
+    for (node, copy) in volume.copies.iter_mut().filter(|(node, _)| !copy_takes_part(operation, node)) {
         defer(edit, name, &volume.pool, (node, copy));
         copy.backlog.is_late = true;
         let gets_new_disk = copy.disk.is_unbuilt() || copy.backlog.old_data == Some(OldData::BeforeRollback);

@@ -9,7 +9,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::absent_hosts::{check_enough_take_part, check_record_can_restart, defer_growth, defer_restart};
+use super::absent_hosts::{
+    check_enough_take_part, check_record_can_restart, copy_takes_part, defer_growth, defer_restart,
+};
 use super::advance_copies::{advance_add, advance_remove, commit_convert};
 use super::copy_health::{can_spare, has_other_good_copy, is_checked};
 use super::copy_set::{last_forced_epoch, seed, single_site};
@@ -247,7 +249,7 @@ fn commit_rollback(
 /// writes that were in flight, so only the best one counts.
 fn nodes_to_save(state: &ClusterState, name: &str, operation: &Operation) -> BTreeSet<String> {
     let Some(record) = state.grants.record(name) else { return BTreeSet::new() };
-    let takes_part = |node: &&str| operation.nodes.contains_key(*node);
+    let takes_part = |node: &&str| copy_takes_part(operation, node);
     let mut nodes = record.candidates(|node| state.start_of(node));
     nodes.retain(takes_part);
     if nodes.is_empty() {

@@ -4,7 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use super::absent_hosts::{check_enough_take_part, check_record_can_restart, is_left_out, lost_primary};
+use super::absent_hosts::{
+    check_enough_take_part, check_record_can_restart, dispensable_failed_copies, is_left_out, lost_primary,
+};
 use super::advance::{advance_new, replaced_copy, undo};
 use super::attachments::{check_not_attached, check_not_pinned};
 use super::change_copies::check_no_copy_leaves;
@@ -88,7 +90,7 @@ fn is_unavailable(edit: &Edit<'_>, name: &str, volume: &Volume, node: &str) -> b
     !is_online(edit.state, node)
         || volume.is_unprepared(node)
         // A Primary continues without its disk, and the ban of an unprepared host would stop it.
-|| has_lost_disk(edit.state, name, node) && holder(edit.state, name) != Some(node)
+        || has_lost_disk(edit.state, name, node) && holder(edit.state, name) != Some(node)
         || resources::has_flag(&edit.configuration(), node, "standby")
 }
 
@@ -120,8 +122,11 @@ pub fn plan_rollback(
     check_no_copy_leaves(edit.state, name, &volume)?;
     let kind = OperationKind::Rollback { snapshot: snapshot.into(), saved_as: saved_as.clone() };
     let mut operation = new_operation(edit, kind, source.size);
+    operation.nodes = prepared(dispensable_failed_copies(edit, name, &volume, |node| {
+        source.parts.contains_key(node) && !is_asynchronous(edit.state, name, node)
+    }));
     for (node, copy) in &volume.copies {
-        if is_left_out(edit, name, node)? {
+        if operation.nodes.contains_key(node) || is_left_out(edit, name, node)? {
             continue;
         }
         check_file_exists(edit.state, name, node)?;

@@ -141,7 +141,7 @@ pub(super) fn remember_clients(edit: &mut Edit<'_>) {
     }
 }
 
-fn has_members_level(edit: &Edit<'_>) -> bool {
+pub(super) fn has_members_level(edit: &Edit<'_>) -> bool {
     edit.level().max(edit.state.required_level()) >= MEMBERS_LEVEL
 }
 

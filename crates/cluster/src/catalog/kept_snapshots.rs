@@ -7,7 +7,7 @@
 //! The volume keeps a blank disk of the smallest size on each of its nodes, and refuses clients. Snapshots follow the copies, so
 //! they are still exported, scrubbed, evacuated and rebuilt.
 
-use super::absent_hosts::{check_record_can_restart, defer_restart, is_left_out};
+use super::absent_hosts::{check_record_can_restart, defer_restart, dispensable_failed_copies, is_left_out};
 use super::advance::{new_copies, node_list, seed_grant};
 use super::change::{begin, check_managed, check_no_foreign_users, idle_volume, prepared, successor};
 use super::change_copies::will_leave;
@@ -60,17 +60,18 @@ fn operation_on_online_hosts(
     let state = edit.state;
     // One copy fills the others, unless their new disks are equal.
     let reads_zeroes = |node: &String| offers.get(node).is_some_and(|offer| offer.usage.reads_zeroes);
-    let can_serve = |node: &&String| {
-        is_online(state, node) && !is_asynchronous(state, name, node) && !will_leave(state, name, node)
-    };
+    let is_eligible = |node: &str| !is_asynchronous(state, name, node) && !will_leave(state, name, node);
+    let failed = dispensable_failed_copies(edit, name, volume, is_eligible);
+    let can_serve = |node: &&String| is_online(state, node) && is_eligible(node) && !failed.contains(node);
     let first = volume.copies.keys().find(can_serve).ok_or_else(|| {
         let message = format!("{name} has no copy that is online and in sync");
         CatalogError::of(ErrorKind::Unavailable, message).next(format!("why {name}"))
     })?;
     let mut operation = create::new_operation(edit, OperationKind::DeleteData, volume.size.min(BLANK_BYTES));
     operation.nodes = prepared(volume.diskless_hosts.keys().filter(|node| is_online(state, node)));
+    operation.nodes.extend(prepared(failed.iter().copied()));
     for (node, copy) in &volume.copies {
-        if !is_left_out(edit, name, node)? {
+        if !failed.contains(&node) && !is_left_out(edit, name, node)? {
             let is_equal = can_serve(&node) && reads_zeroes(first) && reads_zeroes(node);
             let source = if node == first || is_equal { Source::Blank } else { Source::Peer };
             let pool = copy.disk.pool.as_ref().unwrap_or(&volume.pool);

@@ -2,6 +2,7 @@
 
 use super::copies::{assert_refused, on};
 use super::*;
+use crate::state::storage::{StorageCondition, StorageProblem};
 
 impl Cluster {
     /// `data` with a snapshot on all copies, served by a. The node b is offline, and still in the in-sync set.
@@ -10,6 +11,31 @@ impl Cluster {
         cluster.add_snapshot("data", "s", &NODES[..copies]);
         cluster.lose("b");
         cluster
+    }
+
+    /// `data` with a snapshot on `parts`, served by a. The node b is online, and has lost its disk.
+    fn with_failed_disk_on_b(copies: usize, parts: &[&str], has_members_level: bool) -> Self {
+        let mut cluster = Self::with_copies(copies).at_safety_level();
+        let raise = |edit: &mut Edit<'_>, _: &NodeOffers| {
+            edit.require_members_level();
+            edit.volume("data").map(|volume| volume.options.insert("c-max-rate".into(), "10M".into()))
+        };
+        if has_members_level {
+            cluster.edit(raise).unwrap();
+        }
+        cluster.add_snapshot("data", "s", parts);
+        cluster.report("b", StorageCondition::up(None, vec![StorageProblem::NoDisk { volume: 0, reason: None }]));
+        cluster.drop_copy("b");
+        cluster
+    }
+
+    /// Does the steps of the running operation, none of which may need the pool on b.
+    fn commit_without_pool_on_b(&mut self) {
+        assert!(self.volume("data").operation.as_ref().unwrap().nodes["b"].new_disk.is_none());
+        while self.volume("data").operation.is_some() {
+            assert!(self.step("data"));
+        }
+        assert!(self.volume("data").failure.is_none());
     }
 
     fn try_rollback(&mut self) -> Result<(), CatalogError> {
@@ -85,6 +111,37 @@ fn disk_that_missed_a_rollback_stays_until_a_good_copy_is_online() {
     cluster.start("a");
     cluster.finish();
     assert!(cluster.volume("data").may_run_on("b") && cluster.disk_on_b() != old);
+}
+
+#[test]
+fn failed_copy_only_stops_when_the_data_is_replaced_and_never_runs_on_its_old_disk() {
+    for (copies, is_delete) in [(2, false), (3, false), (2, true), (3, true)] {
+        let mut cluster = Cluster::with_failed_disk_on_b(copies, &NODES[..copies], true);
+        let old = cluster.disk_on_b();
+        if is_delete {
+            cluster.edit(|edit, offers| plan_delete_data(edit, "data", offers)).unwrap();
+        } else {
+            cluster.try_rollback().unwrap();
+            cluster.commit_without_pool_on_b();
+            // The stopped copy reports no problem, but is still unprepared.
+            cluster.report("b", StorageCondition::default());
+            cluster.try_rollback().unwrap();
+        }
+        cluster.commit_without_pool_on_b();
+        assert!(!cluster.volume("data").may_run_on("b") && !cluster.grant("data", "b"));
+        assert_eq!(due_steps(&cluster.state, "b", "data"), [Step::DiscardOldDisk { disk: old.clone() }]);
+        cluster.finish();
+        assert!(cluster.volume("data").may_run_on("b") && cluster.disk_on_b() != old);
+    }
+}
+
+#[test]
+fn failed_copy_takes_part_in_a_rollback_with_the_only_snapshot_part_or_an_older_member() {
+    for (part, has_members_level) in [("b", true), ("a", false)] {
+        let mut cluster = Cluster::with_failed_disk_on_b(2, &[part], has_members_level);
+        cluster.try_rollback().unwrap();
+        assert!(matches!(due_steps(&cluster.state, "b", "data")[..], [Step::BuildDisk { .. }]));
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@ use super::*;
 use crate::state::storage::{self, StorageCondition, StorageProblem, StorageReport};
 
 impl Cluster {
-    fn report(&mut self, node: &str, condition: StorageCondition) {
+    pub(super) fn report(&mut self, node: &str, condition: StorageCondition) {
         let value = Some(StorageReport::new(condition, 0, 0, Vec::new()).encode());
         let report = Report::Attribute { node: node.into(), name: storage::attribute("data"), value };
         assert!(self.apply(&Entry::Report(report)));
