@@ -29,6 +29,19 @@ pub fn has_lost_disk(state: &ClusterState, name: &str, node: &str) -> bool {
     !is_in_sync(state, name, node) && problems().iter().any(|problem| matches!(problem, StorageProblem::NoDisk { .. }))
 }
 
+/// Whether a copy is in the in-sync set, and does not report that its link to the Primary is down. A Primary removes such a copy
+/// from the set only after its promotion, or at its next write.
+#[doc(hidden)]
+#[must_use]
+pub fn is_replicating(state: &ClusterState, name: &str, node: &str) -> bool {
+    let is_disconnected =
+        StorageReport::stored(&state.status, node, name).is_some_and(|StorageReport { condition, .. }| {
+            condition.problems.contains(&StorageProblem::Disconnected)
+                && condition.peer.as_deref() == holder(state, name)
+        });
+    is_in_sync(state, name, node) && !is_disconnected
+}
+
 /// Refuses a change that stops or relies on a copy whose open file was removed. Such a copy can still fill a new disk.
 pub(super) fn check_file_exists(state: &ClusterState, name: &str, node: &str) -> Result<(), CatalogError> {
     let problems = StorageReport::stored(&state.status, node, name).map(|it| it.condition.problems).unwrap_or_default();

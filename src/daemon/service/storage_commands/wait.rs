@@ -171,7 +171,7 @@ impl Waiter<'_> {
                     && catalog::is_online(state, node)
                     && !catalog::is_asynchronous(state, name, node)
             };
-            nodes.filter(is_awaited).filter(|node| !catalog::is_in_sync(state, name, node)).cloned().collect()
+            nodes.filter(is_awaited).filter(|node| !catalog::is_replicating(state, name, node)).cloned().collect()
         };
         let check = |state: &ClusterState| match lagging(state).is_empty() {
             true => Ok(None),

@@ -177,3 +177,13 @@ fn new_copy_is_reported_as_blocked_while_it_has_no_disk() {
         assert_eq!((activity.is_blocked, activity.text.ends_with("has failed")), (is_blocked, is_blocked));
     }
 }
+
+#[test]
+fn in_sync_copy_replicates_unless_its_link_to_the_primary_is_down() {
+    for (node, peer, expected) in [("b", "a", false), ("b", "c", true), ("a", "b", true)] {
+        let mut cluster = Cluster::with_copies(3);
+        cluster.report(node, StorageCondition::up(Some(peer.into()), vec![StorageProblem::Disconnected]));
+        assert!(is_in_sync(&cluster.state, "data", node));
+        assert_eq!(is_replicating(&cluster.state, "data", node), expected, "{node} without {peer}");
+    }
+}
