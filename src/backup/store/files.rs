@@ -1,4 +1,6 @@
-//! Keeps backups in a directory. A backup is written as `partial`, and renamed when it is durable.
+//! Keeps backups in a directory. A backup is written as `partial-N`, and renamed when it is durable.
+//!
+//! Invariant: a writer renames only its own directory to a number. Some shares keep locks local to each node, so two writers can run.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
@@ -19,9 +21,11 @@ use crate::names::{BackupId, FileKind, LOCK, RestoreMarker, backup_number, direc
 
 /// The file that names the checkpoint of the last attempt, which a killed backup has not deleted.
 const LAST_BEGUN: &str = "last-begun";
-/// The directory of the backup that is being written or deleted.
+/// The directory of the backup that is being deleted. Releases up to 0.3.0 also write there.
 const PARTIAL: &str = "partial";
-/// The prefix of a former [`PARTIAL`] in which a deleted file is still open. A random number follows it.
+/// The prefix of the directory of a backup that is being written. A random number follows it.
+const BEING_WRITTEN: &str = "partial-";
+/// The prefix of a removed directory in which a deleted file is still open. A random number follows it.
 const STILL_OPEN: &str = "deleted-but-open-";
 /// The indexes that a Synology NAS, macOS and Windows add to a directory. They are deleted with it.
 const INDEX_FILES: [&str; 4] = ["@eaDir", ".DS_Store", "._.DS_Store", "Thumbs.db"];
@@ -29,6 +33,13 @@ const INDEX_FILES: [&str; 4] = ["@eaDir", ".DS_Store", "._.DS_Store", "Thumbs.db
 const WRITEBACK_BYTES: u64 = 16 << 20;
 /// The most data that one sync waits for. A long sync would look like a hang.
 const SYNC_BYTES: u64 = 256 << 20;
+
+/// The error of a writer whose directory has gone.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the unfinished backup was removed, probably by a backup on another node; mount this storage with locks that all nodes share, or run one backup at a time"
+)]
+struct Removed;
 
 pub(super) struct FileStore {
     root: PathBuf,
@@ -50,12 +61,20 @@ impl FileStore {
         Ok(names)
     }
 
-    /// Frees the name [`PARTIAL`], which the next backup needs, even while another program has one of its files open.
-    fn clear_partial(&self) -> Result<()> {
-        let removed = self.remove_partial(PARTIAL);
-        if removed.is_err() && self.checked_files(PARTIAL).is_ok_and(|all| all.iter().any(|it| is_deleted_file(it))) {
+    /// Removes a directory in one step, so that neither a crash nor its writer turns a part of it into a backup.
+    fn discard(&self, directory: &str) -> Result<()> {
+        // The next backup removes this name if the deletion is interrupted.
+        fs::rename(self.root.join(directory), self.root.join(PARTIAL))?;
+        File::open(&self.root)?.sync_all()?;
+        self.clear_partial(PARTIAL)
+    }
+
+    /// Frees the name of a directory, even while another program has one of its files open.
+    fn clear_partial(&self, directory: &str) -> Result<()> {
+        let removed = self.remove_partial(directory);
+        if removed.is_err() && self.checked_files(directory).is_ok_and(|all| all.iter().any(|it| is_deleted_file(it))) {
             let name = format!("{STILL_OPEN}{}", random_u64()?);
-            return Ok(fs::rename(self.root.join(PARTIAL), self.root.join(name))?);
+            return Ok(fs::rename(self.root.join(directory), self.root.join(name))?);
         }
         removed
     }
@@ -122,11 +141,17 @@ impl Store for FileStore {
         let lock = Flock::lock(open_private(&self.root.join(LOCK))?, FlockArg::LockExclusiveNonblock);
         self.lock =
             Some(lock.map_err(|(_, errno)| anyhow!("another backup is being written to this directory ({errno})"))?);
-        for name in self.list("")?.iter().filter(|name| name.starts_with(STILL_OPEN)) {
+        let names = self.list("")?;
+        for name in names.iter().filter(|name| name.starts_with(STILL_OPEN)) {
             // The next backup tries again.
             let _ = self.remove_partial(name);
         }
-        self.clear_partial().context(PARTIAL)
+        self.clear_partial(PARTIAL).context(PARTIAL)?;
+        for name in names.iter().filter(|it| it.strip_prefix(BEING_WRITTEN).is_some_and(|it| it.parse::<u64>().is_ok()))
+        {
+            self.checked_files(name).and_then(|_| self.discard(name)).with_context(|| name.clone())?;
+        }
+        Ok(())
     }
 
     fn abandoned_checkpoints(&self, _contents: &Contents) -> Vec<CheckpointId> {
@@ -138,9 +163,10 @@ impl Store for FileStore {
         let note = self.root.join(LAST_BEGUN);
         let noted = open_private(&note).and_then(|mut file| file.write_all(checkpoint.to_string().as_bytes()));
         noted.with_context(|| note.display().to_string())?;
-        let partial = self.root.join(PARTIAL);
+        let name = format!("{BEING_WRITTEN}{}", random_u64()?);
+        let partial = self.root.join(&name);
         DirBuilder::new().mode(0o700).create(&partial).with_context(|| partial.display().to_string())?;
-        Ok(Box::new(PartialBackup { store: self, id, file: None, written: 0 }))
+        Ok(Box::new(PartialBackup { store: self, id, name, file: None, written: 0 }))
     }
 
     fn markers(&self) -> Box<dyn MarkerStore> {
@@ -154,10 +180,7 @@ impl Store for FileStore {
         if self.checked_files(directory)?.iter().filter_map(|name| parse_file_name(name)).any(|it| it.0 != id.tag) {
             return Ok(contents.kinds(id).try_for_each(|kind| fs::remove_file(self.root.join(id.path(kind))))?);
         }
-        // The next backup removes this name if the deletion is interrupted.
-        fs::rename(self.root.join(directory), self.root.join(PARTIAL))?;
-        File::open(&self.root)?.sync_all()?;
-        self.clear_partial()
+        self.discard(directory)
     }
 }
 
@@ -177,17 +200,30 @@ impl MarkerStore for FileStore {
 struct PartialBackup<'a> {
     store: &'a FileStore,
     id: BackupId,
+    /// The directory that only this writer uses.
+    name: String,
     file: Option<File>,
     written: u64,
 }
 
+impl PartialBackup<'_> {
+    fn path(&self) -> PathBuf {
+        self.store.root.join(&self.name)
+    }
+
+    /// Replaces an error with its cause, if another writer has removed the directory.
+    fn explain(&self, error: io::Error) -> io::Error {
+        if matches!(self.path().try_exists(), Ok(false)) { io::Error::other(Removed) } else { error }
+    }
+}
+
 impl Write for PartialBackup<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let file = self.file.as_mut().expect("a file was started");
-        let (before, count) = (self.written, file.write(bytes)?);
+        let mut file = self.file.as_ref().expect("a file was started");
+        let (before, count) = (self.written, file.write(bytes).map_err(|it| self.explain(it))?);
         self.written += count as u64;
         if before / SYNC_BYTES < self.written / SYNC_BYTES {
-            file.sync_data()?;
+            file.sync_data().map_err(|it| self.explain(it))?;
         } else if before / WRITEBACK_BYTES < self.written / WRITEBACK_BYTES {
             evict(file);
         }
@@ -201,21 +237,20 @@ impl Write for PartialBackup<'_> {
 
 impl NewBackup for PartialBackup<'_> {
     fn start_file(&mut self, kind: FileKind, _bytes_max: u64) -> Result<()> {
-        self.file = Some(open_private(&self.store.root.join(PARTIAL).join(self.id.file_name(kind)))?);
+        self.file = Some(open_private(&self.path().join(self.id.file_name(kind))).map_err(|it| self.explain(it))?);
         Ok(())
     }
 
     fn end_file(&mut self, head: &[u8]) -> Result<u64> {
         let file = self.file.take().expect("a file was started");
-        file.write_all_at(head, 0)?;
-        file.sync_all()?;
-        Ok(file.metadata()?.len())
+        let ended = file.write_all_at(head, 0).and_then(|()| file.sync_all()).and_then(|()| file.metadata());
+        Ok(ended.map_err(|it| self.explain(it))?.len())
     }
 
     fn commit(&mut self, _manifest: Vec<u8>) -> Result<()> {
         let root = &self.store.root;
-        File::open(root.join(PARTIAL))?.sync_all()?;
-        fs::rename(root.join(PARTIAL), root.join(directory_name(self.id.number)))?;
+        File::open(self.path()).and_then(|it| it.sync_all()).map_err(|it| self.explain(it))?;
+        fs::rename(self.path(), root.join(directory_name(self.id.number))).map_err(|it| self.explain(it))?;
         Ok([".", ".."].iter().try_for_each(|dir| File::open(root.join(dir))?.sync_all())?)
     }
 }
@@ -225,7 +260,7 @@ impl Drop for PartialBackup<'_> {
         // NFS would keep an open file under another name.
         self.file = None;
         // The next backup tries again.
-        let _ = self.store.clear_partial();
+        let _ = self.store.clear_partial(&self.name);
     }
 }
 
@@ -257,11 +292,33 @@ mod tests {
         for name in ["volume-0.qcow2", "volume-1.qcow2.age", "notes"] {
             fs::write(partial.join(name), "data").unwrap();
         }
-        assert!(store.clear_partial().is_err());
+        assert!(store.clear_partial(PARTIAL).is_err());
         assert_eq!(fs::read_dir(&partial).unwrap().count(), 3);
         fs::remove_file(partial.join("notes")).unwrap();
-        store.clear_partial().unwrap();
+        store.clear_partial(PARTIAL).unwrap();
         assert!(!partial.exists());
+    }
+
+    #[test]
+    fn writer_without_a_shared_lock_neither_commits_nor_removes_the_files_of_a_later_one() {
+        fn write<'a>(store: &'a FileStore, data: &[u8]) -> Box<dyn NewBackup + 'a> {
+            let (id, checkpoint) = (BackupId::untagged(1), CheckpointId(1));
+            let mut backup = store.begin(&Attempt { id, checkpoint, parent: None, images: Vec::new() }).unwrap();
+            backup.start_file(FileKind::Volume(0, crate::names::PLAIN), 0).unwrap();
+            backup.write_all(data).unwrap();
+            backup.end_file(&[]).unwrap();
+            backup
+        }
+        let root = tempfile::tempdir().unwrap();
+        let [unlocked, mut locked] = [(); 2].map(|()| FileStore::new(root.path().into()));
+        let mut first = write(&unlocked, b"first");
+        locked.lock().unwrap();
+        let mut second = write(&locked, b"second");
+        assert_eq!(first.commit(Vec::new()).unwrap_err().to_string(), Removed.to_string());
+        drop(first);
+        second.commit(Vec::new()).unwrap();
+        assert_eq!(fs::read(root.path().join("000001/volume-0.qcow2")).unwrap(), b"second");
+        assert!(!locked.list("").unwrap().iter().any(|it| it.starts_with(PARTIAL)));
     }
 
     #[test]
