@@ -63,7 +63,16 @@ pub(super) fn take(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report: &d
     backup_dir.store.lock().context(location.join(name))?;
     backup_dir.store.warnings().into_iter().map(Output::Summary).for_each(report);
     let volumes = status.volumes.iter().map(|it| it.number).collect();
-    let to = Destination { directory: &backup_dir, identity: &identity, volumes, recipients, keep: job.keep, report };
+    let may_delete = &|| confirm_keep(daemon, job, report);
+    let to = Destination {
+        directory: &backup_dir,
+        identity: &identity,
+        volumes,
+        recipients,
+        keep: job.keep,
+        may_delete,
+        report,
+    };
     let run = Run { daemon, report, job, open, status, to };
     let write = || run.take_backup(job.is_full);
     let written =
@@ -77,6 +86,15 @@ pub(super) fn take(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report: &d
         return Ok(());
     }
     retention::apply(&run.to, &written, &|| run.take_backup(true))
+}
+
+/// Whether the job may still delete old backups. If not, reports why.
+fn confirm_keep(daemon: &Daemon, job: &Job, report: &dyn Fn(Output)) -> bool {
+    let Some(keep) = job.keep.filter(|_| job.is_scheduled) else { return true };
+    let (name, location) = (&job.resource, job.directory.display().to_string());
+    let Err(why) = daemon.step(name, &Step::ConfirmKeep { location, keep }) else { return true };
+    report(Output::Summary(format!("{name}: --keep deletes nothing this time: {why:#}")));
+    false
 }
 
 /// One run of `backup`.

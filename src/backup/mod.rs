@@ -84,6 +84,9 @@ pub struct Job {
     pub stall_seconds: Option<u64>,
     /// Whether to wait for another backup of the resource instead of failing.
     pub waits: bool,
+    /// Whether `keep` is that of a schedule, which an operator can change or delete while the backup runs.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_scheduled: bool,
     /// Whether to check only that this node can write to the location and read from it.
     pub is_trial: bool,
     /// For a trial, the mount points that other nodes have above the directory.

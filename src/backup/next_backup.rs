@@ -32,6 +32,8 @@ pub(super) struct Destination<'a> {
     /// The public keys, sorted.
     pub(super) recipients: Vec<String>,
     pub(super) keep: Option<u32>,
+    /// Whether `keep` still applies. The retention asks after its verification, which may take hours.
+    pub(super) may_delete: &'a dyn Fn() -> bool,
     pub(super) report: &'a dyn Fn(Output),
 }
 

@@ -49,13 +49,13 @@ fn make_room(to: &Destination<'_>, keep: u32) -> Result<Option<usize>> {
     if newer_than_last_snapshot(to.directory, &own)?.is_some() {
         return Ok(None);
     }
-    Retention::new(to.directory, keep).delete_old_backups(&inventory, &own)
+    Retention::new(to.directory, keep, to.may_delete).delete_old_backups(&inventory, &own)
 }
 
 /// Deletes old backups after `newest` was written. Fails if it finds a damaged one, after `take_full` has replaced its chain.
 pub(super) fn apply(to: &Destination<'_>, newest: &Written, take_full: &dyn Fn() -> Result<Written>) -> Result<()> {
     let Some(keep) = to.keep else { return Ok(()) };
-    let (name, mut retention) = (&to.identity.description.name, Retention::new(to.directory, keep));
+    let (name, mut retention) = (&to.identity.description.name, Retention::new(to.directory, keep, to.may_delete));
     let not_deleted = "the backup is complete, but old ones were not deleted";
     let mut run = |newest: &Written| retention.run(to, newest).context(not_deleted);
     if !run(newest)? {
@@ -80,6 +80,7 @@ pub(super) fn apply(to: &Destination<'_>, newest: &Written, take_full: &dyn Fn()
 struct Retention<'a> {
     backup_dir: &'a BackupDirectory,
     keep: u32,
+    may_delete: &'a dyn Fn() -> bool,
     verified: BTreeSet<BackupId>,
     /// The backups that have failed the verification, each with the cause.
     failed: BTreeMap<BackupId, anyhow::Error>,
@@ -88,8 +89,8 @@ struct Retention<'a> {
 }
 
 impl<'a> Retention<'a> {
-    fn new(backup_dir: &'a BackupDirectory, keep: u32) -> Self {
-        Self { backup_dir, keep, verified: BTreeSet::new(), failed: BTreeMap::new(), deletion_error: None }
+    fn new(backup_dir: &'a BackupDirectory, keep: u32, may_delete: &'a dyn Fn() -> bool) -> Self {
+        Self { backup_dir, keep, may_delete, verified: BTreeSet::new(), failed: BTreeMap::new(), deletion_error: None }
     }
 
     /// Returns false if `newest` has turned out not to be restorable.
@@ -136,6 +137,9 @@ impl<'a> Retention<'a> {
         let mut obsolete = Vec::from_iter(own.iter().filter(|it| it.id.number < first_needed));
         if obsolete.is_empty() && self.failed.is_empty() {
             return Ok(Some(0));
+        }
+        if !obsolete.is_empty() && !(self.may_delete)() {
+            obsolete.clear();
         }
         // The pages of the first listing are of different instants, and the verification may have taken hours.
         let contents = self.backup_dir.list_again()?;

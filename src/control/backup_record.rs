@@ -30,6 +30,8 @@ pub struct BackupSummary {
 pub enum Step {
     /// Records a new backup.
     Taken(BackupSummary),
+    /// Checks that a backup schedule still has this location, and keeps at most `keep` backups there. A daemon up to 0.3.0 refuses it.
+    ConfirmKeep { location: String, keep: u32 },
     /// Checks that the cluster knows no newer backup, and whether a restore could keep the data that it replaces.
     Check(BackupSummary),
     /// Measures the thin pools of the volume's copies, or `pool` on this node if there is no such volume. A daemon up to

@@ -327,6 +327,32 @@ fn backup_to_a_hung_target_fails_while_the_other_schedules_continue() {
 }
 
 #[test]
+fn running_backup_deletes_nothing_after_its_schedule_is_deleted_or_keeps_more() {
+    let target = FileSystem::mount("mkfs.ext4", 32 << 20);
+    let (lab, primary) = lab_with_volume(Rules::Pair);
+    let location = target.path().display().to_string();
+    lab.ok(1 - primary, &format!("backup data {location}"));
+    let create = "schedule create data backup";
+    for (change, number) in [("schedule delete data backup", 2), ("schedule create data backup --keep 9", 3)] {
+        lab.ok(2, &format!("{create} --every 1d --keep 1 --to {location}"));
+        let frozen = Frozen(&target);
+        run(tool("fsfreeze").arg("--freeze").arg(target.path()));
+        lab.ok(2, &format!("{create} --every 1s"));
+        wait_for_volume(&lab, "a run has begun", |volume| !schedule(volume, "backup")["running-on"].is_null());
+        lab.ok(2, &format!("{create} --every 1d"));
+        lab.ok(2, change);
+        drop(frozen);
+        until("the run has ended", WAIT_TIMEOUT, || {
+            let is_written = target.path().join(format!("data/{number:06}")).exists();
+            let is_unlocked = || fs::File::open(target.path().join("data/lock")).unwrap().try_lock().is_ok();
+            if is_written && is_unlocked() { Ok(()) } else { Err(lab.ok(2, "timeline -1")) }
+        });
+        assert!(target.path().join("data/000001").exists(), "{change}");
+    }
+    lab.wait_for_output(2, "timeline -1", "the schedule was changed or deleted during the backup");
+}
+
+#[test]
 fn member_without_a_copy_forwards_verify_repair_and_backup_to_the_primary() {
     let lab = VolumeLab::with_nodes(4);
     lab.ok(0, "volume create data --size 2M --nodes alpha,bravo,charlie checksums=off");

@@ -58,7 +58,7 @@ impl Backups {
     fn keep(&self, keep: u32, identity: &DataIdentity, checkpoints: &[CheckpointId]) -> Vec<u32> {
         let inventory = Inventory::read(&self.dir).unwrap();
         let own = inventory.by_history(identity, checkpoints).0;
-        Retention::new(&self.dir, keep).delete_old_backups(&inventory, &own).unwrap();
+        Retention::new(&self.dir, keep, &|| true).delete_old_backups(&inventory, &own).unwrap();
         self.dir.list_again().unwrap().all().map(|it| it.number).collect()
     }
 }
@@ -136,7 +136,7 @@ fn backup_that_cannot_be_read_is_neither_a_successor_nor_damaged() {
     fs::remove_file(&unreadable).unwrap();
     std::os::unix::fs::symlink(&unreadable, &unreadable).unwrap();
     fs::write(truncated, "").unwrap();
-    let mut retention = Retention::new(&backups.dir, 1);
+    let mut retention = Retention::new(&backups.dir, 1, &|| true);
     let inventory = Inventory::read(&backups.dir).unwrap();
     assert_eq!(retention.delete_old_backups(&inventory, &inventory.by_history(&own, &[]).0).unwrap(), Some(0));
     let failures = [2, 3].map(|number| Failure::of(&retention.failed[&BackupId::untagged(number)]));

@@ -113,7 +113,15 @@ impl Lab {
         identity: &'a DataIdentity,
         report: &'a dyn Fn(Output),
     ) -> Destination<'a> {
-        Destination { directory, identity, volumes: vec![0], recipients: Vec::new(), keep: self.keep, report }
+        Destination {
+            directory,
+            identity,
+            volumes: vec![0],
+            recipients: Vec::new(),
+            keep: self.keep,
+            may_delete: &|| true,
+            report,
+        }
     }
 
     fn checkpoint(&self) -> CheckpointId {

@@ -30,6 +30,7 @@ pub(crate) async fn perform(node: &Node, name: &str, json: &str, out: &ReplySink
     let mut reply = StepReply { node: node.name().into(), ..StepReply::default() };
     match serde_json::from_str(json).map_err(|error| CatalogError::usage(error.to_string()))? {
         Step::Taken(backup) => record_backup(node, &backup).await?,
+        Step::ConfirmKeep { location, keep } => confirm_keep(node, name, &location, keep).await?,
         Step::Check(backup) => check(node, name, &backup, &mut reply).await?,
         Step::Room { pool } => reply.rooms = room::measure(node, name, pool).await,
         Step::Begin(backup) => reply.id = begin(node, name, &backup).await?,
@@ -59,6 +60,16 @@ async fn record_backup(node: &Node, backup: &BackupSummary) -> Result<(), Catalo
         Ok(())
     };
     manager.update_catalog(record).await
+}
+
+/// Reads the schedule after catching up with the leader, because the operator may have changed it on another member.
+async fn confirm_keep(node: &Node, name: &str, location: &str, keep: u32) -> Result<(), CatalogError> {
+    let state = membership::manager(node).await?.caught_up_state().await?;
+    let mut schedules = state.catalog().volume(name)?.all_schedules();
+    if schedules.any(|(_, it)| it.directory.as_deref() == Some(location) && it.keep.is_some_and(|now| now <= keep)) {
+        return Ok(());
+    }
+    Err(CatalogError::new("the schedule was changed or deleted during the backup"))
 }
 
 async fn check(node: &Node, name: &str, backup: &BackupSummary, reply: &mut StepReply) -> Result<(), CatalogError> {
