@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use super::directory::BackupDirectory;
 use super::failure::{Failure, is_media_error};
 use super::listing::{self, Entry};
-use super::names::{BackupId, FileKind};
+use super::names::{BackupId, FileKind, LAST_BEGUN};
 use super::{Job, Location, Output};
 
 /// How many backups a check begins to read, if `--keep` deletes each one meanwhile.
@@ -53,7 +53,18 @@ pub(super) fn check_resource(directory: &BackupDirectory) -> Result<Vec<Entry>> 
         let problem = Some(format!("{manifest} is missing, because it was lost or its backup has failed"));
         Entry { location: directory.backup_dir(id).to_string(), problem, ..Entry::default() }
     });
-    Ok(latest.into_iter().chain(incomplete).collect())
+    let mut entries = Vec::from_iter(latest.into_iter().chain(incomplete));
+    let location = &directory.location;
+    // Intact backups of other resources must not hide that this one has none.
+    if entries.is_empty()
+        && directory.store.list("").with_context(|| location.clone())?.iter().any(|it| it == LAST_BEGUN)
+    {
+        let problem = Some(format!(
+            "it has no finished backup, because all were deleted or none has succeeded yet; if its volume needs none, delete {location}"
+        ));
+        entries.push(Entry { location: location.to_string(), problem, ..Entry::default() });
+    }
+    Ok(entries)
 }
 
 fn entry(directory: &BackupDirectory, id: BackupId, verified: Result<()>) -> Entry {
@@ -89,4 +100,25 @@ fn verify(directory: &BackupDirectory, id: BackupId) -> Result<()> {
         chain.backups.iter().try_for_each(|id| directory.verify(*id, chain.volume))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn directory_of_a_volume_without_a_backup_fails_the_check_and_that_of_another_program_does_not() {
+        let root = tempfile::tempdir().unwrap();
+        for (directory, file) in [("data", LAST_BEGUN), ("other", "lock")] {
+            fs::create_dir(root.path().join(directory)).unwrap();
+            fs::write(root.path().join(directory).join(file), "").unwrap();
+        }
+        let entries = latest_at(root.path()).unwrap();
+        assert!(
+            matches!(&entries[..], [only] if only.location.ends_with("/data") && only.problem.is_some()),
+            "{entries:?}"
+        );
+    }
 }

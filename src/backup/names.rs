@@ -8,6 +8,8 @@ pub(super) const ENCRYPTED: &str = "qcow2.age";
 pub(super) const HEADER: &str = "qcow2.json";
 /// The file that the first backup creates in the directory of a resource, and that each one locks.
 pub(super) const LOCK: &str = "lock";
+/// The file beside [`LOCK`] that names the checkpoint of the last attempt, which a killed backup has not deleted.
+pub(super) const LAST_BEGUN: &str = "last-begun";
 
 /// What distinguishes the files of one writer from those of another that has chosen the same number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -17,10 +17,10 @@ use shimai_model::ids::CheckpointId;
 
 use super::{Attempt, Contents, Input, MarkerStore, NewBackup, Store, StoredFile, abandoned_after};
 use crate::activity;
-use crate::names::{BackupId, FileKind, LOCK, RestoreMarker, backup_number, directory_name, parse_file_name};
+use crate::names::{
+    BackupId, FileKind, LAST_BEGUN, LOCK, RestoreMarker, backup_number, directory_name, parse_file_name,
+};
 
-/// The file that names the checkpoint of the last attempt, which a killed backup has not deleted.
-const LAST_BEGUN: &str = "last-begun";
 /// The directory of the backup that is being deleted. Releases up to 0.3.0 also write there.
 const PARTIAL: &str = "partial";
 /// The prefix of the directory of a backup that is being written. A random number follows it.
