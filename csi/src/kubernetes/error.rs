@@ -45,8 +45,8 @@ pub enum Error {
     )]
     Renamed { node: String, member: String },
     #[error(
-        "{node} has lost its cluster state, and had the only current copy of {volume}; restore its state directory, or join it \
-         with `shimai cluster token {node}` and `shimai cluster join`"
+        "{node} has lost its cluster state, and no online node has a current copy of {volume}; restore its state directory, \
+         start another node with such a copy, or give up its data and join it with `shimai cluster token {node}` and `shimai cluster join`"
     )]
     LostOnlyCopy { node: String, volume: String },
     #[error("the Node {0} has no valid IP address; set one in its annotation csi.shimai/address")]

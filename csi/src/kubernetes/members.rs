@@ -46,12 +46,14 @@ fn joining<'a>(cluster: &ClusterView, pods: &'a Objects<Pod>) -> BTreeSet<&'a st
 }
 
 /// Refuses to replace a member that the others cannot refill. Its state directory may only be unmounted.
-fn check_replaceable(storage: &StorageView, node: &str) -> Result<(), Error> {
-    let only_there = storage
-        .volumes
-        .iter()
-        .find(|volume| volume.copies.iter().filter(|copy| copy.is_in_sync).map(|copy| copy.node.as_str()).eq([node]));
-    only_there.map_or(Ok(()), |volume| Err(Error::LostOnlyCopy { node: node.into(), volume: volume.name.clone() }))
+///
+/// A copy on an unavailable member does not count, because that node may have lost its state too.
+fn check_replaceable(cluster: &ClusterView, storage: &StorageView, node: &str) -> Result<(), Error> {
+    let needed = storage.volumes.iter().find(|volume| {
+        let mut current = volume.copies.iter().filter(|copy| copy.is_in_sync).map(|copy| copy.node.as_str());
+        current.clone().any(|it| it == node) && !current.any(|it| it != node && is_available(cluster, it))
+    });
+    needed.map_or(Ok(()), |volume| Err(Error::LostOnlyCopy { node: node.into(), volume: volume.name.clone() }))
 }
 
 pub(super) fn token_jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
@@ -69,7 +71,7 @@ pub(super) fn token_jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<
 async fn set_token(context: Arc<Context>, node: String, is_wanted: bool) -> Result<(), Error> {
     let daemon = context.driver.daemon();
     let fields = if is_wanted {
-        check_replaceable(&daemon.storage().await?, &node)?;
+        check_replaceable(&daemon.cluster().await?, &daemon.storage().await?, &node)?;
         let Reply::JoinToken(token) = daemon.call(Request::JoinToken(node.clone())).await? else {
             return Err(Error::UnexpectedReply);
         };
@@ -150,8 +152,23 @@ mod tests {
         let waiting = |node| annotated(chart_pod("driver", node), REPORT, NO_CLUSTER);
         let pods = objects([waiting("a"), waiting("c"), waiting("d"), chart_pod("driver", "e")]);
         assert_eq!(joining(&cluster("abC"), &pods), ["c", "d"].into());
-        assert!(check_replaceable(&storage("abc", 2), "c").is_ok());
-        assert!(matches!(check_replaceable(&storage("Bc", 1), "c"), Err(Error::LostOnlyCopy { .. })));
+        assert!(check_replaceable(&cluster("abC"), &storage("abc", 2), "c").is_ok());
+        assert!(matches!(check_replaceable(&cluster("abC"), &storage("Bc", 1), "c"), Err(Error::LostOnlyCopy { .. })));
+    }
+
+    #[test]
+    fn member_with_a_current_copy_is_replaced_only_while_another_one_is_available() {
+        let mut restarting = cluster("abcdE");
+        restarting.members[3].is_being_replaced = true;
+        for (cluster, copies, expected) in [
+            (cluster("abcDE"), "de", false),
+            (restarting, "de", false),
+            (cluster("abcdE"), "de", true),
+            (cluster("abcDE"), "cde", true),
+            (cluster("abcDE"), "dE", true),
+        ] {
+            assert_eq!(check_replaceable(&cluster, &storage(copies, 1), "e").is_ok(), expected, "{copies} {cluster:?}");
+        }
     }
 
     #[test]
