@@ -6,9 +6,11 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
+
+use nix::libc::{EBUSY, O_EXCL};
 
 use super::host::{HostError, on_path};
 
@@ -33,6 +35,17 @@ impl Device {
                 return Err(io::Error::from(nix::errno::Errno::ENOTBLK));
             }
             Ok(Self { path, number: metadata.rdev(), size: file.seek(SeekFrom::End(0))?, file: Some(file) })
+        })
+        .await
+    }
+
+    /// Whether the device has an exclusive user, such as a mount in any namespace, or one that only open files keep.
+    pub(super) async fn is_claimed(&self) -> Result<bool, HostError> {
+        on_path("open the block device", &self.path, |path| {
+            match File::options().read(true).custom_flags(O_EXCL).open(path) {
+                Err(error) if error.raw_os_error() == Some(EBUSY) => Ok(true),
+                result => result.map(|_| false),
+            }
         })
         .await
     }

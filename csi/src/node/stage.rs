@@ -214,11 +214,19 @@ impl Staging<'_> {
                 wanted.map_or("ext4 or xfs", FileSystem::name)
             )));
         };
-        file_system::check(device, kind).await.map_err(|error| {
-            Status::internal(format!("{error}; run `shimai volume attach {volume}`, and repair the file system"))
-        })?;
+        // An open file in another container can outlast the unstaging. The new mount then shares that file system.
+        let is_still_mounted = device.is_claimed().await?;
+        if !is_still_mounted {
+            file_system::check(device, kind).await.map_err(|error| {
+                Status::internal(format!("{error}; run `shimai volume attach {volume}`, and repair the file system"))
+            })?;
+        }
         mounts::create_point(self.path, false).await?;
         file_system::mount(device, kind, flags, self.path).await?;
+        if is_still_mounted && file_system::is_aborted(self.path, device.number).await {
+            mounts::unmount(self.path).await?;
+            return Err(Status::failed_precondition(Fault::FileSystemAborted.message(volume)));
+        }
         // The kubelet does not relabel such a volume, so its pod could open no file.
         if mounts::at(self.path).await?.is_some_and(|it| it.lacks_context(flags)) {
             mounts::unmount(self.path).await?;

@@ -166,6 +166,34 @@ async fn volume_is_unstaged_although_a_container_has_a_private_copy_of_its_mount
 }
 
 #[tokio::test]
+async fn file_system_that_an_open_file_keeps_is_staged_again_unless_it_has_aborted() {
+    let (_switch, [machine]) = cluster().await;
+    for (kind, abort) in [("ext4", "mount -o remount,abort"), ("xfs", "xfs_io -xc shutdown")] {
+        machine.create(new_volume(kind, kind, 1)).await.unwrap();
+        machine.mount(kind, kind).await.unwrap();
+        machine.sh(&format!("echo one | dd of=/srv/{kind}/file conv=fsync"));
+        let agent = format!("echo $$ >~/agent.pid; exec sleep infinity </srv/{kind}/file");
+        machine.sh(&format!("unshare --mount setsid --fork sh -c '{agent}' >/dev/null 2>&1"));
+        until("the file is open", async || machine.succeeds("grep -qx sleep /proc/$(cat ~/agent.pid)/comm")).await;
+        machine.unmount(kind).await.unwrap_err();
+        machine.mount(kind, kind).await.unwrap();
+        assert_eq!(
+            machine.sh(&format!("echo two >>/srv/{kind}/file; sync /srv/{kind}/file; cat /srv/{kind}/file")),
+            "one\ntwo"
+        );
+
+        machine.sh(&format!("{abort} /srv/{kind}.staged || :"));
+        machine.unmount(kind).await.unwrap_err();
+        assert_refused(machine.stage(kind, kind).await, Code::Aborted, "still in use");
+        machine.sh("kill $(cat ~/agent.pid); rm ~/agent.pid");
+        until("the volume is published again", async || machine.mount(kind, kind).await.is_ok()).await;
+        assert_eq!(machine.sh(&format!("echo three >/srv/{kind}/other; cat /srv/{kind}/file")), "one\ntwo");
+        machine.unmount(kind).await.unwrap();
+    }
+    machine.assert_released().await;
+}
+
+#[tokio::test]
 async fn file_system_that_its_user_left_frozen_is_unstaged() {
     let (_switch, [machine]) = cluster().await;
     machine.create(new_volume("data", "", 1)).await.unwrap();
