@@ -130,12 +130,13 @@ fn destroyed_cluster_is_imported_in_place_from_a_stale_copy_by_force(rules: Rule
     assert_fails_over_with(&mut lab, 2);
 }
 
+fn renumber(lab: &VolumeLab, side: usize, number: usize) {
+    let script = format!("ip address flush dev wire0 && ip address add 10.77.0.{number}/24 dev wire0");
+    run(inside(&lab.network.namespaces[side], "sh").args(["-c", &script]));
+}
+
 fn members_move_to_new_addresses_alone_and_all_at_once(rules: Rules) {
     let mut lab = lab_with_volume(rules);
-    let renumber = |lab: &VolumeLab, side: usize, number: usize| {
-        let script = format!("ip address flush dev wire0 && ip address add 10.77.0.{number}/24 dev wire0");
-        run(inside(&lab.network.namespaces[side], "sh").args(["-c", &script]));
-    };
     assert_has(&lab.refused(0, "cluster readdress alpha=10.77.0.21"), "cannot listen");
     assert_has(&lab.refused(0, "cluster readdress bravo=10.77.0.3"), "belongs to charlie");
     assert_has(&lab.refused(0, "cluster readdress delta=10.77.0.4"), "no member");
@@ -155,12 +156,34 @@ fn members_move_to_new_addresses_alone_and_all_at_once(rules: Rules) {
     assert_fails_over_with(&mut lab, 3);
 }
 
+fn member_takes_the_address_of_a_dead_one_that_returns_with_another(rules: Rules) {
+    let mut lab = lab_with_volume(rules);
+    (0..3).for_each(|side| lab.kill(side));
+    renumber(&lab, 2, 13);
+    renumber(&lab, 1, 3);
+    (0..2).for_each(|side| lab.start(side, None));
+    lab.wait_for_output(1, "status", "shimai cluster readdress");
+    for side in 0..2 {
+        lab.ok(side, "cluster readdress bravo=10.77.0.3");
+    }
+    lab.wait_for_members();
+    assert_eq!(lab.size_and_fill("data").1, 2);
+    lab.fill("data", 3);
+
+    lab.start(2, None);
+    lab.wait_for_output(2, "status", "shimai cluster readdress");
+    lab.ok(2, "cluster readdress bravo=10.77.0.3 charlie=10.77.0.13");
+    lab.wait_for_members();
+    assert_fails_over_with(&mut lab, 3);
+}
+
 under_both_rules!(
     former_majority_cannot_disturb_a_rebuilt_cluster_and_keeps_its_later_writes,
     rebuild_serves_a_stale_copy_only_by_force,
     rebuild_keeps_the_size_and_the_backup_that_its_log_has_missed,
     destroyed_cluster_is_imported_in_place_from_a_stale_copy_by_force,
     members_move_to_new_addresses_alone_and_all_at_once,
+    member_takes_the_address_of_a_dead_one_that_returns_with_another,
 );
 
 #[test]

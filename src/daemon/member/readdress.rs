@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use shimai_cluster::catalog::{self, CatalogError, Edit};
 use shimai_cluster::state::ClusterState;
+use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
 use shimai_manager::Manager;
 use shimai_manager::consensus::NewAddresses;
@@ -21,6 +22,8 @@ use crate::host::membership::{MemberFile, alone_warning, cluster_error, director
 
 /// How long the command waits for the log to record this node's addresses. It covers a few elections.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a member must be silent before another one may take its address.
+const SILENT_AFTER: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Stores the addresses, and starts the manager if it could not listen. Returns the output, and whether anything has changed.
@@ -35,7 +38,11 @@ pub(crate) async fn readdress(
         Some(manager) => Some(manager.consensus().latest()),
         None => StoppedMember::open(&dir).ok().map(|member| Arc::new(member.state().clone())),
     };
-    state.iter().filter(|state| state.members.contains_key(name)).try_for_each(|state| check_members(state, &new))?;
+    if let Some(state) = state.as_ref().filter(|state| state.members.contains_key(name)) {
+        let (members, now) = (manager.as_ref().map(|it| it.consensus().members()).unwrap_or_default(), clock::now());
+        let last_contact = |member: &str| members.get(member).and_then(|it| it.heard);
+        check_members(state, &new, |it| it == name || last_contact(it).is_some_and(|at| now.since(at) < SILENT_AFTER))?;
+    }
     let mut stored = NewAddresses::read(&dir);
     let known =
         |member: &String| stored.0.get(member).or_else(|| Some(&state.as_ref()?.members.get(member)?.addresses));
@@ -66,16 +73,20 @@ pub(crate) async fn readdress(
     Ok((report(node, &new).await, is_changed || is_rebound))
 }
 
-fn check_members(state: &ClusterState, new: &NewAddresses) -> Result<(), CatalogError> {
+/// An unreachable member does not keep its address, because DHCP can give that to a member which the quorum needs.
+fn check_members(
+    state: &ClusterState,
+    new: &NewAddresses,
+    is_reachable: impl Fn(&str) -> bool,
+) -> Result<(), CatalogError> {
     for (node, addresses) in &new.0 {
         if !state.members.contains_key(node) {
             let known = state.members.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
             return Err(CatalogError::usage(format!("there is no member {node:?}; the members are {known}")));
         }
         for (owner, member) in state.members.iter().filter(|(other, _)| *other != node) {
-            if let Some(address) =
-                new.0.get(owner).unwrap_or(&member.addresses).iter().find(|it| addresses.contains(it))
-            {
+            let kept = new.0.get(owner).or_else(|| is_reachable(owner).then_some(&member.addresses));
+            if let Some(address) = kept.into_iter().flatten().find(|it| addresses.contains(it)) {
                 return Err(CatalogError::usage(format!("the address {address} belongs to {owner} already")));
             }
         }
