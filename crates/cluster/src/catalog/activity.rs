@@ -1,6 +1,7 @@
 //! What a running request waits for. A command shows this as its progress, and `operation show` prints it.
 
 use super::copy_health::has_failed_copy;
+use super::forwarding_gate::is_only_snapshot_source;
 use super::{
     Goal, MountState, Operation, OperationKind, RequestRecord, SnapshotState, Source, Stage, Volume, enabled_services,
     has_reached, holder, is_leaving, is_online, mount_service,
@@ -115,11 +116,13 @@ impl Activity {
     pub(super) fn of_removal(state: &ClusterState, name: &str, node: &str) -> Self {
         match holder(state, name) == Some(node) {
             true => Self::new(format!("moving {name} away from {node}"), [], false),
-            false => Self::new(format!("removing {node} from {name}"), [], false),
+            false => Self::of_snapshot_transfer(state, name, node)
+                .filter(|_| is_only_snapshot_source(state, name, node))
+                .unwrap_or_else(|| Self::new(format!("removing {node} from {name}"), [], false)),
         }
     }
 
-    /// The transfer of the snapshots of a removed host, while the online nodes can make progress with it.
+    /// The transfer of the snapshots of a leaving or removed host, while the online nodes can make progress with it.
     #[must_use]
     pub fn of_snapshot_transfer(state: &ClusterState, name: &str, old: &str) -> Option<Self> {
         let nodes = Some(super::nodes_moving_snapshots(state, name, old)).filter(|nodes| !nodes.is_empty())?;

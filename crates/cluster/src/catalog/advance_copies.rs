@@ -22,6 +22,7 @@ use super::copy_set::{
     discarding_force, is_multi_copy_option, last_forced_epoch, seed, single_site, with_current_minimums,
 };
 use super::create::{is_finished, new_operation};
+use super::forwarding_gate::is_only_snapshot_source;
 use super::resync_snapshots::{RESYNC_PREFIX, finish_resync};
 use super::{
     Edit, GrantChange, OldData, Operation, OperationKind, SAFETY_LEVEL, Stage, Volume, copy_set, delete_snapshot,
@@ -93,7 +94,8 @@ fn due_change<'a>(state: &'a ClusterState, name: &str, volume: &'a Volume) -> Op
         && good_copies(state, name, volume).into_iter().filter(stays).count() >= set.minimum(set.site);
     leaving.find_map(|node| match is_needed(state, name, node) {
         true => may_uncount.then_some(DueChange::Uncount(node)),
-        false => Some(DueChange::Remove(node)),
+        // Only a host exports its snapshots. Their transfer to the other copies has begun, and ends this wait.
+        false => (!is_only_snapshot_source(state, name, node)).then_some(DueChange::Remove(node)),
     })
 }
 

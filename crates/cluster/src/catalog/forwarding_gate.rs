@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Attachment, Route, is_online, route, volume_service};
+use super::{Attachment, Route, Volume, is_online, route, volume_service};
 use crate::state::{ClusterState, Incarnation};
 use crate::status::is_active;
 use shimai_model::mutants::Mutant;
@@ -76,6 +76,12 @@ pub(super) fn snapshot_sources<'a>(state: &'a ClusterState, name: &str, snapshot
     };
     let usable = parts.iter().filter(|(node, part)| part.is_ready && is_online(state, node) && runs(node));
     Some(usable.map(|(node, _)| node.as_str()).collect())
+}
+
+/// Whether an attached snapshot can be read only from `node`, so that its devices would wait if the volume stopped there.
+pub(super) fn is_only_snapshot_source(state: &ClusterState, name: &str, node: &str) -> bool {
+    let attachments = state.catalog().volumes.get(name).into_iter().flat_map(Volume::attachments);
+    attachments.filter_map(|it| snapshot_sources(state, name, it.snapshot()?)).any(|sources| sources == [node])
 }
 
 /// What the serving node does with a connection.

@@ -1,6 +1,6 @@
 //! Migratable attachments, and those of snapshots.
 
-use super::copies::assert_refused;
+use super::copies::{assert_refused, instead_of};
 use super::*;
 use crate::catalog::forwarded_attachments::{self as forwarded, Purpose};
 use crate::catalog::forwarding_gate::{Access, Gate, OpenRequest};
@@ -207,4 +207,25 @@ fn cluster_cannot_be_stopped_under_an_attached_snapshot() {
     cluster.forward("d", Purpose::Snapshot("first")).unwrap();
     let stop = cluster.edit(|edit, _| crate::catalog::cluster_stop::set_cluster_stopped(edit, true));
     assert_refused(stop, "data@first is attached on d");
+}
+
+#[test]
+fn replaced_copy_stays_while_it_is_the_only_source_of_an_attached_snapshot() {
+    let mut cluster = Cluster::served_by_a(3);
+    cluster.add_snapshot("data", "s", &["c"]);
+    let id = cluster.forward("d", Purpose::Snapshot("s")).unwrap();
+    cluster.add(&instead_of("c", "d"));
+    cluster.count("d");
+    cluster.drop_copy("c");
+    assert_eq!((cluster.hosts_and_minimum().0.as_str(), cluster.open_request(id).route.node.as_str()), ("abcd", "c"));
+    assert!(Activity::of_removal(&cluster.state, "data", "c").is_transfer);
+
+    let [mut detached, mut offline] = [cluster.clone(), cluster.clone()];
+    detached.commit_edit(|edit| crate::catalog::end_attachment(edit, "data", id, None));
+    offline.lose("c");
+    cluster.receive("b");
+    for mut cluster in [cluster, detached, offline] {
+        cluster.finish();
+        assert_eq!(cluster.hosts_and_minimum().0, "abd");
+    }
 }

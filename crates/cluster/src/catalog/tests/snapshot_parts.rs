@@ -29,7 +29,7 @@ impl Cluster {
         assert_eq!(due_part_changes(&self.state, "data", node, &presence), []);
     }
 
-    fn receive(&mut self, node: &str) {
+    pub(super) fn receive(&mut self, node: &str) {
         self.check_parts(node, None);
         let disk = self.volume("data").snapshots["s"].incoming[node].id;
         self.change(|edit| record_transfer(edit, "data", node, disk, "/pool/new"));
