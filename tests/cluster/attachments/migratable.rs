@@ -157,3 +157,13 @@ fn snapshot_is_attached_read_only_on_any_node_and_outlasts_one_that_has_it() {
     );
     cluster.sh(2, "shimai volume detach data --snapshot first; shimai snapshot delete data first");
 }
+
+#[test]
+fn attached_snapshot_is_read_from_another_node_while_the_path_to_the_first_fails() {
+    let cluster = with_volume(Rules::Pair);
+    cluster.sh(2, &write("$(shimai volume attach data --migratable)", "template"));
+    cluster.sh(2, "shimai snapshot create data first; shimai volume attach data --snapshot first");
+    cluster.network.partition(0, 2);
+    cluster.sh(2, "setsid dd if=/dev/shimai/data@first of=/run/block bs=4096 count=1 iflag=direct >/dev/null 2>&1 &");
+    cluster.wait(2, "grep -a template /run/block");
+}

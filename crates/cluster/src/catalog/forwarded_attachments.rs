@@ -10,7 +10,7 @@
 
 use super::attachments::{check_owner, transient};
 use super::create::{check_node, is_finished};
-use super::forwarding_gate::snapshot_route;
+use super::forwarding_gate::snapshot_routes;
 use super::writers::{Writer, WriterKind, admit_writer, detach_command};
 use super::{
     Attachment, CatalogError, DetachRequest, Edit, Forwarding, Volume, end_attachment, is_online, volume_service,
@@ -175,7 +175,7 @@ fn admit_snapshot(edit: &Edit<'_>, name: &str, snapshot: &str, node: &str) -> Re
     let record = volume.snapshots.get(snapshot).ok_or_else(|| CatalogError::no_snapshot(name, snapshot))?;
     let message = if super::resync_snapshots::is_resync_snapshot(volume, snapshot) || record.for_clone.is_some() {
         format!("cannot attach {name}@{snapshot}, because the cluster is about to delete it")
-    } else if !is_finished(record) || snapshot_route(edit.state, name, snapshot, node).is_none() {
+    } else if !is_finished(record) || snapshot_routes(edit.state, name, snapshot, node).is_empty() {
         format!("cannot attach {name}@{snapshot}: it is unfinished, or no node that runs the volume has it")
     } else {
         return Ok(record.size);

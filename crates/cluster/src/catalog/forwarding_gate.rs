@@ -32,6 +32,8 @@ pub struct Access<'a> {
     pub attachment: &'a Attachment,
     /// `None` while no node serves the data.
     pub request: Option<OpenRequest>,
+    /// The requests to the other nodes that export the snapshot, best first, for a reader that cannot reach the node of `request`.
+    pub alternatives: Vec<OpenRequest>,
     /// The size in bytes that the device should have.
     pub size: u64,
     /// A number that changes when another host of the volume restarts, and so may have lost unflushed writes.
@@ -45,26 +47,39 @@ impl<'a> Access<'a> {
         let volume = state.catalog().volumes.get(name)?;
         let attachment = volume.attachments().find(|it| it.id == id)?;
         let forwarding = attachment.forwarding.as_ref()?;
-        let (route, size) = match &forwarding.snapshot {
-            Some(snapshot) => (snapshot_route(state, name, snapshot, &attachment.node), forwarding.size),
-            None => (route(state, name), if volume.needs_resize { forwarding.size } else { volume.size }),
+        let (routes, size) = match &forwarding.snapshot {
+            Some(snapshot) => (snapshot_routes(state, name, snapshot, &attachment.node), forwarding.size),
+            None => {
+                (Vec::from_iter(route(state, name)), if volume.needs_resize { forwarding.size } else { volume.size })
+            }
         };
-        let (may_write, snapshot) =
-            (volume.attachment.as_ref().is_some_and(|it| it.id == id), forwarding.snapshot.clone());
-        let request =
-            route.map(|route| OpenRequest { volume: name.into(), snapshot, attachment: id, may_write, route });
+        let may_write = volume.attachment.as_ref().is_some_and(|it| it.id == id);
+        let mut requests = routes.into_iter().map(|route| OpenRequest {
+            volume: name.into(),
+            snapshot: forwarding.snapshot.clone(),
+            attachment: id,
+            may_write,
+            route,
+        });
+        let (request, alternatives) = (requests.next(), requests.collect());
         let others = volume.hosts().filter(|(node, _)| **node != attachment.node);
         let starts = others.filter_map(|(node, _)| state.start_of(node));
         let stamp = starts.flat_map(|start| [start.counter, start.random]).fold(0, u64::wrapping_add);
-        Some(Self { attachment, request, size, stamp })
+        Some(Self { attachment, request, alternatives, size, stamp })
+    }
+
+    /// The requests that a gate admits, best first.
+    pub fn requests(&self) -> impl Iterator<Item = &OpenRequest> {
+        self.request.iter().chain(&self.alternatives)
     }
 }
 
-/// The route to a node that exports a snapshot, which is `reader` itself if possible.
-pub(super) fn snapshot_route(state: &ClusterState, name: &str, snapshot: &str, reader: &str) -> Option<Route> {
-    let sources = snapshot_sources(state, name, snapshot)?;
-    let node = sources.into_iter().min_by_key(|node| (super::has_lost_disk(state, name, node), *node != reader))?;
-    Some(Route { node: node.to_owned(), incarnation: state.start_of(node)?, epoch: None })
+/// The routes to the nodes that export a snapshot, best first. That is `reader` itself if possible.
+pub(super) fn snapshot_routes(state: &ClusterState, name: &str, snapshot: &str, reader: &str) -> Vec<Route> {
+    let mut sources = snapshot_sources(state, name, snapshot).unwrap_or_default();
+    sources.sort_by_key(|node| (super::has_lost_disk(state, name, node), *node != reader));
+    let route = |node: &str| Some(Route { node: node.to_owned(), incarnation: state.start_of(node)?, epoch: None });
+    sources.into_iter().filter_map(route).collect()
 }
 
 /// The online nodes that have a snapshot and run its volume. `None` if the snapshot or the volume's resource does not exist.
@@ -166,5 +181,6 @@ impl Gate {
 /// The node that may have a connection with this request.
 fn permitted_node<'a>(state: &'a ClusterState, request: &OpenRequest) -> Option<&'a str> {
     let access = Access::of(state, &request.volume, request.attachment)?;
-    (access.request.as_ref() == Some(request)).then_some(&access.attachment.node)
+    let is_permitted = access.requests().any(|it| it == request);
+    is_permitted.then_some(&access.attachment.node)
 }

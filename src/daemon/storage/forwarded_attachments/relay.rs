@@ -85,6 +85,7 @@ pub(super) fn start(
         status,
         actions: Vec::new(),
         device: None,
+        requests: Vec::new(),
         request: None,
         link: Link::None,
         trying_since: None,
@@ -132,6 +133,8 @@ struct Relay {
     status: watch::Sender<Status>,
     actions: Vec<Action>,
     device: Option<DeviceConnection>,
+    /// The requests that the state permits, best first. Only a snapshot can have several.
+    requests: Vec<OpenRequest>,
     /// What the link is for.
     request: Option<OpenRequest>,
     link: Link,
@@ -203,7 +206,12 @@ impl Relay {
                 Err(UpstreamError::Request(error @ ForwardError::WritesMayBeLost)) => {
                     return Err(RelayError::Forward(error));
                 }
-                Err(error) => self.reconnect(&error),
+                Err(error) => {
+                    if error.is_unreachable() {
+                        self.choose_next_request();
+                    }
+                    self.reconnect(&error);
+                }
             }
         }
     }
@@ -278,12 +286,21 @@ impl Relay {
         let access = Access::of(&state, &self.name.volume, self.name.id).ok_or(RelayError::Ended)?;
         self.geometry.bytes = access.size;
         self.forwarder.set_stamp(access.stamp);
-        if access.request != self.request {
+        let is_outdated = access.request.as_ref() != self.requests.first()
+            || self.request.as_ref().is_some_and(|request| !access.requests().any(|it| it == request));
+        self.requests = access.requests().cloned().collect();
+        if is_outdated {
             (self.request, self.trying_since) = (access.request, None);
             let node = self.request.as_ref().map(|request| request.route.node.clone());
             self.reconnect(&node.map_or(UpstreamError::NoRoute, UpstreamError::Connecting));
         }
         Ok(())
+    }
+
+    /// Chooses the next node that exports the snapshot. The state does not show a path that fails between two online nodes.
+    fn choose_next_request(&mut self) {
+        let mut later = self.requests.iter().skip_while(|it| Some(*it) != self.request.as_ref()).skip(1);
+        self.request = later.next().or(self.requests.first()).cloned();
     }
 
     /// Drops the link, and begins another one if a node serves the data.

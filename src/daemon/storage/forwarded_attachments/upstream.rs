@@ -40,6 +40,13 @@ pub(super) enum UpstreamError {
     Request(#[from] ForwardError),
 }
 
+impl UpstreamError {
+    /// Whether an attempt to connect to another member has got no reply.
+    pub(super) const fn is_unreachable(&self) -> bool {
+        matches!(self, Self::Member(CallError::Unreachable { .. } | CallError::TimedOut { .. } | CallError::Lost(_)))
+    }
+}
+
 pub(super) struct Upstream {
     wire: Wire,
     client: Client,

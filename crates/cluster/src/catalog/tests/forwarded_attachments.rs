@@ -229,3 +229,17 @@ fn replaced_copy_stays_while_it_is_the_only_source_of_an_attached_snapshot() {
         assert_eq!(cluster.hosts_and_minimum().0, "abd");
     }
 }
+
+#[test]
+fn gate_of_each_node_that_exports_a_snapshot_admits_its_reader() {
+    let mut cluster = Cluster::served_by_a(3);
+    cluster.add_snapshot("data", "first", &["b", "c"]);
+    let ids = [Purpose::Snapshot("first"), Purpose::Writer].map(|purpose| cluster.forward("d", purpose).unwrap());
+    let [reader, writer] = ids.map(|id| Access::of(&cluster.state, "data", id).unwrap());
+    assert!(reader.requests().map(|it| &it.route.node).eq(["b", "c"]) && writer.alternatives.is_empty());
+    for request in reader.requests() {
+        let own = (request.route.node.as_str(), request.route.incarnation);
+        let admits = |from| Gate::default().admit(&cluster.state, own, from, request.clone()).is_some();
+        assert!(admits("d") && !admits("a"));
+    }
+}
