@@ -37,6 +37,7 @@ fn device_waits_through_a_move_an_outage_and_a_failover(rules: Rules) {
     (0..3).for_each(|side| cluster.network.unplug(side));
     cluster.wait(0, "shimai role data | grep ^Secondary");
     cluster.wait(2, "shimai status | grep 'the attached device of data on charlie is waiting'");
+    cluster.wait(2, "shimai why data | grep 'if only that path has failed, move the volume'");
     cluster.network.heal();
     await_pass(&cluster, 2);
 

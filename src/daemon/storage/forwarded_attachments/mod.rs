@@ -146,7 +146,12 @@ pub(crate) fn warnings(node: &Node) -> Vec<Finding> {
             "the attached device of {volume} on {own} is waiting: {why}",
             volume = attached_name(volume, snapshot)
         );
-        let rule = "its requests continue when this node reaches one that serves the volume";
+        let rule = match snapshot {
+            Some(_) => "its requests continue when this node reaches one that serves the volume",
+            None => {
+                "its requests continue when this node reaches the Primary; if only that path has failed, move the volume with `shimai volume move`"
+            }
+        };
         Some(Code::Stalled.finding(volume, problem, rule, format!("shimai why {volume}")).following(volume))
     };
     let mut found: Vec<Finding> = node.forwarding.statuses().iter().filter_map(warning).collect();
