@@ -168,3 +168,16 @@ fn attached_snapshot_is_read_from_another_node_while_the_path_to_the_first_fails
     cluster.sh(2, "setsid dd if=/dev/shimai/data@first of=/run/block bs=4096 count=1 iflag=direct >/dev/null 2>&1 &");
     cluster.wait(2, "grep -a template /run/block");
 }
+
+#[test]
+fn snapshot_succeeds_when_a_migration_replaces_the_device_that_it_flushes() {
+    let cluster = with_volume(Rules::Pair);
+    cluster.sh(2, &format!("shimai volume attach data --migratable; {HOLD}"));
+    cluster.sh(0, "shimai volume attach data --incoming");
+    cluster.sh(2, "dd if=/dev/zero of=/dev/shimai/data bs=4096 count=1; kill -STOP $(pidof nbdfuse)");
+    cluster.sh(0, "setsid sh -c 'shimai snapshot create data first; echo $? >/run/code' >/run/said 2>&1 &");
+    cluster.wait(2, "grep '[1-9]' /sys/block/$(basename $(realpath /dev/shimai/data))/inflight");
+    cluster.sh(0, &write(DEVICE, "target"));
+    cluster.wait(0, "test -s /run/code");
+    cluster.sh(0, "cat /run/said; grep -x 0 /run/code");
+}

@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use shimai_cluster::catalog;
+use shimai_cluster::state::ClusterState;
 use shimai_io::random::random_u64;
 use shimai_manager::Manager;
 use shimai_manager::agents::{FileSystemError, ForwardedName, FreezeError, Frozen, MountedFileSystem};
@@ -17,7 +18,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::barrier::{Arrival, Stage};
 use super::coordinator::{confirmed_status, is_current, wait_until_serving};
-use super::{Question, SnapshotError, ask_online};
+use super::{Question, SnapshotError, ask_online, wait_for_state};
 use crate::host::member_calls::{AskError, reply};
 use crate::storage::node::Node;
 
@@ -26,6 +27,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How long the Primary waits for the flush of a device on another node. That node's own timeout comes first, as an error.
 const REMOTE_FLUSH_TIMEOUT: Duration = Duration::from_secs(330);
+
+/// How much later than the source of a live migration the Primary may apply the handover.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the file system stays frozen for a backup. A group snapshot that waits for its turn allows more.
 const HOLD_LIMIT: Duration = Duration::from_secs(3);
@@ -51,8 +55,24 @@ impl<'a> VolumeMount<'a> {
     /// Finds the file system, if there is one. Flushes the device of `volume attach`, also on another node.
     pub(super) async fn find(node: &'a Node, volume: &'a str) -> Result<Option<Self>, SnapshotError> {
         let state = node.try_manager().map(|manager| manager.consensus().latest());
-        let attachment =
-            state.as_ref().and_then(|state| catalog::attachment(state, volume)).filter(|it| it.device.is_some());
+        let attachment = state.as_ref().and_then(|state| catalog::attachment(state, volume));
+        let found = Self::find_with(node, volume, attachment).await;
+        // A live migration fails the device of its source, which may be the one that was being flushed.
+        if found.is_err()
+            && let Some(source) = attachment.filter(|it| it.forwarding.is_some())
+            && let Some(state) = state_after_replacement(node, volume, source.id).await
+        {
+            return Self::find_with(node, volume, catalog::attachment(&state, volume)).await;
+        }
+        found
+    }
+
+    async fn find_with(
+        node: &'a Node,
+        volume: &'a str,
+        attachment: Option<&catalog::Attachment>,
+    ) -> Result<Option<Self>, SnapshotError> {
+        let attachment = attachment.filter(|it| it.device.is_some());
         let is_attached = attachment.is_some();
         let found = match attachment {
             Some(remote) if remote.forwarding.is_some() && remote.node != node.name() => {
@@ -92,6 +112,13 @@ impl FrozenMount {
             None => Ok(()),
         }
     }
+}
+
+/// The state in which another attachment than `id` is the writer. `None` if there is none within [`HANDOVER_TIMEOUT`].
+async fn state_after_replacement(node: &Node, volume: &str, id: u64) -> Option<Arc<ClusterState>> {
+    let (manager, volume) = (Arc::downgrade(&node.try_manager()?), volume.to_owned());
+    let is_replaced = move |state: &ClusterState| catalog::attachment(state, &volume).is_some_and(|it| it.id != id);
+    tokio::time::timeout(HANDOVER_TIMEOUT, wait_for_state(&manager, is_replaced)).await.ok()?
 }
 
 /// Has the node of a migratable attachment write its page cache. An unreachable node is skipped, because its attachment outlasts
