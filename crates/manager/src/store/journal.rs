@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{FallocateFlags, fallocate};
@@ -306,7 +306,25 @@ impl Journal {
     pub(super) fn repair(&mut self, log: &mut MemoryLog) -> io::Result<()> {
         self.is_broken = true;
         let new = Self::write_temporary(&self.path, log)?;
+        self.invalidate_if_displaced(&new).inspect_err(|_| directory::remove_temporary(&self.path))?;
         self.switch_to(new, log.header.epoch)
+    }
+
+    /// Overwrites this file with a copy of `new` if it still exists elsewhere: renamed, unmounted, or below a new mount.
+    ///
+    /// After a reboot it may be at its path again, without the later votes and entries. The copy names another file in its
+    /// header, so the start refuses it.
+    fn invalidate_if_displaced(&self, new: &Self) -> io::Result<()> {
+        let own = self.file.metadata()?;
+        let is_at_path = std::fs::metadata(&self.path).is_ok_and(|it| (it.dev(), it.ino()) == (own.dev(), own.ino()));
+        if own.nlink() == 0 || is_at_path {
+            return Ok(());
+        }
+        let mut bytes = vec![0; usize::try_from(new.end).map_err(io::Error::other)?];
+        new.file.read_exact_at(&mut bytes, 0)?;
+        self.file.write_all_at(&bytes, 0)?;
+        self.file.set_len(new.end)?;
+        self.file.sync_all()
     }
 
     /// Refuses all further writes.

@@ -299,6 +299,23 @@ fn open_store_is_rewritten_from_memory_after_its_files_are_removed_or_cut() {
 }
 
 #[test]
+fn store_that_was_moved_away_while_open_is_refused_when_it_returns() {
+    let parent = tempfile::tempdir().unwrap();
+    let [dir, old, new] = ["cluster", "old", "new"].map(|name| parent.path().join(name));
+    fs::create_dir(&dir).unwrap();
+    Store::create(&dir, header(), Vec::new()).unwrap();
+    let mut log = Store::open(&dir, "cluster").unwrap().log;
+    fs::rename(&dir, &old).unwrap();
+    run(log.save_vote(&Vote::new(8, 2))).unwrap();
+    log.close();
+    assert_eq!(stored_vote(&dir), Some(Vote::new(8, 2)));
+
+    fs::rename(&dir, &new).and_then(|()| fs::rename(&old, &dir)).unwrap();
+    assert!(matches!(Store::open(&dir, "cluster"), Err(StoreError::Copied { .. })));
+    assert_eq!(Store::epoch_of_lost_store(&dir), None, "the member may have taken part in a later epoch");
+}
+
+#[test]
 fn stored_rule_that_nests_deeper_than_the_json_default_loads() {
     use shimai_cluster::configuration::Configuration;
     let rule = "( defined a or defined b and ".repeat(32) + "defined c" + &" )".repeat(32);
