@@ -39,6 +39,18 @@ fn gone_node_is_never_to_be_started_and_its_blocked_evacuation_is_a_warning() {
 }
 
 #[test]
+fn store_that_becomes_read_only_in_an_idle_cluster_is_a_warning() {
+    let cluster = Machines::new();
+    cluster.wait(0, "shimai status | grep 'Health: OK'");
+    // Linux refuses to remount a file system while the log is open, so a bind mount stands in for a disk error.
+    let store = cluster.run_dir(2).with_file_name("state/cluster").display().to_string();
+    cluster.sh(2, &format!("mount --bind -o ro {store} {store}"));
+    cluster.wait(0, "shimai status | grep 'charlie: its cluster store .* is on a read-only file system'");
+    cluster.sh(2, &format!("umount --lazy {store}"));
+    cluster.wait(0, "shimai status | grep 'Health: OK'");
+}
+
+#[test]
 fn blocked_rebuild_is_a_warning_that_says_how_to_free_the_spare_node() {
     let mut lab = VolumeLab::new();
     lab.ok(0, "volume create data --size 8M --nodes alpha,charlie --multi-copy");

@@ -184,6 +184,8 @@ codes! {
     NodeStandby: Warning, NodeFault;
     /// A member is reachable, but not at one of its addresses.
     PathDown: Warning, Independent;
+    /// A member's cluster store is on a read-only file system.
+    StoreReadOnly: Warning, Independent;
     /// A member has not reported its findings.
     HealthUnknown: Warning, Independent;
     /// A service should run, but does not.

@@ -1,8 +1,10 @@
-//! Checks that this node has what a failover to it would need: privileges, programs, drivers and links.
+//! Checks that this node has what a failover to it would need: privileges, programs, drivers, links and a writable store.
 //!
 //! One check runs at a time, on a thread that may block, because a mount point or systemd can hang.
 
 use std::cell::LazyCell;
+use std::fs::File;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +22,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
 use crate::devices::{self, FrontEndError};
+use crate::host::membership;
 use crate::monitoring;
 use crate::storage::node::Node;
 use crate::storage::requirements::{self, Lack};
@@ -52,7 +55,8 @@ pub(super) async fn warnings(node: &monitoring::node::Node) -> Vec<Finding> {
 impl Checker {
     fn run(&mut self, node: &Node) -> Vec<Finding> {
         let Some(state) = node.try_manager().and_then(|manager| manager.current_state()) else { return Vec::new() };
-        let (own, links, mut found) = (node.name(), LazyCell::new(|| Links::read().ok()), Vec::new());
+        let (own, links) = (node.name(), LazyCell::new(|| Links::read().ok()));
+        let mut found = Vec::from_iter(read_only_store(node));
         for service in self.services.on_standby(&state, own, Timestamp(clock::time_of_day().as_secs())) {
             let result = match service.agent.class {
                 AgentClass::Native(Native::Volume) | AgentClass::Stonith => Ok(()),
@@ -88,6 +92,21 @@ impl Checker {
         self.drivers.push((front_end, Instant::now(), found));
         found
     }
+}
+
+/// Warns if the cluster log cannot be written. An idle cluster writes nothing, so its next write may be that of a failover.
+fn read_only_store(node: &Node) -> Option<Finding> {
+    let (own, dir) = (node.name(), membership::directory(node));
+    // After an error, ext4 may refuse writes although the mount table says `rw`.
+    let error = File::options().write(true).open(dir.join("log")).err()?;
+    (error.kind() == ErrorKind::ReadOnlyFilesystem).then(|| {
+        Code::StoreReadOnly.finding(
+            own,
+            format!("its cluster store {path} is on a read-only file system", path = dir.display()),
+            "the member loses its vote at the next change, so a failover may find no majority",
+            format!("dmesg    (on {own}; repair the file system, and reboot)"),
+        )
+    })
 }
 
 fn check_address(node: &str, service: &StandbyService, links: Option<&Links>) -> Result<(), Lack> {
