@@ -24,6 +24,26 @@ fn standby_node_without_a_program_or_a_mount_point_is_a_warning_while_that_lasts
 }
 
 #[test]
+fn standby_node_that_cannot_create_its_mount_point_is_a_warning() {
+    let cluster = Machines::new();
+    cluster.sh(2, "shimai volume create data --size 16M --nodes alpha,bravo --mount /srv/system/data");
+    let standby = 1 - usize::from(cluster.sh(1, "mountpoint -q /srv/system/data && echo yes || true").contains("yes"));
+    let warning = format!("shimai status | grep '{} could not take it over: .*full or read-only'", NAMES[standby]);
+    cluster.sh(standby, "mkdir -p /srv/system; mount -t tmpfs -o size=1m none /srv/system");
+    for (fault, repair) in [
+        ("fallocate -l 1M /srv/system/log", "rm /srv/system/log"),
+        ("mount -o remount,ro /srv/system", "mount -o remount,rw /srv/system"),
+    ] {
+        cluster.sh(standby, fault);
+        cluster.wait(2, &warning);
+        cluster.sh(standby, repair);
+        cluster.wait(2, "shimai status | grep 'Health: OK'");
+    }
+    cluster.sh(standby, "mkdir /srv/system/data; mount -o remount,ro /srv/system");
+    cluster.wait(2, "shimai status | grep 'Health: OK'");
+}
+
+#[test]
 fn gone_node_is_never_to_be_started_and_its_blocked_evacuation_is_a_warning() {
     let mut lab = VolumeLab::new();
     lab.ok(0, "volume create data --size 8M --copies 3");

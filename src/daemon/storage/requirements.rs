@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use nix::sys::statvfs::{FsFlags, statvfs};
 use shimai_cluster::agent::AgentName;
 use shimai_manager::address::LinkFault;
 
@@ -15,6 +16,9 @@ const PROGRAM_DIRECTORIES: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/u
 
 /// The capabilities that a virtual IP needs: `CAP_NET_ADMIN` and `CAP_NET_RAW`.
 const ADDRESS_CAPABILITIES: u64 = 1 << 12 | 1 << 13;
+
+/// The free space below which a new directory may not fit. A full XFS still reports some free blocks.
+const DIRECTORY_BYTES_MIN: u64 = 256 << 10;
 
 /// What a node lacks for a service.
 #[derive(Debug, thiserror::Error)]
@@ -27,6 +31,8 @@ pub(crate) enum Lack {
     Link(#[from] LinkFault),
     #[error("cannot mount on {node}: {path} is not a directory")]
     MountPoint { node: String, path: String },
+    #[error("cannot mount on {node}: {path} does not exist, and its file system is full or read-only")]
+    NoRoom { node: String, path: String },
     #[error("mounting needs root, but shimaid on {node} does not run as root; run `shimai run-as-root` there")]
     Root { node: String },
     #[error("cannot mount on {node}: {why}")]
@@ -49,6 +55,18 @@ pub(crate) fn check_address_privileges(node: &str) -> Result<(), Lack> {
 pub(crate) fn check_mount_point(node: &str, directory: &str) -> Result<(), Lack> {
     let file = Path::new(directory).ancestors().find(|it| it.exists()).filter(|it| !it.is_dir());
     file.map_or(Ok(()), |path| Err(Lack::MountPoint { node: node.into(), path: path.display().to_string() }))
+}
+
+/// Checks that the directory exists, or that its file system can take a new one. A node creates it only at its first mount.
+pub(crate) fn check_room_for_mount_point(node: &str, directory: &str) -> Result<(), Lack> {
+    let parent = Path::new(directory).ancestors().find(|it| it.exists()).filter(|it| *it != Path::new(directory));
+    let Some(found) = parent.and_then(|parent| statvfs(parent).ok()) else { return Ok(()) };
+    let is_full = found.blocks_available().saturating_mul(found.fragment_size()) < DIRECTORY_BYTES_MIN
+        || found.files() > 0 && found.files_available() == 0;
+    if is_full || found.flags().contains(FsFlags::ST_RDONLY) {
+        return Err(Lack::NoRoom { node: node.into(), path: directory.into() });
+    }
+    Ok(())
 }
 
 /// Checks that the daemon can attach and mount a device. `uses_fuse` is the result of [`crate::devices::would_use_fuse`].

@@ -5,6 +5,7 @@
 use std::cell::LazyCell;
 use std::fs::File;
 use std::io::ErrorKind;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,11 +58,12 @@ impl Checker {
         let Some(state) = node.try_manager().and_then(|manager| manager.current_state()) else { return Vec::new() };
         let (own, links) = (node.name(), LazyCell::new(|| Links::read().ok()));
         let mut found = Vec::from_iter(read_only_store(node));
-        for service in self.services.on_standby(&state, own, Timestamp(clock::time_of_day().as_secs())) {
+        let services = self.services.on_standby(&state, own, Timestamp(clock::time_of_day().as_secs()));
+        for service in &services {
             let result = match service.agent.class {
                 AgentClass::Native(Native::Volume) | AgentClass::Stonith => Ok(()),
-                AgentClass::Native(Native::Vip) => check_address(own, &service, links.as_ref()),
-                AgentClass::Native(Native::Mount | Native::Disk) => self.check_mount(node, &service),
+                AgentClass::Native(Native::Vip) => check_address(own, service, links.as_ref()),
+                AgentClass::Native(Native::Mount | Native::Disk) => self.check_mount(node, service, &services),
                 _ => check_agent(node, &service.agent),
             };
             found.extend(result.err().map(|lack| warning(own, &service.id, &lack)));
@@ -73,6 +75,7 @@ impl Checker {
         &mut self,
         node: &Node,
         StandbyService { agent, parameters, .. }: &StandbyService,
+        all: &[StandbyService],
     ) -> Result<(), Lack> {
         check_agent(node, agent)?;
         if parameters.get("volume").is_none_or(String::is_empty) {
@@ -80,7 +83,14 @@ impl Checker {
         }
         let front_end = parameters.get("front_end").and_then(|name| name.parse().ok()).unwrap_or_default();
         requirements::check_device(node.name(), self.would_use_fuse(node, front_end))?;
-        parameters.get("directory").map_or(Ok(()), |directory| requirements::check_mount_point(node.name(), directory))
+        let Some(directory) = parameters.get("directory") else { return Ok(()) };
+        requirements::check_mount_point(node.name(), directory)?;
+        // A mount point inside another mount is created in that file system.
+        let mut others = all.iter().filter_map(|it| it.parameters.get("directory")).filter(|it| *it != directory);
+        if others.any(|other| Path::new(directory).starts_with(other)) {
+            return Ok(());
+        }
+        requirements::check_room_for_mount_point(node.name(), directory)
     }
 
     fn would_use_fuse(&mut self, node: &Node, front_end: FrontEnd) -> Result<bool, FrontEndError> {
