@@ -76,6 +76,20 @@ fn serving_node_wins_the_fencing_race_of_a_partitioned_pair() {
 }
 
 #[test]
+fn primary_that_accepts_no_connection_is_not_fenced_by_its_outdated_peer() {
+    let lab = pair();
+    let (writer, observers) = (lab.writer(75), lab.observers());
+    lab.network.drop_replication();
+    lab.network.drop_at(0, &["-p", "tcp", "--dport", "7780"]);
+    // bravo would fence after one lease period and the delay of 5 s.
+    crate::pause(std::time::Duration::from_secs(10));
+    assert_eq!(powered_off_nodes(&lab), "");
+    writer.wait_for(100, WAIT_TIMEOUT);
+    lab.network.heal();
+    lab.finish(writer, observers);
+}
+
+#[test]
 fn pair_with_a_broken_fence_device_suspends_io_until_confirmation() {
     let mut lab = pair();
     let (writer, observers) = (lab.writer(73), lab.observers());

@@ -195,7 +195,10 @@ impl MemberTask {
 
     fn watch_peer(&mut self, now: Instant) {
         let other = self.two_node.other.as_ref().and_then(|other| self.consensus.members().remove(other));
-        if let Some((at, incarnation)) = other.and_then(|other| other.heard.zip(other.start))
+        // A peer whose firewall admits no connection never replies. But with two voters, a quorum shows that it is alive.
+        let is_overdue = self.two_node.last_contact.is_some_and(|at| now.since(at) >= self.timing.lease());
+        let counts_as_heard = (is_overdue && self.has_quorum && self.only_peer_can_serve()).then_some(now);
+        if let Some((at, incarnation)) = other.and_then(|other| counts_as_heard.or(other.heard).zip(other.start))
             && self.two_node.last_contact.is_none_or(|before| before < at)
         {
             (self.two_node.last_contact, self.two_node.is_loss_reported) = (Some(at), false);
@@ -211,6 +214,13 @@ impl MemberTask {
             self.veto.invalidate(now);
             self.notify_two_node(TwoNodeEvent::Lost);
         }
+    }
+
+    /// Whether the peer serves a volume of which this node has no in-sync copy, and this node serves none. Fencing the peer would
+    /// then stop that volume.
+    fn only_peer_can_serve(&self) -> bool {
+        let held = || self.state.grants.records().filter_map(|(_, it)| Some((&it.holder.as_ref()?.node, &it.counted)));
+        held().all(|(holder, _)| *holder != self.node) && held().any(|(_, in_sync)| !in_sync.contains_key(&self.node))
     }
 
     /// Whether the other voter has announced that its daemon is being replaced.
