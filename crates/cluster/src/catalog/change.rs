@@ -20,7 +20,7 @@ use super::member_states::check_stores;
 use super::resync_snapshots::check_snapshots_are_finished;
 use super::size::checked_size;
 use super::tombstones::ROLLBACK_PREFIX;
-use super::users::check_no_failed_stop;
+use super::users::{check_no_failed_stop, check_primary_can_stop};
 use super::{
     Catalog, CatalogError, DiskId, Edit, Failure, MountState, NodeOffers, Operation, OperationKind, Progress,
     SNAPSHOTS_MAX, Source, Stage, Volume, VolumeCopy, format_size, has_lost_disk, holder, is_asynchronous, is_filled,
@@ -353,6 +353,9 @@ pub(super) fn begin(edit: &mut Edit<'_>, name: &str, operation: Operation) -> Re
     };
     check_not_attached(edit.state, name, |_| operation.kind.replaces_data())?;
     check_not_pinned(edit.state, name, stops_on)?;
+    if holder(edit.state, name).is_some_and(stops_on) {
+        check_primary_can_stop(edit.state, name, edit.catalog.volume(name)?)?;
+    }
     let (id, volume) = (operation.id, edit.volume(name)?);
     (volume.operation, volume.failure) = (Some(operation), None);
     Ok(id)

@@ -10,6 +10,7 @@ use super::copy_health::{good_copies, has_failed_copy};
 use super::create::{check_node, check_schedulable};
 use super::placement::check_not_banned;
 use super::resources::has_flag;
+use super::users::check_primary_can_stop;
 use super::{
     Activity, CatalogError, Edit, NewCopy, NodeOffers, OperationKind, RequestRecord, SAFETY_LEVEL, Volume,
     choose_replacement, copy_set, enabled_services, has_good_copy, holder, is_being_evacuated, is_in_sync, is_leaving,
@@ -109,6 +110,9 @@ fn unfinished_replacement<'a>(state: &'a ClusterState, name: &str) -> Option<&'a
 fn departure(state: &ClusterState, name: &str, volume: &Volume, old: &str) -> Result<Activity, CatalogError> {
     state.configuration().map_or(Ok(()), |configuration| check_managed_in(configuration, name, volume))?;
     let Some(new) = unfinished_replacement(state, name).filter(|_| !is_leaving(state, name, old)) else {
+        if holder(state, name) == Some(old) {
+            check_primary_can_stop(state, name, volume)?;
+        }
         return Ok(Activity::of_removal(state, name, old));
     };
     let is_disabled = enabled_services(state, name, volume).is_empty();

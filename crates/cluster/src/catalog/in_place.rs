@@ -9,6 +9,7 @@
 
 use super::advance::undo;
 use super::attachments::check_not_pinned;
+use super::users::check_primary_can_stop;
 use super::{Edit, Operation, Stage, holder, resources};
 use crate::scheduler::effective;
 use crate::state::ClusterState;
@@ -35,10 +36,13 @@ pub fn has_dependent_services(state: &ClusterState, name: &str) -> bool {
     volume.is_some_and(|volume| !resources::foreign_users(&effective::written(state), name, volume).is_empty())
 }
 
-/// Lets the scheduler stop the volume and its services for the operation `id`. It would not stop an attached volume, whose
-/// operation is undone instead.
+/// Lets the scheduler stop the volume and its services for the operation `id`. It would not stop an attached volume, or one
+/// whose service has failed to stop, so their operation is undone instead.
 pub fn stop_services_for(edit: &mut Edit<'_>, name: &str, id: u64, node: &str) {
-    if let Err(refusal) = check_not_pinned(edit.state, name, |attached| attached == node) {
+    let state = edit.state;
+    let checked = check_not_pinned(state, name, |attached| attached == node)
+        .and_then(|()| check_primary_can_stop(state, name, state.catalog().volume(name)?));
+    if let Err(refusal) = checked {
         return undo_in_place(edit, name, id, node, &refusal.message);
     }
     let operation = edit.catalog.volumes.get_mut(name).and_then(|volume| volume.operation.as_mut());

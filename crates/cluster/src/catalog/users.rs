@@ -6,7 +6,8 @@
 //! Not here: processes and open connections, which only their nodes know.
 
 use super::{
-    CatalogError, Edit, MountState, Operation, SAFETY_LEVEL, Stage, Volume, VolumeClient, mount_service, resources,
+    CatalogError, Edit, MountState, Operation, SAFETY_LEVEL, Stage, Volume, VolumeClient, holder, mount_service,
+    resources,
 };
 use crate::agents::{AgentClass, AgentName, Native};
 use crate::configuration::{ServiceKind, tree};
@@ -89,31 +90,57 @@ pub fn active_services(state: &ClusterState, name: &str) -> Vec<(String, String)
 /// # Errors
 /// The message names the cluster resource.
 pub fn check_no_failed_stop(state: &ClusterState, name: &str, volume: &Volume) -> Result<(), CatalogError> {
-    let Some((_, service, reason)) = failed_stop(state, name, volume) else { return Ok(()) };
+    check_stops_on(state, name, volume, |_| true)
+}
+
+/// Refuses a change that stops or demotes the Primary while the scheduler keeps it for a failed stop.
+pub(super) fn check_primary_can_stop(state: &ClusterState, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+    check_stops_on(state, name, volume, |node| holder(state, name) == Some(node))
+}
+
+fn check_stops_on(
+    state: &ClusterState,
+    name: &str,
+    volume: &Volume,
+    is_affected: impl Fn(&str) -> bool,
+) -> Result<(), CatalogError> {
+    let Some((_, service, reason)) = failed_stop(state, name, volume, is_affected) else { return Ok(()) };
     Err(CatalogError::of(ErrorKind::InUse, format!("{name} may still be in use: {reason}"))
         .next(format!("resource cleanup {service}")))
 }
 
-/// Why a delete or a rollback must be undone, after the node that is the cause.
+/// Why the users of a volume make it necessary to undo an operation, after the node that is the cause.
 pub(super) fn objection(
     state: &ClusterState,
     name: &str,
     volume: &Volume,
     operation: &Operation,
 ) -> Option<(String, String)> {
-    if !operation.kind.replaces_data() || !operation.has_reached(Stage::Prepared) {
+    if !operation.has_reached(Stage::Prepared) {
         return None;
+    }
+    if !operation.kind.replaces_data() {
+        // The other copy of a pair stops for such an operation, and would stay stopped while the Primary serves alone.
+        let is_awaited =
+            |node: &str| !operation.is_in_place && holder(state, name) == Some(node) && operation.stops_on(node);
+        return failed_stop(state, name, volume, is_awaited).map(|(node, _, reason)| (node, reason));
     }
     if let Some(client) = volume.clients.first().filter(|_| operation.needs_no_clients) {
         let reason = format!("an NBD client ({client}) has opened {name} in the meantime");
         return Some((super::advance::node_list(volume), reason));
     }
-    failed_stop(state, name, volume).map(|(node, _, reason)| (node, reason))
+    failed_stop(state, name, volume, |_| true).map(|(node, _, reason)| (node, reason))
 }
 
-/// The node, the cluster resource and the description of a failed stop.
-fn failed_stop(state: &ClusterState, name: &str, volume: &Volume) -> Option<(String, String, String)> {
-    let failures = online_nodes(state).flat_map(|node| node.1.failures.iter().map(move |failure| (node, failure)));
+/// The node, the cluster resource and the description of a failed stop on an affected node.
+fn failed_stop(
+    state: &ClusterState,
+    name: &str,
+    volume: &Volume,
+    is_affected: impl Fn(&str) -> bool,
+) -> Option<(String, String, String)> {
+    let nodes = online_nodes(state).filter(|(node, _)| is_affected(node));
+    let failures = nodes.flat_map(|node| node.1.failures.iter().map(move |failure| (node, failure)));
     let mut stops = failures.filter(|(_, failure)| failure.operation == "stop").peekable();
     stops.peek()?;
     let configuration = effective::written(state);

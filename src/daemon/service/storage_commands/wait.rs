@@ -130,9 +130,14 @@ impl Waiter<'_> {
     fn check_actions(&self, state: &ClusterState, volume: &Volume, record: &RequestRecord) -> Result<(), CatalogError> {
         let check_stop = || self.check_failures(state, volume, |_, operation| matches!(operation, "stop" | "demote"));
         if let Some(operation) = volume.operation.as_ref().filter(|it| Some(it.id) == record.work) {
-            // A failed stop undoes an operation that replaces the data.
+            // A failed stop undoes an operation that replaces the data, and on the Primary any that waits for that stop.
             let needs_stop = operation.has_reached(Stage::Prepared) && !operation.kind.replaces_data();
-            return if needs_stop { check_stop() } else { Ok(()) };
+            let undoes = |node: &str| {
+                !operation.is_in_place && operation.stops_on(node) && catalog::holder(state, self.name) == Some(node)
+            };
+            return self.check_failures(state, volume, |node, action| {
+                needs_stop && (action == "demote" || action == "stop" && !undoes(node))
+            });
         }
         match &record.goal {
             Goal::HostReady { replaces: Some(old) } if catalog::is_leaving(state, self.name, old) => check_stop(),

@@ -1,5 +1,6 @@
-//! Tests of the client records, and of the users that undo a delete or a rollback.
+//! Tests of the client records, and of the users that undo an operation.
 
+use super::copies::instead_of;
 use super::*;
 use crate::configuration::score::Score;
 use crate::status::FailureCount;
@@ -104,4 +105,39 @@ fn stored_fields_about_users_keep_their_names() {
     let volume: Volume = serde_json::from_str(&json).unwrap();
     assert!(serde_json::to_string(&volume).unwrap().contains(stored));
     assert!(volume.operation.unwrap().needs_no_clients);
+}
+
+#[test]
+fn failed_stop_on_the_primary_undoes_a_change_of_the_copies_that_waits_for_it() {
+    let fail_stop = |cluster: &mut Cluster, node: &str| {
+        let (service, operation, interval) = ("data".into(), "stop".into(), core::time::Duration::ZERO);
+        let failure = FailureCount { service, operation, interval, count: Score::ALWAYS, last: None };
+        cluster.state.status.nodes.get_mut(node).unwrap().failures.push(failure);
+    };
+    let mut cluster = Cluster::with_copies(2).at_safety_level();
+    let id = cluster.plan_add(&instead_of("b", "c")).unwrap();
+    assert!(cluster.step("data"), "c builds its disk");
+    for fails_first in [false, true] {
+        let mut cluster = cluster.clone();
+        if fails_first {
+            fail_stop(&mut cluster, "a");
+        }
+        cluster.commit_edit(|edit| stop_services_for(edit, "data", id, "a"));
+        if !fails_first {
+            assert!(cluster.bans().contains(&"data-restarts-for-a-new-copy-on-b".into()));
+            fail_stop(&mut cluster, "a");
+            cluster.advance();
+        }
+        assert!(cluster.failure().contains("the stop of data failed on a") && cluster.volume("data").may_run_on("b"));
+    }
+
+    let mut cluster = Cluster::with_copies(3);
+    fail_stop(&mut cluster, "a");
+    let replace = |node| cluster.clone().edit(|edit, offers| plan_replace(edit, "data", node, DEFAULT_POOL, offers));
+    assert!(replace("b").is_ok());
+    cluster.add(&instead_of("a", "d"));
+    cluster.fill("d");
+    cluster.count("d");
+    let found = host_move(&cluster.state, "data", "a");
+    assert!(matches!(&found, Some(HostMove::Blocked(it)) if it.message.contains("the stop of data")), "{found:?}");
 }
