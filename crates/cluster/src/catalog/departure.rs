@@ -1,6 +1,7 @@
 //! Decides whether `cluster leave` may remove a node that has volumes or snapshots.
 
-use super::{CatalogError, check_not_attached, is_in_sync, snapshots_only_on};
+use super::copy_health::is_checked;
+use super::{CatalogError, MemberState, Volume, check_not_attached, is_in_sync, member_state, snapshots_only_on};
 use crate::scheduler::effective;
 use crate::state::ClusterState;
 
@@ -17,11 +18,8 @@ pub fn check_departure(state: &ClusterState, node: &str, is_forced: bool) -> Res
     }
     let mut notes = Vec::new();
     for (name, volume) in state.catalog().volumes.iter().filter(|(_, volume)| volume.copies.contains_key(node)) {
-        if !is_forced && !volume.copies.keys().any(|other| other != node && is_in_sync(state, name, other)) {
-            let message = format!(
-                "{node} has the only copy of {name} that is in sync; let the other copy resync, or add --force"
-            );
-            return Err(CatalogError::new(message).next(format!("why {name}")));
+        if !is_forced {
+            check_data_stays(state, name, volume, node)?;
         }
         notes.push(match volume.is_multi_copy {
             true => format!(
@@ -48,4 +46,28 @@ pub fn check_departure(state: &ClusterState, node: &str, is_forced: bool) -> Res
         }
     }
     Ok(notes)
+}
+
+/// Checks that a member other than `node` keeps an in-sync copy. The in-sync set of a volume that is stopped, or is below its
+/// minimum, still names the nodes that have left.
+fn check_data_stays(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> Result<(), CatalogError> {
+    let others = volume.copies.keys().map(String::as_str).filter(|it| *it != node && is_in_sync(state, name, it));
+    let others = Vec::from_iter(others);
+    if others.is_empty() {
+        let message =
+            format!("{node} has the only copy of {name} that is in sync; let the other copy resync, or add --force");
+        return Err(CatalogError::new(message).next(format!("why {name}")));
+    }
+    let stays = |other: &&str| {
+        is_checked(state, volume, other)
+            && !state.leaving.contains(*other)
+            && member_state(state, other) != Some(MemberState::Gone)
+    };
+    if others.iter().any(stays) {
+        return Ok(());
+    }
+    let message = format!(
+        "{node} has the last copy of {name}, because the other nodes with its data have left, were replaced or are gone; give the volume another copy, or add --force"
+    );
+    Err(CatalogError::new(message).next(format!("volume show {name}")))
 }

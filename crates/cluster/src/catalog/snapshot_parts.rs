@@ -221,10 +221,12 @@ pub fn nodes_moving_snapshots(state: &ClusterState, volume: &str, old: &str) -> 
     nodes
 }
 
-/// The snapshots that no other node than `node` has, as `VOLUME@SNAPSHOT`.
+/// The snapshots that no other member than `node` has, as `VOLUME@SNAPSHOT`.
 #[must_use]
 pub fn snapshots_only_on(state: &ClusterState, node: &str) -> Vec<String> {
     let all = state.catalog().volumes.keys().flat_map(|volume| placements(state, volume));
-    let own = all.filter(|it| it.snapshot.parts.keys().eq([node]) && !is_resync_snapshot(it.volume, it.name));
+    let counts = |other: &&String| *other == node || state.members.contains_key(*other);
+    let own =
+        all.filter(|it| it.snapshot.parts.keys().filter(counts).eq([node]) && !is_resync_snapshot(it.volume, it.name));
     own.map(|it| [it.volume_name, it.name].join("@")).collect()
 }

@@ -245,3 +245,24 @@ fn evacuation_of_the_only_copy_is_blocked_while_its_node_is_in_standby() {
         cluster.progress("a").unwrap();
     }
 }
+
+#[test]
+fn last_member_with_the_data_cannot_leave_although_former_members_are_in_sync() {
+    for copies in [2, 3] {
+        let mut cluster = Cluster::with_copies(copies);
+        cluster.add_snapshot("data", "one", &["a", "b"]);
+        cluster.remove_member("c");
+        assert!(check_departure(&cluster.state, "a", false).is_ok());
+        let mut gone = cluster.clone();
+        gone.lose("b");
+        gone.declare("b", Gone).unwrap();
+        let mut replaced = cluster.clone();
+        replaced.admit("b");
+        cluster.remove_member("b");
+        assert_eq!(snapshots_only_on(&cluster.state, "a"), ["data@one"]);
+        for cluster in [cluster, gone, replaced] {
+            assert_refused(check_departure(&cluster.state, "a", false), "a has the last copy of data");
+            assert!(check_departure(&cluster.state, "a", true).is_ok());
+        }
+    }
+}
