@@ -109,3 +109,19 @@ under_both_rules!(
     clone_with_a_long_name_is_larger_than_its_source_on_any_nodes,
     thin_directory_is_overcommitted_freed_by_trims_and_reported_when_it_fills,
 );
+
+#[test]
+fn colocated_volumes_are_evacuated_together_whichever_moves_first() {
+    let lab = VolumeLab::new();
+    for name in ["archive", "data", "log"] {
+        lab.ok(0, &format!("volume create {name} --size 1M --copies 1 --nodes alpha"));
+    }
+    for name in ["archive", "log"] {
+        lab.ok(0, &format!("constraint colocation add Promoted {name}-clone with Promoted data-clone"));
+    }
+    lab.fill("log", 7);
+    lab.ok(0, "node evacuate alpha");
+    let primaries = ["archive", "data", "log"].map(|name| lab.primary(name));
+    assert!(primaries[0] != 0 && primaries == [primaries[0]; 3], "{primaries:?}");
+    assert_eq!(lab.size_and_fill("log"), (MIB, 7));
+}

@@ -16,6 +16,7 @@ use super::{
     choose_replacement, copy_set, enabled_services, has_good_copy, holder, is_being_evacuated, is_in_sync, is_leaving,
     is_online, plan_add_copy, plan_remove_copy, running_evacuations, snapshots_only_on,
 };
+use crate::scheduler::effective::copies::ColocatedVolume;
 use crate::state::ClusterState;
 
 /// How far a node is with giving up one volume.
@@ -112,6 +113,7 @@ fn departure(state: &ClusterState, name: &str, volume: &Volume, old: &str) -> Re
     let Some(new) = unfinished_replacement(state, name).filter(|_| !is_leaving(state, name, old)) else {
         if holder(state, name) == Some(old) {
             check_primary_can_stop(state, name, volume)?;
+            check_colocation_allows_move(state, name, volume, old)?;
         }
         return Ok(Activity::of_removal(state, name, old));
     };
@@ -125,6 +127,27 @@ fn departure(state: &ClusterState, name: &str, volume: &Volume, old: &str) -> Re
         });
     }
     filling(state, name, volume, new)
+}
+
+/// Fails while a colocated volume keeps the Primary on the evacuated node `old`. The evacuation must move that volume next.
+fn check_colocation_allows_move(
+    state: &ClusterState,
+    name: &str,
+    volume: &Volume,
+    old: &str,
+) -> Result<(), CatalogError> {
+    let colocated = if is_being_evacuated(state, old) { ColocatedVolume::all(state, name) } else { Vec::new() };
+    let mut successors = Vec::from_iter(good_copies(state, name, volume).into_iter().filter(|node| *node != old));
+    for other in colocated {
+        successors.retain(|node| other.can_be_served_by(state, node));
+        let stays = other.decides && holder(state, &other.name) == Some(old);
+        if stays || successors.is_empty() {
+            let other = other.name;
+            let message = format!("{name} stays on {old} until the colocated volume {other} can move with it");
+            return Err(transient(CatalogError::new(message).next(format!("volume show {other}"))));
+        }
+    }
+    Ok(())
 }
 
 /// The first resync of the copy on `node`, or why there is none.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::copies::{assert_refused, on};
+use super::copies::{assert_refused, instead_of, on};
 use super::*;
 use crate::configuration::score::Score;
 use crate::state::catalog::transaction::Transaction;
@@ -264,5 +264,28 @@ fn last_member_with_the_data_cannot_leave_although_former_members_are_in_sync() 
             assert_refused(check_departure(&cluster.state, "a", false), "a has the last copy of data");
             assert!(check_departure(&cluster.state, "a", true).is_ok());
         }
+    }
+}
+
+#[test]
+fn evacuation_continues_with_a_colocated_volume_that_keeps_the_primary() {
+    for (constraint, nodes, waits) in [
+        ("Promoted log-clone with Promoted data-clone", ["a", "b"], false),
+        ("Promoted log-clone with Promoted data-clone", ["a", "g"], true),
+        ("Promoted data-clone with Promoted log-clone", ["a", "b"], true),
+    ] {
+        let mut cluster = Cluster::with_copies(3);
+        let log = NewVolume { nodes: nodes.map(str::to_owned).into(), ..request("log") };
+        cluster.plan(&log, Origin::Blank { size: MIB }).unwrap();
+        cluster.settle("log");
+        assert!(cluster.grant("log", "a"));
+        cluster.configure(&format!("constraint colocation add {constraint}"));
+        cluster.add(&instead_of("a", "d"));
+        cluster.fill("d");
+        cluster.count("d");
+        assert!(cluster.progress("a").is_ok(), "a new evacuation is accepted");
+        cluster.declare("a", Leaving).unwrap();
+        let progress = cluster.progress("a").map_err(|it| (it.is_transient, it.next));
+        assert_eq!(progress.err(), waits.then(|| (true, Some("volume show log".to_owned()))), "{constraint}");
     }
 }

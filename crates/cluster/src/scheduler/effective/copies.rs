@@ -3,13 +3,15 @@
 //! As with two copies, only the in-sync set can be promoted, and a node that has not restarted is preferred. A diskless
 //! host can be promoted beside such a node. A leaving host, or one outside the site that should serve, is promoted
 //! last. That moves the role, but leaves it in place if a constraint keeps it from every better host.
-//! The same holds for a host that is cut off from the copies (`grants::hand_over`).
+//! The same holds for a host that is cut off from the copies (`grants::hand_over`). While a host leaves, the role stays
+//! away from the hosts that cannot serve the colocated volumes, because those would stop.
 
 use super::{OUT_OF_SYNC_SCORE, PROMOTED_LAST, VETO_ATTRIBUTE, diskless_attribute, promotion_limit_attribute};
 use crate::configuration::score::Score;
 use crate::configuration::{Configuration, tree};
 use crate::scheduler::is_true;
 use crate::state::ClusterState;
+use crate::state::catalog::{copy_set, holder, is_in_sync};
 use crate::state::grants::reach::Reach;
 use crate::state::grants::{CopyRecord, Record};
 use crate::state::history::SHUTDOWN_ATTRIBUTE;
@@ -31,6 +33,7 @@ const ASYNCHRONOUS_NOTE: &str = "its copy is asynchronous (to change the site: s
 const OTHER_SITE_NOTE: &str = "the volume is moving to another site";
 const CUT_OFF_NOTE: &str = "its replication links reach fewer copies than writes need";
 const LEAVING_NOTE: &str = "the node is being removed from the volume";
+const COLOCATION_NOTE: &str = "it has no in-sync copy of a colocated volume";
 pub(crate) const NO_HOST_NOTE: &str = "the node is not a host of the volume";
 pub(crate) const TOO_FEW_COPIES_NOTE: &str = "its site has fewer online copies than writes need";
 
@@ -55,6 +58,49 @@ impl Verdict {
     }
 }
 
+/// An enabled volume that a mandatory colocation binds to another one.
+pub(crate) struct ColocatedVolume {
+    pub(crate) name: String,
+    /// Whether it is the primary of the colocation, and so decides where both are served.
+    pub(crate) decides: bool,
+}
+
+impl ColocatedVolume {
+    /// The volumes that must be served on the same node as `resource`.
+    pub(crate) fn all(state: &ClusterState, resource: &str) -> Vec<Self> {
+        let Some(configuration) = state.configuration().map(super::compiled) else { return Vec::new() };
+        let Some(own) = super::service_of(&configuration, resource) else { return Vec::new() };
+        let dependents = super::dependents(&configuration);
+        let depends_on = |service: &String, volume: &str| dependents.get(volume).is_some_and(|it| it.contains(service));
+        let mut found = Vec::new();
+        for (service, name) in super::granted_volumes(&configuration) {
+            let decides = depends_on(&own, &name);
+            let is_bound = name != resource && (decides || depends_on(&service, resource));
+            if is_bound && super::disabled(&configuration, &service).is_none() {
+                found.push(Self { name, decides });
+            }
+        }
+        found
+    }
+
+    /// Whether a node serves this volume, has an in-sync copy of it, or is its diskless host.
+    pub(crate) fn can_be_served_by(&self, state: &ClusterState, node: &str) -> bool {
+        let host = copy_set(state, &self.name).and_then(|set| set.hosts.get(node));
+        is_in_sync(state, &self.name, node)
+            || holder(state, &self.name) == Some(node)
+            || host.is_some_and(|host| host.is_diskless)
+    }
+}
+
+/// What makes one host a better Primary than another. The fields are in the order of importance.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    has_reach: bool,
+    is_in_site: bool,
+    has_colocated_volumes: bool,
+    stays: bool,
+}
+
 struct Volume<'a> {
     state: &'a ClusterState,
     status: &'a Status,
@@ -63,16 +109,21 @@ struct Volume<'a> {
     reach_attribute: String,
     record: &'a Record,
     copies: &'a CopyRecord,
+    /// Empty unless an online host is leaving.
+    colocated: Vec<ColocatedVolume>,
 }
 
 /// Sets the promotion scores of `service` in `status`, which also says which nodes are online and which have no usable disk.
 /// Returns false, and changes nothing, unless `resource` has a multi-copy record.
 pub(crate) fn set_scores(state: &ClusterState, status: &mut Status, service: &str, resource: &str) -> bool {
-    let Some(volume) = Volume::new(state, status, service, resource) else { return false };
+    let Some(mut volume) = Volume::new(state, status, service, resource) else { return false };
     let record = volume.record;
     if record.counted.is_empty() {
         // Without any score, `why` treats the volume as new and names `primary --force`.
         return true;
+    }
+    if volume.copies.set.hosts.keys().any(|node| volume.is_online(node) && volume.copies.is_leaving(record, node)) {
+        volume.colocated = ColocatedVolume::all(state, resource);
     }
     let best = record.counted.keys().filter(|node| volume.can_take_over(node)).map(|node| volume.rank(node)).max();
     let verdicts: Vec<Verdict> = status.nodes.keys().map(|node| volume.verdict(node, best)).collect();
@@ -119,7 +170,7 @@ impl<'a> Volume<'a> {
     fn new(state: &'a ClusterState, status: &'a Status, service: &'a str, resource: &str) -> Option<Self> {
         let (record, copies) = state.grants.record(resource).zip(state.grants.copies(resource))?;
         let (barred_attribute, reach_attribute) = (diskless_attribute(resource), Reach::attribute(resource));
-        Some(Self { state, status, service, barred_attribute, reach_attribute, record, copies })
+        Some(Self { state, status, service, barred_attribute, reach_attribute, record, copies, colocated: Vec::new() })
     }
 
     fn reach(&self, node: &str) -> Option<Reach> {
@@ -137,26 +188,31 @@ impl<'a> Volume<'a> {
     }
 
     /// The verdict on `node`. `best` is the highest rank among the members that can take over.
-    fn verdict(&self, node: &str, best: Option<(bool, bool, bool)>) -> Verdict {
+    fn verdict(&self, node: &str, best: Option<Rank>) -> Verdict {
         let (verdict, rank) = (self.eligibility(node), self.rank(node));
-        let Some((has_reach, is_in_site, _)) = best.filter(|best| verdict.score.is_some() && *best > rank) else {
+        let Some(best) = best.filter(|best| verdict.score.is_some() && *best > rank) else {
             return verdict;
         };
-        let note = match (has_reach == rank.0, is_in_site == rank.1) {
-            (false, _) => CUT_OFF_NOTE,
-            (true, false) => OTHER_SITE_NOTE,
-            (true, true) => LEAVING_NOTE,
+        let note = if best.has_reach != rank.has_reach {
+            CUT_OFF_NOTE
+        } else if best.is_in_site != rank.is_in_site {
+            OTHER_SITE_NOTE
+        } else if best.has_colocated_volumes != rank.has_colocated_volumes {
+            COLOCATION_NOTE
+        } else {
+            LEAVING_NOTE
         };
         Verdict { note: Some(note), is_last: true, ..verdict }
     }
 
-    /// Whether a host reaches the copies, is in the site that should serve, and stays. A higher rank takes the role.
-    fn rank(&self, node: &str) -> (bool, bool, bool) {
-        (
-            self.has_reach(node),
-            self.copies.set.site_of(node) == Some(self.copies.set.site),
-            !self.copies.is_leaving(self.record, node),
-        )
+    /// The rank of a host. A higher rank takes the role.
+    fn rank(&self, node: &str) -> Rank {
+        Rank {
+            has_reach: self.has_reach(node),
+            is_in_site: self.copies.set.site_of(node) == Some(self.copies.set.site),
+            has_colocated_volumes: self.colocated.iter().all(|it| it.can_be_served_by(self.state, node)),
+            stays: !self.copies.is_leaving(self.record, node),
+        }
     }
 
     /// The verdict on `node` without regard to better hosts.

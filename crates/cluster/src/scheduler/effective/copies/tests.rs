@@ -165,3 +165,28 @@ fn health_names_each_missing_synchronous_copy_and_a_missed_minimum() {
     sample.lose("b");
     assert_eq!(facts(&sample)[0], "writes need 2 up-to-date copies, but the volume has 1 in use");
 }
+
+#[test]
+fn leaving_holder_keeps_the_role_until_its_successor_has_the_colocated_volume() {
+    use crate::catalog::{Edit, GrantChange};
+
+    for (in_sync, command, expected) in [
+        ("a", "", "1010 (1000) (1000)"),
+        ("a c", "", "(1010) (1000) 1000"),
+        ("a", "resource disable log", "(1010) 1000 1000"),
+    ] {
+        let mut sample = served_by_a("a b c", 1, "a b c");
+        sample.run(&format!(
+            "resource create log volume promotable
+            constraint colocation add Promoted log-clone with Promoted data-clone
+            {command}"
+        ));
+        let (mut edit, nodes) = (Edit::new(&sample.state, Timestamp(0), 2), in_sync.split(' ').map(str::to_owned));
+        edit.change_grant("log", GrantChange::Seed { nodes: nodes.collect(), generation: 0x1000 });
+        let entry = edit.into_entry(2, "a").unwrap();
+        sample.state.apply(crate::state::LeaderId::default(), &entry).unwrap();
+        assert_eq!(scores(&sample), "1010 1000 1000");
+        sample.change_host("a", |host| host.is_leaving = true);
+        assert_eq!(scores(&sample), expected, "{in_sync} {command}");
+    }
+}
