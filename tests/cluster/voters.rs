@@ -197,3 +197,21 @@ fn leader_and_follower_that_remove_themselves_report_that_they_have_left() {
         assert_prints(&lab, side, &format!("cluster leave {}", ALL_NAMES[side]), "has left");
     }
 }
+
+#[test]
+fn leave_waits_for_the_self_stop_of_a_lost_node_and_warns_of_a_running_one() {
+    let mut lab = VolumeLab::with_nodes(4);
+    // The probes find this service on every node, so it must stop everywhere first.
+    lab.ok(0, "resource create job exec monitor=true --disabled --wait");
+    lab.ok(0, "constraint location job prefers delta=100 charlie=50");
+    lab.ok(0, "resource enable job --wait");
+    lab.wait_for_output(0, "why job", "Started on delta");
+    let lost_at = std::time::Instant::now();
+    lab.kill(3);
+    lab.wait_for_output(0, "timeline -1", "is lost");
+    crate::pause(Duration::from_secs(1));
+    assert!(!lab.ok(0, "cluster leave delta").contains("WARNING"));
+    assert!(lost_at.elapsed() >= Duration::from_secs(20), "delta had no time to stop the service");
+    lab.wait_for_output(0, "why job", "Started on charlie");
+    assert_prints(&lab, 0, "cluster leave charlie --force", "check that they stop there: job");
+}

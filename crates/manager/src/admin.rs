@@ -44,6 +44,9 @@ const ATTEMPTS_MAX: u32 = 10;
 /// How long `dismiss` waits for a member to leave before it reports the removal as pending.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How often `dismiss` checks whether the self-stop grace period of a lost member has ended.
+const SELF_STOP_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
 /// The lifetime of a join token.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(600);
 
@@ -447,11 +450,19 @@ impl Manager {
         Ok(self.consensus.invite(Invitation { node, lasts: TOKEN_LIFETIME })?.to_string())
     }
 
-    /// Removes a member permanently.
+    /// Removes a member permanently. For a lost member, it first waits until the self-stop grace period has ended.
     ///
     /// # Errors
     /// There is no such member or no quorum, or the member runs services and `is_forced` is false.
     pub async fn dismiss(&self, node: &str, is_forced: bool) -> Result<String, AdminError> {
+        // The removal deletes the node's history, so the scheduler would start its services elsewhere at once.
+        // The grace period of a node that still sends messages never ends.
+        let is_silent = || self.consensus.members().get(node).is_some_and(|it| !has_recent_contact(clock::now(), it));
+        let may_be_stopping =
+            || is_silent() && self.planned().1.status.nodes.get(node).is_some_and(|it| !it.doubtful.is_empty());
+        while contain(may_be_stopping).unwrap_or(false) {
+            tokio::time::sleep(SELF_STOP_POLL_INTERVAL).await;
+        }
         let members = self.consensus.members();
         let Some(member) = members.get(node) else {
             let known: Vec<&str> = members.keys().map(String::as_str).collect();
@@ -461,7 +472,8 @@ impl Manager {
             )));
         };
         let running = self.running_on(node);
-        if !is_forced && !running.is_empty() && has_recent_contact(clock::now(), member) {
+        let is_in_use = !running.is_empty() && has_recent_contact(clock::now(), member);
+        if is_in_use && !is_forced {
             let why = format!(
                 "{} is running on {node}; move it away first with `shimai node standby {node}`",
                 running.join(", ")
@@ -475,10 +487,17 @@ impl Manager {
             true => "will leave as soon as the other members have quorum without it",
             false => "has left",
         };
-        Ok(format!(
+        let mut lines = vec![format!(
             "{node} {is}; to remove its cluster state, run `shimai cluster destroy --force --confirm {}` there",
             state.name
-        ))
+        )];
+        if is_in_use {
+            let running = running.join(", ");
+            lines.push(format!(
+                "WARNING: other nodes may start these services while they still run on {node}, so check that they stop there: {running}"
+            ));
+        }
+        Ok(lines.join("\n"))
     }
 
     /// The services that are known to run on a node.
