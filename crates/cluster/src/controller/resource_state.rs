@@ -16,14 +16,15 @@ use crate::grants::{self, Grantee, HolderAction, HolderEvent, Permit, RoleStep};
 use crate::scheduler::bans;
 use crate::scheduler::effective::{HOLDER_SCORE, diskless_attribute, has_grants, resource_of};
 use crate::state::Entry;
-use crate::state::catalog::{is_online, pinned_node};
+use crate::state::catalog::is_online;
 use crate::status::code;
 use shimai_model::ids::Ticket;
 use shimai_model::member::Introduction;
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 
-/// How long an attached Primary without a disk keeps its grant while it cannot reach the copy of an online peer.
+/// How long a Primary without a disk keeps its grant while it cannot reach the copy of an online peer. A mount that waits
+/// for this Primary can then still stop within its default timeout.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(12);
 
 mod comparison;
@@ -85,7 +86,7 @@ pub(super) struct ResourceState {
     /// When the local disk was lost under the current grant. Replies wait until it leaves the in-sync set, which the
     /// last copy never does.
     disk_lost_at: Option<Instant>,
-    /// Since when this attached, diskless Primary has been disconnected from the last in-sync copy, whose node is online.
+    /// Since when this diskless Primary has been disconnected from the last in-sync copy, whose node is online.
     disconnected_since: Option<Instant>,
     /// The `promote` calls that wait for the replica to serve. `demote_calls` has the calls that wait for it to stop.
     promote_calls: Vec<WaitingCall>,
@@ -650,11 +651,11 @@ impl Controller {
         };
         // A plan demotes the volume in the proper order, but only if it knows of the promotion.
         let is_overdue = |since: Instant| is_last && self.now.since(since) >= self.timing.lease() * 2;
-        // The peer can neither leave the in-sync set nor reconnect in this tenure, and no plan demotes an attached volume.
+        // The peer can neither leave the in-sync set nor reconnect in this tenure. No plan demotes an attached volume, and a
+        // plan for any other first stops its mount, whose requests wait.
         let is_online_peer = |node: &String| *node != self.node && is_online(&self.state, node);
         let is_disconnected = resource_state.disk_lost_at.is_some()
             && resource_state.connected_peer.is_none()
-            && pinned_node(&self.state, resource).is_some()
             && self.state.grants.record(resource).is_some_and(|record| record.counted.keys().all(is_online_peer));
         resource_state.disconnected_since =
             is_disconnected.then(|| resource_state.disconnected_since.unwrap_or(self.now));

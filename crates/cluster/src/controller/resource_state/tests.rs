@@ -200,6 +200,22 @@ fn holder_releases_the_grant_without_a_plan_when_the_last_copy_loses_its_disk() 
 }
 
 #[test]
+fn diskless_holder_releases_the_grant_without_a_plan_when_it_cannot_reach_the_online_copy() {
+    let mut fixture = Fixture::restarted(true);
+    fixture.change_disk(|disk| disk.is_current = true);
+    Arc::make_mut(&mut fixture.state).status.nodes.entry("b".into()).or_default().is_member = true;
+    fixture.status.volumes.insert(0, VolumeStatus::default());
+    for node in ["a", "b"] {
+        fixture.handle(Event::Word(ReplicaEvent::Lost { resource: "data".into(), node: node.into() }));
+    }
+    fixture.advance(RECONNECT_TIMEOUT / 2);
+    assert!(fixture.controller.holds_grant("data") && fixture.status.is_serving);
+    fixture.advance(RECONNECT_TIMEOUT);
+    assert!(!fixture.controller.holds_grant("data") && !fixture.status.is_serving);
+    assert!(fixture.state.grants.record("data").unwrap().counted.keys().eq(["b"]));
+}
+
+#[test]
 fn a_primary_that_was_forced_and_is_not_granted_steps_down() {
     let mut fixture = Fixture::granted(None);
     fixture.call(2, "demote");
