@@ -131,6 +131,31 @@ fn three_copies_serve_again_by_themselves_after_errors_on_all_disks() {
 }
 
 #[test]
+fn two_of_three_disks_return_with_unflushed_writes_because_the_third_has_them() {
+    let mut lab = CopyLab::unstarted(THREE_COPIES, "");
+    let disks = [0, 1, 2].map(|side: usize| Disk::over(&lab.nodes[side].disks[0], 1));
+    lab = lab.started();
+    let side = lab.serving();
+    let others = [(side + 1) % 3, (side + 2) % 3];
+    let mut client = until("the export opens", WAIT_TIMEOUT, || Nbd::open(&lab.nodes[side].nbd_socket(), "data"));
+    let old = client.read(0, 8192).unwrap();
+    // The first write activates the extent, which flushes the disks.
+    client.write(0, &[6; 4096]).unwrap();
+    others.iter().for_each(|other| disks[*other].set(Health::FailsFlush));
+    client.write(4096, &[7; 4096]).unwrap();
+    client.flush().unwrap();
+    for other in others {
+        assert_eq!(disks[other].health(), Health::Healthy, "a flush has failed");
+    }
+    assert!(client.read(4096, 4096).unwrap() == vec![7; 4096]);
+    client.write(0, &old).unwrap();
+    drop(client);
+    let writer = lab.writer(460);
+    lab.recover(|| writer.acknowledged());
+    lab.finish(writer);
+}
+
+#[test]
 fn primary_of_three_copies_continues_without_its_disk_and_resyncs_it() {
     let mut lab = CopyLab::unstarted(THREE_COPIES, "");
     let disk = Disk::over(&lab.nodes[0].disks[0], 1);

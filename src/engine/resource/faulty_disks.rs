@@ -87,13 +87,23 @@ impl ResourceLoop {
         }
     }
 
-    /// Has a needed disk attached again after an I/O error, unless it may have lost writes. A client that reconnects would not
-    /// notice that loss, so the operator decides.
+    /// Has a needed disk attached again after an I/O error, unless that could hide lost writes.
     fn schedule_failed_disk(&mut self, volume: usize) {
-        if self.needs_failed_disk(volume) && !self.resource.may_have_lost_writes(volume) {
+        if self.needs_failed_disk(volume) && !self.may_hide_lost_writes(volume) {
             self.recoveries[volume].schedule.on_fault(self.now);
             self.recoveries[volume].follows_error = true;
         }
+    }
+
+    /// True if the failed disk may have lost writes that no other copy is known to have. A client that reconnects would not
+    /// notice that loss, so the operator decides on the attach.
+    fn may_hide_lost_writes(&self, volume: usize) -> bool {
+        self.resource.may_have_lost_writes(volume) && !self.resource.has_complete_peer(volume)
+    }
+
+    /// True if the attach after an I/O error is scheduled, but the copy with the unflushed writes has failed since.
+    fn is_reattach_held(&self, volume: usize) -> bool {
+        self.recoveries[volume].follows_error && self.may_hide_lost_writes(volume)
     }
 
     /// True if a managed volume cannot serve without its failed disk, and no attach is scheduled.
@@ -108,7 +118,8 @@ impl ResourceLoop {
 
     /// The time of the next attempt. There is none before the disk has completed its old requests and is closed.
     fn reattach_due_at(&self, volume: usize) -> Option<Instant> {
-        let schedule = Some(&self.recoveries[volume].schedule).filter(|it| it.is_pending())?;
+        let schedule =
+            Some(&self.recoveries[volume].schedule).filter(|it| it.is_pending() && !self.is_reattach_held(volume))?;
         let is_running = self.shutdown.is_running() && !self.reasons.is_going_down();
         let is_free = !self.disks.has(volume) && self.opening[volume].is_none();
         let is_urgent = self.resource.is_own_copy_needed() && !self.recoveries[volume].follows_error;
@@ -154,7 +165,7 @@ impl ResourceLoop {
     /// Explains what a detached disk waits for.
     pub(super) fn faulty_disk_note(&self, volume: usize) -> Option<Explanation> {
         let number = self.spec.settings.volumes[volume].number;
-        if self.needs_failed_disk(volume) && self.resource.may_have_lost_writes(volume) {
+        if self.needs_failed_disk(volume) && self.may_hide_lost_writes(volume) || self.is_reattach_held(volume) {
             return Some(Explanation {
                 fact: format!("the disk of volume {number} failed with unflushed writes, which may be lost"),
                 rule:

@@ -82,6 +82,17 @@ impl Resource {
                 && self.peers.indices().filter(may_serve).count() < self.rules.minimum_copies()
     }
 
+    /// True if a connected copy of the in-sync set has an UpToDate disk, and so has every acknowledged write. Always false for a
+    /// pair, which serves from that disk alone.
+    #[doc(hidden)]
+    pub fn has_complete_peer(&self, volume: usize) -> bool {
+        let Rules::MultiCopy(ref copies) = self.rules else { return false };
+        self.peers.indices().any(|peer| {
+            let view = self.view(VolumeIndex(volume), peer);
+            copies.is_counted_copy(peer) && view.conn.is_connected() && view.pdsk == DiskState::UpToDate
+        })
+    }
+
     /// Whether the local copy is in the in-sync set. `None` until the cluster manager has reported that.
     pub(crate) fn own_membership(&self) -> Option<bool> {
         let gate = self.lease.gate();

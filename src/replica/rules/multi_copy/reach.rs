@@ -21,6 +21,11 @@ impl MultiCopyState {
         self.peers[peer].is_member && self.members.others.contains(self.node_of(peer)) && self.is_awaited(peer)
     }
 
+    /// True if writes wait for the peer's copy, and it is in the in-sync set.
+    pub(crate) fn is_counted_copy(&self, peer: PeerIndex) -> bool {
+        self.is_awaited_copy(peer) && self.members.counted.contains(self.node_of(peer))
+    }
+
     /// True if the peer's copy is in the in-sync set, and synchronized with this Primary.
     pub(crate) fn is_synchronized_member(&self, peer: PeerIndex) -> bool {
         self.members.counted.contains(self.node_of(peer)) && self.is_synchronized(peer)
