@@ -1,6 +1,7 @@
 //! Discarded disks that have the last good data: after a rollback, and during `replace-disk`.
 
 use crate::checksums::{BLOCK, create, damage};
+use crate::crash_rig::disk::{Disk, Health};
 use crate::harness::disks::read_at;
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
@@ -36,6 +37,25 @@ fn rollback_gives_up_no_block_that_an_absent_node_has() {
     lab.start(1 - primary, None);
     until("the old disk is deleted", WAIT_TIMEOUT, || (!disks[1 - primary].exists()).then_some(()).ok_or("not yet"));
     assert!(lab.open(primary, "data@before-rollback-1").read(3 * BLOCK, 4096).unwrap() == vec![8; 4096]);
+}
+
+#[test]
+fn rollback_gives_up_no_block_that_a_failed_disk_has() {
+    let lab = VolumeLab::new();
+    let (primary, _) = create(&lab, "--size 4M");
+    lab.ok(2, "snapshot create data one");
+    let parts = [primary, 1 - primary].map(|side| parts_in(&lab, &lab.pool_directory(side)).remove(0));
+    damage(&parts[0], 5);
+    let failed = Disk::over(&parts[1], 1);
+    failed.set(Health::Dead);
+    lab.ok(1 - primary, "detach data");
+    lab.fill("data", 8);
+    lab.wait_for_output(2, "status", &format!("has no disk on {}", NAMES[1 - primary]));
+    let refusal = lab.refused(2, "snapshot rollback data one --yes");
+    assert!(refusal.contains(&format!("on the failed storage of {}", NAMES[1 - primary])), "{refusal}");
+    failed.set(Health::Healthy);
+    lab.ok(2, "snapshot rollback data one --yes");
+    assert_eq!(lab.size_and_fill("data").1, 7);
 }
 
 #[test]

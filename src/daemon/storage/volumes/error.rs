@@ -47,6 +47,10 @@ pub(super) enum VolumeError {
     )]
     SourceDamaged { snapshot: String, nodes: String },
     #[error(
+        "the snapshot {snapshot} has damaged blocks that may be intact on the failed storage of {nodes}; repair that storage, or add --force to leave those blocks unreadable"
+    )]
+    SourceDamagedBesideFailedDisk { snapshot: String, nodes: String },
+    #[error(
         "{path} has old data, and was promoted outside the cluster; copy out what you need, and run `shimai volume replace-disk {name} {node}`"
     )]
     WrittenAlone { path: String, name: String, node: String },

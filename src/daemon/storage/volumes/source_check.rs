@@ -11,7 +11,8 @@ use super::reconciler::VolumeTask;
 use crate::storage::probe::node_list;
 use crate::storage::snapshots::PartCheck;
 
-/// Heals the source from its spare disks. Fails an unforced rollback that would lack a block which an offline node may have.
+/// Heals the source from its spare disks. Fails an unforced rollback that would lack a block which an offline node, or one
+/// with a failed disk, may have.
 pub(super) async fn heal_source(task: &VolumeTask, state: &ClusterState, source: &Source) -> Result<(), VolumeError> {
     let (Source::Snapshot { disk, .. } | Source::RemoteSnapshot { disk, .. }) = source else { return Ok(()) };
     let found = state.catalog().volumes.iter().filter(|(_, it)| it.has_checksums()).find_map(|(name, volume)| {
@@ -27,7 +28,8 @@ pub(super) async fn heal_source(task: &VolumeTask, state: &ClusterState, source:
         catalog::spare_disks(state.catalog(), record).into_iter().partition(|it| catalog::is_online(state, &it.node));
     let holders = record.parts.keys().chain(offline.iter().map(|it| &it.node));
     let nodes = node_list(holders.filter(|node| is_unforced && !catalog::is_online(state, node)));
-    if online.is_empty() && nodes.is_empty() {
+    let failed = node_list(record.parts.keys().filter(|node| is_unforced && gets_no_disk(state, &task.name, node)));
+    if online.is_empty() && nodes.is_empty() && failed.is_empty() {
         return Ok(());
     }
     let spares = online.iter().map(|it| (it.node.clone(), it.disk.id)).collect();
@@ -38,7 +40,16 @@ pub(super) async fn heal_source(task: &VolumeTask, state: &ClusterState, source:
         Ok(Some(damage)) if damage.blocks > 0 && !nodes.is_empty() => {
             Err(VolumeError::SourceDamaged { snapshot: snapshot.clone(), nodes })
         }
+        Ok(Some(damage)) if damage.blocks > 0 && !failed.is_empty() => {
+            Err(VolumeError::SourceDamagedBesideFailedDisk { snapshot: snapshot.clone(), nodes: failed })
+        }
         // The build reports a part that it cannot read, and the end of its operation.
         _ => Ok(()),
     }
+}
+
+/// Whether the volume's operation builds no disk for the copy on an online node, because that copy has failed.
+fn gets_no_disk(state: &ClusterState, name: &str, node: &str) -> bool {
+    let volume = state.catalog().volumes.get(name).filter(|volume| volume.copies.contains_key(node));
+    volume.and_then(|volume| volume.operation.as_ref()?.nodes.get(node)).is_some_and(|it| it.new_disk.is_none())
 }
