@@ -1,4 +1,4 @@
-//! The superblock or the bitmap of a detached disk rots.
+//! The metadata of a detached disk rots, or gets a bad sector.
 
 use bytes::Bytes;
 use shimai_model::state::DiskState;
@@ -42,5 +42,27 @@ fn rot_in_the_superblock_or_bitmap_loses_no_write() {
     for seed in 0..4 {
         let failure = run(seed, false).failure;
         assert!(failure.is_none(), "seed {seed}: {failure:?}");
+    }
+}
+
+#[test]
+fn bad_sector_in_the_bitmap_or_activity_log_is_rewritten_and_loses_no_write() {
+    for seed in 0..4 {
+        let mut scenario = Scenario::with_outdated_peer(Profile::plain(seed, 1), &[8]);
+        scenario.sim.demote(0);
+        scenario.until_commands_done();
+        scenario.command(0, Command::Detach { volume: 0, force: false });
+        scenario.until_disk(0, DiskState::Diskless);
+
+        let (layout, hits_bitmap) = (scenario.sim.layouts[0], seed & 2 != 0);
+        let offset = if hits_bitmap { layout.bitmap } else { layout.activity_log };
+        scenario.sim.nodes[0].disks[0].unreadable.insert(offset / SECTOR);
+        scenario.sim.invariants.full_sync_was_due[0] = hits_bitmap;
+
+        scenario.sim.attach(0, 0);
+        scenario.until_commands_done();
+        scenario.start(1);
+        scenario.until_in_sync();
+        assert!(scenario.sim.nodes[0].disks[0].unreadable.is_empty(), "seed {seed}");
     }
 }

@@ -9,6 +9,8 @@
 //! bitmap, then the superblock, which makes the log obsolete, then the log. While attached, the superblock is marked
 //! unclean. Kernel DRBD can attach a cleanly closed disk without `apply-al`.
 //!
+//! A log or bitmap that fails two reads is taken to name every block. The attach then writes it, which repairs a bad sector.
+//!
 //! Internal metadata is at the end of its device. If the device has grown, the recorded sizes locate the metadata at
 //! the old end, and it moves to the new end before the attach completes (`metadata_move`).
 //!
@@ -70,6 +72,8 @@ enum Stage {
         page: usize,
         replay: Replay,
     },
+    /// Repeating the failed read of this stage, because giving up the log or the bitmap costs a full resync.
+    Rereading(Box<Self>),
     /// The log is applied to the bitmap in memory, and must still be emptied on the disk.
     Replayed,
     /// The log on the disk is empty.
@@ -77,6 +81,21 @@ enum Stage {
     /// The disk is ready, but waits until a running handshake ends, peer writes for the previous disk are refused, and
     /// the manager has confirmed that this disk left the in-sync set.
     Deferred,
+}
+
+impl Stage {
+    /// The offset and the number of blocks that a stage reads of the activity log or the bitmap.
+    fn span(&self, disk: Option<&Disk>) -> (u64, u64) {
+        match (self, disk) {
+            (Self::Rereading(stage), _) => stage.span(disk),
+            (Self::ReadingLog(_, layout, ..), _) => (layout.activity_log, layout.striping.ring_blocks().into()),
+            (Self::ReadingBitmap { page, .. }, Some(disk)) => {
+                let left = (disk.bitmap.page_count() - page) as u64;
+                (disk.layout.bitmap_page_offset(*page), left.min(BITMAP_READ_BYTES / METADATA_BLOCK_BYTES as u64))
+            }
+            _ => unreachable!("only these stages read the log or the bitmap"),
+        }
+    }
 }
 
 /// An attach that has read the superblock and the activity log, but not the bitmap yet.
@@ -125,6 +144,47 @@ impl Backing {
     /// Continues the attach after one of its own disk operations.
     pub(crate) fn on_attach_io(&mut self, cx: &mut Context<'_>, result: Result<Bytes, DiskError>) -> Outcome {
         let Some(Attach { command, stage }) = self.attach.take() else { return Outcome::Continue };
+        match (stage, result) {
+            (stage @ (Stage::ReadingLog(..) | Stage::ReadingBitmap { .. }), Err(_)) => {
+                self.read_stage(cx, command, Stage::Rereading(Box::new(stage)));
+                Outcome::Continue
+            }
+            (Stage::Rereading(stage), Err(error)) => self.on_unreadable(cx, command, *stage, &error),
+            (Stage::Rereading(stage), result) => self.advance_attach(cx, command, *stage, result),
+            (stage, result) => self.advance_attach(cx, command, stage, result),
+        }
+    }
+
+    /// Starts the read of the activity log, or of a piece of the bitmap.
+    fn read_stage(&mut self, cx: &mut Context<'_>, command: CommandId, stage: Stage) {
+        let (offset, blocks) = stage.span(cx.disk.attached.as_ref());
+        self.read_metadata(cx, Attach { command, stage }, offset, blocks);
+    }
+
+    /// Continues the attach without the activity log or the bitmap. A dead disk fails the writes that follow.
+    fn on_unreadable(&mut self, cx: &mut Context<'_>, command: CommandId, stage: Stage, error: &DiskError) -> Outcome {
+        let number = cx.facts.number;
+        let Stage::ReadingBitmap { replay, .. } = &stage else {
+            let message = format!("volume {number}: the activity log is unreadable, and is written again: {error}");
+            cx.out.log(LogLevel::Warn, message);
+            // Zeroes are not valid records, so the log counts as unusable.
+            let zeroes = vec![0; stage.span(None).1 as usize * METADATA_BLOCK_BYTES];
+            return self.advance_attach(cx, command, stage, Ok(zeroes.into()));
+        };
+        let message =
+            format!("volume {number}: the bitmap is unreadable, so everything is marked out of sync: {error}");
+        cx.out.log(LogLevel::Warn, message);
+        self.apply_replay(cx, command, replay, true);
+        Outcome::Continue
+    }
+
+    fn advance_attach(
+        &mut self,
+        cx: &mut Context<'_>,
+        command: CommandId,
+        stage: Stage,
+        result: Result<Bytes, DiskError>,
+    ) -> Outcome {
         let bytes =
             result.map_err(|error| Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, error.to_string()));
         let outcome = bytes.and_then(|bytes| match stage {
@@ -143,6 +203,7 @@ impl Backing {
                 self.attach = Some(Attach { command, stage: Stage::LogEmptied });
                 Ok(self.place_metadata(cx))
             }
+            Stage::Rereading(_) => unreachable!("the caller passes the stage whose read was repeated"),
             Stage::Deferred => unreachable!("nothing is read any more"),
         });
         outcome.unwrap_or_else(|refusal| self.fail_attach(cx, command, refusal))
@@ -167,8 +228,7 @@ impl Backing {
         cx.disk.store.check_owner(cx.out, cx.disk.settings, device_bytes, &mut superblock)?;
         let (contents, capacity) = (&mut cx.disk.store.contents, capacity(&layout, &facts));
         contents.check_attach(cx.resource, cx.disk.settings, &superblock, capacity)?;
-        let attach = Attach { command, stage: Stage::ReadingLog(Box::new(superblock), layout, facts, additions) };
-        self.read_metadata(cx, attach, layout.activity_log, layout.striping.ring_blocks().into());
+        self.read_stage(cx, command, Stage::ReadingLog(Box::new(superblock), layout, facts, additions));
         Ok(())
     }
 
@@ -257,20 +317,17 @@ impl Backing {
             disk.writer.bitmap_check.note_page(page, piece);
             page += 1;
         }
-        let pages = disk.bitmap.page_count();
-        if page == pages {
-            return self.apply_replay(cx, command, &replay);
+        if page == disk.bitmap.page_count() {
+            return self.apply_replay(cx, command, &replay, false);
         }
-        let count = ((pages - page) as u64).min(BITMAP_READ_BYTES / METADATA_BLOCK_BYTES as u64);
-        let offset = disk.layout.bitmap_page_offset(page);
-        self.read_metadata(cx, Attach { command, stage: Stage::ReadingBitmap { page, replay } }, offset, count);
+        self.read_stage(cx, command, Stage::ReadingBitmap { page, replay });
     }
 }
 
 /// Recovering the metadata.
 impl Backing {
     /// Marks blocks that a crash may have left different as out of sync, then starts the ordered metadata writes.
-    fn apply_replay(&mut self, cx: &mut Context<'_>, command: CommandId, replay: &Replay) {
+    fn apply_replay(&mut self, cx: &mut Context<'_>, command: CommandId, replay: &Replay, is_bitmap_lost: bool) {
         let disk = cx.disk.attached.as_mut().expect("made before its log is applied");
         let was_primary = disk.superblock.flags.contains(DeviceFlags::PRIMARY_IND);
         let mut message = None;
@@ -288,7 +345,7 @@ impl Backing {
         }
         disk.mark_extents(std::mem::take(&mut self.unreadable_extents));
         let disabled = disk.superblock.flags.contains(DeviceFlags::AL_DISABLED);
-        let mut set_all = disk.crashed_primary && disabled;
+        let mut set_all = is_bitmap_lost || disk.crashed_primary && disabled;
         for index in 0..32 {
             set_all |= disk.superblock.peer_flag(index, PeerFlags::FULL_SYNC);
             disk.superblock.set_peer_flag(index, PeerFlags::FULL_SYNC, false);
