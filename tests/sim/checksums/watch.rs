@@ -99,6 +99,8 @@ pub(crate) struct Watch {
     anchors: BTreeMap<usize, Anchor>,
     /// True if a scenario has damaged a bitmap.
     pub(crate) has_damaged_bitmap: bool,
+    /// The hosts and volumes whose attach has begun to overwrite an unreadable bitmap. If it fails, that bitmap is damaged.
+    overwritten_bitmaps: BTreeSet<(usize, String)>,
     pub(super) healed_blocks: u64,
     pub(super) read_errors: u64,
     /// The number of flushes that have succeeded.
@@ -199,9 +201,13 @@ impl Watch {
         actions: &mut Vec<Action>,
     ) -> Result<(), Failure> {
         for action in actions.iter() {
-            if let Action::Log { level: LogLevel::Warn, sentence } = action
-                && sentence.contains("bitmap does not match")
+            let Action::Log { level: LogLevel::Warn, sentence } = action else { continue };
+            let disk = || (host, sentence.split(':').next().unwrap_or_default().to_owned());
+            if sentence.contains("bitmap is unreadable") {
+                self.overwritten_bitmaps.insert(disk());
+            } else if sentence.contains("bitmap does not match")
                 && !self.has_damaged_bitmap
+                && !self.overwritten_bitmaps.contains(&disk())
             {
                 return Err(Failure { invariant: "CS1", what: format!("host {host}: {sentence}") });
             }
