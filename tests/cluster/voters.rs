@@ -215,3 +215,23 @@ fn leave_waits_for_the_self_stop_of_a_lost_node_and_warns_of_a_running_one() {
     lab.wait_for_output(0, "why job", "Started on charlie");
     assert_prints(&lab, 0, "cluster leave charlie --force", "check that they stop there: job");
 }
+
+#[test]
+fn leave_refuses_a_lost_node_with_services_until_it_is_fenced() {
+    let mut lab = VolumeLab::with_nodes(4);
+    lab.ok(0, "stonith create bmc fence_dummy type=fail pcmk_host_list=alpha,bravo,charlie,delta");
+    lab.ok(0, "resource create job exec monitor=true --disabled --wait");
+    lab.ok(0, "constraint location job prefers delta=100 charlie=50");
+    lab.ok(0, "resource enable job --wait");
+    lab.ok(0, "property set stonith-enabled=true");
+    lab.wait_for_output(0, "why job", "Started on delta");
+    lab.kill(3);
+    lab.wait_for_output(0, "status", "UNCLEAN");
+    assert!(lab.refused(0, "cluster leave delta").contains("is not fenced yet"));
+    until("the node is confirmed off", WAIT_TIMEOUT, || {
+        let result = lab.nodes[0].shimai(&["stonith", "confirm", "delta"]);
+        if result.exit == Some(0) { Ok(()) } else { Err(result.err) }
+    });
+    lab.wait_for_output(0, "why job", "Started on charlie");
+    assert!(!lab.ok(0, "cluster leave delta").contains("WARNING"));
+}

@@ -32,6 +32,7 @@ use shimai_cluster::history::Report;
 use shimai_cluster::limits;
 use shimai_cluster::report::timeline::TimelineEvent;
 use shimai_cluster::state::{Entry, Refusal, Revision};
+use shimai_cluster::status::NodeState;
 use shimai_cluster::voting::VotingChange;
 use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
@@ -453,7 +454,7 @@ impl Manager {
     /// Removes a member permanently. For a lost member, it first waits until the self-stop grace period has ended.
     ///
     /// # Errors
-    /// There is no such member or no quorum, or the member runs services and `is_forced` is false.
+    /// There is no such member or no quorum, or the member runs services or may still run them, and `is_forced` is false.
     pub async fn dismiss(&self, node: &str, is_forced: bool) -> Result<String, AdminError> {
         // The removal deletes the node's history, so the scheduler would start its services elsewhere at once.
         // The grace period of a node that still sends messages never ends.
@@ -480,6 +481,13 @@ impl Manager {
             );
             return Err(AdminError::Unfit(why));
         }
+        let is_unfenced = !running.is_empty() && self.awaits_fencing(node);
+        if is_unfenced && !is_forced {
+            let running = running.join(", ");
+            return Err(AdminError::Unfit(format!(
+                "{node} is not fenced yet, and may still run {running}; if it is off, first run `shimai stonith confirm {node}`"
+            )));
+        }
         self.consensus.dismiss(node).await??;
         let is_pending = tokio::time::timeout(LEAVE_TIMEOUT, self.consensus.wait_for_dismissal(node)).await.is_err();
         let state = self.consensus.state().current();
@@ -491,13 +499,19 @@ impl Manager {
             "{node} {is}; to remove its cluster state, run `shimai cluster destroy --force --confirm {}` there",
             state.name
         )];
-        if is_in_use {
+        if is_in_use || is_unfenced {
             let running = running.join(", ");
             lines.push(format!(
                 "WARNING: other nodes may start these services while they still run on {node}, so check that they stop there: {running}"
             ));
         }
         Ok(lines.join("\n"))
+    }
+
+    /// True if the scheduler keeps the node's services stopped elsewhere until the node is fenced.
+    fn awaits_fencing(&self, node: &str) -> bool {
+        let is_unclean = |state: &str| NodeState::named(state).is_some_and(NodeState::is_unclean);
+        contain(|| self.plan().2.nodes.iter().any(|(name, state)| name == node && is_unclean(state))).unwrap_or(false)
     }
 
     /// The services that are known to run on a node.
