@@ -12,6 +12,7 @@ fn standby_node_without_a_program_or_a_mount_point_is_a_warning_while_that_lasts
     cluster.sh(2, "shimai volume create data --size 16M --nodes alpha,bravo --mount /srv/data");
     cluster.sh(2, "shimai resource create web lsb:web --with data-mount --wait");
     let standby = 1 - cluster.mounted();
+    cluster.wait(standby, "test -d /srv/data");
     // The node without a copy needs neither.
     for side in [standby, 2] {
         cluster.sh(side, "rm -fd /etc/init.d/web /srv/data; touch /srv/data");
@@ -29,7 +30,9 @@ fn standby_node_that_cannot_create_its_mount_point_is_a_warning() {
     cluster.sh(2, "shimai volume create data --size 16M --nodes alpha,bravo --mount /srv/system/data");
     let standby = 1 - usize::from(cluster.sh(1, "mountpoint -q /srv/system/data && echo yes || true").contains("yes"));
     let warning = format!("shimai status | grep '{} could not take it over: .*full or read-only'", NAMES[standby]);
-    cluster.sh(standby, "mkdir -p /srv/system; mount -t tmpfs -o size=1m none /srv/system");
+    // The new file system hides the directory that the node has created ahead.
+    cluster.wait(standby, "test -d /srv/system/data");
+    cluster.sh(standby, "mount -t tmpfs -o size=1m none /srv/system");
     for (fault, repair) in [
         ("fallocate -l 1M /srv/system/log", "rm /srv/system/log"),
         ("mount -o remount,ro /srv/system", "mount -o remount,rw /srv/system"),
@@ -41,6 +44,23 @@ fn standby_node_that_cannot_create_its_mount_point_is_a_warning() {
     }
     cluster.sh(standby, "mkdir /srv/system/data; mount -o remount,ro /srv/system");
     cluster.wait(2, "shimai status | grep 'Health: OK'");
+}
+
+#[test]
+fn standby_node_mounts_the_volume_after_its_system_disk_has_become_full() {
+    let cluster = Machines::new();
+    for side in 0..3 {
+        cluster.sh(side, "mkdir /srv/system; mount -t tmpfs -o nr_inodes=16 none /srv/system");
+    }
+    cluster.sh(2, "shimai volume create data --size 16M --nodes alpha,bravo --mount /srv/system/data");
+    let standby = 1 - usize::from(cluster.try_sh(1, "mountpoint -q /srv/system/data").is_ok());
+    cluster.wait(standby, "test -d /srv/system/data");
+    cluster.sh(standby, "n=0; while mkdir /srv/system/$n; do n=$((n + 1)); done");
+    cluster.wait(2, "shimai status | grep 'Health: OK'");
+    cluster.sh(2, &format!("shimai node standby {} --wait", NAMES[1 - standby]));
+    cluster.wait(standby, "mountpoint -q /srv/system/data");
+    // The node without a copy gets no directory.
+    cluster.sh(2, "test ! -e /srv/system/data");
 }
 
 #[test]

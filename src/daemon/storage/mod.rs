@@ -10,6 +10,7 @@ pub(super) mod forward;
 pub(super) mod forwarded_attachments;
 pub(super) mod import;
 mod memory;
+pub(super) mod mount_points;
 pub(super) mod node;
 pub(super) mod operations;
 pub(super) mod pools;

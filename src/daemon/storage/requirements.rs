@@ -57,7 +57,7 @@ pub(crate) fn check_mount_point(node: &str, directory: &str) -> Result<(), Lack>
     file.map_or(Ok(()), |path| Err(Lack::MountPoint { node: node.into(), path: path.display().to_string() }))
 }
 
-/// Checks that the directory exists, or that its file system can take a new one. A node creates it only at its first mount.
+/// Checks that the directory exists, or that its file system can take a new one.
 pub(crate) fn check_room_for_mount_point(node: &str, directory: &str) -> Result<(), Lack> {
     let parent = Path::new(directory).ancestors().find(|it| it.exists()).filter(|it| *it != Path::new(directory));
     let Some(found) = parent.and_then(|parent| statvfs(parent).ok()) else { return Ok(()) };

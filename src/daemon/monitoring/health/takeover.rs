@@ -5,7 +5,6 @@
 use std::cell::LazyCell;
 use std::fs::File;
 use std::io::ErrorKind;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +24,7 @@ use tokio::time::{Instant, timeout};
 use crate::devices::{self, FrontEndError};
 use crate::host::membership;
 use crate::monitoring;
+use crate::storage::mount_points::is_inside_another_mount;
 use crate::storage::node::Node;
 use crate::storage::requirements::{self, Lack};
 
@@ -85,9 +85,7 @@ impl Checker {
         requirements::check_device(node.name(), self.would_use_fuse(node, front_end))?;
         let Some(directory) = parameters.get("directory") else { return Ok(()) };
         requirements::check_mount_point(node.name(), directory)?;
-        // A mount point inside another mount is created in that file system.
-        let mut others = all.iter().filter_map(|it| it.parameters.get("directory")).filter(|it| *it != directory);
-        if others.any(|other| Path::new(directory).starts_with(other)) {
+        if is_inside_another_mount(directory, all) {
             return Ok(());
         }
         requirements::check_room_for_mount_point(node.name(), directory)
