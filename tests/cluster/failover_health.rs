@@ -64,6 +64,22 @@ fn standby_node_mounts_the_volume_after_its_system_disk_has_become_full() {
 }
 
 #[test]
+fn virtual_ip_that_another_host_uses_is_a_warning_while_that_lasts() {
+    let cluster = Machines::new();
+    cluster.sh(2, "shimai volume create data --size 8M --nodes alpha,bravo --vip 10.77.0.100/24");
+    cluster.wait(0, "shimai status | grep 'Health: OK'");
+    let device = cluster.sh(2, "ip -o -4 address show to 10.77.0.0/24 | awk '{ print $2; exit }'");
+    let device = device.trim();
+    cluster.sh(2, &format!("ip address add 10.77.0.100/24 dev {device}"));
+    // The packet to an unused address causes an ARP request from the virtual IP.
+    cluster
+        .sh(2, &format!("ip route add 10.77.0.99 dev {device} src 10.77.0.100; bash -c 'echo >/dev/udp/10.77.0.99/9'"));
+    cluster.wait(0, "shimai status | grep 'data-ip: 10.77.0.100 is assigned on .* uses it too'");
+    cluster.sh(2, &format!("ip address delete 10.77.0.100/24 dev {device}"));
+    cluster.wait(0, "shimai status | grep 'Health: OK'");
+}
+
+#[test]
 fn gone_node_is_never_to_be_started_and_its_blocked_evacuation_is_a_warning() {
     let mut lab = VolumeLab::new();
     lab.ok(0, "volume create data --size 8M --copies 3");

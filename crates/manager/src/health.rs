@@ -6,7 +6,10 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use serde::Serialize;
+use tokio::sync::oneshot;
 
+use super::address::AddressConflict;
+use super::member::MemberRequest;
 use super::panics::{Panicked, contain, or_empty};
 use super::status::now;
 use super::{Boxed, Manager};
@@ -100,6 +103,22 @@ format!("the scheduler has failed: {why}"),
     pub fn lacks_agent(&self, agent: AgentName) -> Boxed<'static, bool> {
         let host = Arc::clone(&self.host);
         Box::pin(async move { host.lacks(&agent).await })
+    }
+
+    /// The warnings about this node's virtual IPs that another host uses too.
+    #[doc(hidden)]
+    pub fn address_conflicts(&self) -> Boxed<'static, Vec<Finding>> {
+        let (node, (reply, conflicts)) = (self.consensus.node().to_owned(), oneshot::channel());
+        let _ = self.requests.send(MemberRequest::AddressConflicts { reply });
+        let warning = move |AddressConflict { service, address, by }| {
+            Code::AddressConflict.finding(
+                &service,
+                format!("{address} is assigned on {node}, and the host with the MAC address {by} uses it too"),
+                "clients may reach that host instead, and no other node can take the address at a failover",
+                format!("shimai status    (after removing {address} from that host)"),
+            )
+        };
+        Box::pin(async move { conflicts.await.unwrap_or_default().into_iter().map(warning).collect() })
     }
 
     /// The command that starts a replicated resource on a node; `None` if it runs there or the cluster does not manage it.

@@ -53,6 +53,12 @@ const ANNOUNCEMENT_PAUSES: [Duration; 6] = [
 /// The minimum time between warnings about, and defences against, an address conflict (RFC 5227, 2.4).
 const DEFENCE_INTERVAL: Duration = Duration::from_secs(10);
 
+/// During an address conflict, the pause between the probes that ask whether the other host still uses the address.
+const CONFLICT_PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How many of those probes must get no reply before the conflict counts as ended.
+const CONFLICT_PROBES: u32 = 2;
+
 /// An input to the `AddressHolder` state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
@@ -126,6 +132,16 @@ struct Held {
     defended_at: Option<Instant>,
     /// Whether the kernel refused the last renewal. Used to warn only once.
     is_refused: bool,
+    conflict: Option<Conflict>,
+}
+
+/// Another host's use of a held address.
+#[derive(Clone, Copy, Debug)]
+struct Conflict {
+    by: MacAddress,
+    /// The number of probes since that host's last claim.
+    probes: u32,
+    probe_at: Instant,
 }
 
 impl AddressHolder {
@@ -170,6 +186,14 @@ impl AddressHolder {
         matches!(self.state, State::Held(_))
     }
 
+    /// The other host that uses the held address, until it no longer replies to probes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn conflicting_host(&self) -> Option<MacAddress> {
+        let State::Held(held) = self.state else { return None };
+        held.conflict.map(|conflict| conflict.by)
+    }
+
     /// When [`Event::Timer`] is due.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
@@ -183,7 +207,8 @@ impl AddressHolder {
             State::Held(held) => {
                 // Skip a renewal for which the lease would be too short. An extension arrives as an event.
                 let renew_at = held.renew_at.filter(|at| self.lifetime_seconds(*at).is_some());
-                [end, renew_at, Some(held.announce_at)].into_iter().flatten().min()
+                let probe_at = held.conflict.map(|conflict| conflict.probe_at);
+                [end, renew_at, Some(held.announce_at), probe_at].into_iter().flatten().min()
             }
             State::Adding { .. } | State::Expired | State::Ended => None,
         }
@@ -203,6 +228,14 @@ impl AddressHolder {
     }
 
     fn maintain(&mut self, now: Instant, mut held: Held, actions: &mut Vec<Action>) {
+        if let Some(Conflict { by, probes, .. }) = held.conflict.take_if(|conflict| conflict.probe_at <= now)
+            && probes < CONFLICT_PROBES
+        {
+            held.conflict = Some(Conflict { by, probes: probes + 1, probe_at: now + CONFLICT_PROBE_INTERVAL });
+            if self.link == LinkState::Up {
+                actions.push(Action::Ask);
+            }
+        }
         let seconds = self.lifetime_seconds(now).filter(|_| held.renew_at.is_some_and(|at| at <= now));
         if held.renew_at.is_some_and(|at| at <= now) {
             // With too little lease left, stop renewing so that the address does not outlive the lease.
@@ -268,17 +301,17 @@ impl AddressHolder {
         let AddressClaim { by, is_holder } = claim;
         match self.state {
             State::Probing { .. } | State::Waiting { .. } => self.end(conflict_message(by, is_holder), actions),
-            State::Held(held)
-                if is_holder
-                    && self.is_assigned(now, &held)
-                    && held.defended_at.is_none_or(|at| now.since(at) >= DEFENCE_INTERVAL) =>
-            {
-                self.state = State::Held(Held { defended_at: Some(now), ..held });
-                actions.push(Action::Warn(format!(
-                    "address conflict: {} is assigned on this node and also used by {by}",
-                    self.address
-                )));
-                actions.push(Action::Announce);
+            State::Held(mut held) if is_holder && self.is_assigned(now, &held) => {
+                held.conflict = Some(Conflict { by, probes: 0, probe_at: now + CONFLICT_PROBE_INTERVAL });
+                if held.defended_at.is_none_or(|at| now.since(at) >= DEFENCE_INTERVAL) {
+                    held.defended_at = Some(now);
+                    actions.push(Action::Warn(format!(
+                        "address conflict: {} is assigned on this node and also used by {by}",
+                        self.address
+                    )));
+                    actions.push(Action::Announce);
+                }
+                self.state = State::Held(held);
             }
             _ => {}
         }
@@ -289,8 +322,15 @@ impl AddressHolder {
             (State::Adding { since }, Ok(())) => {
                 let added_at = *since;
                 let renew_at = matches!(self.lease, Lease::Until(_)).then_some(added_at + RENEW_INTERVAL);
-                let held =
-                    Held { added_at, renew_at, announced: 0, announce_at: now, defended_at: None, is_refused: false };
+                let held = Held {
+                    added_at,
+                    renew_at,
+                    announced: 0,
+                    announce_at: now,
+                    defended_at: None,
+                    is_refused: false,
+                    conflict: None,
+                };
                 self.state = State::Held(held);
                 if !self.is_lease_expired(now) {
                     self.report_start(Ok(()), actions);

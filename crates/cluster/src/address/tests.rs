@@ -181,6 +181,19 @@ fn address_conflict_is_defended_at_a_limited_rate() {
 }
 
 #[test]
+fn address_conflict_lasts_until_two_probes_get_no_reply() {
+    let mut scenario = Scenario::start(0, Lease::Permanent, LinkState::Up, true);
+    let claim = |is_holder| Event::Claimed(AddressClaim { by: OTHER, is_holder });
+    let probes = |seen: Vec<(u64, String)>| Vec::from_iter(seen.into_iter().filter(|it| it.1 == "ask").map(|it| it.0));
+    assert_eq!(scenario.send(5, claim(false)).holder.conflicting_host(), None);
+    assert_eq!(probes(scenario.send(10, claim(true)).run(5_010)), [5_010]);
+    assert_eq!(probes(scenario.send(5_011, claim(true)).run(20_000)), [10_011, 15_011]);
+    assert_eq!(scenario.holder.conflicting_host(), Some(OTHER));
+    assert!(probes(scenario.run(200_000)).is_empty());
+    assert_eq!(scenario.holder.conflicting_host(), None);
+}
+
+#[test]
 fn address_is_announced_again_after_link_up_or_a_healed_partition() {
     for link in [LinkState::NoCarrier, LinkState::Down] {
         let mut scenario = Scenario::start(0, Lease::Permanent, LinkState::Up, true);

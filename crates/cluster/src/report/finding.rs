@@ -200,6 +200,8 @@ codes! {
     NoFailover: Warning, Independent;
     /// A node lacks a privilege, a program or a link that a volume's service needs.
     CannotTakeOver: Warning, Independent;
+    /// Another host uses a virtual IP that a node holds.
+    AddressConflict: Warning, Independent;
     /// A volume has no Primary.
     NotServed: Error, VolumeFault;
     /// Fewer copies are in sync than a write needs.

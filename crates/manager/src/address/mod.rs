@@ -22,14 +22,15 @@ mod table;
 mod task;
 
 use std::io;
+use std::net::IpAddr;
 
 use tokio::sync::{mpsc, oneshot};
 
 #[doc(hidden)]
 pub use self::links::{LinkFault, Links, retry_when_links_return};
-use shimai_cluster::address::Lease;
 use shimai_cluster::address::monitor::OcfResult;
 use shimai_cluster::address::parameters::VipParameters;
+use shimai_cluster::address::{Lease, MacAddress};
 use shimai_io::alarm::Alarm;
 use shimai_io::task::spawn;
 use shimai_model::time::Instant;
@@ -45,6 +46,14 @@ pub struct Addresses {
     requests: mpsc::Sender<AddressRequest>,
 }
 
+/// An address that this node holds for `service`, and that the host `by` uses too.
+#[derive(Debug)]
+pub(crate) struct AddressConflict {
+    pub(crate) service: String,
+    pub(crate) address: IpAddr,
+    pub(crate) by: MacAddress,
+}
+
 /// A request to the virtual IP task.
 #[derive(Debug)]
 enum AddressRequest {
@@ -53,6 +62,7 @@ enum AddressRequest {
     Monitor { service: String, parameters: VipParameters, reply: oneshot::Sender<OcfResult> },
     Extend { service: String, until: Instant },
     NodeReturned,
+    Conflicts { reply: oneshot::Sender<Vec<AddressConflict>> },
     Leave { until: Instant, reply: oneshot::Sender<OcfResult> },
 }
 
@@ -102,6 +112,11 @@ impl Addresses {
     /// Announces all addresses again, after a network partition has healed.
     pub async fn announce(&self) {
         let _ = self.requests.send(AddressRequest::NodeReturned).await;
+    }
+
+    /// Has the task send the current conflicts to `reply`. A task that has ended, or whose queue is full, drops it.
+    pub(crate) fn report_conflicts(&self, reply: oneshot::Sender<Vec<AddressConflict>>) {
+        let _ = self.requests.try_send(AddressRequest::Conflicts { reply });
     }
 
     /// Stops managing all addresses, and has the kernel keep them until `until`, for the next daemon to adopt.

@@ -8,9 +8,9 @@ use std::net::IpAddr;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, oneshot};
 
-use super::AddressRequest;
 use super::neighbours::NeighbourSocket;
 use super::table::{self, AddressSnapshot, AddressTable};
+use super::{AddressConflict, AddressRequest};
 use shimai_cluster::address::frames::AddressClaim;
 use shimai_cluster::address::holder::{Action, AddressHolder, Event};
 use shimai_cluster::address::interface::{AssignError, Interface, VirtualIp};
@@ -83,7 +83,7 @@ impl AddressTask {
                     Some(request) => self.on_request(request),
                     None => return,
                 },
-                Some((address, claim)) = self.claim_receiver.recv() => self.dispatch(address, Event::Claimed(claim)),
+                Some((address, claim)) = self.claim_receiver.recv() => self.on_claim(address, claim),
                 Ok(mut ready) = self.changes.readable() => {
                     // Drain the notifications, so that the next change wakes the task.
                     while let Ok(Ok(())) = ready.try_io(|changes| changes.get_ref().take()) {}
@@ -106,11 +106,29 @@ impl AddressTask {
             }
             AddressRequest::Extend { service, until } => self.dispatch_to_all(Some(&service), &Event::Extended(until)),
             AddressRequest::NodeReturned => self.dispatch_to_all(None, &Event::Healed),
+            AddressRequest::Conflicts { reply } => drop(reply.send(self.conflicts())),
             AddressRequest::Leave { until, reply } => {
                 self.leave(until);
                 let _ = reply.send(OcfResult::good());
             }
         }
+    }
+
+    fn on_claim(&mut self, address: IpAddr, claim: AddressClaim) {
+        // Linux answers ARP for a held address on each of its interfaces, and two of them may be on one network.
+        let is_own = self.held.get(&address).is_some_and(|held| held.holder.is_held())
+            && table::interfaces().is_ok_and(|all| all.iter().any(|interface| interface.hardware == Some(claim.by)));
+        if !is_own {
+            self.dispatch(address, Event::Claimed(claim));
+        }
+    }
+
+    fn conflicts(&self) -> Vec<AddressConflict> {
+        let found = self.held.iter().filter_map(|(address, held)| {
+            let by = held.holder.conflicting_host()?;
+            Some(AddressConflict { service: held.service.clone(), address: *address, by })
+        });
+        found.collect()
     }
 
     fn leave(&mut self, until: Instant) {
@@ -345,7 +363,9 @@ impl AddressTask {
         for action in actions {
             let Some(held) = self.held.get(&address) else { return };
             let sent = match action {
-                Action::Ask => held.neighbours.as_ref().map(NeighbourSocket::probe),
+                Action::Ask => {
+                    held.neighbours.as_ref().filter(|_| held.place.checks_duplicates).map(NeighbourSocket::probe)
+                }
                 Action::Announce => held.neighbours.as_ref().map(|neighbours| {
                     neighbours.announce(address.is_ipv6() && table::is_router(&held.place.interface))
                 }),

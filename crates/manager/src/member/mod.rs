@@ -34,7 +34,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::VolumeRequest;
-use super::address::Addresses;
+use super::address::{AddressConflict, Addresses};
 use super::agents::AgentHost;
 use super::consensus::{AppliedEntry, Consensus, Leadership, MemberCall};
 use super::fencing::pill::PillError;
@@ -117,6 +117,8 @@ pub(super) enum MemberRequest {
     Ping { reply: oneshot::Sender<nix::unistd::Pid> },
     /// The thread of a replica has ended or was given up.
     ReplicaFailed { resource: String },
+    /// Asks which of this node's virtual IPs another host uses.
+    AddressConflicts { reply: oneshot::Sender<Vec<AddressConflict>> },
     /// The daemon is being replaced.
     Replacement(ReplacementRequest),
 }
@@ -482,6 +484,11 @@ impl MemberTask {
             MemberRequest::Force { resource, reply } => self.force(&resource, reply),
             MemberRequest::ConfirmPeerOff { reply } => self.confirm_peer_off(reply),
             MemberRequest::Replacement(request) => self.on_replacement_request(request),
+            MemberRequest::AddressConflicts { reply } => {
+                if let Some(addresses) = &self.addresses {
+                    addresses.report_conflicts(reply);
+                }
+            }
             MemberRequest::Ping { reply } => _ = reply.send(nix::unistd::gettid()),
             MemberRequest::ReplicaFailed { resource } => self.controller.on_replica_failed(&resource),
             MemberRequest::StopSelfFencing { reply } => {

@@ -21,7 +21,7 @@ use shimai_manager::Manager;
 use shimai_watch::view::NodeView;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 pub(crate) use self::local::warnings as local_warnings;
 pub(crate) use self::preview::preview;
@@ -61,8 +61,10 @@ pub(crate) struct MemberHealth {
 }
 
 pub(crate) async fn local_reply(node: &Node, includes_pools: bool) -> MemberHealth {
-    let (mut warnings, of_takeover) = tokio::join!(local_warnings(node, includes_pools), takeover::warnings(node));
+    let (mut warnings, of_takeover, of_addresses) =
+        tokio::join!(local_warnings(node, includes_pools), takeover::warnings(node), address_conflicts(node));
     warnings.extend(of_takeover);
+    warnings.extend(of_addresses);
     let paths = node.try_manager().map(|manager| manager.consensus().path_reports()).unwrap_or_default();
     MemberHealth {
         warnings,
@@ -70,6 +72,11 @@ pub(crate) async fn local_reply(node: &Node, includes_pools: bool) -> MemberHeal
         paths,
         runs_controllers: Some(node.health.controllers.is_recent()),
     }
+}
+
+async fn address_conflicts(node: &Node) -> Vec<Finding> {
+    let Some(conflicts) = node.try_manager().map(|manager| manager.address_conflicts()) else { return Vec::new() };
+    timeout(CALL_TIMEOUT / 2, conflicts).await.unwrap_or_default()
 }
 
 /// The health for `status` and `why`. `pools` measures the pools afresh, which also covers members of older releases.
