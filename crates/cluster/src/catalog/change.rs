@@ -10,12 +10,13 @@ use super::absent_hosts::{
 use super::advance::{advance_new, replaced_copy, undo};
 use super::attachments::{check_not_attached, check_not_pinned};
 use super::change_copies::check_no_copy_leaves;
-use super::copy_health::{can_spare, check_file_exists, has_disk_problem, has_other_good_copy};
+use super::copy_health::{can_spare, check_file_exists, has_disk_problem, has_failed_copy, has_other_good_copy};
 use super::copy_set::last_forced_epoch;
 use super::create::{
     check_has_source, check_node, check_pool, check_pool_on, check_room, check_unused_name, finished_snapshot,
     is_finished, new_operation, source_on,
 };
+use super::forwarding_gate::attached_snapshot_only_on;
 use super::member_states::check_stores;
 use super::resync_snapshots::check_snapshots_are_finished;
 use super::size::checked_size;
@@ -212,6 +213,16 @@ pub(super) fn plan_pair_move(
     (node, progress): (&str, Progress),
     offers: &NodeOffers,
 ) -> Result<u64, CatalogError> {
+    // Only a host exports its snapshots, and their transfer begins after the move. A failed copy moves all the same, because
+    // no resync would end the refusal, and the volume would keep a single copy.
+    if let Some(snapshot) = attached_snapshot_only_on(edit.state, name, old)
+        && !has_failed_copy(edit.state, name, old)
+    {
+        let message = format!(
+            "cannot move the copy of {name} from {old} until it is in sync, because only {old} has the attached snapshot {snapshot}; wait for the resync, or detach that snapshot"
+        );
+        return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("volume show {name}")));
+    }
     let mut operation = new_operation(edit, OperationKind::Replace, volume.size);
     let keeps_serving = holder(edit.state, name).filter(|it| offers.get(*it).is_some_and(|it| it.can_change_peer));
     let stops = |it: &&String| if *it == old { is_online(edit.state, old) } else { keeps_serving != Some(it.as_str()) };

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Attachment, Route, Volume, is_online, route, volume_service};
+use super::{Attachment, Route, is_online, route, volume_service};
 use crate::state::{ClusterState, Incarnation};
 use crate::status::is_active;
 use shimai_model::mutants::Mutant;
@@ -95,8 +95,13 @@ pub(super) fn snapshot_sources<'a>(state: &'a ClusterState, name: &str, snapshot
 
 /// Whether an attached snapshot can be read only from `node`, so that its devices would wait if the volume stopped there.
 pub(super) fn is_only_snapshot_source(state: &ClusterState, name: &str, node: &str) -> bool {
-    let attachments = state.catalog().volumes.get(name).into_iter().flat_map(Volume::attachments);
-    attachments.filter_map(|it| snapshot_sources(state, name, it.snapshot()?)).any(|sources| sources == [node])
+    attached_snapshot_only_on(state, name, node).is_some()
+}
+
+/// The name of an attached snapshot that can be read only from `node`.
+pub(super) fn attached_snapshot_only_on<'a>(state: &'a ClusterState, name: &str, node: &str) -> Option<&'a str> {
+    let mut snapshots = state.catalog().volumes.get(name)?.attachments().filter_map(Attachment::snapshot);
+    snapshots.find(|snapshot| snapshot_sources(state, name, snapshot).is_some_and(|sources| sources == [node]))
 }
 
 /// What the serving node does with a connection.

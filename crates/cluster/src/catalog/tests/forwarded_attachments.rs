@@ -4,6 +4,7 @@ use super::copies::{assert_refused, instead_of};
 use super::*;
 use crate::catalog::forwarded_attachments::{self as forwarded, Purpose};
 use crate::catalog::forwarding_gate::{Access, Gate, OpenRequest};
+use crate::state::storage::{StorageCondition, StorageProblem};
 
 impl Cluster {
     fn forward(&mut self, node: &str, purpose: Purpose<'_>) -> Result<u64, CatalogError> {
@@ -241,5 +242,22 @@ fn gate_of_each_node_that_exports_a_snapshot_admits_its_reader() {
         let own = (request.route.node.as_str(), request.route.incarnation);
         let admits = |from| Gate::default().admit(&cluster.state, own, from, request.clone()).is_some();
         assert!(admits("d") && !admits("a"));
+    }
+}
+
+#[test]
+fn pair_keeps_a_copy_that_is_behind_while_it_is_the_only_source_of_an_attached_snapshot() {
+    let mut cluster = Cluster::served_by_a(2);
+    cluster.add_snapshot("data", "s", &["b"]);
+    let id = cluster.forward("d", Purpose::Snapshot("s")).unwrap();
+    cluster.drop_copy("b");
+    assert_refused(cluster.plan_add(&instead_of("b", "c")), "only b has the attached snapshot s");
+
+    let [mut detached, mut offline, mut failed] = [cluster.clone(), cluster.clone(), cluster];
+    detached.commit_edit(|edit| crate::catalog::end_attachment(edit, "data", id, None));
+    offline.lose("b");
+    failed.report("b", StorageCondition::up(None, vec![StorageProblem::NoDisk { volume: 0, reason: None }]));
+    for mut cluster in [detached, offline, failed] {
+        cluster.plan_add(&instead_of("b", "c")).unwrap();
     }
 }
