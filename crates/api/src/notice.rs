@@ -211,6 +211,10 @@ pub enum Warning {
     )]
     CopyAbsent { volume: String, node: String },
     #[error(
+        "WARNING: {volume} lacks a copy, because {node} is now an arbiter; `shimai volume replace-copy {volume} {node} NODE` gives it a new one"
+    )]
+    CopyOnArbiter { volume: String, node: String },
+    #[error(
         "WARNING: {volume} has only one copy, which is lost with its disk; `shimai volume add-copy {volume} NODE` adds another"
     )]
     SingleCopy { volume: String },

@@ -16,7 +16,7 @@ use super::advance_copies::{advance_add, advance_remove, commit_convert};
 use super::copy_health::{can_spare, has_other_good_copy, is_checked};
 use super::copy_set::{last_forced_epoch, seed, single_site};
 use super::kept_snapshots::commit_delete_data;
-use super::tombstones::Cause;
+use super::tombstones::{Cause, has_node};
 use super::users::{objection, replace_contents};
 use super::{
     Backlog, CatalogError, Edit, Failure, GrantChange, MountState, OldData, Operation, OperationKind, Progress,
@@ -28,7 +28,7 @@ use crate::state::timeline::StorageKind;
 use shimai_model::copies::CopySet;
 use shimai_model::mutants::Mutant;
 
-/// Commits or undoes every operation that is due, and drops the tombstones of nodes that have left the cluster.
+/// Commits or undoes every operation that is due, and drops the tombstones of nodes that have left the cluster, or are now arbiters.
 pub fn advance(edit: &mut Edit<'_>) {
     let state = edit.state;
     let busy = edit.catalog.volumes.iter().filter(|(_, volume)| volume.operation.is_some());
@@ -36,7 +36,7 @@ pub fn advance(edit: &mut Edit<'_>) {
         let Some(operation) = volume.operation.take() else { continue };
         advance_operation(edit, &name, volume, operation);
     }
-    edit.catalog.tombstones.retain(|_, tombstone| state.members.contains_key(&tombstone.node));
+    edit.catalog.tombstones.retain(|_, tombstone| has_node(state, tombstone));
 }
 
 /// `volume` is a copy of the record without its operation. A commit stores it.

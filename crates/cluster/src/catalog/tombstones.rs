@@ -7,7 +7,7 @@ use super::copy_set::{discarding_force, last_forced_epoch};
 use super::{
     Catalog, Disk, DiskId, Edit, OldData, Snapshot, Tombstone, Volume, VolumeCopy, holder, is_asynchronous, is_in_sync,
 };
-use crate::state::ClusterState;
+use crate::state::{ClusterState, MemberKind};
 
 /// The start of the names of the snapshots that hold the data which a rollback has replaced.
 pub(super) const ROLLBACK_PREFIX: &str = "before-rollback-";
@@ -84,6 +84,11 @@ impl Edit<'_> {
             }
         }
     }
+}
+
+/// Whether the node of a tombstone is still there to delete the disk. An arbiter with a former node's name has no disks.
+pub(super) fn has_node(state: &ClusterState, tombstone: &Tombstone) -> bool {
+    state.members.get(&tombstone.node).is_some_and(|member| member.kind == MemberKind::Node)
 }
 
 /// What takes the place of a disk that has a tombstone.

@@ -95,7 +95,11 @@ pub(super) fn warn_of_ignored_options(context: &Context, before: &ClusterState, 
 pub(super) fn warn_of_absent_copies(context: &Context, state: &ClusterState, name: &str) {
     let Some(volume) = state.catalog().volumes.get(name) else { return };
     for node in volume.copies.keys().filter(|node| volume.is_unprepared(node)) {
-        context.warn(Warning::CopyAbsent { volume: name.into(), node: node.clone() });
+        let is_arbiter = state.members.get(node).is_some_and(|member| member.kind == MemberKind::Arbiter);
+        context.warn(match is_arbiter {
+            true => Warning::CopyOnArbiter { volume: name.into(), node: node.clone() },
+            false => Warning::CopyAbsent { volume: name.into(), node: node.clone() },
+        });
     }
 }
 

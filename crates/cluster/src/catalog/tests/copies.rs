@@ -180,6 +180,20 @@ fn degraded_pair_of_an_older_cluster_gains_no_copy_but_its_lost_copy_moves() {
 }
 
 #[test]
+fn arbiter_with_a_former_nodes_name_keeps_no_tombstone() {
+    let mut cluster = Cluster::with_copies(3);
+    cluster.lose("c");
+    cluster.remove("c").unwrap();
+    cluster.drop_copy("c");
+    cluster.commit_edit(run_leader_pass);
+    assert_eq!(cluster.state.catalog().tombstones.len(), 1);
+    cluster.state.members.get_mut("c").unwrap().kind = crate::state::MemberKind::Arbiter;
+    assert!(needs_leader_pass(&cluster.state));
+    cluster.commit_edit(run_leader_pass);
+    assert!(cluster.state.catalog().tombstones.is_empty());
+}
+
+#[test]
 fn replaced_copy_stays_until_its_replacement_is_in_sync() {
     let mut cluster = Cluster::with_copies(5);
     cluster.add(&instead_of("b", "f"));
