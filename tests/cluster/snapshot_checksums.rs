@@ -150,6 +150,20 @@ fn copies_heal_each_other_after_a_rollback_by_reflink() {
     lab.wait_for_output(2, "timeline -1", "damaged blocks of data/0 healed");
 }
 
+#[test]
+fn clone_with_one_copy_by_reflink_is_healed_before_its_origin_is_deleted() {
+    let file_system = FileSystem::mount("mkfs.xfs", 320 << 20);
+    let (lab, directory) = (VolumeLab::new(), file_system.path().join("pool"));
+    lab.ok(0, &format!("pool create files --dir {}", directory.display()));
+    create(&lab, "--size 4M --pool files");
+    lab.ok(2, "snapshot create data one");
+    lab.fill("data", 8);
+    parts_in(&lab, &directory).iter().zip([3, 5]).for_each(|(part, block)| damage(part, block));
+    lab.ok(2, "volume clone data@one single --copies 1 --nodes alpha");
+    lab.ok(2, "volume delete data --yes --force");
+    assert_eq!(lab.size_and_fill("single").1, 7);
+}
+
 /// Zeroes all that follows the 4 MiB of data in a part.
 fn lose_checksums(part: &Path) {
     write_at(part, 4 << 20, &vec![0; part.metadata().unwrap().len() as usize - (4 << 20)]);

@@ -35,8 +35,8 @@ pub(crate) struct FilledDisk<'a> {
     pub(crate) size: u64,
     /// The blocks that have zeroes because no part could be read there.
     pub(crate) placeholders: &'a [u64],
-    /// Whether it shares its blocks with the snapshot. With a table, they are then checked only when they are read.
-    pub(crate) is_shared: bool,
+    /// Whether its blocks are checked only when they are read, if it has a table. That keeps a reflink or a thin snapshot fast.
+    pub(crate) defers_check: bool,
     pub(crate) is_wanted: &'a dyn Fn() -> bool,
 }
 
@@ -97,7 +97,7 @@ impl SnapshotChecksums {
         if !copied.is_empty() {
             entries = self.parts.entries(copied.clone()).map_err(io::Error::other)?;
             mark_placeholders(&mut entries, &copied, disk.placeholders);
-            if !(disk.is_shared && has_table) {
+            if !(disk.defers_check && has_table) {
                 damaged = image.compare(copied.clone(), &entries)?;
             }
         }

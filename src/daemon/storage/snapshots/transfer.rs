@@ -241,7 +241,7 @@ impl Target {
             erase_stale_anchor(path, size).map_err(failed)?;
             let Some(checksums) = checksums.take() else { return require_no_placeholders(placeholders) };
             let table = NewTable::plan(path, size, None).map_err(failed)?;
-            let disk = FilledDisk { path, size, placeholders, is_shared: false, is_wanted: &|| self.is_wanted() };
+            let disk = FilledDisk { path, size, placeholders, defers_check: false, is_wanted: &|| self.is_wanted() };
             checksums.apply(&disk, Some(table))
         };
         self.pool.build(&self.disk, bytes, contents, &|_| true, &mut prepare)

@@ -32,6 +32,8 @@ pub(super) struct NewDisk<'a> {
     pub(super) placeholders: &'a [u64],
     /// Where the checksum table ends, if the disk is to have one.
     pub(super) table_end: Option<u64>,
+    /// Whether no other copy could heal it, so that it must be read even if it shares its blocks with a snapshot.
+    pub(super) is_only_copy: bool,
     /// Receives the number of bytes written, and cancels the build by returning false.
     pub(super) progress: &'a dyn Fn(u64) -> bool,
 }
@@ -39,15 +41,16 @@ pub(super) struct NewDisk<'a> {
 impl NewDisk<'_> {
     /// Checks the data of a snapshot, and writes the table. Without known checksums, the first attach starts one. It blocks.
     pub(super) fn add_checksums(&self, node: &Arc<Node>, source: &Source) -> Result<(), VolumeError> {
-        let Self { pool, path, size, placeholders, table_end, progress } = *self;
+        let Self { pool, path, size, placeholders, table_end, is_only_copy, progress } = *self;
         let failed = |error: io::Error| VolumeError::Write { path: path.to_owned(), error };
         let table = table_end.map(|end| NewTable::plan(path, size, Some(end))).transpose().map_err(failed)?;
         if let Source::Snapshot { disk: part, .. } | Source::RemoteSnapshot { disk: part, .. } = source {
             let Some(checksums) = SnapshotChecksums::of(node, part)? else {
                 return Ok(require_no_placeholders(placeholders)?);
             };
-            let is_shared = matches!(source, Source::Snapshot { .. }) && pool.shares_blocks_with(part)?;
-            let disk = FilledDisk { path, size, placeholders, is_shared, is_wanted: &|| progress(size) };
+            let defers_check =
+                !is_only_copy && matches!(source, Source::Snapshot { .. }) && pool.shares_blocks_with(part)?;
+            let disk = FilledDisk { path, size, placeholders, defers_check, is_wanted: &|| progress(size) };
             return Ok(checksums.apply(&disk, table)?);
         }
         let Some(table) = table else { return Ok(()) };

@@ -2,7 +2,7 @@
 //!
 //! A build heals only from the online parts. A block that is bad in the new disk stays bad, even if the snapshot heals later.
 
-use shimai_cluster::catalog::{self, Source, Tombstone};
+use shimai_cluster::catalog::{self, OperationKind, Source, Tombstone};
 use shimai_cluster::state::ClusterState;
 use shimai_io::watched::Watched;
 
@@ -46,6 +46,22 @@ pub(super) async fn heal_source(task: &VolumeTask, state: &ClusterState, source:
         // The build reports a part that it cannot read, and the end of its operation.
         _ => Ok(()),
     }
+}
+
+/// Whether the operation of the volume `name` builds only one disk from a snapshot that has further parts. No other copy
+/// could heal that disk later, so the build must read it while those parts can.
+pub(super) fn is_only_built_copy(state: &ClusterState, name: &str, source: &Source) -> bool {
+    let Source::Snapshot { disk, .. } = source else { return false };
+    let volumes = &state.catalog().volumes;
+    let Some(operation) = volumes.get(name).and_then(|volume| volume.operation.as_ref()) else { return false };
+    let mut snapshots = volumes.get(&disk.volume).into_iter().flat_map(|volume| volume.snapshots.values());
+    let Some(snapshot) = snapshots.find(|it| it.parts.values().any(|part| part.disk.id == disk.id)) else {
+        return false;
+    };
+    // For an offline node, `heal_source` reads the source of a rollback. A clone's read puts the damage into the health.
+    let is_clone = operation.kind == OperationKind::Create;
+    let parts = snapshot.parts.keys().filter(|node| is_clone || catalog::is_online(state, node)).count();
+    parts > 1 && operation.nodes.values().filter(|it| matches!(it.source, Source::Snapshot { .. })).count() == 1
 }
 
 /// Whether the volume's operation builds no disk for the copy on an online node, because that copy has failed.

@@ -246,6 +246,7 @@ async fn build_once(
     let is_multi_copy = state.catalog().volumes.get(&name).is_some_and(Volume::will_be_multi_copy);
     let slots = if is_multi_copy { MULTI_COPY_SLOTS } else { 1 };
     let has_table = task.has_checksums(state);
+    let is_only_copy = source_check::is_only_built_copy(state, &name, &source);
     let mut download = match &source {
         Source::RemoteSnapshot { disk, .. } => Some(snapshots::Download::start(&node, &*task.manager()?, state, disk)?),
         _ => None,
@@ -274,7 +275,8 @@ async fn build_once(
             let placeholders = &download.take().map_or(Ok(Vec::new()), |it| it.write_to(pool, path, &progress))?;
             pool.zero_rest(path, contents, total..size, &progress)?;
             let table_end = Some(create_initial_md(path, size, generation, slots)?).filter(|_| has_table);
-            NewDisk { pool, path, size, placeholders, table_end, progress: &progress }.add_checksums(&node, &source)?;
+            NewDisk { pool, path, size, placeholders, table_end, is_only_copy, progress: &progress }
+                .add_checksums(&node, &source)?;
             crash_point("build:prepared");
             Ok(())
         };
