@@ -220,6 +220,19 @@ fn verify_heals_snapshots_and_fails_for_one_that_stays_damaged() {
 }
 
 #[test]
+fn verify_recovers_the_checksums_of_a_snapshot_with_a_bad_sector_in_its_anchor() {
+    let lab = VolumeLab::new();
+    create(&lab, "--size 4M");
+    lab.ok(2, "snapshot create data one");
+    let path = part(&lab, 0);
+    let anchor = path.metadata().unwrap().len() - 4096;
+    let _disk = Disk::with_bad_sectors(&path, 1, &[anchor]);
+    let output = lab.ok(2, "verify --wait data");
+    assert!(output.contains("data@one on alpha: verify found no damage"), "{output}");
+    assert!(read_at(&path, anchor, 4096) != [0; 4096], "the block has no new anchor");
+}
+
+#[test]
 fn block_that_no_part_has_is_healed_from_the_unchanged_volume() {
     let lab = VolumeLab::new();
     create(&lab, "--size 4M");

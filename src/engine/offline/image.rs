@@ -22,7 +22,7 @@ use shimai_metadata::layout::{Placement, superblock_offset};
 use shimai_model::time::Instant;
 use shimai_model::units::BLOCK_BYTES;
 
-use super::{NewTable, read_single_block};
+use super::{NewTable, is_medium_error, read_single_block};
 
 /// The number of regions whose entries stay in memory. They cover 14 GiB of data, and take 28 MiB.
 const CACHED_REGIONS_MAX: usize = 64;
@@ -247,6 +247,7 @@ impl DiskImage {
             return Ok(RegionRecovery::Lost);
         }
         if !self.has_table() {
+            self.rewrite_unreadable_anchor()?;
             // No stored sector has the new anchor's ID, so all regions are damaged until they are recovered.
             NewTable::plan(&self.path, self.bytes, None)?.write_anchor()?;
             self.load_map()?;
@@ -258,6 +259,17 @@ impl DiskImage {
         }
         file.sync_data()?;
         self.load_map().map(|()| RegionRecovery::Recovered)
+    }
+
+    /// Overwrites the anchor's block with zeroes if it has a bad sector. Writing an anchor reads that block first.
+    fn rewrite_unreadable_anchor(&self) -> io::Result<()> {
+        let Some(offset) = anchor_block(&self.file, self.bytes)? else { return Ok(()) };
+        if !read_single_block(&self.path, offset..offset + BLOCK_BYTES).is_err_and(|error| is_medium_error(&error)) {
+            return Ok(());
+        }
+        let file = File::options().write(true).open(&self.path)?;
+        file.write_all_at(&[0; BLOCK_BYTES as usize], offset)?;
+        file.sync_data()
     }
 
     /// Returns the data in a range, or else its damaged blocks.
