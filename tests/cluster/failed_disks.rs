@@ -3,9 +3,11 @@
 use crate::copy_lab::{CopyLab, THREE_COPIES};
 use crate::crash_rig::disk::{Disk, Health};
 use crate::harness::Node;
+use crate::harness::disks::write_at;
 use crate::harness::nbd::Nbd;
 use crate::harness::wait::until;
 use crate::lab::{Lab, WAIT_TIMEOUT};
+use crate::volume_lab::VolumeLab;
 use crate::writer::{Connector, Writer};
 use shimai::model::state::{ConnectionState, DiskState};
 
@@ -174,4 +176,20 @@ fn primary_of_three_copies_continues_without_its_disk_and_resyncs_it() {
     }
     lab.kill(0);
     lab.finish(writer);
+}
+
+#[test]
+fn only_copy_without_metadata_gets_advice_that_needs_no_other_copy() {
+    let mut lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 4M --copies 1 --nodes bravo");
+    lab.fill("data", 7);
+    lab.ok(0, "snapshot create data one");
+    let disk = lab.copies("data").remove(0);
+    lab.kill(1);
+    write_at(&disk, disk.metadata().unwrap().len() - 4096, &[0; 4096]);
+    lab.start(1, None);
+    lab.wait_for_output(0, "why data", "copy its raw data to a new volume, or clone a snapshot");
+    lab.wait_for_members();
+    lab.ok(0, "volume clone data@one rescued --copies 1 --nodes bravo");
+    assert_eq!(lab.size_and_fill("rescued").1, 7);
 }

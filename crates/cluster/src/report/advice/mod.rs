@@ -267,12 +267,25 @@ pub fn start_command(
             .then(|| format!("shimai cluster status    (the cluster is starting {resource} on {node})"));
     }
     // A lost disk shows only as a failed start.
-    let new_disk =
-        is_in_catalog.then(|| format!("for a new disk instead: shimai volume replace-disk {resource} {node}"));
+    let alternative = is_in_catalog.then(|| damaged_disk_note(status, &service, resource, node));
     Some(match search((written, configuration), status, now, &service, AdviceGoal::RunsOn(node)) {
-        Some(advice) => advice.line(new_disk.as_deref()),
+        Some(advice) => advice.line(alternative.as_deref()),
         None => format!("shimai status --full    (no command was found that starts {resource} on {node})"),
     })
+}
+
+/// The advice for a disk that cannot be repaired. `volume replace-disk` is refused for the only usable copy.
+fn damaged_disk_note(status: &Status, service: &str, resource: &str, node: &str) -> String {
+    let attribute = format!("master-{service}");
+    let usable = status.nodes.iter().filter(|(_, it)| {
+        it.attributes.get(&attribute).and_then(|score| score.parse::<Score>().ok()).is_some_and(|it| it.may_run())
+    });
+    if usable.map(|(name, _)| name.as_str()).eq([node]) {
+        "if this disk is damaged and no other copy is in sync, copy its raw data to a new volume, or clone a snapshot"
+            .into()
+    } else {
+        format!("for a new disk instead: shimai volume replace-disk {resource} {node}")
+    }
 }
 
 /// The advice for a node whose `.res` files do not define a resource; `None` if they do.
