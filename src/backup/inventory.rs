@@ -2,8 +2,8 @@
 //!
 //! A directory is named after its resource, so it can also hold backups of a deleted volume or of another cluster.
 //! Backups form *series*: a new one joins the series of the newest backup that is proven to be of the same resource. A
-//! chain of an earlier release is a series of its own. A series ends with a `cluster rebuild` or a forced promotion, because
-//! its backups may have writes that the resource has lost.
+//! chain of an earlier release is a series of its own. A series ends with a `cluster rebuild`, a forced promotion or a revert of
+//! all members, because its backups may have writes that the resource has lost.
 //!
 //! Invariant: a name or a date is never proof. A backup without proof is treated as another resource's.
 
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use anyhow::{Result, bail};
-use shimai_control::identity::{DataIdentity, FIRST_HISTORY};
+use shimai_control::identity::{DataIdentity, FIRST_HISTORY, REVERT_SEPARATOR};
 use shimai_io::clock;
 use shimai_io::date::date;
 use shimai_model::ids::CheckpointId;
@@ -137,7 +137,43 @@ impl Inventory {
         identity: &DataIdentity,
         checkpoints: &[CheckpointId],
     ) -> (Vec<ListedBackup>, Vec<ListedBackup>) {
-        let (all, current) = (self.of_resource(identity, checkpoints), identity.description.history.as_deref());
+        let last = self.last_of_cluster_history(identity, checkpoints);
+        let current = last.map_or_else(|| identity.description.history.clone(), |it| it.history);
+        self.split_by_history(identity, checkpoints, current.as_deref())
+    }
+
+    /// The history of a resource's next backup. It is a new one if neither the cluster log nor this node knows the last backup.
+    ///
+    /// The members were then reverted to an earlier state, or are clones of those that wrote it. Their log cannot record that, so the
+    /// later backups take the history from this one.
+    pub(super) fn next_history(&self, identity: &DataIdentity, checkpoints: &[CheckpointId]) -> Option<String> {
+        let of_cluster = identity.description.history.as_deref()?;
+        let Some(last) = self.last_of_cluster_history(identity, checkpoints) else {
+            return Some(of_cluster.to_owned());
+        };
+        let checkpoint = last.label.checkpoint;
+        let is_known = identity.recorded_backup.is_none_or(|recorded| recorded >= checkpoint)
+            || checkpoints.contains(&CheckpointId(checkpoint))
+            || identity.snapshots.values().any(|it| *it == checkpoint);
+        if is_known { last.history } else { Some(format!("{of_cluster}{REVERT_SEPARATOR}{checkpoint:x}")) }
+    }
+
+    /// The last backup of a resource since its last `cluster rebuild` or forced promotion.
+    fn last_of_cluster_history(&self, identity: &DataIdentity, checkpoints: &[CheckpointId]) -> Option<ListedBackup> {
+        let of_cluster = identity.description.history.as_deref()?;
+        let mut all = self.of_resource(identity, checkpoints);
+        all.retain(|it| it.history.as_deref().is_some_and(|it| it.split(REVERT_SEPARATOR).next() == Some(of_cluster)));
+        all.pop()
+    }
+
+    /// Like [`Self::by_history`], with `current` as the present history.
+    pub(super) fn split_by_history(
+        &self,
+        identity: &DataIdentity,
+        checkpoints: &[CheckpointId],
+        current: Option<&str>,
+    ) -> (Vec<ListedBackup>, Vec<ListedBackup>) {
+        let all = self.of_resource(identity, checkpoints);
         let last: BTreeMap<u64, BackupId> = all.iter().map(|it| (it.origin.series, it.id)).collect();
         // A stale copy can track the checkpoint of an earlier backup, so only that of the last one is proof.
         let is_untracked_end = |backup: &ListedBackup| {
@@ -191,7 +227,7 @@ pub(super) fn check_latest_is_unambiguous(backup_dir: &BackupDirectory) -> Resul
         let Some(earlier) = all.iter().rfind(differs) else { return Ok(()) };
         let [earlier, last] = [earlier, latest].map(|it| backup_dir.backup_dir(it.id));
         bail!(
-            "{earlier} is from before a cluster rebuild or a forced promotion, and may have writes that {last} lacks; give the path of the one to restore"
+            "{earlier} is from before a cluster rebuild, a forced promotion or a revert of the nodes, and may have writes that {last} lacks; give the path of the one to restore"
         )
     };
     let [(one, one_date), (other, other_date)] =

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use shimai_control::identity::DataIdentity;
+use shimai_control::identity::{DataIdentity, Description};
 use shimai_io::date::date;
 use shimai_io::{clock, random::random_u64};
 use shimai_model::ids::CheckpointId;
@@ -45,6 +45,7 @@ pub(super) struct NextBackup<'a> {
     /// The newest backup of this resource.
     previous: Option<ListedBackup>,
     is_incremental: bool,
+    history: Option<String>,
 }
 
 /// A backup that is complete.
@@ -68,12 +69,13 @@ impl<'a> NextBackup<'a> {
             (to.report)(Output::Note(format!("cannot clean up the uploads of earlier backups: {error}")));
         }
         let last = if to.directory.is_bucket() { contents.finished().next_back() } else { contents.all().next_back() };
-        let (mut own, earlier) = inventory.by_history(to.identity, known);
+        let history = inventory.next_history(to.identity, known);
+        let (mut own, earlier) = inventory.split_by_history(to.identity, known, history.as_deref());
         let previous = own.pop();
         if !earlier.is_empty() {
             let numbers = format_ranges(earlier.iter().map(|it| it.id));
             (to.report)(Output::Summary(format!(
-                "{name}: these backups stay, because they may have writes that a cluster rebuild or a forced promotion gave up: {numbers}"
+                "{name}: these backups stay, because they may have writes that a cluster rebuild, a forced promotion or a revert of the nodes gave up: {numbers}"
             )));
         }
         let maybe_own =
@@ -82,8 +84,14 @@ impl<'a> NextBackup<'a> {
             is_full || !to.recipients.is_empty() || !maybe_own.is_some_and(|id| contents.is_encrypted(id)),
             "the previous backup is encrypted; add --encrypt-to, or add --full to continue without encryption"
         );
-        let mut next =
-            Self { to, inventory, number: last.map_or(1, |it| it.number + 1), previous, is_incremental: false };
+        let mut next = Self {
+            to,
+            inventory,
+            number: last.map_or(1, |it| it.number + 1),
+            previous,
+            is_incremental: false,
+            history,
+        };
         // Only a snapshot with a checkpoint can be compared with another backup.
         let is_tracked = |snapshot| {
             let own = to.identity.snapshots.get(snapshot).copied().map(CheckpointId);
@@ -163,6 +171,7 @@ impl<'a> NextBackup<'a> {
         let id = BackupId { number: self.number, tag: directory.is_bucket().then_some(tag) };
         let (place, parent) = (directory.backup_dir(id), self.previous.as_ref().filter(|_| self.is_incremental));
         let origin = &Origin::new(self.previous.as_ref().map_or(checkpoint.0, |it| it.origin.series), identity);
+        let description = &Description { history: self.history.clone(), ..identity.description.clone() };
         let ending = if recipients.is_empty() { PLAIN } else { ENCRYPTED };
         let images = volumes.iter().map(|volume| FileKind::Volume(*volume, ending)).collect();
         let mut backup = directory.store.begin(&Attempt { id, checkpoint, parent: parent.map(|it| it.id), images })?;
@@ -182,7 +191,7 @@ impl<'a> NextBackup<'a> {
                 volume,
                 label: ImageLabel { bytes, checkpoint: checkpoint.0, parent: self.since().map(|it| it.0), volumes },
                 origin,
-                description: &identity.description,
+                description,
                 backing: parent.map(|it| format!("../{}", it.id.path(FileKind::Volume(volume, PLAIN)))),
                 recipients,
             };

@@ -33,7 +33,13 @@ pub struct DataIdentity {
     /// Whether a restore has begun and not finished.
     pub is_being_restored: bool,
     pub freshness: Freshness,
+    /// The checkpoint of the newest backup in the cluster log, or 0. `None` if the log may be old, or records no backups.
+    pub recorded_backup: Option<u64>,
 }
+
+/// Separates the cluster's part of a backup's [history](Description::history) from the part that a backup adds after a revert.
+#[doc(hidden)]
+pub const REVERT_SEPARATOR: char = '+';
 
 /// Whether the node's copy has every acknowledged write, according to the cluster log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

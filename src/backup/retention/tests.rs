@@ -164,6 +164,34 @@ fn backups_from_before_a_rebuild_or_a_force_stay() {
 }
 
 #[test]
+fn last_backup_that_neither_the_log_nor_the_node_knows_begins_a_new_history() {
+    let mut own = identity("lab", Some(1), &[]);
+    own.description.history = Some("0".into());
+    let backups = Backups::with_histories(&[(2, Some(Origin::new(1, &own)))], &[Some("0"); 2]);
+    let inventory = Inventory::read(&backups.dir).unwrap();
+    for (recorded, tracked, expected) in
+        [(Some(1), 1, "0+2"), (Some(0), 9, "0+2"), (Some(1), 2, "0"), (Some(2), 1, "0"), (None, 1, "0")]
+    {
+        own.recorded_backup = recorded;
+        let known = [CheckpointId(tracked)];
+        let history = inventory.next_history(&own, &known);
+        assert_eq!(history.as_deref(), Some(expected), "{recorded:?} {tracked}");
+        assert_eq!(inventory.split_by_history(&own, &known, history.as_deref()).0.is_empty(), expected != "0");
+    }
+}
+
+#[test]
+fn backups_from_before_a_revert_stay_while_the_later_ones_expire() {
+    let mut own = identity("lab", Some(1), &[]);
+    (own.description.history, own.recorded_backup) = (Some("0".into()), Some(4));
+    let chains = [(2, 1), (1, 3), (1, 3)].map(|(length, series)| (length, Some(Origin::new(series, &own))));
+    let backups = Backups::with_histories(&chains, &[Some("0"), Some("0"), Some("0+2"), Some("0+2")]);
+    assert_eq!(Inventory::read(&backups.dir).unwrap().next_history(&own, &[]).as_deref(), Some("0+2"));
+    assert_eq!(backups.keep(1, &own, &[]), [1, 2, 4]);
+    assert!(check_latest_is_unambiguous(&backups.dir).is_err());
+}
+
+#[test]
 fn series_stays_outside_a_cluster_if_the_disk_never_had_its_last_generation() {
     let taken_at = |series, generation| (1, Some(Origin::new(series, &identity("", None, &[generation]))));
     for (generations, checkpoint, stays) in [([30, 10], 1, true), ([30, 20], 1, false), ([30, 10], 2, false)] {
