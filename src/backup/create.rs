@@ -2,6 +2,7 @@
 //! backup.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use shimai_client::admin::run_manager_command;
@@ -12,6 +13,7 @@ use shimai_control::checkpoint::CheckpointStatus;
 use shimai_control::identity::{self, DataIdentity, Freshness};
 use shimai_control::status::ResourceStatus;
 use shimai_control::{Request, Response, Verb};
+use shimai_io::clock;
 use shimai_model::ids::CheckpointId;
 use shimai_model::state::{DiskState, Role};
 use shimai_nbd::client::ClientError;
@@ -25,11 +27,28 @@ use super::owner::DaemonUser;
 use super::pipeline::Pipeline;
 use super::retention;
 use super::snapshot_changes::{ChangedSnapshot, Changes};
+use super::store::LockError;
 use super::watchdog::OpenCheckpoint;
-use super::{CopyIsBehind, Daemon, Job, Location, Output, flush, mount_check};
+use super::{CopyIsBehind, Daemon, Job, Location, Output, activity, flush, mount_check};
+
+/// How often a job that waits tries the lock of its directory.
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Takes a backup from the node of `daemon`. It blocks for as long as the directory does.
 pub(super) fn take(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report: &dyn Fn(Output)) -> Result<()> {
+    loop {
+        // Each attempt asks the daemon again, because the copy may fall behind while the job waits.
+        let result = take_unless_locked(daemon, job, open, report);
+        let is_held = result.as_ref().is_err_and(|it| it.downcast_ref::<LockError>() == Some(&LockError::Held));
+        if !job.waits || !is_held {
+            return result;
+        }
+        activity::record();
+        clock::pause(LOCK_RETRY_INTERVAL.min(Duration::from_secs(job.stall_seconds.unwrap_or(u64::MAX)) / 2));
+    }
+}
+
+fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report: &dyn Fn(Output)) -> Result<()> {
     let location = Location::parse(&job.directory)?;
     let recipients = Vec::from_iter(BTreeSet::from_iter(job.recipients.clone()));
     check_recipients(&recipients)?;

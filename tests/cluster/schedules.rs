@@ -8,6 +8,7 @@ use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
 use crate::pools::FileSystem;
 use crate::volume_lab::{NAMES, Rules, VolumeLab, items, under_both_rules};
+use nix::fcntl::{Flock, FlockArg};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
@@ -293,6 +294,27 @@ fn check_finds_damage_in_an_earlier_file_of_the_chain_and_the_schedule_replaces_
     lab.wait_for_output(2, "timeline -1", "old ones were not deleted");
     let now = Some(shimai::io::clock::time_of_day().as_secs());
     wait_for_volume(&lab, "the check runs again", |volume| schedule(volume, "backup")["last-check"].as_u64() > now);
+}
+
+#[test]
+fn scheduled_backup_waits_while_another_writer_has_the_lock_of_the_directory() {
+    let (lab, primary) = lab_with_volume(Rules::Pair);
+    let directory = lab.scratch().join("backups");
+    fs::create_dir(&directory).unwrap();
+    let backup = format!("backup data {}", directory.display());
+    lab.ok(primary, &backup);
+    let file = fs::File::open(directory.join("data/lock")).unwrap();
+    let lock = Flock::lock(file, FlockArg::LockExclusive).unwrap();
+    lab.ok(2, &format!("schedule create data backup --every 2s --to {}", directory.display()));
+    wait_for_volume(&lab, "a run begins", |volume| schedule(volume, "backup")["running-on"].is_string());
+    assert!(lab.refused(primary, &backup).contains("another backup is being written"));
+    let later = shimai::io::clock::time_of_day().as_secs() + 3;
+    wait_for_volume(&lab, "the run has waited", |volume| {
+        assert!(schedule(volume, "backup")["last-error"].is_null(), "{volume}");
+        shimai::io::clock::time_of_day().as_secs() >= later
+    });
+    drop(lock);
+    wait_for_volume(&lab, "the run succeeds", |volume| schedule(volume, "backup")["last-success"].is_u64());
 }
 
 /// Keeps a file system frozen.

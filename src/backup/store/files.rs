@@ -8,7 +8,8 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
+use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, PosixFadviseAdvice, posix_fadvise};
 use shimai_io::clock;
 use shimai_io::random::random_u64;
@@ -40,6 +41,22 @@ const SYNC_BYTES: u64 = 256 << 20;
     "the unfinished backup was removed, probably by a backup on another node; mount this storage with locks that all nodes share, or run one backup at a time"
 )]
 struct Removed;
+
+/// Why a writer has not got the lock of a directory.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LockError {
+    #[error("another backup is being written to this directory; try again when that has finished")]
+    Held,
+    #[error("cannot lock the directory; check that storage, and on NFS its lock service: {0}")]
+    Failed(Errno),
+}
+
+impl LockError {
+    fn new(errno: Errno) -> Self {
+        // SMB reports a lock of another client as EACCES.
+        if matches!(errno, Errno::EAGAIN | Errno::EACCES) { Self::Held } else { Self::Failed(errno) }
+    }
+}
 
 pub(super) struct FileStore {
     root: PathBuf,
@@ -139,8 +156,7 @@ impl Store for FileStore {
     fn lock(&mut self) -> Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.root)?;
         let lock = Flock::lock(open_private(&self.root.join(LOCK))?, FlockArg::LockExclusiveNonblock);
-        self.lock =
-            Some(lock.map_err(|(_, errno)| anyhow!("another backup is being written to this directory ({errno})"))?);
+        self.lock = Some(lock.map_err(|(_, errno)| LockError::new(errno))?);
         let names = self.list("")?;
         for name in names.iter().filter(|name| name.starts_with(STILL_OPEN)) {
             // The next backup tries again.
@@ -297,6 +313,16 @@ mod tests {
         fs::remove_file(partial.join("notes")).unwrap();
         store.clear_partial(PARTIAL).unwrap();
         assert!(!partial.exists());
+    }
+
+    #[test]
+    fn only_the_lock_of_another_writer_is_reported_as_held() {
+        let root = tempfile::tempdir().unwrap();
+        let [mut first, mut second] = [(); 2].map(|()| FileStore::new(root.path().into()));
+        first.lock().unwrap();
+        let error = second.lock().context("data").unwrap_err();
+        assert_eq!(error.downcast_ref::<LockError>(), Some(&LockError::Held));
+        assert_eq!(LockError::new(Errno::ENOLCK), LockError::Failed(Errno::ENOLCK));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use shimai_model::destruction::Permit;
 use shimai_model::ids::CheckpointId;
 
 pub(super) use self::contents::{Contents, StoredFile};
+pub(super) use self::files::LockError;
 use super::names::{BackupId, FileKind, RestoreMarker};
 use super::{Location, s3};
 
