@@ -26,6 +26,21 @@ pub fn latest_at(location: &Path) -> Result<Vec<Entry>> {
     Ok(entries)
 }
 
+/// The problem of a volume whose schedule writes to `scheduled`, if that is `location` and the check has `found` nothing of it.
+pub fn missing_volume(location: &Path, found: &[Entry], volume: &str, scheduled: &str) -> Option<Entry> {
+    let (checked, scheduled) = (Location::parse(location).ok()?.absolute(), Location::parse(scheduled.as_ref()).ok()?);
+    // The directory of the schedule is not resolved, because it may be on other storage that hangs.
+    let is_same = checked == scheduled || location.canonicalize().is_ok_and(|it| Location::Directory(it) == scheduled);
+    let expected = checked.join(volume).to_string();
+    if !is_same || found.iter().any(|it| Path::new(&it.location).starts_with(&expected)) {
+        return None;
+    }
+    let problem = Some(format!(
+        "it has no backup, although a schedule of {volume} writes there; the backups were deleted, or are on another node"
+    ));
+    Some(Entry { location: expected, problem, ..Entry::default() })
+}
+
 /// Checks the latest backup of a job's resource.
 pub(super) fn run(job: &Job, report: &dyn Fn(Output)) -> Result<()> {
     // Wrong settings or missing credentials say nothing about the backup.
@@ -107,6 +122,19 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn scheduled_volume_is_missing_only_from_the_location_of_its_schedule() {
+        for root in ["/no/backups", "s3://vault/backups"] {
+            let found = [Entry { location: format!("{root}/data2/000001"), ..Entry::default() }];
+            let missing = |location: &str, volume: &str| {
+                missing_volume(location.as_ref(), &found, volume, root).map(|it| it.location)
+            };
+            assert_eq!(missing(&format!("{root}/"), "data"), Some(format!("{root}/data")));
+            assert_eq!(missing(root, "data2"), None);
+            assert_eq!(missing(&format!("{root}/data2"), "data"), None);
+        }
+    }
 
     #[test]
     fn directory_of_a_volume_without_a_backup_fails_the_check_and_that_of_another_program_does_not() {

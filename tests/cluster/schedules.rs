@@ -297,6 +297,21 @@ fn check_finds_damage_in_an_earlier_file_of_the_chain_and_the_schedule_replaces_
 }
 
 #[test]
+fn check_fails_for_a_scheduled_volume_whose_directory_is_gone() {
+    let (lab, _) = lab_with_volume(Rules::Pair);
+    let directory = lab.scratch().join("backups");
+    fs::create_dir(&directory).unwrap();
+    lab.ok(2, &format!("schedule create data backup --every 2s --to {}", directory.display()));
+    wait_for_volume(&lab, "a run succeeds", |volume| schedule(volume, "backup")["last-success"].is_u64());
+    lab.ok(2, "schedule create data backup --every 1d");
+    wait_for_volume(&lab, "the last run has ended", |volume| schedule(volume, "backup")["running-on"].is_null());
+    let check = format!("backups --check {}", directory.display());
+    lab.ok(2, &check);
+    fs::rename(directory.join("data"), directory.join("other")).unwrap();
+    assert!(lab.refused(2, &check).contains("although a schedule of data writes there"));
+}
+
+#[test]
 fn scheduled_backup_waits_while_another_writer_has_the_lock_of_the_directory() {
     let (lab, primary) = lab_with_volume(Rules::Pair);
     let directory = lab.scratch().join("backups");

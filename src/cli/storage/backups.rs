@@ -1,6 +1,7 @@
 //! The commands `backups` and `volume create --from-backup`, which need nothing but the backups.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
@@ -21,6 +22,9 @@ use super::output::{print_error, print_json, print_reply, table};
 use super::{call, fetch_view};
 use crate::arguments::Common;
 use crate::backup::{Restoration, check_backup_fits, daemon};
+
+/// How long `backups --check` waits for the schedules. It also works without a daemon.
+const SCHEDULES_TIMEOUT: Duration = Duration::from_secs(5);
 
 // The options of `volume create` for a backup. clap would show a doc comment as the help of the command.
 #[derive(Clone, Debug, Args)]
@@ -54,11 +58,18 @@ pub(super) fn list(location: &Path, format: Format) -> u8 {
 }
 
 /// Runs `backups --check`, and returns the exit code.
-pub(super) fn check(location: &Path, format: Format) -> u8 {
-    let entries = match shimai_backup::check::latest_at(location) {
+pub(super) fn check(common: &Common, location: &Path, format: Format) -> u8 {
+    // The schedules are read first, because a volume may get its first backup during the check.
+    let view = fetch_view(&common.socket(), Some(SCHEDULES_TIMEOUT)).unwrap_or_default();
+    let mut entries = match shimai_backup::check::latest_at(location) {
         Ok(entries) => entries,
         Err(error) => return fail(&error, format),
     };
+    for schedule in view.volumes.iter().flat_map(|it| &it.schedules).filter(|it| it.last_success.is_some()) {
+        let Some(scheduled) = &schedule.directory else { continue };
+        let missing = shimai_backup::check::missing_volume(location, &entries, &schedule.volume, scheduled);
+        entries.extend(missing);
+    }
     if format.json {
         print_json(&entries);
     }

@@ -54,7 +54,7 @@ pub(super) fn perform(arguments: &Arguments, command: &StorageArguments) -> u8 {
         return export::perform(common, arguments.clone());
     }
     if let StorageArguments::Backups { location, check, format } = command {
-        return if *check { backups::check(location, *format) } else { backups::list(location, *format) };
+        return if *check { backups::check(common, location, *format) } else { backups::list(location, *format) };
     }
     let mut resolved = command.clone();
     if let StorageArguments::Schedule(arguments::ScheduleArguments::Create { recipients, .. }) = &mut resolved {
