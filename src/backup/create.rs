@@ -142,7 +142,9 @@ impl Run<'_> {
             let _ = daemon.send(self.request(Verb::CheckpointForget, Some(killed.to_string())));
         }
         if let Some(snapshot) = &identity.description.snapshot {
-            return self.copy_snapshot(snapshot, &next, &known);
+            return self.copy_snapshot(snapshot, &next, &known).map_err(|error| {
+                explain_deleted_snapshot(error, identity, fetch_identity(daemon, &status.name).ok().as_ref())
+            });
         }
         let since = parent.map(|id| id.to_string());
 
@@ -296,6 +298,19 @@ fn explain_failure(error: anyhow::Error, refusal: Option<ClientError>) -> anyhow
     }
 }
 
+/// Adds the cause to the error of a backup whose snapshot this node had `before`, and no longer has `now`.
+fn explain_deleted_snapshot(error: anyhow::Error, before: &DataIdentity, now: Option<&DataIdentity>) -> anyhow::Error {
+    let name = &before.description.name;
+    match before.description.snapshot.as_ref().zip(now.filter(|it| it.volume_id.is_some())) {
+        Some((snapshot, now)) if before.snapshots.contains_key(snapshot) && !now.snapshots.contains_key(snapshot) => {
+            error.context(format!(
+                "the snapshot {name}@{snapshot} was deleted during the backup; if its schedule has deleted it, back up one from `shimai snapshot create`, or schedule the backup with --from-snapshot"
+            ))
+        }
+        _ => error,
+    }
+}
+
 /// With more than two hosts, the Primary takes the backup, or the first current copy if the Primary has none.
 fn reason_to_use_other_copy(status: &ResourceStatus) -> Option<String> {
     let is_current = status.volumes.iter().all(|it| it.disk == DiskState::UpToDate);
@@ -343,6 +358,17 @@ mod tests {
             let refusal = ClientError::Refused { reply, message: "reason".into() };
             let text = format!("{:#}", explain_failure(anyhow!("original"), Some(refusal)));
             assert!(text.ends_with(ending), "{text}");
+        }
+    }
+
+    #[test]
+    fn failure_names_a_snapshot_only_if_it_was_deleted_during_the_backup() {
+        let without = DataIdentity { volume_id: Some(1), ..DataIdentity::default() };
+        let mut with = DataIdentity { snapshots: [("auto".to_owned(), 1)].into(), ..without.clone() };
+        with.description.snapshot = Some("auto".into());
+        for (now, is_named) in [(Some(&without), true), (Some(&with), false), (None, false)] {
+            let text = format!("{:#}", explain_deleted_snapshot(anyhow!("original"), &with, now));
+            assert_eq!(text.contains("@auto was deleted"), is_named, "{text}");
         }
     }
 }
