@@ -85,6 +85,11 @@ pub enum Error {
     StillMounted(String),
     #[error("the {0} {1} does not exist; create it, or replace this claim with one that has another dataSource")]
     NoSource(&'static str, String),
+    #[error(
+        "{node} has lost its cluster state, and no online node has the snapshot {snapshot}; restore its state directory, \
+         start another node with that snapshot, or give up the snapshot and join {node} with `shimai cluster token {node}` and `shimai cluster join`"
+    )]
+    LostOnlySnapshot { node: String, snapshot: String },
 }
 
 impl Error {

@@ -9,7 +9,7 @@ use kube::Resource;
 use serde_json::json;
 use shimai_api::action::EvacuateNode;
 use shimai_api::membership::RemoveNode;
-use shimai_api::view::{ClusterView, MemberView, StorageView};
+use shimai_api::view::{ClusterView, MemberView, StorageView, VolumeState};
 use shimai_api::{Action, ChangeOptions, Membership, Reply, Request, build};
 use tokio::time::Instant;
 
@@ -47,13 +47,24 @@ fn joining<'a>(cluster: &ClusterView, pods: &'a Objects<Pod>) -> BTreeSet<&'a st
 
 /// Refuses to replace a member that the others cannot refill. Its state directory may only be unmounted.
 ///
-/// A copy on an unavailable member does not count, because that node may have lost its state too.
+/// A copy or a snapshot on an unavailable member does not count, because that node may have lost its state too.
 fn check_replaceable(cluster: &ClusterView, storage: &StorageView, node: &str) -> Result<(), Error> {
-    let needed = storage.volumes.iter().find(|volume| {
-        let mut current = volume.copies.iter().filter(|copy| copy.is_in_sync).map(|copy| copy.node.as_str());
-        current.clone().any(|it| it == node) && !current.any(|it| it != node && is_available(cluster, it))
-    });
-    needed.map_or(Ok(()), |volume| Err(Error::LostOnlyCopy { node: node.into(), volume: volume.name.clone() }))
+    let is_only_source = |holders: &[String]| {
+        holders.iter().any(|it| it == node) && !holders.iter().any(|it| it != node && is_available(cluster, it))
+    };
+    for volume in &storage.volumes {
+        let current = Vec::from_iter(volume.copies.iter().filter(|it| it.is_in_sync).map(|it| it.node.clone()));
+        if is_only_source(&current) {
+            return Err(Error::LostOnlyCopy { node: node.into(), volume: volume.name.clone() });
+        }
+        if volume.state != VolumeState::Deleting
+            && let Some(snapshot) = volume.snapshots.iter().find(|it| is_only_source(&it.nodes))
+        {
+            let snapshot = format!("{}@{}", volume.name, snapshot.name);
+            return Err(Error::LostOnlySnapshot { node: node.into(), snapshot });
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn token_jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
@@ -168,6 +179,23 @@ mod tests {
             (cluster("abcDE"), "dE", true),
         ] {
             assert_eq!(check_replaceable(&cluster, &storage(copies, 1), "e").is_ok(), expected, "{copies} {cluster:?}");
+        }
+    }
+
+    #[test]
+    fn member_with_a_snapshot_is_replaced_only_while_an_available_one_has_it_too() {
+        for (state, holders, is_refused) in [
+            (VolumeState::Ready, "e", true),
+            (VolumeState::SnapshotsOnly, "de", true),
+            (VolumeState::Ready, "ce", false),
+            (VolumeState::Ready, "d", false),
+            (VolumeState::Deleting, "e", false),
+        ] {
+            let mut storage = storage("ab", 1);
+            storage.volumes[0].state = state;
+            storage.volumes[0].snapshots = parse(json!([{ "name": "s", "nodes": Vec::from_iter(holders.chars()) }]));
+            let result = check_replaceable(&cluster("abcDE"), &storage, "e");
+            assert_eq!(matches!(result, Err(Error::LostOnlySnapshot { .. })), is_refused, "{holders} {result:?}");
         }
     }
 
