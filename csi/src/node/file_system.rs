@@ -95,6 +95,12 @@ pub(super) async fn is_aborted(path: &Path, device: u64) -> bool {
     matches!(result, Err(HostError::Io { error, .. }) if matches!(error.raw_os_error(), Some(EIO | EROFS)))
 }
 
+/// Whether `stat` fails with an I/O error at `path`, as it does for an XFS that has shut down.
+pub(super) async fn is_shut_down(path: &Path) -> bool {
+    let result = on_path("examine", path, |path| path.metadata().map(drop)).await;
+    matches!(result, Err(HostError::Io { error, .. }) if error.raw_os_error() == Some(EIO))
+}
+
 pub(super) async fn mount(device: &Device, kind: FileSystem, flags: &[String], path: &Path) -> Result<(), HostError> {
     let default = match kind {
         FileSystem::Ext4 => "errors=remount-ro",

@@ -7,9 +7,9 @@ use tonic::Status;
 
 use super::device::Device;
 use super::faults::Fault;
-use super::mounts;
 use super::records::{Record, Target};
-use super::stage::Staging;
+use super::stage::{Staging, check_unpublished};
+use super::{file_system, mounts};
 use crate::Driver;
 use crate::crash_point::crash_point;
 use crate::exclusion::Subject;
@@ -49,10 +49,23 @@ impl Driver {
             if let Some(mut record) = driver.records().load(&volume).await? {
                 record.targets.remove(&target);
                 driver.records().save(&volume, &record).await?;
+                driver.unmount_if_shut_down(&volume, &record).await;
             }
             Ok(())
         })
         .await
+    }
+
+    /// Removes a staged mount that has no publication left, and on which `stat` fails. The next publication mounts it again.
+    ///
+    /// A restarted kubelet creates the staging directory before it calls the driver, and cannot do so while that mount exists.
+    async fn unmount_if_shut_down(&self, volume: &str, record: &Record) {
+        if check_unpublished(volume, record).await.is_ok()
+            && file_system::is_shut_down(&record.staging_path).await
+            && let Err(error) = self.unmount_staged(volume, &record.staging_path).await
+        {
+            tracing::warn!("{}", error.message());
+        }
     }
 
     /// Opens the raw devices that an earlier process of the driver has published.

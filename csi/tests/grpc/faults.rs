@@ -166,6 +166,8 @@ async fn aborted_file_system_is_mounted_again_for_the_next_user() {
             "stop all its users",
         );
         machine.unpublish(kind, kind).await.unwrap();
+        // A restarted kubelet does this before it calls the driver.
+        machine.sh(&format!("mkdir -p /srv/{kind}.staged"));
         machine.publish(kind, kind, "next", false).await.unwrap();
         assert_eq!(machine.sh("echo two >>/srv/next/file; cat /srv/next/file"), "one\ntwo");
         machine.unpublish(kind, "next").await.unwrap();
