@@ -104,6 +104,17 @@ fn join_interrupted_at_any_moment_completes_or_can_be_retried() {
 }
 
 #[test]
+fn member_that_was_removed_while_it_was_off_says_so_when_it_returns() {
+    let mut lab = Lab::new();
+    lab.wait_for_output(ARBITER, "quorum status", "3 of 3");
+    lab.kill(ARBITER);
+    lab.wait_for_output(0, "quorum status", "2 of 3");
+    lab.run(0, "cluster leave charlie");
+    lab.start(ARBITER);
+    lab.wait_for_output(ARBITER, "status", "refused by alpha, bravo, because it was removed or replaced");
+}
+
+#[test]
 fn no_node_is_lost_while_resync_saturates_the_link_and_cpus_are_busy() {
     let lab = Lab::new();
     let (writer, observers) = (lab.writer(102), lab.observers());

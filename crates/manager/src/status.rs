@@ -101,7 +101,7 @@ impl Manager {
             seen_by: consensus.node().to_owned(),
             has_quorum,
             survives_any_loss: self.electorate(&state).survives_any_loss(),
-            failure: consensus.failure(),
+            failure: consensus.failure().or_else(|| self.removal(&state.name)),
             members: consensus.members().into_iter().map(|(name, member)| member_line(now, name, &member)).collect(),
             turned_away: rejected
                 .into_iter()
@@ -114,6 +114,17 @@ impl Manager {
             isolation.mask(&mut overview, &planned.configuration);
         }
         overview
+    }
+
+    /// The message for a node that the other members have removed or replaced. Its own log may never receive that change.
+    fn removal(&self, cluster: &str) -> Option<String> {
+        if self.consensus().has_quorum().current() {
+            return None;
+        }
+        let voters = self.consensus().voters_denying_membership()?.join(", ");
+        Some(format!(
+            "this node is refused by {voters}, because it was removed or replaced; to join it again, first run `shimai cluster destroy --force --confirm {cluster}` on it, which keeps its disks"
+        ))
     }
 
     /// Asks the leader for its work in progress.

@@ -146,7 +146,8 @@ async fn remove(context: Arc<Context>, record: ObjectReference, node: String) ->
         return context.change(Action::EvacuateNode(build!(EvacuateNode { node })), ChangeOptions::default()).await;
     }
     let message = format!(
-        "{node} has left the cluster, because its Node was deleted; to use the machine again, run `shimai cluster destroy` on it"
+        "{node} has left the cluster, because its Node was deleted; to use the machine again, run `shimai cluster destroy --force --confirm {}` on it",
+        cluster.name
     );
     context.change_members(Membership::Remove(build!(RemoveNode { node }))).await?;
     context.inform(&record, "MemberRemoved", &message).await;

@@ -580,6 +580,14 @@ impl Consensus {
         of_store.or_else(|| inner.raft.metrics().current().running_state.as_ref().err().map(ToString::to_string))
     }
 
+    /// The voters that do not list this node as a member, if they are most of the other voters. Fewer may only have an old log.
+    pub(crate) fn voters_denying_membership(&self) -> Option<Vec<String>> {
+        let others = self.members().into_iter().filter(|(name, member)| member.votes > 0 && name != self.node());
+        let (denying, rest): (Vec<String>, Vec<String>) =
+            others.map(|(name, _)| name).partition(|name| self.inner().transport.denies_membership(name));
+        (denying.len() > rest.len()).then_some(denying)
+    }
+
     /// Whether a write to the log is overdue. The other members cannot reach this one until it completes.
     pub(crate) fn is_store_stalled(&self) -> bool {
         self.inner().log.is_stalled().current()

@@ -102,6 +102,11 @@ impl Rejection {
             Self::Version { .. } | Self::UnknownMember(_) | Self::Certificate(_) => false,
         }
     }
+
+    /// Whether the sender's member list lacks the refused peer, or has another machine under its name.
+    pub(super) const fn denies_membership(&self) -> bool {
+        matches!(self, Self::UnknownMember(_) | Self::Certificate(_))
+    }
 }
 
 impl Hello {

@@ -114,6 +114,8 @@ struct TransportLinkState {
     /// Kept while the link is down.
     round_trips: Option<RoundTrips>,
     has_failed: bool,
+    /// Whether the peer has ended the last attempt because it does not list this node as a member.
+    denies_membership: bool,
 }
 
 impl MemberLink {
@@ -133,6 +135,7 @@ impl MemberLink {
                 reported: None,
                 round_trips: None,
                 has_failed: false,
+                denies_membership: false,
             }),
         }
     }
@@ -161,6 +164,12 @@ impl MemberLink {
 
     pub(super) fn is_connected(&self) -> bool {
         lock_ignoring_poison(&self.link_state).queue.is_some()
+    }
+
+    /// Whether the link is down because the peer does not list this node as a member.
+    pub(super) fn denies_membership(&self) -> bool {
+        let link_state = lock_ignoring_poison(&self.link_state);
+        link_state.queue.is_none() && link_state.denies_membership
     }
 
     pub(super) fn up_since(&self) -> Option<Instant> {
@@ -224,6 +233,8 @@ impl MemberLink {
                     shared.dismissed.notify_waiters();
                 }
             }
+            lock_ignoring_poison(&self.link_state).denies_membership =
+                matches!(&reason, LinkError::RejectedByPeer(rejection) if rejection.denies_membership());
             let was_up = self.set_down(&node, reason.to_string());
             if was_up {
                 self.record(&shared, &node, PathEvent::Closed);

@@ -449,6 +449,13 @@ impl Transport {
             .is_some_and(|peer| peer.links.iter().any(|link| link.is_connected()))
     }
 
+    /// Whether a member refuses this node because it does not list it as a member.
+    pub(super) fn denies_membership(&self, node: &str) -> bool {
+        lock_ignoring_poison(&self.peers)
+            .get(node)
+            .is_some_and(|peer| peer.links.iter().any(|link| link.denies_membership()))
+    }
+
     /// When a member last replied, on any path.
     pub(super) fn last_contact(&self, node: &str) -> Option<Instant> {
         self.status_of(node, lock_ignoring_poison(&self.peers).get(node)?).last_contact

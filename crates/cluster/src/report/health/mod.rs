@@ -110,6 +110,10 @@ fn of_members(cluster: &Overview, node: &str) -> Vec<Finding> {
     if let Some(failure) = &cluster.failure {
         let rule = "no service starts on this node without the manager";
         found.push(Code::ManagerStopped.finding(node, failure, rule, status));
+        // This node's own failure explains the silence of the others, so advice to start them would mislead.
+        if !cluster.has_quorum {
+            return found;
+        }
     } else if !cluster.has_quorum {
         let rule = "only a partition with more than half of the votes runs services";
         let absent = cluster.members.iter().filter(|it| it.is_voter && !it.is_heard).map(|it| it.name.as_str());

@@ -1,6 +1,7 @@
 //! States of a cluster and their warnings.
 
 use super::*;
+use crate::report::overview::MemberLine;
 use crate::report::status_text::{StatusHeader, render_sections};
 use crate::sample::Sample;
 use crate::state::history::Report;
@@ -192,4 +193,24 @@ fn health_is_not_ok_between_the_retries_of_a_failing_start() {
         sample.result(service, node, "start", 0);
         assert_eq!(health(&sample).status, "OK");
     }
+}
+
+#[test]
+fn failed_member_without_quorum_does_not_advise_starting_the_others() {
+    let mut overview = Sample::new("").overview();
+    overview.has_quorum = false;
+    overview.members = vec![MemberLine {
+        name: "b".into(),
+        number: 2,
+        start: None,
+        is_arbiter: false,
+        is_voter: true,
+        is_leaving: false,
+        is_heard: false,
+        silent_for_s: None,
+        paths: Vec::new(),
+    }];
+    assert!(of_overview(&overview, "a").iter().any(|it| it.code == Code::NodeUnreachable));
+    overview.failure = Some("it was removed".into());
+    assert_eq!(Vec::from_iter(of_overview(&overview, "a").iter().map(|it| it.code)), [Code::ManagerStopped]);
 }
