@@ -222,7 +222,12 @@ impl Staging<'_> {
             })?;
         }
         mounts::create_point(self.path, false).await?;
-        file_system::mount(device, kind, flags, self.path).await?;
+        // XFS has no check before its mount, so damage shows here. mount(8) has the same exit code for a wrong option.
+        file_system::mount(device, kind, flags, self.path).await.map_err(|error| {
+            Status::internal(format!(
+                "cannot mount {volume}: {error}; if `dmesg` reports damage, run `shimai volume attach {volume}`, repair the file system, and detach the volume"
+            ))
+        })?;
         if is_still_mounted && file_system::is_aborted(self.path, device.number).await {
             mounts::unmount(self.path).await?;
             return Err(Status::failed_precondition(Fault::FileSystemAborted.message(volume)));

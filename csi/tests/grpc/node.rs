@@ -140,6 +140,18 @@ async fn volume_that_may_have_data_is_never_formatted() {
 }
 
 #[tokio::test]
+async fn damaged_xfs_is_refused_with_the_command_for_its_repair() {
+    let (_switch, [machine]) = cluster().await;
+    machine.create(new_volume("data", "xfs", 1)).await.unwrap();
+    machine.mount("data", "xfs").await.unwrap();
+    machine.unmount("data").await.unwrap();
+    machine.sh("xfs_db -x -c 'sb 0' -c 'addr rootino' -c 'write -d core.magic 0' $(shimai volume attach data)");
+    machine.sh("shimai volume detach data");
+    assert_refused(machine.stage("data", "xfs").await, Code::Internal, "shimai volume attach data");
+    machine.assert_released().await;
+}
+
+#[tokio::test]
 async fn ext4_error_is_reported_and_cleared_by_the_next_staging() {
     let (_switch, [machine]) = cluster().await;
     machine.create(new_volume("data", "", 1)).await.unwrap();
