@@ -36,6 +36,7 @@ fn six_commands_make_a_replicated_volume_and_removing_the_package_loses_nothing(
     let capabilities = format!("CapEff:\t{:016x}", 0x3000 | (bounding & (1 << 24)));
     assert!(status.contains(&capabilities) && !status.contains("Uid:\t0"), "{status}");
     testbed.sh(0, "systemd-analyze security --threshold=35 shimaid && cd /lib/systemd/system && systemd-analyze verify --recursive-errors=no --man=no shimai*.service");
+    testbed.sh(0, "systemctl show -P Before shimaid | grep -F libvirt-guests.service");
     testbed.sh(0, "ls /usr/share/man/man8/shimai-primary.8.gz && bash /usr/share/bash-completion/completions/shimai");
     testbed.sh(0, "cd /usr/share && grep -q primary zsh/vendor-completions/_shimai && grep -q primary fish/vendor_completions.d/shimai.fish");
     run(tool("xmllint")
