@@ -169,6 +169,27 @@ pub(super) fn check_virtual_ip_is_unshared(catalog: &Catalog, name: &str) -> Res
     Ok(())
 }
 
+/// An export that has a session, and whose address is the virtual IP of another volume.
+pub(super) struct SharedAddress<'a> {
+    /// The volume that has the virtual IP.
+    pub(super) owner: &'a str,
+    /// The exported volume.
+    pub(super) volume: &'a str,
+    pub(super) client: &'a str,
+}
+
+pub(super) fn shared_addresses(catalog: &Catalog) -> Vec<SharedAddress<'_>> {
+    let mut found = Vec::new();
+    for (volume, record) in &catalog.volumes {
+        for (client, export) in record.exports.iter().filter(|(_, it)| it.address.is_some() && !it.sessions.is_empty())
+        {
+            let owner = catalog.volumes.iter().find(|(name, it)| *name != volume && has_address_of(export, it));
+            found.extend(owner.map(|(owner, _)| SharedAddress { owner, volume, client }));
+        }
+    }
+    found
+}
+
 fn has_address_of(export: &VolumeExport, owner: &Volume) -> bool {
     export.address.as_ref().zip(owner.virtual_ip()).is_some_and(|(address, ip)| address.parse() == Ok(ip))
 }

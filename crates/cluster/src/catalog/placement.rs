@@ -4,13 +4,14 @@ use core::net::IpAddr;
 use std::collections::BTreeSet;
 
 use super::copy_health::{check_file_exists, good_copies, is_out_of_service, last_open_files};
+use super::exports::{SharedAddress, shared_addresses};
 use super::forwarded_attachments::check_no_reader;
 use super::forwarding_gate::snapshot_sources;
 use super::writers::{Writer, check_new_services, detach_command};
-use super::{CatalogError, copy_set, is_asynchronous, is_online, volume_service};
+use super::{CatalogError, address_service, copy_set, is_asynchronous, is_online, volume_service};
 use crate::commands::{ADDRESS_AGENTS, catalogue};
 use crate::configuration::score::Score;
-use crate::configuration::{Configuration, Location};
+use crate::configuration::{Configuration, Location, tree};
 use crate::scheduler::storage_in_use::StopObstacle;
 use crate::scheduler::{Scheduler, bans, effective, pins, schedule};
 use crate::state::ClusterState;
@@ -126,6 +127,7 @@ fn check_new_virtual_ips(state: &ClusterState, after: &Configuration) -> Result<
 /// Refuses a new configuration that would give a volume a second writer, or that asks to move or stop an attached volume. The
 /// scheduler would leave that volume where it is, and the operator would wait in vain. Also refuses to stop a copy
 /// that an attached device needs, or whose removed file has the only current data, and a virtual IP that is the address of a member.
+/// A virtual IP must keep running while a client reaches another volume by it.
 ///
 /// # Errors
 /// The message names the volume and its writer.
@@ -143,10 +145,24 @@ pub fn check_configuration(state: &ClusterState, after: &Configuration, now: Tim
         .iter()
         .flat_map(|(name, volume)| last_open_files(state, name, volume).into_iter().map(move |node| (name, node)))
         .collect();
-    if attached.is_empty() && open_files.is_empty() {
+    let shared = shared_addresses(state.catalog());
+    if attached.is_empty() && open_files.is_empty() && shared.is_empty() {
         return Ok(());
     }
     let (known, planned) = (actions_without_pins(state, &before, now), actions_without_pins(state, after, now));
+    for SharedAddress { owner, volume: name, client } in shared {
+        let has_address = |configuration: &Configuration, actions: &[Action]| {
+            is_enabled(configuration, &address_service(owner)) && can_be_served(state, configuration, actions, owner)
+        };
+        if !has_address(after, &planned) && has_address(&before, &known) && can_be_served(state, after, &planned, name)
+        {
+            let message = format!(
+                "this would stop the virtual IP of {owner}, by which {client} reaches {name}; stop that client and remove its export first"
+            );
+            let next = format!("volume unexport {name} --client {client}");
+            return Err(CatalogError::of(ErrorKind::InUse, message).next(next));
+        }
+    }
     for (name, node) in open_files {
         let Some(service) = volume_service(after, name) else { continue };
         let is_stop = |it: &Action| it.task == Task::Stop && it.service == service && it.node == node;
@@ -210,6 +226,23 @@ pub fn check_configuration(state: &ClusterState, after: &Configuration, now: Tim
         }
     }
     Ok(())
+}
+
+fn is_enabled(configuration: &Configuration, service: &str) -> bool {
+    tree::find(&configuration.services, service).is_some() && effective::disabled(configuration, service).is_none()
+}
+
+/// Whether a volume is enabled, and `actions` leave it as many in-sync copies as a write needs.
+fn can_be_served(state: &ClusterState, configuration: &Configuration, actions: &[Action], name: &str) -> bool {
+    let service = volume_service(configuration, name).filter(|it| is_enabled(configuration, it));
+    let (Some(service), Some(volume)) = (service, state.catalog().volumes.get(name)) else { return false };
+    let is_stopped =
+        |node: &str| actions.iter().any(|it| it.task == Task::Stop && it.service == service && it.node == node);
+    let mut copies = good_copies(state, name, volume);
+    copies.retain(|node| {
+        !is_out_of_service(state, name, node) && !is_asynchronous(state, name, node) && !is_stopped(node)
+    });
+    copies.len() >= copy_set(state, name).map_or(1, |set| set.minimum(set.site))
 }
 
 /// The demotions and stops that a configuration would cause if attachments only outweighed preferences.

@@ -152,3 +152,28 @@ fn virtual_ip_stays_while_the_export_of_another_volume_uses_it() {
     assert_eq!(cluster.edit(|edit, _| plan_address(edit, "data", None)).unwrap_err().kind(), ErrorKind::InUse);
     assert_eq!(cluster.edit(|edit, _| plan_delete(edit, "data", false)).unwrap_err().kind(), ErrorKind::InUse);
 }
+
+#[test]
+fn virtual_ip_cannot_be_stopped_while_a_client_reaches_another_volume_by_it() {
+    for (copies, too_many) in [(2, "node standby a\nnode standby b"), (3, "node standby b\nnode standby c")] {
+        let mut cluster = Cluster::served_by_a(copies);
+        cluster.edit(|edit, _| plan_address(edit, "data", Some("192.0.2.9/24"))).unwrap();
+        let log = NewVolume { nodes: vec!["c".into(), "d".into()], ..request("log") };
+        cluster.plan(&log, Origin::Blank { size: MIB }).unwrap();
+        cluster.settle("log");
+        assert!(cluster.grant("log", "c"));
+        let shared = NewExport { address: Some("192.0.2.9".into()), ..writer("one") };
+        cluster.edit(|edit, _| export_volume(edit, "log", &shared)).unwrap();
+        let stops = ["resource disable data-clone", "resource disable data-ip", too_many];
+        assert_eq!(stops.map(|command| cluster.accepts_command(command)), [true; 3]);
+
+        let (client, server) = (([192, 0, 2, 1], 40_000).into(), ([192, 0, 2, 9], EXPORT_PORT).into());
+        let record = ExportSession { id: 1, client, server, name: None, is_writer: true };
+        let new = NewSession { fingerprint: "of one".into(), serial: 0, record };
+        cluster.edit(|edit, _| Ok(begin_session("log", edit.volume("log")?, &new, &[]))).unwrap().unwrap();
+        assert_eq!(stops.map(|command| cluster.accepts_command(command)), [false; 3]);
+        for command in ["node standby a", "node standby b", "resource disable log-clone\nresource disable data-clone"] {
+            assert!(cluster.accepts_command(command), "{command}");
+        }
+    }
+}
