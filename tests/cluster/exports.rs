@@ -248,6 +248,7 @@ fn export_has_one_writer_unless_shared(rules: Rules) {
     let mut session = Session::start(&lab, "source", source.qemu_io());
     assert!(session.write(1));
     source.assert_refused("already open for writing from 10.77.0.254");
+    source.assert_refused("try again in a minute");
     assert!(lab.refused(2, &export_line(&lab, "target", "data")).contains("exported to source for writing"));
     assert!(!lab.scratch().join("target").exists(), "a refused command leaves no credentials");
 

@@ -163,7 +163,7 @@ impl ExportLookup for FilteredExports<'_> {
         {
             let (name, host) = (&self.exports.settings.name, other.ip());
             export.refusal = Some(format!(
-                "{name} is already open for writing from {host}; stop that client, or export the volume with --shared"
+                "{name} is already open for writing from {host}; stop that client, or export the volume with --shared for a live migration; if that host has just restarted, try again in a minute"
             ));
         }
         Some(export)
