@@ -393,7 +393,7 @@ pub(super) fn new_mount(
 }
 
 /// Checks a mount point, and removes repeated and trailing slashes.
-fn mount_point(text: &str) -> Result<String, CatalogError> {
+pub(super) fn mount_point(text: &str) -> Result<String, CatalogError> {
     let parts: Vec<&str> = text.split('/').filter(|part| !part.is_empty()).collect();
     let has_bad_part = parts.iter().any(|part| matches!(*part, "." | "..") || part.len() > 255);
     if !text.starts_with('/') || text.len() > 1024 || text.contains(char::is_control) || has_bad_part {

@@ -141,7 +141,10 @@ pub use schedule_settings::{
 pub use schedules::{
     claim_job, claimed_by, finish_job, finish_run, job_name, job_runner, next_job, next_start, snapshot_schedules_of,
 };
-pub use services::{VolumeContents, plan_address, plan_mount, plan_unmount, record_contents};
+pub use services::{
+    VolumeContents, has_changed_services, plan_address, plan_mount, plan_unmount, record_changed_services,
+    record_contents,
+};
 pub use shimai_model::interval::{format_interval, format_time_of_day, parse_interval, parse_time_of_day};
 pub use size::{format_size, parse_size};
 pub use snapshot_groups::{group_members, request_snapshots};

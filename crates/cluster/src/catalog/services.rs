@@ -1,17 +1,21 @@
-//! Adds and removes the mount and the virtual IP of an existing volume.
+//! Adds and removes the mount and the virtual IP of an existing volume, and records later changes of their cluster resources.
 //!
 //! Such a volume may have data. So its Primary first looks at the contents, and creates a file system only if the operator has
 //! asked for one and the volume is blank.
 
+use std::collections::BTreeMap;
+
 use super::change::{check_managed, idle_volume};
-use super::create::{check_address, check_mount_point_is_free, new_mount};
+use super::create::{check_address, check_mount_point_is_free, mount_point, new_mount};
 use super::writers::{WriterKind, admit_writer};
 use super::{
     CatalogError, ContentsCheck, Edit, Failure, Mount, MountState, NewVolume, address_service, mount_service, resources,
 };
+use crate::address::parameters::VipParameters;
 use crate::configuration::dependencies::{Dependencies, ResourceIndex};
-use crate::configuration::tree;
+use crate::configuration::{ServiceKind, tree};
 use crate::scheduler::{effective, volume_users};
+use crate::state::ClusterState;
 use shimai_model::error_kind::ErrorKind;
 
 /// What the Primary has found at the beginning of a volume.
@@ -156,6 +160,62 @@ pub fn plan_address(edit: &mut Edit<'_>, name: &str, address: Option<&str>) -> R
     }
     edit.volume(name)?.vip = address.map(str::to_owned);
     Ok(())
+}
+
+/// A parameter that an operator has changed in the cluster resource of a volume's mount or virtual IP.
+enum ChangedParameter {
+    Directory(String),
+    Address(String),
+}
+
+/// The mount points and addresses in the configuration that differ from the records, each with its volume.
+fn changed_parameters(state: &ClusterState) -> Vec<(&str, ChangedParameter)> {
+    let services = state.configuration().map(|it| tree::all(&it.services)).unwrap_or_default();
+    let kinds: BTreeMap<&str, &ServiceKind> = services.into_iter().map(|it| (it.id.as_str(), &it.kind)).collect();
+    let parameter = |id: String, key: &str| match kinds.get(id.as_str())? {
+        ServiceKind::Primitive(primitive) => primitive.parameters.get(key).cloned(),
+        ServiceKind::Group(_) | ServiceKind::Clone(_) => None,
+    };
+    let mut changed = Vec::new();
+    for (name, volume) in &state.catalog().volumes {
+        if let Some(mount) = &volume.mount
+            && parameter(mount_service(name), "volume").as_ref() == Some(name)
+            && let Some(directory) = parameter(mount_service(name), "directory").and_then(|it| mount_point(&it).ok())
+            && directory != mount.directory
+        {
+            changed.push((name.as_str(), ChangedParameter::Directory(directory)));
+        }
+        if let Some(recorded) = &volume.vip
+            && let Some(address) = parameter(address_service(name), "address")
+            && address != *recorded
+            && VipParameters::parse(&BTreeMap::from([("address".to_owned(), address.clone())])).is_ok()
+        {
+            changed.push((name.as_str(), ChangedParameter::Address(address)));
+        }
+    }
+    changed
+}
+
+/// Whether [`record_changed_services`] has anything to do.
+#[doc(hidden)]
+#[must_use]
+pub fn has_changed_services(state: &ClusterState) -> bool {
+    !changed_parameters(state).is_empty()
+}
+
+/// Copies the mount points and addresses that an operator has changed, for example with `resource update`, to the records of their
+/// volumes. Commands, exports and backups read them there.
+#[doc(hidden)]
+pub fn record_changed_services(edit: &mut Edit<'_>) {
+    let state = edit.state;
+    for (name, parameter) in changed_parameters(state) {
+        let Some(volume) = edit.catalog.volumes.get_mut(name) else { continue };
+        match (parameter, &mut volume.mount) {
+            (ChangedParameter::Directory(directory), Some(mount)) => mount.directory = directory,
+            (ChangedParameter::Directory(_), None) => {}
+            (ChangedParameter::Address(address), _) => volume.vip = Some(address),
+        }
+    }
 }
 
 /// The refusal for a mount or an address that the catalog has and the configuration lacks.

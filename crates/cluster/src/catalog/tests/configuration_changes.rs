@@ -38,6 +38,25 @@ fn mount_or_address_whose_resource_was_deleted_is_not_reported_as_set() {
 }
 
 #[test]
+fn record_gets_the_mount_point_and_address_of_an_updated_resource() {
+    let mut cluster = Cluster::with_copies(2);
+    cluster.edit(|edit, _| plan_address(edit, "data", Some("192.0.2.1/24"))).unwrap();
+    let id = cluster.edit(|edit, _| plan_mount(edit, "data", ("/srv/data", None), false)).unwrap().unwrap();
+    cluster.commit_edit(|edit| record_contents(edit, "data", id, &VolumeContents::Signature("ext4".into())));
+    assert!(!has_changed_services(&cluster.state));
+    cluster.configure("resource update data-mount directory=/srv/new/\nresource update data-ip address=192.0.2.2/24");
+    assert!(has_changed_services(&cluster.state));
+    cluster.commit_edit(record_changed_services);
+    assert!(!has_changed_services(&cluster.state));
+    let volume = &cluster.state.catalog().volumes["data"];
+    assert_eq!(volume.mount.as_ref().unwrap().directory, "/srv/new");
+    assert_eq!(volume.vip.as_deref(), Some("192.0.2.2/24"));
+    cluster.edit(|edit, _| plan_address(edit, "data", None)).unwrap();
+    let services = &cluster.state.configuration().unwrap().services;
+    assert!(services.iter().all(|service| service.id != "data-ip"));
+}
+
+#[test]
 fn constraint_on_a_former_member_blocks_no_change() {
     let mut cluster = Cluster::with_copies(2);
     cluster.configure("constraint location data-clone prefers a=5 c=10\ndomain create near a c");
