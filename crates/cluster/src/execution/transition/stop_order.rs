@@ -1,7 +1,8 @@
 //! The order of stops that the scheduler does not know.
 //!
 //! A deleted resource has lost its constraints and its place in a group, so a plan stops it at the same time as what it
-//! runs on. These stops are ordered here, by the last revision that had the resource.
+//! runs on. These stops are ordered here, by the last revision that had the resource. They also precede the starts of resources
+//! that this revision lacks, because such a resource can be the deleted one under a new name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +19,8 @@ pub(super) fn stop_order(plan: &Plan, state: &ClusterState) -> Vec<(Vec<usize>, 
             stops.entry(&action.service).or_default().push(index);
         }
     }
-    let Some(current) = state.configuration().filter(|_| stops.len() > 1) else { return Vec::new() };
-    let mut pairs = Vec::new();
+    let Some(current) = state.configuration().filter(|_| !stops.is_empty()) else { return Vec::new() };
+    let (mut pairs, mut replacements) = (Vec::new(), Vec::new());
     let mut order = |dependent: &str, needed: &str| {
         let found = stops.get(dependent).zip(stops.get(needed)).filter(|_| dependent != needed);
         pairs.extend(found.map(|(first, then)| (first.clone(), then.clone())));
@@ -47,7 +48,36 @@ pub(super) fn stop_order(plan: &Plan, state: &ClusterState) -> Vec<(Vec<usize>, 
             let needed = dependencies.needed_by(&[id]).into_iter();
             needed.filter(|it| last_defined.contains(id) || last_defined.contains(it)).for_each(|it| order(id, it));
         }
+        let is_new = |id: &str| resources.root(id).is_some() && known.root(id).is_none();
+        let starts = plan.actions.iter().enumerate().filter(|(_, it)| it.task == Task::Start && is_new(&it.service));
+        let starts: Vec<usize> = starts.map(|(index, _)| index).collect();
+        if !starts.is_empty() {
+            let firsts: Vec<usize> = last_defined.iter().filter_map(|id| stops.get(id)).flatten().copied().collect();
+            replacements.push((firsts, starts));
+        }
         deleted.retain(|id| !last_defined.contains(id));
     }
+    pairs.extend(replacements);
     pairs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::Sample;
+
+    #[test]
+    fn renamed_service_starts_after_the_stop_under_its_old_name_and_older_services_do_not_wait() {
+        let mut sample = Sample::new("resource create db Dummy --with data\nresource create mail Dummy");
+        sample.result("db", "a", "start", 0);
+        let earlier = sample.state.revisions[0].clone();
+        sample.run("resource delete db\nresource create renamed Dummy --with data");
+        sample.state.revisions.insert(0, earlier);
+        let plan = sample.plan();
+        assert!(plan.actions.iter().any(|it| it.task == Task::Start && it.service == "mail"));
+        let names = |steps: &[usize]| Vec::from_iter(steps.iter().map(|it| plan.actions[*it].to_string())).join(", ");
+        let pairs = stop_order(&plan, &sample.state);
+        let pairs = Vec::from_iter(pairs.iter().map(|(firsts, thens)| [names(firsts), names(thens)]));
+        assert_eq!(pairs, [["stop db on a", "start renamed on a"]]);
+    }
 }
