@@ -194,7 +194,7 @@ impl FenceDevice {
     }
 
     /// The enabled devices for which `is_banned` is false, and the errors of the invalid ones.
-    pub(super) fn all_except(
+    pub(crate) fn all_except(
         configuration: &Configuration,
         is_banned: impl Fn(&Service) -> bool,
     ) -> (Vec<Self>, Vec<DeviceError>) {

@@ -77,6 +77,7 @@ pub fn configuration(state: &ClusterState) -> Configuration {
     let mut configuration = compiled(&written(state));
     super::volume_definitions::ban_undefined(&mut configuration, state);
     super::bans::add_bans(&mut configuration, state);
+    super::fence_devices::prefer_other_nodes(&mut configuration);
     if is_cluster_stopped(state) {
         super::planned_stop::ban_services(&mut configuration);
     }

@@ -17,6 +17,7 @@ mod colocation;
 pub mod effective;
 mod expand;
 mod explain;
+mod fence_devices;
 mod fencing;
 mod history;
 mod instances;
