@@ -1,9 +1,10 @@
-//! Late addresses, lost carriers and bad optional files are warnings, and need no command when they end.
+//! Late addresses, used ports, lost carriers and bad optional files need no command when they end.
 
 use crate::harness::network::inside;
-use crate::harness::tools::{output, run};
+use crate::harness::tools::{output, run, spawn};
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
+use crate::operations::BackgroundProcess;
 use crate::volume_lab::{NAMES, VolumeLab};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -41,6 +42,43 @@ fn addresses_that_come_after_the_daemon_are_used_one_by_one() {
     for port in [10809, 10900] {
         run(inside(&lab.network.hub, "nbdinfo").arg(format!("nbd://10.78.0.{}:{port}/data", lab.primary("data") + 1)));
     }
+}
+
+/// Holds port 17000 without accepting connections, as the source port of a connection does.
+const PORT_HOLDER: &str = "
+import socket, time
+held = socket.socket()
+held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+while True:
+    try:
+        held.bind(('', 17000))
+        break
+    except OSError:
+        time.sleep(0.1)
+held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
+print('bound', flush=True)
+time.sleep(600)
+";
+
+#[test]
+fn volume_whose_port_another_program_has_is_served_and_replicated() {
+    let mut lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 8M --nodes alpha,bravo");
+    lab.fill("data", 7);
+    lab.kill(1);
+    let log = lab.scratch().join("holder.log");
+    let mut command = inside(&lab.node(1).namespace, "/usr/bin/python3");
+    let _holder = BackgroundProcess(spawn(command.args(["-c", PORT_HOLDER]), &log));
+    until("the port is taken", WAIT_TIMEOUT, || {
+        let text = fs::read_to_string(&log).unwrap_or_default();
+        if text.contains("bound") { Ok(()) } else { Err(text) }
+    });
+    lab.start(1, None);
+    lab.wait_for_output(1, "dstate data", "UpToDate/UpToDate");
+    lab.wait_for_output(2, "status", "Health: OK");
+    lab.kill(0);
+    lab.wait_for_output(1, "role data", "Primary/");
+    assert_eq!(lab.first_byte(1, "data"), 7);
 }
 
 #[test]

@@ -66,7 +66,7 @@ pub(crate) struct PeerLinks {
     listeners: BTreeMap<u64, PeerListener>,
     /// The addresses that each peer may dial.
     listen_addresses: Vec<(usize, SocketAddr)>,
-    /// Whether a configured address may be missing at the start.
+    /// Whether a configured address may be missing, or its port in use, at the start.
     awaits_addresses: bool,
     network: NetworkPaths,
     /// The same by peer, and when to decide next whether a link moves.
@@ -182,14 +182,14 @@ impl PeerLinks {
             pieces: Vec::new(),
         };
         // Wait for the ports, because a killed daemon's ring holds them until its last operation completes.
-        links.apply_addresses(peers, LOCK_TIMEOUT)?;
+        links.apply_addresses(peers, LOCK_TIMEOUT, awaits_addresses)?;
         Ok(links)
     }
 
     /// Sets the addresses and socket options for future connections. If a local address cannot be bound, nothing
     /// changes.
     pub(crate) fn set_addresses(&mut self, peers: &[PeerAddresses]) -> Result<(), SocketError> {
-        self.apply_addresses(peers, Duration::ZERO)
+        self.apply_addresses(peers, Duration::ZERO, false)
     }
 
     /// Sets the connect timeout for each peer.
@@ -197,13 +197,22 @@ impl PeerLinks {
         self.connect_timeouts = timeouts;
     }
 
-    fn apply_addresses(&mut self, peers: &[PeerAddresses], timeout: Duration) -> Result<(), SocketError> {
+    /// With `may_be_in_use`, a port that stays in use is bound later. The replica still dials its peers meanwhile.
+    fn apply_addresses(
+        &mut self,
+        peers: &[PeerAddresses],
+        timeout: Duration,
+        may_be_in_use: bool,
+    ) -> Result<(), SocketError> {
         let mut new: BTreeMap<u64, PeerListener> = BTreeMap::new();
         for peer in peers {
             if self.listeners.values().chain(new.values()).all(|listener| listener.address != peer.mine) {
                 let number = self.take_id();
                 let mut listener = PeerListener::new(peer.mine, peer.stream, number);
-                listener.bind(timeout, self.awaits_addresses)?;
+                match listener.bind(timeout, self.awaits_addresses) {
+                    Err(error) if may_be_in_use && error.is_in_use() => {}
+                    result => result?,
+                }
                 new.insert(number, listener);
             }
         }

@@ -6,7 +6,7 @@
 //!
 //! It listens only while a peer is expected, so a StandAlone resource refuses connections immediately, like a node
 //! whose daemon is not running. The address is bound from the start, so a resource whose address is in use fails to
-//! come up. An address that may arrive later is bound when it is there.
+//! come up. A resource of the cluster comes up anyway, and binds a missing address or a used port when it can.
 //!
 //! Invariant: at most one accept, or one pause after a failed accept, is in flight.
 
