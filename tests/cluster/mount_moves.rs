@@ -37,6 +37,22 @@ fn start_sleeper(cluster: &Machines, side: usize, name: &str, prefix: &str) {
 }
 
 #[test]
+fn move_at_the_limit_of_open_files_waits_and_keeps_cached_files() {
+    find("prlimit");
+    let (cluster, primary) = mounted_volume("--nodes alpha,bravo");
+    let (other, prlimit) = (1 - primary, "prlimit --pid $(pgrep -o -x shimaid)");
+    let limit = cluster.sh(primary, &format!("{prlimit} --nofile --noheadings --output SOFT"));
+    cluster.sh(primary, &format!("echo kept >/srv/data/cached; {prlimit} --nofile=3:"));
+    // The command may wait for the move.
+    let _ = cluster.try_sh(2, &format!("timeout 5 shimai node standby {}", NAMES[primary]));
+    let log = cluster.run_dir(primary).with_file_name("shimaid.log");
+    cluster.wait(primary, &format!("grep 'a mount or disk waits until' {}", log.display()));
+    cluster.sh(primary, &format!("{prlimit} --nofile={}:", limit.trim()));
+    cluster.wait(other, "grep kept /srv/data/cached");
+    cluster.sh(primary, "! findmnt /srv/data");
+}
+
+#[test]
 fn move_keeps_cached_files_releases_other_namespaces_and_ends_only_real_users() {
     ["podman", "busybox"].into_iter().for_each(|program| drop(find(program)));
     let (cluster, primary) = mounted_volume("--nodes alpha,bravo");

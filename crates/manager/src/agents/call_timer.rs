@@ -77,6 +77,12 @@ impl CallTimer {
         self.wait_counting(|| self.completed_requests(device), work).await
     }
 
+    /// Waits for `work` without using up the timeout, while this node may keep the service.
+    pub(super) async fn wait_extended<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut checks = 0_u64..;
+        self.wait_counting(|| checks.next(), work).await
+    }
+
     async fn wait_counting<T>(
         &self,
         mut count: impl FnMut() -> Option<u64>,

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::call_timer::CallTimer;
 use super::growth::GROWABLE;
 use super::helper::{self, Request};
-use super::mount_table::mounts;
+use super::mount_table::{mounts, wait_until_readable};
 use super::script::{plain_environment, run_for_output, run_for_result};
 use super::volume_device::{flush_within, known_users, still_in_use};
 use super::{AgentHost, TENURE, loop_device};
@@ -70,6 +70,11 @@ impl AgentHost {
             Ok(disk) => disk,
             Err(why) => return why,
         };
+        if link.is_symlink()
+            && let Err(why) = wait_until_readable(timer).await
+        {
+            return why;
+        }
         let done = match call.operation.as_str() {
             "start" => match check_link_path(&link) {
                 Ok(()) => disk

@@ -17,7 +17,7 @@ use super::checks::write_marker;
 use super::disk::{VolumeDisk, is_free};
 use super::helper::{self, Reply, Request};
 use super::loop_device::attribute;
-use super::mount_table::{MountEntry, hiding, mounts};
+use super::mount_table::{MountEntry, hiding, mounts, wait_until_readable};
 use super::mount_users::mount_id;
 use super::script::{plain_environment, run_for_result};
 use shimai_cluster::agent::{AgentCall, AgentResult};
@@ -50,6 +50,12 @@ impl AgentHost {
     pub(super) async fn run_mount(&self, call: &AgentCall, timer: &CallTimer) -> AgentResult {
         let parameter = |name: &str| call.parameters.get(name).map(String::as_str).filter(|value| !value.is_empty());
         let marker = self.marker_path(&call.service);
+        // Without the marker nothing is mounted, and waiting would only delay the start on another node.
+        if marker.exists()
+            && let Err(why) = wait_until_readable(timer).await
+        {
+            return why;
+        }
         match (parameter("device"), parameter("volume")) {
             (Some(_), None) => run(call, None, &marker, timer).await,
             (None, Some(volume)) => match self.disk_for(volume, call) {

@@ -2,6 +2,18 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::call_timer::CallTimer;
+use shimai_cluster::agent::AgentResult;
+use shimai_cluster::status::code;
+
+const OWN_TABLE: &str = "/proc/self/mountinfo";
+
+/// The interval between attempts to read the table.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The major and minor number of a device.
 pub(super) type DeviceNumber = (u64, u64);
@@ -30,6 +42,20 @@ pub(super) struct MountEntry {
 /// The daemon's mounts, in the order in which they were made.
 pub(super) fn mounts() -> Vec<MountEntry> {
     mounts_of(Path::new("/proc/self"))
+}
+
+/// Waits while the daemon cannot read its mounts, as at the limit of open files. An agent would otherwise find no mount and
+/// no device, and report a stop that it has not done.
+pub(super) async fn wait_until_readable(timer: &CallTimer) -> Result<(), AgentResult> {
+    let Err(source) = fs::read(OWN_TABLE) else { return Ok(()) };
+    tracing::warn!("a mount or disk waits until {OWN_TABLE} can be read: {source}");
+    let readable = async {
+        while fs::read(OWN_TABLE).is_err() {
+            sleep(RETRY_INTERVAL).await;
+        }
+    };
+    let failure = || AgentResult::because(code::FAILED, format!("cannot read {path}: {source}", path = OWN_TABLE));
+    timer.wait_extended(readable).await.ok_or_else(failure)
 }
 
 /// The mounts of the process with this directory in `/proc`.
