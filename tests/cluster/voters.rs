@@ -3,10 +3,11 @@
 use crate::harness::network::{address, inside};
 use crate::harness::tools::run;
 use crate::harness::wait::until;
-use crate::lab::WAIT_TIMEOUT;
+use crate::lab::{WAIT_TIMEOUT, run_with_input};
 use crate::member_faults::{DistantLink, StateDisk};
 use crate::volume_lab::{ALL_NAMES, VolumeLab};
 use nix::sys::signal::Signal;
+use std::path::Path;
 use std::time::Duration;
 
 fn assert_prints(lab: &VolumeLab, side: usize, line: &str, expected: &str) {
@@ -234,4 +235,32 @@ fn leave_refuses_a_lost_node_with_services_until_it_is_fenced() {
     });
     lab.wait_for_output(0, "why job", "Started on charlie");
     assert!(!lab.ok(0, "cluster leave delta").contains("WARNING"));
+}
+
+#[test]
+fn arbiter_that_cannot_fence_transfers_the_leadership_to_a_node() {
+    let mut lab = VolumeLab::unjoined(3, None);
+    let agents = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tools").display().to_string();
+    // Only the two nodes have the agent.
+    for side in 0..2 {
+        lab.kill(side);
+        lab.nodes[side].environment.push(("SHIMAI_FENCE_AGENTS", agents.clone()));
+        lab.start(side, None);
+    }
+    lab.ok(0, &format!("cluster init lab {}", lab.network.address_options(0)));
+    lab.join(1, &lab.ok(0, "cluster token"));
+    let join = format!("cluster join --arbiter {}", lab.network.address_options(2));
+    run_with_input(lab.node(2), &join.split(' ').collect::<Vec<_>>(), &lab.ok(0, "cluster token"));
+    lab.wait_for_output(2, "status", "Online: [ alpha bravo ]");
+    let dir = lab.scratch().display().to_string();
+    lab.ok(0, &format!("stonith create switch fence_lab switches-power=yes pcmk_host_list=alpha,bravo folder={dir}"));
+    lab.ok(0, "property set stonith-enabled=true");
+    lab.ok(0, "volume create data --size 8M");
+    lab.fill("data", 7);
+    lab.elect(2);
+    lab.wait_for_output(2, "status", "Health: OK");
+    let lost = lab.primary("data");
+    lab.kill(lost);
+    wait_until_served(&lab, 1 - lost, 7);
+    lab.wait_for_output(2, "timeline -1", &format!("Fencing of {} succeeded", ALL_NAMES[lost]));
 }

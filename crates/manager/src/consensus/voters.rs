@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Consensus, Inner, Leadership, ballots};
 use shimai_cluster::state::planned_stop::{ends_quorum, has_shut_down, is_stopping};
-use shimai_cluster::state::{ClusterState, Entry};
+use shimai_cluster::state::{ClusterState, Entry, MemberKind};
 use shimai_cluster::voting::{self, Votes};
 use shimai_io::clock;
 use shimai_io::watched::{WatchReceiver, Watched};
@@ -108,6 +108,27 @@ impl Consensus {
     /// Transfers the leadership before a planned exit, if this member has it.
     pub(crate) async fn resign(&self) {
         self.inner().resign().await;
+    }
+
+    /// Transfers the leadership to a node other than `target`, if this member has it and such a node has the whole log in time.
+    pub(crate) async fn transfer_to_node_other_than(&self, target: &str) {
+        let inner = self.inner();
+        let is_leader = || inner.channels.leadership.current().is_ours();
+        let attempt = async {
+            while is_leader() {
+                let state = inner.state.current();
+                let mut view = inner.voting_view(&state);
+                view.wanted.retain(|name, _| {
+                    let is_node = state.members.get(name).is_some_and(|member| member.kind == MemberKind::Node);
+                    is_node && name != target && view.present.contains(name) && !is_stopping(&state, name)
+                });
+                if let Some((_, node)) = inner.nearest_successor(&state, &view) {
+                    return inner.transfer_leadership(&node).await;
+                }
+                sleep(inner.settings.timing.heartbeat).await;
+            }
+        };
+        let _ = timeout(RESIGN_TIMEOUT, attempt).await;
     }
 
     /// Returns when a learner has taken the vote of this member, which has shut down, or if none can. A leader first transfers

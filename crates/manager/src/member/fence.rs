@@ -18,7 +18,7 @@ use shimai_cluster::fencing::report::FenceReport;
 use shimai_cluster::fencing::steps::FenceAction;
 use shimai_cluster::history;
 use shimai_cluster::report::timeline::{FencingProgress, FencingStage};
-use shimai_cluster::state::{Entry, Incarnation};
+use shimai_cluster::state::{Entry, Incarnation, MemberKind};
 use shimai_cluster::status::code;
 use shimai_io::clock;
 use shimai_io::task::spawn;
@@ -95,6 +95,9 @@ impl MemberTask {
 
     pub(super) fn on_fencing(&mut self, report: FenceReport) {
         self.notify_two_node_of_fencing(&report);
+        if let FenceReport::Failed(failure) = &report {
+            self.leave_fencing_to_a_node(&failure.node);
+        }
         match report {
             FenceReport::Confirmed(confirmation) => {
                 let report = history::Report::Fenced {
@@ -113,6 +116,16 @@ impl MemberTask {
             FenceReport::Void { node, .. } => self.fail_fencing(&node, "fencing is no longer needed".to_owned()),
             FenceReport::Refused { node, refusal } => self.fail_fencing(&node, refusal.to_string()),
             FenceReport::Failed(_) | FenceReport::Lied { .. } => {}
+        }
+    }
+
+    /// Makes an arbiter that has failed to fence `target` for its plan transfer the leadership. An arbiter often lacks the
+    /// agent, the password file or the route, and no monitor tests them there.
+    fn leave_fencing_to_a_node(&self, target: &str) {
+        let is_arbiter = self.state.members.get(&self.node).is_some_and(|member| member.kind == MemberKind::Arbiter);
+        if is_arbiter && self.fenced.contains_key(target) {
+            let (consensus, target) = (self.consensus.clone(), target.to_owned());
+            spawn(async move { consensus.transfer_to_node_other_than(&target).await });
         }
     }
 
