@@ -195,7 +195,24 @@ pub(super) fn group_remove(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -
     // Insert after the group, or at its position if it was removed.
     let index = index_of(draft, &top_level).map_or(before, |index| index + 1);
     draft.configuration.services.splice(index..index, members);
-    Ok(HandlerOutcome::Changed(format!("{} is no longer in a group", leaving.join(", "))))
+    // A group that became empty has lost its constraints, and another hint lists those.
+    let kept = colocations_and_orders(draft, [group.text, &top_level]).join(", ");
+    let leaving = leaving.join(", ");
+    if !kept.is_empty() {
+        draft.hint(format!(
+            "these constraints stay with the group, so {leaving} may now run on another node; add those that it needs with `shimai constraint`: {kept}"
+        ));
+    }
+    Ok(HandlerOutcome::Changed(format!("{leaving} is no longer in a group")))
+}
+
+/// The ids of the colocations and orders that name one of these services.
+fn colocations_and_orders<'a>(draft: &'a Draft, services: [&str; 2]) -> Vec<&'a str> {
+    let configuration = &draft.configuration;
+    let colocations = configuration.colocations.iter().map(|it| (&it.id, [&it.dependent, &it.primary]));
+    let orders = configuration.orders.iter().map(|it| (&it.id, [&it.first, &it.then]));
+    let naming = colocations.chain(orders).filter(|(_, ends)| ends.iter().any(|end| services.contains(&end.as_str())));
+    naming.map(|(id, _)| id.as_str()).collect()
 }
 
 /// Handles the command `resource clone ID [CLONE-ID] [NAME=VALUE]...`.

@@ -295,6 +295,20 @@ fn move_with_infinite_stickiness_bans_the_other_nodes() {
 }
 
 #[test]
+fn group_remove_names_the_constraints_that_the_member_loses() {
+    let group =
+        "resource create files Dummy\nresource create one Dummy --group web\nresource create two Dummy --group web";
+    for (constraint, count) in [("", 0), ("constraint colocation add web with files id=near", 1)] {
+        let before = load(&Configuration::default(), &format!("{group}\n{constraint}")).unwrap().configuration;
+        let hints = edit(&before, &split_arguments("resource group remove web one")).unwrap().hints;
+        assert_eq!(hints.len(), count, "{hints:?}");
+        assert!(
+            hints.iter().all(|hint| hint.contains("so one may now run on another node") && hint.ends_with(": near"))
+        );
+    }
+}
+
+#[test]
 fn ban_hints_that_it_lasts_until_clear() {
     let change = edit(&sample(), &split_arguments("resource ban web a")).unwrap();
     assert_eq!(change.hints, ["the constraint cli-ban-web-on-a stays until `shimai resource clear web`"]);
