@@ -2,14 +2,17 @@
 
 use crate::copy_lab::{CopyLab, THREE_COPIES};
 use crate::crash_rig::disk::{Disk, Health};
+use crate::doc_cluster::{commands, section};
 use crate::harness::Node;
 use crate::harness::disks::write_at;
 use crate::harness::nbd::Nbd;
+use crate::harness::tools::{find, run};
 use crate::harness::wait::until;
 use crate::lab::{Lab, WAIT_TIMEOUT};
 use crate::volume_lab::VolumeLab;
 use crate::writer::{Connector, Writer};
 use shimai::model::state::{ConnectionState, DiskState};
+use std::process::Command;
 
 /// Each fault, and the reason that `why` gives for it. A crashed Primary writes its metadata when it attaches the disk.
 const FAULTS: [(Health, &str); 2] = [(Health::Full, "No space left on device"), (Health::Dead, "Input/output error")];
@@ -190,6 +193,14 @@ fn only_copy_without_metadata_gets_advice_that_needs_no_other_copy() {
     lab.start(1, None);
     lab.wait_for_output(0, "why data", "copy its raw data to a new volume, or clone a snapshot");
     lab.wait_for_members();
-    lab.ok(0, "volume clone data@one rescued --copies 1 --nodes bravo");
+    lab.ok(0, "volume clone data@one clone --copies 1 --nodes bravo");
+    assert_eq!(lab.size_and_fill("clone").1, 7);
+
+    let page = section(include_str!("../../docs/reference/recovery.md"), "Damaged metadata");
+    let [create, copy] = <[String; 2]>::try_from(commands(&page.replace("10G", "4M"))).unwrap();
+    lab.ok(1, create.strip_prefix("shimai ").unwrap());
+    let copy = copy.replace("/var/lib/shimai/pools/default/data-ID.img", disk.to_str().unwrap());
+    find("nbdcopy");
+    run(Command::new("sh").args(["-c", &copy.replace("/run/shimai", lab.node(1).run_dir().to_str().unwrap())]));
     assert_eq!(lab.size_and_fill("rescued").1, 7);
 }

@@ -109,6 +109,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/reference/backups.md", 1),
     ("docs/reference/commands.md", 2),
     ("docs/reference/nbd.md", 2),
+    ("docs/reference/recovery.md", 1),
     ("docs/tutorial.ja.md", 7),
     ("docs/tutorial.md", 7),
 ];
