@@ -473,6 +473,13 @@ impl Manager {
             )));
         };
         let running = self.running_on(node);
+        let is_unfenced = !running.is_empty() && self.awaits_fencing(node);
+        if is_unfenced && !is_forced {
+            let running = running.join(", ");
+            return Err(AdminError::Unfit(format!(
+                "{node} is not fenced yet, and may still run {running}; if it is off, first run `shimai stonith confirm {node}`"
+            )));
+        }
         let is_in_use = !running.is_empty() && has_recent_contact(clock::now(), member);
         if is_in_use && !is_forced {
             let why = format!(
@@ -480,13 +487,6 @@ impl Manager {
                 running.join(", ")
             );
             return Err(AdminError::Unfit(why));
-        }
-        let is_unfenced = !running.is_empty() && self.awaits_fencing(node);
-        if is_unfenced && !is_forced {
-            let running = running.join(", ");
-            return Err(AdminError::Unfit(format!(
-                "{node} is not fenced yet, and may still run {running}; if it is off, first run `shimai stonith confirm {node}`"
-            )));
         }
         self.consensus.dismiss(node).await??;
         let is_pending = tokio::time::timeout(LEAVE_TIMEOUT, self.consensus.wait_for_dismissal(node)).await.is_err();
