@@ -4,17 +4,22 @@
 
 use std::collections::BTreeSet;
 
-use super::ConfigurationChange;
+use super::{ADDRESS_AGENTS, ConfigurationChange};
+use crate::configuration::dependencies::{Dependencies, ResourceIndex};
 use crate::configuration::option_value::OptionValue;
-use crate::configuration::{Configuration, Node, domain};
+use crate::configuration::{Configuration, Node, ServiceKind, domain, tree};
 use crate::scheduler::effective;
-use crate::scheduler::volume_users::{self, ImpliedConstraints};
+use crate::scheduler::volume_users::{self, ImpliedConstraints, VolumeUse};
 
 /// Why a change is refused.
 #[derive(Debug, thiserror::Error)]
 enum UnsafeChange {
     #[error("cannot remove the volume {resource}: it is in use by {user}; run `shimai resource delete {users}` first")]
     VolumeInUse { resource: String, user: String, users: String },
+    #[error(
+        "cannot remove {storage} while {user} depends on it, because {user} would then run without the volume {resource}; delete {user} too, or first take it out of their group or remove the constraints that `shimai constraint ref {storage}` lists"
+    )]
+    StorageInUse { storage: String, user: String, resource: String },
     #[error(
         "{user} uses the volume {resource} and must start after {provider}, but order constraints start it first; see `shimai constraint list`"
     )]
@@ -41,6 +46,7 @@ fn check(before: &Configuration, change: &mut ConfigurationChange) -> Result<(),
     refuse_terminate(before, after)?;
     refuse_second_provider(before, after)?;
     let (uses, known_uses) = (volume_users::uses(after), volume_users::uses(before));
+    refuse_removed_storage((before, &known_uses), (after, &uses))?;
     if uses.is_empty() {
         return Ok(());
     }
@@ -73,6 +79,61 @@ fn check(before: &Configuration, change: &mut ConfigurationChange) -> Result<(),
     }
     change.hints.extend(hints);
     Ok(())
+}
+
+/// Refuses to remove a volume's `mount` or `disk` from under a service that stays. The service would lose its constraints, start
+/// again on any node, and write to that node's own disk.
+fn refuse_removed_storage(
+    (before, known_uses): (&Configuration, &BTreeSet<VolumeUse>),
+    (after, uses): (&Configuration, &BTreeSet<VolumeUse>),
+) -> Result<(), UnsafeChange> {
+    let is_removed = |it: &&VolumeUse| {
+        tree::find(&after.services, &it.user).is_none()
+            && agent_of(before, &it.user).is_some_and(volume_users::is_mount_or_disk)
+    };
+    for removed in known_uses.difference(uses).filter(is_removed) {
+        let successors = uses.iter().filter(|it| it.resource == removed.resource).map(|it| it.user.as_str());
+        let served = dependents(after, &Vec::from_iter(successors));
+        let providers = volume_users::providers(after);
+        // Addresses write no files, and other storage follows its own volume.
+        let may_write = |id: &str| {
+            let is_address = |agent: &str| agent.rsplit(':').next().is_some_and(|it| ADDRESS_AGENTS.contains(&it));
+            agent_of(after, id).is_some_and(|agent| !is_address(agent) && !volume_users::is_mount_or_disk(agent))
+                && providers.values().all(|provider| *provider != id)
+        };
+        let users = dependents(before, &[removed.user.as_str()]);
+        if let Some(user) = users.into_iter().find(|id| may_write(id) && !served.contains(id)) {
+            let (storage, resource) = (removed.user.clone(), removed.resource.clone());
+            return Err(UnsafeChange::StorageInUse { storage, user, resource });
+        }
+    }
+    Ok(())
+}
+
+fn agent_of<'a>(configuration: &'a Configuration, id: &str) -> Option<&'a str> {
+    match &tree::find(&configuration.services, id)?.kind {
+        ServiceKind::Primitive(primitive) => Some(primitive.agent.as_str()),
+        ServiceKind::Group(_) | ServiceKind::Clone(_) => None,
+    }
+}
+
+/// The primitives that start after one of `needed`, or must run on its node.
+fn dependents(configuration: &Configuration, needed: &[&str]) -> BTreeSet<String> {
+    let compiled = domain::compile(configuration);
+    let index = ResourceIndex::of(&compiled);
+    let (orders, colocations) =
+        (Dependencies::of_orders(&compiled, &index), Dependencies::of_colocations(&compiled, &index));
+    let mut found = BTreeSet::new();
+    for root in &compiled.services {
+        let leaders = colocations.needed_by(&[root.id.as_str()]);
+        let is_colocated = leaders.into_iter().flat_map(|it| index.primitives(it)).any(|it| needed.contains(&it));
+        for id in index.primitives(&root.id) {
+            if is_colocated || orders.needed_by(&[id]).iter().any(|it| needed.contains(it)) {
+                found.insert(id.to_owned());
+            }
+        }
+    }
+    found
 }
 
 /// As a permanent attribute, `terminate` would get the node fenced again after each start.
@@ -133,6 +194,28 @@ mod tests {
             assert!(found.contains(expected) && found.starts_with("refused") == is_refused, "{text}: {found}");
         }
         assert!(reviewed(&before, replace(&before, MOUNT_COMMAND).unwrap()).contains("in use by files"));
+    }
+
+    #[test]
+    fn mount_is_not_removed_from_under_a_service_that_depends_on_it() {
+        const WITH: &str = "resource create db Dummy --with files";
+        const RENAME: &str = "resource delete files\nresource create store mount volume=data directory=/srv\n\
+                              constraint order store then db";
+        for (services, text, is_refused) in [
+            (WITH, "resource delete files", true),
+            (WITH, "resource delete files db", false),
+            (WITH, RENAME, false),
+            ("resource create db Dummy\nconstraint colocation add db with files", "resource delete files", true),
+            ("resource create db Dummy\nresource group add g files db", "resource delete files", true),
+            ("resource create db Dummy\nresource group add g db files", "resource delete files", false),
+            ("resource create ip vip address=192.0.2.1 --with files", "resource delete files", false),
+        ] {
+            let commands = format!("resource create data volume promotable\n{MOUNT_COMMAND}\n{services}");
+            let before = effective::written(&state(&commands));
+            let found = reviewed(&before, load(&before, text).unwrap());
+            assert_eq!(found.starts_with("refused: cannot remove files while db"), is_refused, "{services}: {found}");
+            assert_eq!(found.starts_with("refused"), is_refused, "{services}: {found}");
+        }
     }
 
     #[test]
