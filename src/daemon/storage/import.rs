@@ -8,6 +8,7 @@ use shimai_api::{ErrorKind, build};
 use shimai_cluster::catalog::{
     Catalog, CatalogError, DEFAULT_POOL, Disk, DiskId, DiskRole, Import, Volume, is_former_copy,
 };
+use shimai_cluster::state::ClusterState;
 use shimai_engine::offline::{MetadataLocation, check_resize, read_found_metadata, reset_for_import};
 use shimai_metadata::layout::Placement;
 use shimai_pool_disks::{Condition, FoundDisk, condition};
@@ -28,15 +29,18 @@ struct UnusedDisks {
 /// Finds what a request asks for. The result lacks the generation, which [`prepare`] returns.
 pub(crate) fn find(
     node: &Node,
-    catalog: &Catalog,
+    state: &ClusterState,
     request: &ImportVolume,
 ) -> Result<(Import, Condition), CatalogError> {
+    let catalog = state.catalog();
     let UnusedDisks { found, records } = scan(node, catalog, request)?;
     let mut chosen = choose(&found, node.name(), request)?.clone();
     let disk = records[&chosen.id].clone();
     open(node, catalog, &disk, &mut chosen)?;
     // The description of a former copy is not updated when the volume continues without it.
-    let best = if is_former_copy(catalog, disk.id) { Condition::Behind } else { Condition::InSync };
+    let is_behind = is_former_copy(catalog, disk.id)
+        || chosen.description.as_ref().is_some_and(|it| it.is_behind_deleted_volume(state));
+    let best = if is_behind { Condition::Behind } else { Condition::InSync };
     let condition = condition(&chosen, &found).min(best);
     let (mut settings, copies) = match chosen.role() {
         Some(DiskRole::Copy { settings, copies, .. }) => (Volume::clone(settings), *copies),

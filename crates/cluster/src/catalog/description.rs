@@ -65,6 +65,19 @@ impl DiskDescription {
         self.format == FORMAT
     }
 
+    /// Whether the cluster has served the volume without this disk, and has deleted the volume since. A node that was off keeps
+    /// its old description, but the grant record of a volume whose disks were kept still has the last in-sync set.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_behind_deleted_volume(&self, state: &ClusterState) -> bool {
+        self.cluster == state.name
+            && !state.catalog().volumes.contains_key(&self.volume)
+            && state
+                .grants
+                .record(&self.volume)
+                .is_some_and(|record| !record.counted.is_empty() && !record.counted.contains_key(&self.node))
+    }
+
     /// Whether both state the same facts. The grant record changes too often to store each of its versions.
     #[must_use]
     pub fn has_same_facts(&self, other: &Self) -> bool {

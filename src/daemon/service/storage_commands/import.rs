@@ -70,7 +70,7 @@ impl Run<'_> {
 
     async fn find_disks(&self, request: &ImportVolume) -> Result<(Import, Condition), CatalogError> {
         let (node, state, request) = (Arc::clone(&self.context.node), Arc::clone(&self.waiter.before), request.clone());
-        let search = spawn_blocking(move || import::find(&node, state.catalog(), &request));
+        let search = spawn_blocking(move || import::find(&node, &state, &request));
         let hung =
             |_| CatalogError::of(ErrorKind::Unavailable, "a pool does not respond; name the disk's pool with --pool");
         tokio::time::timeout(SCAN_TIMEOUT, search).await.map_err(hung)?.map_err(|_| RequestError::Interrupted)?

@@ -53,6 +53,20 @@ fn secondary_under_protocol_a_is_behind_and_its_description_has_no_secret() {
 }
 
 #[test]
+fn kept_disk_that_missed_writes_before_the_delete_is_behind() {
+    let mut cluster = Cluster::with_volume(NewVolume::default());
+    assert!(cluster.grant("data", "a"));
+    let descriptions = ["a", "b"].map(|node| disk_descriptions(&cluster.state, node).remove(0));
+    cluster.lose("b");
+    cluster.drop_copy("b");
+    cluster.as_holder("data", |claim| GrantEntry::Release { claim, is_unfit: false });
+    cluster.edit(|edit, _| plan_delete(edit, "data", true)).unwrap();
+    cluster.settle("data");
+    assert!(cluster.state.catalog().volumes.is_empty());
+    assert_eq!(descriptions.map(|it| it.is_behind_deleted_volume(&cluster.state)), [false, true]);
+}
+
+#[test]
 fn history_changes_with_a_rebuild_and_a_force_but_not_with_a_rollback() {
     let mut cluster = Cluster::with_volume(NewVolume::default()).at_safety_level();
     cluster.add_snapshot("data", "s", &["a", "b"]);
