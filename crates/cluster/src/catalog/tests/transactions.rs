@@ -88,6 +88,9 @@ fn configuration_change_cannot_remove_the_resource_of_a_volume() {
         ("resource disable data", true),
         ("resource delete data", false),
         ("resource delete data-clone", false),
+        ("resource unclone data-clone", false),
+        ("resource meta data-clone promotable=false", false),
+        ("resource unclone data-clone\nresource promotable data", true),
         ("resource update data resource=other", false),
         ("resource update data peer-kind=kernel", false),
     ] {
