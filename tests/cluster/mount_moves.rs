@@ -201,6 +201,18 @@ fn ext4_that_is_marked_as_damaged_is_repaired_or_stays_unmounted() {
 }
 
 #[test]
+fn mount_with_another_file_system_type_names_the_update() {
+    let (cluster, _) = mounted_volume("--nodes alpha,bravo");
+    cluster.sh(2, "shimai resource disable data-mount --wait; shimai resource update data-mount fstype=xfs");
+    let refusal = cluster.try_sh(2, "shimai resource enable data-mount --wait").unwrap_err();
+    let advice = "shimai resource update data-mount fstype=ext4 options=";
+    assert!(refusal.contains(advice), "{refusal}");
+    cluster.sh(2, advice);
+    cluster.sh(2, "shimai resource cleanup data-mount; shimai resource enable data-mount --wait");
+    cluster.mounted();
+}
+
+#[test]
 fn mount_monitor_snapshot_and_move_need_no_program_for_their_io() {
     let cluster = Machines::new();
     for side in 0..2 {

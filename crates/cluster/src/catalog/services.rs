@@ -166,9 +166,10 @@ pub fn plan_address(edit: &mut Edit<'_>, name: &str, address: Option<&str>) -> R
 enum ChangedParameter {
     Directory(String),
     Address(String),
+    FileSystem { fs: String, options: Option<String> },
 }
 
-/// The mount points and addresses in the configuration that differ from the records, each with its volume.
+/// The mount points, file system types and addresses in the configuration that differ from the records, each with its volume.
 fn changed_parameters(state: &ClusterState) -> Vec<(&str, ChangedParameter)> {
     let services = state.configuration().map(|it| tree::all(&it.services)).unwrap_or_default();
     let kinds: BTreeMap<&str, &ServiceKind> = services.into_iter().map(|it| (it.id.as_str(), &it.kind)).collect();
@@ -184,6 +185,15 @@ fn changed_parameters(state: &ClusterState) -> Vec<(&str, ChangedParameter)> {
             && directory != mount.directory
         {
             changed.push((name.as_str(), ChangedParameter::Directory(directory)));
+        }
+        if let Some(mount) = &volume.mount
+            && parameter(mount_service(name), "volume").as_ref() == Some(name)
+            && let Some(fs) = parameter(mount_service(name), "fstype")
+            && fs != mount.fs
+            && matches!(fs.as_str(), "ext4" | "xfs")
+        {
+            let options = parameter(mount_service(name), "options");
+            changed.push((name.as_str(), ChangedParameter::FileSystem { fs, options }));
         }
         if let Some(recorded) = &volume.vip
             && let Some(address) = parameter(address_service(name), "address")
@@ -203,8 +213,8 @@ pub fn has_changed_services(state: &ClusterState) -> bool {
     !changed_parameters(state).is_empty()
 }
 
-/// Copies the mount points and addresses that an operator has changed, for example with `resource update`, to the records of their
-/// volumes. Commands, exports and backups read them there.
+/// Copies the mount points, file system types and addresses that an operator has changed, for example with `resource update`, to the
+/// records of their volumes. Commands, exports and backups read them there.
 #[doc(hidden)]
 pub fn record_changed_services(edit: &mut Edit<'_>) {
     let state = edit.state;
@@ -212,7 +222,8 @@ pub fn record_changed_services(edit: &mut Edit<'_>) {
         let Some(volume) = edit.catalog.volumes.get_mut(name) else { continue };
         match (parameter, &mut volume.mount) {
             (ChangedParameter::Directory(directory), Some(mount)) => mount.directory = directory,
-            (ChangedParameter::Directory(_), None) => {}
+            (ChangedParameter::FileSystem { fs, options }, Some(mount)) => (mount.fs, mount.options) = (fs, options),
+            (ChangedParameter::Directory(_) | ChangedParameter::FileSystem { .. }, None) => {}
             (ChangedParameter::Address(address), _) => volume.vip = Some(address),
         }
     }

@@ -20,7 +20,9 @@ use super::loop_device::attribute;
 use super::mount_table::{MountEntry, hiding, mounts, wait_until_readable};
 use super::mount_users::mount_id;
 use super::script::{plain_environment, run_for_result};
+use super::volume_device::device_contents;
 use shimai_cluster::agent::{AgentCall, AgentResult};
+use shimai_cluster::catalog::VolumeContents;
 use shimai_cluster::status::code;
 
 /// The monitor depth from which the probe also writes, as in `ocf:heartbeat:Filesystem`.
@@ -110,7 +112,7 @@ async fn run(call: &AgentCall, disk: Option<&VolumeDisk>, marker: &Path, timer: 
     let directory = fs::canonicalize(directory).unwrap_or_else(|_| directory.trim_end_matches('/').into());
     let wanted = MountParameters { device: &device, directory, kind, options, may_mkfs, owner, marker, disk, timer };
     match call.operation.as_str() {
-        "start" => wanted.start().await,
+        "start" => wanted.start(&call.service).await,
         "monitor" if wanted.is_foreign() => AgentResult::of(code::NOT_RUNNING),
         "stop" => wanted.stop(call.timeout).await,
         "monitor" => wanted.monitor(call).await,
@@ -119,7 +121,7 @@ async fn run(call: &AgentCall, disk: Option<&VolumeDisk>, marker: &Path, timer: 
 }
 
 impl MountParameters<'_> {
-    async fn start(&self) -> AgentResult {
+    async fn start(&self, service: &str) -> AgentResult {
         match self.current_mount() {
             Some(mounted) if self.is_ours(&mounted) => {
                 return self.hidden_error().unwrap_or_else(|| AgentResult::of(code::OK));
@@ -135,7 +137,11 @@ impl MountParameters<'_> {
         }
         let mounted = async {
             let is_new = self.prepare().await?;
-            self.mount().await.map(|()| is_new)
+            match self.mount().await {
+                Ok(()) => Ok(is_new),
+                Err(why) if why.code.is_some() => Err(self.other_type_error(service).await.unwrap_or(why)),
+                Err(why) => Err(why),
+            }
         };
         match (mounted.await, self.owner) {
             (Ok(true), Some(owner)) => {
@@ -158,6 +164,26 @@ impl MountParameters<'_> {
             Some(_) => Err(AgentResult::because(code::FAILED, done.reason)),
             None => Err(done),
         }
+    }
+
+    /// The failure for a volume that has another file system than `fstype`, for example after a rollback. The message of `mount`
+    /// does not distinguish that from damage.
+    async fn other_type_error(&self, service: &str) -> Option<AgentResult> {
+        let (volume, kind) = (&self.disk?.resource, self.kind?);
+        let Ok(VolumeContents::Signature(found)) = device_contents(Path::new(self.device), self.timer.left()).await
+        else {
+            return None;
+        };
+        if !matches!((kind, found.as_str()), ("ext4", "xfs") | ("xfs", "ext4")) {
+            return None;
+        }
+        // Only XFS has `nouuid`, which it needs beside a clone.
+        let kept = self.options().filter(|it| !it.is_empty() && *it != "nouuid");
+        let options = Vec::from_iter(kept.chain((found == "xfs").then_some("nouuid"))).join(",");
+        let text = format!(
+            "{volume} contains {found}, and not {kind}; run `shimai resource update {service} fstype={found} options={options}`"
+        );
+        Some(AgentResult::because(code::FAILED, text))
     }
 
     /// Creates a file system if `mkfs` is set and the device is blank, and repairs a volume's ext4 that is marked as

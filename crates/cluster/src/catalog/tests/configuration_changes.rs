@@ -57,6 +57,18 @@ fn record_gets_the_mount_point_and_address_of_an_updated_resource() {
 }
 
 #[test]
+fn record_gets_the_file_system_type_of_an_updated_resource() {
+    let mut cluster = Cluster::with_copies(2);
+    let id = cluster.edit(|edit, _| plan_mount(edit, "data", ("/srv/data", None), false)).unwrap().unwrap();
+    cluster.commit_edit(|edit| record_contents(edit, "data", id, &VolumeContents::Signature("xfs".into())));
+    assert!(!has_changed_services(&cluster.state));
+    cluster.configure("resource update data-mount fstype=ext4 options=");
+    cluster.commit_edit(record_changed_services);
+    let mount = cluster.volume("data").mount.as_ref().unwrap();
+    assert_eq!((mount.fs.as_str(), mount.options.as_deref()), ("ext4", None));
+}
+
+#[test]
 fn constraint_on_a_former_member_blocks_no_change() {
     let mut cluster = Cluster::with_copies(2);
     cluster.configure("constraint location data-clone prefers a=5 c=10\ndomain create near a c");
