@@ -62,6 +62,17 @@ fn bad_input_is_refused_with_the_cause_and_leaves_nothing(rules: Rules) {
 }
 
 #[test]
+fn config_rollback_does_not_bring_back_the_resource_of_a_deleted_volume() {
+    let lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 8M --nodes alpha,bravo");
+    let history = lab.ok(0, "config history");
+    let revision = history.lines().filter_map(|line| line.split_whitespace().next()?.parse::<u64>().ok()).max();
+    lab.ok(0, "volume delete data --yes");
+    let line = format!("config rollback {}", revision.expect("the create has a revision"));
+    assert!(lab.refused(0, &line).contains("needs a volume that was deleted"));
+}
+
+#[test]
 fn why_names_the_lost_quorum_of_a_volume_without_other_problems() {
     let mut lab = VolumeLab::new();
     lab.ok(0, "volume create data --size 8M --copies 1 --nodes alpha");

@@ -197,8 +197,8 @@ impl Manager {
                 if !is_rollback {
                     refuse_node_changes(&written, &change.configuration, |node| state.members.contains_key(node))?;
                 }
-                let is_forced = is_rollback || arguments.iter().any(|it| it == "--force");
-                self.check_volumes(&written, &mut change, is_forced).await?;
+                let is_forced = arguments.iter().any(|it| it == "--force");
+                self.check_volumes(&written, &mut change, is_forced, is_rollback).await?;
                 let is_same = state.revision() > 0 && commands::is_same_configuration(&written, &change.configuration);
                 let is_changed = !is_same || !change.reports.is_empty();
                 self.check_change(state.revision(), &change)?;

@@ -42,6 +42,7 @@ impl Manager {
         before: &Configuration,
         change: &mut ConfigurationChange,
         is_forced: bool,
+        is_rollback: bool,
     ) -> Result<(), AdminError> {
         let mut replies: BTreeMap<String, VolumeDefinitions> = BTreeMap::new();
         for reference in new_references(before, &change.configuration) {
@@ -56,6 +57,11 @@ impl Manager {
             match reference.check(before, &replies[&reference.resource]) {
                 Ok(warnings) => change.hints.extend(warnings),
                 Err(why) if is_forced || change.forced.contains(&reference.service) => change.hints.push(why),
+                Err(why) if is_rollback => {
+                    return Err(AdminError::Unfit(format!(
+                        "{why}; this revision needs a volume that was deleted or is no longer defined, so create that volume first, or see `shimai config diff` and undo the other changes one by one"
+                    )));
+                }
                 Err(why) => {
                     return Err(AdminError::Unfit(format!(
                         "{why}; create or restore the volume first, correct the name or the .res files, or add --force"
