@@ -83,6 +83,9 @@ fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report:
     backup_dir.store.warnings().into_iter().map(Output::Summary).for_each(report);
     let volumes = status.volumes.iter().map(|it| it.number).collect();
     let may_delete = &|| confirm_keep(daemon, job, report);
+    let register = &|CheckpointId(checkpoint): CheckpointId| {
+        identity.registered_backup.is_some() && daemon.step(&job.resource, &Step::Register { checkpoint }).is_ok()
+    };
     let to = Destination {
         directory: &backup_dir,
         identity: &identity,
@@ -90,6 +93,7 @@ fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report:
         recipients,
         keep: job.keep,
         may_delete,
+        register,
         report,
     };
     let run = Run { daemon, report, job, open, status, to };

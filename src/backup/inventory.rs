@@ -41,6 +41,7 @@ pub(super) struct ListedBackup {
     /// Whether an incremental backup of its chain shares its number with a full one, whose writer may be deleting the chain.
     pub(super) is_overtaken: bool,
     history: Option<String>,
+    is_registered: bool,
 }
 
 /// The backups of one directory. A finished one that is neither readable nor unread is damaged.
@@ -83,15 +84,16 @@ impl Inventory {
             return Ok(Some(known.clone()));
         }
         let Some(Header { label, origin, description, .. }) = backup_dir.any_header(id)? else { return Ok(None) };
-        let history = description.and_then(|it| it.history);
-        let entry = IndexEntry { fingerprint: self.contents.fingerprint(id), label, origin, history };
+        let (history, is_registered) = description.map_or((None, false), |it| (it.history, it.is_registered));
+        let entry = IndexEntry { fingerprint: self.contents.fingerprint(id), label, origin, history, is_registered };
         if backup_dir.is_bucket() && unless_damaged(backup_dir.headers(id))?.is_some() {
             self.index.insert(id, entry.clone());
         }
         Ok(Some(entry))
     }
 
-    fn push(&mut self, id: BackupId, IndexEntry { label, origin, history, .. }: IndexEntry, has_full: bool) {
+    fn push(&mut self, id: BackupId, entry: IndexEntry, has_full: bool) {
+        let IndexEntry { label, origin, history, is_registered, .. } = entry;
         let mut near = self.readable.iter().rev().take_while(|it| it.id.number + 1 >= id.number);
         let parent = near.find(|it| it.id.number < id.number && label.parent == Some(it.label.checkpoint));
         let (series, is_full) = (parent.map_or(label.checkpoint, |it| it.origin.series), label.parent.is_none());
@@ -103,6 +105,7 @@ impl Inventory {
             has_checked_chain: self.index.contains_key(&id) && parent.map_or(is_full, |it| it.has_checked_chain),
             is_overtaken: !is_full && has_full || parent.is_some_and(|it| it.is_overtaken),
             history,
+            is_registered,
         });
     }
 
@@ -142,17 +145,20 @@ impl Inventory {
         self.split_by_history(identity, checkpoints, current.as_deref())
     }
 
-    /// The history of a resource's next backup. It is a new one if neither the cluster log nor this node knows the last backup.
+    /// The history of a resource's next backup. It is a new one if the cluster log lacks a checkpoint that a backup has registered there.
     ///
     /// The members were then reverted to an earlier state, or are clones of those that wrote it. Their log cannot record that, so the
-    /// later backups take the history from this one.
+    /// later backups take the history from this one. An unregistered backup proves nothing, because its writer may have had no quorum.
     pub(super) fn next_history(&self, identity: &DataIdentity, checkpoints: &[CheckpointId]) -> Option<String> {
         let of_cluster = identity.description.history.as_deref()?;
         let Some(last) = self.last_of_cluster_history(identity, checkpoints) else {
             return Some(of_cluster.to_owned());
         };
-        let checkpoint = last.label.checkpoint;
-        let is_known = identity.recorded_backup.is_none_or(|recorded| recorded >= checkpoint)
+        let own = self.of_resource(identity, checkpoints);
+        let registered = own.iter().filter(|it| it.is_registered && it.history == last.history);
+        let Some(checkpoint) = registered.map(|it| it.label.checkpoint).max() else { return last.history };
+        // The identity may be older than that backup.
+        let is_known = identity.registered_backup.is_none_or(|highest| highest >= checkpoint)
             || checkpoints.contains(&CheckpointId(checkpoint))
             || identity.snapshots.values().any(|it| *it == checkpoint);
         if is_known { last.history } else { Some(format!("{of_cluster}{REVERT_SEPARATOR}{checkpoint:x}")) }

@@ -28,6 +28,7 @@ pub(super) struct IndexEntry {
     pub(super) label: ImageLabel,
     pub(super) origin: Option<Origin>,
     pub(super) history: Option<String>,
+    pub(super) is_registered: bool,
 }
 
 /// The backups of which all headers were found right.
@@ -38,6 +39,8 @@ pub(super) type Index = BTreeMap<BackupId, IndexEntry>;
 struct Group {
     origin: Option<Origin>,
     history: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_registered: bool,
     bytes: u64,
     volumes: u64,
     /// The name, the fingerprint, the checkpoint and its parent.
@@ -46,12 +49,13 @@ struct Group {
 
 pub(super) fn encode(headers: &BTreeMap<u16, Header>, index: &Index) -> Vec<u8> {
     let entries = Vec::from_iter(index.iter().skip(index.len().saturating_sub(INDEX_ENTRIES_MAX)));
-    let shared = |it: &IndexEntry| (it.origin.clone(), it.history.clone(), it.label.bytes, it.label.volumes);
+    let shared =
+        |it: &IndexEntry| (it.origin.clone(), it.history.clone(), it.is_registered, it.label.bytes, it.label.volumes);
     let groups = entries.chunk_by(|one, next| shared(one.1) == shared(next.1)).map(|group| {
-        let (origin, history, bytes, volumes) = shared(group[0].1);
+        let (origin, history, is_registered, bytes, volumes) = shared(group[0].1);
         let backups =
             group.iter().map(|(id, it)| (id.to_string(), it.fingerprint, it.label.checkpoint, it.label.parent));
-        Group { origin, history, bytes, volumes, backups: backups.collect() }
+        Group { origin, history, is_registered, bytes, volumes, backups: backups.collect() }
     });
     (encode_line(headers) + &encode_line(&Vec::from_iter(groups))).into_bytes()
 }
@@ -67,10 +71,11 @@ pub(super) fn read_headers(file: &mut dyn Read) -> io::Result<BTreeMap<u16, Head
 
 pub(super) fn read_index(file: &mut dyn Read) -> io::Result<Index> {
     let mut index = Index::new();
-    for Group { origin, history, bytes, volumes, backups } in read_line::<Vec<Group>>(file, 1)? {
+    for Group { origin, history, is_registered, bytes, volumes, backups } in read_line::<Vec<Group>>(file, 1)? {
         for (name, fingerprint, checkpoint, parent) in backups {
             let label = ImageLabel { bytes, checkpoint, parent, volumes };
-            let entry = IndexEntry { fingerprint, label, origin: origin.clone(), history: history.clone() };
+            let entry =
+                IndexEntry { fingerprint, label, origin: origin.clone(), history: history.clone(), is_registered };
             index.insert(BackupId::parse(&name).ok_or(ErrorKind::InvalidData)?, entry);
         }
     }
@@ -105,8 +110,10 @@ mod tests {
     #[test]
     fn wrong_bit_is_damage_and_a_later_version_is_not() {
         let label = ImageLabel { bytes: 512, checkpoint: 2, parent: Some(1), volumes: 1 };
-        let index =
-            Index::from([(BackupId::untagged(2), IndexEntry { fingerprint: 7, label, origin: None, history: None })]);
+        let index = Index::from([(
+            BackupId::untagged(2),
+            IndexEntry { fingerprint: 7, label, origin: None, history: None, is_registered: true },
+        )]);
         let stored = encode(&BTreeMap::new(), &index);
         assert_eq!(read_index(&mut &stored[..]).unwrap(), index);
         for at in 0..stored.len() {

@@ -34,6 +34,8 @@ pub(super) struct Destination<'a> {
     pub(super) keep: Option<u32>,
     /// Whether `keep` still applies. The retention asks after its verification, which may take hours.
     pub(super) may_delete: &'a dyn Fn() -> bool,
+    /// Records the checkpoint of a backup in the cluster log, and returns whether that is confirmed.
+    pub(super) register: &'a dyn Fn(CheckpointId) -> bool,
     pub(super) report: &'a dyn Fn(Output),
 }
 
@@ -46,6 +48,7 @@ pub(super) struct NextBackup<'a> {
     previous: Option<ListedBackup>,
     is_incremental: bool,
     history: Option<String>,
+    begins_history: bool,
 }
 
 /// A backup that is complete.
@@ -84,6 +87,7 @@ impl<'a> NextBackup<'a> {
             is_full || !to.recipients.is_empty() || !maybe_own.is_some_and(|id| contents.is_encrypted(id)),
             "the previous backup is encrypted; add --encrypt-to, or add --full to continue without encryption"
         );
+        let begins_history = previous.is_none() && !earlier.is_empty();
         let mut next = Self {
             to,
             inventory,
@@ -91,6 +95,7 @@ impl<'a> NextBackup<'a> {
             previous,
             is_incremental: false,
             history,
+            begins_history,
         };
         // Only a snapshot with a checkpoint can be compared with another backup.
         let is_tracked = |snapshot| {
@@ -171,7 +176,9 @@ impl<'a> NextBackup<'a> {
         let id = BackupId { number: self.number, tag: directory.is_bucket().then_some(tag) };
         let (place, parent) = (directory.backup_dir(id), self.previous.as_ref().filter(|_| self.is_incremental));
         let origin = &Origin::new(self.previous.as_ref().map_or(checkpoint.0, |it| it.origin.series), identity);
-        let description = &Description { history: self.history.clone(), ..identity.description.clone() };
+        // If the first backup after a revert registered and then failed, the next one could not detect the revert.
+        let is_registered = !self.begins_history && (self.to.register)(checkpoint);
+        let description = &Description { history: self.history.clone(), is_registered, ..identity.description.clone() };
         let ending = if recipients.is_empty() { PLAIN } else { ENCRYPTED };
         let images = volumes.iter().map(|volume| FileKind::Volume(*volume, ending)).collect();
         let mut backup = directory.store.begin(&Attempt { id, checkpoint, parent: parent.map(|it| it.id), images })?;

@@ -28,6 +28,8 @@ pub struct BackupSummary {
 #[derive(Debug, Serialize, Deserialize)]
 #[doc(hidden)]
 pub enum Step {
+    /// Records the checkpoint of a backup before its first write. A daemon up to 0.3.0 refuses it.
+    Register { checkpoint: u64 },
     /// Records a new backup.
     Taken(BackupSummary),
     /// Checks that a backup schedule still has this location, and keeps at most `keep` backups there. A daemon up to 0.3.0 refuses it.

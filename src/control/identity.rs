@@ -33,8 +33,8 @@ pub struct DataIdentity {
     /// Whether a restore has begun and not finished.
     pub is_being_restored: bool,
     pub freshness: Freshness,
-    /// The checkpoint of the newest backup in the cluster log, or 0. `None` if the log may be old, or records no backups.
-    pub recorded_backup: Option<u64>,
+    /// The highest checkpoint that a backup has registered in the cluster log, or 0. `None` if the log may be old, or has no such record.
+    pub registered_backup: Option<u64>,
 }
 
 /// Separates the cluster's part of a backup's [history](Description::history) from the part that a backup adds after a revert.
@@ -76,6 +76,9 @@ pub struct Description {
     /// An id that changes whenever the cluster may have given up acknowledged writes. Release 0.3.0 did not record it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<String>,
+    /// Whether the cluster log had the backup's checkpoint before the backup was written.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_registered: bool,
     /// Whether the creator of the volume had yet to format it. Only the backup of a snapshot records that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub awaits_format: bool,

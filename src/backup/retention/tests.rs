@@ -33,6 +33,11 @@ impl Backups {
 
     /// Like `new`, with the history of each backup.
     fn with_histories(chains: &[(u32, Option<Origin>)], histories: &[Option<&str>]) -> Self {
+        Self::with_registered(chains, histories, &[])
+    }
+
+    /// Like `with_histories`, with the numbers of the registered backups.
+    fn with_registered(chains: &[(u32, Option<Origin>)], histories: &[Option<&str>], registered: &[u32]) -> Self {
         let temporary = TempDir::new().unwrap();
         let dir = BackupDirectory::open(Location::Directory(temporary.path().into())).unwrap();
         let all = chains.iter().flat_map(|(length, origin)| (0..*length).map(move |place| (place, origin)));
@@ -45,8 +50,11 @@ impl Backups {
                 let mut writer = Writer::new(file, ImageLabel { bytes: 512, checkpoint, parent, volumes: 2 });
                 writer.origin.clone_from(origin);
                 let history = histories.get(number as usize - 1).copied().flatten();
-                writer.description =
-                    history.map(|it| Description { history: Some(it.into()), ..Description::default() });
+                writer.description = history.map(|it| Description {
+                    history: Some(it.into()),
+                    is_registered: registered.contains(&number),
+                    ..Description::default()
+                });
                 writer.put(0, &[7; 512]).unwrap();
                 writer.finish(parent.map(|_| "parent")).unwrap();
             }
@@ -164,15 +172,15 @@ fn backups_from_before_a_rebuild_or_a_force_stay() {
 }
 
 #[test]
-fn last_backup_that_neither_the_log_nor_the_node_knows_begins_a_new_history() {
+fn registered_backup_that_neither_the_log_nor_the_node_knows_begins_a_new_history() {
     let mut own = identity("lab", Some(1), &[]);
     own.description.history = Some("0".into());
-    let backups = Backups::with_histories(&[(2, Some(Origin::new(1, &own)))], &[Some("0"); 2]);
+    let backups = Backups::with_registered(&[(2, Some(Origin::new(1, &own)))], &[Some("0"); 2], &[1, 2]);
     let inventory = Inventory::read(&backups.dir).unwrap();
     for (recorded, tracked, expected) in
         [(Some(1), 1, "0+2"), (Some(0), 9, "0+2"), (Some(1), 2, "0"), (Some(2), 1, "0"), (None, 1, "0")]
     {
-        own.recorded_backup = recorded;
+        own.registered_backup = recorded;
         let known = [CheckpointId(tracked)];
         let history = inventory.next_history(&own, &known);
         assert_eq!(history.as_deref(), Some(expected), "{recorded:?} {tracked}");
@@ -181,11 +189,22 @@ fn last_backup_that_neither_the_log_nor_the_node_knows_begins_a_new_history() {
 }
 
 #[test]
+fn unregistered_backup_neither_begins_a_new_history_nor_hides_a_revert() {
+    let mut own = identity("lab", Some(1), &[]);
+    own.description.history = Some("0".into());
+    for (registered, highest, expected) in [(&[][..], 0, "0"), (&[1][..], 1, "0"), (&[1][..], 0, "0+1")] {
+        let backups = Backups::with_registered(&[(2, Some(Origin::new(1, &own)))], &[Some("0"); 2], registered);
+        own.registered_backup = Some(highest);
+        assert_eq!(Inventory::read(&backups.dir).unwrap().next_history(&own, &[]).as_deref(), Some(expected));
+    }
+}
+
+#[test]
 fn backups_from_before_a_revert_stay_while_the_later_ones_expire() {
     let mut own = identity("lab", Some(1), &[]);
-    (own.description.history, own.recorded_backup) = (Some("0".into()), Some(4));
+    (own.description.history, own.registered_backup) = (Some("0".into()), Some(1));
     let chains = [(2, 1), (1, 3), (1, 3)].map(|(length, series)| (length, Some(Origin::new(series, &own))));
-    let backups = Backups::with_histories(&chains, &[Some("0"), Some("0"), Some("0+2"), Some("0+2")]);
+    let backups = Backups::with_registered(&chains, &[Some("0"), Some("0"), Some("0+2"), Some("0+2")], &[1, 2]);
     assert_eq!(Inventory::read(&backups.dir).unwrap().next_history(&own, &[]).as_deref(), Some("0+2"));
     assert_eq!(backups.keep(1, &own, &[]), [1, 2, 4]);
     assert!(check_latest_is_unambiguous(&backups.dir).is_err());

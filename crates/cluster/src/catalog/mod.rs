@@ -129,7 +129,8 @@ pub use removal::{RemovalCheck, RemovalFindings, is_proof_current};
 pub use resources::{address_service, check_volumes_are_kept, keep_hosts_running, mount_service, volume_service};
 pub use restores::{
     adapt_mount_to_backup, await_restore, begin_restore, begin_restore_writes, finish_restore, newer_backup,
-    record_backup, request_restore_snapshot, restore_snapshot, restore_snapshot_obstacle, take_over_restore,
+    record_backup, register_backup, registered_backup, request_restore_snapshot, restore_snapshot,
+    restore_snapshot_obstacle, take_over_restore,
 };
 pub use resync_snapshots::{
     begin_resync_snapshot, due_resync_snapshot, finish_resync, has_resync_snapshot, has_resync_to_finish,

@@ -13,11 +13,12 @@ use super::create::{check_room, is_finished};
 use super::resync_snapshots::check_snapshots_are_finished;
 use super::users::replace_contents;
 use super::{
-    Catalog, CatalogError, Edit, NewestBackup, NodeOffers, Restore, RestoreStage, SNAPSHOTS_MAX, Volume,
+    Catalog, CatalogError, Edit, MEMBERS_LEVEL, NewestBackup, NodeOffers, Restore, RestoreStage, SNAPSHOTS_MAX, Volume,
     cancel_scheduled_snapshot, delete_snapshot, holder, mount_service, request_snapshot, resources,
 };
 use crate::configuration::option_value::quoted;
 use crate::configuration::{ServiceKind, tree};
+use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
 use shimai_model::error_kind::ErrorKind;
 use shimai_model::ids::CheckpointId;
@@ -35,6 +36,26 @@ pub fn record_backup(edit: &mut Edit<'_>, volume_id: u64, checkpoint: u64, node:
         volume.newest_backup = Some(NewestBackup { checkpoint, node: node.into(), location: location.into() });
         edit.require_safety_level();
     }
+}
+
+/// Records the checkpoint of a backup that is about to be written. The record never decreases, whatever the clocks show, so a
+/// registered backup with a higher checkpoint proves that the log was reverted.
+///
+/// # Errors
+/// The volume does not exist.
+#[doc(hidden)]
+pub fn register_backup(edit: &mut Edit<'_>, name: &str, checkpoint: u64) -> Result<(), CatalogError> {
+    let volume = edit.volume(name)?;
+    volume.registered_backup = volume.registered_backup.max(checkpoint);
+    edit.require_members_level();
+    Ok(())
+}
+
+/// The highest checkpoint of [`register_backup`], or 0. `None` if the catalog's level does not allow that record.
+#[doc(hidden)]
+#[must_use]
+pub fn registered_backup(state: &ClusterState, volume: &Volume) -> Option<u64> {
+    (state.required_level() >= MEMBERS_LEVEL).then_some(volume.registered_backup)
 }
 
 /// A backup after `checkpoint` of the volume with the id `source`, or of `target` if the cluster has no such volume.

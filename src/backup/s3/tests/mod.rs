@@ -120,6 +120,7 @@ impl Lab {
             recipients: Vec::new(),
             keep: self.keep,
             may_delete: &|| true,
+            register: &|_| false,
             report,
         }
     }

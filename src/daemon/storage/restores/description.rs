@@ -21,9 +21,8 @@ pub(crate) async fn send_identity(node: &Node, name: &str, out: &ReplySink) -> R
         && let Some(volume) = state.catalog().volumes.get(name).filter(|it| Some(it.id) == identity.volume_id)
     {
         identity.is_being_restored |= volume.restore.is_some();
-        // Only a cluster that has contents ids records its backups.
-        if identity.freshness == Freshness::Current && catalog::contents_id(&state, volume).is_some() {
-            identity.recorded_backup = Some(volume.newest_backup.as_ref().map_or(0, |it| it.checkpoint));
+        if identity.freshness == Freshness::Current {
+            identity.registered_backup = catalog::registered_backup(&state, volume);
         }
         identity.description = Description { history: identity.description.history, ..describe(&state, name, volume) };
         let own = volume.snapshots.iter().filter(|(_, it)| it.parts.get(node.name()).is_some_and(|part| part.is_ready));

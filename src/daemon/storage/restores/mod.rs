@@ -29,6 +29,7 @@ use crate::storage::{probe, snapshots};
 pub(crate) async fn perform(node: &Node, name: &str, json: &str, out: &ReplySink) -> Result<(), RequestError> {
     let mut reply = StepReply { node: node.name().into(), ..StepReply::default() };
     match serde_json::from_str(json).map_err(|error| CatalogError::usage(error.to_string()))? {
+        Step::Register { checkpoint } => register_backup(node, name, checkpoint).await?,
         Step::Taken(backup) => record_backup(node, &backup).await?,
         Step::ConfirmKeep { location, keep } => confirm_keep(node, name, &location, keep).await?,
         Step::Check(backup) => check(node, name, &backup, &mut reply).await?,
@@ -49,6 +50,13 @@ fn manager_of(node: &Node, name: &str) -> Option<Arc<Manager>> {
 /// Whether a restore or its undo is connected to the resource on this node.
 fn has_writer(node: &Node, name: &str) -> bool {
     clients::registry(node, name).is_some_and(|registry| registry.has_exclusive_client())
+}
+
+async fn register_backup(node: &Node, name: &str, checkpoint: u64) -> Result<(), CatalogError> {
+    let manager = membership::manager(node).await?;
+    manager.current_state().ok_or_else(|| CatalogError::new("this node has no quorum"))?;
+    let register = |edit: &mut Edit<'_>| catalog::register_backup(edit, name, checkpoint);
+    manager.update_catalog(register).await
 }
 
 async fn record_backup(node: &Node, backup: &BackupSummary) -> Result<(), CatalogError> {

@@ -65,6 +65,19 @@ fn newest_backup_ignores_an_older_one_and_forgets_one_from_the_future() {
 }
 
 #[test]
+fn registered_checkpoint_never_decreases_and_is_not_the_newest_backup() {
+    let mut cluster = Cluster::with_volume(NewVolume::default());
+    assert_eq!(registered_backup(&cluster.state, cluster.volume("data")), None);
+    for checkpoint in [9, 8] {
+        cluster.edit(|edit, _| register_backup(edit, "data", checkpoint)).unwrap();
+    }
+    let volume = cluster.volume("data");
+    assert_eq!(registered_backup(&cluster.state, volume), Some(9));
+    assert!(volume.newest_backup.is_none());
+    assert_eq!(serde_json::to_value(volume).unwrap()["registered_backup"], 9);
+}
+
+#[test]
 fn stored_records_are_written_as_they_were_read() {
     let stored: serde_json::Value =
         serde_json::from_str(include_str!("../../../../../tests/compat/fixtures/restore-records.json")).unwrap();

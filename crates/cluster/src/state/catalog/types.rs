@@ -232,6 +232,9 @@ pub struct Volume {
     /// The newest backup that the cluster knows of.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub newest_backup: Option<super::NewestBackup>,
+    /// The highest checkpoint that a backup has registered before its first write, or 0.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) registered_backup: u64,
     /// Why the last operation or snapshot was undone.
     pub failure: Option<Failure>,
     /// The snapshots by name.
