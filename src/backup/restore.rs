@@ -3,8 +3,11 @@
 //! Invariant: a write succeeds only if the checksums match for the very bytes that it has sent.
 
 use std::fmt;
+use std::net::Shutdown;
 use std::ops::Range;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use shimai_client::nbd::{Connection, ExportAddress};
@@ -26,7 +29,8 @@ use super::names::{BackupId, RestoreMarker};
 use super::pipeline::Pipeline;
 use super::qcow2::CLUSTER_BYTES;
 use super::restore_lease::{RENEWAL_INTERVAL, RestoreLease};
-use super::{Location, Output};
+use super::watchdog::{STALL_SECONDS_DEFAULT, run_watched};
+use super::{Location, Output, activity};
 
 /// Adjacent clusters are sent in writes of this size.
 const WRITE_BYTES: usize = 512 << 10;
@@ -271,6 +275,27 @@ impl<'a> Target<'a> {
             }
         })?;
         self.flush()
+    }
+
+    /// Like [`Self::write_backup`]. If that stalls, another thread ends the connection, so that the daemon can undo the restore, and
+    /// calls `on_stall` with the seconds without progress. A read from a dead file system cannot be interrupted, so `on_stall`
+    /// should end the process.
+    pub fn write_backup_unless_stalled(
+        &mut self,
+        permit: &RestorePermit,
+        volume: &mut BackedUpVolume,
+        allowance: &dyn Fn() -> Result<u64>,
+        on_stall: &(dyn Fn(u64) + Sync),
+    ) -> Result<()> {
+        // An exit alone may not close the socket, because it waits for the dead file system too.
+        let socket = UnixStream::from(self.pipeline.connection.clone_socket()?);
+        let disconnect = || {
+            // The connection may have ended already.
+            let _ = socket.shutdown(Shutdown::Both);
+            on_stall(STALL_SECONDS_DEFAULT);
+        };
+        let limit = (STALL_SECONDS_DEFAULT, Duration::from_secs(1));
+        run_watched(limit, activity::count, &disconnect, || self.write_backup(permit, volume, allowance))
     }
 
     /// Writes the contents of the export at `uri`, and makes them durable.

@@ -1,4 +1,4 @@
-//! Fails a backup that makes no progress.
+//! Fails a backup or a restore that makes no progress.
 //!
 //! A system call on a dead file system cannot be interrupted, so the backup runs on a thread that can be left behind.
 
@@ -12,7 +12,7 @@ use shimai_control::{Request, Verb};
 use super::{Daemon, Job, Location, Output, activity, create, trial};
 
 /// The default of `--stall-timeout`. It lets an NFS server restart.
-const STALL_SECONDS_DEFAULT: u64 = 300;
+pub(super) const STALL_SECONDS_DEFAULT: u64 = 300;
 
 /// The name of the checkpoint that a backup is reading.
 #[derive(Clone, Default)]
@@ -71,4 +71,50 @@ pub fn take(daemon: &Daemon, job: &Job, check: fn(&Location) -> Result<()>, repo
     bail!(
         "the backup to {location} has made no progress for {seconds} seconds; check that storage, or raise --stall-timeout"
     )
+}
+
+/// Runs `work` on this thread. Another thread calls `on_stall` once if `progress` stays the same for `checks` times `interval`.
+pub(super) fn run_watched<T>(
+    (checks, interval): (u64, Duration),
+    progress: fn() -> u64,
+    on_stall: &(dyn Fn() + Sync),
+    work: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    std::thread::scope(|scope| -> Result<T> {
+        let (_running, ended) = mpsc::channel::<()>();
+        std::thread::Builder::new().name("watchdog".into()).spawn_scoped(scope, move || {
+            let (mut idle_checks, mut count) = (0, progress());
+            while ended.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+                let before = std::mem::replace(&mut count, progress());
+                idle_checks = if before == count { idle_checks + 1 } else { 0 };
+                if idle_checks == checks {
+                    on_stall();
+                    break;
+                }
+            }
+        })?;
+        work()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use super::*;
+
+    #[test]
+    fn stall_is_reported_only_while_the_work_makes_no_progress() {
+        fn rising() -> u64 {
+            static COUNT: AtomicU64 = AtomicU64::new(0);
+            COUNT.fetch_add(1, Ordering::Relaxed)
+        }
+        let stalls = |progress: fn() -> u64, wait: Duration| {
+            let (sender, stalled) = mpsc::channel();
+            let work = || Ok(stalled.recv_timeout(wait).is_ok());
+            run_watched((2, Duration::from_millis(1)), progress, &|| sender.send(()).unwrap(), work).unwrap()
+        };
+        assert!(stalls(|| 0, Duration::from_secs(30)));
+        assert!(!stalls(rising, Duration::from_millis(50)));
+    }
 }

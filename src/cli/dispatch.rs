@@ -87,6 +87,12 @@ pub(super) fn run_with_exit_code(arguments: &Arguments) -> u8 {
     }
 }
 
+/// Prints an error and ends the process. Another thread calls it when the main thread cannot return.
+pub(super) fn exit_with_error(error: &anyhow::Error) -> ! {
+    remark!("shimai: {}", format_error(error));
+    std::process::exit(i32::from(EXIT_EXECUTION))
+}
+
 /// Formats an error with its causes, omitting those that the message already contains.
 fn format_error(error: &anyhow::Error) -> String {
     let mut message = String::new();

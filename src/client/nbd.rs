@@ -186,6 +186,12 @@ impl Connection {
         }
     }
 
+    /// Returns another descriptor of the socket, with which a second thread can shut the connection down.
+    #[doc(hidden)]
+    pub fn clone_socket(&self) -> std::io::Result<OwnedFd> {
+        self.socket.try_clone()
+    }
+
     /// Returns the protocol state machine and the send buffer, for encoding requests.
     pub fn requests(&mut self) -> (&mut Client, &mut BytesMut) {
         (&mut self.client, &mut self.out)

@@ -13,6 +13,7 @@ use super::take::Printer;
 use super::{Restore, daemon, room, status};
 use crate::arguments::Common;
 use crate::client::manager_request;
+use crate::dispatch::exit_with_error;
 use crate::{confirmation, storage};
 
 pub(crate) fn restore(common: &Common, options: &Restore) -> Result<u8> {
@@ -164,7 +165,16 @@ impl<'a> Restoration<'a> {
                     .context("nothing was restored; to restore without keeping the replaced data, add --no-snapshot")?
                     .snapshot;
             }
-            let written = target.and_then(|target| open.insert(target).write_backup(permit, volume, &allowance));
+            let (location, outcome) = (&backup.summary.location, self.outcome(volume.number, id, snapshot.as_deref()));
+            let on_stall = |seconds: u64| {
+                let cause = anyhow::anyhow!(
+                    "the restore from {location} has made no progress for {seconds} seconds; check that storage, and see `shimai why {name}`"
+                );
+                exit_with_error(&cause.context(outcome.clone()));
+            };
+            let written = target.and_then(|target| {
+                open.insert(target).write_backup_unless_stalled(permit, volume, &allowance, &on_stall)
+            });
             written.map_err(|error| self.failure(error, volume.number, id, snapshot.as_deref()))?;
         }
         // The daemon would undo a restore without a connection.
@@ -179,17 +189,22 @@ impl<'a> Restoration<'a> {
 
     /// Adds to the error of a write what becomes of the volume.
     fn failure(&self, error: anyhow::Error, volume: u16, id: Option<u64>, snapshot: Option<&str>) -> anyhow::Error {
-        let name = self.name;
         if id.is_none() {
             self.report_to_timeline("failed", &format!("volume {volume}: {error:#}"));
         }
-        error.context(match (id, snapshot) {
+        error.context(self.outcome(volume, id, snapshot))
+    }
+
+    /// What becomes of the volume after a failed write.
+    fn outcome(&self, volume: u16, id: Option<u64>, snapshot: Option<&str>) -> String {
+        let name = self.name;
+        match (id, snapshot) {
             (_, Some(snapshot)) => {
                 format!("the restore has failed, and the cluster returns {name} to the snapshot {snapshot}")
             }
             (Some(_), None) => format!("the restore has failed, and {name} is not served until you repeat the command"),
             (None, None) => format!("{name} is only partly restored, so repeat the restore: volume {volume}"),
-        })
+        }
     }
 
     fn report_to_timeline(&self, outcome: &str, detail: &str) {
