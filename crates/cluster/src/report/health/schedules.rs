@@ -9,7 +9,7 @@ use crate::status::Timestamp;
 const RUN_SECONDS_MIN: u64 = 60;
 
 /// Warnings about the schedules of all volumes. A volume without a Primary runs no jobs, and has none unless that
-/// holds up the snapshots of other volumes.
+/// holds up its backups or the snapshots of other volumes.
 #[must_use]
 pub fn of_schedules(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
     let mut found = Vec::new();
@@ -20,7 +20,9 @@ pub fn of_schedules(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
             let is_stopped = |volume: &str| state.catalog().volumes.contains_key(volume) && !is_served(volume);
             let own =
                 || of_schedule(name, &job, schedule, claimed_by(state, schedule), now).filter(|_| is_served(name));
-            let warning = of_group(name, &job, schedule, &is_stopped, now).or_else(own);
+            let is_waiting = id.job == JobKind::Backup && !is_served(name) && !volume.has_only_snapshots;
+            let missed = || of_stopped_volume(name, &job, schedule, now).filter(|_| is_waiting);
+            let warning = of_group(name, &job, schedule, &is_stopped, now).or_else(own).or_else(missed);
             lacks_backups |= id.job == JobKind::Backup && warning.is_some();
             found.extend(warning);
         }
@@ -59,7 +61,7 @@ fn of_group(
 }
 
 fn of_schedule(volume: &str, job: &str, schedule: &Schedule, runner: Option<&str>, now: Timestamp) -> Option<Finding> {
-    let since_start = now.0.saturating_sub(schedule.last_start.unwrap_or(schedule.created).0);
+    let since_start = seconds_since_start(schedule, now);
     let run_seconds = schedule.every_seconds.max(RUN_SECONDS_MIN);
     let (fact, rule) = match (runner, &schedule.last_error) {
         (Some(node), _) if since_start > run_seconds => (
@@ -69,13 +71,35 @@ fn of_schedule(volume: &str, job: &str, schedule: &Schedule, runner: Option<&str
         (_, Some(error)) => {
             (format!("the last scheduled {job} failed: {error}"), "a failed job runs again at its next interval")
         }
-        (None, None) if since_start > schedule.every_seconds.saturating_add(run_seconds) => (
+        (None, None) if is_overdue(schedule, now) => (
             format!("the scheduled {job} is overdue"),
             "a job waits for other jobs and changes of its volume, and a verify needs two copies in sync",
         ),
         _ => return None,
     };
     Some(Code::Schedule.finding(volume, fact, rule, format!("shimai schedule list {volume}")))
+}
+
+/// The warning about a backup of a volume without a Primary that is overdue.
+fn of_stopped_volume(stopped: &str, job: &str, schedule: &Schedule, now: Timestamp) -> Option<Finding> {
+    is_overdue(schedule, now).then(|| {
+        Code::Schedule.finding(
+            stopped,
+            format!("the scheduled {job} is overdue"),
+            "a volume without a Primary gets no backups, so its last writes may be in none; start it, or delete its schedule",
+            format!("shimai why {stopped}"),
+        )
+    })
+}
+
+fn seconds_since_start(schedule: &Schedule, now: Timestamp) -> u64 {
+    now.0.saturating_sub(schedule.last_start.unwrap_or(schedule.created).0)
+}
+
+/// Whether the next run should have started and ended by now.
+fn is_overdue(schedule: &Schedule, now: Timestamp) -> bool {
+    let every = schedule.every_seconds;
+    seconds_since_start(schedule, now) > every.saturating_add(every.max(RUN_SECONDS_MIN))
 }
 
 #[cfg(test)]
@@ -109,6 +133,13 @@ mod tests {
             let found = of_group("data", "snapshot", &schedule, &|name| stopped.contains(name), Timestamp(now));
             assert_eq!(found.map(|it| it.subject).unwrap_or_default(), expected);
         }
+    }
+
+    #[test]
+    fn backup_of_a_stopped_volume_warns_after_a_whole_missed_interval() {
+        let schedule = Schedule { every_seconds: 100, last_start: Some(Timestamp(1000)), ..Schedule::default() };
+        let warns = |now| of_stopped_volume("data", "backup", &schedule, Timestamp(now)).is_some();
+        assert_eq!([1200, 1201].map(warns), [false, true]);
     }
 
     #[test]
