@@ -452,10 +452,16 @@ impl ResourceLoop {
         };
         match (&event, &mut self.images) {
             (Event::UndoRead { id, range, .. }, _) => self.meters[meter_index(*id)].begin(self.now, range.bytes()),
-            (Event::Disk { ticket, result: Err(error) }, _) => {
-                // End the images first, so that a failed sync also fails the writes that they were holding.
-                self.end_images(&error.to_string());
-                self.fail_snapshot_copy(&error.to_string());
+            (Event::Disk { ticket, result: Err(error) }, images) => {
+                if error.operation == "read" && self.checksums.are_all_enabled() {
+                    // A failed read changes no data, and an image needs such reads to heal an unreadable block.
+                    images.iter_mut().flat_map(|it| &mut it.volumes).for_each(|it| it.on_completed(*ticket));
+                    self.volume_snapshots.on_completed(*ticket);
+                } else {
+                    // End the images first, so that a failed sync also fails the writes that they were holding.
+                    self.end_images(&error.to_string());
+                    self.fail_snapshot_copy(&error.to_string());
+                }
                 self.disks.on_failure_reported(*ticket);
                 self.fail_damaged_disks();
             }

@@ -1,6 +1,7 @@
 //! Backups and block status read a volume's disk without the replica, and must not pass its damage on.
 
 use crate::checksums::{BLOCK, create, damage, wait_until_healed};
+use crate::crash_rig::disk::Disk;
 use crate::harness::disks::read_at;
 use crate::harness::tools::{run, tool};
 use crate::volume_lab::{Rules, VolumeLab};
@@ -41,6 +42,20 @@ fn backup_and_sparse_copy_get_healed_data_or_fail() {
     disks.iter().for_each(|disk| damage(disk, 9));
     let error = lab.refused(primary, &backup("lost"));
     assert!(error.contains(&format!("the block at byte {} is damaged", 9 * BLOCK)), "{error}");
+}
+
+#[test]
+fn backup_continues_after_it_has_healed_an_unreadable_sector() {
+    let lab = VolumeLab::under(Rules::Pair);
+    let (_, disks) = create(&lab, "--size 4M");
+    lab.ok(2, "resource disable data --wait");
+    let _disks =
+        [(0, 3), (1, 200)].map(|(side, block): (usize, u64)| Disk::with_bad_sectors(&disks[side], 1, &[block * BLOCK]));
+    lab.ok(2, "resource enable data --wait");
+    lab.wait_until_idle();
+    lab.ok(lab.primary("data"), &format!("backup data {}", lab.scratch().join("out").display()));
+    run(tool("qemu-img").args(["convert", "out/data/000001/volume-0.qcow2", "raw"]).current_dir(lab.scratch()));
+    assert!(read_at(&lab.scratch().join("raw"), 0, 1 << 20) == vec![7; 1 << 20]);
 }
 
 #[test]

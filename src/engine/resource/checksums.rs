@@ -58,6 +58,10 @@ impl Checksums {
         self.specs.get(volume).is_some_and(|spec| spec.is_enabled)
     }
 
+    pub(super) fn are_all_enabled(&self) -> bool {
+        !self.specs.is_empty() && self.specs.iter().all(|spec| spec.is_enabled)
+    }
+
     pub(super) fn own_disk(&self, volume: usize) -> Option<PathBuf> {
         self.specs.get(volume).filter(|spec| spec.is_enabled)?.disk.clone()
     }
