@@ -88,6 +88,11 @@ async fn check(node: &Node, name: &str, backup: &BackupSummary, reply: &mut Step
     {
         let [own_date, newer_date] = [backup.checkpoint, newer.checkpoint].map(|id| date(CheckpointId(id).made()));
         let (own, writer, newer) = (&backup.location, &newer.node, &newer.location);
+        if own == newer {
+            return Err(CatalogError::new(format!(
+                "{own} is of {own_date}, but {writer} wrote a newer backup to that path on {newer_date}, so it is on another disk or node; restore from there, or choose this one by its path"
+            )));
+        }
         return Err(CatalogError::new(format!(
             "the latest backup here is of {own_date}, but {writer} wrote a newer one on {newer_date} to {newer}; restore that one, or choose the older one by its path {own}"
         )));
