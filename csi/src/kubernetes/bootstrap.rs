@@ -99,18 +99,28 @@ fn survey<'a>(pods: &'a [Pod], nodes: &'a [Node]) -> Survey<'a> {
     })
 }
 
-fn address(node: &Node) -> Option<IpAddr> {
-    let internal = || node.status.as_ref()?.addresses.as_ref()?.iter().find(|it| it.type_ == "InternalIP");
-    annotation(node, ADDRESS).or_else(|| Some(&internal()?.address))?.parse().ok()
+/// The addresses that a Node's member may have: that of the annotation, or else each internal one. A new member gets the first.
+fn node_addresses(node: &Node) -> Vec<IpAddr> {
+    if let Some(chosen) = annotation(node, ADDRESS) {
+        return chosen.parse::<IpAddr>().into_iter().collect();
+    }
+    let listed = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    listed.filter(|it| it.type_ == "InternalIP").filter_map(|it| it.address.parse().ok()).collect()
 }
 
-/// The new addresses of the members that are not reached at the address of their Node.
+fn address(node: &Node) -> Option<IpAddr> {
+    node_addresses(node).first().copied()
+}
+
+/// The new addresses of the members that are not reached at any address of their Node.
+///
+/// A second interface can change the order of the internal addresses, and the other nodes may be unable to reach it.
 fn moved_members(cluster: &ClusterView, nodes: &[Node]) -> BTreeMap<String, Vec<String>> {
     let moved = |node: &Node| {
-        let (member, address) = (member(cluster, &node.name_any())?, address(node)?);
+        let (member, allowed) = (member(cluster, &node.name_any())?, node_addresses(node));
         let old: Vec<SocketAddr> = member.addresses.iter().filter_map(|it| it.parse().ok()).collect();
-        let new = SocketAddr::new(address, old.first()?.port());
-        old.iter().all(|it| it.ip() != address).then(|| (member.name.clone(), vec![new.to_string()]))
+        let new = SocketAddr::new(*allowed.first()?, old.first()?.port());
+        old.iter().all(|it| !allowed.contains(&it.ip())).then(|| (member.name.clone(), vec![new.to_string()]))
     };
     nodes.iter().filter_map(moved).collect()
 }
@@ -252,5 +262,20 @@ mod tests {
         let nodes =
             [node("a"), annotated(node("b"), ADDRESS, "fd00::2"), annotated(node("c"), ADDRESS, "x"), node("d")];
         assert_eq!(json!(moved_members(&cluster("abc"), &nodes)), json!({ "b": ["[fd00::2]:7000"] }));
+    }
+
+    #[test]
+    fn member_keeps_an_address_that_its_node_still_lists() {
+        let listing = |name: &str, addresses: [&str; 2]| {
+            let listed = addresses.map(|it| json!({ "type": "InternalIP", "address": it }));
+            with(node(name), "/status/addresses", json!(listed))
+        };
+        let nodes = [
+            listing("a", ["10.9.0.1", "10.0.0.1"]),
+            listing("b", ["10.9.0.2", "10.8.0.2"]),
+            annotated(listing("c", ["10.0.0.1", "10.9.0.3"]), ADDRESS, "10.9.0.3"),
+        ];
+        let expected = json!({ "b": ["10.9.0.2:7000"], "c": ["10.9.0.3:7000"] });
+        assert_eq!(json!(moved_members(&cluster("abc"), &nodes)), expected);
     }
 }
