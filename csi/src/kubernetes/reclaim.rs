@@ -44,17 +44,28 @@ fn step(volume: &PersistentVolume) -> Option<Step<'_>> {
 }
 
 /// Refuses the deletion of a volume that another object names, such as a claim that was restored with a new UID.
+///
+/// Another PersistentVolume does not count if it asks for the deletion too and no new claim names it. Each would otherwise wait
+/// for the other.
 fn check_unreferenced(
     volume: &PersistentVolume,
     claims: &Objects<PersistentVolumeClaim>,
     volumes: &Objects<PersistentVolume>,
 ) -> Result<(), Error> {
     let name = volume.name_any();
+    let is_unwanted =
+        |it: &PersistentVolume| matches!(step(it), Some(Step::Delete(_))) && new_claim(it, claims).is_none();
+    let twin = volumes.iter().find(|(other, it)| **other != name && handle(it) == handle(volume) && !is_unwanted(it));
+    let user = new_claim(volume, claims).map(|key| ("claim", key)).or(twin.map(|(key, _)| ("PersistentVolume", key)));
+    user.map_or(Ok(()), |(kind, key)| Err(Error::Referenced(kind, key.clone())))
+}
+
+/// The key of a claim that names a PersistentVolume, and is not the claim to which that was bound.
+fn new_claim<'a>(volume: &PersistentVolume, claims: &'a Objects<PersistentVolumeClaim>) -> Option<&'a String> {
+    let name = volume.name_any();
     let former = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_ref());
     let claim = claims.iter().find(|(_, it)| volume_name(it) == Some(&name) && it.metadata.uid.as_ref() != former);
-    let twin = volumes.iter().find(|(other, it)| **other != name && handle(it) == handle(volume));
-    let user = claim.map(|(key, _)| ("claim", key)).or(twin.map(|(key, _)| ("PersistentVolume", key)));
-    user.map_or(Ok(()), |(kind, key)| Err(Error::Referenced(kind, key.clone())))
+    claim.map(|(key, _)| key)
 }
 
 fn is_provisioning(origin: &Origin, claim: Option<&PersistentVolumeClaim>) -> bool {
@@ -185,6 +196,23 @@ mod tests {
             (with(claim(), "/metadata/uid", json!("c2")), with(volume(), "/metadata/name", json!("twin")));
         assert!(check_unreferenced(&volume(), &objects([restored]), &objects([])).is_err());
         assert!(check_unreferenced(&volume(), &objects([]), &objects([twin])).is_err());
+    }
+
+    #[test]
+    fn volume_with_two_persistent_volumes_is_deleted_only_when_both_ask_for_it() {
+        let released = with(volume(), "/status/phase", json!("Released"));
+        let twin = with(released.clone(), "/metadata/name", json!("twin"));
+        let retained = with(twin.clone(), "/spec/persistentVolumeReclaimPolicy", json!("Retain"));
+        let restored = with(with(claim(), "/metadata/uid", json!("c2")), "/spec/volumeName", json!("twin"));
+        for (twin, claim, expected) in [
+            (twin.clone(), None, true),
+            (deleted(twin.clone()), None, true),
+            (retained, None, false),
+            (twin, Some(restored), false),
+        ] {
+            let volumes = objects([released.clone(), twin]);
+            assert_eq!(check_unreferenced(&released, &objects(claim), &volumes).is_ok(), expected, "{volumes:?}");
+        }
     }
 
     #[test]
