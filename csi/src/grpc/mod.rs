@@ -12,10 +12,11 @@ mod socket;
 
 use std::path::PathBuf;
 
+use tokio::sync::watch;
 use tonic::transport::Server;
 use tonic::{Response, Status};
 
-use self::registration::Plugin;
+use self::registration::{Plugin, until_failed};
 use self::socket::{listen, parse_endpoint};
 use crate::Driver;
 use crate::proto::csi::controller_server::ControllerServer;
@@ -73,9 +74,17 @@ pub async fn serve(sockets: &Sockets, driver: Driver) -> Result<(), ServeError> 
     tokio::try_join!(async { Ok(csi.await?) }, serve_registration(sockets)).map(drop)
 }
 
+/// Creates the socket again after each failed registration, because a kubelet may try only once for each socket.
 async fn serve_registration(sockets: &Sockets) -> Result<(), ServeError> {
     let Some(directory) = &sockets.registration_dir else { return Ok(()) };
-    let (_file, connections) = listen(&directory.join(REGISTRATION_SOCKET)).await?;
-    let service = RegistrationServer::new(Plugin { endpoint: sockets.endpoint.display().to_string() });
-    Ok(Server::builder().add_service(service).serve_with_incoming(connections).await?)
+    loop {
+        let (_file, connections) = listen(&directory.join(REGISTRATION_SOCKET)).await?;
+        let (has_failed, outcome) = watch::channel(false);
+        let service = RegistrationServer::new(Plugin { endpoint: sockets.endpoint.display().to_string(), has_failed });
+        let server = Server::builder().add_service(service).serve_with_incoming(connections);
+        tokio::select! {
+            result = server => return result.map_err(ServeError::Transport),
+            () = until_failed(outcome) => {}
+        }
+    }
 }

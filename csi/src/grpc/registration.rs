@@ -1,5 +1,8 @@
 //! The service through which the kubelet discovers the driver.
 
+use std::time::Duration;
+
+use tokio::sync::watch;
 use tonic::{Request, Response};
 
 use super::Reply;
@@ -7,9 +10,24 @@ use crate::names::DRIVER;
 use crate::proto::registration::registration_server::Registration;
 use crate::proto::registration::{InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse};
 
+/// The pause before the kubelet gets a new socket. A kubelet that tries again by itself can succeed meanwhile.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
 pub(super) struct Plugin {
     /// The path of the CSI socket.
     pub(super) endpoint: String,
+    /// Whether the kubelet's last attempt has failed.
+    pub(super) has_failed: watch::Sender<bool>,
+}
+
+/// Returns when a registration has failed, and has not succeeded by the end of [`RETRY_DELAY`].
+pub(super) async fn until_failed(mut has_failed: watch::Receiver<bool>) {
+    while has_failed.changed().await.is_ok() {
+        tokio::time::sleep(RETRY_DELAY).await;
+        if *has_failed.borrow() {
+            return;
+        }
+    }
 }
 
 #[tonic::async_trait]
@@ -27,7 +45,9 @@ impl Registration for Plugin {
         &self,
         request: Request<RegistrationStatus>,
     ) -> Reply<RegistrationStatusResponse> {
-        match request.into_inner() {
+        let status = request.into_inner();
+        self.has_failed.send_replace(!status.plugin_registered);
+        match status {
             RegistrationStatus { plugin_registered: true, .. } => {
                 tracing::info!("the kubelet has registered the driver")
             }

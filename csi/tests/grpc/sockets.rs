@@ -3,10 +3,10 @@
 use shimai_csi::names::{DRIVER, NODE_TOPOLOGY_KEY};
 use shimai_csi::proto::csi::identity_client::IdentityClient;
 use shimai_csi::proto::csi::*;
-use shimai_csi::proto::registration::InfoRequest;
 use shimai_csi::proto::registration::registration_client::RegistrationClient;
+use shimai_csi::proto::registration::{InfoRequest, RegistrationStatus};
 
-use crate::machines::cluster;
+use crate::machines::{cluster, until};
 
 #[tokio::test]
 async fn driver_registers_keeps_its_sockets_and_removes_them_at_exit() {
@@ -34,4 +34,16 @@ async fn driver_registers_keeps_its_sockets_and_removes_them_at_exit() {
     machine.signal("driver", "TERM");
     machine.until_exit("driver").await;
     assert!(!machine.path("csi.sock").exists() && !machine.path("csi@shimai.sock").exists());
+}
+
+#[tokio::test]
+async fn failed_registration_gives_the_kubelet_a_new_socket() {
+    let (_switch, [machine]) = cluster().await;
+    let client = || RegistrationClient::new(machine.endpoint("csi@shimai.sock").connect_lazy());
+    // The link keeps the inode, so that the next socket cannot get its number.
+    machine.sh("ln ~/csi@shimai.sock ~/first.sock");
+    let failure = RegistrationStatus { plugin_registered: false, error: "the API server is down".into() };
+    client().notify_registration_status(failure).await.unwrap();
+    until("the socket is replaced", async || !machine.succeeds("test ~/csi@shimai.sock -ef ~/first.sock")).await;
+    until("the new socket replies", async || client().get_info(InfoRequest {}).await.is_ok()).await;
 }
