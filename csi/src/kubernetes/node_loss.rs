@@ -10,14 +10,14 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Volume};
 use kube::{Resource, ResourceExt};
-use shimai_api::view::{StorageView, VolumeView};
+use shimai_api::view::{MemberView, StorageView, VolumeView};
 
 use super::Error;
 use super::cache::Objects;
 use super::context::Context;
 use super::jobs::Job;
 use super::leader::Caches;
-use super::members::member;
+use super::members::{HAS_NODE, member};
 use super::objects::{
     annotation, claim_key, controller_kind, delete, handle, is_gone, is_ready, node_of, pod_phase, volume_name,
 };
@@ -130,19 +130,24 @@ fn is_shared_and_writable(spec: &PodSpec, volume: &Volume) -> bool {
     is_written && !(is_generated || is_private || is_read_only)
 }
 
+/// Whether an offline member is still joining. It gets [`HAS_NODE`] when the leader first sees it online.
+fn is_joining(member: &MemberView, node: &Node) -> bool {
+    !member.attributes.contains_key(HAS_NODE) && is_ready(node)
+}
+
 pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
     let (cluster, nodes) = (caches.cluster.get()?, caches.nodes.get()?);
     let bindings =
         Bindings { claims: caches.claims.get()?, volumes: caches.volumes.get()?, storage: caches.storage.get()? };
     let lost = cluster.members.iter().filter(|member| is_lost(member) && !context.options.ignore_node_loss);
-    let job = |node: &Node| {
-        let work = move_pods(Arc::clone(context), node.name_any(), bindings.clone());
+    let job = |member: &MemberView, node: &Node| {
+        let work = move_pods(Arc::clone(context), node.name_any(), is_joining(member, node), bindings.clone());
         Job::new(node.object_ref(&()), "PodMoveFailed", work)
             .depends_on(bindings.storage.version)
             .every(POLL_INTERVAL)
             .without_back_off()
     };
-    let mut jobs: Vec<_> = lost.filter_map(|member| nodes.get(&member.name)).map(job).collect();
+    let mut jobs: Vec<_> = lost.filter_map(|member| nodes.get(&member.name).map(|node| job(member, node))).collect();
     // A removed member has no driver that would end its taint.
     for (name, node) in nodes.iter().filter(|(name, node)| LOST.is_on(node) && member(&cluster, name).is_none()) {
         let (context, name) = (Arc::clone(context), name.clone());
@@ -155,8 +160,10 @@ pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> 
     Some(jobs)
 }
 
-async fn move_pods(context: Arc<Context>, node: String, bindings: Bindings) -> Result<(), Error> {
-    let pods = context.pods_on(&node).await?;
+async fn move_pods(context: Arc<Context>, node: String, is_new: bool, bindings: Bindings) -> Result<(), Error> {
+    let mut pods = context.pods_on(&node).await?;
+    // The scheduler uses a new Node before its member is online, and those pods only wait for their volumes.
+    pods.retain(|pod| !is_new || pod_phase(pod) != "Pending");
     let mut movable: Vec<_> = pods.iter().filter(|pod| bindings.judge(pod) == Verdict::Move).collect();
     let mut tainted = Ok(());
     if !movable.is_empty() {
@@ -211,7 +218,6 @@ async fn move_pod(context: &Context, bindings: &Bindings, node: &str, pod: &Pod)
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use shimai_api::view::MemberView;
 
     use super::super::tests::*;
     use super::*;
@@ -268,6 +274,14 @@ mod tests {
             pod.spec.as_mut().unwrap().volumes.as_mut().unwrap().push(parse(json!({ "name": "x", kind: {} })));
             assert_eq!(judge(&pod, claim(), Some("b")) == Verdict::Move, moves, "{kind}");
         }
+    }
+
+    #[test]
+    fn member_is_joining_only_until_it_was_online_or_its_node_is_not_ready() {
+        let known = with(MemberView::default(), "/attributes", json!({ HAS_NODE: "true" }));
+        assert!(is_joining(&MemberView::default(), &node("a")));
+        assert!(!is_joining(&known, &node("a")));
+        assert!(!is_joining(&MemberView::default(), &with(node("a"), "/status", json!({}))));
     }
 
     #[test]
