@@ -194,6 +194,13 @@ fn commands_of_the_guide_create_change_and_delete_a_mounted_volume() {
 }
 
 #[test]
+fn small_ext4_has_blocks_as_large_as_those_of_the_checksums() {
+    let cluster = Machines::new();
+    cluster.sh(2, "shimai volume create data --size 16M --nodes alpha,bravo --mount /srv/data --fs ext4");
+    assert_eq!(cluster.sh(cluster.mounted(), "stat -f -c %S /srv/data").trim(), "4096");
+}
+
+#[test]
 fn file_system_is_created_once_after_a_kill_at_any_step() {
     let cluster = Machines::new().with_crash_points();
     for point in ["format:before", "format:begun", "format:after", "format:recorded"] {

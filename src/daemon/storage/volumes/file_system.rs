@@ -26,6 +26,8 @@ use crate::resources::local_devices;
 const DEVICE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for creating or growing a file system, which writes gigabytes on a large volume.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The smallest volume whose ext4 gets blocks of 4 KiB. Their journal takes 4 MiB, which is too much of a smaller one.
+const WHOLE_BLOCKS_BYTES_MIN: u64 = 16 << 20;
 
 /// Why a file system tool, or the device that it works on, has failed.
 #[derive(Debug, thiserror::Error)]
@@ -75,13 +77,13 @@ fn absolute(path: &Path) -> PathBuf {
 /// Creates the file system on a volume that has never been mounted.
 pub(super) async fn format(task: &VolumeTask, state: &ClusterState, fs: &str) -> Result<(), Unfinished> {
     let (run_dir, name) = (task.node.run_dir(), &task.name);
-    serving(&task.node, name).await?;
+    let (_, bytes) = serving(&task.node, name).await?;
     if let Some(check) = state.catalog().volumes.get(name).and_then(|volume| volume.mount.as_ref()?.check) {
         check_contents(task, check.id).await?;
         // The result decides whether this step is still due.
         return Err(Unfinished::Waiting);
     }
-    let formatted = async { make_file_system(task, &attach_unformatted(task).await?, fs).await }.await;
+    let formatted = async { make_file_system(task, &attach_unformatted(task).await?, fs, bytes).await }.await;
     let detached = detach_format_device(run_dir, name).await;
     Ok(formatted.map_err(|why| VolumeError::Format { name: name.clone(), why }).and(detached)?)
 }
@@ -123,11 +125,15 @@ async fn attach_unformatted(task: &VolumeTask) -> Result<Permit<PathBuf>, ToolEr
     Ok(permit(link, proof).expect("absent data needs no successor"))
 }
 
-async fn make_file_system(task: &VolumeTask, device: &Permit<PathBuf>, fs: &str) -> Result<(), ToolError> {
+async fn make_file_system(task: &VolumeTask, device: &Permit<PathBuf>, fs: &str, bytes: u64) -> Result<(), ToolError> {
     let link = device.target();
     let has_checksums = task.manager().is_ok_and(|manager| task.has_checksums(&manager.consensus().latest()));
     match fs {
         // A discard frees nothing on a new disk, and a thin volume would be read in full.
+        // Below 512 MiB, mkfs chooses blocks of 1 KiB, and a write of such a block cannot replace a bad block of the volume.
+        "ext4" if has_checksums && bytes >= WHOLE_BLOCKS_BYTES_MIN => {
+            run("mkfs.ext4", &["-q", "-F", "-e", "remount-ro", "-E", "nodiscard", "-b", "4096"], link).await?;
+        }
         "ext4" => run("mkfs.ext4", &["-q", "-F", "-e", "remount-ro", "-E", "nodiscard"], link).await?,
         // A write of less than a block would have to read the rest for the checksum.
         "xfs" if has_checksums => run("mkfs.xfs", &["-q", "-f", "-K", "-s", "size=4096"], link).await?,
