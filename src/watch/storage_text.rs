@@ -2,7 +2,7 @@
 
 use shimai_api::view::{CopyView, PoolView, StorageView, VolumeView};
 use shimai_cluster::catalog::{
-    Catalog, MountState, Operation, OperationKind, SnapshotState, Stage, Volume, check_take_back,
+    Catalog, MountState, OldData, Operation, OperationKind, SnapshotState, Stage, Volume, check_take_back,
     disks_of_former_hosts, format_size, is_online,
 };
 use shimai_cluster::report::finding::{Code, Finding};
@@ -90,6 +90,15 @@ pub fn explain(catalog: &Catalog, name: &str) -> Vec<Finding> {
 pub fn explain_replaced_disks(state: &ClusterState, name: &str) -> Vec<Finding> {
     let nodes = state.catalog().volumes.get(name).into_iter().flat_map(|volume| volume.copies.keys());
     let explain = |node: &str, command: String| {
+        let copy = state.catalog().volumes.get(name).and_then(|volume| volume.copies.get(node));
+        if copy.is_some_and(|copy| copy.backlog.old_data == Some(OldData::BeforeRollback)) {
+            return Code::OldDisk.finding(
+                name,
+                format!("no copy that is in sync is available, but {node} still has its disk from before the rollback"),
+                "that disk lacks the rollback and all writes since it was last in sync; primary --force does not serve it",
+                command,
+            );
+        }
         Code::OldDisk.finding(
             name,
             format!("no copy that is in sync is available, but {node} still has the disk that was replaced"),

@@ -95,6 +95,23 @@ fn copy_that_missed_a_rollback_is_neither_served_nor_deleted_while_it_is_the_las
     assert!(lab.size_and_fill("data").1 == 1 && !old.exists());
 }
 
+fn copy_that_missed_a_rollback_is_taken_back_when_the_other_is_lost(rules: Rules) {
+    let mut lab = VolumeLab::under(rules);
+    create_with_snapshot(&lab, "data", "alpha,bravo");
+    lose(&mut lab, 1);
+    lab.ok(2, "snapshot rollback data one --yes --force");
+    assert_eq!(lab.size_and_fill("data").1, 1);
+    lab.kill(0);
+    lab.start(1, None);
+    lab.wait_for_output(1, "why data", "volume replace-disk data bravo --undo");
+    lab.wait_for_members();
+    lab.ok(1, "volume replace-disk data bravo --undo --yes");
+    assert_eq!(lab.size_and_fill("data").1, 2);
+    lab.start(0, None);
+    lab.wait_for_output(1, "dstate data", "UpToDate/UpToDate");
+    lab.wait_for_output(1, "why data", "volume import NAME --disk");
+}
+
 #[test]
 fn writes_made_alone_after_a_missed_rollback_are_kept_for_the_operator() {
     let mut lab = VolumeLab::new();
@@ -161,5 +178,6 @@ under_both_rules!(
     absent_copy_catches_up_with_a_create_grow_clone_and_rollback,
     frozen_node_catches_up_although_it_still_runs_the_volumes,
     copy_that_missed_a_rollback_is_neither_served_nor_deleted_while_it_is_the_last,
+    copy_that_missed_a_rollback_is_taken_back_when_the_other_is_lost,
     survivor_of_two_nodes_grows_and_creates_volumes,
 );

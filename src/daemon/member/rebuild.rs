@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shimai_api::build;
-use shimai_cluster::catalog::{SurvivingCopy, SurvivingDisk, Survivor, replaced_disks};
+use shimai_cluster::catalog::{SurvivingCopy, SurvivingDisk, Survivor, is_former_copy, replaced_disks};
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_config::{Config, MemoryFiles};
 use shimai_io::date::date;
@@ -179,6 +179,9 @@ async fn inspect(node: &Node, state: &ClusterState) -> Survivor {
 
 fn findings(state: &ClusterState, survivor: &Survivor) -> Vec<String> {
     let node = &survivor.node;
+    let has_former_disk = |name: &str| {
+        replaced_disks(state.catalog(), name, node).iter().any(|it| is_former_copy(state.catalog(), it.id))
+    };
     let line = |(name, copy): (String, SurvivingCopy)| match copy {
         SurvivingCopy::InSync => format!(
             "{name}: this copy was in sync when this node last had quorum; it lacks acknowledged writes if the other members went on after that"
@@ -189,7 +192,7 @@ fn findings(state: &ClusterState, survivor: &Survivor) -> Vec<String> {
         SurvivingCopy::Behind | SurvivingCopy::InFiles { is_in_sync: false } => format!(
             "WARNING: {name}: this copy was not in sync, and may lack acknowledged writes; it is served only after `shimai primary --force {name}`"
         ),
-        SurvivingCopy::Inconsistent if !replaced_disks(state.catalog(), &name, node).is_empty() => format!(
+        SurvivingCopy::Inconsistent if has_former_disk(&name) => format!(
             "WARNING: {name}: the new disk of this copy was not filled, so it is not served; after the rebuild, `shimai volume replace-disk {name} {node} --undo` serves the old disk, without the writes since its replacement"
         ),
         SurvivingCopy::Inconsistent => format!(

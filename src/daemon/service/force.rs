@@ -31,6 +31,7 @@ pub(crate) async fn force(node: &Arc<Node>, request: &Request, out: &Arc<ReplySi
     if let Err(error @ RequestError::Unknown { .. }) = node.require(name) {
         return Err(error);
     }
+    check_no_missed_rollback(node, name)?;
     cluster::wait_for_disks(node, name, out).await;
     let Some(running) = node.find(name).filter(|running| running.is_multi_copy()) else {
         record_rules(node, request, None).await?;
@@ -53,6 +54,19 @@ pub(crate) async fn force(node: &Arc<Node>, request: &Request, out: &Arc<ReplySi
         .await;
     }
     Ok(())
+}
+
+/// Refuses a force of a copy that has missed a rollback, and names the command that serves its disk.
+fn check_no_missed_rollback(node: &Node, name: &str) -> Result<(), RequestError> {
+    let (own, Some(manager)) = (node.name(), node.try_manager()) else { return Ok(()) };
+    let state = manager.consensus().latest();
+    let disks = catalog::replaced_disks(state.catalog(), name, own);
+    let has_missed = disks.iter().any(|disk| !catalog::is_former_copy(state.catalog(), disk.id));
+    if !has_missed || catalog::has_good_copy(&state, name) {
+        return Ok(());
+    }
+    let message = format!("cannot force {name} on {own}: its disk has missed a rollback; take that disk back instead");
+    Err(CatalogError::new(message).next(format!("volume replace-disk {name} {own} --undo")).into())
 }
 
 /// Forces the grant. An overdue schedule runs directly after that, so a snapshot with newer data is protected first.

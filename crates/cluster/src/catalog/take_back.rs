@@ -1,4 +1,5 @@
 //! Plans `volume replace-disk --undo`: a replaced disk becomes a copy again, because its successor can no longer be filled.
+//! The disk of a copy that has missed a rollback counts as replaced, although its node has not built the successor yet.
 //!
 //! The other copies have cleared bits for the successor, so no resync can continue from their bitmaps. They get new disks, and
 //! their old ones stay as former copies. The grant record is emptied, so only a forced grant serves the volume again.
@@ -8,18 +9,24 @@ use super::change::{check_managed, idle_volume};
 use super::survivor::copy_set_around;
 use super::users::replace_contents;
 use super::{
-    Backlog, Catalog, CatalogError, Disk, Edit, GrantChange, OperationKind, check_not_attached, has_good_copy, holder,
-    is_online,
+    Backlog, Catalog, CatalogError, Disk, Edit, GrantChange, MountState, OldData, OperationKind, check_not_attached,
+    has_good_copy, holder, is_online,
 };
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
 use shimai_model::error_kind::ErrorKind;
 
-/// The former disks of a node's copy that have not been deleted yet.
+/// The former disks of a node's copy that have not been deleted yet. After a missed rollback, that is the copy's own disk.
 #[doc(hidden)]
 #[must_use]
 pub fn replaced_disks<'a>(catalog: &'a Catalog, name: &str, node: &str) -> Vec<&'a Disk> {
     let Some(volume) = catalog.volumes.get(name).filter(|it| it.copies.contains_key(node)) else { return Vec::new() };
+    let copy = &volume.copies[node];
+    // A delete that keeps the snapshots leaves the same backlog.
+    if copy.backlog.old_data == Some(OldData::BeforeRollback) && copy.disk.pool.is_some() && !volume.has_only_snapshots
+    {
+        return vec![&copy.disk];
+    }
     catalog
         .tombstones
         .values()
@@ -91,11 +98,19 @@ pub fn take_back(edit: &mut Edit<'_>, name: &str, node: &str, disk: &Disk, size:
     }
     check_not_attached(state, name, |_| true)?;
     check_managed(edit, name, &before)?;
-    let tombstone = edit.catalog.tombstones.remove(&disk.id);
-    tombstone.filter(|it| it.node == node && it.copy_of == Some(before.id)).ok_or_else(|| no_disk(name, node))?;
+    if !replaced_disks(&edit.catalog, name, node).iter().any(|it| it.id == disk.id) {
+        return Err(no_disk(name, node));
+    }
     let mut volume = before.clone();
+    if edit.catalog.tombstones.remove(&disk.id).is_none() {
+        // The disk has missed a rollback. It may have a file system, even if the snapshot had none.
+        volume.awaits_format = false;
+        volume.mount.take_if(|mount| mount.state == MountState::Unformatted);
+    }
     for (host, copy) in &mut volume.copies {
-        edit.retire_copy(name, &before, host, copy);
+        if copy.disk.id != disk.id {
+            edit.retire_copy(name, &before, host, copy);
+        }
         let pool = copy.disk.pool.as_ref().unwrap_or(&before.pool);
         copy.disk = if host == node { disk.clone() } else { edit.new_disk(name, pool) };
         copy.backlog = Backlog { needs_preparation: true, ..Backlog::default() };

@@ -88,13 +88,15 @@ fn choose_disk(node: &Node, catalog: &Catalog, name: &str) -> Result<(Disk, u64)
             .find(|it| it.id == disk.id && it.metadata.is_some_and(|it| it.is_consistent)))
     };
     let own = node.name();
+    let replaced = catalog::replaced_disks(catalog, name, own);
+    let new = catalog.volume(name)?.copies.get(own).filter(|copy| replaced.iter().all(|it| it.id != copy.disk.id));
     // A new disk that cannot be read stays as a former copy.
-    if catalog.volume(name)?.copies.get(own).is_some_and(|copy| matches!(consistent(&copy.disk), Ok(Some(_)))) {
+    if new.is_some_and(|copy| matches!(consistent(&copy.disk), Ok(Some(_)))) {
         let message = format!("the new disk of {name} on {own} is complete, and has later writes than the old one");
         return Err(CatalogError::new(message).next(format!("why {name}")));
     }
     let mut usable = Vec::new();
-    for disk in catalog::replaced_disks(catalog, name, own) {
+    for disk in replaced {
         usable.extend(consistent(disk)?.map(|found| (disk, found)));
     }
     let best =

@@ -76,6 +76,24 @@ fn disk_is_taken_back_only_without_a_good_copy_and_the_other_disks_stay() {
 }
 
 #[test]
+fn disk_that_has_missed_a_rollback_is_taken_back_only_without_a_good_copy() {
+    let mut cluster = Cluster::with_volume(NewVolume::default()).at_safety_level();
+    let old = cluster.volume("data").copies["b"].disk.clone();
+    cluster.add_snapshot("data", "s", &["a", "b"]);
+    cluster.lose("b");
+    cluster.edit(|edit, offers| plan_rollback(edit, "data", "s", offers)).unwrap();
+    commit(&mut cluster);
+    let newer = cluster.volume("data").copies["a"].disk.clone();
+    cluster.start("b");
+    assert!(cluster.edit(|edit, _| take_back(edit, "data", "b", &old, 0)).is_err());
+    cluster.lose("a");
+    cluster.edit(|edit, _| take_back(edit, "data", "b", &old, 0)).unwrap();
+    let copy = cluster.volume("data").copies["b"].clone();
+    assert!(copy.disk == old && copy.backlog.old_data.is_none());
+    assert!(!cluster.state.catalog().tombstones.contains_key(&old.id) && is_removal_deferred(&cluster.state, &newer));
+}
+
+#[test]
 fn disks_that_a_rollback_does_not_save_wait_for_its_snapshot() {
     let (mut cluster, old) = with_replaced_disk(3);
     cluster.add_snapshot("data", "s", &["a"]);
