@@ -141,6 +141,11 @@ impl VipParameters {
         if last.is_some_and(|last| IpAddr::V4(last) == address || is_network_address(address, prefix)) {
             return Err(AssignError::NoHost { address, prefix });
         }
+        // IPv6 addresses of one network share its route. If that route has a lifetime, as it has after a router
+        // advertisement, the kernel would shorten it to that of the virtual IP.
+        let is_same_network =
+            |(own, length): &(IpAddr, u8)| *own != address && *length == prefix && is_in_network(address, *own, prefix);
+        let shares_route = address.is_ipv6() && interface.networks.iter().any(is_same_network);
         Ok(VirtualIp {
             address,
             prefix,
@@ -150,7 +155,7 @@ impl VipParameters {
             broadcast: last.map(|last| self.broadcast.unwrap_or(last)),
             checks_duplicates: self.checks_duplicates,
             is_source: self.is_source,
-            has_route: self.has_route,
+            has_route: self.has_route && !shares_route,
         })
     }
 }
@@ -234,6 +239,17 @@ mod tests {
         assert_eq!(current(&[], &network), "br0");
         assert_eq!(current(&network, &network), "eth0");
         assert_eq!(current(&[], &[]), "eth0");
+    }
+
+    #[test]
+    fn ipv6_address_adds_no_route_to_a_network_of_its_interface() {
+        let interfaces = [interface("eth0", 2, &["10.1.2.1/24", "2001:db8::1/64"])];
+        let has_route = |address: &str| {
+            let given = [("ip", address), ("nic", "eth0")].map(|(name, value)| (name.to_owned(), value.to_owned()));
+            VipParameters::parse(&given.into()).unwrap().places(&interfaces).unwrap()[0].has_route
+        };
+        assert!(!has_route("2001:db8::5") && !has_route("2001:db8::5/64"));
+        assert!(has_route("2001:db8:1::5/64") && has_route("2001:db8::5/48") && has_route("10.1.2.100"));
     }
 
     #[test]
