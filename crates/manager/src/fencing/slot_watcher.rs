@@ -86,6 +86,7 @@ impl SlotWatcher {
         let is_stopped = Arc::new(AtomicBool::new(false));
         let reader = SlotReader {
             disk,
+            path: settings.disk,
             node: settings.node,
             heartbeat,
             events: events.clone(),
@@ -113,6 +114,7 @@ impl Drop for SlotWatcher {
 /// The thread that reads fencing requests and writes the heartbeat.
 struct SlotReader {
     disk: PillDisk,
+    path: PathBuf,
     node: String,
     heartbeat: SlotHeartbeat,
     events: Sender<SlotEvent>,
@@ -123,7 +125,7 @@ impl SlotReader {
     fn run(mut self) {
         while !self.is_stopped.load(Ordering::Acquire) {
             let started_at = clock::now();
-            match self.poll_slot() {
+            match self.poll_or_reopen() {
                 Ok(None) => {
                     let _ = self.events.send(SlotEvent::Reached(started_at));
                     clock::pause(INTERVAL);
@@ -142,6 +144,15 @@ impl SlotReader {
         // Clear the watchdog and the acknowledgement, so that silence no longer proves anything.
         self.heartbeat = SlotHeartbeat { beat: self.heartbeat.beat + 1, watchdog_ms: 0, taken: 0, ..self.heartbeat };
         let _ = self.disk.write_heartbeat(&self.node, &self.heartbeat);
+    }
+
+    /// Polls the slot, and opens the disk again after an error. After a new iSCSI login, for example, the path leads to a
+    /// new device, and the old one fails forever.
+    fn poll_or_reopen(&mut self) -> Result<Option<SlotEvent>, PillError> {
+        self.poll_slot().or_else(|_| {
+            self.disk = PillDisk::open(&self.path)?;
+            self.poll_slot()
+        })
     }
 
     fn poll_slot(&mut self) -> Result<Option<SlotEvent>, PillError> {
@@ -188,6 +199,29 @@ mod tests {
         let call = FenceCall { ticket: 1, device, agent, verb, target, input, timeout: Duration::from_secs(60) };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(pill::run("n1", &call))
+    }
+
+    #[test]
+    fn slot_is_polled_on_a_new_device_after_the_old_one_has_failed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, old) = (dir.path().join("disk"), dir.path().join("old"));
+        pill::prepare(&path, &["n2".into()], false).unwrap();
+        let incarnation = Incarnation { counter: 1, random: 1 };
+        let mut reader = SlotReader {
+            disk: PillDisk::open(&path).unwrap(),
+            path: path.clone(),
+            node: "n2".into(),
+            heartbeat: SlotHeartbeat { incarnation, beat: 0, patience_ms: 10_000, watchdog_ms: 0, taken: 0 },
+            events: channel().0,
+            is_stopped: Arc::default(),
+        };
+        std::fs::rename(&path, &old).unwrap();
+        let contents = std::fs::read(&old).unwrap();
+        std::fs::write(&old, "").unwrap();
+        assert!(reader.poll_or_reopen().is_err(), "the old device fails, and the path is missing");
+        std::fs::write(&path, contents).unwrap();
+        assert!(matches!(reader.poll_or_reopen(), Ok(None)));
+        assert_eq!(PillDisk::open(&path).unwrap().read_heartbeat("n2").unwrap(), Some(reader.heartbeat));
     }
 
     #[test]
