@@ -37,6 +37,8 @@ pub enum LinkFault {
     NoCarrier { address: IpAddr, interface: String },
     #[error("{address} cannot be reached: {interface} is down")]
     Down { address: IpAddr, interface: String },
+    #[error("{address} is already on {interface}, where another program added it")]
+    Foreign { address: IpAddr, interface: String },
 }
 
 /// This node's interfaces at one moment.
@@ -49,10 +51,13 @@ impl Links {
         Ok(Self(AddressTable::open()?.read()?.interfaces))
     }
 
-    /// Fails unless each address has an interface with a carrier.
+    /// Fails unless each address has an interface with a carrier, and no other program has added it on this node.
     pub fn check(&self, parameters: &VipParameters) -> Result<(), LinkFault> {
         parameters.places(&self.0)?.into_iter().try_for_each(|place| {
             let (address, interface) = (place.address, place.interface);
+            if let Some(other) = self.0.iter().find(|it| it.networks.iter().any(|(own, _)| *own == address)) {
+                return Err(LinkFault::Foreign { address, interface: other.name.clone() });
+            }
             match self.0.iter().find(|it| it.index == place.index).map(|it| it.link) {
                 Some(LinkState::Up) => Ok(()),
                 Some(LinkState::NoCarrier) => Err(LinkFault::NoCarrier { address, interface }),
@@ -97,4 +102,25 @@ async fn retry(manager: &Manager, service: String, link_age: Duration) -> bool {
     let Ok(Some(report)) = spawn_blocking(decide).await else { return false };
     tracing::info!("the link of a virtual IP has returned, so its failed start is cleared");
     manager.consensus().propose(Entry::Report(report)).await.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn check_fails_if_another_program_has_added_the_address() {
+        let interface = |name: &str, index, address: [u8; 4], length| Interface {
+            name: name.into(),
+            index,
+            hardware: None,
+            link: LinkState::Up,
+            networks: vec![(IpAddr::from(address), length)],
+        };
+        let parameters = VipParameters::parse(&[("ip".to_owned(), "192.0.2.100".to_owned())].into()).unwrap();
+        let mut links = Links(vec![interface("eth0", 2, [192, 0, 2, 1], 24)]);
+        links.check(&parameters).unwrap();
+        links.0.push(interface("lo", 1, [192, 0, 2, 100], 32));
+        assert!(matches!(links.check(&parameters), Err(LinkFault::Foreign { interface, .. }) if interface == "lo"));
+    }
 }

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::neighbours::NeighbourSocket;
 use super::table::{self, AddressSnapshot, AddressTable};
-use super::{AddressConflict, AddressRequest};
+use super::{AddressConflict, AddressRequest, LinkFault};
 use shimai_cluster::address::frames::AddressClaim;
 use shimai_cluster::address::holder::{Action, AddressHolder, Event};
 use shimai_cluster::address::interface::{AssignError, Interface, VirtualIp};
@@ -181,8 +181,7 @@ impl AddressTask {
                 return Err(OcfResult::failed(format!("{address} is already held on this node for {}", held.service)));
             }
             if let Some(interface) = snapshot.foreign_interface(*address) {
-                let message = format!("{address} is already on {interface}, where another program added it");
-                return Err(OcfResult::failed(message));
+                return Err(OcfResult::failed(LinkFault::Foreign { address: *address, interface }.to_string()));
             }
         }
         Ok((snapshot, places))

@@ -15,7 +15,7 @@ use shimai_cluster::report::health::{StandbyService, VolumeServices};
 use shimai_cluster::status::Timestamp;
 use shimai_io::task::spawn_blocking;
 use shimai_io::{clock, configured_programs};
-use shimai_manager::address::Links;
+use shimai_manager::address::{LinkFault, Links};
 use shimai_manager::agents::FrontEnd;
 use shimai_manager::panics::or_empty;
 use tokio::runtime::Handle;
@@ -132,6 +132,7 @@ fn check_agent(node: &Node, agent: &AgentName) -> Result<(), Lack> {
 fn warning(node: &str, service: &str, lack: &Lack) -> Finding {
     let command = match lack {
         Lack::Root { .. } | Lack::AddressPrivileges { .. } => format!("shimai run-as-root    (on {node})"),
+        Lack::Link(LinkFault::Foreign { .. }) => format!("shimai status    (after fixing that on {node})"),
         Lack::Link(_) | Lack::Network { .. } => format!("ip address    (on {node}; check the cable and the switch)"),
         _ => format!("shimai status    (after fixing that on {node})"),
     };
