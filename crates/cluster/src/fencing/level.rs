@@ -12,7 +12,7 @@ use super::operation::{FenceStepState, LevelProgress, OperationStage};
 use super::report::{
     Attempt, AttemptOutcome, Confirmation, ConfirmationSource, FenceFailure, FenceOutcome, FenceReport,
 };
-use super::steps::{FenceAction, FenceTask, needs_power_on, plan};
+use super::steps::{FenceAction, FenceStep, FenceTask, needs_power_on, plan};
 use crate::configuration::topology::levels_of;
 use shimai_model::time::Instant;
 
@@ -108,6 +108,7 @@ impl Fencer {
         let Some(operation) = self.operations.get(node) else { return };
         let Some(names) = levels.get(index) else { return self.end_pass(now, node, levels.is_empty(), actions) };
         let action = operation.request.wish;
+        let race_delay = if operation.request.is_persistent { self.race_delay } else { Duration::ZERO };
         let mut devices = Vec::new();
         for name in names {
             let why = match self.device(name) {
@@ -126,13 +127,18 @@ impl Fencer {
             );
             return self.begin_level(now, node, levels, index + 1, actions);
         }
+        let queries = devices
+            .iter()
+            .filter(|device| !race_delay.is_zero() && device.ends_the_run())
+            .map(|device| FenceStep { device: device.name.clone(), task: FenceTask::Verify { is_off: false } });
         let progress = LevelProgress {
-            steps: plan(&devices, action),
+            steps: queries.chain(plan(&devices, action)).collect(),
             levels,
             index,
             step_state: FenceStepState::Waiting { until: now },
             attempts_left: 0,
             time_left: Duration::ZERO,
+            race_delay,
             is_powered_off: false,
         };
         self.set_stage(node, OperationStage::Level(progress));
@@ -153,6 +159,8 @@ impl Fencer {
                 let seed = operation.request.chance.wrapping_add(mix(u64::from(operation.pass)));
                 delay = device.delays.before(node, seed);
                 delay += if operation.has_issued_action { Duration::ZERO } else { operation.request.wait };
+                // A device that replied at once was reachable for the target too, so the failover need not wait long.
+                delay += std::mem::take(&mut progress.race_delay).min(now.since(operation.started_at) * 2);
             }
         }
         match delay.is_zero() {

@@ -140,6 +140,8 @@ pub struct Fencer {
     /// The valid confirmations, by fenced node.
     pub(super) confirmations: BTreeMap<String, Confirmation>,
     pub(super) history: VecDeque<FenceRecord>,
+    /// See [`Fencer::set_race_delay`].
+    pub(super) race_delay: Duration,
 }
 
 impl Fencer {
@@ -157,6 +159,15 @@ impl Fencer {
             Event::Timer => self.on_timer(now, actions),
         }
         actions.extend(self.calls.start_due(now).into_iter().map(Action::Run));
+    }
+
+    /// Makes persistent requests leave a head start of up to `delay` to a target that may be fencing this node.
+    ///
+    /// A delay before the request is not sufficient: if the devices are unreachable for longer, both nodes' agents act
+    /// when the network returns. So each level first queries its power devices, and waits after they have replied.
+    #[doc(hidden)]
+    pub const fn set_race_delay(&mut self, delay: Duration) {
+        self.race_delay = delay;
     }
 
     /// When [`Event::Timer`] is due.

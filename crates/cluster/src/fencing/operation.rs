@@ -59,6 +59,8 @@ pub(super) struct LevelProgress {
     pub(super) step_state: FenceStepState,
     pub(super) attempts_left: u32,
     pub(super) time_left: Duration,
+    /// The longest wait for the target's own fencing, before the level's first fence action.
+    pub(super) race_delay: Duration,
     /// Whether a power fence device has verified that the node is off.
     pub(super) is_powered_off: bool,
 }

@@ -49,7 +49,8 @@ pub(super) struct FenceStep {
 pub(super) enum FenceTask {
     /// Fence the node with this action.
     Shoot(FenceVerb),
-    /// Query the power state. With `is_off` the node must be off; after a `reboot` it may be on or off.
+    /// Query the power state. With `is_off` the node must be off; after a `reboot`, or before the fence action, it
+    /// may be on or off.
     Verify { is_off: bool },
 }
 

@@ -359,6 +359,30 @@ fn request_can_be_withdrawn_only_before_a_device_acts() {
 }
 
 #[test]
+fn second_ranked_node_waits_after_an_unreachable_device_replies() {
+    let second_ranked = |behaviour| {
+        let mut simulation = Simulation::new(&[("a", behaviour)], "");
+        simulation.fencer.set_race_delay(Duration::from_secs(5));
+        simulation.send(Event::Requested(FenceRequest { is_persistent: true, ..request(FenceAction::Off) }));
+        simulation
+    };
+    let mut simulation = second_ranked(Behaviour::Works);
+    simulation.settle();
+    assert_eq!(simulation.calls, ["a status", "a off", "a status"]);
+    assert_eq!(simulation.confirmations().len(), 1);
+    assert_eq!(simulation.now, Instant::from_nanos(0) + Duration::from_secs(5), "three calls, and a wait of 2 s");
+
+    let mut simulation = second_ranked(Behaviour::Hangs);
+    simulation.behaviours.insert("a".into(), Behaviour::Works);
+    // The first query times out, the backoff ends, and the device replies to the second query.
+    (0..3).for_each(|_| assert!(simulation.advance(None)));
+    assert_eq!(simulation.fencer.next_deadline(), Some(simulation.now + Duration::from_secs(5)));
+    simulation.send(Event::Withdrawn { node: "n2".into() });
+    simulation.settle();
+    assert_eq!(simulation.calls, ["a status", "a status"], "the peer has returned, so it keeps its power");
+}
+
+#[test]
 fn devices_are_queried_for_their_target_nodes() {
     let mut simulation =
         Simulation::new(&[("a", Behaviour::Works), ("b", Behaviour::Works), ("c", Behaviour::Works)], "");

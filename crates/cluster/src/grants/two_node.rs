@@ -255,6 +255,17 @@ impl TwoNodeFailover {
         self.quorum_disk.vote(now, epoch)
     }
 
+    /// How long this node waits before it fences `peer`. It is zero on the node that goes first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn delay_before_fencing(&self, state: &ClusterState, peer: &str) -> Duration {
+        if goes_first(state, &self.node, peer) {
+            return Duration::ZERO;
+        }
+        let configured = state.configuration().map(|it| it.options.priority_fencing_delay);
+        configured.filter(|delay| !delay.is_zero()).unwrap_or(self.fence_delay)
+    }
+
     /// The failover method, if this incarnation is allowed to use it.
     fn failover_method(&self, view: View<'_>) -> Option<FailoverMethod> {
         view.means.filter(|method| match method {
@@ -273,10 +284,9 @@ impl TwoNodeFailover {
         else {
             return;
         };
-        let configured = view.state.configuration().map(|it| it.options.priority_fencing_delay);
         let delay = match method {
-            _ if goes_first(view.state, &self.node, peer) => Duration::ZERO,
-            FailoverMethod::Fencing => configured.filter(|delay| !delay.is_zero()).unwrap_or(self.fence_delay),
+            FailoverMethod::Fencing => self.delay_before_fencing(view.state, peer),
+            FailoverMethod::Register if goes_first(view.state, &self.node, peer) => Duration::ZERO,
             FailoverMethod::Register => CLAIM_DELAY,
         };
         self.stage = FailoverStage::Waiting { until: Some(now + delay) };

@@ -38,6 +38,7 @@ type FencerQuery = Box<dyn FnOnce(&Fencer, Instant) + Send>;
 enum ServiceCommand {
     Event(Event),
     Query(FencerQuery),
+    RaceDelay(Duration),
 }
 
 impl FencingService {
@@ -54,6 +55,11 @@ impl FencingService {
     pub fn tell(&self, event: Event) {
         // The task outlives all handles.
         let _ = self.commands.send(ServiceCommand::Event(event));
+    }
+
+    /// Calls [`Fencer::set_race_delay`], before any event that is sent later.
+    pub(crate) fn set_race_delay(&self, delay: Duration) {
+        let _ = self.commands.send(ServiceCommand::RaceDelay(delay));
     }
 
     /// Applies a new fencing configuration, after fetching the metadata of new agents. The old one stays in effect
@@ -153,6 +159,10 @@ async fn serve(
             command = commands.recv() => match command {
                 None => return,
                 Some(ServiceCommand::Event(event)) => event,
+                Some(ServiceCommand::RaceDelay(delay)) => {
+                    fencing.set_race_delay(delay);
+                    continue;
+                }
                 Some(ServiceCommand::Query(query)) => {
                     query(&fencing, clock::now());
                     continue;

@@ -301,6 +301,8 @@ impl MemberTask {
                 TwoNodeAction::Fence { request, victim: fence_target } => {
                     tracing::warn!("{} is unreachable; fencing it before this node continues alone", fence_target.node);
                     let how = effective::configuration(&self.state).options.fencing_action;
+                    let delay = self.two_node.pair.delay_before_fencing(&self.state, &fence_target.node);
+                    self.fencing.set_race_delay(delay);
                     self.request_fencing(
                         &fence_target.node,
                         Some(fence_target.incarnation),
