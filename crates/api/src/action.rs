@@ -300,10 +300,10 @@ pub struct ExportVolume {
     /// Let several connections write at once.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub shared: bool,
-    /// An IP address or DNS name that leads to the Primary. The default is the previous one. Empty means the virtual IP.
+    /// An IP address or DNS name that leads to the Primary. The default is chosen as for the port. Empty means the virtual IP.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// The TCP port. The default is the previous one, or 10808.
+    /// The TCP port. The default is the previous one, that of another shared export for a shared one, or 10808.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
 }

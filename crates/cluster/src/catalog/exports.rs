@@ -25,9 +25,9 @@ pub struct NewExport {
     pub is_read_only: bool,
     /// Whether several connections may write at once.
     pub is_shared: bool,
-    /// The address that leads to a member. `None` keeps the previous one, and an empty one means the volume's virtual IP.
+    /// The address that leads to a member. `None` is as for `port`, and an empty one means the volume's virtual IP.
     pub address: Option<String>,
-    /// The TCP port. `None` keeps the previous one.
+    /// The TCP port. `None` keeps the previous one. A new shared export gets that of the volume's other shared export.
     pub port: Option<u16>,
 }
 
@@ -39,12 +39,15 @@ pub fn export_volume(edit: &mut Edit<'_>, name: &str, request: &NewExport) -> Re
     let (client, volume) = (&request.client, edit.catalog.volume(name)?);
     check_arguments(request)?;
     let old = volume.exports.get(client);
+    // A migrating guest takes the source's address and port to the target. They must stay open after the source's export is removed.
+    let source = volume.exports.values().find(|it| it.is_shared && request.is_shared);
+    let defaults = old.or(source);
     let mut export = VolumeExport {
         fingerprint: checked_fingerprint(&edit.catalog, request)?,
         is_read_only: request.is_read_only,
         is_shared: request.is_shared,
-        address: request.address.clone().or_else(|| old?.address.clone()).filter(|address| !address.is_empty()),
-        port: request.port.or(old.map(|old| old.port)).unwrap_or(EXPORT_PORT),
+        address: request.address.clone().or_else(|| defaults?.address.clone()).filter(|address| !address.is_empty()),
+        port: request.port.or(defaults.map(|it| it.port)).unwrap_or(EXPORT_PORT),
         sessions: old.map(|old| old.sessions.clone()).unwrap_or_default(),
     };
     if old == Some(&export) {

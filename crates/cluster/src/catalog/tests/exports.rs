@@ -49,6 +49,24 @@ fn client_keeps_its_certificate_address_and_port() {
 }
 
 #[test]
+fn new_shared_export_gets_the_address_and_port_of_the_migration_source() {
+    let mut cluster = Cluster::with_volume(NewVolume::default());
+    let shared = |client| NewExport { is_shared: true, ..writer(client) };
+    let source = NewExport { address: Some("disks.example.org".into()), port: Some(7), ..shared("source") };
+    for (request, address, port) in [
+        (source, Some("disks.example.org"), 7),
+        (shared("target"), Some("disks.example.org"), 7),
+        (NewExport { address: Some(String::new()), port: Some(8), ..shared("third") }, None, 8),
+        (shared("third"), None, 8),
+        (NewExport { is_read_only: true, ..writer("backup") }, None, EXPORT_PORT),
+    ] {
+        export(&mut cluster, &request).unwrap();
+        let saved = &cluster.state.catalog().volumes["data"].exports[&request.client];
+        assert_eq!((saved.address.as_deref(), saved.port), (address, port), "{request:?}");
+    }
+}
+
+#[test]
 fn invalid_name_address_or_port_is_refused() {
     let mut cluster = Cluster::with_volume(NewVolume::default());
     let addresses = ["10.0.0.1/24", "10.0.0.1:7", "10.0.0.256", "0.0.0.0", "a..b", "-a", "a,b", "a'b", "é"];
