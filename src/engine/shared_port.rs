@@ -11,7 +11,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Read};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -75,6 +75,9 @@ pub type Decision<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// The decisions of the export port that need the cluster, which the engine does not know.
 #[doc(hidden)]
 pub trait ExportCluster: std::fmt::Debug + Send + Sync {
+    /// The IP address by which the cluster knows a client that has connected from `client` to `server`.
+    fn client_address(&self, client: IpAddr, server: IpAddr) -> IpAddr;
+
     /// Whether this node must forward the client to the Primary of a volume.
     fn is_remote<'a>(&'a self, volume: &'a str, peer: &'a ExportPeer) -> Decision<'a, bool>;
 
@@ -212,7 +215,8 @@ async fn negotiate(
     let config = tls.ok_or(io::ErrorKind::Unsupported)?.config.current();
     let stream = TlsAcceptor::from(config).accept(stream).await?;
     negotiation.certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
-    if let Some(certificate) = negotiation.certificate.clone().filter(|_| negotiation.cluster.is_some()) {
+    if let Some((certificate, cluster)) = negotiation.certificate.clone().zip(negotiation.cluster.clone()) {
+        let client = SocketAddr::new(cluster.client_address(client.ip(), server.ip()), client.port());
         negotiation.peer =
             Some(Box::new(ExportPeer { session: random_u64()?, certificate, client, server, via: None }));
     }

@@ -212,6 +212,23 @@ fn address_of_another_volume_serves_a_small_disk_through_a_grow_a_move_and_a_pow
     assert_eq!(lab.size_and_fill("efi"), (4 << 20, 2));
 }
 
+#[test]
+fn writer_on_a_member_continues_when_the_virtual_ip_leaves_and_returns() {
+    let lab = VolumeLab::new();
+    // Linux uses an address that has a network of its own as the source of local connections to it.
+    lab.ok(0, &CREATE.replace("/24", "/32"));
+    lab.ok(0, "volume move data alpha");
+    let vm = Printed { namespace: lab.network.namespaces[0].clone(), ..Printed::export(&lab, "vm1", "data") };
+    let mut session = Session::start(&lab, "local", vm.qemu_io());
+    assert!(session.write(1));
+    vm.assert_refused("already open for writing from 10.77.0.1;");
+    for (node, byte) in [("bravo", 2), ("alpha", 3)] {
+        lab.ok(0, &format!("volume move data {node}"));
+        assert!(session.write(byte));
+    }
+    assert_eq!(lab.size_and_fill("data").1, 3);
+}
+
 fn client_writes_through_a_failover_until_its_export_is_removed(rules: Rules) {
     let mut lab = VolumeLab::under(rules);
     lab.ok(0, CREATE);

@@ -6,6 +6,7 @@
 //! Not here: what a client may do with a volume (`resources::clients`, `engine::nbd`).
 
 mod admission;
+mod client_address;
 mod forwarding;
 mod tickle;
 
@@ -70,6 +71,10 @@ pub(crate) struct ExportPorts {
 struct Member(Weak<Node>);
 
 impl ExportCluster for Member {
+    fn client_address(&self, client: IpAddr, server: IpAddr) -> IpAddr {
+        self.0.upgrade().map_or(client, |node| client_address::of(&node, client, server))
+    }
+
     fn is_remote<'a>(&'a self, volume: &'a str, peer: &'a ExportPeer) -> Decision<'a, bool> {
         Box::pin(async move { forwarding::is_remote(&self.0, volume, peer).await.unwrap_or(false) })
     }
