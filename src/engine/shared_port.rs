@@ -78,6 +78,9 @@ pub trait ExportCluster: std::fmt::Debug + Send + Sync {
     /// The IP address by which the cluster knows a client that has connected from `client` to `server`.
     fn client_address(&self, client: IpAddr, server: IpAddr) -> IpAddr;
 
+    /// Resets the connections to a volume that the host of `peer` has lost in a restart, and that would keep `peer` out.
+    fn reset_dead_writers<'a>(&'a self, volume: &'a str, peer: &'a ExportPeer) -> Decision<'a, ()>;
+
     /// Whether this node must forward the client to the Primary of a volume.
     fn is_remote<'a>(&'a self, volume: &'a str, peer: &'a ExportPeer) -> Decision<'a, bool>;
 
@@ -310,6 +313,14 @@ impl SharedNegotiation {
         self.cluster.as_ref()?.is_remote(volume, peer).await.then(|| volume.to_owned())
     }
 
+    /// Only the member to which the client has connected has the sockets of its earlier connections.
+    async fn reset_dead_writers(&self, name: Option<&str>) {
+        let (Some(cluster), Some(peer)) = (&self.cluster, &self.peer) else { return };
+        if let Some(volume) = name.and_then(|name| name.split('/').next()).filter(|_| peer.via.is_none()) {
+            cluster.reset_dead_writers(volume, peer).await;
+        }
+    }
+
     /// Asks the cluster about a client that the resource would admit, and puts a refusal into `export`.
     async fn admit(&mut self, volume: &str, export: &mut Export, name: &str) {
         let (Some(cluster), Some(peer), None) = (&self.cluster, &self.peer, &export.refusal) else { return };
@@ -346,6 +357,7 @@ impl SharedNegotiation {
 
             let name = export_name(kind, &option[OptionHeader::BYTES..]);
             let opens_export = self.peer.is_some() && matches!(kind, OptionKind::GO | OptionKind::EXPORT_NAME);
+            self.reset_dead_writers(name).await;
             let deadline = Instant::now() + REFUSAL_DELAY;
             let (mut sources, mut described) = loop {
                 if let Some(volume) = self.remote_volume(name).await {

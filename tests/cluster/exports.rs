@@ -213,6 +213,36 @@ fn address_of_another_volume_serves_a_small_disk_through_a_grow_a_move_and_a_pow
 }
 
 #[test]
+fn restarted_writer_replaces_its_unanswered_connection() {
+    let lab = VolumeLab::new();
+    lab.ok(0, CREATE);
+    lab.ok(0, "volume create other --size 16M --nodes bravo,charlie");
+    lab.ok(0, "volume move data alpha");
+    // alpha serves the first volume, and forwards the second.
+    for (name, arguments) in [("data", "data"), ("other", "other --address 10.77.0.100")] {
+        let vm = Printed::export(&lab, "vm1", arguments);
+        let mut old = Session::start(&lab, name, vm.qemu_io());
+        assert!(old.write(1));
+        vm.assert_refused("already open for writing");
+
+        // The host no longer receives anything on this connection, and its end is never sent.
+        let open = run(inside(&vm.namespace, "ss").args(["-Htn", "state", "established", "dport", ":10808"]));
+        let (_, port) = open.split_whitespace().nth(2).unwrap().rsplit_once(':').unwrap();
+        let drop_packets =
+            |rule: &str| run(inside(&vm.namespace, "iptables").args(format!("-w -A {rule} {port} -j DROP").split(' ')));
+        drop_packets("INPUT -p tcp --dport");
+        drop_packets("OUTPUT -p tcp --sport");
+        drop(old);
+
+        let known = fs::read_to_string(lab.node(0).log()).unwrap().len();
+        run_client(&mut vm.libnbd("h.pwrite(bytes([2]) * (1 << 20), 0)"));
+        let log = fs::read_to_string(lab.node(0).log()).unwrap().split_off(known);
+        assert!(log.contains("reset the unanswered connection"), "{log}");
+        assert_eq!(lab.size_and_fill(name).1, 2);
+    }
+}
+
+#[test]
 fn writer_on_a_member_continues_when_the_virtual_ip_leaves_and_returns() {
     let lab = VolumeLab::new();
     // Linux uses an address that has a network of its own as the source of local connections to it.

@@ -1,10 +1,10 @@
 //! Finds and resets this host's TCP connections through `sock_diag(7)`.
 //!
 //! Used before an address is removed: a reset notifies the remote end at once, whereas otherwise it waits for its own
-//! timeout.
+//! timeout. Also used to end a connection whose remote host has restarted.
 
 use std::io;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{self, IpAddr, Ipv6Addr};
 
 use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_SOCK_DIAG};
 
@@ -26,6 +26,13 @@ const HEADER: usize = 16;
 /// The size of `inet_diag_sockid`: ports, addresses, interface and a unique cookie.
 const IDENTITY: usize = 48;
 
+/// The value of `idiag_timer` while a socket has nothing to send, and waits for its next keepalive probe.
+const KEEPALIVE_TIMER: u8 = 2;
+/// The number of unanswered keepalive probes that shows a dead connection. The last one may have just been sent.
+const UNANSWERED_KEEPALIVES: u8 = 2;
+/// The same for retransmissions and window probes. Their pauses double from 200 ms, so these take at least 6 s.
+const UNANSWERED_RETRANSMISSIONS: u8 = 5;
+
 /// A socket, as the kernel names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct SocketId {
@@ -36,8 +43,18 @@ struct SocketId {
 impl SocketId {
     /// The address of this host's end.
     fn local_address(&self) -> IpAddr {
+        self.address_at(4)
+    }
+
+    fn has_ends(&self, local: net::SocketAddr, remote: net::SocketAddr) -> bool {
+        self.identity[..4] == ports(local, remote)
+            && self.local_address() == local.ip()
+            && self.address_at(20) == remote.ip()
+    }
+
+    fn address_at(&self, offset: usize) -> IpAddr {
         let mut bytes = [0; 16];
-        bytes.copy_from_slice(&self.identity[4..20]);
+        bytes.copy_from_slice(&self.identity[offset..offset + 16]);
         if i32::from(self.family) == libc::AF_INET {
             return IpAddr::from([bytes[0], bytes[1], bytes[2], bytes[3]]);
         }
@@ -46,24 +63,62 @@ impl SocketId {
     }
 }
 
+/// A socket in the kernel's reply.
+#[derive(Clone, Copy, Debug)]
+struct Listed {
+    id: SocketId,
+    /// Which of the socket's timers is running.
+    timer: u8,
+    /// How many segments that timer has sent without a reply.
+    unanswered: u8,
+}
+
+impl Listed {
+    fn is_unanswered(&self) -> bool {
+        self.unanswered
+            >= if self.timer == KEEPALIVE_TIMER { UNANSWERED_KEEPALIVES } else { UNANSWERED_RETRANSMISSIONS }
+    }
+}
+
+/// The first bytes of a connection's identity.
+fn ports(local: net::SocketAddr, remote: net::SocketAddr) -> [u8; 4] {
+    (u32::from(local.port()) << 16 | u32::from(remote.port())).to_be_bytes()
+}
+
 /// Resets all TCP connections with the local address `address`, in the calling thread's network namespace, and returns
 /// their number. The remote ends receive the reset only while the address is still configured.
 ///
 /// # Errors
 /// The query fails, permission is denied, or the kernel lacks `CONFIG_INET_DIAG_DESTROY`.
 pub fn reset(address: IpAddr) -> io::Result<usize> {
+    reset_selected([0; IDENTITY], &|found| found.id.local_address() == address)
+}
+
+/// Resets one TCP connection if its remote end has acknowledged none of several retransmissions or probes. Returns whether it has
+/// done so.
+///
+/// # Errors
+/// As for [`reset`].
+#[doc(hidden)]
+pub fn reset_if_unanswered(local: net::SocketAddr, remote: net::SocketAddr) -> io::Result<bool> {
+    let mut identity = [0; IDENTITY];
+    identity[..4].copy_from_slice(&ports(local, remote));
+    Ok(reset_selected(identity, &|found| found.id.has_ends(local, remote) && found.is_unanswered())? > 0)
+}
+
+/// The kernel lists only the connections that have the ports in `identity`, unless those are 0.
+fn reset_selected(identity: [u8; IDENTITY], is_selected: &dyn Fn(&Listed) -> bool) -> io::Result<usize> {
     let mut socket = Socket::new(NETLINK_SOCK_DIAG)?;
     socket.bind_auto()?;
     socket.connect(&SocketAddr::new(0, 0))?;
     let mut count = 0;
     for family in [libc::AF_INET, libc::AF_INET6] {
         let family = u8::try_from(family).expect("address families fit in u8");
-        let blank = SocketId { family, identity: [0; IDENTITY] };
-        for found in send_request(&socket, BY_FAMILY, DUMP, &blank)? {
-            if found.local_address() != address {
+        for found in send_request(&socket, BY_FAMILY, DUMP, &SocketId { family, identity })? {
+            if !is_selected(&found) {
                 continue;
             }
-            match send_request(&socket, DESTROY, ACK, &found) {
+            match send_request(&socket, DESTROY, ACK, &found.id) {
                 Ok(_) => count += 1,
                 // It has ended by itself meanwhile.
                 Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {}
@@ -74,7 +129,7 @@ pub fn reset(address: IpAddr) -> io::Result<usize> {
     Ok(count)
 }
 
-fn send_request(socket: &Socket, kind: u16, flags: u16, socket_id: &SocketId) -> io::Result<Vec<SocketId>> {
+fn send_request(socket: &Socket, kind: u16, flags: u16, socket_id: &SocketId) -> io::Result<Vec<Listed>> {
     socket.send(&encode_request(kind, flags, socket_id), 0)?;
     let mut found = Vec::new();
     loop {
@@ -99,7 +154,7 @@ fn encode_request(kind: u16, flags: u16, socket_id: &SocketId) -> Vec<u8> {
 }
 
 /// Appends the sockets in a netlink packet to `found`. Returns whether the reply is complete.
-fn read(packet: &[u8], found: &mut Vec<SocketId>) -> io::Result<bool> {
+fn read(packet: &[u8], found: &mut Vec<Listed>) -> io::Result<bool> {
     let malformed = || io::Error::new(io::ErrorKind::InvalidData, "the kernel's socket list is truncated");
     let mut rest = packet;
     while !rest.is_empty() {
@@ -114,7 +169,8 @@ fn read(packet: &[u8], found: &mut Vec<SocketId>) -> io::Result<bool> {
             }
             BY_FAMILY => {
                 let identity = body.get(4..).and_then(|rest| rest.first_chunk()).ok_or_else(malformed)?;
-                found.push(SocketId { family: body[0], identity: *identity });
+                let id = SocketId { family: body[0], identity: *identity };
+                found.push(Listed { id, timer: body[2], unanswered: body[3] });
             }
             _ => {}
         }
@@ -156,6 +212,16 @@ mod tests {
             io::Write::write_all(&mut theirs, &[1]).unwrap();
             io::Read::read_exact(&mut next, &mut [0]).expect("the listener and other connections are unaffected");
         }
+    }
+
+    #[test]
+    fn connection_that_is_acknowledged_is_not_reset_as_unanswered() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (mut ours, mut theirs) =
+            (TcpStream::connect(listener.local_addr().unwrap()).unwrap(), listener.accept().unwrap().0);
+        assert!(!reset_if_unanswered(ours.local_addr().unwrap(), ours.peer_addr().unwrap()).unwrap());
+        io::Write::write_all(&mut theirs, &[1]).unwrap();
+        io::Read::read_exact(&mut ours, &mut [0]).unwrap();
     }
 
     #[test]

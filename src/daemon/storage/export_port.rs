@@ -7,6 +7,7 @@
 
 mod admission;
 mod client_address;
+mod dead_writers;
 mod forwarding;
 mod tickle;
 
@@ -73,6 +74,14 @@ struct Member(Weak<Node>);
 impl ExportCluster for Member {
     fn client_address(&self, client: IpAddr, server: IpAddr) -> IpAddr {
         self.0.upgrade().map_or(client, |node| client_address::of(&node, client, server))
+    }
+
+    fn reset_dead_writers<'a>(&'a self, volume: &'a str, peer: &'a ExportPeer) -> Decision<'a, ()> {
+        Box::pin(async move {
+            if let Some(node) = self.0.upgrade() {
+                dead_writers::reset(&node, volume, peer).await;
+            }
+        })
     }
 
     fn is_remote<'a>(&'a self, volume: &'a str, peer: &'a ExportPeer) -> Decision<'a, bool> {
