@@ -279,7 +279,7 @@ pub fn hand_over(edit: &mut Edit<'_>, name: &str, id: u64) {
     }
 }
 
-/// Whether [`attract_primary`] would change anything: the attachment is the writer, and no migration or move has intervened.
+/// Whether [`attract_primary`] is due: the attachment is the writer, and no migration or move has intervened.
 #[must_use]
 pub fn may_attract_primary(state: &ClusterState, name: &str, id: u64) -> bool {
     let volume = state.catalog().volumes.get(name).filter(|volume| volume.incoming().is_none());
@@ -287,9 +287,11 @@ pub fn may_attract_primary(state: &ClusterState, name: &str, id: u64) -> bool {
     writer.and_then(|it| it.forwarding.as_ref()).is_some_and(|it| it.attracts_primary.is_none())
 }
 
-/// Lets the Primary role follow the attachment `id`.
+/// Lets the Primary role follow the attachment `id`, unless the move would fail a snapshot that is being taken.
 pub fn attract_primary(edit: &mut Edit<'_>, name: &str, id: u64) {
+    let is_taking = |volume: &Volume| volume.snapshots.values().any(|it| it.state != super::SnapshotState::Taken);
     if may_attract_primary(edit.state, name, id)
+        && !edit.catalog.volumes.get(name).is_some_and(is_taking)
         && let Some(forwarding) = find(edit, name, id).and_then(|it| it.forwarding.as_mut())
     {
         forwarding.attracts_primary = Some(true);

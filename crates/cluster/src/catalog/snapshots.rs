@@ -79,7 +79,10 @@ pub fn request_snapshot(
         return Err(CatalogError::of(ErrorKind::NoSpace, message).next(format!("snapshot list {volume}")));
     }
     let Some(primary) = holder(state, volume).filter(|node| is_online(state, node)) else {
-        return Err(CatalogError::new(no_primary(volume)).next(format!("why {volume}")));
+        // The Primary follows a migratable attachment at a time that the caller cannot know.
+        let is_migratable = record.attachment.as_ref().is_some_and(|it| it.forwarding.is_some());
+        let error = CatalogError::new(no_primary(volume)).with_kind(ErrorKind::Refused).next(format!("why {volume}"));
+        return Err(CatalogError { is_transient: is_migratable && holder(state, volume).is_none(), ..error });
     };
     // Writes would stay paused until a copy in another site has confirmed them.
     let is_near = |node: &str| copy_set(state, volume).is_none_or(|set| set.site_of(node) == set.site_of(primary));

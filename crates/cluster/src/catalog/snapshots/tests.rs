@@ -1,7 +1,8 @@
 //! Tests of the decisions about snapshots, on a volume with two copies.
 
 use super::*;
-use crate::catalog::{GrantChange, Volume, VolumeCopy, request_snapshots};
+use crate::catalog::forwarded_attachments::attract_primary;
+use crate::catalog::{Attachment, Forwarding, GrantChange, Volume, VolumeCopy, request_snapshots};
 use crate::grants::{GrantEntry, Grantee};
 use crate::state::{LeaderId, Member, MemberKind};
 use crate::status::{NodeStatus, Timestamp};
@@ -120,6 +121,38 @@ fn lost_coordinator_voids_the_snapshot_before_the_capture_and_only_its_part_afte
         finish(&mut state, &snapshot, "bravo");
         assert_eq!((outcome(&state), has_stalled_snapshots(&state)), (expected, false));
     }
+}
+
+fn attach_migratable(state: &mut ClusterState) {
+    let attachment =
+        Attachment { id: 7, node: "bravo".into(), forwarding: Some(Forwarding::default()), ..Attachment::default() };
+    state.grants.catalog_mut().volumes.get_mut("data").unwrap().attachment = Some(attachment);
+}
+
+#[test]
+fn request_waits_for_the_next_primary_only_with_a_migratable_attachment() {
+    let mut state = served_volume();
+    attach_migratable(&mut state);
+    // Without its incarnation, alpha no longer holds the grants.
+    state.members.get_mut("alpha").unwrap().incarnation = None;
+    for (volume, is_transient) in [("data", true), ("log", false)] {
+        let error = change(&mut state, |edit| request_snapshot(edit, volume, "one", false)).unwrap_err();
+        assert_eq!((error.is_transient, error.kind()), (is_transient, ErrorKind::Refused), "{error}");
+    }
+}
+
+#[test]
+fn primary_follows_an_attachment_only_after_the_capture_of_a_snapshot() {
+    let attracts = |state: &mut ClusterState| {
+        change(state, |edit| attract_primary(edit, "data", 7));
+        state.catalog().volumes["data"].attachment.clone().unwrap().forwarding.unwrap().attracts_primary
+    };
+    let mut state = served_volume();
+    attach_migratable(&mut state);
+    let (snapshot, capture) = begin(&mut state);
+    assert_eq!(attracts(&mut state), None);
+    change(&mut state, |edit| record_capture(edit, "data", snapshot.id, "alpha", &Ok(capture)));
+    assert_eq!(attracts(&mut state), Some(true));
 }
 
 #[test]
