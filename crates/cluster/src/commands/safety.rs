@@ -81,30 +81,43 @@ fn check(before: &Configuration, change: &mut ConfigurationChange) -> Result<(),
     Ok(())
 }
 
-/// Refuses to remove a volume's `mount` or `disk` from under a service that stays. The service would lose its constraints, start
-/// again on any node, and write to that node's own disk.
+/// Refuses to remove a volume's `mount` or `disk` from under a service that stays, or the resource through which the service depends
+/// on it. The service would lose its constraints, start again on any node, and write to that node's own disk.
 fn refuse_removed_storage(
     (before, known_uses): (&Configuration, &BTreeSet<VolumeUse>),
     (after, uses): (&Configuration, &BTreeSet<VolumeUse>),
 ) -> Result<(), UnsafeChange> {
-    let is_removed = |it: &&VolumeUse| {
-        tree::find(&after.services, &it.user).is_none()
-            && agent_of(before, &it.user).is_some_and(volume_users::is_mount_or_disk)
+    let kept: BTreeSet<&str> = tree::all(&after.services).into_iter().map(|it| it.id.as_str()).collect();
+    let removed: Vec<&str> =
+        tree::all(&before.services).into_iter().map(|it| it.id.as_str()).filter(|id| !kept.contains(id)).collect();
+    if removed.is_empty() || known_uses.is_empty() {
+        return Ok(());
+    }
+    let providers = volume_users::providers(after);
+    // Addresses write no files, and other storage follows its own volume.
+    let may_write = |id: &str| {
+        let is_address = |agent: &str| agent.rsplit(':').next().is_some_and(|it| ADDRESS_AGENTS.contains(&it));
+        agent_of(after, id).is_some_and(|agent| !is_address(agent) && !volume_users::is_mount_or_disk(agent))
+            && providers.values().all(|provider| *provider != id)
     };
-    for removed in known_uses.difference(uses).filter(is_removed) {
-        let successors = uses.iter().filter(|it| it.resource == removed.resource).map(|it| it.user.as_str());
-        let served = dependents(after, &Vec::from_iter(successors));
-        let providers = volume_users::providers(after);
-        // Addresses write no files, and other storage follows its own volume.
-        let may_write = |id: &str| {
-            let is_address = |agent: &str| agent.rsplit(':').next().is_some_and(|it| ADDRESS_AGENTS.contains(&it));
-            agent_of(after, id).is_some_and(|agent| !is_address(agent) && !volume_users::is_mount_or_disk(agent))
-                && providers.values().all(|provider| *provider != id)
-        };
-        let users = dependents(before, &[removed.user.as_str()]);
-        if let Some(user) = users.into_iter().find(|id| may_write(id) && !served.contains(id)) {
-            let (storage, resource) = (removed.user.clone(), removed.resource.clone());
-            return Err(UnsafeChange::StorageInUse { storage, user, resource });
+    if !dependents(before, &removed).iter().any(|id| may_write(id)) {
+        return Ok(());
+    }
+    for known in known_uses.iter().filter(|it| agent_of(before, &it.user).is_some_and(volume_users::is_mount_or_disk)) {
+        let users = dependents(before, &[known.user.as_str()]);
+        for gone in removed.iter().copied().filter(|id| *id == known.user.as_str() || users.contains(*id)) {
+            let successors = uses.iter().filter(|it| it.resource == known.resource || it.user == known.user);
+            let served = dependents(after, &Vec::from_iter(successors.map(|it| it.user.as_str())));
+            let affected = dependents(before, &[gone]);
+            if let Some(user) =
+                affected.into_iter().find(|id| may_write(id) && users.contains(id) && !served.contains(id))
+            {
+                return Err(UnsafeChange::StorageInUse {
+                    storage: gone.to_owned(),
+                    user,
+                    resource: known.resource.clone(),
+                });
+            }
         }
     }
     Ok(())
@@ -215,6 +228,28 @@ mod tests {
             let found = reviewed(&before, load(&before, text).unwrap());
             assert_eq!(found.starts_with("refused: cannot remove files while db"), is_refused, "{services}: {found}");
             assert_eq!(found.starts_with("refused"), is_refused, "{services}: {found}");
+        }
+    }
+
+    #[test]
+    fn resource_that_links_a_service_to_its_mount_is_not_removed() {
+        const CHAIN: &str = "resource create link Dummy --with files\nresource create db Dummy --with link";
+        const RELINK: &str =
+            "resource delete link\nconstraint colocation add db with files\nconstraint order files then db";
+        const GROUP: &str = "resource create link Dummy\nresource create db Dummy\nresource group add g files link db";
+        for (services, text, is_refused) in [
+            (CHAIN, "resource delete link", true),
+            (CHAIN, "resource delete link db", false),
+            (CHAIN, "resource delete db", false),
+            (CHAIN, RELINK, false),
+            (GROUP, "resource delete link", false),
+            ("resource create link Dummy\nresource create db Dummy --with link", "resource delete link", false),
+        ] {
+            let commands = format!("resource create data volume promotable\n{MOUNT_COMMAND}\n{services}");
+            let before = effective::written(&state(&commands));
+            let found = reviewed(&before, load(&before, text).unwrap());
+            assert_eq!(found.starts_with("refused: cannot remove link while db"), is_refused, "{text}: {found}");
+            assert_eq!(found.starts_with("refused"), is_refused, "{text}: {found}");
         }
     }
 
