@@ -1,17 +1,17 @@
 //! Checks changes of volumes against the location constraints, and changes of the configuration against the attachments.
 
 use core::net::IpAddr;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::copy_health::{check_file_exists, good_copies, is_out_of_service, last_open_files};
 use super::exports::{SharedAddress, shared_addresses};
 use super::forwarded_attachments::check_no_reader;
 use super::forwarding_gate::snapshot_sources;
 use super::writers::{Writer, check_new_services, detach_command};
-use super::{CatalogError, address_service, copy_set, is_asynchronous, is_online, volume_service};
+use super::{CatalogError, address_service, copy_set, is_asynchronous, is_online, mount_service, volume_service};
 use crate::commands::{ADDRESS_AGENTS, catalogue};
 use crate::configuration::score::Score;
-use crate::configuration::{Configuration, Location, tree};
+use crate::configuration::{Configuration, Location, ServiceKind, tree};
 use crate::scheduler::storage_in_use::StopObstacle;
 use crate::scheduler::{Scheduler, bans, effective, pins, schedule};
 use crate::state::ClusterState;
@@ -124,10 +124,54 @@ fn check_new_virtual_ips(state: &ClusterState, after: &Configuration) -> Result<
     Ok(())
 }
 
+/// The mount point of each volume that has its own mount, by the volume's name.
+fn mount_points<'a>(state: &'a ClusterState, configuration: &'a Configuration) -> BTreeMap<&'a str, &'a str> {
+    let services = tree::all(&configuration.services);
+    let kinds: BTreeMap<&str, &ServiceKind> = services.into_iter().map(|it| (it.id.as_str(), &it.kind)).collect();
+    let mut found = BTreeMap::new();
+    for (name, volume) in &state.catalog().volumes {
+        if volume.mount.is_some()
+            && let Some(ServiceKind::Primitive(mount)) = kinds.get(mount_service(name).as_str()).copied()
+            && let Some(directory) = mount.parameters.get("directory")
+        {
+            found.insert(name.as_str(), directory.as_str());
+        }
+    }
+    found
+}
+
+/// Whether two directories are the same, or one contains the other.
+fn overlap(one: &str, other: &str) -> bool {
+    let is_name = |part: &&str| !matches!(*part, "" | ".");
+    one.split('/').filter(is_name).zip(other.split('/').filter(is_name)).all(|(left, right)| left == right)
+}
+
+/// Refuses to change a volume's mount point to one at, above or below that of another volume, as `volume create` does.
+fn check_new_mount_points(
+    state: &ClusterState,
+    before: &Configuration,
+    after: &Configuration,
+) -> Result<(), CatalogError> {
+    let (known, wanted) = (mount_points(state, before), mount_points(state, after));
+    for (&name, &directory) in &wanted {
+        if known.get(name) == Some(&directory) {
+            continue;
+        }
+        for (&owner, &other) in &wanted {
+            if owner != name && overlap(directory, other) {
+                return Err(CatalogError::usage(format!(
+                    "the mount point {directory} of {name} would overlap {other} of {owner}, and one mount would hide or unmount the other; choose another directory"
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Refuses a new configuration that would give a volume a second writer, or that asks to move or stop an attached volume. The
 /// scheduler would leave that volume where it is, and the operator would wait in vain. Also refuses to stop a copy
 /// that an attached device needs, or whose removed file has the only current data, and a virtual IP that is the address of a member.
-/// A virtual IP must keep running while a client reaches another volume by it.
+/// A virtual IP must keep running while a client reaches another volume by it, and the mount points of volumes must not overlap.
 ///
 /// # Errors
 /// The message names the volume and its writer.
@@ -139,6 +183,7 @@ pub fn check_configuration(state: &ClusterState, after: &Configuration, now: Tim
     }
     let before = effective::written(state);
     check_new_services(state, &before, after)?;
+    check_new_mount_points(state, &before, after)?;
     let attached = volumes.iter().flat_map(|(name, volume)| volume.attachments().map(move |it| (name, it)));
     let attached: Vec<_> = attached.filter(|(_, it)| is_online(state, &it.node)).collect();
     let open_files: Vec<_> = volumes

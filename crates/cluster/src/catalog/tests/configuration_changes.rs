@@ -69,6 +69,26 @@ fn record_gets_the_file_system_type_of_an_updated_resource() {
 }
 
 #[test]
+fn update_that_makes_two_mount_points_overlap_is_refused() {
+    let mut cluster = Cluster::with_copies(2);
+    let wal = NewVolume { nodes: vec!["a".into(), "d".into()], ..request("wal") };
+    cluster.plan(&wal, Origin::Blank { size: MIB }).unwrap();
+    cluster.settle("wal");
+    for (name, directory) in [("data", "/srv/data"), ("wal", "/srv/wal")] {
+        let id = cluster.edit(|edit, _| plan_mount(edit, name, (directory, None), false)).unwrap().unwrap();
+        cluster.commit_edit(|edit| record_contents(edit, name, id, &VolumeContents::Signature("ext4".into())));
+    }
+    for (directory, is_accepted) in
+        [("/srv/data/wal", false), ("/srv/data/", false), ("/srv", false), ("/srv/data2", true)]
+    {
+        let command = format!("resource update wal-mount directory={directory}");
+        assert_eq!(cluster.accepts_command(&command), is_accepted, "{directory}");
+    }
+    cluster.configure("resource update wal-mount directory=/srv/data/wal");
+    assert!(cluster.accepts_command("node standby b"));
+}
+
+#[test]
 fn constraint_on_a_former_member_blocks_no_change() {
     let mut cluster = Cluster::with_copies(2);
     cluster.configure("constraint location data-clone prefers a=5 c=10\ndomain create near a c");
