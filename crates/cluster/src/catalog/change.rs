@@ -18,6 +18,7 @@ use super::create::{
 };
 use super::forwarding_gate::attached_snapshot_only_on;
 use super::member_states::check_stores;
+use super::placement::check_new_copy_may_run;
 use super::resync_snapshots::check_snapshots_are_finished;
 use super::size::checked_size;
 use super::tombstones::ROLLBACK_PREFIX;
@@ -195,6 +196,7 @@ pub fn plan_replace(
     let progress = successor(edit, name, pool, copy, Source::Peer);
     if old_node != node {
         check_stores(state, node)?;
+        check_new_copy_may_run(state, name, node, edit.now)?;
         let minor = free_minor(&edit.catalog, offers, node, copy.minor);
         return plan_pair_move(edit, name, &volume, old_node, (node, Progress { minor, ..progress }), offers);
     }

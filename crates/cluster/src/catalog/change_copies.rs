@@ -11,7 +11,7 @@ use super::copy_set::{configured_minimum, new_host, single_site, with_current_mi
 use super::create::{check_node, check_pool, check_pool_on, check_room, check_schedulable, new_operation};
 use super::member_states::check_stores;
 use super::node_choice::{best_replacement, diskless_objection};
-use super::placement::check_not_banned;
+use super::placement::check_new_copy_may_run;
 use super::resync_snapshots::RESYNC_PREFIX;
 use super::{
     CatalogError, Edit, GrantChange, NewCopy, NodeOffers, Operation, OperationKind, Progress, SAFETY_LEVEL,
@@ -76,7 +76,7 @@ pub fn plan_add_copy(
     } else {
         let pool = request.pool.as_deref().unwrap_or_else(|| copy_pool(&volume, request.replaces.as_deref()));
         check_stores(state, node)?;
-        check_not_banned(state, name, node)?;
+        check_new_copy_may_run(state, name, node, edit.now)?;
         check_pool(&edit.catalog, pool)?;
         check_pool_on(&edit.catalog, pool, node)?;
         check_room(&edit.catalog, offers, (pool, node), volume.stored_bytes(volume.size))?;

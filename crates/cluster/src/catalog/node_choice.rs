@@ -11,7 +11,7 @@ use super::change_copies::will_leave;
 use super::copy_set::site_minimum;
 use super::create::{PAIR, check_node, check_pool_on, check_room, check_schedulable, copy_count};
 use super::member_states::check_stores;
-use super::placement::{check_not_banned, demands};
+use super::placement::{check_new_copy_may_run, demands};
 use super::{
     CatalogError, Edit, MemberState, NewVolume, NodeOffers, Snapshot, Volume, copy_pool, is_online, member_state,
 };
@@ -67,8 +67,11 @@ impl Candidates {
 
     /// Keeps the nodes that are best placed to serve an existing volume with its services and its colocated volumes.
     fn follow_constraints(&mut self, edit: &Edit<'_>, name: &str) {
-        self.nodes
-            .retain(|it| check_not_banned(edit.state, name, &it.node).map_err(|ban| self.objections.push(ban)).is_ok());
+        self.nodes.retain(|it| {
+            check_new_copy_may_run(edit.state, name, &it.node, edit.now)
+                .map_err(|ban| self.objections.push(ban))
+                .is_ok()
+        });
         let demands = demands(edit.state, name, edit.now);
         let rank = |it: &Candidate| {
             let colocated = demands.colocated.iter().filter_map(|other| edit.catalog.volumes.get(other));

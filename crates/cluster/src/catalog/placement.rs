@@ -56,6 +56,26 @@ pub(super) fn check_not_banned(state: &ClusterState, name: &str, node: &str) -> 
         .next(format!("constraint remove {id}")))
 }
 
+/// Like [`check_not_banned`], and also refuses a node that a location rule bans at the time `now`.
+pub(super) fn check_new_copy_may_run(
+    state: &ClusterState,
+    name: &str,
+    node: &str,
+    now: Timestamp,
+) -> Result<(), CatalogError> {
+    check_not_banned(state, name, node)?;
+    let Some(stored) = state.configuration().filter(|it| !it.location_rules.is_empty()) else { return Ok(()) };
+    let (configuration, status) = (effective::compiled(&effective::written(state)), status(state));
+    let Some(service) = volume_service(&configuration, name) else { return Ok(()) };
+    let scheduler = Scheduler::new(&configuration, &[], &status, now);
+    let bans = scheduler.placement_bans(&service, node);
+    let Some(rule) = stored.location_rules.iter().find(|it| bans.contains(&it.id.as_str())) else { return Ok(()) };
+    let id = &rule.id;
+    let message =
+        format!("the rule {id} bans {name} from {node}; change the attributes of that node, or remove the rule");
+    Err(CatalogError::new(message).next(format!("constraint remove {id}")))
+}
+
 /// Refuses to stop or move a volume that the scheduler keeps on its node for an obstacle that `counts`.
 pub(super) fn check_no_obstacle(
     state: &ClusterState,

@@ -99,6 +99,14 @@ impl<'a> Scheduler<'a> {
         bans.find(|ban| self[ban.node].name == node && names.contains(&ban.service)).map(|ban| ban.id)
     }
 
+    /// The ids of the location constraints and rules that keep `service` from running on `node` in any role.
+    pub(crate) fn placement_bans(&self, service: &str, node: &str) -> Vec<&'a str> {
+        let Some(part) = self.find_part(service) else { return Vec::new() };
+        let names = [service, self[self.root(part)].name()];
+        let bans = self.all_location_scores().into_iter().filter(|it| it.score == Score::NEVER && !it.is_for_promoted);
+        bans.filter(|ban| self[ban.node].name == node && names.contains(&ban.service)).map(|ban| ban.id).collect()
+    }
+
     /// Bans a service with exclusive discovery from all other nodes. A member still follows its group.
     fn restrict_to_exclusive(&mut self, part: PartIndex) {
         if !self[self.root(part)].is_exclusive {

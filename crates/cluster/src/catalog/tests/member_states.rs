@@ -186,6 +186,16 @@ fn copy_moves_to_an_allowed_node_that_has_its_colocated_volumes() {
 }
 
 #[test]
+fn new_copy_is_refused_on_a_node_that_a_location_rule_bans() {
+    let mut cluster = Cluster::with_copies(2);
+    cluster.configure("constraint location rule data-clone score=-INFINITY id=only not_defined storage");
+    assert_refused(cluster.plan_add(&on("c")), "the rule only bans data from c");
+    cluster.configure("node attribute c storage=yes");
+    cluster.configure("constraint location rule data-clone score=-INFINITY role=Promoted id=home defined storage");
+    cluster.plan_add(&on("c")).unwrap();
+}
+
+#[test]
 fn disk_of_a_gone_node_is_offered_when_it_returns_and_no_good_copy_is_left() {
     let mut cluster = Cluster::with_copies(2);
     let disk = cluster.volume("data").copies["b"].disk.clone();
