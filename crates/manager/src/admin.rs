@@ -415,6 +415,7 @@ impl Manager {
                 let message = format!("revision {to} was restored");
                 let configuration = revision.configuration.clone();
                 Ok(AdminOutcome::Change(Box::new(ConfigurationChange {
+                    hints: commands::maintenance_warnings(&written, &configuration),
                     configuration,
                     sentence: message,
                     ..ConfigurationChange::default()

@@ -15,7 +15,8 @@ use crate::cib::import::CibSource;
 use crate::cib::{CibError, Element};
 use crate::configuration::options::{self, PROPERTIES};
 use crate::configuration::tree::{all, find};
-use crate::configuration::{ClusterOptions, Configuration, Node};
+use crate::configuration::{ClusterOptions, Configuration, Meta, Node};
+use crate::scheduler::{effective, is_true};
 use shimai_model::error_kind::ErrorKind;
 
 /// The prefix of the argument that carries a file's text to the daemon.
@@ -108,6 +109,9 @@ pub fn import(before: &Configuration, text: &str, replaces: bool) -> Result<Conf
     // Recompute the hints, because later lines may have made earlier ones obsolete.
     draft.hints = change_hints(before, &draft.configuration);
     draft.hints.extend(warnings);
+    if replaces {
+        draft.hints.extend(maintenance_warnings(before, &draft.configuration));
+    }
     let message = if replaces { "the configuration was replaced" } else { "the file was loaded" };
     Ok(finish(before, draft, message.into())?)
 }
@@ -125,6 +129,50 @@ fn change_hints(before: &Configuration, after: &Configuration) -> Vec<String> {
     let known = hazards(before);
     let new = hazards(after).into_iter().filter(|hazard| !known.contains(hazard));
     removed.map(|it| format!("{} was removed", it.id)).chain(new.map(|hazard| hazard.to_string())).collect()
+}
+
+/// Warns of each maintenance, standby and disabled resource that ends when `after` replaces the whole configuration. A saved file
+/// or an old revision lacks them, and the cluster then starts services on which an operator may be working.
+#[doc(hidden)]
+#[must_use]
+pub fn maintenance_warnings(before: &Configuration, after: &Configuration) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if before.options.is_maintained && !after.options.is_maintained {
+        warnings.push("WARNING: this ends the maintenance of the cluster; to keep it, run `shimai property set maintenance-mode=true`".to_owned());
+    }
+    for old in &before.nodes {
+        let Some(new) = after.nodes.iter().find(|it| it.name == old.name) else { continue };
+        let (node, ends) = (&old.name, |flag: &str| has_flag(old, flag) && !has_flag(new, flag));
+        if ends("maintenance") {
+            warnings.push(format!(
+                "WARNING: this ends the maintenance of {node}; to keep it, run `shimai node maintenance {node}`"
+            ));
+        }
+        if ends("standby") {
+            warnings.push(format!(
+                "WARNING: this ends the standby of {node}; to keep it, run `shimai node standby {node}`"
+            ));
+        }
+    }
+    let is_unmanaged = |meta: &Meta| meta.is_managed == Some(false) || meta.is_maintained == Some(true);
+    for old in all(&before.services) {
+        let id = &old.id;
+        let Some(new) = find(&after.services, id) else { continue };
+        if is_unmanaged(&old.meta) && !is_unmanaged(&new.meta) {
+            warnings.push(format!(
+                "WARNING: this lets the cluster manage {id} again; to prevent that, run `shimai resource unmanage {id}`"
+            ));
+        }
+        if effective::disabled(before, id).as_ref() == Some(id) && effective::disabled(after, id).is_none() {
+            warnings
+                .push(format!("WARNING: this enables {id}; to keep it stopped, run `shimai resource disable {id}`"));
+        }
+    }
+    warnings
+}
+
+fn has_flag(node: &Node, attribute: &str) -> bool {
+    node.attributes.get(attribute).is_some_and(|value| is_true(value))
 }
 
 /// The commands for everything in a CIB except its alerts.
@@ -208,6 +256,23 @@ mod tests {
             let expected = Configuration { nodes: cluster().nodes, ..saved.clone() };
             assert_eq!(difference(&expected, &change.configuration), [""; 0]);
             assert_eq!(change.hints[0], "old was removed");
+        }
+    }
+
+    #[test]
+    fn replacement_warns_of_the_maintenance_that_it_ends() {
+        let saved = render(&cluster()).join("\n");
+        for (command, expected) in [
+            ("property set maintenance-mode=true", "maintenance of the cluster"),
+            ("node maintenance a", "maintenance of a"),
+            ("node standby b", "standby of b"),
+            ("resource unmanage old", "manage old again"),
+            ("resource disable old", "enables old"),
+        ] {
+            let before = load(&cluster(), command).unwrap().configuration;
+            let hints = import(&before, &saved, true).unwrap().hints;
+            assert!(hints.iter().any(|hint| hint.contains(expected)), "{command}: {hints:?}");
+            assert_eq!(maintenance_warnings(&before, &before), [""; 0]);
         }
     }
 

@@ -59,7 +59,7 @@ pub use diff::{difference, is_same_configuration};
 pub use error::{CommandError, Inapplicable};
 pub(crate) use hazard::ADDRESS_AGENTS;
 pub use hazard::{Hazard, hazards};
-pub use import::{ImportError, TEXT_PREFIX, import};
+pub use import::{ImportError, TEXT_PREFIX, import, maintenance_warnings};
 pub use json::query_json;
 pub use listing::{NODE_LIST, node_list};
 pub use membership::{MembershipCommand, stops_cluster, voting_change};
