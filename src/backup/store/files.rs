@@ -26,7 +26,7 @@ use crate::names::{
 const PARTIAL: &str = "partial";
 /// The prefix of the directory of a backup that is being written. A random number follows it.
 const BEING_WRITTEN: &str = "partial-";
-/// The prefix of a removed directory in which a deleted file is still open. A random number follows it.
+/// The prefix of a removed directory with a file that is still open, or cannot be deleted yet. A random number follows it.
 const STILL_OPEN: &str = "deleted-but-open-";
 /// The indexes that a Synology NAS, macOS and Windows add to a directory. They are deleted with it.
 const INDEX_FILES: [&str; 4] = ["@eaDir", ".DS_Store", "._.DS_Store", "Thumbs.db"];
@@ -79,17 +79,29 @@ impl FileStore {
     }
 
     /// Removes a directory in one step, so that neither a crash nor its writer turns a part of it into a backup.
+    ///
+    /// A finished backup gets its number back if the storage refuses to delete any of its files, as it does for immutable ones.
     fn discard(&self, directory: &str) -> Result<()> {
+        let count_files = |directory: &str| {
+            self.list(directory).map(|names| names.iter().filter(|name| parse_file_name(name).is_some()).count())
+        };
+        let files = count_files(directory)?;
         // The next backup removes this name if the deletion is interrupted.
         fs::rename(self.root.join(directory), self.root.join(PARTIAL))?;
         File::open(&self.root)?.sync_all()?;
+        let Err(error) = self.remove_partial(PARTIAL) else { return Ok(()) };
+        if backup_number(directory).is_some() && count_files(PARTIAL).is_ok_and(|left| left == files) {
+            fs::rename(self.root.join(PARTIAL), self.root.join(directory))?;
+            File::open(&self.root)?.sync_all()?;
+            return Err(error);
+        }
         self.clear_partial(PARTIAL)
     }
 
-    /// Frees the name of a directory, even while another program has one of its files open.
+    /// Frees the name of a directory, even while one of its files is open in another program or cannot be deleted.
     fn clear_partial(&self, directory: &str) -> Result<()> {
         let removed = self.remove_partial(directory);
-        if removed.is_err() && self.checked_files(directory).is_ok_and(|all| all.iter().any(|it| is_deleted_file(it))) {
+        if removed.is_err() && self.checked_files(directory).is_ok() {
             let name = format!("{STILL_OPEN}{}", random_u64()?);
             return Ok(fs::rename(self.root.join(directory), self.root.join(name))?);
         }
@@ -99,7 +111,10 @@ impl FileStore {
     fn remove_partial(&self, directory: &str) -> Result<()> {
         let partial = self.root.join(directory);
         if partial.try_exists()? {
-            for name in self.checked_files(directory)? {
+            let mut names = self.checked_files(directory)?;
+            // An encrypted image sorts before its header, so a protected image keeps that file.
+            names.sort_unstable();
+            for name in names {
                 let path = partial.join(&name);
                 if INDEX_FILES.contains(&name.as_str()) && path.is_dir() {
                     fs::remove_dir_all(path)?;
@@ -367,5 +382,20 @@ mod tests {
             fs::write(&file, "data").unwrap();
             assert!(names_after_lock().is_empty());
         }
+    }
+
+    #[test]
+    fn backup_whose_image_cannot_be_deleted_keeps_its_number_and_blocks_no_later_backup() {
+        let root = tempfile::tempdir().unwrap();
+        let mut store = FileStore::new(root.path().into());
+        // Like an immutable file, a directory cannot be unlinked.
+        for directory in ["000001", "partial-7"] {
+            fs::create_dir_all(root.path().join(directory).join("volume-0.qcow2.age")).unwrap();
+            fs::write(root.path().join(directory).join("volume-0.qcow2.json"), "header").unwrap();
+        }
+        assert!(store.discard("000001").is_err());
+        assert_eq!(store.list("000001").unwrap().len(), 2);
+        store.lock().unwrap();
+        assert!(!store.list("").unwrap().iter().any(|it| it.starts_with(PARTIAL)));
     }
 }
