@@ -149,4 +149,16 @@ mod tests {
             "{entries:?}"
         );
     }
+
+    #[test]
+    fn directory_that_cannot_be_opened_fails_the_check_and_a_file_does_not() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join("notes"), "").unwrap();
+        for (name, target) in [("absent", "no-disk"), ("loop", "loop")] {
+            std::os::unix::fs::symlink(target, root.path().join(name)).unwrap();
+        }
+        let failed = latest_at(root.path()).unwrap().into_iter().filter(|it| it.problem.is_some());
+        let expected = ["absent", "loop"].map(|it| root.path().join(it).display().to_string());
+        assert_eq!(Vec::from_iter(failed.map(|it| it.location)), expected);
+    }
 }

@@ -68,7 +68,7 @@ pub(super) fn collect(
     let mut entries = of_resource(&top)?;
     if entries.is_empty() {
         for location in names.iter().filter(|name| *name != "lost+found").map(|name| top.location.join(name)) {
-            if !matches!(&location, Location::Directory(path) if !path.is_dir()) {
+            if location.may_have_backups() {
                 let found = of_resource(&BackupDirectory::open(location.clone())?);
                 entries.extend(found.unwrap_or_else(|error| vec![unreadable(&location, &error)]));
             }

@@ -1,6 +1,7 @@
 //! The place where backups are kept: a directory, or a prefix in an S3 bucket.
 
 use std::fmt;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// A directory or an `s3://` URL. It never contains credentials.
@@ -52,6 +53,15 @@ impl Location {
         match self {
             Self::Directory(path) => Self::Directory(path.join(name)),
             Self::S3 { bucket, prefix } => Self::S3 { bucket: bucket.clone(), prefix: format!("{prefix}{name}/") },
+        }
+    }
+
+    /// False only if this is known to be absent or a file. A mount that has failed, or a link to an absent disk, may have backups.
+    pub(super) fn may_have_backups(&self) -> bool {
+        let Self::Directory(path) = self else { return true };
+        match path.metadata() {
+            Ok(metadata) => metadata.is_dir(),
+            Err(error) => path.is_symlink() || !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
         }
     }
 

@@ -185,7 +185,7 @@ fn locate(location: &Path, resource: &str) -> Result<(BackupDirectory, BackupId,
         }
         url @ Location::S3 { .. } => url,
     };
-    let inner = Some(location.join(resource)).filter(|it| !matches!(it, Location::Directory(path) if !path.is_dir()));
+    let inner = Some(location.join(resource)).filter(Location::may_have_backups);
     for candidate in inner.into_iter().chain([location.clone()]) {
         let directory = BackupDirectory::open(candidate)?;
         if let Some(last) = directory.latest()? {
