@@ -33,19 +33,29 @@ use super::{CopyIsBehind, Daemon, Job, Location, Output, activity, flush, mount_
 
 /// How often a job that waits tries the lock of its directory.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// A schedule with a shorter interval waits this long for the lock.
+const LOCK_WAIT_SECONDS_MIN: u64 = 60;
 
 /// Takes a backup from the node of `daemon`. It blocks for as long as the directory does.
 pub(super) fn take(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report: &dyn Fn(Output)) -> Result<()> {
+    let mut waited = Duration::ZERO;
     loop {
         // Each attempt asks the daemon again, because the copy may fall behind while the job waits.
         let result = take_unless_locked(daemon, job, open, report);
         let is_held = result.as_ref().is_err_and(|it| it.downcast_ref::<LockError>() == Some(&LockError::Held));
-        if !job.waits || !is_held {
+        if !is_held || !may_wait_for_lock(job, waited) {
             return result;
         }
         activity::record();
-        clock::pause(LOCK_RETRY_INTERVAL.min(Duration::from_secs(job.stall_seconds.unwrap_or(u64::MAX)) / 2));
+        let pause = LOCK_RETRY_INTERVAL.min(Duration::from_secs(job.stall_seconds.unwrap_or(u64::MAX)) / 2);
+        clock::pause(pause);
+        waited += pause;
     }
+}
+
+/// A scheduled run waits only until the next one is due, so that its error names the lock and no run is skipped.
+fn may_wait_for_lock(job: &Job, waited: Duration) -> bool {
+    job.waits && job.interval_seconds.is_none_or(|it| waited.as_secs() < it.max(LOCK_WAIT_SECONDS_MIN))
 }
 
 fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report: &dyn Fn(Output)) -> Result<()> {
@@ -373,6 +383,21 @@ mod tests {
         for (now, is_named) in [(Some(&without), true), (Some(&with), false), (None, false)] {
             let text = format!("{:#}", explain_deleted_snapshot(anyhow!("original"), &with, now));
             assert_eq!(text.contains("@auto was deleted"), is_named, "{text}");
+        }
+    }
+
+    #[test]
+    fn scheduled_run_waits_for_the_lock_for_its_interval_and_at_least_a_minute() {
+        for (waits, interval_seconds, waited, expected) in [
+            (false, None, 0, false),
+            (true, None, 9999, true),
+            (true, Some(2), 59, true),
+            (true, Some(2), 60, false),
+            (true, Some(3600), 3599, true),
+            (true, Some(3600), 3600, false),
+        ] {
+            let job = Job { waits, interval_seconds, ..Job::default() };
+            assert_eq!(may_wait_for_lock(&job, Duration::from_secs(waited)), expected, "{interval_seconds:?} {waited}");
         }
     }
 }

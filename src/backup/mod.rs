@@ -84,6 +84,9 @@ pub struct Job {
     pub stall_seconds: Option<u64>,
     /// Whether to wait for another backup of the resource instead of failing.
     pub waits: bool,
+    /// The interval of the schedule. It limits the wait for the lock of the directory, whose holder may be a failed node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub interval_seconds: Option<u64>,
     /// Whether `keep` is that of a schedule, which an operator can change or delete while the backup runs.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_scheduled: bool,

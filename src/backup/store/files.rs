@@ -45,7 +45,9 @@ struct Removed;
 /// Why a writer has not got the lock of a directory.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LockError {
-    #[error("another backup is being written to this directory; try again when that has finished")]
+    #[error(
+        "another backup is being written to this directory; try again when that has finished; if no node runs a backup, delete the file named lock there, which an NFS server can keep locked for a failed node"
+    )]
     Held,
     #[error("cannot lock the directory; check that storage, and on NFS its lock service: {0}")]
     Failed(Errno),

@@ -25,6 +25,7 @@ pub(super) async fn run(
         snapshot: source_snapshot(node, volume, schedule).await?,
         stall_seconds: schedule.stall_seconds,
         waits: true,
+        interval_seconds: Some(schedule.every_seconds),
         is_scheduled: true,
         ..Job::default()
     };
