@@ -21,6 +21,7 @@ use shimai_nbd::wire::OptionReplyKind;
 
 use super::directory::BackupDirectory;
 use super::encryption::check_recipients;
+use super::mount_table::MountTable;
 use super::next_backup::{Destination, NextBackup, Written};
 use super::origin::Origin;
 use super::owner::DaemonUser;
@@ -86,7 +87,14 @@ fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report:
     identity.description.snapshot.clone_from(&job.snapshot);
     identity.description.awaits_format =
         job.snapshot.as_ref().is_some_and(|it| identity.unformatted_snapshots.contains(it));
-    let _mounted = mount_check::check(daemon, &location.join(name))?;
+    let mounted = mount_check::check(daemon, &location.join(name))?;
+    if let (Some(own), Some(target)) = (&identity.description.mount, &mounted)
+        && MountTable::read().is_same_file_system(own.as_ref(), &target.directory)
+    {
+        report(Output::Summary(format!(
+            "WARNING: {location} is on {name} itself, so this backup is lost with the volume; choose a directory on another disk"
+        )));
+    }
     let _user = DaemonUser::switch_for(location.join(name), &daemon.socket);
     let mut backup_dir = BackupDirectory::open(location.join(name))?;
     backup_dir.store.lock().context(location.join(name))?;

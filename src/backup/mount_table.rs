@@ -3,8 +3,9 @@
 //! For `ReadWritePaths=` and `StateDirectory=`, systemd binds a directory to itself. That makes it a mount point whether or not
 //! its disk is mounted, and only for that service.
 
+use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The start of the name of the directory behind `PrivateTmp=`.
 const PRIVATE_PREFIX: &str = "/systemd-private-";
@@ -18,11 +19,18 @@ pub struct MountTable {
     pub self_bound: Vec<PathBuf>,
     /// Those whose files systemd deletes when the service stops.
     pub(super) temporary: Vec<PathBuf>,
+    /// The device number of each real one.
+    devices: BTreeMap<PathBuf, String>,
 }
 
 impl MountTable {
     pub fn read() -> Self {
         Self::parse(&String::from_utf8_lossy(&fs::read("/proc/self/mountinfo").unwrap_or_default()))
+    }
+
+    /// Whether both are mount points of one file system. This does not access it, because it may hang.
+    pub(super) fn is_same_file_system(&self, one: &Path, other: &Path) -> bool {
+        self.devices.get(one).is_some_and(|device| self.devices.get(other) == Some(device))
     }
 
     fn parse(text: &str) -> Self {
@@ -39,6 +47,7 @@ impl MountTable {
             } else if root.contains(PRIVATE_PREFIX) {
                 table.temporary.push(directory);
             } else {
+                table.devices.insert(directory.clone(), device.to_owned());
                 table.real.push(directory);
             }
         }
@@ -71,5 +80,18 @@ mod tests {
         assert_eq!(table.real, ["/", "/mnt/nas", "/srv"].map(PathBuf::from));
         assert_eq!(table.self_bound, ["/mnt/no disk", "/mnt/nas", "/mnt/nas/backups"].map(PathBuf::from));
         assert_eq!(table.temporary, [PathBuf::from("/var/tmp")]);
+    }
+
+    #[test]
+    fn bind_mount_has_the_file_system_of_its_source_and_an_unmounted_directory_has_none() {
+        let table = MountTable::parse("1 1 8:1 / / rw\n2 1 7:0 / /srv/data rw\n3 1 7:0 /b /backups rw");
+        for (one, other, expected) in [
+            ("/srv/data", "/srv/data", true),
+            ("/srv/data", "/backups", true),
+            ("/srv/data", "/", false),
+            ("/srv/unmounted", "/", false),
+        ] {
+            assert_eq!(table.is_same_file_system(one.as_ref(), other.as_ref()), expected, "{one} {other}");
+        }
     }
 }
