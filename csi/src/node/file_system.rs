@@ -15,6 +15,10 @@ use crate::request::FileSystem;
 
 /// The exit code of blkid for a device without a signature, and for one that cannot be read.
 const BLKID_NOTHING_FOUND: i32 = 2;
+/// The exit code of blkid for a device with the signatures of several file systems.
+const BLKID_AMBIVALENT: i32 = 8;
+/// The start of the label of each file system that the driver creates.
+const LABEL_PREFIX: &str = "csi-";
 
 /// What blkid has found on a device.
 pub(super) struct Signature {
@@ -32,11 +36,30 @@ impl Signature {
 
 /// It has the volume's id, because an earlier volume may have had the same name. XFS allows 12 bytes.
 fn label(volume: Id) -> String {
-    format!("csi-{:08x}", volume.0 >> 32)
+    format!("{LABEL_PREFIX}{:08x}", volume.0 >> 32)
 }
 
 pub(super) async fn probe(device: &Device) -> Result<Option<Signature>, HostError> {
-    let output = match run(Command::new("blkid").args(["--probe", "--output", "export"]).arg(&device.path)).await {
+    run_blkid(device, &[]).await
+}
+
+/// Like [`probe`], but among several signatures it chooses a file system that the driver has created.
+///
+/// blkid also finds signatures in the contents of files, such as the ZFS labels in a guest's disk image.
+pub(super) async fn probe_for_mount(device: &Device) -> Result<Option<Signature>, HostError> {
+    match probe(device).await {
+        Err(error) if error.exit_code() == Some(BLKID_AMBIVALENT) => {
+            let found = run_blkid(device, &["--match-types", "ext4,xfs"]).await?;
+            let is_ours = |it: &Signature| it.label.as_deref().is_some_and(|label| label.starts_with(LABEL_PREFIX));
+            found.filter(is_ours).map(Some).ok_or(error)
+        }
+        result => result,
+    }
+}
+
+async fn run_blkid(device: &Device, filter: &[&str]) -> Result<Option<Signature>, HostError> {
+    let mut blkid = Command::new("blkid");
+    let output = match run(blkid.args(["--probe", "--output", "export"]).args(filter).arg(&device.path)).await {
         Err(error) if error.exit_code() == Some(BLKID_NOTHING_FOUND) => return Ok(None),
         output => output?,
     };

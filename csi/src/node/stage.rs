@@ -203,7 +203,7 @@ impl Staging<'_> {
     async fn mount(&self, device: &Device) -> Result<(), Status> {
         let Access::Mount { kind: wanted, flags } = &self.capability.access else { return Ok(()) };
         let volume = self.volume;
-        let Some(found) = file_system::probe(device).await?.map(|it| it.kind) else {
+        let Some(found) = file_system::probe_for_mount(device).await?.map(|it| it.kind) else {
             return Err(Status::failed_precondition(format!(
                 "{volume} has no readable file system, and is not formatted because it may have data; run `shimai volume attach {volume}`, and repair or create one"
             )));

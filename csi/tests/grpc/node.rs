@@ -140,6 +140,23 @@ async fn volume_that_may_have_data_is_never_formatted() {
 }
 
 #[tokio::test]
+async fn zfs_labels_in_a_file_do_not_prevent_the_mount_of_the_drivers_file_system() {
+    let (_switch, [machine]) = cluster().await;
+    machine.create(new_volume("data", "xfs", 1)).await.unwrap();
+    machine.mount("data", "xfs").await.unwrap();
+    // The first file of an XFS lies where blkid looks for ZFS uberblocks.
+    machine.sh(r"printf '\x0c\xb1\xba\0\0\0\0\0%1016s' $(seq 512) >/srv/data/disk.img");
+    machine.unmount("data").await.unwrap();
+    machine.mount("data", "xfs").await.unwrap();
+    assert_eq!(machine.sh("stat -c %s /srv/data/disk.img"), "524288");
+
+    machine.unmount("data").await.unwrap();
+    machine.sh("xfs_db -x -c 'label other' $(shimai volume attach data); shimai volume detach data");
+    assert_refused(machine.stage("data", "xfs").await, Code::Internal, "ambivalent");
+    machine.assert_released().await;
+}
+
+#[tokio::test]
 async fn damaged_xfs_is_refused_with_the_command_for_its_repair() {
     let (_switch, [machine]) = cluster().await;
     machine.create(new_volume("data", "xfs", 1)).await.unwrap();
