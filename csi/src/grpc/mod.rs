@@ -10,14 +10,15 @@ mod node;
 mod registration;
 mod socket;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tokio::sync::watch;
+use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
 use tonic::{Response, Status};
 
 use self::registration::{Plugin, until_failed};
-use self::socket::{listen, parse_endpoint};
+use self::socket::{SocketFile, listen, parse_endpoint};
 use crate::Driver;
 use crate::proto::csi::controller_server::ControllerServer;
 use crate::proto::csi::identity_server::IdentityServer;
@@ -62,29 +63,48 @@ type Reply<T> = Result<Response<T>, Status>;
 /// # Errors
 /// A socket cannot be created, or another process listens on it.
 pub async fn serve(sockets: &Sockets, driver: Driver) -> Result<(), ServeError> {
-    let (_file, connections) = listen(&sockets.endpoint).await?;
+    let socket = listen(&sockets.endpoint).await?;
     tracing::info!("serving the node {} on {}", driver.node(), sockets.endpoint.display());
-    let services = Services(driver.clone());
-    let csi = Server::builder()
-        .add_service(IdentityServer::new(services.clone()))
-        .add_service(ControllerServer::new(services.clone()))
-        .add_service(NodeServer::new(services))
-        .serve_with_incoming(connections);
+    let csi = serve_csi(&sockets.endpoint, socket, Services(driver.clone()));
     tokio::spawn(async move { driver.reopen_published_devices().await });
-    tokio::try_join!(async { Ok(csi.await?) }, serve_registration(sockets)).map(drop)
+    tokio::try_join!(csi, serve_registration(sockets)).map(drop)
 }
 
-/// Creates the socket again after each failed registration, because a kubelet may try only once for each socket.
+/// Serves on `socket`, and creates it again at `path` after each deletion.
+async fn serve_csi(
+    path: &Path,
+    mut socket: (SocketFile, UnixListenerStream),
+    services: Services,
+) -> Result<(), ServeError> {
+    loop {
+        let (file, connections) = socket;
+        let server = Server::builder()
+            .add_service(IdentityServer::new(services.clone()))
+            .add_service(ControllerServer::new(services.clone()))
+            .add_service(NodeServer::new(services.clone()))
+            .serve_with_incoming(connections);
+        tokio::select! {
+            result = server => return result.map_err(ServeError::Transport),
+            () = file.until_deleted() => {}
+        }
+        // A later drop would remove the new socket.
+        drop(file);
+        socket = listen(path).await?;
+    }
+}
+
+/// Creates the socket again after each deletion and each failed registration. A kubelet may try only once for each socket.
 async fn serve_registration(sockets: &Sockets) -> Result<(), ServeError> {
     let Some(directory) = &sockets.registration_dir else { return Ok(()) };
     loop {
-        let (_file, connections) = listen(&directory.join(REGISTRATION_SOCKET)).await?;
+        let (file, connections) = listen(&directory.join(REGISTRATION_SOCKET)).await?;
         let (has_failed, outcome) = watch::channel(false);
         let service = RegistrationServer::new(Plugin { endpoint: sockets.endpoint.display().to_string(), has_failed });
         let server = Server::builder().add_service(service).serve_with_incoming(connections);
         tokio::select! {
             result = server => return result.map_err(ServeError::Transport),
             () = until_failed(outcome) => {}
+            () = file.until_deleted() => {}
         }
     }
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
 use tokio_stream::wrappers::UnixListenerStream;
@@ -11,6 +12,8 @@ use tokio_stream::wrappers::UnixListenerStream;
 use super::ServeError;
 
 const BACKLOG: u32 = 1024;
+/// How often the driver checks that the file of a socket exists.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
 #[error("expected the absolute path of a Unix socket, such as unix:///csi/csi.sock")]
@@ -23,6 +26,16 @@ pub(super) fn parse_endpoint(text: &str) -> Result<PathBuf, InvalidEndpoint> {
 
 /// The file of a socket. Dropping it removes the file, upon which the kubelet deregisters the driver.
 pub(super) struct SocketFile(PathBuf);
+
+impl SocketFile {
+    /// Returns when another program has deleted the file, so that no client can connect.
+    pub(super) async fn until_deleted(&self) {
+        while !matches!(tokio::fs::try_exists(&self.0).await, Ok(false)) {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+        tracing::warn!("the socket {} was deleted; creating it again", self.0.display());
+    }
+}
 
 impl Drop for SocketFile {
     fn drop(&mut self) {

@@ -47,3 +47,15 @@ async fn failed_registration_gives_the_kubelet_a_new_socket() {
     until("the socket is replaced", async || !machine.succeeds("test ~/csi@shimai.sock -ef ~/first.sock")).await;
     until("the new socket replies", async || client().get_info(InfoRequest {}).await.is_ok()).await;
 }
+
+#[tokio::test]
+async fn deleted_sockets_are_created_again() {
+    let (_switch, [machine]) = cluster().await;
+    let identity = || IdentityClient::new(machine.endpoint("csi.sock").connect_lazy());
+    let registration = || RegistrationClient::new(machine.endpoint("csi@shimai.sock").connect_lazy());
+    for _ in 0..2 {
+        machine.sh("rm ~/csi.sock ~/csi@shimai.sock");
+        until("the CSI socket replies", async || identity().probe(ProbeRequest {}).await.is_ok()).await;
+        until("the registration replies", async || registration().get_info(InfoRequest {}).await.is_ok()).await;
+    }
+}
