@@ -225,7 +225,7 @@ impl Staging<'_> {
         // XFS has no check before its mount, so damage shows here. mount(8) has the same exit code for a wrong option.
         file_system::mount(device, kind, flags, self.path).await.map_err(|error| {
             Status::internal(format!(
-                "cannot mount {volume}: {error}; if `dmesg` reports damage, run `shimai volume attach {volume}`, repair the file system, and detach the volume"
+                "cannot mount {volume}: {error}; if `dmesg` reports a wrong option, correct the mount options (on Kubernetes, mountOptions in the PersistentVolume and its StorageClass); if it reports damage, run `shimai volume attach {volume}`, repair the file system, and detach the volume"
             ))
         })?;
         if is_still_mounted && file_system::is_aborted(self.path, device.number).await {

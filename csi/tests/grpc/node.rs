@@ -1,9 +1,11 @@
 //! The Node service: file systems, raw devices, growth, and the rule for formatting.
 
-use shimai_csi::proto::csi::CreateVolumeRequest;
+use shimai_api::build;
+use shimai_csi::proto::csi::volume_capability::{AccessType, MountVolume};
+use shimai_csi::proto::csi::{CreateVolumeRequest, NodeStageVolumeRequest, VolumeCapability};
 use tonic::Code;
 
-use crate::calls::{MIB, assert_refused, at_least, new_clone, new_volume};
+use crate::calls::{MIB, assert_refused, at_least, capability, new_clone, new_volume};
 use crate::machines::{cluster, until};
 
 #[tokio::test]
@@ -154,6 +156,20 @@ async fn zfs_labels_in_a_file_do_not_prevent_the_mount_of_the_drivers_file_syste
     machine.sh("xfs_db -x -c 'label other' $(shimai volume attach data); shimai volume detach data");
     assert_refused(machine.stage("data", "xfs").await, Code::Internal, "ambivalent");
     machine.assert_released().await;
+}
+
+#[tokio::test]
+async fn wrong_mount_option_is_refused_with_the_place_to_correct_it() {
+    let (_switch, [machine]) = cluster().await;
+    machine.create(new_volume("data", "", 1)).await.unwrap();
+    let mount = MountVolume { fs_type: String::new(), mount_flags: vec!["nouuid".into()] };
+    let request = build!(NodeStageVolumeRequest {
+        volume_id: "data".into(),
+        staging_target_path: "/srv/data.staged".into(),
+        volume_capability: Some(VolumeCapability { access_type: Some(AccessType::Mount(mount)), ..capability("") }),
+    });
+    assert_refused(machine.node().node_stage_volume(request).await, Code::Internal, "mountOptions");
+    machine.mount("data", "").await.unwrap();
 }
 
 #[tokio::test]
