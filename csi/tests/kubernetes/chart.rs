@@ -33,6 +33,19 @@ fn driver_has_few_permissions_and_no_machine_has_a_route_out() {
 }
 
 #[test]
+fn upgrade_that_changes_the_storage_class_is_refused_with_the_next_command() {
+    scenario(|| {
+        for value in ["copies=2", "reclaimPolicy=Retain", "parameters.rebuild-after=1h"] {
+            let command = format!(
+                "helm --namespace=shimai upgrade shimai target/dist/shimai-chart.tgz --set storageClass.{value}"
+            );
+            let error = try_cluster(&Vec::from_iter(command.split(' ')), "").unwrap_err();
+            assert!(error.to_string().contains("kubectl delete storageclass shimai"), "{error}");
+        }
+    });
+}
+
+#[test]
 fn reinstallation_finds_the_data_even_without_the_namespace() {
     scenario(|| {
         apply(&[new_claim("data", "shimai"), new_pod("first", "data", "alpha")]);

@@ -1,5 +1,18 @@
 {{- with .Values.storageClass }}
 {{- if .create }}
+{{- $named := dict "copies" .copies "pool" .pool "csi.storage.k8s.io/fstype" .fsType }}
+{{- $parameters := mergeOverwrite $named (.parameters | default dict) }}
+{{- /* The API server would refuse these changes only after Helm has applied the other objects. */}}
+{{- $existing := and $.Release.IsUpgrade (lookup "storage.k8s.io/v1" "StorageClass" "" (toString .name)) }}
+{{- if $existing }}
+{{- $current := merge (pick $existing "reclaimPolicy" "volumeBindingMode") ($existing.parameters | default dict) }}
+{{- range $name, $value := merge (pick . "reclaimPolicy" "volumeBindingMode") $parameters }}
+{{- if ne (quote $value) (quote (get $current $name)) }}
+{{- $class := $existing.metadata.name }}
+{{- fail (printf "Kubernetes cannot change %s of the StorageClass %s from %s to %s; keep the earlier value, or run `kubectl delete storageclass %s` and upgrade again, which does not change its volumes" $name $class (quote (get $current $name)) (quote $value) $class) }}
+{{- end }}
+{{- end }}
+{{- end }}
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
@@ -16,8 +29,7 @@ volumeBindingMode: {{ .volumeBindingMode }}
 mountOptions: {{ toJson . }}
 {{- end }}
 parameters:
-  {{- $named := dict "copies" .copies "pool" .pool "csi.storage.k8s.io/fstype" .fsType }}
-  {{- range $name, $value := mergeOverwrite $named (.parameters | default dict) }}
+  {{- range $name, $value := $parameters }}
   {{ $name }}: {{ quote $value }}
   {{- end }}
 {{- end }}
