@@ -35,14 +35,16 @@ impl Cause {
         if copy.disk.is_unbuilt() {
             return Self::NeverUsed;
         }
-        if copy.backlog.old_data == Some(OldData::BeforeRollback) {
+        let forced = discarding_force(state, name, node, copy).filter(|_| !is_in_sync(state, name, node));
+        // The snapshot of a rollback lacks the writes that a forced grant has given up. A deleted volume needs none of them.
+        if copy.backlog.old_data == Some(OldData::BeforeRollback) && (forced.is_none() || volume.has_only_snapshots) {
             // The backlog does not say which rollback the node has missed.
             let saved = volume.snapshots.iter().filter(|(name, _)| name.starts_with(ROLLBACK_PREFIX));
             return Self::InSnapshots(
                 saved.filter(|(_, it)| !it.parts.contains_key(node)).map(|(_, it)| it.id).collect(),
             );
         }
-        let epoch = match discarding_force(state, name, node, copy).filter(|_| !is_in_sync(state, name, node)) {
+        let epoch = match forced {
             Some(forced) => forced - 1,
             None => state.grants.record(name).map_or(0, |record| record.epoch),
         };

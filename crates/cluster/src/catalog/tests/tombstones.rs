@@ -59,6 +59,20 @@ fn copy_that_a_force_has_discarded_is_kept_when_it_is_replaced_before_its_resync
 }
 
 #[test]
+fn copy_that_a_force_has_discarded_is_kept_when_it_misses_a_rollback() {
+    let mut cluster = Cluster::with_volume(NewVolume::default()).at_safety_level();
+    let old = cluster.volume("data").copies["b"].disk.clone();
+    cluster.add_snapshot("data", "s", &["a", "b"]);
+    cluster.lose("b");
+    cluster.force_grant("a");
+    cluster.edit(|edit, offers| plan_rollback(edit, "data", "s", offers)).unwrap();
+    commit(&mut cluster);
+    cluster.start("b");
+    cluster.record("b", "data", &Step::DiscardOldDisk { disk: old.clone() }, &StepResult::Done);
+    assert!(was_forced(&cluster, &old));
+}
+
+#[test]
 fn disk_is_taken_back_only_without_a_good_copy_and_the_other_disks_stay() {
     for copies in [2, 3] {
         let (mut cluster, old) = with_replaced_disk(copies);
