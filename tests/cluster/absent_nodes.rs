@@ -113,6 +113,18 @@ fn copy_that_missed_a_rollback_is_taken_back_when_the_other_is_lost(rules: Rules
 }
 
 #[test]
+fn split_brain_resolve_refuses_to_discard_the_only_in_sync_copy_while_it_serves() {
+    let mut lab = VolumeLab::under(Rules::Pair);
+    lab.ok(0, "volume create data --size 4M --nodes alpha,bravo");
+    lab.wait_until_idle();
+    lose(&mut lab, 1);
+    lab.fill("data", 3);
+    let error = lab.refused(0, "split-brain resolve data --keep bravo");
+    assert!(error.contains("shimai node standby alpha"), "{error}");
+    assert_eq!(lab.size_and_fill("data").1, 3);
+}
+
+#[test]
 fn writes_made_alone_after_a_missed_rollback_are_kept_for_the_operator() {
     let mut lab = VolumeLab::new();
     create_with_snapshot(&lab, "data", "alpha,bravo");

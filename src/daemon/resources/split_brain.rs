@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use shimai_cluster::catalog;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_control::split_brain::SplitBrainReport;
 use shimai_control::status::ResourceStatus;
@@ -179,6 +180,9 @@ async fn resolve(
         return Err(RequestError::Unknown { message });
     }
     let is_connected = status.peers.iter().any(|peer| peer.connection >= ConnectionState::Connected);
+    if !is_connected {
+        check_cluster_allows(node, name, keep)?;
+    }
     if !keeps_ours && !is_connected && status.role == Role::Primary {
         // This is refused while the volume is in use.
         running.command(Command::Secondary).await?;
@@ -198,6 +202,19 @@ async fn resolve(
     };
     out.send(Response::Text(text)).await;
     Ok(())
+}
+
+/// Refuses to keep a copy outside the in-sync set while the other node holds the grant. The replicas would refuse that resync,
+/// and the manager would promote the demoted holder again.
+fn check_cluster_allows(node: &Node, name: &str, keep: &str) -> Result<(), RequestError> {
+    let Some(manager) = node.try_manager() else { return Ok(()) };
+    let state = manager.consensus().latest();
+    let holder = catalog::holder(&state, name).filter(|it| *it != keep && !catalog::is_in_sync(&state, name, keep));
+    let Some(holder) = holder else { return Ok(()) };
+    let message = format!(
+        "cannot keep the writes of {keep} while the cluster grants {name} to {holder}; run `shimai node standby {holder} --wait`, then `shimai primary --force {name}` on {keep}, then `shimai node unstandby {holder}`, and resolve again"
+    );
+    Err(refusal(message, None))
 }
 
 /// The two nodes of a split-brain resolution and the chosen winner, for building messages.
