@@ -113,6 +113,22 @@ fn copy_that_missed_a_rollback_is_taken_back_when_the_other_is_lost(rules: Rules
 }
 
 #[test]
+fn force_of_a_copy_that_cannot_follow_a_grow_names_the_failing_step() {
+    let mut lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 4M --nodes alpha,bravo");
+    lab.wait_until_idle();
+    let disk = lab.copies("data").remove(1);
+    lose(&mut lab, 1);
+    lab.ok(0, "volume grow data --size 8M");
+    lab.kill(0);
+    std::fs::rename(&disk, disk.with_extension("away")).unwrap();
+    lab.start(1, None);
+    lab.wait_for_members();
+    let error = lab.refused(1, "primary --force data");
+    assert!(error.contains("until that node has prepared its disk"), "{error}");
+}
+
+#[test]
 fn split_brain_resolve_refuses_to_discard_the_only_in_sync_copy_while_it_serves() {
     let mut lab = VolumeLab::under(Rules::Pair);
     lab.ok(0, "volume create data --size 4M --nodes alpha,bravo");

@@ -20,6 +20,7 @@ use crate::node::Node;
 use crate::resources::operate;
 use crate::resources::running::RunningResource;
 use crate::service::cluster;
+use crate::storage::volumes;
 
 /// How long the command waits for the promotion that follows the grant.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -33,6 +34,7 @@ pub(crate) async fn force(node: &Arc<Node>, request: &Request, out: &Arc<ReplySi
     }
     check_no_missed_rollback(node, name)?;
     cluster::wait_for_disks(node, name, out).await;
+    check_is_prepared(node, name)?;
     let Some(running) = node.find(name).filter(|running| running.is_multi_copy()) else {
         record_rules(node, request, None).await?;
         operate::run_on_all(node, request, out).await?;
@@ -67,6 +69,16 @@ fn check_no_missed_rollback(node: &Node, name: &str) -> Result<(), RequestError>
     }
     let message = format!("cannot force {name} on {own}: its disk has missed a rollback; take that disk back instead");
     Err(CatalogError::new(message).next(format!("volume replace-disk {name} {own} --undo")).into())
+}
+
+/// Refuses a force of a copy that cannot start because its preparation keeps failing, as after a missed grow in a full pool.
+fn check_is_prepared(node: &Node, name: &str) -> Result<(), RequestError> {
+    let (own, Some(manager)) = (node.name(), node.try_manager()) else { return Ok(()) };
+    let state = manager.consensus().latest();
+    let is_unprepared = state.catalog().volumes.get(name).is_some_and(|volume| volume.is_unprepared(own));
+    let Some(problem) = volumes::problem(node, name).filter(|_| is_unprepared) else { return Ok(()) };
+    let message = format!("cannot force {name} on {own} until that node has prepared its disk: {problem}");
+    Err(CatalogError::new(message).next(format!("why {name}")).into())
 }
 
 /// Forces the grant. An overdue schedule runs directly after that, so a snapshot with newer data is protected first.
