@@ -17,7 +17,7 @@ use shimai_cluster::agent::AgentCall;
 use shimai_io::file_system::cached_status;
 
 /// The most time that progress adds. Related resources wait for the operation, and a shutdown waits for 20 minutes.
-const EXTENSION_MAX: Duration = Duration::from_secs(15 * 60);
+pub(super) const EXTENSION_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// How often progress is measured. It is also the least time that a step gets.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -41,6 +41,7 @@ mod remnants;
 mod script;
 #[cfg_attr(not(feature = "full"), path = "demo_build/systemd.rs")]
 mod systemd;
+mod task_limit;
 mod volume_device;
 mod volume_mounts;
 
@@ -230,6 +231,9 @@ impl AgentHost {
 
     /// Like [`AgentHost::run_recorded`]. With `extender`, an agent that makes progress can ask for more time.
     pub(crate) async fn run_extensible(&self, call: &AgentCall, extender: Option<Extender>) -> AgentResult {
+        if let Some(extend) = &extender {
+            task_limit::delay_monitor(call, extend, task_limit::is_reached).await;
+        }
         let timer = CallTimer::new(call, extender);
         let (result, non_reloadable_parameters) =
             tokio::join!(self.run_timed(call, &timer), self.non_reloadable_parameters(call));
