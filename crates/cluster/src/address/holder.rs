@@ -417,5 +417,9 @@ impl AddressHolder {
 }
 
 fn conflict_message(by: MacAddress, is_holder: bool) -> String {
-    if is_holder { format!("{by} already uses it") } else { format!("{by} is also probing for it") }
+    if is_holder {
+        format!("{by} already uses it; if a switch replies for the previous node, set `duplicate-check=no`")
+    } else {
+        format!("{by} is also probing for it")
+    }
 }

@@ -149,9 +149,9 @@ fn permanent_address_ignores_lease_extensions() {
 
 #[test]
 fn address_in_use_fails_the_start_and_names_the_other_mac() {
-    for (is_holder, message) in
-        [(true, "02:00:00:00:00:09 already uses it"), (false, "02:00:00:00:00:09 is also probing for it")]
-    {
+    let in_use =
+        "02:00:00:00:00:09 already uses it; if a switch replies for the previous node, set `duplicate-check=no`";
+    for (is_holder, message) in [(true, in_use), (false, "02:00:00:00:00:09 is also probing for it")] {
         let mut scenario = Scenario::start(0, Lease::Permanent, LinkState::Up, false);
         scenario.send(50, Event::Claimed(AddressClaim { by: OTHER, is_holder }));
         assert_eq!(scenario.take_actions(), format!("ask, cannot add the address 192.0.2.10: {message}"));
