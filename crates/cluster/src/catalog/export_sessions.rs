@@ -4,6 +4,7 @@
 //!
 //! Invariants: unless an export is shared, a writer is admitted only if no other program has a writing session. The record of a lost
 //! connection stays until its program has written again and disconnected, the export is removed, or the contents are replaced.
+//! A reader's record also gives way to a new one when the export has no room.
 
 use core::net::IpAddr;
 
@@ -12,7 +13,9 @@ use super::{ExportSession, Volume, VolumeClient};
 /// The largest number of sessions of one export. Every change of a volume sends its whole record through the log.
 const SESSIONS_MAX: usize = 64;
 
-/// The number of lost connections that are kept of a program that has reconnected. Some of them may still need a reset.
+/// The number of lost connections that are kept of a writer that has reconnected. Some of them may still need a reset.
+///
+/// Readers have no such limit. The guests of one host look alike, so the lost connections may be those of guests that still wait.
 const LOST_MAX: usize = 3;
 
 /// A connection that opens a volume on the export port.
@@ -63,7 +66,7 @@ pub fn begin_session(name: &str, volume: &mut Volume, new: &NewSession, open: &[
     if export.sessions.iter().any(|it| it.id == record.id) {
         return Ok(false);
     }
-    let is_own = |it: &&ExportSession| it.is_writer == record.is_writer && it.is_same_program(record);
+    let is_own = |it: &&ExportSession| it.is_writer && record.is_writer && it.is_same_program(record);
     let is_new_writer = record.is_writer && !export.sessions.iter().any(|it| is_own(&it));
     if let Some(other) = export.sessions.iter().find(|it| it.is_writer && is_new_writer && !export.is_shared) {
         return Err(SessionRefusal::OtherWriter { name, client, host: other.client.ip() });
@@ -71,6 +74,11 @@ pub fn begin_session(name: &str, volume: &mut Volume, new: &NewSession, open: &[
     let lost = export.sessions.iter().rev().filter(is_own).map(|it| it.id).filter(|id| !open.contains(id));
     let surplus: Vec<u64> = lost.skip(LOST_MAX).collect();
     export.sessions.retain(|it| !surplus.contains(&it.id));
+    if export.sessions.len() >= SESSIONS_MAX
+        && let Some(oldest) = export.sessions.iter().position(|it| !it.is_writer && !open.contains(&it.id))
+    {
+        export.sessions.remove(oldest);
+    }
     if export.sessions.len() < SESSIONS_MAX {
         export.sessions.push(record.clone());
     } else if is_new_writer {

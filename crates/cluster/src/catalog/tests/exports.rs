@@ -140,6 +140,26 @@ fn lost_writer_keeps_other_hosts_out_until_it_writes_again_and_disconnects() {
 }
 
 #[test]
+fn lost_readers_of_one_host_stay_recorded_until_the_export_needs_their_room() {
+    let mut volume = exporting_cluster().volume("data").clone();
+    let mut begin = |id: u64, is_writer: bool, open: &[u64]| {
+        let (client, server) = (([192, 0, 2, 1], 40_000).into(), ([192, 0, 2, 9], EXPORT_PORT).into());
+        let record = ExportSession { id, client, server, name: None, is_writer };
+        let new = NewSession { fingerprint: "of one".into(), serial: 0, record };
+        assert_eq!(begin_session("data", &mut volume, &new, open), Ok(is_writer));
+        Vec::from_iter(volume.exports["one"].sessions.iter().map(|it| it.id))
+    };
+    for id in 1..=64 {
+        assert_eq!(begin(id, false, &[]), Vec::from_iter(1..=id));
+    }
+    // The oldest lost reader gives way, and an open one does not.
+    assert_eq!(begin(65, true, &[1]), Vec::from_iter((1..=65_u64).filter(|id| *id != 2)));
+    // The record of a lost writer never gives way to a reader.
+    let readers = Vec::from_iter(1..=64_u64);
+    assert_eq!(begin(66, false, &readers).last(), Some(&65));
+}
+
+#[test]
 fn export_name_becomes_invalid_only_for_a_client_that_is_revoked_without_a_disconnect() {
     let make_read_only: fn(&mut Cluster) =
         |cluster| assert_eq!(export(cluster, &NewExport { is_read_only: true, ..writer("one") }), Ok(true));
