@@ -71,13 +71,13 @@ fn check_no_missed_rollback(node: &Node, name: &str) -> Result<(), RequestError>
     Err(CatalogError::new(message).next(format!("volume replace-disk {name} {own} --undo")).into())
 }
 
-/// Refuses a force of a copy that cannot start because its preparation keeps failing, as after a missed grow in a full pool.
-fn check_is_prepared(node: &Node, name: &str) -> Result<(), RequestError> {
+/// Fails for a copy that cannot start because its preparation keeps failing, as after a missed grow in a full pool.
+pub(crate) fn check_is_prepared(node: &Node, name: &str) -> Result<(), RequestError> {
     let (own, Some(manager)) = (node.name(), node.try_manager()) else { return Ok(()) };
     let state = manager.consensus().latest();
     let is_unprepared = state.catalog().volumes.get(name).is_some_and(|volume| volume.is_unprepared(own));
     let Some(problem) = volumes::problem(node, name).filter(|_| is_unprepared) else { return Ok(()) };
-    let message = format!("cannot force {name} on {own} until that node has prepared its disk: {problem}");
+    let message = format!("{name} cannot start on {own} until that node has prepared its disk: {problem}");
     Err(CatalogError::new(message).next(format!("why {name}")).into())
 }
 

@@ -90,7 +90,9 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> R
         Verb::SplitBrainShow | Verb::SplitBrainUndo | Verb::SplitBrainForget | Verb::SplitBrainResolve => {
             // The CLI sends this query before `primary --force`, to find out what that would discard.
             if request.options.json && cluster::is_managed(node, request.resource.as_deref()).await {
-                cluster::wait_for_disks(node, request.resource.as_deref().unwrap_or_default(), out).await;
+                let name = request.resource.as_deref().unwrap_or_default();
+                cluster::wait_for_disks(node, name, out).await;
+                crate::service::force::check_is_prepared(node, name)?;
             }
             split_brain::perform(node, request, out).await?;
         }
