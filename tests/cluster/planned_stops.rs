@@ -111,3 +111,23 @@ fn power_down_in_turn_or_at_once_gets_no_node_fenced() {
     cluster.wait(1, "shimai status | grep 'Online: . bravo charlie'");
     cluster.sh(1, "! shimai status | grep UNCLEAN");
 }
+
+/// It could exit at any moment after such a join, and would then be fenced.
+#[test]
+fn node_that_shuts_down_without_quorum_does_not_join_when_the_others_return_before_its_exit() {
+    let cluster = with_mount("--nodes alpha,bravo");
+    cluster.sh(0, "shimai stonith create bmc fence_dummy type=fail pcmk_host_list=alpha,bravo,charlie");
+    cluster.sh(0, &format!("shimai property set stonith-enabled=true; {WRITE}"));
+    let count_joins = |side| cluster.sh(side, "shimai timeline -1 | grep -c 'Node alpha has joined'");
+    let joins = count_joins(0);
+    (1..3).rev().for_each(|side| drop(cluster.sh(side, "shimai shutdown")));
+    std::thread::scope(|scope| {
+        scope.spawn(|| cluster.sh(0, "shimai shutdown"));
+        let log = cluster.run_dir(0).with_file_name("shimaid.log");
+        cluster.wait(0, &format!("grep 'shutting down' {}", log.display()));
+        (1..3).for_each(|side| cluster.spawn_daemon(side));
+    });
+    cluster.wait(1, CHECK);
+    cluster.wait(1, "shimai status | grep 'Online: . bravo charlie'");
+    assert_eq!(count_joins(1), joins);
+}

@@ -58,6 +58,7 @@ impl Manager {
     /// Moves or stops this node's managed services for a graceful shutdown. Returns when none is left, or after twenty
     /// minutes.
     pub async fn hand_over(&self) {
+        self.consensus.announce_exit();
         let is_done = async {
             tokio::select! {
                 () = self.shut_down_gracefully() => SelfStopOutcome::Empty,

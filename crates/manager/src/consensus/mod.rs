@@ -548,6 +548,16 @@ impl Consensus {
         self.inner().members()
     }
 
+    /// Tells the other members that this daemon is shutting down. That needs no quorum.
+    pub(crate) fn announce_exit(&self) {
+        self.inner().transport.announce_exit();
+    }
+
+    /// Whether a member has reported that its daemon is shutting down.
+    pub(crate) fn is_exiting(&self, node: &str) -> bool {
+        self.inner().transport.is_exiting(node)
+    }
+
     /// The other member, if it and this one each have half of the votes. Neither can then commit anything alone.
     #[must_use]
     pub fn other_half(&self) -> Option<String> {

@@ -52,6 +52,7 @@ use shimai_cluster::fencing::report as fencing;
 use shimai_cluster::grants::{Grantee, LeaseTiming, QuorumMark, Renewal};
 use shimai_cluster::history::Report;
 use shimai_cluster::quorum::TiebreakerState;
+use shimai_cluster::state::planned_stop::is_active;
 use shimai_cluster::state::{ClusterState, Entry};
 use shimai_io::alarm::Alarm;
 use shimai_io::clock;
@@ -380,7 +381,11 @@ impl MemberTask {
 
     fn membership_view(&self) -> MembershipView {
         let members = self.controller.is_leading().then(|| self.consensus.members()).into_iter().flatten();
-        let contacts = members.filter_map(|(name, it)| Some((name, Contact { heard: it.heard?, start: it.start })));
+        // A node that has left must not join again just before its exit, because it could not record that.
+        let stays_out = |name: &str| self.consensus.is_exiting(name) && !is_active(&self.consensus.latest(), name);
+        let contacts = members
+            .filter(|(name, _)| !stays_out(name))
+            .filter_map(|(name, it)| Some((name, Contact { heard: it.heard?, start: it.start })));
         MembershipView {
             charter: self.consensus.charter(),
             has_quorum: self.has_quorum,

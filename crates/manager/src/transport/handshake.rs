@@ -27,6 +27,9 @@ pub(super) struct Hello {
     /// The version of the catalog's format that the sender applies. Release 0.1.0 sends none, and ignores it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) catalog_level: Option<u32>,
+    /// Whether the sender's daemon is shutting down. Releases up to 0.3.0 ignore it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_exiting: bool,
 }
 
 /// The reason why a peer's handshake is refused.
@@ -111,7 +114,8 @@ impl Rejection {
 
 impl Hello {
     pub(super) fn new(node: &str, number: u64, epoch: Charter, starts: Vec<Incarnation>) -> Self {
-        Self { version: VERSION, node: node.to_owned(), number, epoch, starts, catalog_level: Some(CATALOG_LEVEL) }
+        let (node, catalog_level) = (node.to_owned(), Some(CATALOG_LEVEL));
+        Self { version: VERSION, node, number, epoch, starts, catalog_level, is_exiting: false }
     }
 
     /// The sender's current incarnation.

@@ -378,6 +378,7 @@ impl MemberLink {
             return Err(LinkError::PeerRejected(Rejection::UnknownMember(hello.node)));
         }
         shared.validate_hello(&hello, &certificate).map_err(LinkError::PeerRejected)?;
+        shared.exiting.note(node, hello.is_exiting);
         Ok((stream, clock::now().since(requested_at)))
     }
 
@@ -446,7 +447,9 @@ impl MemberLink {
                     body = timeout_at(*oldest + limit, response) => body.ok()?.ok()?.ok()?,
                     true = next_is_due, if is_distant => break,
                 };
-                self.on_ping_reply(PingReply::decode(&body), oldest.elapsed());
+                let reply = PingReply::decode(&body);
+                shared.exiting.note(node, reply.is_exiting);
+                self.on_ping_reply(reply, oldest.elapsed());
                 self.record(shared, node, PathEvent::Replied(clock::now().before(oldest.elapsed())));
                 unanswered.pop_front();
             }
@@ -485,7 +488,7 @@ mod tests {
         for _ in 0..2 {
             link.set_up("b", mpsc::channel(1).0, Duration::ZERO);
             assert!(!is_leaderless());
-            link.on_ping_reply(PingReply { has_leader: false, distance: None }, Duration::ZERO);
+            link.on_ping_reply(PingReply::default(), Duration::ZERO);
             assert!(is_leaderless());
             link.set_down("b", String::new());
         }

@@ -220,7 +220,8 @@ async fn serve_requests(
             if request.topic == "ping" {
                 let has_leader = shared.has_leader.current();
                 let distance = *lock_ignoring_poison(&shared.distance);
-                let _ = replies.send(reply(request.id, Ok(PingReply { has_leader, distance }.encode(&request.body))));
+                let body = PingReply { has_leader, distance, is_exiting: shared.is_exiting() }.encode(&request.body);
+                let _ = replies.send(reply(request.id, Ok(body)));
                 continue;
             }
             let (shared, replies, caller) = (Arc::clone(shared), replies.clone(), Caller::Member(node.to_owned()));

@@ -9,6 +9,7 @@
 mod binding;
 mod callers;
 mod data_connection;
+mod exiting;
 mod failure;
 mod frame;
 mod handshake;
@@ -223,6 +224,7 @@ struct TransportShared {
     /// and its leases expire.
     is_stalled: watch::Receiver<bool>,
     has_leader: watch::Sender<bool>,
+    exiting: exiting::ExitingMembers,
     /// The round-trip time from this member to a majority of the votes.
     distance: Mutex<Option<Duration>>,
     /// The paths to each connected member that has several addresses.
@@ -274,6 +276,7 @@ impl Transport {
             is_stalled,
             callers: Mutex::default(),
             has_leader: watch::Sender::new(false),
+            exiting: exiting::ExitingMembers::default(),
             distance: Mutex::default(),
             measured_paths: watch::Sender::default(),
             heartbeat_signal: Arc::default(),
@@ -549,12 +552,8 @@ impl TransportShared {
     }
 
     fn hello(&self) -> Hello {
-        Hello::new(
-            &self.local_identity.node,
-            self.local_identity.number,
-            self.local_identity.epoch,
-            self.local_identity.starts.clone(),
-        )
+        let LocalIdentity { node, number, epoch, starts } = &self.local_identity;
+        Hello { is_exiting: self.is_exiting(), ..Hello::new(node, *number, *epoch, starts.clone()) }
     }
 
     /// Validates a peer's handshake, and records its incarnation.

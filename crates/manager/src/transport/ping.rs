@@ -12,14 +12,18 @@ pub(super) struct PingReply {
     pub(super) has_leader: bool,
     /// The round-trip time from the member to a majority of the votes.
     pub(super) distance: Option<Duration>,
+    /// Whether the member's daemon is shutting down.
+    pub(super) is_exiting: bool,
 }
 
 impl PingReply {
-    /// Encodes one byte for `has_leader`, and the distance in milliseconds as a big-endian `u16` if `request` asks for it.
+    /// Encodes one byte for `has_leader`. If `request` asks for more, the distance in milliseconds follows as a big-endian `u16`, and
+    /// `is_exiting` as one more byte, which makes the length even. Release 0.3.0 ignores that byte.
     pub(super) fn encode(self, request: &[u8]) -> Vec<u8> {
         let mut body = vec![u8::from(self.has_leader)];
-        if let Some(distance) = self.distance.filter(|_| request == REQUEST) {
-            body.extend(u16::try_from(distance.as_millis()).unwrap_or(u16::MAX).to_be_bytes());
+        if request == REQUEST {
+            let milliseconds = self.distance.map(|it| u16::try_from(it.as_millis()).unwrap_or(u16::MAX));
+            body.extend(milliseconds.into_iter().flat_map(u16::to_be_bytes).chain(self.is_exiting.then_some(1)));
         }
         body
     }
@@ -29,7 +33,7 @@ impl PingReply {
             [_, high, low, ..] => Some(Duration::from_millis(u16::from_be_bytes([high, low]).into())),
             _ => None,
         };
-        Self { has_leader: body.first() == Some(&1), distance }
+        Self { has_leader: body.first() == Some(&1), distance, is_exiting: matches!(body, [_, 1] | [_, _, _, 1]) }
     }
 }
 
@@ -39,9 +43,20 @@ mod tests {
 
     #[test]
     fn distance_is_sent_only_to_a_member_that_asks_for_it() {
-        let reply = PingReply { has_leader: true, distance: Some(Duration::from_millis(258)) };
+        let reply = PingReply { has_leader: true, distance: Some(Duration::from_millis(258)), is_exiting: false };
         assert_eq!((reply.encode(REQUEST), reply.encode(&[])), (vec![1, 1, 2], vec![1]));
         assert_eq!(PingReply::decode(&[1, 1, 2]), reply);
         assert_eq!(PingReply::decode(&[1]), PingReply { distance: None, ..reply });
+    }
+
+    #[test]
+    fn exit_is_reported_with_and_without_a_distance() {
+        for distance in [None, Some(Duration::from_millis(1))] {
+            for is_exiting in [false, true] {
+                let reply = PingReply { has_leader: false, distance, is_exiting };
+                assert_eq!(PingReply::decode(&reply.encode(REQUEST)), reply);
+                assert_eq!(reply.encode(&[]), [0]);
+            }
+        }
     }
 }

@@ -8,6 +8,7 @@ use crate::controller::{Controller, LogLevel};
 use crate::scheduler::effective;
 use crate::state::MemberKind;
 use crate::state::history::Report;
+use crate::state::planned_stop::has_shut_down;
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 
@@ -76,7 +77,7 @@ impl Controller {
             // be declared lost immediately.
             let is_latest =
                 incarnation.is_some() && contact.and_then(|it| it.start).is_none_or(|start| Some(start) == incarnation);
-            let has_ended = status.is_some_and(|node| node.ended.is_some() && node.ended == incarnation);
+            let has_ended = has_shut_down(&self.state, name);
             // A node that joined now could not record its stop, and would be fenced after a power-down.
             let stays_out = leader_state.plans.is_quorum_ending
                 && status.is_some_and(|node| !node.is_expected)
@@ -133,6 +134,7 @@ mod tests {
     use super::*;
     use crate::controller::{Action, Contact, Event, LeaderTerm, MembershipView};
     use crate::grants::LeaseTiming;
+    use crate::state::planned_stop::announcement;
     use crate::state::{ClusterState, Entry, LeaderId, Member};
     use crate::status::Timestamp;
     use shimai_model::member::Incarnation;
@@ -200,6 +202,24 @@ mod tests {
         };
         assert!(!admits(10_100, 2_000));
         assert!(admits(10_200, 10_150));
+    }
+
+    #[test]
+    fn leader_does_not_admit_a_node_that_has_left_and_announced_its_stop() {
+        let admits = |reports: &[Report]| {
+            let mut leader = Leader::elected(10_000, false);
+            let mut state = ClusterState::clone(&leader.state);
+            for report in reports {
+                state.apply(LeaderId::default(), &Entry::Report(report.clone())).expect("the entry is valid");
+            }
+            leader.state = Arc::new(state);
+            let contacts = [("bravo".into(), Contact { heard: instant(10_050), start: Some(INCARNATION) })].into();
+            let view = MembershipView { has_quorum: true, contacts, ..MembershipView::default() };
+            let proposals = leader.proposals(10_100, Event::Look(view));
+            proposals.iter().any(|it| matches!(it, Entry::Report(Report::Joined { .. })))
+        };
+        let reports = [Report::Left { node: "bravo".into(), at: None }, announcement("bravo", INCARNATION)];
+        assert_eq!([admits(&reports[..1]), admits(&reports)], [true, false]);
     }
 
     #[test]
