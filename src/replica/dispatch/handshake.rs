@@ -178,7 +178,7 @@ impl Resource {
             }
             sizes::Outcome::Agreed { sectors, user } => {
                 self.volumes[volume].backing.adopt_size_limit(user);
-                self.set_size(volume, sectors, true);
+                self.with_backing(volume, |backing, cx| backing.adopt_size(cx, sectors));
             }
         }
     }

@@ -275,6 +275,41 @@ fn capacity_gained_during_a_handshake_is_not_used() {
     assert_eq!(fixture.size(), old_size(), "as the peer reckons");
 }
 
+/// The added space has this disk's former metadata, and a resync would copy that to the peer.
+#[test]
+fn node_that_wrote_alone_zeroes_what_a_handshake_adds_before_it_is_used() {
+    let mut fixture = Fixture::new();
+    fixture.resource.set_automatic_options(crate::AutomaticOptions { size: true, ..Default::default() });
+    fixture.promote();
+    fixture.write(3, 1);
+    fixture.force_disconnect();
+    fixture.grow_disk(GROWN);
+    fixture.event(Event::Measured { volume: 0, data_bytes: GROWN as u64, metadata_bytes: GROWN as u64 });
+    let connect = |fixture: &mut Fixture| {
+        fixture.exchange_options(&EQUAL);
+        fixture.peer_sends_sizes(new_size(), 0, new_size(), 0);
+        fixture.peer_sends_uuids(&EQUAL);
+        fixture.peer_sends_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
+    };
+    let durable_size = |fixture: &Fixture| fixture.found(GROWN).map(|it| it.effective_size_sectors);
+    fixture.hold_filter = |operation| matches!(operation, DiskOperation::Zero { .. });
+    connect(&mut fixture);
+    assert!(fixture.state().conn < ConnectionState::Connected, "no resync begins");
+    let written = fixture.write_at_new_end();
+    assert_eq!((fixture.size(), durable_size(&fixture)), (new_size(), Some(old_size())));
+    assert!(!fixture.replies.contains_key(&written));
+
+    fixture.release_disk_operations();
+    assert!(fixture.replies.contains_key(&written));
+    assert_eq!(durable_size(&fixture), Some(new_size()));
+    let added = &fixture.view[old_size() as usize * 512..new_size() as usize * 512];
+    let (zeroed, last_block) = added.split_at(added.len() - 4096);
+    assert!(zeroed.iter().all(|byte| *byte == 0) && last_block[0] != 0);
+    fixture.force_disconnect();
+    connect(&mut fixture);
+    assert_eq!(fixture.state().conn, ConnectionState::WfBitMapS);
+}
+
 /// The peer has no record of what was written since its disk fell behind.
 #[test]
 fn resync_of_added_space_does_not_make_an_inconsistent_peer_uptodate() {

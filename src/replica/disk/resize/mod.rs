@@ -69,7 +69,15 @@ impl ResizeState {
 struct SizeChange {
     /// The durable size in sectors. I/O beyond it waits.
     durable_sectors: u64,
+    /// The added space that must be zeroed before the size is written. It is empty during the last piece.
+    unzeroed: Option<SectorRange>,
     follow_up: FollowUp,
+}
+
+impl SizeChange {
+    fn from_size(durable_sectors: u64) -> Self {
+        Self { durable_sectors, unzeroed: None, follow_up: FollowUp::default() }
+    }
 }
 
 /// What must be done once a size change is durable.
@@ -166,12 +174,11 @@ impl Backing {
             let last = durable / BLOCK_SECTORS;
             disk.bitmap.set_everywhere(BlockIndex(last), BlockIndex(last + 1), None);
         }
-        let change = self
-            .resize
-            .change
-            .get_or_insert_with(|| SizeChange { durable_sectors: durable, follow_up: FollowUp::default() });
+        let change = self.resize.change.get_or_insert_with(|| SizeChange::from_size(durable));
         change.durable_sectors = change.durable_sectors.min(sectors);
-        if sectors > durable {
+        if change.unzeroed.is_some() {
+            // The last piece continues the change.
+        } else if sectors > durable {
             disk.after_pages(Then::SizePages(sectors));
         } else {
             cx.write_size(sectors);

@@ -3,11 +3,12 @@
 //! ```text
 //!  a pair, asked here: measure ─▶ zero ─▶ P_SIZES with ZEROED ─▶ the peer has changed ─▶ change
 //!         asked there: P_SIZES with ZEROED ─▶ measure ─▶ zero ─▶ change ─▶ P_SIZES
+//!  a handshake with a larger peer, if this node has writes of its own: change in memory ─▶ zero ─▶ durable
 //! ```
 //!
-//! Invariants: a node grows without marking the added space only when the zeroes are durable on both nodes. No node grows
-//! while it writes zeroes, which could otherwise overwrite an application's write. Nothing is stored: after a crash the
-//! zeroing is repeated, or the smaller node grows in the handshake and marks the added space.
+//! Invariants: a node grows without marking the added space only when the zeroes are durable on both nodes. No request or
+//! resync uses the added space while zeroes are written there, which could otherwise overwrite its data. Nothing is stored: after a
+//! crash the zeroing is repeated, or the smaller node grows in the handshake and marks the added space.
 
 use std::time::Duration;
 
@@ -16,10 +17,11 @@ use shimai_model::state::ConnectionState;
 use shimai_model::time::Instant;
 use shimai_model::units::{Sector, SectorRange};
 
-use super::{measure, min_not_zero};
+use super::{SizeChange, measure, min_not_zero};
 use crate::action::{Area, DiskOperation};
 use crate::disk::context::Context;
 use crate::disk::io::{LocalDisk, Pending};
+use crate::disk::metadata_writer::Then;
 use crate::disk::state::Backing;
 use crate::output::Output;
 
@@ -94,13 +96,48 @@ impl Backing {
         true
     }
 
-    /// Continues the waiting resizes after a piece.
+    /// Takes the size that a handshake has agreed on, and marks the added space. A node that has written alone may be the source of
+    /// that space, which still has its former metadata, so it zeroes the space first.
+    pub(crate) fn adopt_size(&mut self, cx: &mut Context<'_>, sectors: u64) {
+        let start = self.resize.zeroed_end.max(cx.disk.sectors);
+        let superblock = cx.disk.attached.as_ref().filter(|_| cx.facts.has_disk).map(|disk| &disk.superblock);
+        let superblock = superblock.filter(|it| it.generations.bitmap.iter().any(|id| !id.is_none()));
+        if let Some(durable) = superblock.map(|it| it.effective_size_sectors)
+            && cx.out.automatic.size
+            && (1..sectors).contains(&start)
+        {
+            let added = SectorRange { start: Sector(start), sectors: sectors - start };
+            let change = self.resize.change.get_or_insert_with(|| SizeChange::from_size(durable));
+            change.unzeroed = Some(self.resize.zeroes.submit(cx.out, &mut cx.disk, added));
+        }
+        self.set_size(cx, sectors, true);
+    }
+
+    /// True while the space that a handshake has added is being zeroed. No resync may begin.
+    pub(crate) fn has_unzeroed_space(&self) -> bool {
+        self.resize.change.as_ref().is_some_and(|change| change.unzeroed.is_some())
+    }
+
+    /// Continues the size change or the waiting resizes after a piece.
     pub(crate) fn on_piece_zeroed(&mut self, cx: &mut Context<'_>, has_failed: bool) {
         self.resize.zeroes.on_completed(cx.out.now);
         if has_failed {
             self.resize.zeroed_end = 0;
         } else if cx.facts.has_disk {
+            self.continue_size_change(cx);
             measure(cx);
+        }
+    }
+
+    fn continue_size_change(&mut self, cx: &mut Context<'_>) {
+        let Some(change) = self.resize.change.as_mut() else { return };
+        let Some(rest) = change.unzeroed.take() else { return };
+        let sectors = cx.disk.sectors;
+        if rest.sectors > 0 {
+            change.unzeroed = Some(self.resize.zeroes.submit(cx.out, &mut cx.disk, rest));
+        } else if let Some(disk) = cx.disk.attached.as_mut() {
+            disk.after_pages(Then::SizePages(sectors));
+            cx.out.needs_another_pass = true;
         }
     }
 

@@ -72,6 +72,8 @@ enum NoConnection {
     AwaitGrant(&'static str),
     /// Writes were kept for retransmission to the peer, but its data differs by more than those.
     PeerChangedSinceLoss,
+    /// This node has grown to the peer's size, and still writes zeroes where a resync would read or write.
+    Zeroing,
 }
 
 /// Makes a Consistent or Outdated disk UpToDate, after a comparison found no difference.
@@ -184,6 +186,10 @@ impl Resource {
                 Err(NoConnection::ContradictsGrantRecord(why)) => return self.disconnect_and_retry(peer, why),
                 Err(NoConnection::AwaitGrant(why)) => return self.disconnect_until_grant(peer, why),
                 Err(NoConnection::PeerChangedSinceLoss) => return self.give_up_kept_writes(peer),
+                Err(NoConnection::Zeroing) => {
+                    let reason = "the peer has grown before this node had zeroed the added space";
+                    return self.disconnect_and_retry(peer, reason);
+                }
                 Err(NoConnection::AwaitPeerDiscard) => return self.peers[peer].await_peer_resolution(),
             }
             // If the peer may have the current generation while the bitmap is relative to another, continuing alone
@@ -361,6 +367,9 @@ impl Resource {
         if dry_run {
             self.out.log(LogLevel::Info, format!("volume {number}: dry run: nothing was changed"));
             return Err(NoConnection::Refused(RefuseReason::DryRun));
+        }
+        if self.volumes[volume].backing.has_unzeroed_space() {
+            return Err(NoConnection::Zeroing);
         }
         if decision.demote_first {
             if self.volumes.iter().all(|volume| volume.openers == 0) {
