@@ -1,5 +1,7 @@
 //! Volume commands while a node with a copy is down, and the return of that node.
 
+use crate::harness::wait::until;
+use crate::lab::WAIT_TIMEOUT;
 use crate::volume_lab::{Rules, VolumeLab, under_both_rules};
 use nix::sys::signal::Signal;
 use std::path::Path;
@@ -128,6 +130,64 @@ fn force_of_a_copy_that_cannot_follow_a_grow_names_the_failing_step() {
     assert!(error.contains("until that node has prepared its disk"), "{error}");
 }
 
+fn wait_for_log(lab: &VolumeLab, side: usize, text: &str) {
+    let has_text = || std::fs::read_to_string(lab.node(side).log()).is_ok_and(|log| log.contains(text));
+    until(text, WAIT_TIMEOUT, || has_text().then_some(()).ok_or("it is not in the log"));
+}
+
+/// Waits until a node serves `data` with 8 MiB, of which the second half is zeroed.
+fn assert_is_grown_with_zeroes(lab: &VolumeLab, side: usize, fill: u8) {
+    until("the grown volume", WAIT_TIMEOUT, || match (lab.primary("data"), lab.size_and_fill("data")) {
+        found if found == (side, (8 * MIB, fill)) => Ok(()),
+        found => Err(format!("{found:?}")),
+    });
+    let added = lab.open(side, "data").read(4 * MIB, 4 << 20).unwrap();
+    assert_eq!(added.iter().position(|byte| *byte != 0), None);
+}
+
+fn forced_copy_repeats_a_grow_that_it_missed_before_the_loss_of_the_other(rules: Rules) {
+    let mut lab = VolumeLab::under(rules);
+    lab.ok(0, "volume create data --size 4M --nodes alpha,bravo");
+    lab.fill("data", 1);
+    lab.wait_until_idle();
+    lose(&mut lab, 1);
+    lab.ok(0, "volume grow data --size 8M");
+    // Without its replica, bravo prepares its disk but makes no handshake.
+    lab.ok(0, "node standby bravo");
+    lab.start(1, None);
+    wait_for_log(&lab, 1, "prepare-host: done");
+    lab.kill(0);
+    lab.wait_for_output(1, "timeline -1", "Node alpha is lost");
+    lab.ok(1, "node unstandby bravo");
+    lab.ok(1, "primary --force --yes data");
+    assert_is_grown_with_zeroes(&lab, 1, 1);
+}
+
+#[test]
+fn copy_that_missed_a_grow_in_a_split_brain_is_kept_with_zeroes_in_the_added_range() {
+    let mut lab = VolumeLab::under(Rules::Pair);
+    lab.ok(0, "volume create data --size 4M --nodes alpha,bravo");
+    lab.wait_until_idle();
+    lose(&mut lab, 1);
+    lab.ok(0, "volume grow data --size 8M");
+    lab.fill("data", 3);
+    [0, 2].into_iter().for_each(|side| lab.kill(side));
+    lab.start(1, None);
+    lab.wait_for_output(1, "cluster promote data --alone alpha charlie", "outside the cluster");
+    lab.fill("data", 9);
+    lab.ok(1, "cluster resume");
+    [0, 2].into_iter().for_each(|side| lab.start(side, None));
+    wait_for_log(&lab, 1, "split brain");
+    for line in ["node standby alpha --wait", "primary --force --yes data", "node unstandby alpha"] {
+        lab.ok(1, line);
+    }
+    lab.wait_for_output(0, "status data", "data role:Secondary");
+    lab.ok(1, "split-brain resolve data --keep bravo");
+    assert_is_grown_with_zeroes(&lab, 1, 9);
+    lab.wait_until_idle();
+    lab.assert_copies_equal("data");
+}
+
 #[test]
 fn split_brain_resolve_refuses_to_discard_the_only_in_sync_copy_while_it_serves() {
     let mut lab = VolumeLab::under(Rules::Pair);
@@ -203,6 +263,7 @@ fn survivor_of_two_nodes_grows_and_creates_volumes(rules: Rules) {
 }
 
 under_both_rules!(
+    forced_copy_repeats_a_grow_that_it_missed_before_the_loss_of_the_other,
     absent_copy_catches_up_with_a_create_grow_clone_and_rollback,
     frozen_node_catches_up_although_it_still_runs_the_volumes,
     copy_that_missed_a_rollback_is_neither_served_nor_deleted_while_it_is_the_last,

@@ -204,13 +204,19 @@ pub(super) fn record_backlog_step(edit: &mut Edit<'_>, node: &str, name: &str, s
             host.backlog.needs_preparation = false;
             if disk.is_some() && !has_good_copy {
                 // An operator may force this copy, whose replica and file system can have an earlier size.
-                (volume.needs_resize, volume.size_before_resize) = (true, None);
-                let formatted = volume.mount.iter_mut().filter(|mount| mount.state == MountState::Ready);
-                formatted.for_each(|mount| mount.state = MountState::NeedsGrow);
+                repeat_growth(&mut volume);
             }
         }
         (Step::InvalidateCopy { .. }, StepResult::Done) => host.backlog.old_data = None,
         _ => {}
     }
     edit.catalog.volumes.insert(name.into(), volume);
+}
+
+/// Has the Primary grow the replica and the file system to the volume's size, because it may serve a copy that has missed a grow.
+#[doc(hidden)]
+pub fn repeat_growth(volume: &mut Volume) {
+    (volume.needs_resize, volume.size_before_resize) = (true, None);
+    let formatted = volume.mount.iter_mut().filter(|mount| mount.state == MountState::Ready);
+    formatted.for_each(|mount| mount.state = MountState::NeedsGrow);
 }

@@ -74,7 +74,7 @@ mod tombstones;
 mod users;
 mod writers;
 
-pub use absent_hosts::has_good_copy;
+pub use absent_hosts::{has_good_copy, repeat_growth};
 pub use activity::Activity;
 pub use advance::advance;
 pub use advance_copies::{advance_copies, has_due_copy_changes};

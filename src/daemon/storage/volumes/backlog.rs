@@ -13,7 +13,7 @@ use shimai_replica::event::Command;
 use tokio::time::timeout;
 
 use super::reconciler::VolumeTask;
-use super::steps::{Unfinished, build_empty, confirm_stopped, in_pool, require_responsive_pool};
+use super::steps::{Unfinished, build_empty, confirm_stopped, in_pool, require_responsive_pool, serving};
 use super::{VolumeError, files, lock, start};
 use crate::storage::pools::{PoolError, PoolStorage, disk_bytes};
 use crate::storage::probe::probe;
@@ -90,6 +90,29 @@ async fn check_is_dispensable(
 
 fn own_minor(task: &VolumeTask, state: &ClusterState) -> Result<u32, VolumeError> {
     start::local_copy(state, &task.node, &task.name).map(|copy| copy.minor).ok_or(VolumeError::NoDisk)
+}
+
+/// Has a grow repeated if this node is Primary with a smaller size than the catalog's, because its copy was forced after it had missed
+/// that grow.
+pub(super) async fn repeat_missed_growth(task: &VolumeTask, state: &ClusterState) -> Result<(), Unfinished> {
+    let name = &task.name;
+    let settled_size = |state: &ClusterState| {
+        let last_forced = &state.grants.record(name)?.forced.last()?.node;
+        let is_forced_here = last_forced == task.node.name() && catalog::holder(state, name) == Some(last_forced);
+        let volume = state.catalog().volumes.get(name)?;
+        (is_forced_here && !volume.needs_resize && volume.operation.is_none()).then_some(volume.size)
+    };
+    let Some(size) = settled_size(state) else { return Ok(()) };
+    if serving(&task.node, name).await?.1 < size {
+        let repeat = |edit: &mut catalog::Edit<'_>| {
+            if settled_size(edit.state) == Some(size) {
+                edit.catalog.volumes.get_mut(name).into_iter().for_each(catalog::repeat_growth);
+            }
+            Ok(())
+        };
+        task.manager()?.update_catalog(repeat).await?;
+    }
+    Ok(())
 }
 
 /// Connects again when the last unprepared host has been prepared. That host may have kept the volume running with its old

@@ -58,6 +58,7 @@ impl VolumeTask {
         unfinished = unfinished.or(self.clear_obsolete_failure(&state).await.err());
         unfinished = unfinished.or(backlog::reconnect_prepared_hosts(self, &state).await.err());
         let mut unfinished = unfinished.map(Unfinished::Failed).or(checksums::make_room(self, &state).await.err());
+        unfinished = unfinished.or(backlog::repeat_missed_growth(self, &state).await.err());
         for step in catalog::due_steps(&state, node.name(), name) {
             match self.run_step(&state, &step).await {
                 Ok(()) => return Ok(Outcome::RepeatAfter(Duration::ZERO)),
