@@ -68,7 +68,7 @@ impl Edit<'_> {
             Cause::OtherCopies { volume, epoch } => (tombstone.copy_of, tombstone.epoch) = (Some(volume), Some(epoch)),
             Cause::InSnapshots(ids) => tombstone.snapshots = ids,
         }
-        if tombstone.disk.pool.is_some() {
+        if tombstone.disk.pool.is_some() && has_node(self.state, &tombstone) {
             self.catalog.tombstones.insert(tombstone.disk.id, tombstone);
         }
     }
