@@ -252,3 +252,11 @@ fn marker_of_a_killed_restore_is_outside_its_backup_and_is_deleted_with_it() {
     assert_eq!(backups.keep(1, &own, &[]), [2]);
     assert!(!marker.exists());
 }
+
+#[test]
+fn stored_description_of_a_registered_backup_is_read() {
+    let stored: serde_json::Value =
+        serde_json::from_str(include_str!("../../../tests/compat/fixtures/registered-backup.json")).unwrap();
+    let description: Description = serde_json::from_value(stored["description"].clone()).unwrap();
+    assert_eq!((description.history.as_deref(), description.is_registered), (Some("1f+9"), true));
+}

@@ -84,3 +84,10 @@ fn stored_records_are_written_as_they_were_read() {
     let written = serde_json::to_value(serde_json::from_value::<Volume>(stored.clone()).unwrap()).unwrap();
     assert_eq!([&written["restore"], &written["newest_backup"]], [&stored["restore"], &stored["newest_backup"]]);
 }
+
+#[test]
+fn stored_registration_of_a_backup_is_read() {
+    let stored: serde_json::Value =
+        serde_json::from_str(include_str!("../../../../../tests/compat/fixtures/registered-backup.json")).unwrap();
+    assert_eq!(serde_json::from_value::<Volume>(stored["volume"].clone()).unwrap().registered_backup, 9);
+}
