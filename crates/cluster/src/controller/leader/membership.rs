@@ -1,6 +1,6 @@
 //! The leader's decisions that a node has joined or is lost.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use crate::commands::service_control;
@@ -20,13 +20,17 @@ pub(super) struct NodeMonitor {
     monitored_period: Range<Instant>,
     /// Whether quorum was seen in this term. It may be reported shortly after the election.
     has_had_quorum: bool,
+    /// When this leader last proposed the join of each node. The node's last heartbeat may be from its previous daemon, and about
+    /// to time out, so the timeout begins again with the join.
+    admitted_at: BTreeMap<String, Instant>,
     /// Nodes whose join or loss is proposed but not committed yet.
     pub(super) proposals: BTreeSet<String>,
 }
 
 impl NodeMonitor {
     pub(super) fn new(monitored_period: Range<Instant>) -> Self {
-        Self { heartbeat_deadline: None, monitored_period, has_had_quorum: false, proposals: BTreeSet::new() }
+        let (admitted_at, proposals) = Default::default();
+        Self { heartbeat_deadline: None, monitored_period, has_had_quorum: false, admitted_at, proposals }
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -63,7 +67,9 @@ impl Controller {
             let (incarnation, contact) = (member.incarnation, self.membership.contacts.get(name));
             // An election postpones a loss, but only a message shows that a node has returned.
             let is_reachable = contact.is_some_and(|it| now.since(it.heard) < timeout);
-            let last_contact = leader_state.last_contact(contact).max(leader_state.nodes.monitored_period.start);
+            let admitted_at = leader_state.nodes.admitted_at.get(name).copied().unwrap_or_default();
+            let last_contact =
+                leader_state.last_contact(contact).max(leader_state.nodes.monitored_period.start).max(admitted_at);
             let has_timed_out = now.since(last_contact) >= timeout;
             leader_state.nodes.heartbeat_deadline = leader_state
                 .nodes
@@ -90,6 +96,7 @@ impl Controller {
                     Report::Lost { node, at }
                 }
                 (false, true) if is_latest && !has_ended && !stays_out => {
+                    leader_state.nodes.admitted_at.insert(name.clone(), now);
                     Report::Joined { node, daemon: incarnation, at }
                 }
                 _ => continue,
@@ -202,6 +209,26 @@ mod tests {
         };
         assert!(!admits(10_100, 2_000));
         assert!(admits(10_200, 10_150));
+    }
+
+    #[test]
+    fn admitted_node_is_lost_only_a_whole_timeout_after_its_join() {
+        let mut leader = Leader::elected(10_000, true);
+        let reports = |leader: &mut Leader, at: u64| {
+            let contacts = [("bravo".into(), Contact { heard: instant(10_000), start: Some(INCARNATION) })].into();
+            let view = MembershipView { has_quorum: true, contacts, ..MembershipView::default() };
+            let is_membership = |it: &Entry| matches!(it, Entry::Report(Report::Joined { .. } | Report::Lost { .. }));
+            leader.proposals(at, Event::Look(view)).into_iter().find(is_membership)
+        };
+        // A leader that does not look for a while begins all timeouts again.
+        for at in (10_000..10_900).step_by(100) {
+            leader.proposals(at, Event::Look(MembershipView { has_quorum: true, ..MembershipView::default() }));
+        }
+        let join = reports(&mut leader, 10_900).expect("the heartbeat is recent enough");
+        Arc::make_mut(&mut leader.state).apply(LeaderId::default(), &join).expect("the entry is valid");
+        leader.controller.on_membership_committed("bravo");
+        let lost_at = (11_000..13_000).step_by(100).find(|at| reports(&mut leader, *at).is_some());
+        assert_eq!(lost_at, Some(11_900));
     }
 
     #[test]
