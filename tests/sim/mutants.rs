@@ -103,8 +103,8 @@ const CLUSTER_MUTANTS: &[MutantCase<Cluster>] = &[
     (Mutant::IgnoreJoiningReplica, 500, |seed| with_faults(seed, "Pair(Cut):500,Lag:300")),
     (Mutant::GrantToAnyReplica, 2000, Cluster::generate),
     (Mutant::SuccessorSkipsSeal, 200, |seed| with_faults(seed, "CutData:500,Isolate:800,Pause:800")),
-    (Mutant::ForgetSeal, 200, takeovers),
-    (Mutant::AcceptOldHolderData, 200, takeovers),
+    (Mutant::ForgetSeal, 200, reconnecting_old_holder),
+    (Mutant::AcceptOldHolderData, 200, reconnecting_old_holder),
     (Mutant::RestartKeepsGrant, 200, Cluster::generate),
     (Mutant::ReadClockBeforeCompletions, 200, |seed| with_faults(seed, "Pause:800,Isolate:2000")),
     (Mutant::LeaseStartsAtReply, 200, |seed| with_faults(seed, "Pause:600")),
@@ -151,6 +151,12 @@ fn with_faults(seed: u64, faults: &str) -> Cluster {
 /// A profile in which members lose the control network for longer than a lease, while replication continues.
 fn takeovers(seed: u64) -> Cluster {
     Cluster { duration: 5 * SECOND, fences: false, ..with_faults(seed, "Exclude:2000") }
+}
+
+/// A profile in which a holder that has not learned of its successor connects to it. Exclusions are rare, because the other two
+/// members need their quorum to grant the successor.
+fn reconnecting_old_holder(seed: u64) -> Cluster {
+    takeovers(seed).with_faults("Exclude:4000,Pair(Cut):500")
 }
 
 /// A profile in which plans fence lost nodes.
