@@ -193,6 +193,21 @@ fn arbiter_with_a_former_nodes_name_keeps_no_tombstone() {
     assert!(cluster.state.catalog().tombstones.is_empty());
 }
 
+/// A command reports the tombstones of its own transaction, before the leader's next pass.
+#[test]
+fn copy_of_a_former_node_gets_no_tombstone_on_an_arbiter() {
+    let mut cluster = Cluster::with_copies(3);
+    let volume = cluster.volume("data").clone();
+    cluster.state.members.get_mut("c").unwrap().kind = crate::state::MemberKind::Arbiter;
+    let retire_copies = |edit: &mut Edit<'_>, _: &NodeOffers| {
+        for node in ["b", "c"] {
+            edit.retire_copy("data", &volume, node, &volume.copies[node]);
+        }
+        Ok(Vec::from_iter(edit.catalog.tombstones.values().map(|it| it.node.clone())))
+    };
+    assert_eq!(cluster.propose(retire_copies).unwrap().0, ["b"]);
+}
+
 #[test]
 fn replaced_copy_stays_until_its_replacement_is_in_sync() {
     let mut cluster = Cluster::with_copies(5);
