@@ -238,7 +238,7 @@ fn check_ordering_cycles(configuration: &Configuration) -> Result<(), Configurat
     for order in configuration.orders.iter().filter(|order| order.is_mandatory) {
         let (Some(first), Some(then)) = (top_level(&order.first), top_level(&order.then)) else { continue };
         match (is_start(order.first_action), is_start(order.then_action)) {
-            // A group already orders its members, so a constraint in the same direction adds nothing.
+            // A group orders its own members. `safety` refuses a new constraint against that order.
             _ if first == then => {}
             (true, true) => after.entry(first).or_default().push(then),
             (false, false) if order.is_symmetric => after.entry(then).or_default().push(first),
@@ -264,7 +264,7 @@ fn check_ordering_cycles(configuration: &Configuration) -> Result<(), Configurat
 }
 
 /// The pairs of services whose start order a mandatory set constraint fixes.
-fn ordered_pairs(order: &OrderSet) -> Vec<(&str, &str)> {
+pub(super) fn ordered_pairs(order: &OrderSet) -> Vec<(&str, &str)> {
     let mut found = Vec::new();
     let is_start = |it: &OrderedSet| matches!(it.action, OrderedAction::Start | OrderedAction::Promote);
     if order.kind != OrderKind::Mandatory || !order.sets.iter().all(is_start) {

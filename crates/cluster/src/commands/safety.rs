@@ -2,6 +2,7 @@
 //!
 //! Only what a change introduces is refused, so a stored configuration never keeps an operator from changing it.
 
+mod group_orders;
 mod storage_users;
 
 use std::collections::BTreeSet;
@@ -26,6 +27,10 @@ enum UnsafeChange {
     )]
     UserStartsFirst { user: String, resource: String, provider: String },
     #[error(
+        "an order constraint would start {then} after {first}, but their group {group} would start it first; use only one of the two orders. `shimai resource group add {group} {then} --after {first}` gives the group that of the constraint"
+    )]
+    AgainstGroupOrder { group: String, first: String, then: String },
+    #[error(
         "the attribute terminate would get {node} fenced after each start; to fence it once, run `shimai stonith fence {node}`"
     )]
     Terminate { node: String },
@@ -46,6 +51,7 @@ fn check(before: &Configuration, change: &mut ConfigurationChange) -> Result<(),
     let after = &change.configuration;
     refuse_terminate(before, after)?;
     refuse_second_provider(before, after)?;
+    group_orders::refuse_contradiction(before, after)?;
     let (uses, known_uses) = (volume_users::uses(after), volume_users::uses(before));
     storage_users::refuse_removed_storage((before, &known_uses), (after, &uses))?;
     if uses.is_empty() {

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::UnsafeChange;
+use super::group_orders::GroupOrders;
 use crate::commands::ADDRESS_AGENTS;
 use crate::configuration::dependencies::{Dependencies, ResourceIndex};
-use crate::configuration::{Configuration, ServiceKind, domain, tree};
+use crate::configuration::{Configuration, Service, ServiceKind, domain, tree};
 use crate::scheduler::volume_users::{self, VolumeUse};
 
 /// Refuses to remove a volume's `mount` or `disk` from under a service that stays, or the resource through which the service depends
@@ -60,15 +61,35 @@ pub(super) fn warn_of_lost_dependencies(
     }
     let (known, kept) = (links(before, &storage), links(after, &storage));
     let providers = volume_users::providers(after);
-    let warn = |Link { user, storage, kind }: &Link| match kind {
-        LinkKind::Colocation => format!(
+    let lost: Vec<&Link> = known.difference(&kept).filter(|it| may_write(after, &providers, &it.user)).collect();
+    let groups = GroupOrders::of(after);
+    let warn = |Link { user, storage, kind }: &Link| match (groups.starting_before(user, storage), kind) {
+        (Some(group), _) => {
+            let (users, last) = misplaced_members(group, &lost, &groups);
+            let group = &group.id;
+            format!(
+                "{user} starts before {storage} in the group {group}, so it may write to the node's own disk; if it needs the volume, run `shimai resource group add {group} {users} --after {last}`"
+            )
+        }
+        (None, LinkKind::Colocation) => format!(
             "{user} no longer follows {storage}, so it may run on a node without that volume and write to the node's own disk; if it needs the volume, run `shimai constraint colocation add {user} with {storage}`"
         ),
-        LinkKind::Order => format!(
+        (None, LinkKind::Order) => format!(
             "{user} no longer starts after {storage}, so it may write to the node's own disk; if it needs the volume, run `shimai constraint order {storage} then {user}`"
         ),
     };
-    known.difference(&kept).filter(|it| may_write(after, &providers, &it.user)).map(warn).collect()
+    let mut warnings: Vec<String> = lost.iter().copied().map(warn).collect();
+    warnings.dedup();
+    warnings
+}
+
+/// The members of a group that start before storage which they have lost, and the last such storage. One command moves them
+/// all, because a command for each would change their order among themselves.
+fn misplaced_members<'a>(group: &'a Service, lost: &[&Link], groups: &GroupOrders<'_>) -> (String, &'a str) {
+    let reversed = Vec::from_iter(lost.iter().filter(|it| groups.starting_before(&it.user, &it.storage).is_some()));
+    let members = || tree::children(group).iter().map(|it| it.id.as_str());
+    let users = Vec::from_iter(members().filter(|id| reversed.iter().any(|it| it.user == *id))).join(" ");
+    (users, members().rfind(|id| reversed.iter().any(|it| it.storage == *id)).unwrap_or_default())
 }
 
 /// A direct or indirect dependency of the primitive `user` on the primitive `storage`.
@@ -191,6 +212,9 @@ mod tests {
             "constraint colocation add db with files id=near\nconstraint order files then db id=later";
         const OUTER: &str = "resource create x Dummy\nresource group add g x db\n\
                              constraint colocation add g with files\nconstraint order files then g";
+        const THREE: &str = "resource create web Dummy\nresource group add g files db web";
+        const MOVE: &str = "resource group add g db --after files";
+        const MOVE_BOTH: &str = "resource group add g db web --after files";
         for (services, text, expected) in [
             (CONSTRAINTS, "constraint remove near", &[FOLLOW][..]),
             (CONSTRAINTS, "constraint remove later", &[ORDER]),
@@ -200,6 +224,9 @@ mod tests {
             ("resource group add g files db", "resource group remove g files", &[FOLLOW, ORDER]),
             ("resource group add g db files", "resource ungroup g", &[]),
             (OUTER, "resource group remove g db", &[FOLLOW, ORDER]),
+            (THREE, "resource group add g db --before files", &[MOVE]),
+            (THREE, "resource group add g files --after web", &[MOVE_BOTH, MOVE_BOTH]),
+            (CONSTRAINTS, "constraint remove near later\nresource group add g db files", &[MOVE]),
             ("resource create ip vip address=192.0.2.1\nresource group add g files ip", "resource ungroup g", &[]),
         ] {
             let commands = format!(
