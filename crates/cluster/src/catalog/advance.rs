@@ -16,12 +16,12 @@ use super::advance_copies::{advance_add, advance_remove, commit_convert};
 use super::copy_health::{can_spare, has_other_good_copy, is_checked};
 use super::copy_set::{last_forced_epoch, seed, single_site};
 use super::kept_snapshots::commit_delete_data;
-use super::tombstones::{Cause, has_node};
+use super::tombstones::Cause;
 use super::users::{objection, replace_contents};
 use super::{
     Backlog, CatalogError, Edit, Failure, GrantChange, MountState, OldData, Operation, OperationKind, Progress,
     Snapshot, SnapshotPart, SnapshotState, Source, Stage, Volume, VolumeCopy, copy_set, format_size, holder,
-    is_in_sync, is_online, resources, volume_service,
+    is_in_sync, is_node, is_online, resources, volume_service,
 };
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
@@ -36,7 +36,7 @@ pub fn advance(edit: &mut Edit<'_>) {
         let Some(operation) = volume.operation.take() else { continue };
         advance_operation(edit, &name, volume, operation);
     }
-    edit.catalog.tombstones.retain(|_, tombstone| has_node(state, tombstone));
+    edit.catalog.tombstones.retain(|_, tombstone| is_node(state, &tombstone.node));
 }
 
 /// `volume` is a copy of the record without its operation. A commit stores it.
@@ -275,7 +275,7 @@ pub(super) fn replaced_copy<'a>(
     volume: &'a Volume,
     node: &str,
 ) -> Option<(&'a String, &'a VolumeCopy)> {
-    volume.copies.get_key_value(node).or_else(|| volume.copies.iter().find(|(it, _)| !state.members.contains_key(*it)))
+    volume.copies.get_key_value(node).or_else(|| volume.copies.iter().find(|(it, _)| !is_node(state, it)))
 }
 
 fn advance_replace(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operation: &Operation) {

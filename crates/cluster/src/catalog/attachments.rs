@@ -17,7 +17,8 @@ use super::placement::promotion_ban;
 use super::writers::{Writer, WriterKind, admit_writer};
 use super::{
     Attachment, CatalogError, DetachRequest, Edit, Failure, NewCopy, NodeOffers, OperationKind, Volume, attachment,
-    copy_set, has_reached, holder, is_asynchronous, is_in_sync, is_online, pinned_node, plan_add_copy, volume_service,
+    copy_set, has_reached, holder, is_asynchronous, is_in_sync, is_node, is_online, pinned_node, plan_add_copy,
+    volume_service,
 };
 use crate::scheduler::effective;
 use crate::state::ClusterState;
@@ -189,7 +190,7 @@ pub fn record_device(edit: &mut Edit<'_>, name: &str, id: u64, epoch: u64, devic
     };
     attachment.device = Some(device.into());
     let node = attachment.node.clone();
-    volume.lost_attachments.retain(|other, _| *other != node && edit.state.members.contains_key(other));
+    volume.lost_attachments.retain(|other, _| *other != node && is_node(edit.state, other));
     edit.event(StorageKind::VolumeAttached, name, &node, "");
 }
 

@@ -13,7 +13,8 @@ use super::create::{check_node, is_finished};
 use super::forwarding_gate::snapshot_routes;
 use super::writers::{Writer, WriterKind, admit_writer, detach_command};
 use super::{
-    Attachment, CatalogError, DetachRequest, Edit, Forwarding, Volume, end_attachment, is_online, volume_service,
+    Attachment, CatalogError, DetachRequest, Edit, Forwarding, Volume, end_attachment, is_node, is_online,
+    volume_service,
 };
 use crate::scheduler::effective;
 use crate::state::ClusterState;
@@ -306,8 +307,7 @@ pub(super) fn abandoned(state: &ClusterState, volume: &Volume) -> Option<(u64, S
             return Some((*id, "no node has the snapshot any more".to_owned()));
         }
         let is_awaited = device.is_none() || detach.is_some();
-        (is_awaited && !is_online(state, node) || !state.members.contains_key(node))
-            .then(|| (*id, format!("{node} went offline")))
+        (is_awaited && !is_online(state, node) || !is_node(state, node)).then(|| (*id, format!("{node} went offline")))
     })
 }
 

@@ -13,12 +13,13 @@ use super::create::{PAIR, check_node, check_pool_on, check_room, check_schedulab
 use super::member_states::check_stores;
 use super::placement::{check_new_copy_may_run, demands};
 use super::{
-    CatalogError, Edit, MemberState, NewVolume, NodeOffers, Snapshot, Volume, copy_pool, is_online, member_state,
+    CatalogError, Edit, MemberState, NewVolume, NodeOffers, Snapshot, Volume, copy_pool, is_node, is_online,
+    member_state,
 };
 use crate::configuration::Configuration;
 use crate::scheduler::effective;
+use crate::state::ClusterState;
 use crate::state::voting::ZONE_ATTRIBUTE;
-use crate::state::{ClusterState, MemberKind};
 use shimai_model::error_kind::ErrorKind;
 
 /// The nodes that could take a disk of one volume.
@@ -119,8 +120,7 @@ pub fn crowded_zone(state: &ClusterState, name: &str) -> Option<(String, Vec<Str
 
 /// Whether a node is offline, and could build a disk when it returns.
 pub(super) fn may_get_late_copy(edit: &Edit<'_>, node: &str) -> bool {
-    let is_node = edit.state.members.get(node).is_some_and(|member| member.kind == MemberKind::Node);
-    is_node && edit.has_safety_level() && !is_online(edit.state, node)
+    is_node(edit.state, node) && edit.has_safety_level() && !is_online(edit.state, node)
 }
 
 /// The free space in a pool of a node that can take a disk of `size` bytes, and run it. It is 0 for an offline node.

@@ -16,7 +16,7 @@ use super::change_copies::will_leave;
 use super::create::is_finished;
 use super::resync_snapshots::is_resync_snapshot;
 use super::tombstones::Cause;
-use super::{Disk, DiskId, Edit, Snapshot, SnapshotPart, Volume, copy_pool, copy_set, is_online};
+use super::{Disk, DiskId, Edit, Snapshot, SnapshotPart, Volume, copy_pool, copy_set, is_node, is_online};
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
 
@@ -119,7 +119,7 @@ impl<'a> Placement<'a> {
         if let Some(old) = self.releasable().filter(|_| is_present == Some(true) && self.keeps_copy(node)) {
             return Some(PartChange::Release(old.clone()));
         }
-        if let Some(gone) = snapshot.parts.keys().find(|it| !self.state.members.contains_key(*it)) {
+        if let Some(gone) = snapshot.parts.keys().find(|it| !is_node(self.state, it)) {
             return Some(PartChange::MarkMissing(gone.clone()));
         }
         let is_obsolete = |node: &str, disk: &Disk| !receivers.contains(&node) || self.is_in_other_pool(node, disk);
@@ -225,7 +225,7 @@ pub fn nodes_moving_snapshots(state: &ClusterState, volume: &str, old: &str) -> 
 #[must_use]
 pub fn snapshots_only_on(state: &ClusterState, node: &str) -> Vec<String> {
     let all = state.catalog().volumes.keys().flat_map(|volume| placements(state, volume));
-    let counts = |other: &&String| *other == node || state.members.contains_key(*other);
+    let counts = |other: &&String| *other == node || is_node(state, other);
     let own =
         all.filter(|it| it.snapshot.parts.keys().filter(counts).eq([node]) && !is_resync_snapshot(it.volume, it.name));
     own.map(|it| [it.volume_name, it.name].join("@")).collect()

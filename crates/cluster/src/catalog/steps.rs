@@ -11,7 +11,7 @@ use super::advance::{advance, undo};
 use super::returning_disks::{ReturningDisk, record_return};
 use super::{
     Catalog, CatalogError, Disk, Edit, Failure, MountState, Operation, OperationKind, Progress, Source, Stage,
-    StoppedDisk, Volume, change, holder, resources,
+    StoppedDisk, Volume, change, holder, is_node, resources,
 };
 use crate::state::ClusterState;
 
@@ -136,6 +136,9 @@ pub fn due_steps(state: &ClusterState, node: &str, volume: &str) -> Vec<Step> {
 }
 
 fn steps_in(state: &ClusterState, catalog: &Catalog, node: &str, name: &str) -> Vec<Step> {
+    if !is_node(state, node) {
+        return Vec::new();
+    }
     let tombstones = catalog.tombstones.values().filter(|it| it.node == node && it.disk.volume == name);
     let mut steps: Vec<Step> = tombstones.map(|it| Step::RemoveDisk { disk: it.disk.clone() }).collect();
     if let Some(volume) = catalog.volumes.get(name) {

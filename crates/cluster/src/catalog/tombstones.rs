@@ -6,8 +6,9 @@
 use super::copy_set::{discarding_force, last_forced_epoch};
 use super::{
     Catalog, Disk, DiskId, Edit, OldData, Snapshot, Tombstone, Volume, VolumeCopy, holder, is_asynchronous, is_in_sync,
+    is_node,
 };
-use crate::state::{ClusterState, MemberKind};
+use crate::state::ClusterState;
 
 /// The start of the names of the snapshots that hold the data which a rollback has replaced.
 pub(super) const ROLLBACK_PREFIX: &str = "before-rollback-";
@@ -68,7 +69,7 @@ impl Edit<'_> {
             Cause::OtherCopies { volume, epoch } => (tombstone.copy_of, tombstone.epoch) = (Some(volume), Some(epoch)),
             Cause::InSnapshots(ids) => tombstone.snapshots = ids,
         }
-        if tombstone.disk.pool.is_some() && has_node(self.state, &tombstone) {
+        if tombstone.disk.pool.is_some() && is_node(self.state, node) {
             self.catalog.tombstones.insert(tombstone.disk.id, tombstone);
         }
     }
@@ -86,11 +87,6 @@ impl Edit<'_> {
             }
         }
     }
-}
-
-/// Whether the node of a tombstone is still there to delete the disk. An arbiter with a former node's name has no disks.
-pub(super) fn has_node(state: &ClusterState, tombstone: &Tombstone) -> bool {
-    state.members.get(&tombstone.node).is_some_and(|member| member.kind == MemberKind::Node)
 }
 
 /// What takes the place of a disk that has a tombstone.

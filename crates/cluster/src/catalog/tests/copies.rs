@@ -193,6 +193,23 @@ fn arbiter_with_a_former_nodes_name_keeps_no_tombstone() {
     assert!(cluster.state.catalog().tombstones.is_empty());
 }
 
+#[test]
+fn arbiter_with_a_former_nodes_name_gets_no_new_disk_and_has_no_snapshot() {
+    let mut cluster = Cluster::with_copies(3);
+    cluster.add_snapshot("data", "s", &["a", "c"]);
+    cluster.lose("c");
+    cluster.drop_copy("c");
+    cluster.state.members.get_mut("c").unwrap().number += 100;
+    assert!(matches!(due_steps(&cluster.state, "c", "data")[..], [Step::CheckDisk { .. }]));
+    assert!(snapshots_only_on(&cluster.state, "a").is_empty());
+
+    cluster.state.members.get_mut("c").unwrap().kind = crate::state::MemberKind::Arbiter;
+    assert_eq!(due_steps(&cluster.state, "c", "data"), []);
+    assert_eq!(snapshots_only_on(&cluster.state, "a"), ["data@s"]);
+    cluster.check_parts("a", Some(true));
+    assert!(cluster.volume("data").snapshots["s"].missing.keys().eq(["c"]));
+}
+
 /// A command reports the tombstones of its own transaction, before the leader's next pass.
 #[test]
 fn copy_of_a_former_node_gets_no_tombstone_on_an_arbiter() {

@@ -35,8 +35,13 @@ pub use types::{
     SNAPSHOTS_MAX, Tombstone, VOLUMES_MAX, Volume, VolumeClient, VolumeCopy,
 };
 
-use super::ClusterState;
+use super::{ClusterState, MemberKind};
 use shimai_model::copies::CopySet;
+
+/// Whether the member with this name can have disks and devices. An arbiter cannot, even if a former node with its name had.
+pub(crate) fn is_node(state: &ClusterState, name: &str) -> bool {
+    state.members.get(name).is_some_and(|member| member.kind == MemberKind::Node)
+}
 
 /// Whether a node is an active member of the cluster.
 #[must_use]
