@@ -153,7 +153,13 @@ fn versioned_bucket_with_a_lifecycle_rule_takes_backups_while_the_key_changes() 
     assert_prints(s3.shimai(node, &backup), "000003: incremental");
     s3.ask(&format!("delete {RESOURCE}/000003"));
     assert_prints(s3.shimai(node, &format!("restore --dry-run {RESOURCE} s3://vault")), "000002 of");
-    assert_eq!(run(&mut s3.shimai(node, "backups s3://vault")).lines().count(), 2);
+    let listed = run(&mut s3.shimai(node, "backups s3://vault"));
+    // SeaweedFS keeps listing a deleted object that was written before versioning was turned on.
+    let unusable = usize::from(s3.kind == "seaweedfs");
+    assert_eq!(s3.ask("keys").contains("000001/manifest"), unusable == 1);
+    assert_eq!((listed.lines().count(), listed.matches("unusable").count()), (2 + unusable, unusable), "{listed}");
+    assert_prints(s3.shimai(node, &format!("{backup} --keep 1")), "old backups deleted");
+    assert_prints(s3.shimai(node, &format!("restore --dry-run {RESOURCE} s3://vault")), "000003 of");
 }
 
 /// Only `cargo xtask full compat` has the programs of the release.
