@@ -38,7 +38,7 @@ FOREIGN_MODULES = [
 ]
 FOREIGN_ITEMS = {"tokio::io::async_fd::AsyncFd": "tokio::io::unix::AsyncFd"}
 # The package that has the tests does not depend on these.
-UNAVAILABLE_CRATES = ("openraft::", "tokio_uring::")
+UNAVAILABLE_CRATES = ("openraft::", "tokio_rustls::", "tokio_uring::")
 
 # Traits that are unstable, or that the compiler derives from private fields and no caller relies on.
 IGNORED_TRAITS = {
