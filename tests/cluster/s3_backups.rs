@@ -162,6 +162,30 @@ fn versioned_bucket_with_a_lifecycle_rule_takes_backups_while_the_key_changes() 
     assert_prints(s3.shimai(node, &format!("restore --dry-run {RESOURCE} s3://vault")), "000003 of");
 }
 
+/// `tests/compat` reads the same objects from a directory, and lists their writes.
+#[test]
+fn bucket_that_release_0_4_0_has_written_is_checked_and_restored() {
+    let cluster = Cluster::with_primary(Options { disk_mib: 16, ..Options::default() });
+    let (node, mut s3) = (&cluster.a, S3Server::start(&cluster.a));
+    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/fixtures/level-4");
+    let unpack = r#"cp -R "$0/vault" "$0/identity.gz" . && gzip -dr vault identity.gz"#;
+    run(tool("sh").args(["-c", unpack, fixture]).current_dir(&s3.dir));
+    s3.ask("upload");
+
+    for (prefix, backup, second_write) in
+        [("plain", "triple/000002", 0x22), ("encrypted", "triple/000001", 0), ("target", "pair/000002", 0x22)]
+    {
+        run(&mut s3.shimai(node, &format!("backups --check s3://vault/{prefix}")));
+        qemu_io(&node.nbd_uri(0), &["write -P 9 0 4M"]);
+        let restore = format!("restore --yes --identity identity {RESOURCE} s3://vault/{prefix}/{backup}");
+        assert_prints(s3.shimai(node, &restore), "was restored");
+        let mut expected = vec![0; 4 << 20];
+        expected[..64 << 10].fill(0x11);
+        expected[1 << 20..][..8 << 10].fill(second_write);
+        assert!(contents(node, 0)[..4 << 20] == expected, "{prefix}");
+    }
+}
+
 /// Only `cargo xtask full compat` has the programs of the release.
 #[test]
 fn chain_of_release_0_3_0_continues_and_that_release_cannot_damage_it() {

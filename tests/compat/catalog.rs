@@ -91,7 +91,7 @@ pub(crate) fn assert_catalog(site: &Site, released: &[Value]) {
             export.as_object_mut().unwrap().remove("address");
         }
         for schedule in volume["schedules"].as_array_mut().unwrap() {
-            let settings = ["job", "every-seconds", "keep", "name", "directory", "created"];
+            let settings = ["job", "every-seconds", "keep", "name", "directory", "created", "check-every-seconds"];
             schedule.as_object_mut().unwrap().retain(|key, _| settings.contains(&key.as_str()));
         }
         until("the volume is as the release has left it", SHORT, || {

@@ -9,7 +9,7 @@ mod parameters;
 use crate::interfaces::assert_lines_remain;
 
 /// One class on each line. The names with a prefix are added by Kubernetes or its sidecars.
-const STORAGE_CLASSES: [&str; 7] = [
+const STORAGE_CLASSES: [&str; 9] = [
     "",
     "copies=1",
     "copies=5",
@@ -17,11 +17,14 @@ const STORAGE_CLASSES: [&str; 7] = [
     "c-max-rate=100M checksums=off quorum=majority rebuild-after=30m",
     "csi.storage.k8s.io/pvc/name=db csi.storage.k8s.io/pvc/namespace=shop",
     "csi.storage.k8s.io/pv/name=pvc-1",
+    "migratable=true",
+    "copies=3 migratable=false",
 ];
-const SNAPSHOT_CLASSES: [&str; 3] = [
+const SNAPSHOT_CLASSES: [&str; 4] = [
     "",
     "csi.storage.k8s.io/volumesnapshot/name=daily csi.storage.k8s.io/volumesnapshot/namespace=shop",
     "csi.storage.k8s.io/volumesnapshotcontent/name=snapcontent-1",
+    "backup-target=vault",
 ];
 
 /// Replaces `tonic::Status` in the parser.

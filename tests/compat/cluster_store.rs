@@ -16,6 +16,7 @@ fn stored_snapshot_and_log_entries_decode_without_loss() {
     assert_store_decodes("cluster");
     assert_store_decodes("volumes");
     assert_store_decodes("level-3");
+    assert_store_decodes("level-4");
 }
 
 fn assert_store_decodes(fixture: &str) {

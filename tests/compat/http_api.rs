@@ -40,6 +40,9 @@ const REQUESTS: &[(&str, &str, u16)] = &[
     ("PATCH /v1/volumes/pair", r#"{"mount": "/srv/pair"}"#, 403),
     ("DELETE /v1/volumes/new/snapshots/first", "", 200),
     ("DELETE /v1/volumes/missing?if-exists=true", "", 200),
+    ("POST /v1/nodes/echo/state", r#"{"state": "attach-only"}"#, 200),
+    ("DELETE /v1/export-clients/writer", "", 409),
+    ("DELETE /v1/export-clients/missing?if-exists=true", "", 200),
 ];
 
 #[test]
@@ -67,6 +70,10 @@ fn released_requests_get_the_same_statuses_and_keys() {
             // The leader can record the time of the end after the reply.
             if let Some(ended) = reply.pointer_mut("/operation/ended") {
                 *ended = Value::Null;
+            }
+            // The warnings depend on the file system that has the pools. `schemas` covers their keys.
+            if let Some(Value::Array(warnings)) = reply.get_mut("warnings").filter(|_| !request.starts_with("GET")) {
+                warnings.clear();
             }
             reply.to_string()
         };

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 
 use crate::json_output::check;
 use crate::relocation::start_fixture;
-use crate::site::{COPY_NODES, Site};
+use crate::site::{COPY_NODES, NODES, Site};
 use crate::wait::{SHORT, until};
 use crate::{golden_or_record, samples};
 
@@ -147,6 +147,64 @@ fn cluster_of_level_3_keeps_its_json_keys_metrics_and_exit_codes() {
         let outcome = |line: &&str| format!("shimai {line}: {}", site.output("alpha", line, "").status);
         LEVEL_3_COMMANDS.iter().map(outcome).collect()
     });
+}
+
+/// Queries that the fixture `level-4` has data for while echo is offline.
+const LEVEL_4_QUERIES: &[&str] =
+    &["volume show pair", "volume show triple", "node list", "backups vault/plain", "backups vault/target"];
+
+/// Commands of release 0.4.0 that change nothing.
+const LEVEL_4_COMMANDS: &[&str] = &[
+    "backups --check backups",
+    "backups --check missing",
+    "cluster start --all",
+    "cluster stop",
+    "cluster stop --all",
+    "node state alpha gone",
+    "node state alpha unknown",
+    "node state echo attach-only",
+    "node state missing attach-only",
+    "operation cancel 0000000000000001",
+    "snapshot delete pair first",
+    "volume attach missing --migratable",
+    "volume attach pair --snapshot missing",
+    "volume attach triple --incoming",
+    "volume forget-client missing",
+    "volume forget-client missing --if-exists",
+    "volume forget-client writer",
+    "volume replace-disk pair alpha --undo --yes",
+];
+
+#[test]
+fn cluster_of_level_4_keeps_its_json_keys_and_exit_codes() {
+    let site = start_fixture("level-4", &NODES);
+    for volume in ["pair", "triple"] {
+        site.primary(volume);
+    }
+    for line in LEVEL_4_QUERIES {
+        check(&format!("level-4/{}", line.replace([' ', '/'], "-")), || {
+            String::from_utf8(site.output("alpha", &format!("{line} --json"), "").stdout).unwrap()
+        });
+    }
+    // The placement is left out, because it changes while the cluster starts.
+    check("level-4/why-problems", || {
+        until("the loss of echo is reported", SHORT, || {
+            let why = site.output("alpha", "why triple --json", "").stdout;
+            let problems = serde_json::from_slice::<serde_json::Value>(&why).unwrap()["problems"].take();
+            let follows_cause = problems.as_array().unwrap().iter().any(|it| it["follows"].is_object());
+            if follows_cause { Ok(problems.to_string()) } else { Err(problems) }
+        })
+    });
+    assert_lines_remain("level-4-exit-codes.txt", || {
+        let outcome = |line: &&str| format!("shimai {line}: {}", site.output("alpha", line, "").status);
+        LEVEL_4_COMMANDS.iter().map(outcome).collect()
+    });
+}
+
+#[test]
+fn findings_keep_their_codes() {
+    let codes = shimai::cluster::report::finding::Code::ALL;
+    assert_lines_remain("finding-codes.txt", || codes.iter().map(|code| serde_json::json!(code).to_string()).collect());
 }
 
 #[test]

@@ -39,7 +39,7 @@ fn contents(volume: &str) -> Vec<u8> {
 }
 
 /// What the release has printed before it stopped.
-fn released(site: &Site, name: &str) -> Value {
+pub(crate) fn released(site: &Site, name: &str) -> Value {
     serde_json::from_str(&site.text(&format!("{name}.json"))).unwrap()
 }
 
@@ -141,7 +141,7 @@ fn disks(site: &Site) -> Vec<std::path::PathBuf> {
 /// Reads a volume over TLS, with the credentials and the export name that the release has given to a client.
 ///
 /// Also returns whether the export is read-only.
-fn read_as_client(site: &Site, volume: &str, client: &str) -> anyhow::Result<(bool, Vec<u8>)> {
+pub(crate) fn read_as_client(site: &Site, volume: &str, client: &str) -> anyhow::Result<(bool, Vec<u8>)> {
     const OPTION_EXPORT_NAME: u32 = 1;
     const OPTION_STARTTLS: u32 = 5;
     const FIXED_NEWSTYLE_WITHOUT_ZEROES: u32 = 3;

@@ -1,4 +1,4 @@
-//! Guards for releases 0.1.0 to 0.3.0: their stored data, messages, output, commands and APIs keep working.
+//! Guards for releases 0.1.0 to 0.4.0: their stored data, messages, output, commands and APIs keep working.
 //!
 //! The files in `api/`, `fixtures/` and `golden/` describe the releases, and `tools/record-release` makes them from the
 //! released commits. When a test here fails, change the code and leave those files as they are.
@@ -20,6 +20,7 @@ mod http_api;
 mod interfaces;
 mod json_output;
 mod level_3;
+mod level_4;
 mod member_calls;
 mod messages;
 #[path = "../harness/nbd.rs"]
@@ -41,9 +42,9 @@ extern crate self as tonic;
 use class_parameters::Status;
 
 /// The release that `SHIMAI_COMPAT_RECORD` records, and its directory in `golden/`.
-const LATEST_RELEASE: &str = "0.3.0";
+const LATEST_RELEASE: &str = "0.4.0";
 /// The directories of the earlier releases in `golden/`. That of 0.1.0 is `golden/` itself.
-const EARLIER_RELEASES: [&str; 2] = [".", "0.2.0"];
+const EARLIER_RELEASES: [&str; 3] = [".", "0.2.0", "0.3.0"];
 
 /// Returns the lines that any release has in its golden file `name`.
 ///

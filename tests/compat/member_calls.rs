@@ -1,4 +1,4 @@
-//! A daemon understands the calls that members of 0.2.0 and 0.3.0 send, and replies with the keys that they read.
+//! A daemon understands the calls that members of 0.2.0 to 0.4.0 send, and replies with the keys that they read.
 //!
 //! The test takes the place of the arbiter and sends the bytes itself, so it depends on no type of a call.
 //! `upgrade_volumes` covers the other direction, with the release's programs.
@@ -61,6 +61,30 @@ const REFUSED_AT_LEVEL_3: [&str; 3] = [
     r#"on-primary {"Next":{"id":7}}"#,
 ];
 
+/// The calls that release 0.4.0 added.
+fn calls_of_level_4() -> Vec<(&'static str, Value)> {
+    vec![
+        (r#"typed volume-statuses ["new"]"#, json!({"new": {"problem": null}})),
+        (r#"typed volume-read {"volume":"new","discarded":7}"#, json!(false)),
+        (r#"typed backup-trial {"resource":"new","directory":"@DIR@/alpha","keep":2,"has_checks":true}"#, json!({})),
+        (
+            r#"typed backup-transfer {"subject":{"target":"vault","backup":{"volume":"new","snapshot":"first"},"volume":"new","id":7,"is_restore":false},"start_after":null}"#,
+            Value::Null,
+        ),
+    ]
+}
+
+/// Questions of release 0.4.0 about a disk or an attachment that does not exist. Some have a reply, and some are refused.
+const UNDERSTOOD_AT_LEVEL_4: [&str; 7] = [
+    r#"snapshot {"checkpoint":{"volume":"new","disk":7}}"#,
+    r#"snapshot {"flush-device":{"volume":"new","id":7}}"#,
+    r#"snapshot {"check-part":{"check":{"volume":"new","snapshot":"first","part":7,"spares":[["bravo",8]]},"first":0}}"#,
+    r#"snapshot {"read-spare":{"disk":7,"block":0}}"#,
+    r#"snapshot {"is-unreadable":{"volume":"new","disk":7,"offset":0}}"#,
+    r#"snapshot {"verify":{"volume":"new","disk":7,"block":0}}"#,
+    r#"snapshot {"condition":{"volume":"new","disk":7,"version":1,"scrubs":false}}"#,
+];
+
 /// Jobs that release 0.3.0 forwards to the Primary, with ids from 1. They fail, because the volume does not exist.
 const FORWARDED: [&str; 2] = [
     r#"on-primary {"Start":{"id":1,"job":{"Verify":{"id":1,"verb":"verify","resource":"missing"}}}}"#,
@@ -96,7 +120,11 @@ fn daemon_replies_to_every_released_call() {
     assert!(call("rollout", "catalog-level").unwrap().as_u64() >= Some(2));
     let replies_to = |calls: Vec<(&str, Value)>| -> String {
         let replies = calls.into_iter().map(|(body, expected)| {
-            let reply = call("rollout", body).unwrap_or_else(|why| panic!("{body}: {why}"));
+            let mut reply = call("rollout", body).unwrap_or_else(|why| panic!("{body}: {why}"));
+            // A backup's trial names a mount point only if the temporary directory is below one.
+            if let Some(mount_point) = reply.get_mut("mount_point") {
+                *mount_point = Value::Null;
+            }
             assert_eq!(first_loss(&expected, &reply), None, "{body}: {reply}");
             let topic = body.trim_start_matches("typed ").split([' ', '{']).next().unwrap();
             json!({topic: reply}).to_string()
@@ -123,4 +151,17 @@ fn daemon_replies_to_every_released_call() {
     let reply = runtime.block_on(member.call("alpha", "rollout", typed, SHORT)).unwrap();
     let error = String::from_utf8(reply.strip_prefix(b"error ").expect("the reply is an error").to_vec()).unwrap();
     check("level-3/member-error", || error.clone());
+
+    assert!(call("rollout", "catalog-level").unwrap().as_u64() >= Some(4));
+    check("level-4/member-calls", || replies_to(calls_of_level_4()));
+    // These replies need not be JSON.
+    let send = |kind: &str, body: &str| runtime.block_on(member.call("alpha", kind, body.into(), SHORT));
+    assert_eq!(send("flush", r#"["new"]"#).unwrap(), b"");
+    for body in UNDERSTOOD_AT_LEVEL_4 {
+        match send("rollout", body) {
+            Ok(_) => {}
+            Err(CallError::Failed { why, .. }) => assert_ne!(why, unknown, "{body}"),
+            Err(error) => panic!("{body}: {error}"),
+        }
+    }
 }

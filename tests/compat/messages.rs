@@ -122,6 +122,8 @@ fn replies_about_storage_keep_every_field() {
 fn calls_and_replies_of_the_management_api_keep_every_field() {
     assert_samples_survive::<shimai::api::socket::Call>("0.3.0/control/api-call");
     assert_samples_survive::<shimai::api::socket::Message>("0.3.0/control/api-message");
+    assert_samples_survive::<shimai::api::socket::Call>("0.4.0/control/api-call");
+    assert_samples_survive::<shimai::api::socket::Message>("0.4.0/control/api-message");
 }
 
 #[test]
@@ -133,6 +135,19 @@ fn storage_messages_keep_the_fields_of_level_3() {
     assert_samples_survive::<storage::StorageReport>("0.3.0/members/storage-report");
     assert_samples_survive::<catalog::DiskDescription>("0.3.0/members/disk-description");
     assert_samples_survive::<consensus::NewAddresses>("0.3.0/members/new-addresses");
+}
+
+#[test]
+fn storage_messages_keep_the_fields_of_level_4() {
+    assert_samples_survive::<control::backup_record::Step>("0.4.0/control/backup-step");
+    assert_samples_survive::<control::backup_record::StepReply>("0.4.0/control/backup-step-reply");
+    assert_samples_survive::<control::checksums::ChecksumStatus>("0.4.0/control/checksum-status");
+    assert_samples_survive::<catalog::forwarding_gate::OpenRequest>("0.4.0/members/attachment-request");
+    assert_samples_survive::<catalog::CatalogError>("0.4.0/members/catalog-error");
+    assert_samples_survive::<catalog::DiskDescription>("0.4.0/members/disk-description");
+    assert_samples_survive::<grants::GrantLedger>("0.4.0/members/grants");
+    assert_samples_survive::<storage::StorageReport>("0.4.0/members/storage-report");
+    assert_samples_survive::<catalog::StorageCommand>("0.4.0/control/storage-command");
 }
 
 #[test]

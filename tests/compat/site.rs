@@ -23,6 +23,8 @@ pub(crate) const MEMBERS: [&str; 3] = ["alpha", "bravo", "charlie"];
 pub(crate) const NODES: [&str; 2] = ["alpha", "bravo"];
 /// A node that joins later, to take a copy.
 pub(crate) const NEW_NODE: &str = "echo";
+/// A node without copies, which the cluster of the fixture `level-4` has given up.
+pub(crate) const GONE_NODE: &str = "foxtrot";
 /// The members of a cluster that has volumes with three copies.
 pub(crate) const COPY_NODES: [&str; 3] = ["alpha", "bravo", NEW_NODE];
 
@@ -142,7 +144,7 @@ impl Site {
         command.args(["--buffered", "--parent", &std::process::id().to_string()]);
         command.args(["--http-listen", &self.http_address(node)]);
         command.args(self.path(HTTP_USERS).exists().then(|| format!("--http-users={HTTP_USERS}")));
-        command.args((!NODES.contains(&node) && node != NEW_NODE).then_some("--arbiter"));
+        command.args((!COPY_NODES.contains(&node) && node != GONE_NODE).then_some("--arbiter"));
         self.daemons.insert(node, command.stdin(Stdio::null()).stderr(log).spawn().unwrap());
         self.retry(node, "events --now");
     }
@@ -253,7 +255,7 @@ impl Drop for Site {
             let _ = daemon.kill();
             let _ = daemon.wait();
         }
-        for member in MEMBERS.iter().chain(&[NEW_NODE]).filter(|_| std::thread::panicking()) {
+        for member in MEMBERS.iter().chain(&[NEW_NODE, GONE_NODE]).filter(|_| std::thread::panicking()) {
             let log = fs::read_to_string(self.path(&format!("{member}.log"))).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             eprintln!("--- end of {member}'s log\n{}", lines[lines.len().saturating_sub(30)..].join("\n"));

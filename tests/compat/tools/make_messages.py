@@ -70,6 +70,25 @@ MESSAGES_0_3 = {
     "members/disk-description": ("catalog::description", "DiskDescription"),
     "members/new-addresses": ("consensus::addresses", "NewAddresses"),
 }
+MESSAGES_0_4 = {
+    "control/api-call": ("shimai_api::socket", "Call"),
+    "control/api-message": ("shimai_api::socket", "Message"),
+    "control/backup-step": ("backup_record", "Step"),
+    "control/backup-step-reply": ("backup_record", "StepReply"),
+    "control/checksum-status": ("control::checksums", "ChecksumStatus"),
+    "control/storage-command": ("catalog::command", "StorageCommand"),
+    "members/application": ("manager::joining", "JoinRequest"),
+    "members/attachment-request": ("forwarding_gate", "OpenRequest"),
+    "members/catalog-error": ("catalog::error", "CatalogError"),
+    "members/comeback": ("manager::joining", "RejoinRequest"),
+    "members/disk-description": ("catalog::description", "DiskDescription"),
+    "members/grants": ("", "GrantLedger"),
+    "members/hello": ("transport::handshake", "Hello"),
+    "members/log-position": ("consensus::verification", "LogPosition"),
+    "members/storage-report": ("storage", "StorageReport"),
+    "members/transaction": ("catalog::transaction", "Transaction"),
+    "members/welcome": ("manager::joining", "JoinReply"),
+}
 
 # openraft's types are not in the release's description.
 VOTE = {"leader_id": {"term": 3, "node_id": 1}, "committed": True}
@@ -261,7 +280,7 @@ def find(crate, module, name):
 
 def main(version: str, documents: pathlib.Path, source: pathlib.Path, directory: pathlib.Path) -> None:
     crate = Crate(documents)
-    types = {"0.1.0": MESSAGES_0_1, "0.2.0": MESSAGES_0_2, "0.3.0": MESSAGES_0_3}[version]
+    types = {"0.1.0": MESSAGES_0_1, "0.2.0": MESSAGES_0_2, "0.3.0": MESSAGES_0_3, "0.4.0": MESSAGES_0_4}[version]
     fixed = RAFT_MESSAGES if version == "0.1.0" else {}
     derived = {name: Sampler(crate, source).of_item(find(crate, *place)) for name, place in types.items()}
     for name, samples in {**derived, **fixed}.items():

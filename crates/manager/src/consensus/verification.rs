@@ -190,6 +190,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn released_log_position_keeps_every_field() {
+        crate::samples::assert_samples_survive::<LogPosition>("0.4.0/members/log-position");
+    }
+
+    #[test]
     fn member_that_is_behind_supports_no_older_candidate_or_leader() {
         let entry = |term, index| Some(LogId::new(CommittedLeaderId::new(term, 1), index));
         let behind = Verification::Behind(entry(5, 20));

@@ -317,8 +317,10 @@ mod tests {
 
     #[test]
     fn released_join_messages_keep_every_field() {
-        crate::samples::assert_samples_survive::<JoinRequest>("members/application");
-        crate::samples::assert_samples_survive::<RejoinRequest>("members/comeback");
-        crate::samples::assert_samples_survive::<JoinReply>("members/welcome");
+        for directory in ["members", "0.4.0/members"] {
+            crate::samples::assert_samples_survive::<JoinRequest>(&format!("{directory}/application"));
+            crate::samples::assert_samples_survive::<RejoinRequest>(&format!("{directory}/comeback"));
+            crate::samples::assert_samples_survive::<JoinReply>(&format!("{directory}/welcome"));
+        }
     }
 }

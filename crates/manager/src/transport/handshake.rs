@@ -228,6 +228,7 @@ mod tests {
     #[test]
     fn released_handshake_keeps_every_field() {
         crate::samples::assert_samples_survive::<Hello>("members/hello");
+        crate::samples::assert_samples_survive::<Hello>("0.4.0/members/hello");
         crate::samples::assert_samples_survive::<Rejection>("members/rejection");
     }
 }

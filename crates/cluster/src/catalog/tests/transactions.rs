@@ -117,3 +117,8 @@ fn transactions_and_stored_records_of_level_3_keep_every_field() {
     type Sample = (crate::state::catalog::transaction::Transaction, crate::grants::GrantLedger);
     samples::assert_samples_survive::<Sample>("0.3.0/members/catalog");
 }
+
+#[test]
+fn released_transactions_of_level_4_keep_every_field() {
+    samples::assert_samples_survive::<crate::state::catalog::transaction::Transaction>("0.4.0/members/transaction");
+}
