@@ -1,4 +1,4 @@
-//! A cluster with a two-copy and a three-copy volume is upgraded from release 0.2.0 or 0.3.0, one member at a time.
+//! A cluster with a two-copy and a three-copy volume is upgraded from release 0.2.0 or a later one, one member at a time.
 //!
 //! Clients verify their writes throughout. While the versions are mixed, a member of each runs the storage commands.
 //! Without the release's programs (see `upgrade`), the test restarts one member and runs the commands once.
@@ -8,7 +8,7 @@ use std::fs;
 use crate::client::{Client, assert_ledger};
 use crate::cluster_store::member_numbers;
 use crate::nbd::Nbd;
-use crate::site::{COPY_NODES, NEW_NODE, Site};
+use crate::site::{COPY_NODES, NEW_NODE, NODES, Site};
 use crate::upgrade::release_programs;
 use crate::volumes::{assert_image, image};
 use crate::wait::{SHORT, until};
@@ -27,12 +27,21 @@ fn volumes_with_checksums_and_their_commands_work_throughout_a_rolling_upgrade()
     upgrade_from("0.3.0", 3);
 }
 
+#[test]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci upgrades` runs it")]
+fn member_states_and_volume_commands_work_throughout_a_rolling_upgrade() {
+    upgrade_from("0.4.0", 4);
+}
+
 /// Upgrades a cluster from a release whose highest catalog level is `level`.
 fn upgrade_from(version: &str, level: u32) {
     let run_commands = |site: &Site, author: &str, name: &str, copies: usize| {
         run_commands(site, author, name, copies);
         if level >= 3 {
             run_commands_of_level_3(site, author, name);
+        }
+        if level >= 4 {
+            run_commands_of_level_4(site, author, name);
         }
     };
     let mut site = Site::empty();
@@ -54,16 +63,24 @@ fn upgrade_from(version: &str, level: u32) {
 
     for member in ["bravo", NEW_NODE, "alpha"] {
         wait_for_progress();
+        if level >= 4 {
+            site.run("alpha", &format!("node state {member} restarting"));
+        }
         site.stop(member);
         wait_for_progress();
         site.programs.remove(member);
         site.start(member);
         site.wait_for_members();
+        if level >= 4 {
+            wait_for_state(&site, member, "storing");
+        }
         if site.programs.is_empty() {
             break;
         }
-        let refusal = site.try_run("bravo", "node state bravo attach-only", "").unwrap_err();
-        assert!(refusal.contains("0.4.0 or later on alpha"), "{refusal}");
+        if level < 4 {
+            let refusal = site.try_run("bravo", "node state bravo attach-only", "").unwrap_err();
+            assert!(refusal.contains("0.4.0 or later on alpha"), "{refusal}");
+        }
         // alpha runs the release and bravo the current programs. Each is the Primary, for commands from either version.
         for (primary, other) in [("alpha", "bravo"), ("bravo", "alpha")] {
             VOLUMES.iter().for_each(|volume| move_primary(&site, volume, primary));
@@ -128,6 +145,35 @@ fn run_commands_of_level_3(site: &Site, author: &str, name: &str) {
         for copy in site.json(author, &format!("volume show {volume} --json"))["copies"].as_array().unwrap() {
             assert_eq!([&copy["checksums"]["healed-blocks"], &copy["checksums"]["bad-blocks"]], [0, 0], "{copy}");
         }
+    }
+}
+
+/// Waits until every member lists a node with this state.
+fn wait_for_state(site: &Site, node: &str, state: &str) {
+    let index = COPY_NODES.iter().position(|it| *it == node).unwrap();
+    for member in COPY_NODES {
+        until(&format!("{node} is {state} on {member}"), SHORT, || {
+            let listed = site.json(member, "node list --json")["nodes"][index].take();
+            (listed["storage"] == state).then_some(()).ok_or(listed)
+        });
+    }
+}
+
+/// Changes a member's state, forgets the client of `run_commands_of_level_3`, and extends a chain of registered backups.
+fn run_commands_of_level_4(site: &Site, author: &str, name: &str) {
+    for state in ["attach-only", "storing"] {
+        site.run(author, &format!("node state {NEW_NODE} {state}"));
+        wait_for_state(site, NEW_NODE, state);
+    }
+    site.run(author, &format!("volume forget-client {name}"));
+
+    fs::create_dir_all(site.path("backups")).unwrap();
+    site.run(author, "backup triple backups");
+    // alpha and bravo have different versions while those are mixed.
+    for member in NODES {
+        site.run(member, "backups --check backups");
+        let listed = site.json(member, "backups backups --json");
+        assert_eq!(listed.as_array().unwrap().last().unwrap()["description"]["is-registered"], true, "{listed}");
     }
 }
 

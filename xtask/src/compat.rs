@@ -19,7 +19,7 @@ struct Release {
     upgrade_test: &'static str,
 }
 
-const RELEASES: [Release; 3] = [
+const RELEASES: [Release; 4] = [
     Release {
         version: "0.1.0",
         commit: "614d7bd",
@@ -37,6 +37,12 @@ const RELEASES: [Release; 3] = [
         commit: "02dd73b9",
         criterion: "0.8",
         upgrade_test: "upgrade_volumes::volumes_with_checksums_and_their_commands_work_throughout_a_rolling_upgrade",
+    },
+    Release {
+        version: "0.4.0",
+        commit: "7efbc6d6",
+        criterion: "0.8",
+        upgrade_test: "upgrade_volumes::member_states_and_volume_commands_work_throughout_a_rolling_upgrade",
     },
 ];
 
@@ -138,6 +144,8 @@ fn check_callers(release: &Release) -> Result<()> {
     let directory = &PathBuf::from(format!("target/compat/callers-{}", release.version));
     extract(release, directory, &["benches", "fuzz/src", "fuzz/fuzz_targets", "tests"])?;
     let mut manifest = CALLERS_MANIFEST.replace("@CRITERION@", release.criterion).replace("@VERSION@", release.version);
+    let workspace = fs::read_to_string("Cargo.toml")?;
+    manifest += &own_packages(&workspace);
     for (table, dir, extra) in [("bin", "fuzz/fuzz_targets", "bench = false"), ("bench", "benches", "harness = false")]
     {
         for name in target_names(&directory.join(dir))?.iter().filter(|name| *name != USES_PRIVATE_FILE) {
@@ -145,7 +153,7 @@ fn check_callers(release: &Release) -> Result<()> {
         }
     }
     // With the workspace's profiles and versions, cargo reuses the dependencies that are compiled already.
-    manifest += &profiles(&fs::read_to_string("Cargo.toml")?);
+    manifest += &profiles(&workspace);
     fs::write(directory.join("Cargo.toml"), manifest)?;
     fs::copy("Cargo.lock", directory.join("Cargo.lock"))?;
     let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
@@ -162,6 +170,12 @@ fn target_names(directory: &Path) -> Result<Vec<String>> {
     }
     names.sort();
     Ok(names)
+}
+
+/// The workspace's packages, as dependencies of the callers. From 0.4.0 on, the files of the simulator name them.
+fn own_packages(manifest: &str) -> String {
+    let packages = manifest.lines().filter(|line| line.starts_with("shimai-") && line.contains("path = \""));
+    packages.map(|line| line.replace("path = \"", "path = \"../../../") + "\n").collect()
 }
 
 /// The `[profile.…]` tables of a manifest.
@@ -224,5 +238,11 @@ mod tests {
     fn only_profile_tables_are_copied_from_a_manifest() {
         let manifest = "[package]\nname = \"a\"\n[profile.dev]\ndebug = 1\n[lints]\n[profile.dev.package.b]\nx = 2\n";
         assert_eq!(profiles(manifest), "\n[profile.dev]\ndebug = 1\n[profile.dev.package.b]\nx = 2\n");
+    }
+
+    #[test]
+    fn own_packages_get_paths_from_the_directory_of_the_callers() {
+        let manifest = "shimai-io = { path = \"crates/io\" }\nbytes = \"1\"\nshimai-io.workspace = true\n";
+        assert_eq!(own_packages(manifest), "shimai-io = { path = \"../../../crates/io\" }\n");
     }
 }
