@@ -27,6 +27,7 @@ use shimai_replica::digests::Digests;
 use shimai_replica::event::{Command, DiskError, Event};
 use shimai_replica::refusal::Refusal;
 use shimai_replica::{DifferenceRequest, Differences};
+use tokio::sync::mpsc::UnboundedSender;
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
@@ -134,6 +135,8 @@ pub(super) enum Control {
     Digests { id: CommandId, digests: Vec<Digests> },
     /// The options that the replica may choose by itself.
     Automatic(shimai_replica::AutomaticOptions),
+    /// Put the running Primary under the cluster manager.
+    HandOver { manager: UnboundedSender<super::ManagerEvent>, checks_members: bool, callback: ReplyCallback },
     /// The network paths to the peers.
     Paths(super::NetworkPaths),
     /// The scrub options, by volume.
@@ -366,6 +369,17 @@ impl ResourceHandle {
     #[doc(hidden)]
     pub fn set_automatic_options(&self, automatic: shimai_replica::AutomaticOptions) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Automatic(automatic))
+    }
+
+    /// Puts a suspended, disconnected Primary under the cluster manager, which then receives its events.
+    #[doc(hidden)]
+    pub fn hand_over(
+        &self,
+        manager: UnboundedSender<super::ManagerEvent>,
+        checks_members: bool,
+        callback: ReplyCallback,
+    ) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::HandOver { manager, checks_members, callback })
     }
 
     /// Sets the network paths that the links may use.

@@ -67,7 +67,7 @@ pub(crate) struct PeerLinks {
     /// The addresses that each peer may dial.
     listen_addresses: Vec<(usize, SocketAddr)>,
     /// Whether a configured address may be missing, or its port in use, at the start.
-    awaits_addresses: bool,
+    pub(crate) awaits_addresses: bool,
     network: NetworkPaths,
     /// The same by peer, and when to decide next whether a link moves.
     paths: Vec<PeerPaths>,

@@ -12,15 +12,16 @@ use shimai_replica::event::{Command, Event};
 use shimai_replica::refusal::Refusal;
 use shimai_replica::settings::Settings;
 use shimai_replica::store::StoreEvent;
+use tokio::sync::mpsc::UnboundedSender;
 
 use super::shutdown::stopping_refusal;
 use super::{ResourceLoop, differences, observer, require_certificates, sizes};
-use crate::ResyncHook;
 use crate::disk::diskless_reasons::DiskCommand;
 use crate::handle::{Control, Inspection, ReplyCallback};
 use crate::nbd::exports::export_names;
 use crate::specification::PeerAddresses;
 use crate::tag::Tag;
+use crate::{ManagerEvent, ResyncHook};
 
 impl ResourceLoop {
     /// Submits a poll of the mailbox. If the ring is full, the next pass tries again.
@@ -52,12 +53,27 @@ impl ResourceLoop {
         Ok(())
     }
 
+    /// Gives a running resource what a managed one gets at its start.
+    fn hand_over(&mut self, manager: UnboundedSender<ManagerEvent>, checks_members: bool) -> Result<(), Refusal> {
+        self.handle_events();
+        self.call_replica(|replica, now, actions| replica.hand_over(now, actions))?;
+        self.resource.offer_healing();
+        self.spec.settings.is_managed = true;
+        self.spec.manager = Some(manager);
+        self.links.awaits_addresses = true;
+        self.links.members = checks_members.then(|| self.nbd.registry.clone());
+        Ok(())
+    }
+
     fn on_control(&mut self, message: Control) {
         match message {
             Control::Command { id, command, callback } => self.on_command(id, command, callback),
             Control::Digests { id, digests } => self.resource.stage_digests(id, digests),
             Control::Scrub(options) => self.set_scrub_options(options),
             Control::Automatic(automatic) => self.resource.set_automatic_options(automatic),
+            Control::HandOver { manager, checks_members, callback } => {
+                callback(self.hand_over(manager, checks_members))
+            }
             Control::Paths(paths) => self.links.set_paths(paths, self.now),
             Control::Checksums(specs) => self.set_checksums(specs),
             Control::Table { volume, call } => self.on_table_call(volume, call),

@@ -102,7 +102,7 @@ impl ResourceLoop {
     }
 
     /// Calls the replica, and performs its actions.
-    fn call_replica<T>(&mut self, call: impl FnOnce(&mut Resource, Instant, &mut Vec<Action>) -> T) -> T {
+    pub(super) fn call_replica<T>(&mut self, call: impl FnOnce(&mut Resource, Instant, &mut Vec<Action>) -> T) -> T {
         let mut actions = Vec::new();
         let result = call(&mut self.resource, self.now, &mut actions);
         self.store_resume_record();

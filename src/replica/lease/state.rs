@@ -40,6 +40,11 @@ impl LeaseState {
         }
     }
 
+    /// Closes the reply gate of a resource that had no cluster manager, until its first grant.
+    pub(crate) fn require_grants(&mut self) {
+        self.gate = ReplyGate::new(true);
+    }
+
     /// Makes room for one more peer.
     pub(crate) fn add_peer(&mut self) {
         self.peer_loss_reported.push(false);

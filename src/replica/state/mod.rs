@@ -11,6 +11,7 @@ mod connection;
 mod detach;
 pub(super) mod disk_record;
 mod effects;
+mod hand_over;
 mod hung_disk;
 pub(super) mod known_generations;
 pub(super) mod promotion;

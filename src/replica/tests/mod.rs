@@ -10,6 +10,7 @@ mod congestion;
 mod divergence;
 mod fencing;
 mod flushes;
+mod hand_over;
 mod handlers;
 mod handshake;
 mod healing;
