@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::templates::Templates;
+use super::write::BUILT_IN_PROVIDER;
 use super::{CibError, Element, constraints, rules};
+use crate::agents::Native;
 use crate::configuration::rule::Rule;
 use crate::configuration::score::Score;
 use crate::configuration::topology::{FencingLevel, LevelError};
@@ -26,6 +28,9 @@ pub(super) const TIMING_PROPERTIES: &str = "batch-limit cluster-delay cluster-in
     election-timeout enable-acl expected-quorum-votes fence-reaction join-finalization-timeout join-integration-timeout \
     last-lrm-refresh load-threshold migration-limit node-action-limit pe-error-series-max pe-input-series-max \
     pe-warn-series-max shutdown-escalation stonith-max-attempts stonith-timeout transition-delay";
+
+/// Cluster options that only shimai has. They do not affect scheduling.
+pub(super) const OWN_PROPERTIES: &str = "policy-exec quorum-disk quorum-exec quorum-ping service-lock";
 
 /// The options of a set, and the rule under which they apply.
 type OptionSet<'a> = (Vec<NvPair<'a>>, Option<Rule>);
@@ -255,7 +260,7 @@ fn read_option(pair: &NvPair<'_>, options: &mut ClusterOptions) -> Result<(), Ci
         "stop-orphan-actions" if flag()? => {}
         "node-health-strategy" if pair.value == "none" => {}
         "stonith-watchdog-timeout" if duration(pair.value) == Some(Duration::ZERO) => {}
-        name if TIMING_PROPERTIES.split(' ').any(|known| known == name) => {}
+        name if TIMING_PROPERTIES.split(' ').chain(OWN_PROPERTIES.split(' ')).any(|known| known == name) => {}
         _ => return Err(pair.unsupported()),
     }
     Ok(())
@@ -419,8 +424,13 @@ fn read_operation_defaults(section: &Element) -> Result<OperationDefaults, CibEr
 fn read_primitive(element: &Element, id: &str, rules: &mut Vec<ParameterRule>) -> Result<Primitive, CibError> {
     element.ensure_only_attributes(&["id", "class", "provider", "type", "description"])?;
     let class = element.required("class")?;
-    let parts = [Some(class), element.attribute("provider"), Some(element.required("type")?)];
-    let agent = parts.into_iter().flatten().collect::<Vec<_>>().join(":");
+    let kind = element.required("type")?;
+    let agent = match (class, element.attribute("provider")) {
+        // Release 0.4.0 and earlier write a built-in agent without a provider.
+        ("ocf", None | Some(BUILT_IN_PROVIDER)) if Native::all().any(|it| it.name() == kind) => kind.to_owned(),
+        (_, Some(provider)) => format!("{class}:{provider}:{kind}"),
+        (_, None) => format!("{class}:{kind}"),
+    };
     if agent == "ocf:pacemaker:remote" {
         return Err(element.unsupported_attribute("type"));
     }

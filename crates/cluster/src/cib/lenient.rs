@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Element;
-use super::configuration::TIMING_PROPERTIES;
+use super::configuration::{OWN_PROPERTIES, TIMING_PROPERTIES};
 use super::warning::Warning;
 use crate::configuration::score::{Score, leading_integer};
 use crate::configuration::values::{boolean, duration, role};
@@ -48,6 +48,7 @@ const PROPERTIES: OptionTable = &[
     ("stonith-action", ValueType::Keyword("reboot off")),
     ("stonith-watchdog-timeout", ValueType::Text),
     (TIMING_PROPERTIES, ValueType::Text),
+    (OWN_PROPERTIES, ValueType::Text),
 ];
 
 const RESOURCE_OPTIONS: OptionTable = &[

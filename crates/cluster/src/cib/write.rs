@@ -25,8 +25,9 @@ use crate::status::Timestamp;
 /// The newest schema that Pacemaker 2.1.5 supports.
 const SCHEMA: &str = "pacemaker-3.9";
 
-/// Cluster options that exist only in shimai, and are not exported.
-const SHIMAI_ONLY_OPTIONS: &[&str] = &["service-lock", "quorum-disk", "quorum-ping", "quorum-exec", "policy-exec"];
+/// The OCF provider under which the built-in agents are written. Pacemaker's schema has no class for them, and `shimai` is the
+/// provider of the scripts for Pacemaker.
+pub(super) const BUILT_IN_PROVIDER: &str = "shimai-builtin";
 
 /// Renders a configuration as a complete CIB document.
 #[must_use]
@@ -37,7 +38,8 @@ pub fn write(configuration: &Configuration) -> String {
 /// The root element with the configuration section. The caller adds the status section.
 pub(crate) fn document(configuration: &Configuration, epoch: u64) -> XmlBuilder {
     let configuration = with_templates(compile(configuration), configuration);
-    let properties = options::pairs(PROPERTIES, &configuration).filter(|(name, _)| !SHIMAI_ONLY_OPTIONS.contains(name));
+    // Pacemaker ignores the properties that only shimai has.
+    let properties = options::pairs(PROPERTIES, &configuration);
     let defaults = options::pairs(META, &configuration.defaults);
     let timeout = configuration.operation_defaults.timeout.map(|timeout| ("timeout", timeout.show()));
     let on_fail = configuration.operation_defaults.on_fail.map(|on_fail| ("on-fail", on_fail.show()));
@@ -205,7 +207,9 @@ fn primitive(id: &str, primitive: &Primitive, configuration: &Configuration) -> 
 
 /// Adds the attributes `class`, `provider` and `type`.
 pub(crate) fn with_agent(tag: XmlBuilder, agent: &str) -> XmlBuilder {
-    let (class, rest) = agent.split_once(':').unwrap_or(("ocf", agent));
+    let Some((class, rest)) = agent.split_once(':') else {
+        return tag.with("class", "ocf").with("provider", BUILT_IN_PROVIDER).with("type", agent);
+    };
     let (provider, kind) = match rest.split_once(':').filter(|_| class == "ocf") {
         Some((provider, kind)) => (Some(provider), kind),
         None => (None, rest),

@@ -318,6 +318,8 @@ pub(super) fn fence(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resul
 }
 
 pub(super) fn confirm(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    // With it, `pcs` does not ask. This command never asks.
+    cursor.flag("--force");
     let node = draft.node(cursor.next("a node")?)?;
     admin_outcome(AdminOperation::Confirm { node })
 }

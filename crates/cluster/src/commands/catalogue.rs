@@ -15,6 +15,7 @@ use crate::commands::ConfigurationChange;
 use crate::configuration::{Configuration, Primitive, ServiceKind, tree};
 use crate::fencing;
 use crate::fencing::device::{FenceDevice, PROVIDES, UNFENCING};
+use crate::scheduler::volume_definitions::{AUTOMATIC, FIRST_PRIMARY, MANUAL};
 use shimai_model::names;
 
 // The names that release 0.1.0 used.
@@ -48,7 +49,7 @@ pub struct ValidationError {
 }
 
 /// The parameters of the `volume` agent. All other settings come from the resource's `.res` file.
-const VOLUME_PARAMETERS: [&str; 3] = ["resource", "drbd_resource", "peer-kind"];
+const VOLUME_PARAMETERS: [&str; 4] = ["resource", "drbd_resource", "peer-kind", FIRST_PRIMARY];
 
 /// All templates and primitives by id. Each primitive includes the parameters from its template and from any rule.
 pub(crate) fn primitives(configuration: &Configuration) -> BTreeMap<&str, Primitive> {
@@ -147,7 +148,12 @@ impl Description {
                 Ok(AgentClass::Native(Native::Vip)) => {
                     VipParameters::parse(parameters).err().iter().map(ToString::to_string).collect()
                 }
-                Ok(AgentClass::Native(Native::Volume)) => unknown(&VOLUME_PARAMETERS),
+                Ok(AgentClass::Native(Native::Volume)) => match parameters.get(FIRST_PRIMARY) {
+                    Some(value) if value != AUTOMATIC && value != MANUAL => {
+                        vec![format!("{FIRST_PRIMARY} cannot be {value:?}; expected {AUTOMATIC} or {MANUAL}")]
+                    }
+                    _ => unknown(&VOLUME_PARAMETERS),
+                },
                 Ok(AgentClass::Nagios) => Vec::new(),
                 _ => unknown(&[]),
             },
@@ -175,7 +181,13 @@ impl Description {
                     let resource =
                         line(VOLUME_PARAMETERS[0], &[], Some("the resource's own name"), "the replicated resource");
                     let kind = line(VOLUME_PARAMETERS[2], &[], Some("shimai"), "kernel, if the peer runs kernel DRBD");
-                    format!("volume - a replicated volume\n\nParameters:{resource}{kind}")
+                    let first = line(
+                        FIRST_PRIMARY,
+                        &[],
+                        Some(MANUAL),
+                        "auto, if DRBD's roles and disk states are to choose the first Primary",
+                    );
+                    format!("volume - a replicated volume\n\nParameters:{resource}{kind}{first}")
                 }
                 Ok(AgentClass::Nagios) => format!("{agent} takes its long options as parameters"),
                 _ => format!("{agent} takes no parameters"),

@@ -10,8 +10,8 @@ use crate::configuration::rule::{Relation, Rule, ValueKind};
 use crate::configuration::score::Score;
 use crate::configuration::tree::{self, find, parent};
 use crate::configuration::{
-    Colocation, Discovery, Location, LocationRule, OrderConstraint, OrderKind, OrderSet, OrderedAction, OrderedSet,
-    Role, ScoreSource, Service, ServiceKind, ServiceSet, values,
+    Colocation, Configuration, Discovery, Location, LocationRule, OrderConstraint, OrderKind, OrderSet, OrderedAction,
+    OrderedSet, Role, ScoreSource, Service, ServiceKind, ServiceSet, values,
 };
 
 /// The actions of an ordering constraint, by name.
@@ -21,6 +21,34 @@ pub(super) const ACTIONS: [(&str, OrderedAction); 4] = [
     ("promote", OrderedAction::Promote),
     ("demote", OrderedAction::Demote),
 ];
+
+/// A kind of constraint, including its rules or sets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ConstraintKind {
+    Location,
+    Colocation,
+    Order,
+}
+
+impl ConstraintKind {
+    /// Removes the constraints of the other kinds. `None` keeps all.
+    pub(super) fn select(kind: Option<Self>, mut configuration: Configuration) -> Configuration {
+        let is_other = |it| kind.is_some_and(|kind| kind != it);
+        if is_other(Self::Location) {
+            configuration.locations.clear();
+            configuration.location_rules.clear();
+        }
+        if is_other(Self::Colocation) {
+            configuration.colocations.clear();
+            configuration.colocation_sets.clear();
+        }
+        if is_other(Self::Order) {
+            configuration.orders.clear();
+            configuration.order_sets.clear();
+        }
+        configuration
+    }
+}
 
 /// The default id of a location constraint.
 pub(super) fn location_name(service: &str, node: &str, score: Score) -> String {
@@ -259,19 +287,29 @@ pub(super) fn remove(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resu
 /// `constraint list`: shows constraints as the commands that create them.
 pub(super) fn show(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     cursor.flag("--full");
-    Ok(list_constraints(draft, None))
+    Ok(list_constraints(draft, None, None))
 }
 
-fn list_constraints(draft: &Draft, only: Option<&str>) -> HandlerOutcome {
-    let implied = super::implied::lines(&draft.configuration, only);
-    HandlerOutcome::Text([render::constraints(&draft.configuration, only), implied].concat().join("\n"))
+/// Handles the commands `constraint location list`, `constraint colocation list` and `constraint order list`.
+pub(super) fn show_kind(
+    draft: &mut Draft,
+    cursor: &mut ArgumentCursor<'_>,
+    kind: ConstraintKind,
+) -> Result<HandlerOutcome, CommandError> {
+    cursor.flag("--full");
+    Ok(list_constraints(draft, None, Some(kind)))
+}
+
+fn list_constraints(draft: &Draft, only: Option<&str>, kind: Option<ConstraintKind>) -> HandlerOutcome {
+    let stored = render::constraints(&ConstraintKind::select(kind, draft.configuration.clone()), only);
+    HandlerOutcome::Text([stored, super::implied::lines(&draft.configuration, only, kind)].concat().join("\n"))
 }
 
 /// Handles the command `constraint ref RESOURCE`.
 pub(super) fn references(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let id = cursor.next("a resource")?;
     draft.service(id)?;
-    Ok(list_constraints(draft, Some(id.text)))
+    Ok(list_constraints(draft, Some(id.text), None))
 }
 
 /// The top-level service that `move`, `ban` and `clear` act on, and whether it is promotable. A member moves with its

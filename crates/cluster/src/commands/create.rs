@@ -9,6 +9,7 @@ use super::catalogue::Description;
 use super::constraint::{colocation_name, constrained_service, order_name};
 use super::draft::Draft;
 use super::error::{CommandError, Inapplicable};
+use super::foreign::has_pacemaker_provider;
 use super::set_option::set_meta;
 use crate::agents::metadata::AdvisedOperation;
 use crate::agents::{AgentName, Native};
@@ -226,6 +227,7 @@ pub(super) fn agent(argument: Argument<'_>) -> Result<String, CommandError> {
         _ if !is_whole => argument.value("the agent", None, allowed),
         // Built-in agents need no class.
         1 if class.parse::<AgentName>().is_ok() => Ok(class.to_owned()),
+        1 if has_pacemaker_provider(class) => Ok(format!("ocf:pacemaker:{class}")),
         1 => Ok(format!("ocf:heartbeat:{class}")),
         _ if !CLASSES.contains(&class) => Err(Argument { text: class, ..argument }.unknown("agent class", CLASSES)),
         3 if class == "ocf" => Ok(argument.text.to_owned()),

@@ -80,7 +80,7 @@ fn check_fencing(configuration: &Configuration, found: &mut Vec<Hazard>) {
             property: Some("no-quorum-policy"),
             ..hazard(
                 "UNSAFE-2NODE",
-                "if the link fails, every node starts every service: both nodes write, and one side's writes are lost",
+                "if the link fails, each node starts the addresses and all other services that need no volume; volumes still need quorum, so the survivor of two nodes serves them only after fencing or `shimai stonith confirm`",
                 if can_fence { "property unset no-quorum-policy stonith-enabled" } else { "property unset no-quorum-policy" },
             )
         }),

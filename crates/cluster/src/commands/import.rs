@@ -76,35 +76,37 @@ impl ImportError {
 /// # Errors
 /// If any part of the text is refused.
 pub fn import(before: &Configuration, text: &str, replaces: bool) -> Result<ConfigurationChange, ImportError> {
+    import_with(before, text, replaces, |draft, lines| Ok(run_lines(draft, lines).map(|()| Vec::new())?))
+}
+
+/// As [`import`]. `run` applies the lines of a text of commands, and returns warnings about them.
+pub(super) fn import_with<E: From<ImportError>>(
+    before: &Configuration,
+    text: &str,
+    replaces: bool,
+    run: impl FnOnce(&mut Draft, &[(usize, Vec<String>)]) -> Result<Vec<String>, E>,
+) -> Result<ConfigurationChange, E> {
     let bare = |node: &Node| Node { name: node.name.clone(), id: node.id.clone(), ..Node::default() };
     let empty = Configuration { nodes: before.nodes.iter().map(bare).collect(), ..Configuration::default() };
     let mut draft = Draft::new(if replaces { &empty } else { before });
     let text = text.trim_start_matches('\u{feff}');
-    let mut warnings = Vec::new();
-    if text.trim_start().starts_with('<') {
-        let source = CibSource::parse(text)?;
-        warnings.extend(source.warnings.iter().map(ToString::to_string));
-        let mut commands = commands_of_configuration(&source)?;
-        for alert in source.element.descendants("alert") {
-            commands.extend(commands_of_alert(alert)?);
+    let warnings = if text.trim_start().starts_with('<') {
+        let mut warnings = run_cib(&mut draft, text)?;
+        if replaces && !(before.domains.is_empty() && before.policies.is_empty()) {
+            warnings.push("WARNING: a CIB has no domains and recovery policies, so those of the cluster end here; a saved CIB has similar constraints and options in their place".into());
         }
-        for arguments in commands.into_iter().map(without_node_id) {
-            table::run_command(&mut draft, &arguments).map_err(|source| ImportError::Command {
-                command: arguments[..arguments.len().min(3)].join(" "),
-                source: Box::new(source),
-            })?;
-        }
+        warnings
     } else {
-        let lines: Vec<_> =
-            text::commands(text)?.into_iter().map(|(line, arguments)| (line, without_node_id(arguments))).collect();
+        let lines = text::commands(text).map_err(ImportError::from)?;
+        let lines: Vec<_> = lines.into_iter().map(|(line, arguments)| (line, without_node_id(arguments))).collect();
         if lines.is_empty() {
-            return Err(ImportError::Empty);
+            return Err(ImportError::Empty.into());
         }
-        run_lines(&mut draft, &lines)?;
-    }
+        run(&mut draft, &lines)?
+    };
     let is_unknown_node = |node: &&Node| before.nodes.iter().all(|known| known.name != node.name);
     if let Some(node) = draft.configuration.nodes.iter().find(is_unknown_node) {
-        return Err(ImportError::Stranger(node.name.clone()));
+        return Err(ImportError::Stranger(node.name.clone()).into());
     }
     // Recompute the hints, because later lines may have made earlier ones obsolete.
     draft.hints = change_hints(before, &draft.configuration);
@@ -113,7 +115,23 @@ pub fn import(before: &Configuration, text: &str, replaces: bool) -> Result<Conf
         draft.hints.extend(maintenance_warnings(before, &draft.configuration));
     }
     let message = if replaces { "the configuration was replaced" } else { "the file was loaded" };
-    Ok(finish(before, draft, message.into())?)
+    Ok(finish(before, draft, message.into()).map_err(ImportError::from)?)
+}
+
+/// Applies a CIB, and returns the warnings about it.
+fn run_cib(draft: &mut Draft, text: &str) -> Result<Vec<String>, ImportError> {
+    let source = CibSource::parse(text)?;
+    let mut commands = commands_of_configuration(&source)?;
+    for alert in source.element.descendants("alert") {
+        commands.extend(commands_of_alert(alert)?);
+    }
+    for arguments in commands.into_iter().map(without_node_id) {
+        table::run_command(draft, &arguments).map_err(|source| ImportError::Command {
+            command: arguments[..arguments.len().min(3)].join(" "),
+            source: Box::new(source),
+        })?;
+    }
+    Ok(source.warnings.iter().map(ToString::to_string).collect())
 }
 
 /// Drops `id=` from `node add`, because members keep the ids that this cluster assigned.
@@ -239,6 +257,7 @@ fn pairs(element: &Element, name: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::agents::Native;
     use crate::cib;
     use crate::commands::{difference, load, mask_secret_arguments};
 
@@ -256,6 +275,29 @@ mod tests {
             let expected = Configuration { nodes: cluster().nodes, ..saved.clone() };
             assert_eq!(difference(&expected, &change.configuration), [""; 0]);
             assert_eq!(change.hints[0], "old was removed");
+        }
+    }
+
+    #[test]
+    fn every_agent_and_property_survives_save_and_load_in_both_formats() {
+        let mut lines = Vec::from_iter(Native::all().map(|it| format!("resource create my-{0} {0}", it.name())));
+        let others =
+            ["ocf:shimai:volume", "ocf:heartbeat:exec", "systemd:a@b", "lsb:a", "service:a", "nagios:check_tcp"];
+        lines.extend(others.iter().zip(1..).map(|(agent, number)| format!("resource create r{number} {agent}")));
+        lines.push(
+            "resource template create t vip\nstonith create f fence_ipmilan\nstonith create p poison-pill disks=/dev/x"
+                .into(),
+        );
+        let mut saved = load(&cluster(), &lines.join("\n")).unwrap().configuration;
+        for row in PROPERTIES {
+            let values = ["freeze", "true", "off", "7s", "3", "balanced", "/bin/test -e up", "192.0.2.1,::1"];
+            assert!(values.into_iter().any(|value| (row.set)(&mut saved, value).is_some()), "{}", row.name);
+        }
+        let xml = cib::write(&saved);
+        let of_earlier_releases = xml.replace(" provider=\"shimai-builtin\"", "");
+        assert_ne!(xml, of_earlier_releases);
+        for text in [render(&saved).join("\n"), xml, of_earlier_releases] {
+            assert_eq!(difference(&saved, &import(&cluster(), &text, true).unwrap().configuration), [""; 0], "{text}");
         }
     }
 

@@ -3,13 +3,15 @@
 //! Keys and values are spelled as in the commands. They do not follow the stored form, so that either can change alone.
 
 use std::collections::BTreeMap;
+use std::slice::from_ref;
 
 use serde_json::{Value, json};
 
+use super::constraint::ConstraintKind;
 use super::fencing_level::target_argument;
 use super::service::recovery_name;
 use super::table::find_command;
-use super::{Hazard, hazards, without_secrets};
+use super::{Hazard, hazards, listing, without_secrets};
 use crate::cib;
 use crate::configuration::domain::{self, FailurePolicy, Policy, RecoveryPolicy};
 use crate::configuration::option_value::{ALERT_KINDS, OptionValue, action};
@@ -36,13 +38,20 @@ pub fn query_json(configuration: &Configuration, arguments: &[String]) -> Option
         "config lint" => json!({ "findings": list(&hazards(configuration), Hazard::json) }),
         "resource config" => {
             let root = only.and_then(|id| tree::root(&shown.services, id));
-            json!({ "resources": list(root.map_or(&shown.services[..], std::slice::from_ref), |it| resource(shown, it)) })
+            json!({ "resources": list(root.map_or(&shown.services[..], from_ref), |it| resource(shown, it)) })
         }
         "resource defaults" => json!({ "resource-defaults": meta(&shown.defaults) }),
         "resource op defaults" => json!({ "operation-defaults": operation_defaults(shown) }),
         "resource template list" | "resource template config" => json!({ "templates": templates(shown, only) }),
-        "constraint list" | "constraint ref" => {
-            json!({ "constraints": constraints(shown, only), "implied": implied(shown, only) })
+        "constraint list" | "constraint ref" => constraint_list(shown, only, None),
+        "constraint location list" => constraint_list(shown, None, Some(ConstraintKind::Location)),
+        "constraint colocation list" => constraint_list(shown, None, Some(ConstraintKind::Colocation)),
+        "constraint order list" => constraint_list(shown, None, Some(ConstraintKind::Order)),
+        "stonith config" => {
+            let is_named =
+                |it: &Service| names.is_empty() || names.iter().any(|id| tree::find(from_ref(it), id).is_some());
+            let devices = shown.services.iter().filter(|it| listing::has_device(it) && is_named(it));
+            json!({ "resources": list(devices, |it| resource(shown, it)) })
         }
         "node attribute" => json!({ "nodes": nodes(shown, only) }),
         // With any device, the command asks for the status.
@@ -163,6 +172,11 @@ fn templates(configuration: &Configuration, only: Option<&str>) -> Value {
     })
 }
 
+fn constraint_list(configuration: &Configuration, only: Option<&str>, kind: Option<ConstraintKind>) -> Value {
+    let stored = constraints(&ConstraintKind::select(kind, configuration.clone()), only);
+    json!({ "constraints": stored, "implied": implied(configuration, only, kind) })
+}
+
 fn constraints(configuration: &Configuration, only: Option<&str>) -> Vec<Value> {
     let is_named = |id: &String| only.is_none_or(|only| only == id);
     let role = |is_for_promoted: bool| text(is_for_promoted.then_some(Role::Promoted));
@@ -231,10 +245,16 @@ fn order(it: &OrderConstraint) -> Value {
     })
 }
 
-fn implied(configuration: &Configuration, only: Option<&str>) -> Vec<Value> {
-    let all = volume_users::implied(&domain::compile(configuration));
-    let selected = all.iter().filter(|it| only.is_none_or(|id| it.concerns(id)));
-    selected.flat_map(|it| it.colocation.iter().map(colocation).chain(it.order.iter().map(order))).collect()
+fn implied(configuration: &Configuration, only: Option<&str>, kind: Option<ConstraintKind>) -> Vec<Value> {
+    let is_shown = |shown| kind.is_none_or(|kind| kind == shown);
+    let mut found = Vec::new();
+    for it in volume_users::implied(&domain::compile(configuration)) {
+        if only.is_none_or(|id| it.concerns(id)) {
+            found.extend(it.colocation.iter().filter(|_| is_shown(ConstraintKind::Colocation)).map(colocation));
+            found.extend(it.order.iter().filter(|_| is_shown(ConstraintKind::Order)).map(order));
+        }
+    }
+    found
 }
 
 fn levels(configuration: &Configuration) -> Value {

@@ -1,10 +1,10 @@
-//! `node list` and `stonith status`.
+//! `node list`, `stonith status` and `stonith config`.
 
-use super::HandlerOutcome;
 use super::admin_operation::AdminOperation;
 use super::arguments::ArgumentCursor;
 use super::draft::Draft;
 use super::error::{CommandError, Inapplicable};
+use super::{HandlerOutcome, render};
 use crate::configuration::{Configuration, Role, Service, ServiceKind, tree};
 use crate::scheduler::volume_definitions;
 use crate::state::catalog::{MemberState, member_state};
@@ -19,25 +19,51 @@ pub(super) fn nodes(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<Handler
     Ok(HandlerOutcome::Admin(AdminOperation::Status { words: vec![NODE_LIST.to_owned()] }))
 }
 
-/// Handles the command `stonith status [ID]...`.
-pub(super) fn devices(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+/// The text for a cluster without fence devices.
+const NO_DEVICES: &str = "no fence devices are configured; `shimai stonith create` adds one";
+
+/// Whether a service is a fence device, or a group or clone with one.
+pub(super) fn has_device(service: &Service) -> bool {
     let is_device = |it: &&Service| matches!(&it.kind, ServiceKind::Primitive(it) if it.is_device());
-    let has_device = |it: &&Service| tree::all(std::slice::from_ref(*it)).iter().any(is_device);
-    let mut arguments = Vec::new();
+    tree::all(std::slice::from_ref(service)).iter().any(is_device)
+}
+
+/// The fence devices that the remaining arguments name, or else all.
+fn named_devices(draft: &Draft, cursor: &mut ArgumentCursor<'_>) -> Result<Vec<String>, CommandError> {
+    let mut ids = Vec::new();
     while cursor.peek().is_some() {
         let argument = cursor.next("a fence device")?;
-        let device = Some(draft.service(argument)?)
-            .filter(has_device)
-            .ok_or_else(|| argument.inapplicable(Inapplicable::IsNoDevice))?;
-        arguments.push(device.id.clone());
+        let device = Some(draft.service(argument)?).filter(|it| has_device(it));
+        ids.push(device.ok_or_else(|| argument.inapplicable(Inapplicable::IsNoDevice))?.id.clone());
     }
-    if arguments.is_empty() {
-        arguments.extend(draft.configuration.services.iter().filter(has_device).map(|it| it.id.clone()));
+    if ids.is_empty() {
+        ids.extend(draft.configuration.services.iter().filter(|it| has_device(it)).map(|it| it.id.clone()));
     }
-    Ok(match arguments.is_empty() {
-        true => HandlerOutcome::Text("no fence devices are configured; `shimai stonith create` adds one".into()),
-        false => HandlerOutcome::Admin(AdminOperation::Status { words: arguments }),
+    Ok(ids)
+}
+
+/// Handles the command `stonith status [ID]...`.
+pub(super) fn devices(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let ids = named_devices(draft, cursor)?;
+    Ok(match ids.is_empty() {
+        true => HandlerOutcome::Text(NO_DEVICES.into()),
+        false => HandlerOutcome::Admin(AdminOperation::Status { words: ids }),
     })
+}
+
+/// Handles the command `stonith config [ID]...`.
+pub(super) fn device_configuration(
+    draft: &mut Draft,
+    cursor: &mut ArgumentCursor<'_>,
+) -> Result<HandlerOutcome, CommandError> {
+    cursor.flag("--full");
+    let ids = named_devices(draft, cursor)?;
+    let shown = render::without_secrets(&draft.configuration);
+    let devices: Vec<Service> = ids.iter().filter_map(|id| tree::root(&shown.services, id)).cloned().collect();
+    Ok(HandlerOutcome::Text(match devices.is_empty() {
+        true => NO_DEVICES.into(),
+        false => render::with_inheritance(&shown, &devices).join("\n"),
+    }))
 }
 
 /// A table of the members with their state, their resources and their permanent attributes. `is_reachable` tells the

@@ -157,6 +157,15 @@ pub fn interpret(
 ) -> Result<(ParsedCommand, bool), CommandError> {
     let mut draft = Draft { catalogue: catalogue.clone(), ..Draft::new(configuration) };
     let outcome = table::run_command(&mut draft, arguments)?;
+    into_parsed(configuration, draft, outcome)
+}
+
+/// Checks what a handler has left in the draft. Also returns whether the command was skipped.
+fn into_parsed(
+    configuration: &Configuration,
+    draft: Draft,
+    outcome: HandlerOutcome,
+) -> Result<(ParsedCommand, bool), CommandError> {
     let is_skipped = matches!(outcome, HandlerOutcome::Skipped(_));
     let command = match outcome {
         HandlerOutcome::Changed(message) | HandlerOutcome::Skipped(message) => {
@@ -222,7 +231,7 @@ fn run_text(before: &Configuration, mut draft: Draft, text: &str) -> Result<Conf
 }
 
 fn run_lines(draft: &mut Draft, commands: &[(usize, Vec<String>)]) -> Result<(), LineError> {
-    let constraints_max = CONSTRAINTS_MAX.max(constraint_count(&draft.configuration));
+    let limit = SizeLimit::of(&draft.configuration);
     for (line, arguments) in commands {
         let fault = |source: LineErrorKind| LineError { line: *line, source };
         if !matches!(
@@ -231,18 +240,32 @@ fn run_lines(draft: &mut Draft, commands: &[(usize, Vec<String>)]) -> Result<(),
         ) {
             return Err(fault(LineErrorKind::NoChange));
         }
-        // Each line takes longer than the one before, so a long file is refused without reading all of it.
-        let (services, constraints) = (draft.configuration.services.len(), constraint_count(&draft.configuration));
-        if services > 2 * check::SERVICES_MAX {
-            check::check_count(&draft.configuration, 2 * check::SERVICES_MAX)
-                .map_err(|error| fault(CommandError::from(error).into()))?;
-        }
-        if constraints > constraints_max {
-            let (name, allowed) = ("the number of constraints".into(), format!("0 to {CONSTRAINTS_MAX}"));
-            return Err(fault(CommandError::Value { at: 0, name, value: constraints.to_string(), allowed }.into()));
-        }
+        limit.check(&draft.configuration).map_err(|error| fault(error.into()))?;
     }
     Ok(())
+}
+
+/// The size at which a file is refused without reading all of it, because each line takes longer than the one before.
+struct SizeLimit {
+    constraints_max: usize,
+}
+
+impl SizeLimit {
+    fn of(before: &Configuration) -> Self {
+        Self { constraints_max: CONSTRAINTS_MAX.max(constraint_count(before)) }
+    }
+
+    fn check(&self, configuration: &Configuration) -> Result<(), CommandError> {
+        if configuration.services.len() > 2 * check::SERVICES_MAX {
+            check::check_count(configuration, 2 * check::SERVICES_MAX)?;
+        }
+        let constraints = constraint_count(configuration);
+        if constraints > self.constraints_max {
+            let (name, allowed) = ("the number of constraints".into(), format!("0 to {CONSTRAINTS_MAX}"));
+            return Err(CommandError::Value { at: 0, name, value: constraints.to_string(), allowed });
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

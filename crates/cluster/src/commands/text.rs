@@ -32,8 +32,8 @@ pub enum LineErrorKind {
     NoChange,
 }
 
-/// Program names that may precede a command. `pcs` is accepted for scripts from Pacemaker clusters.
-const PROGRAMS: [&str; 3] = ["sudo", "shimai", "pcs"];
+/// Program names that may precede a command. `pcs` and `crm` are accepted for scripts from Pacemaker clusters.
+const PROGRAMS: [&str; 4] = ["sudo", "shimai", "pcs", "crm"];
 
 /// The most lines that a command with an open quote may span, enough for a key or a small script. The command is parsed
 /// again after each line.

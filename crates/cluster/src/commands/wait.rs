@@ -97,6 +97,15 @@ pub(super) fn take(spec: &CommandSpec, cursor: &mut ArgumentCursor<'_>) -> Resul
     if !WAITABLE_COMMANDS.contains(&spec.path) {
         return Ok(None);
     }
+    take_timeout(cursor)
+}
+
+/// The timeout of any command line that has the option. `pcs` and `crm` take it for more commands than shimai's grammar does.
+pub(super) fn timeout(command_line: &[String]) -> Result<Option<Duration>, CommandError> {
+    take_timeout(&mut ArgumentCursor::new(command_line, 0, String::new()))
+}
+
+fn take_timeout(cursor: &mut ArgumentCursor<'_>) -> Result<Option<Duration>, CommandError> {
     let is_plain = cursor.flag("--wait");
     let read = |argument: Argument<'_>| argument.value("--wait", Duration::read(argument.text), Duration::ALLOWED);
     let timeout = cursor.option("--wait", "a time")?.map(read).transpose()?;
@@ -113,9 +122,10 @@ impl WaitCondition {
     /// the command.
     #[must_use]
     pub fn of(command_line: &[String], before: impl FnOnce() -> (Configuration, Plan)) -> Option<Self> {
-        let (spec, count) = find_command(command_line).ok()?;
+        let timeout = timeout(command_line).ok()??;
+        let Ok((spec, count)) = find_command(command_line) else { return Some(Self { timeout, goal: WaitGoal::Idle }) };
         let mut cursor = ArgumentCursor::new(command_line, count, String::new());
-        let timeout = take(spec, &mut cursor).ok()??;
+        take_timeout(&mut cursor).ok()?;
         let (configuration, plan) = before();
         let (is_for_all, is_for_promoted) = (cursor.flag("--all"), cursor.flag("--promoted") | cursor.flag("--master"));
         for option in ["--group", "--with", "--before", "--after"] {

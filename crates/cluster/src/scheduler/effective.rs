@@ -76,6 +76,7 @@ pub fn diskless_attribute(resource: &str) -> String {
 pub fn configuration(state: &ClusterState) -> Configuration {
     let mut configuration = compiled(&written(state));
     super::volume_definitions::ban_undefined(&mut configuration, state);
+    super::volume_definitions::ban_unpromotable(&mut configuration);
     super::bans::add_bans(&mut configuration, state);
     super::fence_devices::prefer_other_nodes(&mut configuration);
     if is_cluster_stopped(state) {
@@ -331,6 +332,12 @@ pub fn granted_volumes(configuration: &Configuration) -> BTreeMap<String, String
 #[must_use]
 pub fn unprotected_volumes(configuration: &Configuration) -> BTreeMap<String, String> {
     volumes_with(configuration, |parameters| !has_grants(parameters))
+}
+
+/// The volume services with grants and `first-primary=auto`, each with its resource.
+pub(crate) fn volumes_with_automatic_primary(configuration: &Configuration) -> BTreeMap<String, String> {
+    use super::volume_definitions::{AUTOMATIC, FIRST_PRIMARY};
+    volumes_with(configuration, |it| has_grants(it) && it.get(FIRST_PRIMARY).is_some_and(|value| value == AUTOMATIC))
 }
 
 /// For each volume's resource, the primitives that mandatory colocations bind to it, directly or indirectly. Colocation

@@ -18,6 +18,13 @@ use shimai_model::names;
 /// Followed by a resource's name, the node attribute that says why the node cannot run that resource.
 const UNDEFINED_PREFIX: &str = "#undefined-";
 
+/// The parameter of `volume` that says how a volume without an in-sync set gets its Primary.
+pub(crate) const FIRST_PRIMARY: &str = "first-primary";
+/// DRBD's disk states and roles choose it.
+pub(crate) const AUTOMATIC: &str = "auto";
+/// An operator chooses it with `primary --force`. This is the default.
+pub(crate) const MANUAL: &str = "manual";
+
 /// What the files of one node say about one replicated resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -80,6 +87,29 @@ pub(crate) fn ban_undefined(configuration: &mut Configuration, state: &ClusterSt
             }
         }
     }
+}
+
+/// Bans each volume with `first-primary=auto` from all nodes until it is promotable. With crmsh, that takes a second command, and a
+/// start on one node before it would break the connection of a running pair.
+pub(crate) fn ban_unpromotable(configuration: &mut Configuration) {
+    for service in effective::volumes_with_automatic_primary(configuration).into_keys() {
+        let Some(root) = tree::root(&configuration.services, &service) else { continue };
+        for node in configuration.nodes.iter().filter(|_| root.meta.is_promotable != Some(true)) {
+            let id = format!("{service}-is-not-promotable-on-{}", node.name);
+            configuration.locations.push(Location::new(id, &root.id, &node.name, Score::NEVER));
+        }
+    }
+}
+
+/// Whether a resource has `first-primary=auto`, and no copy of it has been chosen yet.
+#[doc(hidden)]
+#[must_use]
+pub fn awaits_first_primary(state: &ClusterState, resource: &str) -> bool {
+    let is_automatic =
+        |it: &Configuration| effective::volumes_with_automatic_primary(it).values().any(|it| it == resource);
+    state.grants.record(resource).is_none_or(|record| record.counted.is_empty())
+        && !state.catalog().volumes.contains_key(resource)
+        && state.configuration().is_some_and(is_automatic)
 }
 
 /// A cluster resource that names a replicated resource.

@@ -24,6 +24,12 @@ const PACEMAKER_AGENTS: [&str; 12] = [
     "remote",
 ];
 
+/// Whether only Pacemaker provides an agent of this type, so that its short name means `ocf:pacemaker`.
+pub(in crate::commands) fn has_pacemaker_provider(kind: &str) -> bool {
+    // `ocf:heartbeat` has this one too.
+    kind != "SysInfo" && PACEMAKER_AGENTS.contains(&kind)
+}
+
 /// Agents that become the built-in `volume`.
 pub(super) const DRBD_AGENTS: [&str; 2] = ["ocf:linbit:drbd", "ocf:heartbeat:drbd"];
 

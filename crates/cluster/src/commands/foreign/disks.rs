@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::agents::DRBD_AGENTS;
 use super::builder::{Builder, LocatedStep};
-use super::step::{ImportStep, command, identifier};
+use super::step::{ImportStep, Words, command, identifier, owned, words};
 use crate::configuration::score::Score;
 use crate::configuration::tree::{all, children, constraints, for_each_primitive, root, unused_name};
 use crate::configuration::{Configuration, OrderedAction, Primitive, Role, Service, ServiceKind};
@@ -24,9 +24,9 @@ pub(super) type DevicePaths = BTreeMap<String, String>;
 pub(super) fn devices_in(text: &str) -> DevicePaths {
     let text = text.replace('{', " { ").replace(';', " ");
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default());
-    let words: Vec<&str> = lines.flat_map(str::split_whitespace).map(|word| word.trim_matches('"')).collect();
+    let all: Vec<&str> = lines.flat_map(str::split_whitespace).map(|word| word.trim_matches('"')).collect();
     let (mut devices, mut resource, mut volume) = (DevicePaths::new(), None, "0");
-    for window in words.windows(3) {
+    for window in all.windows(3) {
         let device = match *window {
             ["resource", name, "{"] => {
                 (resource, volume) = (Some(name), "0");
@@ -45,27 +45,73 @@ pub(super) fn devices_in(text: &str) -> DevicePaths {
     devices
 }
 
-fn primitive(service: &Service) -> Option<&Primitive> {
+pub(super) fn primitive(service: &Service) -> Option<&Primitive> {
     match &service.kind {
         ServiceKind::Primitive(primitive) => Some(primitive),
         _ => None,
     }
 }
 
-fn resource_of(volume: &str) -> &str {
+pub(super) fn resource_of(volume: &str) -> &str {
     volume.split('/').next().unwrap_or(volume)
+}
+
+/// Whether a path is one of those that DRBD gives its devices. `/dev/drbdpool/x` is a logical volume.
+pub(super) fn is_drbd_path(path: &str) -> bool {
+    path.strip_prefix("/dev/drbd").is_some_and(|rest| {
+        rest.starts_with(|it: char| it.is_ascii_digit() || it == '/') || rest.starts_with('_') && !rest.contains('/')
+    })
 }
 
 /// The DRBD device paths in a parameter's value.
 fn paths(value: &str) -> impl Iterator<Item = &str> {
-    let parts = value.split(|it: char| !it.is_ascii_alphanumeric() && !"/_-.".contains(it));
-    // `/dev/drbdpool/x` is a logical volume.
-    parts.filter(|part| {
-        part.strip_prefix("/dev/drbd").is_some_and(|rest| {
-            rest.starts_with(|it: char| it.is_ascii_digit() || it == '/')
-                || rest.starts_with('_') && !rest.contains('/')
-        })
-    })
+    value.split(|it: char| !it.is_ascii_alphanumeric() && !"/_-.".contains(it)).filter(|part| is_drbd_path(part))
+}
+
+/// Whether a resource creates the device that it names.
+pub(super) fn provides_device(primitive: &Primitive) -> bool {
+    ["disk", "ocf:shimai:export"].contains(&primitive.agent.as_str())
+}
+
+/// The primitives that use one of DRBD's device paths, each with that path.
+pub(super) fn named_devices(configuration: &Configuration) -> BTreeSet<(String, String)> {
+    let mut found = BTreeSet::new();
+    for service in all(&configuration.services) {
+        let Some(own) = primitive(service).filter(|it| !provides_device(it)) else { continue };
+        let inherited = own.template.is_some().then(|| configuration.whole(own).parameters);
+        let named = inherited.as_ref().unwrap_or(&own.parameters).values().flat_map(|value| paths(value));
+        found.extend(named.map(|device| (service.id.clone(), device.to_owned())));
+    }
+    found
+}
+
+/// The `RESOURCE/VOLUME` of a device.
+pub(super) fn volume_of(devices: &DevicePaths, device: &str) -> Option<String> {
+    let by_name = device.strip_prefix("/dev/drbd/by-res/");
+    devices.get(device).cloned().or(by_name.map(|it| if it.contains('/') { it.to_owned() } else { format!("{it}/0") }))
+}
+
+/// Makes a primitive a built-in `volume`, and returns the parameters that it loses.
+pub(super) fn use_built_in_agent(primitive: &mut Primitive) -> Vec<String> {
+    primitive.agent = "volume".into();
+    let dropped = primitive.parameters.keys().filter(|name| !name.ends_with("resource")).cloned().collect();
+    primitive.parameters.retain(|name, _| name == "drbd_resource" || name == "resource");
+    dropped
+}
+
+/// The command that creates a disk.
+pub(super) fn create_disk(id: &str, volume: &str, device: &str) -> Words {
+    words("resource create", [id, "disk", &format!("volume={volume}"), &format!("device={device}")])
+}
+
+/// The command that keeps a resource on the node of a disk.
+pub(super) fn colocation(user: &str, disk: &str) -> Words {
+    words("constraint colocation add", [user, "with", disk])
+}
+
+/// The command that starts a resource after a disk.
+pub(super) fn order(disk: &str, user: &str) -> Words {
+    words("constraint order", [disk, "then", user])
 }
 
 pub(super) fn convert_drbd_resources(builder: &mut Builder<'_>, devices: &DevicePaths) {
@@ -142,9 +188,7 @@ fn replace_agents(builder: &mut Builder<'_>) -> BTreeSet<String> {
     let mut dropped = BTreeSet::new();
     let mut replace = |primitive: &mut Primitive| {
         if is_drbd(primitive) || primitive.agent == "ocf:shimai:volume" {
-            primitive.agent = "volume".into();
-            dropped.extend(primitive.parameters.keys().filter(|name| !name.ends_with("resource")).cloned());
-            primitive.parameters.retain(|name, _| name == "drbd_resource" || name == "resource");
+            dropped.extend(use_built_in_agent(primitive));
         }
     };
     let configuration = builder.configuration_mut();
@@ -159,31 +203,28 @@ fn replace_agents(builder: &mut Builder<'_>) -> BTreeSet<String> {
 
 /// By volume: its device, and the resources whose parameters name that device.
 fn direct_users(builder: &mut Builder<'_>, devices: &DevicePaths) -> BTreeMap<String, (String, Vec<String>)> {
-    let (mut users, mut provided, mut messages) =
-        (BTreeMap::<_, (String, Vec<String>)>::new(), BTreeSet::new(), Vec::new());
+    let mut users = BTreeMap::<_, (String, Vec<String>)>::new();
+    let mut messages = Vec::new();
     let configuration = builder.configuration().written_out();
-    let primitives: Vec<_> =
-        all(&configuration.services).into_iter().filter_map(|it| Some((&it.id, primitive(it)?))).collect();
-    provided.extend(
-        primitives.iter().filter(|(_, it)| it.agent == "disk").filter_map(|(_, it)| it.parameters.get("device")),
-    );
-    for (id, primitive) in &primitives {
-        let named: BTreeSet<&str> = primitive.parameters.values().flat_map(|value| paths(value)).collect();
-        for device in named.into_iter().filter(|device| !provided.iter().any(|it| it == device)) {
-            let by_name = device
-                .strip_prefix("/dev/drbd/by-res/")
-                .map(|it| if it.contains('/') { it.to_owned() } else { format!("{it}/0") });
-            let Some(volume) = devices.get(device).cloned().or(by_name) else {
+    let services = all(&configuration.services);
+    let disks = services.iter().filter_map(|it| primitive(it)).filter(|it| provides_device(it));
+    let provided: BTreeSet<&String> = disks.filter_map(|it| it.parameters.get("device")).collect();
+    let named = named_devices(&configuration);
+    // The first user in the configuration gives the disk its name and its place.
+    for id in services.iter().map(|it| &it.id) {
+        let own = named.range((id.clone(), String::new())..).take_while(|(user, _)| user == id);
+        for device in own.map(|(_, device)| device).filter(|device| !provided.contains(device)) {
+            let Some(volume) = volume_of(devices, device) else {
                 let why = format!("no resource provides {device}; also pass the .res file that defines it");
-                messages.push(((*id).clone(), ImportStep::LeftOut(why)));
+                messages.push((id.clone(), ImportStep::LeftOut(why)));
                 continue;
             };
             match users.entry(volume).or_insert_with(|| (device.to_owned(), Vec::new())) {
-                (known, users) if known == device => users.push((*id).clone()),
+                (known, users) if known == device => users.push(id.clone()),
                 (known, _) => {
                     let why =
                         format!("a disk has one path, but {device} is also named {known}; use one of them everywhere");
-                    messages.push(((*id).clone(), ImportStep::LeftOut(why)));
+                    messages.push((id.clone(), ImportStep::LeftOut(why)));
                 }
             }
         }
@@ -193,7 +234,7 @@ fn direct_users(builder: &mut Builder<'_>, devices: &DevicePaths) -> BTreeMap<St
 }
 
 /// The resources that must run with the promoted volume or after it. Where some of them are storage, only those.
-fn indirect_users(configuration: &Configuration, holder: &str) -> Vec<String> {
+pub(super) fn indirect_users(configuration: &Configuration, holder: &str) -> Vec<String> {
     let top_level = |id: &str| root(&configuration.services, id).map(|it| it.id.as_str());
     let own = top_level(holder);
     // Each pair: a resource, and one that depends on it.
@@ -262,10 +303,7 @@ fn disk_steps(
     roots.dedup_by_key(|it| &it.id);
     let Some(first) = users.first() else { return Vec::new() };
     let id = unused_name(configuration, &format!("{first}-disk"));
-    let create = |place: &[&str]| {
-        let what = [&id, "disk", &format!("volume={volume}"), &format!("device={device}")];
-        command("resource create", [&what[..], place].concat())
-    };
+    let create = |place: &[&str]| ImportStep::Command([create_disk(&id, volume, device), owned(place)].concat());
     let is_clone = |it: &&Service| matches!(it.kind, ServiceKind::Clone(_));
     let steps = match roots[..] {
         _ if roots.iter().any(is_clone) => {
@@ -292,12 +330,7 @@ fn disk_steps(
             steps
         }
         _ => {
-            let colocate = |it: &&Service| {
-                [
-                    command("constraint colocation add", [&it.id, "with", &id]),
-                    command("constraint order", [&id, "then", &it.id]),
-                ]
-            };
+            let colocate = |it: &&Service| [colocation(&it.id, &id), order(&id, &it.id)].map(ImportStep::Command);
             [create(&["--with", holder])].into_iter().chain(roots.iter().flat_map(colocate)).collect()
         }
     };

@@ -5,15 +5,19 @@
 //!      ─▶ steps ─▶ builder ─▶ hazards ─▶ disks ─▶ the commands that create the configuration
 //! ```
 //!
+//! `typed` gives single commands of a running cluster to the same readers, and `adaptation` gives each change its disks.
+//!
 //! Invariants: every step passes the checks of a typed command. A step that fails is reported with its line, and
 //! changes nothing. The members of a group keep their order.
 //!
 //! Not here: DRBD's own files, which need no conversion, and hazards that single lines show (`config`).
 
+mod adaptation;
 mod agents;
 mod blocks;
 mod builder;
 mod cib;
+mod cib_file;
 mod crm;
 mod disks;
 mod heartbeat;
@@ -32,13 +36,22 @@ mod step;
 mod tests;
 mod tools;
 mod transcript;
+mod typed;
 mod xml;
+
+#[doc(hidden)]
+pub use adaptation::{AdaptationError, DrbdSetup, adapt};
+pub(super) use agents::has_pacemaker_provider;
+#[doc(hidden)]
+pub use cib_file::{CibEdit, CibEditError, edit_cib};
+#[doc(hidden)]
+pub use typed::{TypedError, TypedFileError, import_typed, interpret_typed};
 
 use std::collections::BTreeSet;
 
 use super::{hazards, render};
 use crate::agents::AgentMetadata;
-use crate::configuration::Configuration;
+use crate::configuration::Primitive;
 use crate::configuration::tree::for_each_primitive;
 use agents::InstalledAgents;
 use builder::{Builder, LocatedStep};
@@ -126,7 +139,7 @@ impl Importer {
             builder.run(&[(id.into(), command(fix, [""; 0]))]);
         }
         remarks.extend(hazards(builder.configuration()).iter().map(ToString::to_string));
-        convert_fence_actions(builder.configuration_mut());
+        for_each_primitive(&mut builder.configuration_mut().services, &mut convert_fence_action);
         disks::convert_drbd_resources(&mut builder, &devices);
         result_check::check(&mut builder);
         report(&builder, remarks)
@@ -137,7 +150,9 @@ fn report(builder: &Builder<'_>, mut remarks: Vec<String>) -> Imported {
     let (mut comments, mut left_out, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
     for (place, message) in &builder.messages {
         let (text, list) = match message {
-            ImportStep::Warning(warning) => (format!("{place}: warning: {warning}"), Some(&mut remarks)),
+            ImportStep::Warning(warning) | ImportStep::Unrecognized(warning) => {
+                (format!("{place}: warning: {warning}"), Some(&mut remarks))
+            }
             ImportStep::LeftOut(why) => (format!("{place}: LEFT-OUT: {why}"), Some(&mut left_out)),
             ImportStep::Note(note) => (note.clone(), None),
             _ => continue,
@@ -155,14 +170,25 @@ fn report(builder: &Builder<'_>, mut remarks: Vec<String>) -> Imported {
 }
 
 /// Pacemaker reads a fence device's `action=off` as `pcmk_reboot_action=off`. shimai accepts only the latter.
-fn convert_fence_actions(configuration: &mut Configuration) {
-    for_each_primitive(&mut configuration.services, &mut |primitive| {
-        if primitive.is_device()
-            && let Some(action) = primitive.parameters.remove("action").filter(|it| !it.is_empty() && it != "reboot")
-        {
-            primitive.parameters.entry("pcmk_reboot_action".into()).or_insert(action);
-        }
-    });
+fn convert_fence_action(primitive: &mut Primitive) {
+    if primitive.is_device()
+        && let Some(action) = primitive.parameters.remove("action").filter(|it| !it.is_empty() && it != "reboot")
+    {
+        primitive.parameters.entry("pcmk_reboot_action".into()).or_insert(action);
+    }
+}
+
+/// Splits a statement of crmsh that was typed as one argument. The error is a quote that is not closed.
+#[doc(hidden)]
+pub fn split_statement(text: &str) -> Result<Vec<String>, char> {
+    shell::plain_words(text)
+}
+
+/// Quotes a word for a shell, if it needs that.
+#[doc(hidden)]
+#[must_use]
+pub fn quote_word(word: &str) -> String {
+    crate::configuration::option_value::quoted(word)
 }
 
 fn steps(text: &str) -> ImportSteps {

@@ -26,6 +26,8 @@ pub(super) enum Omission {
     SecondAddress { second: String },
     #[error("the constraint on {word} expands to more than {limit} constraints")]
     TooManyConstraints { word: String, limit: usize },
+    #[error("this command is an action, not a configuration change")]
+    NoChange,
     #[error(transparent)]
     Command(#[from] CommandError),
     #[error(transparent)]

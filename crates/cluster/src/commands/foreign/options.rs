@@ -70,12 +70,16 @@ const UNUSED_PROPERTIES: [&str; 5] =
 const OPERATIONS: [&str; 9] =
     ["monitor", "start", "stop", "promote", "demote", "notify", "migrate_to", "migrate_from", "reload-agent"];
 
+/// Operations that agents have, and that shimai never runs.
+const UNUSED_OPERATIONS: [&str; 9] =
+    ["reload", "status", "restart", "recover", "meta-data", "validate-all", "methods", "usage", "force-reload"];
+
 fn is_same(value: &str, neutral: &str) -> bool {
     value.is_empty() || value == neutral || boolean(value).is_some_and(|value| Some(value) == boolean(neutral))
 }
 
 fn ignored(name: &str) -> ImportStep {
-    ImportStep::Warning(format!("{name} is not imported: Pacemaker does not use an option of that name here"))
+    ImportStep::Unrecognized(format!("{name} is not imported: Pacemaker does not use an option of that name here"))
 }
 
 fn without_effect(name: &str) -> ImportStep {
@@ -198,7 +202,10 @@ pub(super) fn operation(
     let name = match written.name.as_str() {
         name if OPERATIONS.contains(&name) => name,
         "status" if !interval.is_zero() => "monitor",
-        _ if interval.is_zero() => return None,
+        name if interval.is_zero() => {
+            messages.extend((!UNUSED_OPERATIONS.contains(&name)).then(|| ignored(&format!("op {name}"))));
+            return None;
+        }
         name => {
             messages.push(ImportStep::from(no_equivalent(&format!("op {name} interval={}", interval.show()))));
             return None;
@@ -220,7 +227,11 @@ pub(super) fn operation(
                     Err(error) => messages.push(ImportStep::LeftOut(format!("op {name}: {error}"))),
                 }
             }
-            _ => messages.push(without_effect(&format!("op {name} {option}"))),
+            _ => {
+                let option = format!("op {name} {option}");
+                messages
+                    .push(ImportStep::Unrecognized(format!("{option} is not imported: shimai has no such setting")));
+            }
         }
     }
     Some(OperationDefinition { name: name.to_owned(), options })

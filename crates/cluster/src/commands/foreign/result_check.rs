@@ -48,7 +48,7 @@ fn describe(agents: &mut InstalledAgents<'_>, agent: &str) -> Option<Description
 }
 
 /// Says why a resource cannot run even if `config load` accepts it.
-fn cannot_run(Primitive { agent, parameters, .. }: &Primitive) -> Option<String> {
+pub(super) fn cannot_run(Primitive { agent, parameters, .. }: &Primitive) -> Option<String> {
     if agent == "stonith:poison-pill" && !parameters.contains_key("disk") {
         return Some("the fence device has no disk; add disk=PATH with SBD_DEVICE from /etc/sysconfig/sbd".into());
     }

@@ -98,6 +98,8 @@ pub(super) enum ImportStep {
     Note(String),
     /// A difference that does not stop the import.
     Warning(String),
+    /// A warning about a name that the other tool does not know either. It is probably misspelt, so a typed command is refused.
+    Unrecognized(String),
     /// Something that cannot be imported, and why.
     LeftOut(String),
 }
@@ -105,7 +107,11 @@ pub(super) enum ImportStep {
 impl ImportStep {
     /// Whether the step is more than a message.
     pub(super) const fn is_change(&self) -> bool {
-        !matches!(self, Self::Note(_) | Self::Warning(_) | Self::LeftOut(_))
+        !self.is_warning() && !matches!(self, Self::Note(_) | Self::LeftOut(_))
+    }
+
+    pub(super) const fn is_warning(&self) -> bool {
+        matches!(self, Self::Warning(_) | Self::Unrecognized(_))
     }
 }
 

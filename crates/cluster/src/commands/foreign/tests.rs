@@ -6,6 +6,7 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::commands::load;
+use crate::configuration::Configuration;
 
 const AGENT: &str = r#"<resource-agent name="db"><actions><action name="start" timeout="120s"/>
 <action name="stop" timeout="120s"/><action name="reload" timeout="5s"/><action name="status" timeout="5s" interval="9s"/>

@@ -209,7 +209,7 @@ impl Interpreter {
             }
             EntryKind::Unclosed(text, _) => this.report_embedded_command(line, text),
         });
-        if entry.has_failed && steps.iter().any(|(_, step)| !matches!(step, ImportStep::Warning(_))) {
+        if entry.has_failed && steps.iter().any(|(_, step)| !step.is_warning()) {
             let warning = "the next line shows that this command failed, so it is not imported";
             return self.steps.push((line, ImportStep::Warning(warning.into())));
         }
@@ -322,9 +322,7 @@ impl Interpreter {
             Some(start) => this.cluster_command(line, &words[start..], statement, input),
             None => this.other_command(script, index, &words, input),
         });
-        match unknown
-            .filter(|_| start.is_some() && steps.iter().any(|(_, step)| !matches!(step, ImportStep::Warning(_))))
-        {
+        match unknown.filter(|_| start.is_some() && steps.iter().any(|(_, step)| !step.is_warning())) {
             Some(part) => self.steps.push((line, unknown_argument(&part, &words))),
             None => self.steps.extend(steps),
         }
@@ -413,9 +411,9 @@ impl Interpreter {
         let is_written =
             |step: &ImportStep| matches!(step, ImportStep::Include(file) if self.files.contains_key(program(file)));
         let steps: Vec<ImportStep> = steps.into_iter().filter(|step| !is_written(step)).collect();
-        match shell::placeholder(words).filter(|_| {
-            steps.iter().any(|step| !matches!(step, ImportStep::Warning(_))) && !words[0].ends_with("cibadmin")
-        }) {
+        match shell::placeholder(words)
+            .filter(|_| steps.iter().any(|step| !step.is_warning()) && !words[0].ends_with("cibadmin"))
+        {
             Some(word) => self.steps.push((line, unknown_argument(word, words))),
             None => self.steps.extend(at(line, steps)),
         }

@@ -378,7 +378,7 @@ impl Choices {
     }
 }
 
-const AGENTS: &[&str] = &["ocf:heartbeat:IPaddr2", "systemd:nginx", "lsb:old"];
+const AGENTS: &[&str] = &["ocf:heartbeat:IPaddr2", "systemd:nginx", "lsb:old", "service:any", "exec", "vip"];
 
 fn choices() -> impl Strategy<Value = Choices> {
     proptest::collection::vec(any::<u32>(), 0..400).prop_map(Choices)

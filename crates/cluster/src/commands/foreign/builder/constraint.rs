@@ -140,6 +140,9 @@ impl Builder<'_> {
                     if id.contains("_set_") {
                         return Err(super::super::step::unsupported("constraint remove"));
                     }
+                    if self.is_typed {
+                        return self.run_command(&words("resource delete", [id]));
+                    }
                     self.add_messages([ImportStep::Warning(format!(
                         "{id} is removed here, but the input does not define it"
                     ))]);

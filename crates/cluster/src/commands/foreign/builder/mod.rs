@@ -13,7 +13,7 @@ use super::super::draft::Draft;
 use super::super::{AdminOperation, CommandError, HandlerOutcome, table};
 use super::agents::{InstalledAgents, replace_plugin};
 use super::omission::Omission;
-use super::step::{ImportStep, Words, joined, pairs, words};
+use super::step::{ImportStep, Words, joined, no_equivalent, pairs, words};
 use crate::configuration::Configuration;
 
 const BATCH_STEPS: usize = 256;
@@ -39,13 +39,30 @@ pub(super) struct Builder<'a> {
     pub(super) messages: Vec<LocatedStep>,
     /// The place of the step that is being applied.
     location: String,
+    /// Whether the steps are those of one typed command, and change a running cluster.
+    is_typed: bool,
 }
 
 impl<'a> Builder<'a> {
     pub(super) fn new(agents: InstalledAgents<'a>) -> Self {
-        let draft = Draft { nests_devices: true, ..Draft::new(&Configuration::default()) };
+        Self::over(Draft { nests_devices: true, ..Draft::new(&Configuration::default()) }, agents)
+    }
+
+    fn over(draft: Draft, agents: InstalledAgents<'a>) -> Self {
         let state = BuilderState { draft, tags: BTreeMap::new(), constraints: BTreeSet::new(), has_node_list: false };
-        Self { state, agents, messages: Vec::new(), location: String::new() }
+        Self { state, agents, messages: Vec::new(), location: String::new(), is_typed: false }
+    }
+
+    /// Applies the steps of a typed command, and returns the draft with the messages. The first step that fails ends that.
+    pub(super) fn edit(
+        mut draft: Draft,
+        agents: InstalledAgents<'a>,
+        steps: &[ImportStep],
+    ) -> Result<(Draft, Vec<ImportStep>), Omission> {
+        draft.hints.clear();
+        let mut builder = Self { is_typed: true, ..Self::over(draft, agents) };
+        steps.iter().try_for_each(|step| builder.apply(step))?;
+        Ok((builder.state.draft, builder.messages.into_iter().map(|(_, message)| message).collect()))
     }
 
     pub(super) const fn configuration(&self) -> &Configuration {
@@ -103,6 +120,9 @@ impl<'a> Builder<'a> {
             ImportStep::Constraint(words, origin) => self.constraint(words, *origin),
             ImportStep::Remove(removal) => self.remove(removal),
             ImportStep::Rename(from, to) => self.rename(from, to),
+            // Nothing stores a tag, so it would end with the command.
+            ImportStep::Tag(..) if self.is_typed => Err(no_equivalent("tag")),
+            ImportStep::Teardown if self.is_typed => Err(Omission::NoChange),
             ImportStep::Tag(id, members) => {
                 self.state.tags.insert(id.clone(), members.clone());
                 Ok(())
@@ -115,7 +135,7 @@ impl<'a> Builder<'a> {
                 Ok(())
             }
             ImportStep::Include(file) => Err(Omission::MissingFile { file: file.to_string() }),
-            ImportStep::Note(_) | ImportStep::Warning(_) | ImportStep::LeftOut(_) => {
+            ImportStep::Note(_) | ImportStep::Warning(_) | ImportStep::Unrecognized(_) | ImportStep::LeftOut(_) => {
                 self.add_messages([step.clone()]);
                 Ok(())
             }
@@ -143,10 +163,14 @@ impl<'a> Builder<'a> {
         self.run_command(all)
     }
 
-    /// Runs a shimai command. A node that it names is added if it is missing.
+    /// Runs a shimai command. In an import, a node that it names is added if it is missing.
     fn run_command(&mut self, words: &[String]) -> Result<(), Omission> {
         loop {
             match table::run_command(&mut self.state.draft, words) {
+                Ok(HandlerOutcome::Admin(_) | HandlerOutcome::Text(_)) if self.is_typed => {
+                    return Err(Omission::NoChange);
+                }
+                Err(error) if self.is_typed => return Err(error.into()),
                 Ok(HandlerOutcome::Admin(AdminOperation::Leave { .. })) => {
                     self.add_messages([ImportStep::Note(format!(
                         "once the cluster is running: shimai {}",

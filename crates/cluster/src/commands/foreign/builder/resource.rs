@@ -121,7 +121,8 @@ impl Builder<'_> {
         agent: &str,
         operations: &mut Vec<OperationDefinition>,
     ) {
-        let recommended = self.agents.recommended(agent).unwrap_or_else(|| {
+        // The cluster checks the agents of a typed command itself.
+        let recommended = self.agents.recommended(agent).or(self.is_typed.then(Vec::new)).unwrap_or_else(|| {
             self.add_messages([ImportStep::Warning(format!(
                 "{agent} is not installed here, so {} lacks the timeouts that pcs takes from it; import on a cluster node",
                 definition.id

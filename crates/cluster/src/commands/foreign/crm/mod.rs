@@ -103,6 +103,11 @@ const READ_ONLY_COMMANDS: [&str; 39] = [
 /// Options of `crm` that take a value.
 const WITH_VALUE: [&str; 7] = ["-f", "--file", "-c", "--cib", "-D", "--display", "-H"];
 
+/// Whether a command of the `configure` level defines, changes or deletes something.
+pub(super) fn changes_configuration(verb: &str) -> bool {
+    OBJECTS.contains(&verb) || ["delete", "del", "rm", "erase", "rename", "modgroup", "monitor"].contains(&verb)
+}
+
 /// Whether the line can only be part of a crmsh configuration.
 pub(super) fn is_listing(line: &str) -> bool {
     let words: Vec<&str> = line.split_whitespace().skip_while(|word| *word == "configure").collect();

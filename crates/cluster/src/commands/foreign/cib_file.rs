@@ -1,0 +1,67 @@
+//! `pcs -f FILE COMMAND`: runs a command on a saved CIB, without a cluster.
+
+use thiserror::Error;
+
+use super::typed::{TypedError, interpret_typed};
+use crate::agents::AgentMetadata;
+use crate::cib;
+use crate::cib::import::CibSource;
+use crate::commands::catalogue::{AgentCatalogue, Description, changed_agents};
+use crate::commands::{AdminOperation, ImportError, ParsedCommand, import, render, without_secrets};
+use crate::configuration::Configuration;
+
+/// What a command on a saved CIB yields.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct CibEdit {
+    /// The file's new text. `None` for a query.
+    pub cib: Option<String>,
+    /// The output for the operator.
+    pub output: String,
+}
+
+/// Why a command on a saved CIB is refused.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum CibEditError {
+    /// The file is invalid.
+    #[error(transparent)]
+    File(#[from] ImportError),
+    /// The command is invalid.
+    #[error(transparent)]
+    Command(#[from] TypedError),
+    /// The command is neither a change of the configuration nor a query of it.
+    #[error("this command acts on the running cluster; run it without -f")]
+    NeedsCluster,
+}
+
+/// Runs a command on the text of a CIB. `describe` returns the metadata of an agent, for its advised timeouts.
+///
+/// # Errors
+/// The file or the command is refused.
+pub fn edit_cib(
+    text: &str,
+    words: &[String],
+    describe: &mut dyn FnMut(&str) -> Option<AgentMetadata>,
+) -> Result<CibEdit, CibEditError> {
+    let nodes = CibSource::parse(text).and_then(|source| source.read()).map_err(ImportError::from)?.nodes;
+    let saved = import(&Configuration { nodes, ..Configuration::default() }, text, true)?.configuration;
+    let mut catalogue = AgentCatalogue::new();
+    if let (ParsedCommand::Edit(change), _) = interpret_typed(&saved, &catalogue, words)? {
+        for agent in changed_agents(&saved, &change.configuration) {
+            catalogue.extend(describe(&agent).map(|metadata| (agent, Description::Agent(metadata))));
+        }
+    }
+    Ok(match interpret_typed(&saved, &catalogue, words)?.0 {
+        ParsedCommand::Edit(change) => CibEdit {
+            cib: Some(cib::write(&change.configuration)),
+            output: [vec![change.sentence], change.hints].concat().join("\n"),
+        },
+        ParsedCommand::Show(output) => CibEdit { cib: None, output },
+        // Nothing runs in a file, so its status is its configuration.
+        ParsedCommand::Wish(AdminOperation::Status { .. }) => {
+            CibEdit { cib: None, output: render(&without_secrets(&saved)).join("\n") }
+        }
+        ParsedCommand::Wish(_) => return Err(CibEditError::NeedsCluster),
+    })
+}
