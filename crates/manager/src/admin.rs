@@ -24,6 +24,7 @@ use crate::Boxed;
 use shimai_cluster::agent::catalogue::{self, ValidationError};
 use shimai_cluster::agent::result;
 use shimai_cluster::commands;
+use shimai_cluster::commands::foreign::{self, AdaptationError, TypedError, TypedFileError};
 use shimai_cluster::commands::{AdminOperation, ClusterAction, CommandError, ConfigurationChange, ParsedCommand};
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::domain;
@@ -95,6 +96,21 @@ pub enum AdminError {
     /// Concurrent changes to the configuration defeated every attempt.
     #[error("the configuration was changed concurrently {ATTEMPTS_MAX} times; try again")]
     Busy,
+}
+
+impl From<TypedError> for AdminError {
+    fn from(error: TypedError) -> Self {
+        match error {
+            TypedError::Command(error) => Self::Words(error),
+            other => Self::Unfit(format!("{other}; nothing has changed")),
+        }
+    }
+}
+
+impl From<AdaptationError> for AdminError {
+    fn from(error: AdaptationError) -> Self {
+        Self::Unfit(error.to_string())
+    }
 }
 
 impl AdminError {
@@ -173,8 +189,11 @@ impl Manager {
                 let written = effective::written(&state);
                 let is_cleanup = arguments.iter().take(2).eq(["resource", "cleanup"]);
                 let with_orphans = is_cleanup.then(|| effective::with_orphans(&state));
-                let (command, is_skipped) =
-                    commands::interpret(with_orphans.as_ref().unwrap_or(&written), &Default::default(), arguments)?;
+                let (command, is_skipped) = foreign::interpret_typed(
+                    with_orphans.as_ref().unwrap_or(&written),
+                    &Default::default(),
+                    arguments,
+                )?;
                 let mut change = match command {
                     ParsedCommand::Show(text) => return Ok(AdminReply::new(text, false)),
                     ParsedCommand::Edit(change) => self.validate_with_metadata(&written, *change, arguments).await?,
@@ -256,9 +275,12 @@ impl Manager {
         mut change: ConfigurationChange,
         arguments: &[String],
     ) -> Result<ConfigurationChange, AdminError> {
+        let setup = self.drbd_setup(before, &change.configuration).await;
+        foreign::adapt(before, &mut change, &setup, false)?;
         let catalogue = self.catalogue(before, &change.configuration).await;
-        if let ParsedCommand::Edit(advised) = commands::read_with_catalogue(before, &catalogue, arguments)? {
+        if let (ParsedCommand::Edit(advised), _) = foreign::interpret_typed(before, &catalogue, arguments)? {
             change = *advised;
+            foreign::adapt(before, &mut change, &setup, false)?;
         }
         catalogue::validate_change(&catalogue, before, &mut change, false)?;
         Ok(change)
@@ -403,8 +425,12 @@ impl Manager {
                 Err(AdminError::Unfit(format!("the daemon cannot read {file} itself; use the `shimai` command")).into())
             }
             AdminOperation::Load { file, text: Some(text), replaces, is_forced } => {
-                let change = commands::import(&written, &text, replaces);
-                let mut change = change.map_err(|source| AdminError::Import { file, source: Box::new(source) })?;
+                let mut change = foreign::import_typed(&written, &text, replaces).map_err(|error| match error {
+                    TypedFileError::Import(source) => AdminError::Import { file, source: Box::new(source) }.into(),
+                    other => AdminFailure::new(ErrorKind::Invalid, format!("{file}: {other}; nothing has changed")),
+                })?;
+                let setup = self.drbd_setup(&written, &change.configuration).await;
+                foreign::adapt(&written, &mut change, &setup, is_forced)?;
                 let catalogue = self.catalogue(&written, &change.configuration).await;
                 catalogue::validate_change(&catalogue, &written, &mut change, is_forced)?;
                 Ok(AdminOutcome::Change(Box::new(change)))

@@ -75,6 +75,8 @@ use shimai_io::priority_thread::PriorityThread;
 use shimai_io::task::boxed;
 use shimai_model::copies::{CopyReport, GrantView};
 pub use volumes::DEFINITION_REQUEST;
+#[doc(hidden)]
+pub use volumes::DRBD_SETUP_REQUEST;
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]

@@ -56,7 +56,8 @@ impl Manager {
     pub fn preview(&self, arguments: &[String]) -> Vec<String> {
         let state = self.consensus().latest();
         let written = effective::written(&state);
-        let changed = match commands::read(&written, arguments) {
+        let changed = match commands::foreign::interpret_typed(&written, &Default::default(), arguments).map(|it| it.0)
+        {
             Ok(ParsedCommand::Edit(change)) => Some(change.configuration),
             Ok(ParsedCommand::Wish(AdminOperation::Return { to })) => {
                 state.revisions.iter().find(|it| it.number == to).map(|it| it.configuration.clone())

@@ -40,7 +40,7 @@ impl Manager {
             }
             let state = self.consensus.latest();
             let written = effective::written(&state);
-            let mut output = match commands::read(&written, arguments)? {
+            let mut output = match commands::foreign::interpret_typed(&written, &Default::default(), arguments)?.0 {
                 ParsedCommand::Edit(_) => None,
                 ParsedCommand::Show(_) => commands::query_json(&written, arguments),
                 ParsedCommand::Wish(operation) => self.answer(&state, &operation, Form::Json).await?,

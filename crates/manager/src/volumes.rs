@@ -12,6 +12,7 @@ use super::member::message::{self, ROLLOUT};
 use super::status::has_recent_contact;
 use shimai_cluster::agent::{AgentClass, Native};
 use shimai_cluster::commands::ConfigurationChange;
+use shimai_cluster::commands::foreign::DrbdSetup;
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::effective;
 use shimai_cluster::execution::{NodeOperation, NodeRequest};
@@ -23,6 +24,10 @@ use shimai_io::clock;
 /// Followed by a resource's name, the body of a [`ROLLOUT`] call that a daemon answers with a [`VolumeDefinition`] in JSON.
 /// A daemon that does not know it refuses the call.
 pub const DEFINITION_REQUEST: &str = "definition ";
+
+/// The body of a [`ROLLOUT`] call that a daemon answers with its [`DrbdSetup`] in JSON. Release 0.4.0 refuses it.
+#[doc(hidden)]
+pub const DRBD_SETUP_REQUEST: &str = "drbd-setup";
 
 /// How long a daemon may take to read its files.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,6 +41,20 @@ async fn request_definition(consensus: &Consensus, node: &str, resource: &str) -
 }
 
 impl Manager {
+    /// Asks the nodes about their DRBD resources, if a change needs that. This node's reply counts first.
+    pub(super) async fn drbd_setup(&self, before: &Configuration, after: &Configuration) -> DrbdSetup {
+        let mut setup = DrbdSetup::default();
+        if DrbdSetup::is_needed(before, after) {
+            let mut nodes = self.reachable_nodes(before);
+            nodes.sort_by_key(|node| *node != self.consensus.node());
+            for node in nodes {
+                let reply = self.consensus.call(node, ROLLOUT, DRBD_SETUP_REQUEST.into(), REQUEST_TIMEOUT).await;
+                setup.merge(reply.ok().and_then(|reply| message::decode(&reply).ok()).unwrap_or_default());
+            }
+        }
+        setup
+    }
+
     /// Checks the volumes that a change names against the files of the nodes. What is forced becomes a hint.
     pub(super) async fn check_volumes(
         &self,
@@ -73,15 +92,19 @@ impl Manager {
     }
 
     async fn definitions(&self, configuration: &Configuration, resource: &str) -> VolumeDefinitions {
-        let (members, mut definitions) = (self.consensus.members(), VolumeDefinitions::new());
-        for node in &configuration.nodes {
-            if members.get(&node.name).is_some_and(|member| has_recent_contact(clock::now(), member)) {
-                definitions.extend(
-                    request_definition(&self.consensus, &node.name, resource).await.map(|it| (node.name.clone(), it)),
-                );
-            }
+        let mut definitions = VolumeDefinitions::new();
+        for node in self.reachable_nodes(configuration) {
+            definitions
+                .extend(request_definition(&self.consensus, node, resource).await.map(|it| (node.to_owned(), it)));
         }
         definitions
+    }
+
+    fn reachable_nodes<'a>(&self, configuration: &'a Configuration) -> Vec<&'a str> {
+        let members = self.consensus.members();
+        let is_reachable =
+            |node: &&str| members.get(*node).is_some_and(|member| has_recent_contact(clock::now(), member));
+        configuration.nodes.iter().map(|node| node.name.as_str()).filter(is_reachable).collect()
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use shimai_cluster::catalog::{CATALOG_LEVEL, CatalogError};
 use shimai_io::task::{spawn, spawn_blocking};
 use shimai_manager::consensus::MemberCall;
-use shimai_manager::{CATALOG_LEVEL_REQUEST, DEFINITION_REQUEST};
+use shimai_manager::{CATALOG_LEVEL_REQUEST, DEFINITION_REQUEST, DRBD_SETUP_REQUEST};
 use tokio::sync::mpsc;
 
 use super::node::Node;
@@ -28,6 +28,7 @@ enum Request {
     NbdPorts,
     CatalogLevel,
     Definition(String),
+    DrbdSetup,
     PoolUsage(String),
     PoolSetup(pools::SetupRequest),
     Snapshot(snapshots::Question),
@@ -57,6 +58,7 @@ impl Request {
         let (topic, json) = text.split_once(' ').unwrap_or((text, ""));
         let request = match topic {
             CATALOG_LEVEL_REQUEST => Ok(Self::CatalogLevel),
+            DRBD_SETUP_REQUEST => Ok(Self::DrbdSetup),
             pools::USAGE_TOPIC => from_str(json).map(Self::PoolUsage),
             pools::SETUP_TOPIC => from_str(json).map(Self::PoolSetup),
             snapshots::TOPIC => from_str(json).map(Self::Snapshot),
@@ -108,6 +110,7 @@ fn dispatch(
         R::OnPrimary(question) => jobs.serve_call(Arc::clone(&node), question, call),
         R::NbdPorts => in_task(async move { nbd_ports::send_table(&node, call).await }),
         R::Definition(name) => on_thread(move || call.answer(volume_definitions::reply(&node, &name))),
+        R::DrbdSetup => in_task(async move { reply(call, Ok(volume_definitions::drbd_setup(node).await)) }),
         R::PoolUsage(pool) => on_thread(move || reply(call, pools::measure(&node, &pool).map_err(Into::into))),
         R::PoolSetup(setup) => on_thread(move || reply(call, setup.carry_out(&node).map_err(Into::into))),
         R::BackupDirectory(path) => in_task(async move { reply(call, trial::run_for_released(&node, path).await) }),

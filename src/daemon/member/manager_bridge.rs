@@ -15,10 +15,11 @@ use shimai_orders::{Indices, VolumeAction};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
+use super::first_primary;
 use super::node::Node;
 use crate::host::error::RequestError;
 use crate::host::reply_sink::ReplySink;
-use crate::resources::operate;
+use crate::resources::{hand_over, operate};
 use crate::settings::ManagerLink;
 
 /// Runs the manager's orders and forwards resource events to it, until the manager stops.
@@ -84,12 +85,18 @@ async fn start(node: Arc<Node>, name: String, manager_link: ManagerLink) -> Resu
     node.refuse_hung(&name)?;
     crate::storage::volumes::before_start(&node, &name).await?;
     let config = node.config_for(&name)?;
+    let is_first_primary_due = manager_link.has_grants && first_primary::is_due(&node, &name);
+    let is_handed_over = is_first_primary_due && hand_over::perform(&node, &config, &name, &manager_link).await?;
     if node.has_grants(&name) != Some(manager_link.has_grants) {
         // Restart a resource that was brought up manually, because it would reply to clients without checking a grant.
         operate::bring_down(&node, &name, &out).await?;
     }
     node.manage(&name, manager_link);
-    operate::bring_up_managed(&node, &config, &name, &out).await
+    operate::bring_up_managed(&node, &config, &name, &out).await?;
+    if is_first_primary_due {
+        spawn(first_primary::choose(Arc::clone(&node), node.require(&name)?, is_handed_over));
+    }
+    Ok(())
 }
 
 async fn stop(node: Arc<Node>, name: String) -> Result<(), RequestError> {

@@ -4,6 +4,7 @@
 
 pub(super) mod accept_store;
 mod calls;
+mod first_primary;
 pub(super) mod manager_bridge;
 pub(super) mod member_address;
 pub(super) mod member_backup;

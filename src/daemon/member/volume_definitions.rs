@@ -1,9 +1,18 @@
 //! Tells the cluster manager what this node's `.res` files say about a resource.
 
+use std::path::Path;
+use std::sync::Arc;
+
+use shimai_cluster::commands::foreign::DrbdSetup;
 use shimai_cluster::volume_definitions::VolumeDefinition;
 use shimai_config::{ResolveError, Resource};
+use shimai_io::task::spawn_blocking;
 
 use super::node::Node;
+use crate::resources::hand_over;
+
+/// Exists while the kernel's DRBD module is loaded.
+const KERNEL_STATUS: &str = "/proc/drbd";
 
 /// The reply to another member's question about a resource.
 pub(crate) fn reply(node: &Node, name: &str) -> Vec<u8> {
@@ -26,4 +35,34 @@ fn definition(node: &Node, name: &str) -> VolumeDefinition {
         Ok(Err(error)) => VolumeDefinition::Invalid(error.to_string()),
         Err(problem) => VolumeDefinition::Invalid(problem.to_string()),
     }
+}
+
+/// The reply to another member's question about the devices of this node's `.res` files, and about what runs them.
+pub(crate) async fn drbd_setup(node: Arc<Node>) -> DrbdSetup {
+    let reader = Arc::clone(&node);
+    let resources = spawn_blocking(move || defined_resources(&reader)).await.unwrap_or_default();
+    let mut setup = DrbdSetup::default();
+    setup.has_kernel_module = Path::new(KERNEL_STATUS).exists();
+    for resource in resources {
+        let name = &resource.name;
+        for volume in &resource.volumes {
+            let device = volume.device_name.clone().unwrap_or_else(|| format!("drbd{}", volume.minor));
+            setup.devices.insert(format!("/dev/{device}"), format!("{name}/{}", volume.number));
+        }
+        let mut status = None;
+        if let Some(running) = node.find(name) {
+            setup.running.insert(name.clone());
+            status = running.status().await.ok().filter(|_| node.has_grants(name).is_none());
+        }
+        if let Some(obstacle) = hand_over::obstacle(&resource, status.as_ref()) {
+            setup.obstacles.insert(name.clone(), (node.name().to_owned(), obstacle.to_string()));
+        }
+    }
+    setup
+}
+
+/// The resources that this node's files define for it. The check of each volume reports files that are invalid.
+fn defined_resources(node: &Node) -> Vec<Resource> {
+    let Ok(config) = node.config(None) else { return Vec::new() };
+    config.resources().iter().filter_map(|it| config.resolve(&it.name, node.name()).ok()).collect()
 }

@@ -8,6 +8,7 @@ mod checksums;
 pub(super) mod clients;
 pub(super) mod differences;
 pub(super) mod generation_ids;
+pub(super) mod hand_over;
 pub(super) mod local_devices;
 pub(super) mod managed;
 pub(super) mod multi_copy;

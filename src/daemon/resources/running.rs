@@ -28,6 +28,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::{attach, checksums, node_ids};
 use crate::host::error::RequestError;
+use crate::settings::ManagerLink;
 
 /// The number of attempts for a command that is refused because of a transient state. With the pauses, they take four
 /// seconds.
@@ -227,6 +228,13 @@ impl RunningResource {
             return Err(RequestError::ThreadHangs { name: self.name().to_owned() });
         }
         self.handle.tell(event).map_err(|error| self.unreachable(error))
+    }
+
+    /// Puts a Primary under the cluster manager. It must be suspended and disconnected.
+    pub(super) async fn hand_over(&self, link: &ManagerLink, checks_members: bool) -> Result<(), RequestError> {
+        let (reply, outcome) = channel();
+        self.handle.hand_over(link.words.clone(), checks_members, reply).map_err(|error| self.unreachable(error))?;
+        self.reply(outcome).await?.map_err(RequestError::Refused)
     }
 
     /// Sets the addresses and socket options for future peer connections.
