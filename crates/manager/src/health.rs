@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use super::address::AddressConflict;
 use super::member::MemberRequest;
 use super::panics::{Panicked, contain, or_empty};
-use super::status::now;
+use super::status::{has_recent_contact, now};
 use super::{Boxed, Manager};
 use shimai_cluster::agent::AgentName;
 use shimai_cluster::report::finding::{Code, Finding};
@@ -85,7 +85,19 @@ format!("the scheduler has failed: {why}"),
             warnings.extend(health::of_restores(&state));
             warnings.extend(health::of_schedules(&state, now()));
         }
-        Health::with_state(&self.consensus().latest(), &self.glance(), warnings)
+        let health = Health::with_state(&self.consensus().latest(), &self.glance(), warnings);
+        match self.lost_peer() {
+            Some(peer) => health.with_lost_peer(&peer),
+            None => health,
+        }
+    }
+
+    /// The silent member without which this one has no quorum, if `stonith confirm` would let this one continue.
+    pub(super) fn lost_peer(&self) -> Option<String> {
+        let consensus = self.consensus();
+        let is_silent =
+            |peer: &String| consensus.members().get(peer).is_some_and(|it| !has_recent_contact(clock::now(), it));
+        consensus.other_half().filter(|peer| !consensus.has_quorum().current() && is_silent(peer))
     }
 
     /// Warnings about replicated resources; none without quorum, because the reports are out of date then.

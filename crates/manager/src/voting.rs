@@ -102,6 +102,11 @@ impl Manager {
     pub(super) fn quorum_report(&self, is_explained: bool) -> String {
         let state = self.consensus.latest();
         let (view, mut lines) = (self.consensus.voting_view(&state), Vec::new());
+        if let Some(peer) = self.lost_peer() {
+            lines.push(format!(
+                "If you are certain that {peer} is off, run `shimai stonith confirm {peer}`. It can rejoin later."
+            ));
+        }
         if is_explained && !self.consensus.has_quorum().current() {
             lines.push("If the missing members are lost for good, run `shimai cluster rebuild --dry-run`.".to_owned());
         }

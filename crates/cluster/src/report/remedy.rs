@@ -164,6 +164,6 @@ fn node_online_command(name: &str, state: &str) -> Option<String> {
     }
 }
 
-fn confirm_command(node: &str) -> String {
+pub(crate) fn confirm_command(node: &str) -> String {
     format!("shimai stonith confirm {node}    (only if you are certain that the node is off)")
 }

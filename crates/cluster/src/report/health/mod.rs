@@ -33,6 +33,7 @@ pub use self::takeover::{StandbyService, VolumeServices};
 pub use super::finding::Finding as HealthWarning;
 use super::finding::{Code, Finding, why_on};
 use super::overview::{Overview, VolumeLine};
+use super::remedy::confirm_command;
 use crate::catalog::{PoolUsage, is_online};
 use crate::configuration::{Configuration, Role, Service, tree};
 use crate::grants::{CopyRecord, Record};
@@ -81,6 +82,18 @@ impl Health {
             (true, true) => "OK",
         };
         Self { status, causes: causes(&warnings), warnings: causes_first(&warnings) }
+    }
+
+    /// Advises a node without quorum to confirm that `peer`, which has the other half of the votes, is off.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_lost_peer(mut self, peer: &str) -> Self {
+        for warning in self.warnings.iter_mut().filter(|it| it.code == Code::NoQuorum) {
+            warning.rule =
+                "one of two nodes continues alone only when the other is fenced, or confirmed to be off".into();
+            warning.command = confirm_command(peer);
+        }
+        Self { causes: causes(&self.warnings), ..self }
     }
 }
 
