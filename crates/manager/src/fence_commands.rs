@@ -221,7 +221,8 @@ impl Manager {
             let levels = nodes.iter().flat_map(|(node, attributes)| fencing.level_lines(node, attributes));
             fencing.device_lines().into_iter().chain(levels).collect::<Vec<_>>()
         });
-        format!("{}\n{}", lines.await.join("\n"), self.fencing_history(None).await)
+        let agents = "`shimai stonith agents` lists the installed fence agents";
+        format!("{}\n{}\n{agents}", lines.await.join("\n"), self.fencing_history(None).await)
     }
 
     /// The JSON form of [`fencing_devices`](Self::fencing_devices).

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use shimai_cluster::catalog::Catalog;
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_control::{Request, Response};
 use shimai_watch::why::Why;
@@ -39,7 +40,7 @@ async fn add_local(node: &Node, volume: Option<u16>, why: &mut Why) -> Result<()
     let is_arbiter = node.arguments().arbiter && node.try_manager().is_some();
     let is_known = why.placement.is_some() || why.dependents.is_some() || !why.details.is_empty();
     let names = match why.name.clone() {
-        Some(name) if (is_known || is_in_catalog(node, &name)) && (is_arbiter || !is_local(node, &name)) => {
+        Some(name) if (is_known || is_known_to_cluster(node, &name)) && (is_arbiter || !is_local(node, &name)) => {
             why.checked.extend(why.placement.is_none().then_some(name));
             return Ok(());
         }
@@ -80,10 +81,12 @@ fn is_local(node: &Node, name: &str) -> bool {
     node.find(name).is_some() || node.config_for(name).is_ok_and(|config| config.lookup(name).is_some())
 }
 
-/// Whether the cluster's current catalog has a volume or a pool of that name.
-fn is_in_catalog(node: &Node, name: &str) -> bool {
-    let state = node.try_manager().and_then(|manager| manager.current_state());
-    state.is_some_and(|state| state.catalog().volumes.contains_key(name) || state.catalog().pool_kind(name).is_some())
+/// Whether the cluster has a member of that name, or its current catalog a volume or a pool.
+fn is_known_to_cluster(node: &Node, name: &str) -> bool {
+    let Some(manager) = node.try_manager() else { return false };
+    let is_in_catalog = |catalog: &Catalog| catalog.volumes.contains_key(name) || catalog.pool_kind(name).is_some();
+    manager.consensus().members().contains_key(name)
+        || manager.current_state().is_some_and(|it| is_in_catalog(it.catalog()))
 }
 
 /// Explains a resource whose thread died from an internal error.

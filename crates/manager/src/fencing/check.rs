@@ -153,7 +153,7 @@ fn check_node(
         (all, 0) => format!("it cannot be fenced now: none of its {all} levels works"),
         (all, some) if some < all => format!("{some} of its {all} levels work"),
         _ if !ends => "it can be fenced, but not powered off for certain, so a two-node cluster will not fail over \
-             automatically"
+             automatically; if the device does cut the power, set switches-power=yes on it"
             .into(),
         _ => "it can be fenced".into(),
     };
