@@ -90,6 +90,11 @@ fn is_prose(request: &Request) -> bool {
     !(is_data || lists_values || request.options.json || words.contains(&"--json"))
 }
 
+/// Whether output gets colours. `choice` is the value of `--color`.
+pub(super) fn has_color(choice: &str, is_terminal: bool) -> bool {
+    choice == "always" || choice == "auto" && is_terminal && std::env::var_os("NO_COLOR").is_none_or(|it| it.is_empty())
+}
+
 /// The output format of a status.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum StatusFormat {
@@ -109,7 +114,7 @@ impl StatusFormat {
                 verbose: status.verbose,
                 statistics: status.statistics,
                 width,
-                color: status.color == "always" || status.color == "auto" && is_terminal,
+                color: has_color(&status.color, is_terminal),
             }),
             _ => Self::Text(RenderOptions { width, ..RenderOptions::default() }),
         }

@@ -25,7 +25,9 @@ pub(super) fn fetch(arguments: &Arguments, timeout: Option<Duration>) -> Result<
         return Ok(None);
     }
     match call(&arguments.common.socket(), &Request::Summary, timeout, &mut drop) {
-        Ok(Reply::Summary(view)) if view.cluster.is_some() => Ok(Some(render(&view, status.color != "never"))),
+        Ok(Reply::Summary(view)) if view.cluster.is_some() => {
+            Ok(Some(render(&view, super::administer::has_color(&status.color, true))))
+        }
         Ok(Reply::Summary(view)) if view.volumes.is_empty() && view.causes.is_empty() => {
             Ok(Some(translated("this node is in no cluster, and has no volumes\nnext: shimai cluster init NAME")))
         }

@@ -16,12 +16,15 @@ const PLAIN: &str = "0";
 /// Prints the demo's events with the time since its start.
 pub(super) struct DemoLog {
     started: Instant,
-    is_terminal: bool,
+    has_color: bool,
 }
 
 impl DemoLog {
     pub(super) fn begin(title: &str) -> Self {
-        let timeline = Self { started: Instant::now(), is_terminal: std::io::stdout().is_terminal() };
+        let timeline = Self {
+            started: Instant::now(),
+            has_color: crate::administer::has_color("auto", std::io::stdout().is_terminal()),
+        };
         emit!("{}\n", timeline.in_colour(BOLD, &translated(title)));
         timeline
     }
@@ -47,7 +50,7 @@ impl DemoLog {
     }
 
     fn in_colour(&self, colour: &str, text: &str) -> String {
-        if self.is_terminal && colour != PLAIN { format!("\x1b[{colour}m{text}\x1b[0m") } else { text.to_owned() }
+        if self.has_color && colour != PLAIN { format!("\x1b[{colour}m{text}\x1b[0m") } else { text.to_owned() }
     }
 
     /// Prints the final summary. Returns true if no acknowledged write was lost.
