@@ -41,5 +41,8 @@ fn main() -> ExitCode {
             .map_or_else(|exit| exit, daemon::run_invocation);
     }
     cli::language::set_from_environment();
+    if let Some(exit) = cli::run_foreign_command(std::env::args_os()) {
+        return exit;
+    }
     cli::parse_arguments(std::env::args_os()).map_or_else(|exit| exit, |arguments: Arguments| cli::run(&arguments))
 }

@@ -21,7 +21,7 @@ use super::{
 const EXIT_EXECUTION: u8 = 20;
 
 /// Exit code: wrong usage. clap's default would collide with the code for an unreadable configuration.
-const EXIT_USAGE: u8 = 1;
+pub(super) const EXIT_USAGE: u8 = 1;
 
 /// Parses the command line. On a help request or a usage error, prints the text and returns the exit code.
 ///
@@ -74,12 +74,17 @@ pub fn run(arguments: &Arguments) -> ExitCode {
 
 /// As [`run`], with the exit code as a number.
 pub(super) fn run_with_exit_code(arguments: &Arguments) -> u8 {
-    match execute(arguments) {
+    exit_code(execute(arguments), json::is_requested(arguments))
+}
+
+/// Prints the error that has ended a command, if any, and returns the exit code.
+pub(super) fn exit_code(outcome: anyhow::Result<u8>, is_json: bool) -> u8 {
+    match outcome {
         Ok(exit) => exit,
         Err(error) if is_broken_pipe(&error) => 0,
         Err(error) => {
             remark!("shimai: {}", format_error(&error));
-            if json::is_requested(arguments) {
+            if is_json {
                 json::print_error(json::kind_of(&error), format_error(&error), EXIT_EXECUTION);
             }
             EXIT_EXECUTION

@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use shimai_cluster::commands::foreign::{Imported, Importer};
+use shimai_cluster::agent::metadata::AgentMetadata;
+use shimai_cluster::commands::foreign::Importer;
 use shimai_config::{Config, MemoryFiles, lint_foreign};
 use shimai_io::files;
 use shimai_manager::agents::AgentHost;
@@ -62,7 +63,7 @@ pub(super) fn import(common: &Common, options: &Import) -> anyhow::Result<u8> {
         lint_foreign(file, text, &hosts).iter().for_each(|lint| remark!("{lint}"));
         importer.read(file, text);
     }
-    let imported = finish(importer)?;
+    let imported = with_installed_agents(|installed, describe| importer.finish_with_agents(installed, describe))?;
     imported.remarks.iter().chain(&imported.left_out).for_each(|line| remark!("{line}"));
     if !imported.left_out.is_empty() && !options.partial {
         remark!("nothing was written; fix these problems, or use --partial to leave them out");
@@ -106,12 +107,14 @@ fn windows_1252(byte: u8) -> char {
     usize::from(byte).checked_sub(0x80).and_then(|index| special.get(index).copied()).unwrap_or(char::from(byte))
 }
 
-/// Converts the files with the metadata of this machine's OCF agents, as pcs does.
-fn finish(importer: Importer) -> std::io::Result<Imported> {
+/// Calls `convert` with the names of this machine's OCF agents, and a function that reads their metadata. `pcs` does the same.
+pub(super) fn with_installed_agents<T>(
+    convert: impl FnOnce(&[String], &mut dyn FnMut(&str) -> Option<AgentMetadata>) -> T,
+) -> std::io::Result<T> {
     let mut host = AgentHost::default();
     host.ocf_root = std::env::var_os("OCF_ROOT").map_or(host.ocf_root, PathBuf::from);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    Ok(importer.finish_with_agents(&host.installed(), &mut |agent| runtime.block_on(host.describe(agent)).ok()))
+    Ok(convert(&host.installed(), &mut |agent| runtime.block_on(host.describe(agent)).ok()))
 }
 
 fn is_drbd_configuration(file: &str, text: &str) -> bool {

@@ -4,7 +4,7 @@
 //! (`administer`). Long operations show their progress (`progress`). Commands on offline metadata (`metadata`) and on
 //! the configuration (`configuration`) run without the daemon. `backup`, `demo`, `bench` and `drill` are ordinary NBD
 //! clients (`nbd`). `simulate` runs the scheduler (`cluster`) on a file. Invoked as `drbdadm` or `drbdsetup`, the
-//! program emulates those tools (`tools`).
+//! program emulates those tools (`tools`). It also accepts the command lines of `pcs` and `crm` (`foreign_commands`).
 //!
 //! A command's effect on a running resource is in `daemon` and `replica`, and the message formats are in `control`.
 
@@ -45,6 +45,7 @@ mod differences;
 mod dispatch;
 mod drill;
 mod examples;
+mod foreign_commands;
 pub mod groups;
 mod help;
 mod help_layout;
@@ -77,6 +78,8 @@ mod usage;
 mod wait;
 
 pub use dispatch::{parse_arguments, run};
+#[doc(hidden)]
+pub use foreign_commands::run_foreign_command;
 pub use manual::write_manuals;
 pub use shimai_client::admin as client;
 use shimai_client::nbd;
