@@ -7,7 +7,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use shimai_cluster::agent::AgentResult;
 use shimai_cluster::status::code;
 use shimai_manager::Device;
-use shimai_manager::agents::FrontEnd;
+use shimai_manager::agents::{DeviceOrigin, FrontEnd, RemovedDevices, ResourceDevices};
 
 use super::arguments::{Common, Target, TargetArguments};
 use super::configuration::{node, read, resources, volume_configs};
@@ -37,13 +37,38 @@ pub enum DeviceCommand {
 }
 
 pub(super) fn perform(common: &Common, command: &DeviceCommand) -> anyhow::Result<u8> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let done = runtime.block_on(operate(common, &std::path::absolute(&common.run_dir)?, command));
-    // Do not wait for blocking tasks: a check of a hung device never returns.
-    runtime.shutdown_background();
+    let done = block_on(operate(common, &std::path::absolute(&common.run_dir)?, command))?;
     let Err(AgentResult { code, reason, .. }) = done else { return Ok(code::OK) };
     remark!("{}", if reason.is_empty() { "there is no device" } else { &reason });
     Ok(code.unwrap_or(code::FAILED))
+}
+
+pub(super) fn block_on<T>(work: impl Future<Output = T>) -> std::io::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let done = runtime.block_on(work);
+    // Do not wait for blocking tasks: a check of a hung device never returns.
+    runtime.shutdown_background();
+    Ok(done)
+}
+
+/// Runs `work`, which needs the volumes for itself, without the automatic devices of a resource. Fails if one is in use.
+pub(super) fn without_automatic_devices<T>(
+    common: &Common,
+    resource: &str,
+    work: impl FnOnce() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let devices = ResourceDevices::find(&common.run_dir, resource, DeviceOrigin::Automatic);
+    let removed = block_on(devices.remove_if_unused())??;
+    let result = work();
+    restore_devices(resource, removed);
+    result
+}
+
+/// Creates removed devices again, and warns if that fails.
+pub(super) fn restore_devices(resource: &str, removed: RemovedDevices) {
+    if let Err(why) = block_on(removed.restore()).map_err(anyhow::Error::from).and_then(|done| Ok(done?)) {
+        remark!("cannot create the block device again: {why}; run `shimai attach-device {resource}`");
+    }
 }
 
 async fn operate(common: &Common, run_dir: &Path, command: &DeviceCommand) -> Result<(), AgentResult> {
@@ -85,9 +110,7 @@ fn device_paths(common: &Common, target: &Target, given: Option<&Path>) -> Resul
     };
     let volumes =
         selected.iter().flat_map(|it| &it.volumes).filter(|it| target.volume.is_none_or(|only| only == it.number.0));
-    let named = volumes.map(|it| {
-        (it.number.0, Path::new("/dev").join(it.device_name.clone().unwrap_or_else(|| format!("drbd{}", it.minor))))
-    });
+    let named = volumes.map(|it| (it.number.0, Device::configured_name(it.device_name.as_deref(), it.minor)));
     match (&named.collect::<Vec<_>>()[..], given) {
         ([], _) => Err(AgentResult::because(code::NOT_INSTALLED, format!("this node's configuration has no {target}"))),
         (all, None) => Ok(all.to_vec()),

@@ -72,6 +72,12 @@ pub trait ExportLookup {
         self.find(name)
     }
 
+    /// True if it is not decided yet whether the export can be opened. The session then holds the client's option, and asks again
+    /// at each `handle`.
+    fn is_undecided(&self, _name: &str) -> bool {
+        false
+    }
+
     /// True if the client is expected to reconnect by itself, also without a name. It then writes through by default.
     fn expects_reconnects(&self) -> bool {
         false

@@ -84,6 +84,8 @@ pub(super) struct Negotiation {
     /// The export name and the contexts selected by the last `SET_META_CONTEXT`.
     selected_contexts: Option<(String, Vec<Context>)>,
     options: u32,
+    /// An option that waits for a decision about its export.
+    held: Option<(OptionKind, Bytes)>,
 }
 
 impl Negotiation {
@@ -96,6 +98,7 @@ impl Negotiation {
             headers: Headers::Simple,
             selected_contexts: None,
             options: 0,
+            held: None,
         }
     }
 
@@ -117,6 +120,9 @@ impl Negotiation {
         exports: &dyn ExportLookup,
         out: &mut Vec<Output>,
     ) -> Step {
+        if let Some((kind, data)) = self.held.take() {
+            return self.on_option(limits, kind, data, exports, out);
+        }
         match self.expect {
             Expect::ClientFlags => match input.take_array::<CLIENT_FLAGS_BYTES>() {
                 Some(bytes) => self.on_client_flags(ClientFlags(u32::from_be_bytes(bytes))),
@@ -202,6 +208,10 @@ impl Negotiation {
             OptionKind::EXPORT_NAME if self.tls == Tls::Required => Step::Closed(CloseReason::TlsRequired),
             _ if self.tls == Tls::Required => {
                 refuse(kind, OptionReplyKind::ERR_TLS_REQD, "TLS is required; connect with nbds://", out)
+            }
+            _ if opens_undecided_export(kind, &data, exports) => {
+                self.held = Some((kind, data));
+                Step::NeedsInput
             }
             OptionKind::EXPORT_NAME => self.on_export_name(&data, exports, out),
             OptionKind::LIST => on_list(&data, exports, out),
@@ -381,6 +391,15 @@ impl Negotiation {
 fn find(exports: &dyn ExportLookup, name: &str) -> Option<Export> {
     let (name, suffix) = Suffix::split(name);
     exports.find_for_client(name, suffix.client.as_deref())
+}
+
+fn opens_undecided_export(kind: OptionKind, data: &Bytes, exports: &dyn ExportLookup) -> bool {
+    let name = match kind {
+        OptionKind::EXPORT_NAME => parse_name(data).ok().map(str::to_owned),
+        OptionKind::GO => parse_info_request(&mut data.clone()).ok().map(|(name, _)| name),
+        _ => None,
+    };
+    name.is_some_and(|name| exports.is_undecided(Suffix::split(&name).0))
 }
 
 fn on_abort(out: &mut Vec<Output>) -> Step {

@@ -21,6 +21,8 @@ fn tool(node: &Node, name: &str) -> Command {
     }
     let mut command = inside(&node.namespace, &link.to_string_lossy());
     command.env("SHIMAI_CONFIG", node.config()).env("SHIMAI_NODE", node.name).env("SHIMAI_RUN_DIR", node.run_dir());
+    // These nodes share the host's `/dev`. The suite `cluster` tests the devices.
+    command.env("SHIMAI_AUTOMATIC_DEVICES", "no");
     command.env_remove("COLUMNS").stdin(Stdio::null());
     command
 }

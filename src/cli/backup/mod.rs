@@ -130,6 +130,11 @@ fn send_request(common: &Common, request: Request) -> Result<Vec<Response>> {
     daemon(common).send(request)
 }
 
+/// Whether a resource is Primary on this node.
+pub(crate) fn is_primary(common: &Common, resource: &str) -> bool {
+    status(common, resource).is_ok_and(|status| status.role == shimai_model::state::Role::Primary)
+}
+
 fn status(common: &Common, resource: &str) -> Result<ResourceStatus> {
     daemon(common).status(resource)
 }

@@ -13,6 +13,7 @@ use super::take::Printer;
 use super::{Restore, daemon, room, status};
 use crate::arguments::Common;
 use crate::client::manager_request;
+use crate::device::without_automatic_devices;
 use crate::dispatch::exit_with_error;
 use crate::{confirmation, storage};
 
@@ -26,6 +27,11 @@ pub(crate) fn restore(common: &Common, options: &Restore) -> Result<u8> {
         tell!("{backup} is intact");
         return Ok(0);
     }
+    without_automatic_devices(common, name, || overwrite(common, options, backup))
+}
+
+fn overwrite(common: &Common, options: &Restore, mut backup: OpenBackup) -> Result<u8> {
+    let name = &options.resource;
     let run = Restoration::new(common, name)?;
     run.exports(&backup)?.1.iter().for_each(|warning| remark!("{warning}"));
     let takes_snapshot = run.check_with_cluster(&backup)? && !common.added.no_snapshot;

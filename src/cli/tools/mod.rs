@@ -3,6 +3,7 @@
 //! A `drbdadm` or `drbdsetup` command line is either translated into `shimai` command lines ([`ToolCommand::Commands`]) or is
 //! a configuration query (`shell`). Commands that manage the kernel module have no equivalent and are refused.
 
+mod devices;
 mod drbdadm;
 mod drbdsetup;
 mod pacemaker;
@@ -17,7 +18,7 @@ use std::process::ExitCode;
 use shimai_cluster::agent;
 
 use super::arguments::{Arguments, Command};
-use super::dispatch::{run_with_exit_code, try_parse_arguments};
+use super::dispatch::try_parse_arguments;
 use super::option_changes::NET_TIMEOUT;
 
 /// A tool that the program emulates when it is invoked under that name.
@@ -138,7 +139,7 @@ fn run_shimai(command_line: Vec<String>) -> u8 {
                 Command::Status(options) => options.volumes = true,
                 _ => {}
             }
-            run_with_exit_code(&arguments)
+            devices::run(arguments)
         },
     )
 }

@@ -259,8 +259,14 @@ async fn reconnect(node: &Node, server: &Server, mut device: KernelDevice, is_pl
     Ok(())
 }
 
-/// Flushes and fails all devices.
+/// Removes the automatic devices that nothing uses, and flushes and fails all others.
 pub(super) async fn shut_down(node: &Arc<Node>) {
+    let mut removing = tokio::task::JoinSet::new();
+    for name in node.names() {
+        let node = Arc::clone(node);
+        removing.spawn(async move { crate::resources::automatic_devices::remove(&node, &name).await });
+    }
+    removing.join_all().await;
     let mut stopping = tokio::task::JoinSet::new();
     for device in KernelDevice::all(node.run_dir()).into_iter().filter(|device| !device.has_failed) {
         let node = Arc::clone(node);

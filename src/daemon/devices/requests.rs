@@ -18,6 +18,7 @@ use tokio::net::{UnixListener, UnixStream};
 use super::choice::Drivers;
 use super::node::Node;
 use super::{Connection, STEP_TIMEOUT, Server, blocking, ensure_timeout_process, nbd, ublk};
+use crate::resources::automatic_devices;
 
 /// The longest request: two paths and a few names.
 const REQUEST_BYTES_MAX: u64 = 16 << 10;
@@ -39,6 +40,7 @@ pub(crate) fn listen(node: Arc<Node>) -> anyhow::Result<SocketFile> {
     let listener = std::os::unix::net::UnixListener::from(unix::listener(&path)?);
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
+    spawn(automatic_devices::yield_to_exclusive_clients(Arc::clone(&**node)));
     spawn(async move {
         loop {
             match listener.accept().await {
@@ -59,6 +61,13 @@ async fn serve(node: Arc<Node>, mut stream: UnixStream) -> io::Result<()> {
         Ok(DeviceRequest::Release(token)) => {
             node.devices.release(token).await;
             DeviceReply::NotServed
+        }
+        Ok(DeviceRequest::CreateAutomatic(resource)) => {
+            let mut problems = Vec::new();
+            for name in resource.map_or_else(|| node.names(), |name| vec![name]) {
+                problems.extend(automatic_devices::create(&node, &name).await.iter().map(ToString::to_string));
+            }
+            DeviceReply::Created(problems)
         }
         Ok(_) => DeviceReply::NotServed,
         Err(error) => DeviceReply::Failed(format!("cannot decode the request: {error}")),

@@ -58,6 +58,11 @@ pub(crate) fn registry(node: &Node, name: &str) -> Option<Arc<ClientRegistry>> {
     lock(&node.clients.by_name).get(name).cloned()
 }
 
+/// Signals the changes in any registry.
+pub(crate) fn watch_changes(node: &Node) -> watch::Receiver<()> {
+    node.clients.changed.subscribe()
+}
+
 /// Gives one resource, or all, the rules of the latest cluster state.
 pub(crate) fn apply_rules(node: &Node, manager: &Manager, only: Option<&str>) {
     let all = &node.clients;

@@ -2,6 +2,7 @@
 
 pub(super) mod adjust;
 pub(super) mod attach;
+pub(super) mod automatic_devices;
 pub(super) mod automatic_options;
 pub(super) mod checkpoints;
 mod checksums;

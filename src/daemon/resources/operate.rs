@@ -16,9 +16,9 @@ use shimai_replica::refusal::{Code, Refusal};
 use tokio::task::JoinHandle;
 
 use super::attach::is_disk_error;
-use super::differences;
 use super::node::Node;
 use super::running::{RunningResource, volumes};
+use super::{automatic_devices, differences};
 use crate::host::error::RequestError;
 use crate::host::node::ShutdownPhase;
 use crate::host::reply_sink::ReplySink;
@@ -160,6 +160,7 @@ async fn run_on_one(node: &Arc<Node>, request: &Request, name: &str, out: &Reply
             }
             Ok(())
         }
+        Verb::Secondary => automatic_devices::demote(node, name, out).await,
         Verb::WaitConnect => wait(&running, Command::WaitConnect, "the connection", standalone_refusal, out).await,
         Verb::WaitSync => {
             for volume in volumes {
@@ -279,7 +280,6 @@ fn commands(request: &Request, volumes: &[usize]) -> Vec<Command> {
         }
         Verb::Disconnect => vec![Command::Disconnect { force }],
         Verb::Primary => vec![Command::Primary { force }],
-        Verb::Secondary => vec![Command::Secondary],
         Verb::Invalidate => each(&|volume| Command::Invalidate { volume }),
         Verb::InvalidateRemote => each(&|volume| Command::InvalidateRemote { volume }),
         Verb::Verify => {
@@ -397,10 +397,13 @@ async fn attach(running: &RunningResource, volume: usize, force: bool, out: &Rep
 
 /// Disconnects, detaches the disks and stops the resource's thread. Refused while an application has the resource open.
 pub(crate) async fn bring_down(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {
-    let Some(running) = node.find(name) else { return require_configured(node, name) };
+    let Some(running) = node.find(name) else {
+        automatic_devices::remove(node, name).await;
+        return require_configured(node, name);
+    };
     out.set_waiting_for(format!("{name} to disconnect and detach its disks"));
     if !running.is_finished() {
-        match running.command(Command::Down).await {
+        match automatic_devices::run_without(node, &running, Command::Down).await {
             // `NotUp`: another request stopped the resource before it could reply.
             Ok(()) | Err(RequestError::NotUp { .. }) => running.stop_gracefully().await?,
             Err(RequestError::ThreadExited { .. }) => {}

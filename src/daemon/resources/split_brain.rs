@@ -1,6 +1,7 @@
 //! Handles the `split-brain` verbs: showing a split brain, resolving it, and managing the undo snapshot of the
 //! discarded data.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use shimai_cluster::catalog;
@@ -27,7 +28,7 @@ const RANGES_MAX: usize = 10_000;
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Handles `split-brain-show`, `-undo`, `-forget` and `-resolve`.
-pub(crate) async fn perform(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+pub(crate) async fn perform(node: &Arc<Node>, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     if request.verb == Verb::SplitBrainShow {
         return show(node, request, out).await;
     }
@@ -155,7 +156,7 @@ async fn forget(running: &RunningResource, volumes: &[usize]) -> Result<(), Requ
 /// Resolves a split brain by keeping one node's writes and discarding the other's. If the peer runs shimai and is
 /// reachable, it needs no command of its own.
 async fn resolve(
-    node: &Node,
+    node: &Arc<Node>,
     running: &RunningResource,
     request: &Request,
     out: &ReplySink,
@@ -185,7 +186,7 @@ async fn resolve(
     }
     if !keeps_ours && !is_connected && status.role == Role::Primary {
         // This is refused while the volume is in use.
-        running.command(Command::Secondary).await?;
+        super::automatic_devices::demote(node, name, out).await?;
     }
     out.set_waiting_for(format!("{peer} to apply the resolution"));
     let without_undo = request.options.no_undo;

@@ -90,11 +90,12 @@ fn is_unconfigured(node: &Node) -> bool {
 /// Lines about the resources' block devices and backing stores, for the text that people read.
 async fn store_notes(node: &Node, statuses: &[ResourceStatus], number: Option<u16>) -> Option<String> {
     let (mut lines, devices) = (Vec::new(), crate::resources::local_devices::list(node).await);
-    for ResourceStatus { name, .. } in statuses {
+    for status @ ResourceStatus { name, .. } in statuses {
         for device in devices.iter().filter(|it| it.resource == *name && number.is_none_or(|only| only == it.volume)) {
             let (volume, path, front_end) = (device.volume, device.path.display(), device.front_end);
             lines.push(format!("{name}/{volume}: block device {path} ({front_end})"));
         }
+        lines.extend(crate::resources::automatic_devices::missing_notes(node, status).await);
         let Some(running) = node.find(name) else { continue };
         for note in running.store_notes(number).await {
             let (volume, Explanation { fact, rule, .. }) = (note.volume, note.explanation);

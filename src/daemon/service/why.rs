@@ -13,8 +13,8 @@ use crate::host::error::RequestError;
 use crate::host::reply_sink::{ReplySink, send_json};
 use crate::monitoring::{cluster_advice, explain};
 use crate::node::Node;
-use crate::resources::multi_copy;
 use crate::resources::running::volumes;
+use crate::resources::{automatic_devices, multi_copy};
 
 /// The wait for a resource's thread, after which its silence is the finding.
 const THREAD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -22,11 +22,12 @@ const THREAD_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) async fn answer(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     let mut why = explain::of_cluster(node, request.resource.as_deref()).await;
     why.placement.take_if(|_| request.volume.is_some());
-    match (add_local(node, request.volume, &mut why).await, request.options.json) {
+    let mut notes = Vec::new();
+    match (add_local(node, request.volume, &mut why, &mut notes).await, request.options.json) {
         (Err(error), true) => return Err(Failure::from(error).send(out).await),
         (Ok(()), true) => send_json(&why.json(), out).await,
         (result, false) => {
-            for paragraph in why.text() {
+            for paragraph in why.text().into_iter().chain(notes) {
                 out.send(Response::Text(paragraph)).await;
             }
             result?;
@@ -35,8 +36,14 @@ pub(crate) async fn answer(node: &Node, request: &Request, out: &ReplySink) -> R
     Ok(())
 }
 
-/// Adds the findings about this node's resources. Fails for a name that neither the cluster nor this node knows.
-async fn add_local(node: &Node, volume: Option<u16>, why: &mut Why) -> Result<(), RequestError> {
+/// Adds the findings about this node's resources, and the `notes` that are no problems. Fails for a name that neither the cluster
+/// nor this node knows.
+async fn add_local(
+    node: &Node,
+    volume: Option<u16>,
+    why: &mut Why,
+    notes: &mut Vec<String>,
+) -> Result<(), RequestError> {
     let is_arbiter = node.arguments().arbiter && node.try_manager().is_some();
     let is_known = why.placement.is_some() || why.dependents.is_some() || !why.details.is_empty();
     let names = match why.name.clone() {
@@ -64,7 +71,9 @@ async fn add_local(node: &Node, volume: Option<u16>, why: &mut Why) -> Result<()
                 running.volumes(volume)?;
                 match tokio::time::timeout(THREAD_TIMEOUT, running.status()).await {
                     Ok(status) => {
-                        explain::of_running(node, &running, &restrict_to_volume(status?, volume), volume).await
+                        let status = restrict_to_volume(status?, volume);
+                        notes.extend(automatic_devices::missing_notes(node, &status).await);
+                        explain::of_running(node, &running, &status, volume).await
                     }
                     Err(_) => vec![shimai_watch::silent_thread(&name)],
                 }

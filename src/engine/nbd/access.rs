@@ -150,6 +150,13 @@ impl ExportLookup for FilteredExports<'_> {
         Some(export)
     }
 
+    fn is_undecided(&self, name: &str) -> bool {
+        matches!(self.origin, Origin::Local(_))
+            && name.ends_with(EXCLUSIVE)
+            && matches!(self.exports.resolve(name), Some(OpenExport::Volume(_)))
+            && self.exports.registry.request_device_removal()
+    }
+
     fn expects_reconnects(&self) -> bool {
         self.origin == Origin::ExportPort
     }

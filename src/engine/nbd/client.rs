@@ -333,6 +333,11 @@ impl NbdClient {
         }
     }
 
+    /// Makes the next `step` run the session, although no input has arrived.
+    pub(super) fn parse_again(&mut self) {
+        self.is_stalled = true;
+    }
+
     /// Whether `step` has input that it may parse.
     pub(crate) fn is_ready(&self) -> bool {
         self.is_stalled && self.may_accept_input() && !self.session.wants_pause()

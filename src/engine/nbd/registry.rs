@@ -107,7 +107,7 @@ pub struct ClientRegistry {
     is_reserved: AtomicBool,
     /// Whether the clients or the members have changed since the resource's thread last checked its connections.
     has_new_access: AtomicBool,
-    /// Signals each [`ClientChange`].
+    /// Signals each [`ClientChange`], and each request to remove the block devices.
     changed: watch::Sender<()>,
 }
 
@@ -120,6 +120,10 @@ struct State {
     devices: u32,
     /// The connection that excludes all other clients.
     exclusive: Option<u64>,
+    /// Whether an exclusive client waits for the daemon to remove the unused block devices.
+    wants_device_removal: bool,
+    /// Whether the daemon has just removed the devices that it can, so that an exclusive client does not wait for that.
+    is_device_removal_done: bool,
     /// The last change of each client, oldest first.
     changes: Vec<ClientChange>,
     export_connections: ExportConnections,
@@ -214,6 +218,29 @@ impl ClientRegistry {
     /// Whether a local block device has a volume open.
     pub fn has_device(&self) -> bool {
         self.state().devices > 0
+    }
+
+    /// Asks the daemon to remove the unused block devices for an exclusive client. Returns whether the client must wait for that.
+    pub(super) fn request_device_removal(&self) -> bool {
+        let mut state = self.state();
+        let must_wait = state.devices > 0 && !state.is_device_removal_done && !self.changed.is_closed();
+        if must_wait && !std::mem::replace(&mut state.wants_device_removal, true) {
+            self.changed.send_replace(());
+        }
+        must_wait
+    }
+
+    /// Whether an exclusive client has asked for the removal of the block devices since the last call.
+    pub fn take_device_removal_request(&self) -> bool {
+        std::mem::take(&mut self.state().wants_device_removal)
+    }
+
+    /// Begins or ends the period in which exclusive clients are admitted or refused without a wait.
+    pub fn set_device_removal_done(&self, is_done: bool) {
+        let mut state = self.state();
+        state.is_device_removal_done = is_done;
+        self.has_new_access.store(true, Ordering::SeqCst);
+        state.waker.iter().for_each(Waker::wake);
     }
 
     pub fn changes(&self) -> Vec<ClientChange> {

@@ -514,6 +514,11 @@ impl NbdServer {
         }
     }
 
+    /// Lets the clients whose option waits for a decision about its export ask again.
+    pub(crate) fn resume_negotiations(&mut self) {
+        self.clients.mark_all_for_service(NbdClient::is_negotiating).for_each(NbdClient::parse_again);
+    }
+
     /// Disconnects the clients of resizable exports whose volume has grown, so that they learn its size.
     pub(crate) fn close_outgrown(&mut self, sectors: impl Fn(usize) -> u64, now: Instant, ring: &mut Ring) {
         let is_outgrown = |client: &NbdClient| match (client.open, client.known_bytes) {

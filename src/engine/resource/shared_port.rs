@@ -8,10 +8,11 @@ use crate::nbd::access::FilteredExports;
 use crate::shared_port::SharedPortMessage;
 
 impl ResourceLoop {
-    /// Disconnects the clients and peers whose certificates the cluster has withdrawn.
+    /// Disconnects the clients and peers whose certificates the cluster has withdrawn, and decides about waiting clients.
     pub(super) fn apply_access_change(&mut self) {
         if self.registry.take_access_change() {
             self.nbd.close_revoked(self.now, &mut self.ring);
+            self.nbd.resume_negotiations();
             self.links.close_former_members(self.now, &mut self.ring, &mut self.events);
         }
     }

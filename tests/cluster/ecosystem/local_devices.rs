@@ -120,6 +120,11 @@ fn ext4_on_nbd_survives_kills_and_an_upgrade_but_not_a_promotion_of_the_peer() {
 }
 
 #[test]
+fn drbdadm_creates_and_removes_ublk_and_nbd_devices() {
+    ["ublk", "nbd"].into_iter().for_each(|front_end| Guest::boot(front_end).step("automatic_device"));
+}
+
+#[test]
 fn udev_hides_a_physical_volume_on_ublk_and_nbd() {
     let tree = super::udev::udev_tree();
     let pack = "cd $0; cp --parents $(ldd bin/udevadm | grep -o '/[^ ]*' | grep -v 'libc.so\\|ld-linux') .; tar -czf all.tgz *";

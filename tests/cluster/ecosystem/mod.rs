@@ -8,6 +8,7 @@ mod clients;
 mod container;
 mod daemon_replacement;
 mod doc_commands;
+mod drbdadm;
 mod drivers;
 mod fence_agent;
 mod http;

@@ -4,21 +4,24 @@
 //! It has the front ends of `volume_device`, and one more for a daemon that lacks the privileges to create a device:
 //! `nbd-client`, whose device does not outlive the daemon. State files sit next to the file of `disk`: `.nbd` has the
 //! output of `nbd-client`, `.pid` identifies the kernel's connection, and `.name` links to the stable name. With them, a
-//! device can be removed without the daemon or the configuration, even after an interrupted attach.
+//! device can be removed without the daemon or the configuration, even after an interrupted attach. An empty `.automatic` marks
+//! a device of `drbdadm primary`.
 
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::attached_device::MARKER;
+use super::attached_device::{AttachError, MARKER};
 use super::call_timer::CallTimer;
 use super::disk::{VolumeDisk, create_link, unlink};
 use super::front_end::FrontEnd;
 use super::helper::Request;
+use super::local_devices::local_devices;
 use super::loop_device;
 use super::script::{plain_environment, run_for_result};
+use super::unused_devices::{ResourceDevices, STEP_TIMEOUT};
 use super::volume_device::{Attached, check_read, flush_device, no_nbd_driver, wait_until_free};
 use shimai_cluster::agent::AgentResult;
 use shimai_cluster::status::code;
@@ -28,6 +31,20 @@ const HAS_DRIVER: &str = "command -v nbd-client && { [ -d /sys/module/nbd ] || m
 /// the file for the device's `pid`.
 const CONNECT: &str = r#"nbd-client -unix "$0" -name "$1" -block-size 512 >"$2" &&
     cat "/sys/block/$(grep -o 'nbd[0-9][0-9]*$' "$2")/pid" >"$3""#;
+
+/// The extension of the state file that marks an automatic device.
+pub(super) const AUTOMATIC: &str = "automatic";
+
+/// The command that has created a device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+#[non_exhaustive]
+pub enum DeviceOrigin {
+    /// `drbdadm primary`. The device gives way to any command while nothing uses it.
+    Automatic,
+    /// `attach-device`.
+    Manual,
+}
 
 /// The block device of one volume. Errors are OCF agent results.
 pub struct Device {
@@ -60,20 +77,66 @@ impl Device {
         fs::read_dir(run_dir.join("devices/disks")).into_iter().flatten().flatten().filter_map(number).collect()
     }
 
-    /// Creates the device and links `name` to it, unless it already exists and works.
+    /// The path of a volume's device, from the `device` statement of its configuration.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn configured_name(name: Option<&str>, minor: u32) -> PathBuf {
+        Path::new("/dev").join(name.map_or_else(|| format!("drbd{minor}"), str::to_owned))
+    }
+
+    /// Creates an automatic device, unless the volume has a working device of any origin.
+    ///
+    /// # Errors
+    /// `name` belongs to another device, a failed device is still in use, or this node has no front end.
+    #[doc(hidden)]
+    pub async fn attach_automatically(
+        run_dir: &Path,
+        resource: &str,
+        volume: u16,
+        name: &Path,
+    ) -> Result<(), AttachError> {
+        let run_dir = &std::path::absolute(run_dir)?;
+        let device = Self::new(run_dir, resource, volume, STEP_TIMEOUT)?;
+        match (device.path(), device.name()) {
+            (Some(path), Some(own_name)) if !device.has_lost_its_daemon().await => {
+                return Ok(if own_name.exists() { Ok(()) } else { create_link(&own_name, &path) }?);
+            }
+            (Some(_), _) => drop(ResourceDevices::of_volume(&device.disk)?.remove_if_unused().await?),
+            // The cluster's agents have created it.
+            _ if local_devices(run_dir).iter().any(|it| it.resource == resource && it.volume == volume) => {
+                return Ok(());
+            }
+            _ => device.detach().await?,
+        }
+        if name.is_symlink() && name.exists() {
+            let text = format!("{} already leads to another device", name.display());
+            return Err(AgentResult::because(code::NOT_INSTALLED, text).into());
+        }
+        Ok(device.attach_as(DeviceOrigin::Automatic, name).await?)
+    }
+
+    /// Whether the device is one that cannot outlive a daemon, and fails a read. With suspended I/O the read times out instead.
+    async fn has_lost_its_daemon(&self) -> bool {
+        const READ_TIMEOUT: Duration = Duration::from_secs(2);
+        self.disk.kernel_device().is_none() && self.read(READ_TIMEOUT).await.is_err_and(|why| why.code.is_some())
+    }
+
+    /// Creates the device and links `name` to it, unless it already exists and works. An automatic device becomes a manual one.
     ///
     /// # Errors
     /// `name` belongs to another program, or this node does not serve the volume.
     pub async fn attach(&self, name: &Path) -> Result<(), AgentResult> {
-        let may_be_ours =
-            |to: PathBuf| ["/dev/ublkb", "/dev/nbd", "/dev/loop"].iter().any(|it| to.to_string_lossy().starts_with(it));
-        if name.exists() && !fs::read_link(name).is_ok_and(may_be_ours) {
-            // This error code limits the failure to this node.
-            let text = format!("{} already exists and was not created by shimai; name another device", name.display());
-            return Err(AgentResult::because(code::NOT_INSTALLED, text));
+        if self.origin() == Some(DeviceOrigin::Automatic) && !self.is_as_wanted(name) {
+            check_name(name)?;
+            ResourceDevices::of_volume(&self.disk)?.remove_for_agent().await?;
         }
+        self.attach_as(DeviceOrigin::Manual, name).await
+    }
+
+    pub(super) async fn attach_as(&self, origin: DeviceOrigin, name: &Path) -> Result<(), AgentResult> {
+        check_name(name)?;
         if self.name().as_deref() == Some(name) && self.check().await.is_ok() {
-            return Ok(());
+            return self.set_origin(origin);
         }
         if self.state_file(MARKER).exists() && self.name().is_some() {
             let resource = &self.disk.resource;
@@ -84,13 +147,50 @@ impl Device {
         }
         self.detach().await?;
         create_link(&self.state_file("name"), name)?;
+        self.set_origin(origin)?;
         let started_at = Instant::now();
         let created = self.create(name).await;
         // The state file counts as a user of the volume. After a timeout it stays, because the device may yet appear.
         if created.is_err() && started_at.elapsed() < self.limit && !self.needs_detach() {
-            let _ = fs::remove_file(self.state_file("name"));
+            let _ = ["name", AUTOMATIC].map(|extension| fs::remove_file(self.state_file(extension)));
         }
         created
+    }
+
+    /// `None` without a device or its remains, and for the device of `volume attach`.
+    pub(super) fn origin(&self) -> Option<DeviceOrigin> {
+        self.name().filter(|_| !self.state_file(MARKER).exists())?;
+        Some(if self.state_file(AUTOMATIC).exists() { DeviceOrigin::Automatic } else { DeviceOrigin::Manual })
+    }
+
+    fn set_origin(&self, origin: DeviceOrigin) -> Result<(), AgentResult> {
+        let marker = self.state_file(AUTOMATIC);
+        let written = match origin {
+            DeviceOrigin::Automatic => fs::write(&marker, ""),
+            DeviceOrigin::Manual if marker.exists() => fs::remove_file(&marker),
+            DeviceOrigin::Manual => Ok(()),
+        };
+        written.map_err(|error| AgentResult::because(code::FAILED, format!("{}: {error}", marker.display())))
+    }
+
+    /// Whether the device has this name, and the front end that was asked for.
+    fn is_as_wanted(&self, name: &Path) -> bool {
+        let wanted = self.disk.front_end.as_deref().and_then(|name| name.parse().ok());
+        self.name().as_deref() == Some(name)
+            && wanted.is_none_or(|wanted| wanted == FrontEnd::Auto || Some(wanted) == self.current_front_end())
+    }
+
+    pub(super) fn current_front_end(&self) -> Option<FrontEnd> {
+        match self.disk.kernel_device() {
+            Some(device) => Some(device.front_end),
+            None if nbd_client_device(&self.disk.file).is_some() => Some(FrontEnd::Nbd),
+            None => self.disk.loop_device().map(|_| FrontEnd::Fuse),
+        }
+    }
+
+    /// The kernel's name of the device, unless there is none or it has been failed.
+    pub(super) fn path(&self) -> Option<PathBuf> {
+        nbd_client_device(&self.disk.file).or_else(|| self.disk.device())
     }
 
     /// Whether any front end has a device or a mount that [`Self::detach`] must remove.
@@ -134,8 +234,21 @@ impl Device {
         let _ = ["nbd", "pid"].map(|extension| fs::remove_file(self.state_file(extension)));
         self.disk.detach(self.limit).await?;
         self.name().iter().chain([&self.state_file("name")]).try_for_each(|link| unlink(link))?;
-        let _ = fs::remove_file(self.state_file(MARKER));
+        let _ = [MARKER, AUTOMATIC].map(|extension| fs::remove_file(self.state_file(extension)));
         Ok(())
+    }
+
+    /// Like [`Self::detach`], for a device without dirty pages. `claim` has it open exclusively, so that it cannot be mounted
+    /// before it is disconnected.
+    pub(super) async fn detach_claimed(&self, claim: Option<File>) -> Result<(), AgentResult> {
+        if let Some(device) = nbd_client_device(&self.disk.file) {
+            self.shell(r#"nbd-client -d "$0""#, &[&device]).await?;
+            let _ = fs::remove_file(self.state_file("nbd"));
+        }
+        self.disk.remove_kernel_device(self.limit).await?;
+        // A loop device is detached only when nothing has it open.
+        drop(claim);
+        self.detach().await
     }
 
     /// Checks the device by reading a block.
@@ -143,17 +256,20 @@ impl Device {
     /// # Errors
     /// The device or its link is missing, or the volume cannot be read.
     pub async fn check(&self) -> Result<(), AgentResult> {
-        let device = match nbd_client_device(&self.disk.file) {
-            Some(device) => {
-                check_read(Request::ReadDevice(device.clone()), device, &CallTimer::fixed(self.limit)).await?
-            }
-            None => self.disk.monitor(self.limit).await?,
-        };
+        let device = self.read(self.limit).await?;
         let is_named = self.name().and_then(|name| fs::read_link(name).ok()).is_some_and(|it| it == device);
         if is_named {
             Ok(())
         } else {
             Err(AgentResult::because(code::FAILED, format!("the device link {} is missing", device.display())))
+        }
+    }
+
+    /// Reads a block, and returns the kernel's name of the device.
+    async fn read(&self, limit: Duration) -> Result<PathBuf, AgentResult> {
+        match nbd_client_device(&self.disk.file) {
+            Some(device) => check_read(Request::ReadDevice(device.clone()), device, &CallTimer::fixed(limit)).await,
+            None => self.disk.monitor(limit).await,
         }
     }
 
@@ -171,7 +287,7 @@ impl Device {
         self.shell(r#"losetup --direct-io=on "$0""#, &[loop_device]).await
     }
 
-    fn name(&self) -> Option<PathBuf> {
+    pub(super) fn name(&self) -> Option<PathBuf> {
         fs::read_link(self.state_file("name")).ok()
     }
 
@@ -185,6 +301,18 @@ impl Device {
         let done = run_for_result(Path::new("/bin/sh"), &text, plain_environment(), self.limit).await;
         if done.code == Some(code::OK) { Ok(()) } else { Err(AgentResult::because(code::FAILED, done.reason)) }
     }
+}
+
+/// Fails if `name` belongs to another program.
+fn check_name(name: &Path) -> Result<(), AgentResult> {
+    let may_be_ours =
+        |to: PathBuf| ["/dev/ublkb", "/dev/nbd", "/dev/loop"].iter().any(|it| to.to_string_lossy().starts_with(it));
+    if name.exists() && !fs::read_link(name).is_ok_and(may_be_ours) {
+        // This error code limits the failure to this node.
+        let text = format!("{} already exists and was not created by shimai; name another device", name.display());
+        return Err(AgentResult::because(code::NOT_INSTALLED, text));
+    }
+    Ok(())
 }
 
 /// Returns the device that `nbd-client` has connected, by the state files next to `file`.

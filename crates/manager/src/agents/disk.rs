@@ -21,10 +21,12 @@ use nix::libc;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::call_timer::CallTimer;
+use super::device::{Device, DeviceOrigin};
 use super::growth::GROWABLE;
 use super::helper::{self, Request};
 use super::mount_table::{mounts, wait_until_readable};
 use super::script::{plain_environment, run_for_output, run_for_result};
+use super::unused_devices::ResourceDevices;
 use super::volume_device::{flush_within, known_users, still_in_use};
 use super::{AgentHost, TENURE, loop_device};
 use shimai_cluster::agent::{AgentCall, AgentResult};
@@ -75,6 +77,9 @@ impl AgentHost {
         {
             return why;
         }
+        if let Some(done) = disk.run_on_automatic_device(&call.operation, &link, timer).await.transpose() {
+            return done.map_or_else(|why| why, |()| AgentResult::of(code::OK));
+        }
         let done = match call.operation.as_str() {
             "start" => match check_link_path(&link) {
                 Ok(()) => disk
@@ -119,14 +124,46 @@ impl AgentHost {
 }
 
 impl VolumeDisk {
+    /// Runs an operation of the agent `disk` on the device that `drbdadm primary` has created. A start adopts that device, because
+    /// it may be mounted. Returns `None` if the operation is left to the agent's own device.
+    async fn run_on_automatic_device(
+        &self,
+        operation: &str,
+        link: &Path,
+        timer: &CallTimer,
+    ) -> Result<Option<()>, AgentResult> {
+        let automatic = Device::new(&self.run_dir, &self.resource, self.volume, timer.left())?;
+        let adoption = PathBuf::from(format!("{}.adopted", self.file.display()));
+        let is_usable = automatic.origin() == Some(DeviceOrigin::Automatic) && self.device().is_none();
+        let Some(path) = automatic.path().filter(|_| is_usable) else { return unlink(&adoption).map(|()| None) };
+        match operation {
+            // Its export names no tenure. That is safe, because no device connects again after its promotion has ended.
+            "start" if automatic.disk.monitor_within(timer).await.is_ok() => {
+                create_link(link, &path).and_then(|()| create_link(&adoption, link)).map(Some)
+            }
+            "monitor" if adoption.is_symlink() => automatic.disk.monitor_within(timer).await.map(|_| Some(())),
+            "stop" if adoption.is_symlink() => {
+                let removed = ResourceDevices::of_volume(self)?.remove_for_agent().await;
+                removed.map_err(|why| AgentResult::because(code::BUSY, why.reason))?;
+                unlink(link).and_then(|()| unlink(&adoption)).map(Some)
+            }
+            // The link is that of the automatic device, which this agent has not started.
+            "stop" if automatic.name().as_deref() == Some(link) => self.stop(timer.left(), timer).await.map(Some),
+            _ => Ok(None),
+        }
+    }
+
     /// Attaches the volume for a start, unless a device of `attach-device` works. A failed start is retried, and an operator
-    /// may be repairing the file system through that device.
+    /// may be repairing the file system through that device. An automatic device is replaced unless it is in use.
     pub(super) async fn attach_exclusively(
         &self,
         link: Option<&Path>,
         limit: Duration,
     ) -> Result<PathBuf, AgentResult> {
         let resource = &self.resource;
+        if Device::new(&self.run_dir, resource, self.volume, limit)?.origin() == Some(DeviceOrigin::Automatic) {
+            ResourceDevices::of_volume(self)?.remove_for_agent().await?;
+        }
         if self.device().is_none()
             && let Ok(other) = Self::manual(&self.run_dir, resource, self.volume)?.monitor(limit / 4).await
         {

@@ -85,6 +85,8 @@ pub enum DeviceRequest {
     IsServed(u64),
     /// Stop serving the device with this token, and fail it.
     Release(u64),
+    /// Create the devices of the configuration for this resource if it is Primary, or for every Primary.
+    CreateAutomatic(Option<String>),
 }
 
 /// The daemon's reply.
@@ -102,6 +104,24 @@ pub enum DeviceReply {
     Unavailable(String),
     /// The request has failed for this reason.
     Failed(String),
+    /// The automatic devices exist, except for those that these messages name.
+    Created(Vec<String>),
+}
+
+/// Asks the daemon to create the automatic devices of a resource, or of all. Returns a message for each one that is missing.
+///
+/// # Errors
+/// The daemon has not replied within `limit`, or does not know the request.
+#[doc(hidden)]
+pub async fn create_automatic_devices(
+    run_dir: &Path,
+    resource: Option<&str>,
+    limit: Duration,
+) -> io::Result<Vec<String>> {
+    match ask(run_dir, &DeviceRequest::CreateAutomatic(resource.map(str::to_owned)), limit).await? {
+        Some(DeviceReply::Created(problems)) => Ok(problems),
+        _ => Err(io::Error::other("shimaid is not running, or is too old")),
+    }
 }
 
 /// Sends a request. Returns `None` if no daemon listens, or if it exits before it replies.

@@ -129,19 +129,23 @@ impl VolumeDisk {
     pub(super) async fn detach(&self, limit: Duration) -> Result<(), AgentResult> {
         let deadline = Instant::now() + limit;
         self.fail_unless_served(limit).await?;
-        if let Some(device) = self.kernel_device() {
-            let path = device.path();
-            if device.is_usable() {
-                wait_until_free(&path, time_left(deadline)).await?;
-                flush_device(&path, time_left(deadline)).await?;
-            }
-            // The daemon first fails the requests that it holds, for which the kernel would wait.
-            let released = ask(&self.run_dir, &DeviceRequest::Release(device.token), time_left(deadline)).await;
-            released.map_err(|error| unanswered(&error))?;
-            let removed = spawn_blocking(move || device.remove()).await.map_err(io::Error::other).flatten();
-            removed.map_err(|error| AgentResult::because(code::FAILED, format!("{}: {error}", path.display())))?;
+        if let Some(path) = self.kernel_device().filter(KernelDevice::is_usable).map(|device| device.path()) {
+            wait_until_free(&path, time_left(deadline)).await?;
+            flush_device(&path, time_left(deadline)).await?;
         }
+        self.remove_kernel_device(time_left(deadline)).await?;
         self.detach_loop(time_left(deadline)).await
+    }
+
+    /// Removes the ublk or NBD device, if there is one, whether or not it is in use.
+    pub(super) async fn remove_kernel_device(&self, limit: Duration) -> Result<(), AgentResult> {
+        let Some(device) = self.kernel_device() else { return Ok(()) };
+        let path = device.path();
+        // The daemon first fails the requests that it holds, for which the kernel would wait.
+        let released = ask(&self.run_dir, &DeviceRequest::Release(device.token), limit).await;
+        released.map_err(|error| unanswered(&error))?;
+        let removed = spawn_blocking(move || device.remove()).await.map_err(io::Error::other).flatten();
+        removed.map_err(|error| AgentResult::because(code::FAILED, format!("{}: {error}", path.display())))
     }
 
     /// The record of the ublk or NBD device that the daemon has created, if there is one.
