@@ -16,8 +16,7 @@ const SWITCH: &str = "SHIMAI_AUTOMATIC_DEVICES";
 
 /// Runs a command of `drbdadm` or `drbdsetup`, and returns its exit code. A problem with a device does not change that code.
 pub(super) fn run(mut arguments: Arguments) -> u8 {
-    if !matches!(arguments.command, Command::Primary(_) | Command::Secondary(_) | Command::Down(_) | Command::Adjust(_))
-    {
+    if !matches!(arguments.command, Command::Primary(_) | Command::Secondary(_) | Command::Down(_)) {
         return run_with_exit_code(&arguments);
     }
     let mut resource = None;
@@ -31,36 +30,26 @@ pub(super) fn run(mut arguments: Arguments) -> u8 {
         resource.clone_from(&target.resource);
     }
     let (common, resource) = (&arguments.common, resource.as_deref());
-    match &arguments.command {
-        Command::Primary(_) => {
-            let exit = run_with_exit_code(&arguments);
-            // With `all`, some resources may have been promoted although the command has failed.
-            if exit == 0 || resource.is_none() {
-                create(common, resource, exit == 0);
-            }
-            exit
-        }
-        Command::Adjust(adjust) => {
-            let exit = run_with_exit_code(&arguments);
-            // The resource may have got another volume.
-            for name in with_devices(common, resource, DeviceOrigin::Automatic).iter().filter(|_| !adjust.dry_run) {
-                create(common, Some(name), true);
-            }
-            exit
-        }
-        _ => run_without_devices(&arguments, resource),
+    if !matches!(arguments.command, Command::Primary(_)) {
+        return run_without_devices(&arguments, resource);
     }
+    let exit = run_with_exit_code(&arguments);
+    // With `all`, some resources may have been promoted although the command has failed.
+    if exit == 0 || resource.is_none() {
+        create(common, resource, exit == 0);
+    }
+    exit
 }
 
-/// The resources that have a device of this origin: all of them, or only the named one.
-fn with_devices(common: &Common, only: Option<&str>, origin: DeviceOrigin) -> Vec<String> {
+/// The resources that have a device of `attach-device`: all of them, or only the named one.
+fn with_manual_devices(common: &Common, only: Option<&str>) -> Vec<String> {
     let mut names: Vec<String> = match only {
         Some(name) => vec![name.to_owned()],
         None => local_devices(&common.run_dir).into_iter().map(|device| device.resource).collect(),
     };
     names.sort();
     names.dedup();
-    names.retain(|name| !ResourceDevices::find(&common.run_dir, name, origin).is_empty());
+    names.retain(|name| !ResourceDevices::find(&common.run_dir, name, DeviceOrigin::Manual).is_empty());
     names
 }
 
@@ -81,7 +70,7 @@ fn create(common: &Common, resource: Option<&str>, is_daemon_running: bool) {
 
 fn run_without_devices(arguments: &Arguments, resource: Option<&str>) -> u8 {
     let (common, mut removed, mut obstacles) = (&arguments.common, Vec::new(), Vec::new());
-    for name in with_devices(common, resource, DeviceOrigin::Manual) {
+    for name in with_manual_devices(common, resource) {
         match block_on(ResourceDevices::find(&common.run_dir, &name, DeviceOrigin::Manual).remove_if_unused()) {
             Ok(Ok(devices)) => removed.push((name, devices)),
             Ok(Err(obstacle)) => obstacles.push(format!("{name}: {obstacle}")),

@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use shimai_config::Resource;
@@ -73,6 +74,7 @@ pub(crate) async fn create(node: &Node, name: &str) -> Vec<CreateError> {
     if !running.status().await.is_ok_and(|status| status.role == Role::Primary) {
         return Vec::new();
     }
+    running.wants_devices.store(true, Ordering::Relaxed);
     let is_managed = managed::has_grants(node, name).await.is_some();
     let mut errors = Vec::new();
     for (volume, device) in device_names(&running.resource()) {
@@ -191,7 +193,7 @@ pub(crate) async fn remove(node: &Node, name: &str) {
 }
 
 /// For `status` and `why`: a line for each volume of a Primary that neither a device, a client nor the cluster uses.
-pub(crate) async fn missing_notes(node: &Node, status: &ResourceStatus) -> Vec<String> {
+pub(crate) fn missing_notes(node: &Node, status: &ResourceStatus) -> Vec<String> {
     let name = &status.name;
     let has_clients = clients::registry(node, name).is_some_and(|registry| !registry.connected().is_empty());
     let is_candidate = status.role == Role::Primary && node.has_grants(name).is_none() && !has_clients;

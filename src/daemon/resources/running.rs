@@ -51,6 +51,8 @@ pub(crate) struct RunningResource {
     is_stopping: AtomicBool,
     /// Whether the thread was found to hang. It gets no more events from the cluster manager, and so no lease.
     is_hung: AtomicBool,
+    /// Whether `drbdadm primary` has asked for the block devices since the resource came up.
+    pub(crate) wants_devices: AtomicBool,
     /// Ends the waits for the replies that such a thread owes.
     is_abandoned: watch::Sender<bool>,
 }
@@ -93,6 +95,7 @@ impl RunningResource {
             configured,
             is_stopping: AtomicBool::new(false),
             is_hung: AtomicBool::new(false),
+            wants_devices: AtomicBool::new(false),
             is_abandoned: watch::Sender::new(false),
         })
     }

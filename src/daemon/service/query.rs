@@ -95,8 +95,11 @@ async fn store_notes(node: &Node, statuses: &[ResourceStatus], number: Option<u1
             let (volume, path, front_end) = (device.volume, device.path.display(), device.front_end);
             lines.push(format!("{name}/{volume}: block device {path} ({front_end})"));
         }
-        lines.extend(crate::resources::automatic_devices::missing_notes(node, status).await);
         let Some(running) = node.find(name) else { continue };
+        // A Primary for NBD clients lacks nothing.
+        if running.wants_devices.load(std::sync::atomic::Ordering::Relaxed) {
+            lines.extend(crate::resources::automatic_devices::missing_notes(node, status));
+        }
         for note in running.store_notes(number).await {
             let (volume, Explanation { fact, rule, .. }) = (note.volume, note.explanation);
             lines.push(match note.is_warning {

@@ -72,7 +72,7 @@ async fn add_local(
                 match tokio::time::timeout(THREAD_TIMEOUT, running.status()).await {
                     Ok(status) => {
                         let status = restrict_to_volume(status?, volume);
-                        notes.extend(automatic_devices::missing_notes(node, &status).await);
+                        notes.extend(automatic_devices::missing_notes(node, &status));
                         explain::of_running(node, &running, &status, volume).await
                     }
                     Err(_) => vec![shimai_watch::silent_thread(&name)],
