@@ -67,7 +67,7 @@ fn links_lead_to_files_and_headings() {
 /// The number of command blocks on each page. Tests in `tests/cluster` or `csi` run every block, so before you raise a number, add
 /// the new block to one of them; `ecosystem/doc_commands.rs` is the usual place.
 const COMMAND_BLOCKS: &[(&str, usize)] = &[
-    ("README.md", 2),
+    ("README.md", 3),
     ("docs/dev/scheduler.md", 1),
     ("docs/guide/attachments.md", 1),
     ("docs/guide/automation.md", 1),
@@ -127,6 +127,18 @@ fn no_block_of_commands_is_added_unnoticed() {
         (count > 0).then_some((path.as_str(), count))
     });
     assert_eq!(counts.collect::<Vec<_>>(), COMMAND_BLOCKS);
+}
+
+#[test]
+fn japanese_readme_has_the_drbd_commands_that_are_tested() {
+    let [english, japanese] = ["README.md", "README.ja.md"].map(|page| {
+        let text = fs::read_to_string(root().join(page)).expect("the page exists");
+        let section = text.split("\n## ").find(|it| it.starts_with("DRBD ")).expect("the page has the section");
+        let blocks = section.split("```").skip(1).step_by(2);
+        let rows = section.lines().filter(|line| line.starts_with("| [")).filter_map(|row| row.rsplit('`').nth(1));
+        blocks.chain(rows).collect::<String>()
+    });
+    assert_eq!(english, japanese);
 }
 
 #[test]

@@ -151,13 +151,13 @@ esac
 "#;
 
 /// The hardware that the documentation assumes: a BMC each for alpha and bravo, and a shared disk.
-struct Hardware {
+pub(super) struct Hardware {
     _bmcs: [BackgroundProcess; 2],
     disk: LoopDevice,
 }
 
 impl Hardware {
-    fn new(testbed: &Testbed) -> Self {
+    pub(super) fn new(testbed: &Testbed) -> Self {
         let bmcs = [0, 1].map(|side| {
             let address = format!("192.0.2.{}", 11 + side);
             let dir = testbed.dir.path().join(&address);

@@ -2,8 +2,12 @@
 //!
 //! The machines have no NBD driver, so the devices are loop devices. `local_devices` covers ublk and NBD.
 
+use super::doc_commands::Hardware;
+use super::pacemaker::start_cluster;
+use super::package::with_small_volume;
 use super::testbed::{CHARLIE, Testbed};
 use super::{INSTALL, RES_FILES};
+use crate::doc_cluster::{ADDRESSES, block, section};
 
 /// A resource with one volume in DRBD 8's style, and one with two volumes.
 const RESOURCES: &str = "
@@ -143,6 +147,7 @@ fn unprivileged_daemon_promotes_and_names_the_command_for_the_device() {
     let testbed = pair(2);
     let said = testbed.sh(0, "drbdadm primary --force data 2>&1");
     assert!(said.contains("`shimai attach-device data`") && said.contains("`shimai run-as-root`"), "{said}");
+    testbed.sh(0, "shimai status data | grep -F '`shimai attach-device data` creates /dev/drbd0'");
     testbed.sh(0, "shimai attach-device data && mkfs.ext4 -q /dev/drbd0 && mount /dev/drbd0 /mnt");
     assert_eq!(testbed.sh(0, "drbdadm primary data 2>&1"), "");
     assert!(refused(&testbed, "drbdadm secondary data").contains("/dev/drbd0 is still in use by a mount at /mnt"));
@@ -182,4 +187,42 @@ fn cluster_takes_over_a_resource_that_was_promoted_by_hand() {
     testbed.sh(0, "shimai node standby alpha");
     testbed.wait(1, "grep kept /srv/file");
     testbed.sh(0, "! test -L /dev/drbd0");
+}
+
+#[test]
+fn readme_example_prints_what_it_shows_and_each_command_of_its_table_works() {
+    let testbed = Testbed::new(3, 32);
+    // The machines have DRBD's own tools, and their path lacks `/usr/local`.
+    let readme = with_small_volume(include_str!("../../../README.md"))
+        .replace("ln -s /usr/bin/shimai /usr/local/sbin", "ln -sf /usr/bin/shimai /usr/sbin")
+        .replace("lanplus=1", "lanplus=1 cipher=3")
+        .replace(ADDRESSES[0], ADDRESSES[1]);
+    testbed.run_section(&readme, "Create the cluster");
+    testbed.run_section(&readme, "Create a volume");
+    let text = section(&readme, "DRBD and Pacemaker");
+    testbed.write_file("/etc/drbd.d/r0.res", block(text, "").unwrap());
+    let printed = testbed.run_section(text, "");
+    assert!(printed.ends_with(block(text, "text").unwrap().trim()), "{printed}");
+
+    let _hardware = Hardware::new(&testbed);
+    testbed.sh_on_both("editor /etc/shimai/bmc");
+    start_cluster(&testbed);
+    let rows = text.lines().filter(|line| line.starts_with("| ["));
+    let commands: Vec<&str> = rows.map(|row| row.rsplit('`').nth(1).unwrap()).collect();
+    assert_eq!(commands.len(), 7);
+    let mut printed = String::new();
+    for command in commands {
+        printed += &testbed.sh(0, command);
+        if command.contains("after-sb") {
+            testbed.sh(1, command);
+            testbed.sh(0, "drbdadm -d adjust r0 | grep '# net'");
+        }
+    }
+    for expected in ["export-size", "al-writes:", "bm-writes:", "out-of-sync:"] {
+        assert!(printed.contains(expected), "{expected} is not in:\n{printed}");
+    }
+    testbed.sh(0, "shimai dump data | grep 'protocol *B'");
+    testbed.wait(0, "shimai fence check 2>&1 | grep 'bmc1: alpha is on'");
+    testbed.wait(CHARLIE, "ip neighbour flush all; busybox ping -c 1 -W 1 10.77.0.100");
+    testbed.wait(0, "crm_mon -1 | grep -F 'Promoted: [ alpha ]' && findmnt /mnt");
 }
