@@ -1,12 +1,15 @@
 //! Tries a backup directory with the calls that a backup makes, so that a schedule is refused before its first run fails.
 
 use std::fs::{self, File};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use nix::fcntl::{Flock, FlockArg, PosixFadviseAdvice, posix_fadvise};
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use shimai_io::clock;
+use shimai_io::lock_file::Lock;
 
 use super::mount_table::MountTable;
 use super::{Daemon, Job, Location, Output, mount_check};
@@ -40,8 +43,7 @@ fn try_directory(parent: &Path) -> Result<()> {
 
 /// The mounts of object stores often lack locks, overwrites or the renaming of directories.
 fn write_and_read(directory: &Path) -> Result<()> {
-    let lock = Flock::lock(File::create_new(directory.join("lock"))?, FlockArg::LockExclusiveNonblock);
-    let _lock = lock.map_err(|(_, errno)| errno).context("flock")?;
+    let _lock = Lock::on_file(&directory.join("lock"), Duration::ZERO).map_err(io::Error::from).context("flock")?;
     let [partial, complete] = ["partial", "complete"].map(|name| directory.join(name));
     fs::create_dir(&partial)?;
     let (file, mut data) = (File::create_new(partial.join("data"))?, vec![1; TRIAL_BYTES]);

@@ -11,11 +11,11 @@
 //! Invariants: a device never gets an export with another name or a smaller size. The kernel uses connections in the
 //! order in which they were opened, so the server can close abandoned ones, whose writes could overwrite later data.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::TcpStream;
 use std::os::fd::AsFd;
-use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
@@ -24,6 +24,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::socket::{setsockopt, sockopt};
 use sd_notify::NotifyState;
+use shimai_io::lock_file::{Lock, LockError};
 use shimai_io::nbd_device::{NbdConnection, NbdDevice, become_io_flusher};
 use shimai_io::tcp::{self, StreamOptions};
 use shimai_nbd::client::ClientError;
@@ -104,15 +105,13 @@ fn address(options: &Map, boot: &str) -> anyhow::Result<ExportAddress> {
     Ok(ExportAddress { server: endpoint, export: format!("{export}{writeback}{suffix}") })
 }
 
-fn lock(device: &NbdDevice) -> anyhow::Result<File> {
-    let path = format!("/run/shimai-nbd{}.lock", device.index);
-    let file = File::options().append(true).create(true).mode(0o600).open(&path).context(path)?;
-    ensure!(
-        file.try_lock().is_ok(),
-        "another `shimai map` is using /dev/nbd{}; stop it, or name another device",
-        device.index
-    );
-    Ok(file)
+fn lock(device: &NbdDevice) -> anyhow::Result<Lock> {
+    match Lock::on_file(Path::new(&format!("/run/shimai-nbd{}.lock", device.index)), Duration::ZERO) {
+        Err(LockError::Held { .. }) => {
+            Err(anyhow!("another `shimai map` is using /dev/nbd{}; stop it, or name another device", device.index))
+        }
+        other => Ok(other?),
+    }
 }
 
 /// Opens the export, retrying until the timeout `timeout`. Refusals are retried too, because a node refuses clients

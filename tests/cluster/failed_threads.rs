@@ -116,6 +116,7 @@ impl Drop for Frozen {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "it takes the lock as another program does")]
 fn next_daemon_starts_beside_a_hung_pool_and_leaves_its_disk_alone() {
     let (pool, mut lab) = (FileSystem::mount("mkfs.ext4", 96 << 20), VolumeLab::new());
     lab.ok(0, &format!("pool create own --dir {} --nodes alpha", pool.path().join("pool").display()));

@@ -136,6 +136,20 @@ fn stop_ends_a_server_whose_socket_is_on_the_file_system_and_spares_another() {
     cluster.script("shimai resource disable files --wait && ! findmnt /srv/files && grep /srv/socket /proc/net/unix");
 }
 
+#[test]
+fn other_users_cannot_reach_the_files_of_a_device() {
+    let cluster = DocCluster::build(PAGE, "Node", &["alpha"]);
+    cluster.script(STANDALONE_PRIMARY);
+    // An earlier release has left the directory open to all. With a descriptor of the FUSE file, a user could keep it mounted.
+    cluster.script(
+        "cd /run/shimai; mkdir -p devices/disks; chmod 755 . devices devices/disks
+        enters() { setpriv --reuid 65534 --regid 65534 --clear-groups test -x $1; }
+        enters devices/disks; shimai attach-device data; enters devices
+        if enters devices/disks; then exit 1; fi
+        shimai detach-device data",
+    );
+}
+
 /// In another mount namespace, sets up a loop device for another file with the path of ours.
 const OTHER_CONTAINER: &str = r#"folder=$(realpath /run/shimai)/devices/disks; mkdir -p $folder
     unshare --mount sh -ec "mount -t tmpfs other $folder; truncate -s 1M $folder/data.0

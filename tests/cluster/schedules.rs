@@ -364,6 +364,7 @@ fn backup_to_a_hung_target_fails_while_the_other_schedules_continue() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "it takes the lock as another program does")]
 fn running_backup_deletes_nothing_after_its_schedule_is_deleted_or_keeps_more() {
     let target = FileSystem::mount("mkfs.ext4", 32 << 20);
     let (lab, primary) = lab_with_volume(Rules::Pair);

@@ -28,6 +28,7 @@ mod io_backend;
 mod large_disks;
 mod lifecycle;
 mod link;
+mod local_users;
 mod malformed_input;
 mod many_clients;
 mod nbd_clients;

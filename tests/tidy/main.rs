@@ -10,6 +10,7 @@ mod docs;
 mod errors;
 mod files;
 mod layers;
+mod local_users;
 mod purity;
 mod replica;
 mod repository;

@@ -58,6 +58,7 @@ const E2E_SMOKE: &[&str] = &[
     "failing_disks::a_primary_whose_disk_fails_goes_on_with_the_peers",
     "lifecycle::hung_disk_is_named_in_errors_and_can_be_detached",
     "link::writes_and_a_resync_go_through_tls",
+    "local_users::locks_of_another_user_prevent_no_start_attach_or_backup",
     "nbd_clients::discarded_ranges_stay_equal_on_both_nodes",
     "nbd_clients::fio_verifies_through_a_partition",
     "resize::a_v09_volume_grows_under_load_and_shrinks",

@@ -13,7 +13,7 @@
 use std::io;
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use super::descriptor::{Descriptor, DescriptorKind, checked};
 use super::exclusive::{self, Exclusive};
 use super::geometry::{self, Geometry};
 use super::zeroing::Zeroing;
-use super::{file_system_kind, holes, in_use};
+use super::{file_system_kind, holes, in_use, lock_file};
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
@@ -269,7 +269,7 @@ impl BlockFile {
         match checked(unsafe { libc::flock(self.descriptor.as_raw_fd(), kind | libc::LOCK_NB) }) {
             Ok(_) => Ok(()),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                Err(BlockFileError::Locked { path: self.path.clone(), holder: geometry::lock_holder(&self.descriptor) })
+                Err(BlockFileError::Locked { path: self.path.clone(), holder: lock_file::holder_of(&self.descriptor) })
             }
             Err(error) => Err(self.fail("lock", error)),
         }
@@ -289,6 +289,26 @@ impl BlockFile {
                 }
                 result => return result,
             }
+        }
+    }
+
+    /// Takes read access to a regular file from the users outside its group, because it lets them hold the file's lock. Call it
+    /// only for a file that is known to be a store. A file that all users may write is shared on purpose, and stays as it is.
+    #[doc(hidden)]
+    pub fn deny_other_readers(&self) {
+        let denied = self.with_file(|file| {
+            let status = file.metadata()?;
+            let mode = status.permissions().mode();
+            if !status.is_file() || mode & (libc::S_IROTH | libc::S_IWOTH) != libc::S_IROTH {
+                return Ok(false);
+            }
+            file.set_permissions(PermissionsExt::from_mode(mode & !libc::S_IROTH)).map(|()| true)
+        });
+        let path = self.path.display();
+        match denied {
+            Ok(false) => {}
+            Ok(true) => tracing::info!("other users can no longer read {path}"),
+            Err(error) => tracing::warn!("every user can read and lock {path}; run `chmod o-r {path}`: {error}"),
         }
     }
 

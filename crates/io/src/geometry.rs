@@ -1,4 +1,4 @@
-//! Queries the kernel for a backing store's size, block size, alignment and lock holder.
+//! Queries the kernel for a backing store's size, block size and alignment.
 
 use std::fs;
 use std::io;
@@ -6,7 +6,6 @@ use std::os::fd::{AsFd, AsRawFd};
 
 use nix::sys::stat::{fstat, major, minor};
 
-use super::block_file::LockHolder;
 use super::buffer::{ALIGNMENT, BufferPool};
 use super::descriptor::{Alignment, Descriptor, DescriptorKind, checked};
 use super::thin;
@@ -149,40 +148,4 @@ fn queue_directory(descriptor: &Descriptor) -> Option<String> {
 
 fn attribute(queue: Option<&str>, name: &str) -> Option<u64> {
     fs::read_to_string(format!("{}/{name}", queue?)).ok()?.trim().parse().ok()
-}
-
-/// Finds the holder of a `flock` on the file in `/proc/locks`.
-pub(crate) fn lock_holder(descriptor: &Descriptor) -> Option<LockHolder> {
-    let status = fstat(descriptor).ok()?;
-    let file = format!("{:02x}:{:02x}:{}", major(status.st_dev), minor(status.st_dev), status.st_ino);
-    let process = super::lock_table::find(|line| parse_lock_holder(line, &file))?;
-    let name = fs::read_to_string(format!("/proc/{process}/comm")).ok().map(|name| name.trim().to_owned());
-    Some(LockHolder { process, name })
-}
-
-/// Extracts the process id from a line `1: FLOCK ADVISORY WRITE process major:minor:inode start end`. A waiter's line
-/// contains an arrow and does not match.
-fn parse_lock_holder(line: &str, file: &str) -> Option<i32> {
-    let fields: Vec<&str> = line.split_whitespace().collect();
-    match fields.as_slice() {
-        [_, "FLOCK", _, _, process, locked, ..] if *locked == file => process.parse().ok().filter(|id| *id > 0),
-        _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_holder_is_found_in_the_kernels_table() {
-        let table = "1: POSIX  ADVISORY  WRITE 11 fe:00:77 0 EOF\n\
-                     2: FLOCK  ADVISORY  WRITE 4242 fe:00:77 0 EOF\n\
-                     2: -> FLOCK  ADVISORY  WRITE 13 fe:00:78 0 EOF\n\
-                     3: FLOCK  ADVISORY  WRITE -1 fe:00:79 0 EOF\nnonsense\n";
-        let holder = |file| table.lines().find_map(|line| parse_lock_holder(line, file));
-        assert_eq!(holder("fe:00:77"), Some(4242));
-        assert_eq!(holder("fe:00:78"), None, "a process that waits for the lock is not its holder");
-        assert_eq!(holder("fe:00:79"), None, "a process in another namespace has no PID here");
-    }
 }

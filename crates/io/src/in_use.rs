@@ -26,7 +26,7 @@ pub(crate) fn other_user(path: &Path, is_shared: bool) -> Option<String> {
     }
     loop_device_user(&path, Some(status.ino()), &(0..u64::MAX), None).or_else(|| swap_user(&path)).or_else(|| {
         let file = File::open(&path).ok().filter(|_| !is_shared)?;
-        (has_writer(&file) || has_locked_range(&file)).then(|| process_using(&path))
+        (writers(&file) == Writers::Some || has_locked_range(&file)).then(|| process_using(&path))
     })
 }
 
@@ -89,11 +89,20 @@ fn swap_user(path: &Path) -> Option<String> {
     areas.any(|area| Path::new(&area.replace("\\040", " ")) == path).then(|| "a swap area (run swapoff)".to_owned())
 }
 
+/// Whether any process has a file open for writing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Writers {
+    None,
+    Some,
+    /// The file is on a network file system, or this process may not take a lease on it.
+    Unknown,
+}
+
 /// Whether the file is open for writing anywhere, in any namespace: the kernel then refuses a read lease. Network file
 /// systems refuse leases for other reasons too.
-fn has_writer(file: &File) -> bool {
+pub(crate) fn writers(file: &File) -> Writers {
     if !is_on_local_file_system(file) {
-        return false;
+        return Writers::Unknown;
     }
     // SAFETY: these commands take a number and touch no memory.
     let control = |command, value: libc::c_int| checked(unsafe { libc::fcntl(file.as_raw_fd(), command, value) });
@@ -102,9 +111,10 @@ fn has_writer(file: &File) -> bool {
         Ok(_) => {
             // Closing the file ends the lease too.
             let _ = control(libc::F_SETLEASE, libc::F_UNLCK);
-            false
+            Writers::None
         }
-        Err(error) => error.raw_os_error() == Some(libc::EAGAIN),
+        Err(error) if error.raw_os_error() == Some(libc::EAGAIN) => Writers::Some,
+        Err(_) => Writers::Unknown,
     }
 }
 

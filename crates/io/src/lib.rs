@@ -40,6 +40,8 @@ pub mod interfaces;
 pub mod io_flusher;
 pub mod listeners;
 #[doc(hidden)]
+pub mod lock_file;
+#[doc(hidden)]
 pub mod lock_table;
 pub mod loop_device;
 pub mod mapped;

@@ -1,13 +1,15 @@
 //! Unix-domain sockets, including listeners that replace a stale socket file left by a crash.
 
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
-use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socketpair, sockopt};
+use nix::sys::socket::{
+    AddressFamily, Backlog, SockFlag, SockType, UnixAddr, bind, listen, setsockopt, socket, socketpair, sockopt,
+};
 
 use super::tcp::{SocketError, system_error};
 
@@ -34,18 +36,24 @@ pub fn listener(path: &Path) -> Result<OwnedFd, SocketError> {
     let fail = |action| move |source| path_error(path, action, source);
     std::os::unix::net::SocketAddr::from_pathname(path).map_err(fail("listen at"))?;
     remove_stale(path)?;
-    // Bind under a temporary name and set the mode first, so that other users can never connect at `path`.
+    // Bind under a temporary name, so that `path` never has a socket that does not listen yet and looks stale.
     // That name is short, because `path` may have nearly the greatest length of a socket address.
     let temporary =
         path.with_file_name(format!(".{:x}.{:x}", std::process::id(), LISTENERS.fetch_add(1, Ordering::Relaxed)));
     let _ = std::fs::remove_file(&temporary);
-    let listener = UnixListener::bind(&temporary).map_err(fail("listen at"))?;
-    let renamed = std::fs::set_permissions(&temporary, std::fs::Permissions::from_mode(OWNER_ONLY))
-        // A hard link fails if the path exists by now; a rename would replace what another daemon has just made.
-        .and_then(|()| std::fs::hard_link(&temporary, path));
+    // A hard link fails if the path exists by now; a rename would replace what another daemon has just made.
+    let linked = listen_privately(&temporary).and_then(|socket| std::fs::hard_link(&temporary, path).map(|()| socket));
     let _ = std::fs::remove_file(&temporary);
-    renamed.map_err(fail("listen at"))?;
-    Ok(listener.into())
+    linked.map_err(fail("listen at"))
+}
+
+/// Sets the mode before it listens, so that no other user can connect, whatever the umask is.
+fn listen_privately(path: &Path) -> io::Result<OwnedFd> {
+    let listener = socket(AddressFamily::Unix, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
+    bind(listener.as_raw_fd(), &UnixAddr::new(path)?)?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(OWNER_ONLY))?;
+    listen(&listener, Backlog::MAXALLOWABLE)?;
+    Ok(listener)
 }
 
 /// Connects to the socket at `path`.
@@ -91,6 +99,8 @@ fn path_error(path: &Path, action: &'static str, source: io::Error) -> SocketErr
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::net::UnixListener;
+
     use super::*;
 
     #[test]

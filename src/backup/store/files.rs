@@ -6,12 +6,13 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use nix::errno::Errno;
-use nix::fcntl::{Flock, FlockArg, PosixFadviseAdvice, posix_fadvise};
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use shimai_io::clock;
+use shimai_io::lock_file::{self, Lock};
 use shimai_io::random::random_u64;
 use shimai_model::destruction::Permit;
 use shimai_model::ids::CheckpointId;
@@ -53,16 +54,18 @@ pub(crate) enum LockError {
     Failed(Errno),
 }
 
-impl LockError {
-    fn new(errno: Errno) -> Self {
-        // SMB reports a lock of another client as EACCES.
-        if matches!(errno, Errno::EAGAIN | Errno::EACCES) { Self::Held } else { Self::Failed(errno) }
+impl From<lock_file::LockError> for LockError {
+    fn from(error: lock_file::LockError) -> Self {
+        match io::Error::from(error) {
+            error if error.kind() == io::ErrorKind::WouldBlock => Self::Held,
+            error => Self::Failed(Errno::from_raw(error.raw_os_error().unwrap_or_default())),
+        }
     }
 }
 
 pub(super) struct FileStore {
     root: PathBuf,
-    lock: Option<Flock<File>>,
+    lock: Option<Lock>,
 }
 
 impl FileStore {
@@ -172,8 +175,10 @@ impl Store for FileStore {
 
     fn lock(&mut self) -> Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.root)?;
-        let lock = Flock::lock(open_private(&self.root.join(LOCK))?, FlockArg::LockExclusiveNonblock);
-        self.lock = Some(lock.map_err(|(_, errno)| LockError::new(errno))?);
+        let path = self.root.join(LOCK);
+        // A file that cannot be opened is no fault of the storage's lock service.
+        open_private(&path)?;
+        self.lock = Some(Lock::on_file(&path, Duration::ZERO).map_err(LockError::from)?);
         let names = self.list("")?;
         for name in names.iter().filter(|name| name.starts_with(STILL_OPEN)) {
             // The next backup tries again.
@@ -339,7 +344,8 @@ mod tests {
         first.lock().unwrap();
         let error = second.lock().context("data").unwrap_err();
         assert_eq!(error.downcast_ref::<LockError>(), Some(&LockError::Held));
-        assert_eq!(LockError::new(Errno::ENOLCK), LockError::Failed(Errno::ENOLCK));
+        let error = lock_file::LockError::System { path: LOCK.into(), error: Errno::ENOLCK.into() };
+        assert_eq!(LockError::from(error), LockError::Failed(Errno::ENOLCK));
     }
 
     #[test]

@@ -1,14 +1,13 @@
 //! Allows one daemon per run directory.
 
-use std::fs::File;
 use std::io::Write;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::Pid;
+use shimai_io::lock_file::{Lock, LockError};
 use shimai_io::thread_state::{Activity, ThreadState};
 use shimai_io::{clock, unix};
 
@@ -19,7 +18,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The instance lock, which makes this the only daemon in its run directory. Dropping it removes the admin socket and
 /// releases the lock.
 pub(crate) struct InstanceLock {
-    _lock: Flock<File>,
+    _lock: Lock,
     socket: PathBuf,
 }
 
@@ -34,35 +33,38 @@ impl Drop for InstanceLock {
 pub(crate) fn take_instance_lock(run_dir: &Path) -> anyhow::Result<(InstanceLock, OwnedFd)> {
     std::fs::create_dir_all(run_dir)
         .with_context(|| format!("cannot create the run directory {}", run_dir.display()))?;
-    let path = run_dir.join("shimaid.lock");
-    let options = File::options().create(true).truncate(false).write(true).read(true).open(&path);
-    let file = options.with_context(|| format!("cannot open {}", path.display()))?;
-    let mut lock = lock(file, &path, run_dir)?;
-    lock.set_len(0)?;
-    writeln!(lock, "{}", std::process::id())?;
+    let lock = lock(&run_dir.join("shimaid.lock"), run_dir)?;
+    lock.file().set_len(0)?;
+    writeln!(lock.file(), "{}", std::process::id())?;
     let socket = run_dir.join("control.sock");
     let listener = unix::listener(&socket)?;
     Ok((InstanceLock { _lock: lock, socket }, listener))
 }
 
-fn lock(mut file: File, path: &Path, run_dir: &Path) -> anyhow::Result<Flock<File>> {
+fn lock(path: &Path, run_dir: &Path) -> anyhow::Result<Lock> {
     let deadline = clock::now() + RELEASE_TIMEOUT;
     loop {
-        file = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
-            Ok(lock) => return Ok(lock),
-            Err((file, _)) => file,
+        let holder = match Lock::on_file(path, Duration::ZERO) {
+            Err(LockError::Held { holder, .. }) => holder,
+            other => return Ok(other?),
         };
-        let holder = std::fs::read_to_string(path).unwrap_or_default();
-        let holder = holder.trim();
-        let state = holder.parse().ok().map(Pid::from_raw).and_then(|process| ThreadState::of(process, process));
-        match state.map(|state| state.activity) {
-            None | Some(Activity::Exited) if clock::now() < deadline => clock::pause(RETRY_DELAY),
-            Some(Activity::Exited) => bail!(
-                "the previous shimaid (process {holder}) has ended, but still waits for a hung disk; repair that disk, or restart the machine"
+        let daemon = std::fs::read_to_string(path).unwrap_or_default();
+        let daemon = daemon.trim();
+        let state = daemon.parse().ok().map(Pid::from_raw).and_then(|process| ThreadState::of(process, process));
+        match (state.map(|state| state.activity), holder) {
+            (None | Some(Activity::Exited), _) if clock::now() < deadline => clock::pause(RETRY_DELAY),
+            (Some(Activity::Exited), _) => bail!(
+                "the previous shimaid (process {daemon}) has ended, but still waits for a hung disk; repair that disk, or restart the machine"
             ),
+            (None, Some(holder)) => {
+                bail!(
+                    "{} is locked by {holder}; end that process, or give this daemon its own --run-dir",
+                    path.display()
+                )
+            }
             _ => bail!(
                 "another shimaid (process {}) is using {}; give this one its own --run-dir",
-                holder,
+                daemon,
                 run_dir.display()
             ),
         }

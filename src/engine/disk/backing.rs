@@ -116,6 +116,7 @@ pub(crate) fn open_checksum_disk(path: &Path, direct: bool, timeout: Duration) -
     let mut head = BufferPool::new().take(length - length % METADATA_BLOCK_BYTES);
     file.read_at(&mut head, 0).map_err(refuse)?;
     if is_zero(&head) || starts_with_map(&head) {
+        file.deny_other_readers();
         return Ok(file);
     }
     let path = path.display();

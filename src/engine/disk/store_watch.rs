@@ -164,6 +164,10 @@ impl Stores {
 /// The watching thread. Checks begin with the first update, when the machine has found the superblock.
 fn run(weak: &Weak<Stores>, updates: &mpsc::Receiver<StoreUse>, report: impl Fn(StoreFinding)) {
     let Ok(mut used) = updates.recv() else { return };
+    // The first update proves that the files have valid metadata, and were not named by mistake.
+    if let Some(stores) = weak.upgrade() {
+        std::iter::once(&stores.data).chain(&stores.metadata).for_each(BlockFile::deny_other_readers);
+    }
     let (mut last_change, mut reads_left, mut last_warning, mut is_loop) = (None, 0_u32, None, None);
     loop {
         match updates.recv_timeout(INTERVAL) {

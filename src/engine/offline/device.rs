@@ -398,6 +398,7 @@ impl MetadataDevice {
         self.copy.take();
         self.anchor.take();
         self.scrub.take();
+        self.file.deny_other_readers();
         self.remove_superblock(area).await?;
         let layout = *area.target();
         bulk::zero_range(&self.file, layout.bitmap..layout.bitmap + layout.bitmap_bytes).await?;

@@ -15,7 +15,7 @@ use super::device::Device;
 use super::device_users::{DeviceTree, UsersError, describe, search};
 use super::disk::{LINK_DIRECTORY, VolumeDisk, create_link, is_free, unlink};
 use super::helper::{self, FileSystemError, Request};
-use super::kernel_device::state_files;
+use super::kernel_device::{create_state_directory, state_files};
 use super::local_devices::{fail_device, local_devices};
 use super::loop_device;
 use super::volume_mounts::is_probing;
@@ -122,6 +122,7 @@ impl AttachedDevice {
         }
         self.device.detach().await?;
         unlink(&link)?;
+        create_state_directory(&disk.file)?;
         create_link(&self.device.state_file("name"), &link)?;
         fs::write(self.device.state_file(MARKER), "")?;
         let path = disk.attach(Some(&link), STEP_TIMEOUT).await?;

@@ -19,6 +19,7 @@ use super::disk::{VolumeDisk, create_link, unlink};
 use super::front_end::FrontEnd;
 use super::helper::Request;
 use super::local_devices::local_devices;
+use super::kernel_device::create_state_directory;
 use super::loop_device;
 use super::script::{plain_environment, run_for_result};
 use super::unused_devices::{ResourceDevices, STEP_TIMEOUT};
@@ -146,6 +147,8 @@ impl Device {
             return Err(AgentResult::because(code::FAILED, text));
         }
         self.detach().await?;
+        create_state_directory(&self.disk.file)
+            .map_err(|error| AgentResult::because(code::FAILED, format!("{}: {error}", self.disk.file.display())))?;
         create_link(&self.state_file("name"), name)?;
         self.set_origin(origin)?;
         let started_at = Instant::now();

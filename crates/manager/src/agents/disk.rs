@@ -24,6 +24,7 @@ use super::call_timer::CallTimer;
 use super::device::{Device, DeviceOrigin};
 use super::growth::GROWABLE;
 use super::helper::{self, Request};
+use super::kernel_device::create_state_directory;
 use super::mount_table::{mounts, wait_until_readable};
 use super::script::{plain_environment, run_for_output, run_for_result};
 use super::unused_devices::ResourceDevices;
@@ -211,7 +212,7 @@ impl VolumeDisk {
     /// Attaches a volume that has no device, and returns the loop device.
     pub(super) async fn attach_loop(&self, limit: Duration) -> Result<PathBuf, AgentResult> {
         let deadline = Instant::now() + limit;
-        let created = self.file.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&self.file, ""));
+        let created = create_state_directory(&self.file).and_then(|()| fs::write(&self.file, ""));
         created.map_err(|error| AgentResult::because(code::FAILED, format!("{}: {error}", self.file.display())))?;
         let log = self.file.with_extension("log");
         let (file, log_name) = (self.file.to_string_lossy(), log.to_string_lossy());

@@ -4,16 +4,18 @@
 //!
 //! Invariants: the record exists before the block device does. Device numbers are reused, so a device is recognized by its
 //! random token. A device is marked as failed before it is stopped, and a failed device is never connected again. Records
-//! change under a lock on their directory.
+//! change under a lock in their directory, which other users cannot enter.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::front_end::{DeviceTarget, FrontEnd};
+use shimai_io::lock_file::{Lock, LockError, create_private_directory};
 use shimai_io::nbd_device::NbdDevice;
 use shimai_io::ublk::UblkDevice;
 use shimai_io::{files, random};
@@ -21,6 +23,15 @@ use shimai_model::units::SECTOR_BYTES;
 
 /// The extension of a record's file name.
 pub(super) const EXTENSION: &str = "device";
+
+/// The name of the lock file beside the records.
+const LOCK_FILE: &str = ".lock";
+
+/// A change of a record takes milliseconds, so only a stopped or hung process keeps the lock for this long.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long to wait for the lock on the directory itself, which is the only one that releases up to 0.4.0 take.
+const DIRECTORY_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The record of one device. Its methods block, but they never wait for the device's I/O.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +77,7 @@ impl KernelDevice {
         let token = random::random_u64()?;
         let device =
             Self { record, target, front_end, index: 0, token, promotion_id, daemon, has_failed: false, crashes: 0 };
-        device.record.parent().map_or(Ok(()), fs::create_dir_all)?;
+        create_state_directory(&device.record)?;
         let _lock = device.lock()?;
         if Self::read(&device.record).is_some() {
             return Err(io::ErrorKind::AlreadyExists.into());
@@ -179,10 +190,27 @@ impl KernelDevice {
         files::replace(&self.record, &serde_json::to_vec(self)?)
     }
 
-    fn lock(&self) -> io::Result<File> {
-        let directory = File::open(self.record.parent().ok_or(io::ErrorKind::NotFound)?)?;
-        directory.lock().map(|()| directory)
+    fn lock(&self) -> io::Result<(Lock, Option<Lock>)> {
+        let directory = self.record.parent().ok_or(io::ErrorKind::NotFound)?;
+        // Any user may have opened the directory of an earlier release, so its lock must not be required.
+        let on_directory = match Lock::on_directory(directory, DIRECTORY_LOCK_TIMEOUT) {
+            Err(error @ LockError::Held { .. }) => {
+                tracing::warn!("changing the record of a device although {error}");
+                None
+            }
+            other => Some(other?),
+        };
+        Ok((Lock::on_file(&directory.join(LOCK_FILE), LOCK_TIMEOUT)?, on_directory))
     }
+}
+
+/// Creates the directory of a device's state file, for the owner of the run directory alone. Another user could lock it, or keep
+/// the mount of nbdfuse in it busy.
+pub(super) fn create_state_directory(file: &Path) -> io::Result<()> {
+    let directory = file.parent().ok_or(io::ErrorKind::NotFound)?;
+    let run_dir = directory.ancestors().nth(2).and_then(|run_dir| fs::metadata(run_dir).ok());
+    // An unprivileged daemon reads the files that `attach-device` writes as root.
+    create_private_directory(directory, run_dir.map_or_else(|| nix::unistd::geteuid().as_raw(), |it| it.uid()))
 }
 
 /// The state files with this extension, of the devices of `attach-device` and of the agents.
@@ -225,6 +253,23 @@ mod tests {
         assert!(earlier.has_been_stopped());
         assert!(KernelDevice::all(run_dir.path())[0].has_failed && !run_dir.path().join("link").is_symlink());
         assert_eq!(create(run_dir.path()).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "it takes the lock as another program does")]
+    fn lock_on_the_directory_of_an_earlier_release_only_delays_a_change() {
+        let run_dir = tempfile::tempdir().unwrap();
+        let directory = run_dir.path().join("devices/disks");
+        fs::create_dir_all(&directory).unwrap();
+        let holder = fs::File::open(&directory).unwrap();
+        holder.lock().unwrap();
+        let started = std::time::Instant::now();
+        let device = create(run_dir.path()).unwrap();
+        assert!(started.elapsed() >= DIRECTORY_LOCK_TIMEOUT);
+        assert_eq!(fs::metadata(&directory).unwrap().mode() & 0o777, 0o700);
+        holder.unlock().unwrap();
+        let _lock = device.lock().unwrap();
+        assert!(holder.try_lock().is_err(), "a process of that release is excluded");
     }
 
     #[test]

@@ -193,6 +193,7 @@ impl PillDisk {
         if !file.is_direct() {
             return Err(PillError::Cached { path: file.path().to_owned() });
         }
+        file.deny_other_readers();
         file.lock()?;
         write(&file, &self.pool, own, &mark.encode())?;
         self.with_path(read_with_retries(|| Ok(QuorumMark::decode(&read(&file, &self.pool, other)?)))?)

@@ -6,10 +6,10 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
-use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
+use shimai_io::lock_file::Lock;
 
 /// Identifies one file on one machine, so that a copy can be recognized. The creation time stands in for the file system,
 /// whose device number can change at the next boot.
@@ -78,7 +78,7 @@ impl FileStamp {
 
 /// An exclusive lock on a directory, held until it is dropped or the process exits.
 #[derive(Debug)]
-pub(crate) struct DirectoryLock(#[expect(dead_code, reason = "only held, to keep the lock")] Flock<File>);
+pub(crate) struct DirectoryLock(#[expect(dead_code, reason = "only held, to keep the lock")] Lock);
 
 /// Creates the directory with mode 0700, if it does not exist.
 ///
@@ -93,8 +93,7 @@ pub(crate) fn create(dir: &Path) -> io::Result<()> {
 /// # Errors
 /// [`io::ErrorKind::WouldBlock`]: another daemon uses it.
 pub(crate) fn lock(dir: &Path) -> io::Result<DirectoryLock> {
-    let lock = Flock::lock(File::open(dir)?, FlockArg::LockExclusiveNonblock);
-    lock.map(DirectoryLock).map_err(|(_, error)| error.into())
+    Ok(DirectoryLock(Lock::on_directory(dir, Duration::ZERO)?))
 }
 
 /// Creates a temporary file that [`commit_temporary`] later renames to `path`.

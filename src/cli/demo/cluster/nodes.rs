@@ -4,16 +4,16 @@
 //! the three share the loopback interface, and network faults are unavailable.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use shimai_control::{Request, Response, Verb};
+use shimai_io::lock_file::Lock;
 use shimai_io::random::random_u64;
 
 use super::network::{Network, address, address_of};
@@ -50,7 +50,7 @@ pub(super) struct DemoCluster {
     /// The node whose disk was detached.
     without_disk: Option<usize>,
     /// The locks that the web servers wait on, so that they exit when the demo does.
-    web_server_locks: Vec<Flock<File>>,
+    web_server_locks: Vec<Lock>,
 }
 
 impl DemoCluster {
@@ -85,8 +85,7 @@ impl DemoCluster {
                 let (listen, lock_file) =
                     (node.run_dir().join(page::LISTEN_FILE), node.run_dir().join(page::LOCK_FILE));
                 fs::write(listen, self.page_address(index))?;
-                let lock_file = Flock::lock(File::create(lock_file)?, FlockArg::LockExclusive);
-                self.web_server_locks.push(lock_file.map_err(|(_, error)| error)?);
+                self.web_server_locks.push(Lock::on_file(&lock_file, Duration::ZERO)?);
             }
         }
         scripts::write(&self.directory, flaw)?;

@@ -18,6 +18,7 @@ use shimai_cluster::catalog::{DEFAULT_POOL, Disk, DiskId, PoolUsage};
 use shimai_engine::pool_file::{DEFAULT_DIRECTORY, MARKER, THIN_SEPARATOR, id_in_name};
 use shimai_io::descriptor::Descriptor;
 use shimai_io::file_system_kind::{self, FileSystemId};
+use shimai_io::lock_file::is_locked;
 use shimai_io::{clock, holes, reflink};
 use shimai_model::destruction::{Permit, Proof, Reading, permit};
 use shimai_pool_disks::directory::description_path;
@@ -366,6 +367,7 @@ impl DirectoryPool<'_> {
         for path in paths {
             match fs::symlink_metadata(&path) {
                 Ok(found) if found.is_file() => {
+                    // A replica has the file attached, under any path and in any daemon.
                     if path == self.file(disk) && is_locked(&path) {
                         return Err(PoolError::Locked { path });
                     }
@@ -398,11 +400,6 @@ fn unallocated_bytes(path: &Path, has_reflinks: bool) -> io::Result<u64> {
     // If the file system cannot list extents, all of them may be shared.
     let shared = if has_reflinks { reflink::shared_bytes(&File::open(path)?).unwrap_or(allocated) } else { 0 };
     Ok(found.len().saturating_sub(allocated.saturating_sub(shared)))
-}
-
-/// Whether a replica has the file attached, under any path and in any daemon.
-fn is_locked(path: &Path) -> bool {
-    File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(fs::TryLockError::WouldBlock)))
 }
 
 fn create_new(path: &Path) -> Result<File, PoolError> {

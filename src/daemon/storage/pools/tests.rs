@@ -306,6 +306,7 @@ fn logical_volume_name_has_no_part_that_lvm_reserves() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "it takes the lock as another program does")]
 fn disk_that_is_attached_under_another_path_is_not_removed() {
     let fixture = Fixture::new();
     let (disk, link) = (fixture.build(1, 7), fixture.dir.path().join("link"));
