@@ -4,6 +4,8 @@
 //! Opening a watchdog starts it. It stops only if the magic `V` is written before the close, so a daemon crash resets
 //! the machine. A named pipe is also accepted, for a machine whose watchdog is an external program.
 //!
+//! A pretimeout raises an interrupt some seconds before the timeout, on which many drivers panic. It is turned off.
+//!
 //! `manager::fencing::watchdog_feeder` decides when to feed it.
 
 use std::fs::File;
@@ -47,7 +49,8 @@ const OPTION_ALARM_ONLY: u32 = 0x0400;
 /// The device number of `/dev/watchdog`, which is another name for `watchdog0`.
 const LEGACY_DEVICE: (u64, u64) = (10, 130);
 
-/// The identity of the driver `ipmi_watchdog`, which has its settings in module parameters.
+/// The identity of the driver `ipmi_watchdog`. It has its settings in module parameters, and it has the magic close without
+/// announcing any option.
 const IPMI: &str = "IPMI";
 const IPMI_PARAMETERS: &str = "/sys/module/ipmi_watchdog/parameters";
 
@@ -71,7 +74,7 @@ impl Driver {
         };
         let setting = |name: &str| std::fs::read_to_string(Path::new(&dir).join(name)).unwrap_or_default();
         Self {
-            options,
+            options: if name == IPMI { options | OPTION_MAGIC_CLOSE } else { options },
             is_nowayout: matches!(setting("nowayout").trim(), "1" | "Y"),
             has_no_action: setting("action").trim() == "none",
         }
@@ -95,9 +98,16 @@ impl Driver {
     }
 }
 
+/// Whether a pretimeout comes late enough after a feed for a healthy node, whose feeds may be late or pause for an election.
+fn is_pretimeout_harmless(timeout: Duration, pretimeout: Duration) -> bool {
+    pretimeout <= timeout / 2
+}
+
 mod calls {
     nix::ioctl_read!(support, b'W', 0, super::Info);
     nix::ioctl_readwrite!(set_timeout, b'W', 6, libc::c_int);
+    nix::ioctl_readwrite!(set_pretimeout, b'W', 8, libc::c_int);
+    nix::ioctl_read!(pretimeout, b'W', 9, libc::c_int);
 }
 
 /// An error from opening, feeding or stopping a watchdog.
@@ -143,8 +153,8 @@ impl Watchdog {
     /// Opens and arms the watchdog. From now on it must be fed within `timeout`.
     ///
     /// # Errors
-    /// The file is not a watchdog, is in use, rejects the timeout, or would not reset the machine after a crash of this
-    /// process. The timer is then stopped again, unless the driver has `nowayout`.
+    /// The file is not a watchdog, is in use, rejects the timeout, keeps an early pretimeout, or would not reset the machine
+    /// after a crash of this process. The timer is then stopped again, unless the driver has `nowayout`.
     pub fn open(path: &Path, timeout: Duration) -> Result<Self, WatchdogError> {
         let fail = |action| move |source| WatchdogError::System { path: path.to_owned(), action, source };
         let metadata = std::fs::metadata(path).map_err(fail("open"))?;
@@ -185,16 +195,44 @@ impl Watchdog {
         let driver = Driver::read(device, &self.name, info.options);
         self.can_stop = !driver.is_nowayout;
         if let Some(defect) = driver.defect() {
-            let source = io::Error::new(io::ErrorKind::Unsupported, defect);
-            return Err(WatchdogError::System { path: self.path.clone(), action: "use it for fencing", source });
+            return Err(self.unusable(defect));
         }
+        // First, because a shorter timeout could make the pretimeout due at once.
+        self.clear_pretimeout();
         let mut found = libc::c_int::from(seconds);
         // SAFETY: the kernel reads and writes one integer, which lives until the call returns.
         unsafe { calls::set_timeout(self.file.as_raw_fd(), &raw mut found) }
             .map_err(|errno| fail("set the timeout", errno))?;
         // The driver rounds to the nearest timeout that it supports.
         self.timeout = Duration::from_secs(u64::try_from(found).unwrap_or_default()).max(self.timeout);
+        if !is_pretimeout_harmless(self.timeout, self.pretimeout()) {
+            return Err(self.unusable(
+                "its driver keeps a pretimeout that could crash a healthy node; load the driver without it, or set a timeout of at least twice the pretimeout",
+            ));
+        }
         Ok(())
+    }
+
+    /// The time before the timeout at which the driver raises an interrupt. Zero if it does not.
+    fn pretimeout(&self) -> Duration {
+        let mut seconds = 0;
+        // SAFETY: the kernel writes one integer, which lives until the call returns.
+        let read = unsafe { calls::pretimeout(self.file.as_raw_fd(), &raw mut seconds) };
+        read.map_or(Duration::ZERO, |_| Duration::from_secs(u64::try_from(seconds).unwrap_or_default()))
+    }
+
+    /// Turns the pretimeout off, if the driver has one and allows that.
+    fn clear_pretimeout(&self) {
+        let mut seconds = 0;
+        if !self.pretimeout().is_zero() {
+            // SAFETY: the kernel reads and writes one integer, which lives until the call returns.
+            let _ = unsafe { calls::set_pretimeout(self.file.as_raw_fd(), &raw mut seconds) };
+        }
+    }
+
+    fn unusable(&self, why: &'static str) -> WatchdogError {
+        let source = io::Error::new(io::ErrorKind::Unsupported, why);
+        WatchdogError::System { path: self.path.clone(), action: "use it for fencing", source }
     }
 
     /// Restarts the timer, postponing the reset by the timeout.
@@ -285,6 +323,15 @@ mod tests {
         assert!(defect(0x8080, false, false).unwrap().contains("nowayout=1"));
         assert!(defect(0x8580, true, false).unwrap().contains("only raises an alarm"));
         assert!(defect(0x8180, true, true).unwrap().contains("action=reset"));
+    }
+
+    #[test]
+    fn pretimeout_that_stays_may_take_half_of_the_timeout() {
+        // The pretimeout of hpwdt is 9 s.
+        for (timeout, pretimeout, expected) in [(10, 0, true), (10, 9, false), (17, 9, false), (18, 9, true)] {
+            let [timeout, pretimeout] = [timeout, pretimeout].map(Duration::from_secs);
+            assert_eq!(is_pretimeout_harmless(timeout, pretimeout), expected, "{timeout:?} {pretimeout:?}");
+        }
     }
 
     #[test]

@@ -218,13 +218,13 @@ const DEVICE: &str = r#"set -ex
 
 /// Boots a VM on the switch, with two disks of `disk_mib` MiB.
 pub(super) fn boot_vm(testbed: &Testbed, disk_mib: u64) -> Machine {
+    Machine::boot("delta", &Image::build(), testbed.dir.path(), prepare_vm(testbed, disk_mib))
+}
+
+/// Creates the disks and the network interface of a VM.
+pub(super) fn prepare_vm(testbed: &Testbed, disk_mib: u64) -> Place {
     let (namespace, dir) = (testbed.network.hub.clone(), testbed.dir.path());
     run(inside(&namespace, "sh").args(["-c", "ip tuntap add tap0 mode tap && ip link set tap0 master switch up"]));
     ["vda.img", "vdb.img"].iter().for_each(|name| make_sparse(&dir.join(name), disk_mib << 20));
-    Machine::boot(
-        "delta",
-        &Image::build(),
-        dir,
-        Place { namespace, interface: "tap0".into(), address: "10.77.0.4/24".into() },
-    )
+    Place { namespace, interface: "tap0".into(), address: "10.77.0.4/24".into() }
 }

@@ -1,9 +1,12 @@
-//! The kernel's NBD and softdog drivers, on the emulated machine.
+//! The kernel's NBD and watchdog drivers, on the emulated machine.
 
-use super::clients::boot_vm;
+use super::clients::{boot_vm, prepare_vm};
+use super::image::Image;
+use super::machine::{Hardware, Machine};
 use super::testbed::{Testbed, poll_slowly};
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 /// `/dev/vda` has 16 MiB, and the volume starts with half of that.
 const GROW: &str = r#"set -ex; cd /; cpio -idu </dev/vdc
@@ -29,16 +32,48 @@ const ARM: &str = r#"set -ex; state=/sys/class/watchdog/watchdog0/state; modprob
     shimai daemon >/log 2>&1 &
     until grep 'cannot be stopped (nowayout)' /log; do sleep 1; done; grep -x active $state"#;
 
+/// A machine with a BMC, and with room for an unoptimized shimai in its root file system.
+const WITH_BMC: Hardware = Hardware {
+    arguments: &["-cpu", "max", "-m", "1024", "-device", "ipmi-bmc-sim,id=bmc", "-device", "isa-ipmi-kcs,bmc=bmc"],
+    command_timeout: Duration::from_secs(180),
+};
+
+/// The pretimeout would crash the kernel a second after a feed, and the daemon feeds every four seconds.
+const ARM_IPMI: &str = r#"set -ex; cd /; cpio -idu </dev/vdc; modprobe ipmi_si
+    modprobe ipmi_watchdog timeout=60 pretimeout=19 preaction=pre_int preop=preop_panic
+    until [ -e /dev/watchdog ]; do sleep 1; done; shimai daemon >/log 2>&1 &
+    until shimai check liveness; do sleep 1; done; shimai cluster init own
+    shimai stonith create dog watchdog timeout=20 pcmk_host_list=delta
+    until grep -E 'resets this node|cannot be opened' /log; do sleep 1; done; sleep 5
+    grep 'resets this node 20s' /log; grep -x 0 /sys/module/ipmi_watchdog/parameters/pretimeout"#;
+
+/// Kills the daemon, waits until the machine resets, and returns its console output.
+fn crash_daemon(testbed: &Testbed, machine: &Machine) -> String {
+    let read = |name: &str| fs::read_to_string(testbed.dir.path().join(name)).unwrap();
+    let emulator = Path::new("/proc").join(read("qemu.pid").trim()).join("exe");
+    machine.sh("kill -9 $(cat /run/shimai/shimaid.lock)");
+    // The emulator exits when the machine resets.
+    poll_slowly("the machine resets", || if emulator.exists() { Err(read("console")) } else { Ok(()) });
+    read("console")
+}
+
+#[test]
+fn ipmi_watchdog_loses_its_pretimeout_and_resets_the_machine_after_a_crash() {
+    let testbed = Testbed::new(1, 1);
+    let image = Image::with_modules(&["ipmi_si", "ipmi_watchdog"]);
+    let machine = Machine::power_on_with(WITH_BMC, "delta", &image, testbed.dir.path(), prepare_vm(&testbed, 1));
+    machine.wait_until_ready();
+    machine.sh(ARM_IPMI);
+    let console = crash_daemon(&testbed, &machine);
+    assert!(console.contains("not stopping watchdog") && !console.contains("Kernel panic"), "{console}");
+}
+
 #[test]
 fn nbd_device_grows_while_mounted_and_softdog_resets_the_machine_after_a_crash() {
     let testbed = Testbed::new(1, 1);
     let machine = boot_vm(&testbed, 16);
     machine.sh(GROW);
     machine.sh(ARM);
-    let read = |name: &str| fs::read_to_string(testbed.dir.path().join(name)).unwrap();
-    let emulator = Path::new("/proc").join(read("qemu.pid").trim()).join("exe");
-    machine.sh("kill -9 $(cat /run/shimai/shimaid.lock)");
-    // The emulator exits when the machine resets.
-    poll_slowly("the machine resets", || if emulator.exists() { Err(read("console")) } else { Ok(()) });
-    assert!(read("console").contains("softdog: Initiating system reboot"), "{}", read("console"));
+    let console = crash_daemon(&testbed, &machine);
+    assert!(console.contains("softdog: Initiating system reboot"), "{console}");
 }
