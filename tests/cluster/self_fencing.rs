@@ -113,6 +113,32 @@ fn services_of_a_hung_node_start_elsewhere_after_its_watchdog_expires() {
 }
 
 #[test]
+fn unusable_watchdog_is_reported_until_it_is_repaired_or_removed() {
+    let mut lab = Lab::unstarted();
+    let paths = [0, 1].map(|side: usize| lab.scratch().join(format!("dog{side}")));
+    for (node, path) in lab.nodes.iter_mut().zip(&paths) {
+        node.daemon_arguments.extend(["--watchdog".into(), path.display().to_string()]);
+    }
+    let lab = lab.started();
+    let created = lab.run(0, "stonith create dog watchdog timeout=10 pcmk_host_list=alpha,bravo");
+    assert!(created.contains("would fail: bravo cannot use its watchdog") && created.contains("dog1"), "{created}");
+    let check = lab.nodes[0].shimai(&["stonith", "check"]).err;
+    assert!(check.contains("PROBLEM: bravo cannot use its watchdog") && !check.contains("it can be fenced"), "{check}");
+
+    let wait_for_warnings = |count: usize| {
+        until("the health lists the unusable watchdogs", WAIT_TIMEOUT, || {
+            let status = lab.run(0, "status");
+            if status.matches("its watchdog cannot be used").count() == count { Ok(()) } else { Err(status) }
+        });
+    };
+    wait_for_warnings(2);
+    let _watchdog = FakeWatchdog::create(&paths[0]);
+    wait_for_warnings(1);
+    lab.run(0, "stonith delete dog");
+    wait_for_warnings(0);
+}
+
+#[test]
 fn node_without_quorum_self_fences_under_the_suicide_policy() {
     let lab = Lab::unstarted().with_fake_self_fence().started();
     lab.run(0, "property set stonith-enabled=true no-quorum-policy=suicide");

@@ -14,6 +14,7 @@ use thiserror::Error;
 
 use super::consensus::ProposeError;
 use super::fence_commands::prepare_pill_disk;
+use super::fencing::watchdog::warn_of_unopened;
 use super::joining::{AdmissionError, Invitation};
 use super::node_changes::refuse_node_changes;
 use super::panics::contain;
@@ -239,6 +240,7 @@ impl Manager {
                 if !is_changed && !is_skipped {
                     change.hints.push("nothing has changed".into());
                 }
+                change.hints.extend(warn_of_unopened(&self.consensus, &written, &change.configuration).await);
                 if let Some(wait) = wait {
                     change.hints.extend(self.wait_until_idle(&wait, revision, progress).await?);
                 }

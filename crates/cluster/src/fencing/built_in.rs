@@ -20,6 +20,10 @@ pub const POISON_PILL: &str = "poison-pill";
 /// The name of the watchdog agent. A node that has lost its lease stops feeding its watchdog, which resets it.
 pub const WATCHDOG: &str = "watchdog";
 
+/// The node attribute that says why a node cannot use the watchdog that the configuration gives it.
+#[doc(hidden)]
+pub const WATCHDOG_ERROR_ATTRIBUTE: &str = "#watchdog-error";
+
 /// A parameter of [`WATCHDOG`].
 const WHOLE_NODE: &str = "whole-node";
 

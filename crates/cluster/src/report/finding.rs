@@ -170,6 +170,8 @@ codes! {
     FailoverOff: Warning, ClusterFault;
     /// Fencing is enabled, but no device can fence a node.
     NoFenceDevice: Warning, ClusterFault;
+    /// A node cannot use the watchdog that a fence device names for it.
+    WatchdogUnusable: Warning, Independent;
     /// The loss of one more member would end the quorum.
     NoSpareVote: Warning, Independent;
     /// A failover or a volume needs the votes of distant members.

@@ -97,6 +97,14 @@ impl FenceAgents {
         &self.node
     }
 
+    /// Why a device cannot fence `node`, if it is a watchdog that the node has failed to open.
+    pub(super) fn watchdog_error(&self, device: &FenceDevice, node: &str) -> Option<watchdog::WatchdogError> {
+        let cluster = self.cluster.as_ref().filter(|_| device.agent == WATCHDOG)?;
+        let error = watchdog::announced_timeout(&cluster.latest(), node).err();
+        // A node that is down or starting has announced nothing, which is no fault of the device.
+        error.filter(|it| matches!(it, watchdog::WatchdogError::Unusable { .. }))
+    }
+
     /// The names of all agents, including the built-in ones.
     #[must_use]
     pub fn installed(&self) -> Vec<String> {

@@ -82,6 +82,10 @@ pub(super) async fn check(
             if !matches {
                 continue;
             }
+            if let Some(error) = agents.watchdog_error(device, node) {
+                add_finding(false, error.to_string());
+                continue;
+            }
             if !device.offers(FenceVerb::Status) {
                 add_finding(true, format!("the device cannot report whether {node} is on"));
                 known.entry(&device.name).or_default().insert(node);

@@ -16,7 +16,9 @@ use crate::fencing::pill::PillError;
 use crate::fencing::slot_watcher::{SlotSettings, SlotWatcher};
 use crate::fencing::watchdog::{STOP_FEEDING_ATTRIBUTE, TIMEOUT_ATTRIBUTE, WHOLE_NODE_ATTRIBUTE};
 use crate::fencing::watchdog_feeder::WatchdogFeeder;
-use shimai_cluster::fencing::built_in::{POISON_PILL, WATCHDOG, guards_whole_node, timeout_of};
+use shimai_cluster::fencing::built_in::{
+    POISON_PILL, WATCHDOG, WATCHDOG_ERROR_ATTRIBUTE, guards_whole_node, timeout_of,
+};
 use shimai_cluster::fencing::device::FenceDevice;
 use shimai_cluster::fencing::slot::SelfFenceAction;
 use shimai_io::clock;
@@ -36,6 +38,8 @@ pub(super) struct SelfFence {
     /// The fence devices that this node may use.
     devices: Vec<FenceDevice>,
     feeder: Option<WatchdogFeeder>,
+    /// Why the last attempt to open the configured watchdog has failed.
+    watchdog_error: Option<String>,
     /// Whether `whole-node` is set: another manager runs services here, so the node never counts as empty.
     is_whole_node: bool,
     /// The slot watchers by disk. `None` while one is starting.
@@ -86,7 +90,7 @@ impl MemberTask {
                 return self.self_fence.recheck_now();
             }
             Some(timeout) => self.open_watchdog(timeout),
-            None => {}
+            None => self.self_fence.watchdog_error = None,
         }
         let pill_devices = devices.iter().filter(|device| device.agent == POISON_PILL);
         let disks: Vec<PathBuf> =
@@ -122,8 +126,12 @@ impl MemberTask {
             Ok(feeder) => {
                 tracing::info!("{} resets this node {:?} after it loses its lease", path.display(), feeder.timeout());
                 self.self_fence.feeder = Some(feeder);
+                self.self_fence.watchdog_error = None;
             }
-            Err(error) => tracing::error!("other nodes rely on this node's watchdog, but it cannot be opened: {error}"),
+            Err(error) => {
+                tracing::error!("other nodes rely on this node's watchdog, but it cannot be opened: {error}");
+                self.self_fence.watchdog_error = Some(error);
+            }
         }
     }
 
@@ -174,6 +182,7 @@ impl MemberTask {
             TIMEOUT_ATTRIBUTE,
             self.self_fence.feeder.as_ref().map(|feeder| feeder.timeout().as_millis().to_string()),
         );
+        self.announce(WATCHDOG_ERROR_ATTRIBUTE, self.self_fence.watchdog_error.clone());
         self.announce(WHOLE_NODE_ATTRIBUTE, self.self_fence.is_whole_node.then(|| true.to_string()));
     }
 

@@ -1,7 +1,9 @@
 //! The warnings about what would not survive the loss of one node.
 
 use super::{Code, Finding};
+use crate::catalog::is_online;
 use crate::configuration::Configuration;
+use crate::fencing::built_in::WATCHDOG_ERROR_ATTRIBUTE;
 use crate::fencing::coverage::has_device_for;
 use crate::report::forecast::LossRisk;
 use crate::scheduler::effective;
@@ -14,6 +16,7 @@ use crate::state::planned_stop::is_cluster_stopped;
 #[must_use]
 pub fn of_failover(state: &ClusterState, configuration: &Configuration, risks: &[LossRisk]) -> Vec<Finding> {
     let mut found = of_settings(state, configuration, risks);
+    found.extend(of_watchdogs(state));
     if risks.is_empty() {
         return found;
     }
@@ -40,6 +43,18 @@ pub fn of_failover(state: &ClusterState, configuration: &Configuration, risks: &
         }
     }
     found
+}
+
+fn of_watchdogs(state: &ClusterState) -> impl Iterator<Item = Finding> {
+    state.members.keys().filter(|node| is_online(state, node)).filter_map(|node| {
+        let why = state.attribute(node, WATCHDOG_ERROR_ATTRIBUTE)?;
+        Some(Code::WatchdogUnusable.finding(
+            node,
+            format!("its watchdog cannot be used: {why}"),
+            "a fencing level that needs the watchdog fails, so the services of this node may not fail over",
+            "shimai stonith check    (after repairing the watchdog, or removing the node from pcmk_host_list)",
+        ))
+    })
 }
 
 fn of_settings(state: &ClusterState, configuration: &Configuration, risks: &[LossRisk]) -> Vec<Finding> {
