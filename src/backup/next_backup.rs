@@ -24,6 +24,9 @@ use super::{Output, manifest};
 
 const DAY_SECONDS: u64 = 24 * 3600;
 
+/// The largest object of Cloudflare R2: 5 GiB less than 5 TiB. An image is one object, and no server announces its limit.
+const OBJECT_BYTES_MAX: u64 = (5 << 40) - (5 << 30);
+
 /// A resource, and the place and the options of its backups.
 pub(super) struct Destination<'a> {
     pub(super) directory: &'a BackupDirectory,
@@ -194,6 +197,12 @@ impl<'a> NextBackup<'a> {
         for (index, &volume) in volumes.iter().enumerate() {
             let mut source = open(index).context("no backup was made")?;
             let (bytes, volumes) = (source.bytes(), volumes.len() as u64);
+            if directory.is_bucket() && parent.is_none() && bytes > OBJECT_BYTES_MAX {
+                (self.to.report)(Output::Summary(format!(
+                    "WARNING: volume {volume} is stored as one object of up to {} GiB, and some servers refuse an object above 4.995 TiB only after its upload; check the limit of yours, or back up to a directory",
+                    bytes >> 30
+                )));
+            }
             let image = NewImage {
                 volume,
                 label: ImageLabel { bytes, checkpoint: checkpoint.0, parent: self.since().map(|it| it.0), volumes },

@@ -14,6 +14,39 @@ fn requests_of_a_backup_do_not_grow_with_the_chain() {
     assert!(counts[1..].iter().all(|it| *it == counts[1]), "{counts:?}");
 }
 
+/// A volume of this size that has no data.
+struct Empty(u64);
+
+impl Source for Empty {
+    fn bytes(&self) -> u64 {
+        self.0
+    }
+
+    fn read(&mut self, _: bool, _: &mut dyn FnMut(u64, &[u8]) -> Result<()>) -> Result<u64> {
+        Ok(0)
+    }
+}
+
+#[test]
+fn full_backup_warns_before_the_upload_if_its_object_may_be_too_large() {
+    for (tib, expected) in [(4, [0, 0]), (5, [1, 0])] {
+        let (lab, identity, warnings) = (Lab::default(), DataIdentity::default(), Mutex::new(0));
+        let (directory, checkpoints) = (lab.directory(lab.transport()), [(); 2].map(|()| lab.checkpoint()));
+        let report = |output| {
+            if matches!(output, Output::Summary(text) if text.contains("one object of up to 5120 GiB")) {
+                assert!(!lab.state().bucket.objects.keys().any(|key| key.ends_with(".qcow2")));
+                *warnings.lock().unwrap() += 1;
+            }
+        };
+        let counts = checkpoints.map(|checkpoint| {
+            let to = lab.destination(&directory, &identity, &report);
+            NextBackup::plan(&to, &checkpoints, false).unwrap().write(checkpoint, &|_| Ok(Empty(tib << 40))).unwrap();
+            std::mem::take(&mut *warnings.lock().unwrap())
+        });
+        assert_eq!(counts, expected, "{tib} TiB");
+    }
+}
+
 /// A volume with 3 MiB at the start of each of two tables.
 struct Sparse;
 
