@@ -62,8 +62,11 @@ systemctl --quiet --no-reload disable shimaid.service
 %files
 %defattr(-,root,root,-)
 %config(noreplace) /etc/default/shimai
+%config(noreplace) /etc/needrestart/conf.d/shimai.conf
 %config(noreplace) /etc/shimai.conf
 %dir /etc/drbd.d
+%dir /etc/needrestart
+%dir /etc/needrestart/conf.d
 %dir /etc/shimai
 /usr/bin/*
 /usr/sbin/*

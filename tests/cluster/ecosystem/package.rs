@@ -5,8 +5,10 @@ use super::testbed::{CHARLIE, PACKAGE, Testbed, package, poll_slowly};
 use super::{CLIENTS, MONITORING, RES_FILES, TUTORIAL, repo_path};
 use crate::doc_cluster::{commands, section};
 use crate::harness::clients::qemu_io;
+use crate::harness::node::{SHIMAI, SHIMAID};
 use crate::harness::tools::{run, tool};
 use std::fs;
+use std::process::Command;
 
 /// The minimal Debian root created by debootstrap.
 const CLEAN: &str = "target/debian";
@@ -177,6 +179,27 @@ fn readme_commands_are_refused_until_the_daemons_run_as_root() {
     };
     let completions = ["volume gr", "volume grow d", "snapshot rollback data before-u", "volume create x --pool d"];
     assert_eq!(completions.map(complete), ["grow", "data", "before-upgrade", "default"]);
+}
+
+#[test]
+fn package_requires_only_the_glibc_that_its_programs_use() {
+    let headers = run(Command::new("objdump").args(["--private-headers", SHIMAI, SHIMAID]));
+    let minor = |word: &str| word.strip_prefix("GLIBC_2.")?.split('.').next()?.parse::<u32>().ok();
+    let newest = headers.split_whitespace().filter_map(minor).max().unwrap();
+    let depends = run(tool("dpkg-deb").arg("--field").arg(&*PACKAGE).arg("Depends"));
+    assert!(depends.contains(&format!("libc6 (>= 2.{newest})")), "{depends}");
+}
+
+/// Loads the package's file over a default setting, as needrestart does, and prints the units that it would restart by itself.
+const NEEDRESTART: &str = r#"dpkg-deb --fsys-tarfile "$0" | tar -xO ./etc/needrestart/conf.d/shimai.conf | perl -e '
+    my %nrconf = (override_rc => {qr(^dbus) => 0}); eval do { local $/; <STDIN> }; die $@ if $@;
+    for my $unit (@ARGV) { print "$unit\n" unless grep { $unit =~ /$_/ && !$nrconf{override_rc}{$_} } keys %{$nrconf{override_rc}} }
+' "$@""#;
+
+#[test]
+fn needrestart_restarts_no_unit_of_the_package() {
+    let units = ["shimaid.service", "shimai@data.service", "shimai-map@nbd0.service", "dbus.service", "cron.service"];
+    assert_eq!(run(Command::new("sh").args(["-c", NEEDRESTART]).arg(&*PACKAGE).args(units)), "cron.service\n");
 }
 
 #[test]

@@ -39,7 +39,7 @@ fn rpm_has_the_files_of_the_deb_and_requires_the_glibc_of_its_programs() {
     };
     assert_eq!(files(query("-lv")), files(run(tool("dpkg-deb").arg("--contents").arg(&*PACKAGE))));
     assert!(query("--list").contains("/usr/lib/udev/rules.d/"));
-    assert_eq!(query("--configfiles"), "/etc/default/shimai\n/etc/shimai.conf\n");
+    assert_eq!(query("--configfiles"), "/etc/default/shimai\n/etc/needrestart/conf.d/shimai.conf\n/etc/shimai.conf\n");
 
     let headers = run(Command::new("objdump").args(["--private-headers", env!("CARGO_BIN_EXE_shimaid")]));
     let versions: Vec<&str> = headers.split_whitespace().filter(|word| word.starts_with("GLIBC_")).collect();
