@@ -140,6 +140,8 @@ impl VolumeDisk {
         match operation {
             // Its export names no tenure. That is safe, because no device connects again after its promotion has ended.
             "start" if automatic.disk.monitor_within(timer).await.is_ok() => {
+                create_state_directory(&adoption)
+                    .map_err(|error| AgentResult::because(code::FAILED, format!("{}: {error}", adoption.display())))?;
                 create_link(link, &path).and_then(|()| create_link(&adoption, link)).map(Some)
             }
             "monitor" if adoption.is_symlink() => automatic.disk.monitor_within(timer).await.map(|_| Some(())),
