@@ -71,7 +71,7 @@ fn connect_free_device(
     opened: &NbdConnection,
     reconnect_delay: Duration,
 ) -> io::Result<KernelDevice> {
-    for index in (0..=INDEX_MAX).filter(|index| !Path::new(&format!("/sys/block/nbd{index}/pid")).exists()) {
+    for index in (device.index..=INDEX_MAX).filter(|index| !Path::new(&format!("/sys/block/nbd{index}/pid")).exists()) {
         device.update(|it| it.index = index)?;
         match (NbdDevice { reconnect_delay, ..device.nbd() }).connect(opened) {
             Ok(()) if device.is_usable() => return Ok(device),

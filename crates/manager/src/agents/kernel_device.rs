@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::device::AUTOMATIC;
 use super::front_end::{DeviceTarget, FrontEnd};
 use shimai_io::lock_file::{Lock, LockError, create_private_directory};
 use shimai_io::nbd_device::NbdDevice;
@@ -32,6 +33,10 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long to wait for the lock on the directory itself, which is the only one that releases up to 0.4.0 take.
 const DIRECTORY_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The lowest number of an automatic NBD device. Scripts name the low ones for `nbd-client` and `shimai map`. This is the last
+/// one that the driver creates by default, so it exists in a container too.
+const FIRST_AUTOMATIC_NBD_INDEX: u32 = 15;
 
 /// The record of one device. Its methods block, but they never wait for the device's I/O.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +68,7 @@ fn is_zero(count: &u32) -> bool {
 }
 
 impl KernelDevice {
-    /// Writes the record of a device that does not exist yet.
+    /// Writes the record of a device that does not exist yet. Its `index` is the lowest number that it should get.
     ///
     /// # Errors
     /// There is a record already, or it cannot be written.
@@ -75,8 +80,10 @@ impl KernelDevice {
         daemon: u64,
     ) -> io::Result<Self> {
         let token = random::random_u64()?;
+        let is_automatic = front_end == FrontEnd::Nbd && record.with_extension(AUTOMATIC).exists();
+        let index = if is_automatic { FIRST_AUTOMATIC_NBD_INDEX } else { 0 };
         let device =
-            Self { record, target, front_end, index: 0, token, promotion_id, daemon, has_failed: false, crashes: 0 };
+            Self { record, target, front_end, index, token, promotion_id, daemon, has_failed: false, crashes: 0 };
         create_state_directory(&device.record)?;
         let _lock = device.lock()?;
         if Self::read(&device.record).is_some() {
