@@ -28,6 +28,9 @@ const EXCLUDED_MODULES: &[&str] = &[
     "cluster/agent_tools",
     "control/status",
     "metadata/dump/write",
+    // These hold command lines.
+    "cli/foreign_commands/equivalents",
+    "cli/foreign_commands/spellings",
     // These generate files and documents.
     "cli/demo/cluster/page",
     "cli/demo/cluster/scripts",

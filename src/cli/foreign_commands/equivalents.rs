@@ -4,6 +4,10 @@
 use shimai_cluster::commands::foreign::quote_word;
 
 use super::pattern::Match;
+use super::reasons::{
+    ARBITER, DESTROY, JOIN, NO_BACKUP, NO_COROSYNC, NO_EDITOR, NO_FEATURE, NO_PASSWORD, NO_RESTORE, ONE_SERVICE,
+    OTHER_NAME, OUTDATED_CIB, PARTIAL_PUSH, SETUP,
+};
 
 /// Why a command is refused, and the command that does its work.
 #[derive(Debug, PartialEq, Eq)]
@@ -12,22 +16,6 @@ pub(super) struct Equivalent {
     pub(super) next: String,
 }
 
-const NO_PASSWORD: &str =
-    "nodes need no password; after `shimai cluster init` on one node, each other node joins with a token";
-const SETUP: &str = "create the cluster on one node; on each other node, run `shimai cluster join` with the output of `shimai cluster token`";
-const JOIN: &str = "a node adds itself; run `shimai cluster join` on it, with this token";
-const ONE_SERVICE: &str = "the service shimaid runs the cluster on each node";
-const DESTROY: &str = "each node removes its own cluster state, so run this on each node";
-const NO_COROSYNC: &str = "there is no Corosync; the cluster log carries the membership and the configuration";
-const ARBITER: &str =
-    "an arbiter gives the third vote; run this on its machine, with the output of `shimai cluster token`";
-const NO_BACKUP: &str = "the configuration is saved as one text file";
-const NO_RESTORE: &str =
-    "the configuration is restored from the file of `shimai config save`, or from the cib.xml in an archive of pcs";
-const NO_EDITOR: &str =
-    "there is no editor, shell or shadow CIB; save the configuration, edit the file, and load it with --replace";
-const OTHER_NAME: &str = "this command has another name";
-const NO_FEATURE: &str = "this feature of Pacemaker has no equivalent";
 const SAVE: &str = "shimai config save FILE";
 
 /// Each pattern with the reason and the next command. The first match counts.
@@ -79,10 +67,9 @@ pub(super) fn no_editor() -> Equivalent {
 }
 
 pub(super) fn partial_push() -> Equivalent {
-    Equivalent { why: "only the whole configuration can be pushed", next: "shimai cluster cib-push FILE".into() }
+    Equivalent { why: PARTIAL_PUSH, next: "shimai cluster cib-push FILE".into() }
 }
 
 pub(super) fn outdated_cib() -> Equivalent {
-    let why = "the configuration has changed since the original CIB was saved; save it again, and repeat the changes";
-    Equivalent { why, next: "shimai cluster cib FILE".into() }
+    Equivalent { why: OUTDATED_CIB, next: "shimai cluster cib FILE".into() }
 }

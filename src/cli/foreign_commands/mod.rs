@@ -8,6 +8,7 @@
 mod cib_file;
 mod equivalents;
 mod pattern;
+mod reasons;
 mod spellings;
 #[cfg(test)]
 mod tests;

@@ -8,6 +8,7 @@ use std::fmt::Write;
 use crate::agents::result;
 use crate::configuration::{Configuration, Role, Service, ServiceKind, tree};
 use crate::scheduler::effective;
+use crate::scheduler::volume_definitions::awaits_first_primary;
 use crate::state::ClusterState;
 use crate::status::plan::{Placement, Plan, Reason};
 use crate::status::{NodeState, Status};
@@ -187,7 +188,12 @@ fn write_volumes(text: &mut String, state: &ClusterState) {
         }
     }
     for resource in state.configuration().map(effective::granted_volumes).unwrap_or_default().into_values() {
-        if state.grants.record(&resource).is_none_or(|record| record.counted.is_empty()) {
+        if awaits_first_primary(state, &resource) {
+            lines.push(format!(
+                "  * {resource}: WAITING for the nodes to compare their disks; if neither is UpToDate, or they cannot \
+                 connect, run `shimai primary --force {resource}` on the node that has the data"
+            ));
+        } else if state.grants.record(&resource).is_none_or(|record| record.counted.is_empty()) {
             lines.push(format!(
                 "  * {resource}: WAITING for an initial Primary: run `shimai primary --force {resource}` on the \
                  node that has the data"
