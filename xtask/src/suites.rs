@@ -130,6 +130,7 @@ pub(crate) const CLUSTER: Suite = Suite {
         "voters::member_without_a_vote_serves_a_volume",
         "s3_backups::chain_is_written_and_restored_through_cut_connections_and_error_replies",
         "partitions::isolated_primary_fails_over",
+        "ecosystem::guide_commands::web_cluster_serves_its_volume_before_and_after_a_power_cut",
         "ecosystem::http_api::every_route_needs_its_role_and_no_change_names_a_program_or_a_path",
         "ecosystem::package::six_commands_make_a_replicated_volume_and_removing_the_package_loses_nothing",
         "moves::ten_moves_lose_nothing_and_a_client_follows_the_address",

@@ -11,6 +11,7 @@ mod doc_commands;
 mod drbdadm;
 mod drivers;
 mod fence_agent;
+mod guide_commands;
 mod http;
 mod http_api;
 #[path = "../../interop/image.rs"]
