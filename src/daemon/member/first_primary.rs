@@ -60,7 +60,7 @@ mod tests {
         for (node, disk, connection, peer_role, peer_disk, is_chosen) in [
             ("a", "UpToDate", "Connected", "Secondary", "UpToDate", true),
             ("c", "UpToDate", "Connected", "Secondary", "UpToDate", false),
-            ("c", "UpToDate", "Connected", "Secondary", "Inconsistent", true),
+            ("c", "UpToDate", "SyncSource", "Secondary", "Inconsistent", true),
             ("a", "Inconsistent", "Connected", "Secondary", "Inconsistent", false),
             ("a", "Outdated", "Connected", "Secondary", "UpToDate", false),
             ("a", "UpToDate", "Connected", "Primary", "UpToDate", false),

@@ -2,14 +2,19 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use shimai_cluster::commands::foreign::DrbdSetup;
 use shimai_cluster::volume_definitions::VolumeDefinition;
 use shimai_config::{ResolveError, Resource};
 use shimai_io::task::spawn_blocking;
+use tokio::time::Instant;
 
 use super::node::Node;
 use crate::resources::hand_over;
+
+/// How long a Primary may take to connect, as when a script has just brought it up. The member that asks waits for 5 s.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Exists while the kernel's DRBD module is loaded.
 const KERNEL_STATUS: &str = "/proc/drbd";
@@ -41,7 +46,7 @@ fn definition(node: &Node, name: &str) -> VolumeDefinition {
 pub(crate) async fn drbd_setup(node: Arc<Node>) -> DrbdSetup {
     let reader = Arc::clone(&node);
     let resources = spawn_blocking(move || defined_resources(&reader)).await.unwrap_or_default();
-    let mut setup = DrbdSetup::default();
+    let (mut setup, deadline) = (DrbdSetup::default(), Instant::now() + CONNECT_TIMEOUT);
     setup.has_kernel_module = Path::new(KERNEL_STATUS).exists();
     for resource in resources {
         let name = &resource.name;
@@ -52,7 +57,9 @@ pub(crate) async fn drbd_setup(node: Arc<Node>) -> DrbdSetup {
         let mut status = None;
         if let Some(running) = node.find(name) {
             setup.running.insert(name.clone());
-            status = running.status().await.ok().filter(|_| node.has_grants(name).is_none());
+            if node.has_grants(name).is_none() {
+                status = hand_over::status_once_connected(&running, deadline).await.ok();
+            }
         }
         if let Some(obstacle) = hand_over::obstacle(&resource, status.as_ref()) {
             setup.obstacles.insert(name.clone(), (node.name().to_owned(), obstacle.to_string()));

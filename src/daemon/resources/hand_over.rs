@@ -49,7 +49,7 @@ pub(crate) enum Obstacle {
 pub(crate) fn is_compared(status: &ResourceStatus) -> bool {
     let [peer] = &status.peers[..] else { return false };
     let has_disk = |disk| disk >= DiskState::Inconsistent && disk != DiskState::Unknown;
-    peer.connection == ConnectionState::Connected
+    peer.connection >= ConnectionState::Connected
         && peer.volumes.iter().all(|it| it.replication >= ConnectionState::Connected && has_disk(it.peer_disk))
 }
 
@@ -65,6 +65,22 @@ pub(crate) fn obstacle(resource: &Resource, status: Option<&ResourceStatus>) -> 
         Some(Obstacle::NotUpToDate)
     } else {
         status.suspended.any().then_some(Obstacle::Suspended)
+    }
+}
+
+/// The status of a resource. For a Primary that is still connecting, it waits until `deadline`.
+pub(crate) async fn status_once_connected(
+    running: &RunningResource,
+    deadline: Instant,
+) -> Result<ResourceStatus, RequestError> {
+    loop {
+        let status = running.status().await?;
+        let is_connecting =
+            !is_compared(&status) && status.peers.iter().any(|it| it.connection != ConnectionState::StandAlone);
+        if status.role != Role::Primary || !is_connecting || Instant::now() >= deadline {
+            return Ok(status);
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 
