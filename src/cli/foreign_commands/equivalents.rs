@@ -29,6 +29,7 @@ pub(super) const EQUIVALENTS: &[(&str, &str, &str)] = &[
     ("cluster disable ...", ONE_SERVICE, "systemctl disable shimaid"),
     ("cluster start !--all !--help !-h ...", ONE_SERVICE, "systemctl start shimaid"),
     ("cluster stop !--all !--help !-h ...", ONE_SERVICE, "systemctl stop shimaid"),
+    ("cluster kill ...", ONE_SERVICE, "systemctl kill --signal KILL shimaid"),
     ("cluster restart ...", ONE_SERVICE, "systemctl restart shimaid"),
     ("cluster destroy +--all ...", DESTROY, "shimai cluster destroy --force --confirm NAME"),
     ("cluster node add NODE ...", JOIN, "shimai cluster token NODE"),

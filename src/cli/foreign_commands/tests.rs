@@ -23,7 +23,7 @@ fn commands_get_the_words_of_shimai() {
         ("crm -f script", "config load script"),
         ("crm configure load replace -", "config load - --replace"),
         ("pcs cluster cib-push drbd_cfg --config --wait", "config load drbd_cfg --replace --wait"),
-        ("pcs constraint --full", "constraint list"),
+        ("pcs resource show --full", "resource config"),
         ("pcs cluster standby a", "node standby a"),
         ("crm resource cleanup web a", "resource cleanup web node=a"),
         ("/usr/sbin/pcs stonith list", "stonith agents"),

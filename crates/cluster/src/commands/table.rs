@@ -438,10 +438,9 @@ pub(super) const ALIASES: &[(&str, &str)] = &[
     ("service migrate", "service relocate"),
     ("stonith level delete", "stonith level remove"),
     ("stonith level config", "stonith level list"),
-    ("config", "config show"),
 ];
 
-/// The command that runs when a first word has no further arguments.
+/// The command that runs when only options follow a first word.
 pub(super) const DEFAULT_SUBCOMMANDS: &[(&str, &str)] = &[
     ("resource", "status"),
     ("constraint", "constraint list"),
@@ -451,6 +450,7 @@ pub(super) const DEFAULT_SUBCOMMANDS: &[(&str, &str)] = &[
     ("stonith", "stonith status"),
     ("cluster", "cluster status"),
     ("quorum", "quorum status"),
+    ("config", "config show"),
 ];
 
 /// The number of words in `path`, if `arguments` begins with it.
@@ -466,7 +466,8 @@ fn spec_by_path(path: &str) -> &'static CommandSpec {
 
 /// Finds the command that `arguments` begins with, and the number of words in its name.
 pub(super) fn find_command(arguments: &[String]) -> Result<(&'static CommandSpec, usize), CommandError> {
-    if let [argument] = arguments
+    if let [argument, options @ ..] = arguments
+        && options.iter().all(|option| option.starts_with("--"))
         && let Some((_, path)) = DEFAULT_SUBCOMMANDS.iter().find(|(alone, _)| alone == argument)
     {
         return Ok((spec_by_path(path), 1));
