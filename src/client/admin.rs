@@ -325,6 +325,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "it takes the lock as the daemon does")]
     fn client_waits_for_a_daemon_that_holds_its_lock_without_a_socket() {
         let (dir, path, handle) = mock_daemon(vec![encode(&Response::done())]);
         let lock = std::fs::File::create(dir.path().join("shimaid.lock")).expect("the directory is writable");
