@@ -54,6 +54,7 @@ pub(crate) async fn drbd_setup(node: Arc<Node>) -> DrbdSetup {
             let device = volume.device_name.clone().unwrap_or_else(|| format!("drbd{}", volume.minor));
             setup.devices.insert(format!("/dev/{device}"), format!("{name}/{}", volume.number));
         }
+        setup.multi_copy.extend(resource.is_multi_copy().then(|| name.clone()));
         let mut status = None;
         if let Some(running) = node.find(name) {
             setup.running.insert(name.clone());

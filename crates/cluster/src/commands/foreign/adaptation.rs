@@ -20,7 +20,7 @@ use crate::commands::draft::Draft;
 use crate::commands::{CommandError, ConfigurationChange, check, table};
 use crate::configuration::tree::{all, find, find_mut, root};
 use crate::configuration::{Configuration, Primitive, ServiceKind};
-use crate::scheduler::volume_definitions::{AUTOMATIC, FIRST_PRIMARY};
+use crate::scheduler::volume_definitions::{AUTOMATIC, FIRST_PRIMARY, MANUAL};
 use crate::scheduler::{effective, volume_users};
 
 /// What the nodes report about the resources of their `.res` files.
@@ -31,6 +31,8 @@ pub struct DrbdSetup {
     pub devices: BTreeMap<String, String>,
     /// The resources that are up in a daemon.
     pub running: BTreeSet<String>,
+    /// The resources with more than two hosts, or with quorum. They connect only after their first grant.
+    pub multi_copy: BTreeSet<String>,
     /// Whether the kernel's DRBD module is loaded.
     pub has_kernel_module: bool,
     /// By resource: a node on which the cluster cannot take it over, and why.
@@ -52,13 +54,14 @@ impl DrbdSetup {
         other.devices.append(&mut self.devices);
         self.devices = other.devices;
         self.running.append(&mut other.running);
+        self.multi_copy.append(&mut other.multi_copy);
         self.has_kernel_module |= other.has_kernel_module;
         self.obstacles.append(&mut other.obstacles);
     }
 
     /// Whether the resource is left to the kernel, which has its own agent and devices.
-    fn is_for_kernel(&self, resource: &str) -> bool {
-        self.has_kernel_module && !self.running.contains(resource)
+    fn is_for_kernel(&self, resource: &str, is_forced: bool) -> bool {
+        (self.has_kernel_module || is_forced) && !self.running.contains(resource)
     }
 }
 
@@ -110,7 +113,8 @@ struct Disk {
     owner: Option<String>,
 }
 
-/// Adapts a change. With `is_forced`, as for the resources in `change.forced`, DRBD's agent and the devices stay as they are.
+/// Adapts a change. With `is_forced`, as for the resources in `change.forced`, a resource that shimai does not run is left to the
+/// kernel, and nothing is refused.
 ///
 /// # Errors
 /// The resources could never run.
@@ -177,12 +181,9 @@ impl Adapter<'_> {
     fn replace_agents(&mut self) -> Words {
         let mut converted = Vec::new();
         for (id, resource) in new_drbd_agents(self.before, self.configuration()) {
-            if (self.is_forced)(&id) {
-                continue;
-            }
-            if self.setup.is_for_kernel(&resource) {
+            if self.setup.is_for_kernel(&resource, (self.is_forced)(&id)) {
                 self.hints.push(format!(
-                    "{id} keeps DRBD's agent, because the kernel's DRBD module is loaded and shimai does not run {resource}"
+                    "{id} keeps DRBD's agent, which needs kernel DRBD; for shimai to run {resource}, create {id} after `drbdadm up {resource}`"
                 ));
                 continue;
             }
@@ -191,7 +192,11 @@ impl Adapter<'_> {
                 let Some(drbd) = primitive_mut(&mut self.draft.configuration, &id) else { continue };
                 self.hints.push(format!("{id} uses the built-in agent `volume` in place of {}", drbd.agent));
                 let dropped = disks::use_built_in_agent(drbd);
-                drbd.parameters.insert(FIRST_PRIMARY.into(), AUTOMATIC.into());
+                if self.setup.multi_copy.contains(&resource) {
+                    self.hints.push(first_primary_hint(&resource));
+                } else {
+                    drbd.parameters.insert(FIRST_PRIMARY.into(), AUTOMATIC.into());
+                }
                 self.hints.extend(dropped.iter().map(|name| format!("{id} does not use the parameter {name}")));
                 if root(&self.configuration().services, &id).is_some_and(|it| it.meta.is_promotable != Some(true)) {
                     self.hints.push(format!("{id} starts once it is promotable: `shimai resource promotable {id}`"));
@@ -213,7 +218,7 @@ impl Adapter<'_> {
             (user, device, volume)
         };
         let named = disks::named_devices(self.configuration()).into_iter().filter(is_new);
-        named.filter(|(user, device)| !served.contains(device) && !(self.is_forced)(user)).map(with_volume).collect()
+        named.filter(|(_, device)| !served.contains(device)).map(with_volume).collect()
     }
 
     /// The nodes' devices, and those of the disks before the change, for which the nodes were not asked.
@@ -233,12 +238,17 @@ impl Adapter<'_> {
                 self.hints.push(format!("{user} names {device}, which no .res file of the nodes defines"));
                 continue;
             };
-            if self.setup.is_for_kernel(resource) || has_provider(self.configuration(), resource) {
+            if self.setup.is_for_kernel(resource, (self.is_forced)(&user))
+                || has_provider(self.configuration(), resource)
+            {
                 continue;
             }
             let id = self.draft.unused(&added_volume_id(resource));
-            let parameters = [format!("drbd_resource={resource}"), format!("{FIRST_PRIMARY}={AUTOMATIC}")];
+            let is_multi_copy = self.setup.multi_copy.contains(resource);
+            let first_primary = if is_multi_copy { MANUAL } else { AUTOMATIC };
+            let parameters = [format!("drbd_resource={resource}"), format!("{FIRST_PRIMARY}={first_primary}")];
             self.run(&words("resource create", [&id, "volume", &parameters[0], &parameters[1], "promotable"]))?;
+            self.hints.extend(is_multi_copy.then(|| first_primary_hint(resource)));
             self.hints
                 .push(format!("no cluster resource runs the DRBD resource {resource}, so the volume {id} is added"));
             added.push(id);
@@ -343,7 +353,8 @@ impl Adapter<'_> {
     fn rename_device(&mut self, disk: Disk, device: String) -> Result<(), AdaptationError> {
         let is_named = disks::named_devices(self.configuration()).iter().any(|(_, named)| *named == disk.device);
         if disk.owner.is_none() || is_named {
-            return Err(AdaptationError::SecondPath { device, known: disk.device });
+            let is_forced = direct_users(self.configuration(), &device).iter().all(|(user, _)| (self.is_forced)(user));
+            return if is_forced { Ok(()) } else { Err(AdaptationError::SecondPath { device, known: disk.device }) };
         }
         self.hints.push(format!("{} now creates {device} in place of {}", disk.id, disk.device));
         Ok(self.run(&words("resource update", [disk.id, format!("device={device}")]))?)
@@ -379,11 +390,12 @@ impl Adapter<'_> {
     /// Ties `top`, which is `user` or its group, to the disk.
     fn tie_direct_user(&mut self, disk: &Disk, user: &str, top: &str) -> Result<(), AdaptationError> {
         let services = &self.configuration().services;
-        if (self.is_forced)(user) || root(services, &disk.id).is_some_and(|it| it.id == top) {
+        if root(services, &disk.id).is_some_and(|it| it.id == top) {
             return Ok(());
         }
         if find(services, top).is_some_and(|it| matches!(it.kind, ServiceKind::Clone(_))) {
-            return Err(AdaptationError::ClonedUser { user: user.into(), device: disk.device.clone() });
+            let error = AdaptationError::ClonedUser { user: user.into(), device: disk.device.clone() };
+            return if (self.is_forced)(user) { Ok(()) } else { Err(error) };
         }
         let configuration = &mut self.draft.configuration;
         if user != top {
@@ -404,6 +416,10 @@ impl Adapter<'_> {
     fn is_ordered(&self, first: &str, then: &str) -> bool {
         self.configuration().orders.iter().any(|it| it.first == first && it.then == then)
     }
+}
+
+fn first_primary_hint(resource: &str) -> String {
+    format!("run `shimai primary --force {resource}` once, on the node that has the data")
 }
 
 /// The name of a volume that was added for a device.

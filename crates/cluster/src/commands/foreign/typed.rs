@@ -27,8 +27,9 @@ const SECOND_READINGS_MAX: usize = 500;
 /// Words with which `pcs` does less than the reader assumes: it edits a file, or first checks what else would stop.
 const PCS_ONLY_WORDS: [&str; 3] = ["-f", "--safe", "safe-disable"];
 
-/// The commands of crmsh's shell that a file may have, and that need no action.
-const SHELL_WORDS: [&str; 8] = ["configure", "commit", "verify", "end", "up", "bye", "quit", "exit"];
+/// The commands of crmsh's shell that change nothing. A file may have them, with any arguments.
+const SHELL_WORDS: [&str; 12] =
+    ["commit", "verify", "show", "ptest", "refresh", "cd", "end", "up", "back", "bye", "quit", "exit"];
 
 /// Why a typed command is refused.
 #[derive(Debug, Error)]
@@ -148,7 +149,8 @@ fn run_lines(draft: &mut Draft, lines: &[(usize, Words)]) -> Result<Vec<String>,
 
 fn run_line(draft: &mut Draft, words: &[String]) -> Result<HandlerOutcome, TypedError> {
     match file_statement(words) {
-        Some([word]) if SHELL_WORDS.contains(&word.as_str()) => {}
+        Some([word, ..]) if word == "show" => draft.hint("`show` prints nothing in a file; run `shimai config show`"),
+        Some([word, ..]) if word == "configure" || SHELL_WORDS.contains(&word.as_str()) => {}
         Some(statement) => run_statement(draft, statement, SourceTool::Listing)?,
         None => return Ok(table::run_command(draft, words)?),
     }
@@ -166,7 +168,8 @@ fn crm_statement(words: &[String]) -> Option<&[String]> {
 fn file_statement(words: &[String]) -> Option<&[String]> {
     let bare = words.strip_prefix(&["configure".to_owned()]).filter(|rest| !rest.is_empty()).unwrap_or(words);
     let is_statement = match bare {
-        [word] if SHELL_WORDS.contains(&word.as_str()) => true,
+        [word] if word == "configure" => true,
+        [word, ..] if SHELL_WORDS.contains(&word.as_str()) => true,
         [verb, ..] => crm::changes_configuration(verb) && table::matching_commands(&bare[..1]).is_err(),
         [] => false,
     };

@@ -111,7 +111,7 @@ fn disk_of_the_operator_is_left_alone() {
 }
 
 #[test]
-fn kernel_drbd_and_force_keep_the_agent() {
+fn agent_stays_only_for_a_resource_that_shimai_does_not_run() {
     let kernel = DrbdSetup { has_kernel_module: true, ..setup() };
     let forced = format!("{DRBD} --force");
     for configuration in [type_in(empty(), &kernel, &[DRBD, FILE_SYSTEM]).unwrap(), typed(&[&forced, FILE_SYSTEM])] {
@@ -119,7 +119,18 @@ fn kernel_drbd_and_force_keep_the_agent() {
         assert!(effective::volumes(&configuration).is_empty());
     }
     let running = DrbdSetup { running: ["data".into()].into(), ..kernel };
-    assert_served(&type_in(empty(), &running, &[DRBD, FILE_SYSTEM]).unwrap(), "Data", "FS");
+    // Guides add --force where DRBD's agent is not installed.
+    assert_served(&type_in(empty(), &running, &[&forced, &format!("{FILE_SYSTEM} --force")]).unwrap(), "Data", "FS");
+}
+
+#[test]
+fn operator_chooses_the_first_primary_of_three_hosts() {
+    let three = DrbdSetup { multi_copy: ["data".into()].into(), ..setup() };
+    for lines in [&[DRBD, FILE_SYSTEM][..], &[FILE_SYSTEM]] {
+        let configuration = type_in(empty(), &three, lines).unwrap();
+        assert_eq!((effective::volumes(&configuration).len(), drbd_disks(&configuration).len()), (1, 1));
+        assert!(effective::volumes_with_automatic_primary(&configuration).is_empty());
+    }
 }
 
 #[test]

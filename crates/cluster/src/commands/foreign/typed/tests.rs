@@ -76,7 +76,7 @@ fn commands_of_shimai_keep_their_meaning() {
 
 #[test]
 fn file_may_mix_the_three_syntaxes() {
-    let text = "configure\nprimitive db Dummy \\\n  params fake=1\nresource create log Dummy\ngroup data db log\ncommit\nexit\n";
+    let text = "configure\nprimitive db Dummy \\\n  params fake=1\nresource create log Dummy\ngroup data db log\ncommit force\nshow data\nexit\n";
     let after = import_typed(&cluster(), text, false).unwrap().configuration;
     assert_eq!(render(&after).iter().filter(|line| line.ends_with("--group data")).count(), 2, "{:?}", render(&after));
     let error = import_typed(&cluster(), "primitive db Dummy\ngroup data db nothing", false).unwrap_err();
