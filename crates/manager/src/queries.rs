@@ -7,6 +7,7 @@ use super::status::now;
 use super::{AdminFailure, Boxed, Manager};
 use shimai_cluster::commands::{self, AdminOperation, ParsedCommand};
 use shimai_cluster::effective;
+use shimai_cluster::report::health::confirm_command;
 use shimai_cluster::report::json::{agent, instance};
 use shimai_cluster::report::{PlacementReport, forecast, overview::Overview, status_text};
 use shimai_cluster::state::ClusterState;
@@ -74,9 +75,10 @@ impl Manager {
         }
         let selectors = [service.to_owned()];
         let (known, resources) = (self.status(&selectors), resources(&state, &self.glance(), &selectors));
+        let next = self.lost_peer().map_or_else(|| "shimai quorum explain".to_owned(), |peer| confirm_command(&peer));
         Some(PlacementReport {
-            text: format!("{known}\n  next: shimai quorum explain"),
-            json: json!({ "resources": resources, "nodes": [], "colocations": [], "next": "shimai quorum explain" }),
+            text: format!("{known}\n  next: {next}"),
+            json: json!({ "resources": resources, "nodes": [], "colocations": [], "next": next }),
         })
     }
 

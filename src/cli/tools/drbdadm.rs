@@ -71,8 +71,8 @@ const UNSUPPORTED: [(&[&str], &str); 5] = [
     ),
     (
         &["del-minor", "del-peer", "del-path"],
-        "is a step of unconfiguring the kernel module, which shimai does not use: use `down` to stop a resource \
-         and `adjust` to apply configuration changes",
+        "is a step of unconfiguring the kernel module, which shimai does not use: use `disconnect` to end a \
+         connection, `down` to stop a resource and `adjust` to apply configuration changes",
     ),
     (&["proxy-up", "proxy-down"], "is for DRBD Proxy, which is not supported: the nodes connect directly"),
     (

@@ -80,8 +80,7 @@ const NO_THIRD_VOTE: &str =
     "the cluster has only two votes, so it cannot fail over automatically if one member is lost";
 
 /// The warning for `no-quorum-policy=ignore`.
-const IGNORES_QUORUM: &str =
-    "no-quorum-policy is ignore: both halves of a partitioned cluster run every service, which can corrupt data";
+const IGNORES_QUORUM: &str = "no-quorum-policy is ignore: both halves of a partitioned cluster run the services that need no volume, which can corrupt their data";
 
 /// The remedies that are shown with `NO_THIRD_VOTE`.
 const THIRD_VOTE_ADVICE: &str = "The surviving node cannot know whether the other is dead. Add an arbiter as a third vote, on any small \

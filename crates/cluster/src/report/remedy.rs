@@ -164,6 +164,8 @@ fn node_online_command(name: &str, state: &str) -> Option<String> {
     }
 }
 
-pub(crate) fn confirm_command(node: &str) -> String {
+/// The command that confirms that a node is off, with its condition.
+#[must_use]
+pub fn confirm_command(node: &str) -> String {
     format!("shimai stonith confirm {node}    (only if you are certain that the node is off)")
 }

@@ -33,7 +33,8 @@ pub use self::takeover::{StandbyService, VolumeServices};
 pub use super::finding::Finding as HealthWarning;
 use super::finding::{Code, Finding, why_on};
 use super::overview::{Overview, VolumeLine};
-use super::remedy::confirm_command;
+#[doc(hidden)]
+pub use super::remedy::confirm_command;
 use crate::catalog::{PoolUsage, is_online};
 use crate::configuration::{Configuration, Role, Service, tree};
 use crate::grants::{CopyRecord, Record};
