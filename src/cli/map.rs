@@ -27,6 +27,7 @@ use sd_notify::NotifyState;
 use shimai_io::lock_file::{Lock, LockError};
 use shimai_io::nbd_device::{NbdConnection, NbdDevice, become_io_flusher};
 use shimai_io::tcp::{self, StreamOptions};
+use shimai_manager::agents::{disable_scheduler, selinux_breaks_nbd};
 use shimai_nbd::client::ClientError;
 use shimai_nbd::terms::{Suffix, WRITEBACK};
 
@@ -39,6 +40,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The TCP keepalive interval. A failed server stays silent, but the node that took over its address answers a probe
 /// with a reset.
 const KEEPALIVE: Duration = Duration::from_secs(2);
+/// How long `map` waits for the change of the I/O scheduler. That waits for the requests in flight, which may need a new connection.
+const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest timeout, one day. The kernel stores timeouts as 32-bit tick counts.
 const SECONDS_MAX: u64 = 86_400;
 
@@ -92,9 +95,25 @@ pub(super) fn map(options: &Map) -> anyhow::Result<u8> {
         device.connect(first.insert(opened)).map_err(|error| device_error(&device, error))?;
         ensure!(device.bytes().is_some(), "this needs Linux 5.14; next: nbd-client -d /dev/nbd{}", device.index);
     }
+    prepare_for_users(&device)?;
     let _ = sd_notify::notify(&[NotifyState::Ready]);
     keep_connected(&address, &device, first);
     Ok(0)
+}
+
+/// Keeps the signals of the device's users from breaking its connection, and warns if SELinux would break it.
+fn prepare_for_users(device: &NbdDevice) -> anyhow::Result<()> {
+    let path = format!("/dev/nbd{}", device.index);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    if let Err(error) = runtime.block_on(disable_scheduler(path.as_ref(), SCHEDULER_TIMEOUT)) {
+        remark!("{path}: {error}");
+    }
+    if selinux_breaks_nbd() {
+        remark!(
+            "{path}: SELinux is enforcing, and this kernel drops the connection when a confined program does I/O; install a kernel with the NBD fix of Linux 6.18"
+        );
+    }
+    Ok(())
 }
 
 fn address(options: &Map, boot: &str) -> anyhow::Result<ExportAddress> {

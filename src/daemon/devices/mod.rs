@@ -9,7 +9,8 @@
 //! ```
 //!
 //! Invariant: a device that waits has no daemon, or its daemon has not decided yet. So every served device has a task that
-//! fails it when its connection ends, and a process that fails it if the daemon dies and none follows.
+//! fails it when its connection ends, and a process that fails it if the daemon dies and none follows. The task first tries to
+//! replace the connection of an NBD device.
 //!
 //! Not here: whether a device may continue (`replica`), its requests (`engine`), its record and its users (`manager::agents`).
 
@@ -20,6 +21,7 @@ mod requests;
 pub(super) mod restart;
 pub(super) mod resume;
 mod ublk;
+pub(super) mod warnings;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -32,7 +34,6 @@ use shimai_io::random::random_u64;
 use shimai_io::task::{spawn, spawn_blocking};
 use shimai_io::watched::Watched;
 use shimai_manager::agents::{ForwardedName, FrontEnd, KernelDevice, fail_device, flush_device, start_device_timeout};
-use shimai_manager::program::run_line;
 use tokio::process::Child;
 use tokio::sync::watch;
 
@@ -40,6 +41,7 @@ pub(super) use self::choice::{FrontEndError, would_use_fuse};
 use self::node::Node;
 pub(super) use self::requests::listen;
 use self::resume::TakeoverError;
+use self::warnings::Reconnections;
 use crate::resources::running::RunningResource;
 
 /// The timeout for a step that takes a moment unless a resource hangs.
@@ -68,6 +70,7 @@ pub(super) struct Devices {
     timeout_process: Mutex<Option<Child>>,
     /// Whether the devices are left waiting when their connections end.
     is_kept: Arc<AtomicBool>,
+    pub(super) reconnections: Arc<Reconnections>,
 }
 
 /// What the task of a device does.
@@ -153,15 +156,17 @@ impl Devices {
     fn supervise(&self, device: KernelDevice, mut connection: Connection) {
         let (task, mut instruction) = watch::channel(Instruction::Serve);
         self.served().insert(device.token, task);
-        let is_kept = Arc::clone(&self.is_kept);
+        let (is_kept, reconnections) = (Arc::clone(&self.is_kept), Arc::clone(&self.reconnections));
         spawn(async move {
             let (resource, path) = (device.target.resource.clone(), device.path());
+            let latest = instruction.clone();
+            let must_wait = move || is_kept.load(Ordering::SeqCst) || latest.current() == Instruction::Keep;
             let released = async { instruction.wait_for(|it| *it == Instruction::Release).await.is_ok() };
             tokio::select! {
                 true = released => tracing::info!(resource, "removing the block device {}", path.display()),
                 never = reset_crashes_when_stable(device.clone()) => match never {},
-                reason = connection.ended() => {
-                    if is_kept.load(Ordering::SeqCst) || instruction.current() == Instruction::Keep {
+                reason = connection.ended(&must_wait, &reconnections) => {
+                    if must_wait() {
                         return;
                     }
                     tracing::warn!(resource, "failing the block device {}: {reason}", path.display());
@@ -184,11 +189,11 @@ async fn reset_crashes_when_stable(mut device: KernelDevice) -> Infallible {
 }
 
 impl Connection {
-    /// Returns the reason when the resource no longer serves the device.
-    async fn ended(&mut self) -> String {
+    /// Returns the reason when the resource no longer serves the device. No connection is replaced while `must_wait` holds.
+    async fn ended(&mut self, must_wait: &(dyn Fn() -> bool + Sync), reconnections: &Reconnections) -> String {
         match self {
             Self::Ublk(connection) => connection.ended().await,
-            Self::Nbd(connection) => connection.ended().await,
+            Self::Nbd(connection) => connection.maintain(must_wait, reconnections).await.to_string(),
         }
     }
 }
@@ -294,14 +299,10 @@ fn ensure_timeout_process(node: &Node) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes settings of a device's request queue. The kernel first waits for the requests in flight, and a thread of the
-/// daemon that waited for them could not be killed. So a child process writes them.
+/// Writes settings of a device's request queue. The device also works without them.
 async fn configure_queue(device: &KernelDevice, settings: &[(&str, &str)]) {
-    let queue = format!("/sys/block/{}/queue", device.path().file_name().unwrap_or_default().display());
-    let writes: Vec<String> = settings.iter().map(|(name, value)| format!("echo {value} >{queue}/{name}")).collect();
-    let line = writes.join(" && ");
-    if !matches!(tokio::time::timeout(STEP_TIMEOUT, run_line(&line, Vec::new(), STEP_TIMEOUT)).await, Ok(Ok(_))) {
-        tracing::warn!("cannot configure {queue}, so the device may need 30 s to continue after a crash");
+    if let Err(error) = shimai_manager::agents::configure_queue(&device.path(), settings, STEP_TIMEOUT).await {
+        tracing::warn!(resource = device.target.resource, "{error}");
     }
 }
 

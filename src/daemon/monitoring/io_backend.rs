@@ -3,8 +3,10 @@
 use shimai_control::Response;
 use shimai_control::status::{BlockDevice, DaemonInfo};
 use shimai_io::watched::Watched;
+use shimai_manager::agents::FrontEnd;
 
 use super::node::Node;
+use crate::devices::warnings::selinux_warning;
 
 /// The reply to `version` with the option `json`.
 pub(crate) async fn describe(node: &Node) -> Response {
@@ -24,6 +26,9 @@ pub(crate) async fn describe(node: &Node) -> Response {
         info.io_backends.insert(name, running.io_backend().name().to_owned());
     }
     for device in crate::resources::local_devices::list(node).await {
+        if device.front_end == FrontEnd::Nbd {
+            info.warnings.extend(selinux_warning(&device.path).await);
+        }
         let listed = BlockDevice { path: device.path.display().to_string(), front_end: device.front_end.to_string() };
         info.block_devices.entry(format!("{}/{}", device.resource, device.volume)).or_default().push(listed);
     }

@@ -264,6 +264,8 @@ codes! {
     ControllersStopped: Error, Independent;
     /// A program still uses the failed FUSE device of a migratable attachment or of a snapshot.
     DeviceFailed: Error, Independent;
+    /// An NBD device has lost its connection within the last minute, and has got a new one.
+    DeviceReconnected: Warning, Independent;
     /// The last volume operation had no effect.
     OperationUndone: Notice, Independent;
     /// The cluster has work left on a volume.

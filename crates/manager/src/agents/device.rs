@@ -209,8 +209,12 @@ impl Device {
             Attached::Declined(wanted) if wanted != FrontEnd::Fuse && self.shell(HAS_DRIVER, &[]).await.is_ok() => {
                 let [device_record, pid] = ["nbd", "pid"].map(|extension| self.state_file(extension));
                 self.shell(CONNECT, &[&self.disk.socket, self.disk.export.as_ref(), &device_record, &pid]).await?;
-                nbd_client_device(&self.disk.file)
-                    .ok_or_else(|| AgentResult::because(code::FAILED, "nbd-client did not print a device name"))?
+                let device = nbd_client_device(&self.disk.file)
+                    .ok_or_else(|| AgentResult::because(code::FAILED, "nbd-client did not print a device name"))?;
+                if let Err(error) = super::disable_scheduler(&device, self.limit / 3).await {
+                    tracing::warn!("{error}");
+                }
+                device
             }
             Attached::Declined(FrontEnd::Nbd) => return Err(no_nbd_driver()),
             Attached::Declined(_) => {

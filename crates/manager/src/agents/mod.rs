@@ -15,6 +15,7 @@
 //! Not here: when agents are called (`cluster::execution`), and their environment (`cluster::agent`).
 
 mod attached_device;
+mod block_driver;
 mod call_timer;
 mod checks;
 pub(super) mod device;
@@ -54,6 +55,7 @@ use std::time::Duration;
 use thiserror::Error;
 
 pub use attached_device::{AttachError, AttachedDevice};
+pub use block_driver::{QueueError, configure_queue, disable_scheduler, selinux_breaks_nbd};
 use call_timer::CallTimer;
 pub(crate) use call_timer::Extender;
 pub use device::DeviceOrigin;

@@ -34,6 +34,7 @@ pub(crate) async fn warnings(node: &Node, includes_pools: bool) -> Vec<Finding> 
     found.extend(node.names().iter().filter_map(|name| restores::marker::warning(node, name)));
     found.extend(export_port::warning(node));
     found.extend(node.optional_parts.warnings(node.name()));
+    found.extend(node.devices.reconnections.warnings(node.name()));
     found.extend(crate::storage::forwarded_attachments::warnings(node));
     found.extend(shimai_engine::avoided_paths(clock::now()).into_iter().map(|peer| avoided_path(node.name(), peer)));
     let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return found };

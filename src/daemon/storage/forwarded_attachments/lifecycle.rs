@@ -174,6 +174,8 @@ impl Task<'_> {
         match self.status.current() {
             Status { failure: Some(why), .. } => Err(Failure::Reported(why)),
             Status { has_device: true, .. } => Ok(()),
+            // An NBD device gets a new connection, or else `devices` fails it.
+            _ if self.device.works(false) => Ok(()),
             _ => Err(Failure::DeviceFailed),
         }
     }
