@@ -4,7 +4,7 @@ use crate::steps::{Step, run};
 use anyhow::{Context, Result, bail};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// A Debian package, and files of which one exists when it is installed.
@@ -169,6 +169,9 @@ const KERNELS: [(&str, &[&str]); 2] = [
     ("target/kernel-ublk", &["linux-image-6.12-amd64", "linux-image-amd64"]),
 ];
 
+/// The keys that sign Debian's suites.
+const DEBIAN_KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
+
 /// The `nbdfuse` package, split from `libnbd-bin` in Debian 13.
 const NBDFUSE: Package = ("nbdfuse", &["/usr/bin/nbdfuse"]);
 
@@ -302,30 +305,106 @@ fn needed_by(is_selected: &impl Fn(&str) -> bool) -> Vec<Package> {
 
 /// Downloads and unpacks a kernel for the test VM, unless one is already there.
 fn unpack_kernel((dir, metapackages): (&str, &[&str])) -> Result<()> {
-    let dir = Path::new(dir);
+    unpack_kernel_from(None, dir, metapackages)
+}
+
+/// Installs what only `full devices` needs: the newest kernel, and the compiler for SELinux policies.
+pub(crate) fn install_for_devices() -> Result<()> {
+    install_for(|step| step == "cluster")?;
+    install_missing(&[("secilc", &["/usr/bin/secilc"])])?;
+    unpack_kernel_from(Some("trixie-backports"), "target/kernel-newest", &["linux-image-amd64/trixie-backports"])
+}
+
+/// Like [`unpack_kernel`], from the machine's own sources or from another suite of Debian.
+fn unpack_kernel_from(suite: Option<&str>, dir: &str, metapackages: &[&str]) -> Result<()> {
+    let dir = std::path::absolute(dir)?;
     let is_installed = fs::read_dir(dir.join("boot")).is_ok_and(|mut entries| entries.next().is_some());
     if is_installed {
         return Ok(());
     }
-    let name = metapackages.iter().find_map(|metapackage| {
-        let listed = Command::new("apt-cache").args(["depends", "--important", metapackage]).output().ok()?;
-        let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
-        let mut needed = listed.lines().filter_map(|line| line.trim().strip_prefix("Depends: "));
-        needed.find(|name| name.starts_with("linux-image-")).map(str::to_owned)
-    });
-    let name = &name.with_context(|| {
+    let download = Download::begin(&dir, suite)?;
+    let is_image = |name: &String| name.starts_with("linux-image-");
+    let image =
+        metapackages.iter().find_map(|metapackage| download.dependencies(metapackage).into_iter().find(is_image));
+    let image = image.with_context(|| {
         format!("{} is unknown; is this Debian, and has `apt-get update` been run?", metapackages[0])
     })?;
-    let partial = dir.with_extension("partial");
-    let _ = fs::remove_dir_all(&partial);
-    fs::create_dir_all(&partial)?;
-    run(Command::new("apt-get").args(["download", "-q", name]).current_dir(&partial))?;
-    let found = fs::read_dir(&partial)?.next().context("apt-get downloaded no package")??.path();
-    run(Command::new("dpkg-deb").arg("--extract").arg(&found).arg(&partial))?;
-    fs::remove_file(found)?;
-    fs::rename(&partial, dir)?;
-    println!("unpacked: {name}, for the emulated machine");
+    let release = image.trim_start_matches("linux-image-");
+    // From Linux 6.19 on, the kernel and its modules are in packages of their own.
+    let mut packages = download.dependencies(&image);
+    packages.retain(|name| name.ends_with(release));
+    packages.push(image.clone());
+    let root = download.unpack(&packages)?;
+    // Later packages have all files below /usr, and leave the copy in /boot to their installation.
+    if !root.join("lib").exists() {
+        std::os::unix::fs::symlink("usr/lib", root.join("lib"))?;
+    }
+    let kernel = root.join(format!("boot/vmlinuz-{release}"));
+    if !kernel.exists() {
+        fs::create_dir_all(root.join("boot"))?;
+        fs::rename(root.join("lib/modules").join(release).join("vmlinuz"), kernel)?;
+    }
+    download.finish(&dir)?;
+    println!("unpacked: {image}, for the emulated machine");
     Ok(())
+}
+
+/// A directory in which packages are downloaded and unpacked. The machine's own sources and package lists stay as they are.
+struct Download {
+    partial: PathBuf,
+    /// The options with which apt uses another suite.
+    options: Vec<String>,
+}
+
+impl Download {
+    fn begin(dir: &Path, suite: Option<&str>) -> Result<Self> {
+        let mut download = Self { partial: dir.with_extension("partial"), options: Vec::new() };
+        let _ = fs::remove_dir_all(&download.partial);
+        fs::create_dir_all(download.partial.join("lists/partial"))?;
+        let Some(suite) = suite else { return Ok(download) };
+        let source = format!("deb [signed-by={DEBIAN_KEYS}] http://deb.debian.org/debian {suite} main\n");
+        fs::write(download.partial.join("sources.list"), source)?;
+        let places = [
+            ("Etc::SourceList", "sources.list"),
+            ("Etc::SourceParts", "lists/partial"),
+            ("State::Lists", "lists"),
+            ("Cache", ""),
+        ];
+        download.options =
+            places.map(|(option, name)| format!("-oDir::{option}={}", download.partial.join(name).display())).into();
+        run(download.apt("apt-get").args(["update", "-q"]))?;
+        Ok(download)
+    }
+
+    fn apt(&self, program: &str) -> Command {
+        let mut command = Command::new(program);
+        command.args(&self.options).current_dir(&self.partial).env("LC_ALL", "C");
+        command
+    }
+
+    /// The packages on which one depends. There are none if it is unknown.
+    fn dependencies(&self, package: &str) -> Vec<String> {
+        let listed = self.apt("apt-cache").args(["depends", "--important", package]).output();
+        let listed = listed.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default();
+        listed.lines().filter_map(|line| line.trim().strip_prefix("Depends: ")).map(str::to_owned).collect()
+    }
+
+    /// Returns the directory that has the files of the packages.
+    fn unpack(&self, packages: &[String]) -> Result<PathBuf> {
+        let root = self.partial.join("root");
+        run(self.apt("apt-get").args(["download", "-q"]).args(packages))?;
+        let files = fs::read_dir(&self.partial)?.flatten().map(|entry| entry.path());
+        for file in files.filter(|path| path.extension().is_some_and(|it| it == "deb")) {
+            run(Command::new("dpkg-deb").arg("--extract").arg(file).arg(&root))?;
+        }
+        Ok(root)
+    }
+
+    /// Moves the unpacked files to `dir`, and removes the rest.
+    fn finish(self, dir: &Path) -> Result<()> {
+        fs::rename(self.partial.join("root"), dir)?;
+        Ok(fs::remove_dir_all(self.partial)?)
+    }
 }
 
 /// Installs libvirt for its dependencies, and unpacks that of Debian 12's backports, whose guests can reconnect to NBD servers.
@@ -341,28 +420,9 @@ pub(crate) fn install_libvirt() -> Result<()> {
     if dir.exists() {
         return Ok(());
     }
-    let partial = dir.with_extension("partial");
-    let _ = fs::remove_dir_all(&partial);
-    fs::create_dir_all(partial.join("lists/partial"))?;
-    fs::write(partial.join("sources.list"), "deb http://deb.debian.org/debian bookworm-backports main\n")?;
-    // The machine's own sources and package lists stay as they are.
-    let apt = |verb: &str| {
-        let mut command = Command::new("apt-get");
-        for (option, name) in
-            [("Etc::SourceList", "sources.list"), ("Etc::SourceParts", "lists/partial"), ("State::Lists", "lists")]
-        {
-            command.arg(format!("-oDir::{option}={}", partial.join(name).display()));
-        }
-        command.args([verb, "-q"]).current_dir(&partial);
-        command
-    };
-    run(&mut apt("update"))?;
-    run(apt("download").args(PARTS.map(|part| format!("libvirt{part}/bookworm-backports"))))?;
-    for entry in fs::read_dir(&partial)?.flatten().filter(|it| it.path().extension().is_some_and(|it| it == "deb")) {
-        run(Command::new("dpkg-deb").arg("--extract").arg(entry.path()).arg(partial.join("root")))?;
-    }
-    fs::rename(partial.join("root"), dir)?;
-    Ok(fs::remove_dir_all(partial)?)
+    let download = Download::begin(&dir, Some("bookworm-backports"))?;
+    download.unpack(&PARTS.map(|part| format!("libvirt{part}/bookworm-backports")))?;
+    download.finish(&dir)
 }
 
 /// Installs the C++ compiler for fuzzing, if it is missing.

@@ -257,8 +257,13 @@ pub(crate) const FULL: &[Step] = &[
         "PostgreSQL on `map`, and Pacemaker behind a watchdog, under systemd on an emulated kernel",
         || run(&mut cargo_release(&["--test", "cluster", "ecosystem::units::", "--", "--test-threads=1"])),
     ),
-    function("devices", "ext4 on ublk and NBD through 20 kills and an upgrade (SHIMAI_DEVICE_KILLS); emulated", || {
-        packages::install_for(|step| step == "cluster")?;
+    function(
+        "device-packages",
+        "the newest kernel of Debian, and the programs that `devices` needs",
+        packages::install_for_devices,
+    ),
+    function("devices", "block devices through faults, on three emulated kernels (SHIMAI_DEVICE_KERNELS)", || {
+        packages::install_for_devices()?;
         let mut command = cargo_release(&["--test", "cluster", "ecosystem::local_devices::", "--", "--test-threads=1"]);
         crate::run::with_defaults(&mut command, &[("SHIMAI_DEVICE_KILLS", "20")]);
         run(&mut command)

@@ -143,7 +143,7 @@ pub(crate) const CI: &[Step] = &[
     },
     Step {
         name: "cluster-emulated",
-        heading: "ublk through a restart, and LVM thin pools, on emulated kernels",
+        heading: "ublk through a restart, NBD through faults, and LVM thin pools, on emulated kernels",
         work: Work::Tests(emulated),
     },
     Step {
