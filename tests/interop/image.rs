@@ -33,6 +33,8 @@ const MODULES: &[(&str, &str)] = &[
     ("drbd", "usermode_helper=/sbin/helper"),
     ("nbd", "nbds_max=4"),
 ];
+/// Those of [`MODULES`] that the newest kernel does not have under these names. Only DRBD's tests need them there.
+const REPLACED_MODULES: &[&str] = &["crc32c-intel", "crc32_generic", "sha1_generic", "sha256_generic"];
 /// Modules that tests may load on demand: RAM disks, device mapper, loopback vsock, a watchdog, and access to the
 /// host's files.
 const OPTIONAL_MODULES: &[&str] = &["brd", "dm-mod", "vsock_loopback", "softdog", "9p", "9pnet_virtio", "overlay"];
@@ -72,9 +74,23 @@ const DIRECTORIES: &[&str] = &[
     "mnt",
 ];
 
+/// A kernel of Debian, which xtask unpacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kernel {
+    /// Linux 6.1, the default of Debian 12. It lacks ublk.
+    Debian12,
+    /// Linux 6.12, the default of Debian 13.
+    Debian13,
+    /// The kernel of Debian 13's backports. `cargo xtask full device-packages` fetches it.
+    #[allow(dead_code, reason = "only the tests of local devices use it")]
+    Newest,
+}
+
 /// The files that a VM boots from.
 pub(crate) struct Image {
     pub(crate) kernel: PathBuf,
+    /// Additional words for the kernel's command line.
+    pub(crate) options: &'static str,
     pub(crate) initrd: PathBuf,
     /// A disk image that holds a cpio archive of shimai and its libraries.
     pub(crate) shimai_archive: PathBuf,
@@ -93,14 +109,14 @@ impl Image {
 
     /// Like `build`, with additional kernel modules that can be loaded.
     pub(crate) fn with_modules(additional: &[&str]) -> Self {
-        Self::with_kernel("target/kernel", "drbd", additional)
+        Self::with_kernel(Kernel::Debian12, additional)
     }
 
     /// Like `with_modules`, on a kernel that also has ublk, which Debian 12's default kernel lacks. `modprobe ublk_drv`
     /// loads the driver.
     #[allow(dead_code, reason = "not every suite that includes this file uses ublk")]
     pub(crate) fn with_ublk(additional: &[&str]) -> Self {
-        Self::with_kernel("target/kernel-ublk", "ublk_drv", &[additional, &["ublk_drv"]].concat())
+        Self::with_kernel(Kernel::Debian13, additional)
     }
 
     /// Adds a program of the host, with its libraries. The kernel unpacks concatenated archives in order.
@@ -119,7 +135,17 @@ impl Image {
         self
     }
 
-    fn with_kernel(unpacked: &str, driver: &str, additional: &[&str]) -> Self {
+    /// Like `with_modules`, on any kernel.
+    pub(crate) fn with_kernel(kernel: Kernel, additional: &[&str]) -> Self {
+        let (unpacked, driver) = match kernel {
+            Kernel::Debian12 => ("target/kernel", "drbd"),
+            Kernel::Debian13 => ("target/kernel-ublk", "ublk_drv"),
+            Kernel::Newest => ("target/kernel-newest", "ublk_drv"),
+        };
+        let exists = |(name, _): &(&str, &str)| kernel != Kernel::Newest || !REPLACED_MODULES.contains(name);
+        let loaded: Vec<(&str, &str)> = MODULES.iter().copied().filter(exists).collect();
+        let names: Vec<&str> = loaded.iter().map(|(name, _)| *name).collect();
+        let modules = [&names[..], OPTIONAL_MODULES, additional, &[driver]].concat();
         let (kernel, version, root) = installed_kernel(unpacked, driver);
         let own = tempfile::Builder::new().prefix(PREFIX).tempdir().expect("a temporary directory can be created");
         let dir = own.path();
@@ -132,7 +158,7 @@ impl Image {
             fs::create_dir_all(to.parent().expect("it is below the tree")).expect("the directory is writable");
             fs::copy(from, &to).unwrap_or_else(|error| panic!("{}: {error}", from.display()));
         };
-        copy_modules(&root, &version, additional, &tree, &put);
+        copy_modules(&root, &version, &modules, &tree, &put);
         put(&find("busybox"), "bin/busybox");
         let mut libraries = BTreeSet::new();
         let programs = PROGRAMS.iter().map(|name| (find(name), format!("usr/sbin/{name}")));
@@ -147,14 +173,14 @@ impl Image {
             fs::write(&path, text).expect("the directory is writable");
             fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("the file is ours");
         }
-        let lines: String = MODULES.iter().map(|(name, options)| format!("{name} {options}\n")).collect();
+        let lines: String = loaded.iter().map(|(name, options)| format!("{name} {options}\n")).collect();
         fs::write(tree.join("etc/modules"), lines).expect("the directory is writable");
         let initrd = dir.join("initrd");
         pack(&tree, &initrd);
         fs::remove_dir_all(&tree).expect("the directory is writable");
         // shimai is kept out of the initrd because it is large and few scenarios run it in a VM.
         let shimai_archive = pack_program(dir, Path::new(SHIMAI), "shimai");
-        Self { kernel, initrd, shimai_archive, _dir: own }
+        Self { kernel, options: "", initrd, shimai_archive, _dir: own }
     }
 }
 
@@ -177,8 +203,7 @@ fn pack_program(dir: &Path, program: &Path, name: &str) -> PathBuf {
 /// Returns the newest kernel with this block driver, its version, and the root directory that contains its modules. It
 /// looks in the directory `unpacked` first, and then on the host.
 fn installed_kernel(unpacked: &str, driver: &str) -> (PathBuf, String, PathBuf) {
-    let unpacked = Path::new(env!("CARGO_MANIFEST_DIR")).join(unpacked);
-    for root in [unpacked, PathBuf::from("/")] {
+    for root in [Path::new(env!("CARGO_MANIFEST_DIR")).join(unpacked), PathBuf::from("/")] {
         let entries = fs::read_dir(root.join("boot")).into_iter().flatten().flatten();
         let kernels = entries.filter_map(|entry| {
             let name = entry.file_name().into_string().ok()?;
@@ -191,16 +216,18 @@ fn installed_kernel(unpacked: &str, driver: &str) -> (PathBuf, String, PathBuf) 
             return (kernel, version, root);
         }
     }
-    panic!("there is no kernel with the driver {driver}; `cargo xtask test packages` fetches one from Debian")
+    panic!(
+        "{unpacked} has no kernel with the driver {driver}; `cargo xtask test packages` fetches one from Debian, and `cargo xtask full device-packages` the newest"
+    )
 }
 
-fn copy_modules(root: &Path, version: &str, additional: &[&str], tree: &Path, put: &impl Fn(&Path, &str)) {
+fn copy_modules(root: &Path, version: &str, names: &[&str], tree: &Path, put: &impl Fn(&Path, &str)) {
     let modules = root.join("lib/modules").join(version);
     if !modules.join("modules.dep").is_file() {
         run(tool("depmod").arg("-b").arg(root).arg(version));
     }
     let mut files = BTreeSet::new();
-    for module in MODULES.iter().map(|(name, _)| name).chain(OPTIONAL_MODULES).chain(additional) {
+    for module in names {
         let mut command = tool("modprobe");
         command.args(["--show-depends", "--dirname"]).arg(root).args(["--set-version", version, module]);
         let listed = run(&mut command);

@@ -110,7 +110,7 @@ impl Machine {
         // QEMU caches translated code by address. With address randomization it would retranslate every program, and
         // spend minutes invalidating the cache when memory is reused.
         let options = "console=ttyS0 panic=-1 loglevel=5 mitigations=off norandmaps";
-        let args = format!("{options} name={name} address={}", attachment.address);
+        let args = format!("{options} {} name={name} address={}", image.options, attachment.address);
         command.args(["-append", &args]);
         command.args(["-serial", &format!("file:{}", console.display())]);
         command.args(["-chardev", &format!("socket,id=agent,path={},server=on,wait=off", socket.display())]);

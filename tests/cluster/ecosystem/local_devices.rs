@@ -1,15 +1,15 @@
 //! Local block devices on the kernel's ublk and NBD drivers, with both daemons in one emulated machine.
 //!
-//! The steps are functions of `tests/tools/kernel/devices`. ublk runs on Linux 6.12, and NBD on Debian's default kernel.
+//! The steps are functions of `tests/tools/kernel/devices`. Each front end runs on all [`KERNELS`] that have it.
 //! Those for LVM thin pools are in `tests/tools/kernel/thin`.
 
-use super::image::Image;
+use super::image::{Image, Kernel};
 use super::machine::{Hardware, Machine, Place};
 use super::{PREFIX, repo_path};
 use crate::doc_cluster::{after_first_block, commands, section};
 use crate::harness::disks::make_sparse;
 use crate::harness::network::inside;
-use crate::harness::tools::run;
+use crate::harness::tools::{run, tool};
 use crate::network::Network;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -37,6 +37,30 @@ fn kills() -> u32 {
     std::env::var("SHIMAI_DEVICE_KILLS").map_or(2, |text| text.parse().expect("it is a number"))
 }
 
+/// The kernels, with their names for `SHIMAI_DEVICE_KERNELS`.
+const KERNELS: [(&str, Kernel); 3] =
+    [("6.1", Kernel::Debian12), ("6.12", Kernel::Debian13), ("newest", Kernel::Newest)];
+
+/// The selected kernels that have a front end. Each is printed when its turn comes, so that a failure names it.
+fn kernels_with(front_end: &str) -> impl Iterator<Item = Kernel> {
+    let names = std::env::var("SHIMAI_DEVICE_KERNELS").unwrap_or_else(|_| KERNELS.map(|(name, _)| name).join(","));
+    let find = |name| KERNELS.iter().find(|(known, _)| *known == name).expect("the kernels are 6.1, 6.12 and newest").1;
+    let selected: Vec<Kernel> = names.split(',').map(find).collect();
+    let usable = selected.into_iter().filter(move |kernel| front_end != "ublk" || *kernel != Kernel::Debian12);
+    usable.inspect(move |kernel| println!("{front_end} on the kernel {kernel:?}"))
+}
+
+/// Boots one machine after another, for each kernel that has the front end.
+fn guests(hardware: Hardware, front_end: &'static str) -> impl Iterator<Item = Guest> {
+    kernels_with(front_end).map(move |kernel| Guest::boot(hardware, kernel, front_end))
+}
+
+/// An image with the programs and modules of the front ends `fuse` and `nbd-client`.
+fn image_with_all_front_ends(kernel: Kernel) -> Image {
+    let image = Image::with_kernel(kernel, &["fuse", "loop"]);
+    ["nbdfuse", "losetup", "env", "dash", "setpriv"].into_iter().fold(image, Image::with_program)
+}
+
 /// A machine in which a script has set up its daemons.
 struct Guest {
     machine: Machine,
@@ -47,13 +71,8 @@ struct Guest {
 }
 
 impl Guest {
-    fn boot(front_end: &'static str) -> Self {
-        Self::boot_on(PARALLEL, front_end)
-    }
-
-    fn boot_on(hardware: Hardware, front_end: &'static str) -> Self {
-        let image = if front_end == "ublk" { Image::with_ublk(&[]) } else { Image::build() };
-        Self::boot_image(hardware, &image, format!("devices {front_end}"))
+    fn boot(hardware: Hardware, kernel: Kernel, front_end: &str) -> Self {
+        Self::boot_image(hardware, &Image::with_kernel(kernel, &[]), format!("devices {front_end}"))
     }
 
     fn boot_image(hardware: Hardware, image: &Image, script: String) -> Self {
@@ -66,6 +85,9 @@ impl Guest {
         for name in ["devices", "thin"] {
             machine.put(&format!("/sbin/{name}"), &std::fs::read(repo_path("tests/tools/kernel").join(name)).unwrap());
         }
+        let faults = dir.path().join("faults");
+        run(tool("cc").args(["-O2", "-Wall", "-o"]).arg(&faults).arg(repo_path("tests/tools/kernel/faults.c")));
+        machine.put("/sbin/faults", &std::fs::read(faults).unwrap());
         let guest = Self { machine, script, _network: network, _dir: dir };
         guest.step("set_up");
         guest
@@ -80,11 +102,27 @@ impl Guest {
         }
     }
 
-    fn serves_grows_and_fails(&self, grown_mib: u32) {
-        self.step("requests");
-        self.step("failures");
-        self.step("crash_loop");
-        self.step(&format!("growth {grown_mib}"));
+    fn steps(&self, steps: &[&str]) {
+        steps.iter().for_each(|step| self.step(step));
+    }
+
+    /// Chooses the front end of the next steps.
+    fn use_front_end(&mut self, front_end: &str) {
+        println!("the front end {front_end}");
+        self.script = format!("devices {front_end}");
+    }
+
+    fn serves_grows_and_fails(&self) {
+        self.steps(&["requests", "failures", "crash_loop", "growth"]);
+    }
+
+    fn survives_its_writers(&mut self, front_end: &str) {
+        self.use_front_end(front_end);
+        self.steps(&["reset_schedulers", "begin_load", "signalled_writers", "killed_writers"]);
+        if ["nbd", "map"].contains(&front_end) {
+            self.steps(&["drop_socket_under_load"; 2]);
+        }
+        self.steps(&["end_load", "little_memory", "check_file_system"]);
     }
 
     fn survives_kills_and_an_upgrade(&self) {
@@ -98,25 +136,62 @@ impl Guest {
 
 #[test]
 fn ublk_device_serves_requests_and_fails_them_when_no_daemon_follows() {
-    let guest = Guest::boot("ublk");
-    let release = guest.machine.sh("uname -r");
-    let version: Vec<u32> = release.split('.').take(2).map(|number| number.parse().unwrap()).collect();
-    guest.serves_grows_and_fails(if version >= vec![6, 16] { 56 } else { 48 });
+    guests(PARALLEL, "ublk").for_each(|guest| guest.serves_grows_and_fails());
 }
 
 #[test]
 fn nbd_device_serves_requests_and_fails_them_when_no_daemon_follows() {
-    Guest::boot("nbd").serves_grows_and_fails(56);
+    guests(PARALLEL, "nbd").for_each(|guest| guest.serves_grows_and_fails());
 }
 
 #[test]
 fn ext4_on_ublk_survives_kills_and_an_upgrade_but_not_a_promotion_of_the_peer() {
-    Guest::boot("ublk").survives_kills_and_an_upgrade();
+    guests(PARALLEL, "ublk").for_each(|guest| guest.survives_kills_and_an_upgrade());
 }
 
 #[test]
 fn ext4_on_nbd_survives_kills_and_an_upgrade_but_not_a_promotion_of_the_peer() {
-    Guest::boot("nbd").survives_kills_and_an_upgrade();
+    guests(PARALLEL, "nbd").for_each(|guest| guest.survives_kills_and_an_upgrade());
+}
+
+#[test]
+fn ext4_on_every_front_end_survives_signals_killed_writers_dropped_sockets_and_little_memory() {
+    for kernel in kernels_with("nbd") {
+        let mut guest = Guest::boot_image(PARALLEL, &image_with_all_front_ends(kernel), "devices nbd".into());
+        guest.step("prepare_fuse");
+        guest.survives_its_writers("nbd");
+        if kernel != Kernel::Debian12 {
+            guest.survives_its_writers("ublk");
+        }
+        guest.survives_its_writers("fuse");
+        guest.step("restart_without_privilege");
+        guest.survives_its_writers("nbd-client");
+        guest.survives_its_writers("map");
+    }
+}
+
+#[test]
+fn dropped_nbd_socket_is_replaced_unless_the_device_is_disconnected_or_makes_no_progress() {
+    guests(PARALLEL, "nbd").for_each(|guest| guest.steps(&["drop_socket_with_a_held_write", "refused_reconnections"]));
+}
+
+#[test]
+fn program_confined_by_selinux_reads_from_every_front_end_and_lint_warns_if_that_breaks_a_connection() {
+    let policy = tempfile::NamedTempFile::new().unwrap();
+    let source = repo_path("tests/tools/kernel/confined.cil");
+    run(tool("secilc").args(["--mls=false", "--filecontext=/dev/null", "--output"]).arg(policy.path()).arg(source));
+    for kernel in kernels_with("nbd") {
+        let mut image = image_with_all_front_ends(kernel);
+        image.options = "security=selinux";
+        let mut guest = Guest::boot_image(PARALLEL, &image, "env WITHOUT_PAIR=1 devices nbd".into());
+        guest.machine.put("/policy", &std::fs::read(policy.path()).unwrap());
+        guest.step("prepare_fuse");
+        guest.step("enforce_selinux");
+        for front_end in ["nbd", "fuse"].into_iter().chain((kernel != Kernel::Debian12).then_some("ublk")) {
+            guest.use_front_end(front_end);
+            guest.step("confined_reader");
+        }
+    }
 }
 
 #[test]
@@ -128,9 +203,8 @@ fn drbdadm_creates_and_removes_ublk_and_nbd_devices() {
 fn udev_hides_a_physical_volume_on_ublk_and_nbd() {
     let tree = super::udev::udev_tree();
     let pack = "cd $0; cp --parents $(ldd bin/udevadm | grep -o '/[^ ]*' | grep -v 'libc.so\\|ld-linux') .; tar -czf all.tgz *";
-    run(crate::harness::tools::tool("sh").args(["-ec", pack]).arg(tree.path()));
-    for front_end in ["ublk", "nbd"] {
-        let guest = Guest::boot(front_end);
+    run(tool("sh").args(["-ec", pack]).arg(tree.path()));
+    for guest in guests(PARALLEL, "ublk").chain(guests(PARALLEL, "nbd")) {
         guest.machine.put("/udev.tgz", &std::fs::read(tree.path().join("all.tgz")).unwrap());
         guest.step("udev");
     }
@@ -138,21 +212,24 @@ fn udev_hides_a_physical_volume_on_ublk_and_nbd() {
 
 #[test]
 fn managed_mount_survives_an_upgrade() {
-    for front_end in ["ublk", "nbd"] {
-        let guest = Guest::boot_on(COUNTED_TIME, front_end);
-        for step in ["form_cluster", "begin_managed_load", "upgrade", "check_managed_load", "create_mounted_volume"] {
-            guest.step(step);
-        }
+    for guest in guests(COUNTED_TIME, "ublk").chain(guests(COUNTED_TIME, "nbd")) {
+        guest.steps(&["form_cluster", "begin_managed_load", "upgrade", "check_managed_load", "create_mounted_volume"]);
+    }
+}
+
+#[test]
+fn managed_mount_gets_a_new_nbd_socket_but_a_device_without_a_lease_does_not() {
+    for guest in guests(FAST_COUNTED_TIME, "nbd") {
+        guest.steps(&["form_cluster", "begin_managed_load", "drop_socket_under_load", "check_managed_load"]);
+        guest.step("drop_socket_without_a_lease");
     }
 }
 
 fn three_copies_keep_their_device(front_end: &'static str) {
-    let guest = Guest::boot_on(FAST_COUNTED_TIME, front_end);
-    guest.step("form_cluster_of_three");
-    guest.step("convert_under_load");
-    (0..kills()).for_each(|_| guest.step("kill_and_restart_member"));
-    for step in ["upgrade_member", "lose_and_regain_disk", "check_volume_load", "diskless_attachment"] {
-        guest.step(step);
+    for guest in guests(FAST_COUNTED_TIME, front_end) {
+        guest.steps(&["form_cluster_of_three", "convert_under_load"]);
+        (0..kills()).for_each(|_| guest.step("kill_and_restart_member"));
+        guest.steps(&["upgrade_member", "lose_and_regain_disk", "check_volume_load", "diskless_attachment"]);
     }
 }
 
@@ -169,14 +246,18 @@ fn ext4_on_nbd_survives_a_third_copy_kills_an_upgrade_and_the_loss_of_its_disk()
 #[test]
 fn migratable_attachment_survives_a_kill_and_a_replacement_of_its_daemon() {
     for front_end in ["ublk", "nbd"] {
-        let script = format!("env WITHOUT_PAIR=1 devices {front_end}");
-        Guest::boot_image(FAST_COUNTED_TIME, &Image::with_ublk(&[]), script).step("migratable_attachment");
+        for kernel in kernels_with(front_end) {
+            let script = format!("env WITHOUT_PAIR=1 devices {front_end}");
+            Guest::boot_image(FAST_COUNTED_TIME, &Image::with_kernel(kernel, &[]), script)
+                .step("migratable_attachment");
+        }
     }
 }
 
 fn attachments_outlive_the_pod(front_end: &'static str) {
-    let guest = Guest::boot_on(FAST_COUNTED_TIME, front_end);
-    ["attach_in_pod", "restart_pods_under_load", "pod_does_not_return"].iter().for_each(|step| guest.step(step));
+    for guest in guests(FAST_COUNTED_TIME, front_end) {
+        guest.steps(&["attach_in_pod", "restart_pods_under_load", "pod_does_not_return"]);
+    }
 }
 
 #[test]
@@ -192,8 +273,7 @@ fn attachments_on_nbd_survive_a_pod_restart() {
 /// Runs steps on a cluster of three nodes with an LVM thin pool.
 fn on_thin_pool(steps: &[&str]) {
     let image = Image::with_modules(&["dm-thin-pool", "dm-snapshot"]).with_program("lvm");
-    let guest = Guest::boot_image(FAST_COUNTED_TIME, &image, "thin".into());
-    steps.iter().for_each(|step| guest.step(step));
+    Guest::boot_image(FAST_COUNTED_TIME, &image, "thin".into()).steps(steps);
 }
 
 #[test]
@@ -215,12 +295,18 @@ fn damaged_block_is_healed_in_a_thin_snapshot_and_between_two_layers_of_luks() {
 
 /// The tests that `cargo xtask ci` always runs.
 mod smoke {
-    use super::{Guest, on_thin_pool};
+    use super::{Guest, Kernel, PARALLEL, on_thin_pool};
 
     #[test]
     fn ext4_on_ublk_survives_a_restart_of_the_daemon() {
-        let guest = Guest::boot("ublk");
-        ["begin_load", "kill_and_restart", "check_load"].iter().for_each(|step| guest.step(step));
+        Guest::boot(PARALLEL, Kernel::Debian13, "ublk").steps(&["begin_load", "kill_and_restart", "check_load"]);
+    }
+
+    #[test]
+    fn ext4_on_nbd_survives_signals_killed_writers_and_a_dropped_socket() {
+        let guest = Guest::boot(PARALLEL, Kernel::Debian13, "nbd");
+        guest.steps(&["mount_new_file_system", "signalled_writers", "killed_writers"]);
+        guest.steps(&["load", "drop_socket_under_load", "check_load"]);
     }
 
     #[test]
