@@ -84,6 +84,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/drbd/migration.md", 1),
     ("docs/guide/drbd/operations.md", 9),
     ("docs/guide/drbd/pacemaker.md", 2),
+    ("docs/guide/drbd/pcs-and-crm.md", 2),
     ("docs/guide/drbd/res-files.md", 3),
     ("docs/guide/drbd/split-brain.md", 2),
     ("docs/guide/drills.md", 3),

@@ -1,3 +1,5 @@
+//! What the command lines of `pcs` and `crm` mean. `tests/cluster/ecosystem/guide_commands.rs` runs them.
+
 use shimai_cluster::commands::explain;
 
 use super::*;

@@ -5,6 +5,7 @@ use super::testbed::{NAMES, Testbed, poll_slowly};
 use crate::harness::network::inside;
 use crate::harness::tools::{find, output, run};
 
+const MANUAL: &str = include_str!("../../../docs/guide/drbd/pcs-and-crm.md");
 const RESOURCE: &str = include_str!("../../golden/data/guides/data.res");
 const SETUP: &str = include_str!("../../golden/data/guides/setup.txt");
 const CRM: &str = include_str!("../../golden/data/guides/crm.txt");
@@ -212,4 +213,19 @@ fn other_commands_work_or_name_their_equivalents() {
     type_in(&testbed, &FENCING.replace("pcs stonith fence", "#"));
     let devices = testbed.sh(0, "shimai stonith show");
     assert!(devices.contains("ipmi-fence-node2") && !devices.contains("PgVIP"), "{devices}");
+}
+
+#[test]
+fn manual_example_mounts_the_newer_copy_of_a_resource_that_is_down() {
+    let testbed = two_nodes();
+    replicate(&testbed);
+    testbed.sh(0, "umount /mnt/data && drbdadm down data");
+    testbed.sh(1, "drbdadm primary --force data && mount /dev/drbd0 /mnt && echo newer >/mnt/html/index.html");
+    testbed.sh(1, "umount /mnt && drbdadm down data");
+    // The machines have the real tools, and their path lacks `/usr/local`.
+    testbed.run_all_blocks(&MANUAL.replace("ln -s", "ln -sf").replace("/local/", "/").replace("\n## ", "\n"), "# pcs");
+    testbed.wait(1, "grep newer /var/www/html/index.html");
+    wait_until_in_sync(&testbed);
+    testbed.sh(0, "crm node standby bravo");
+    testbed.wait(0, "grep newer /var/www/html/index.html");
 }

@@ -196,7 +196,14 @@ fn program_confined_by_selinux_reads_from_every_front_end_and_lint_warns_if_that
 
 #[test]
 fn drbdadm_creates_and_removes_ublk_and_nbd_devices() {
-    ["ublk", "nbd"].into_iter().for_each(|front_end| Guest::boot(front_end).step("automatic_device"));
+    guests(PARALLEL, "ublk").chain(guests(PARALLEL, "nbd")).for_each(|guest| guest.step("automatic_device"));
+}
+
+#[test]
+fn cluster_takes_over_the_mounted_device_of_drbdadm_under_load() {
+    for guest in guests(FAST_COUNTED_TIME, "ublk").chain(guests(FAST_COUNTED_TIME, "nbd")) {
+        guest.steps(&["hand_over_under_load", "upgrade", "check_handed_over_load"]);
+    }
 }
 
 #[test]

@@ -1,3 +1,5 @@
+//! The volumes, disks and constraints that typed commands get.
+
 use super::*;
 use crate::cib;
 use crate::commands::catalogue::AgentCatalogue;

@@ -1,3 +1,5 @@
+//! Commands and files of `pcs` and `crm`, against the configuration of a running cluster.
+
 use super::*;
 use crate::cib;
 use crate::commands::foreign::{CibEditError, edit_cib, split_statement};
