@@ -46,7 +46,8 @@ fn make_key(s3: &S3Server, name: &str) {
 #[test]
 fn chain_is_written_and_restored_through_cut_connections_and_error_replies() {
     let cluster = Cluster::with_primary(Options { volumes: 2, disk_mib: 24, ..Options::default() });
-    let (node, mut s3) = (&cluster.a, S3Server::start(&cluster.a));
+    let node = &cluster.a;
+    let mut s3 = S3Server::start(&cluster.a);
     let [backup, restore] = ["backup", "restore --yes"].map(|verb| format!("{verb} {RESOURCE} s3://vault/a+ü"));
     s3.ask(&format!("fill-page a+ü/{RESOURCE}"));
     qemu_io(&node.nbd_uri(0), &["write -P 1 0 9M", "write -P 2 11M 9M"]);
@@ -166,7 +167,8 @@ fn versioned_bucket_with_a_lifecycle_rule_takes_backups_while_the_key_changes() 
 #[test]
 fn bucket_that_release_0_4_0_has_written_is_checked_and_restored() {
     let cluster = Cluster::with_primary(Options { disk_mib: 16, ..Options::default() });
-    let (node, mut s3) = (&cluster.a, S3Server::start(&cluster.a));
+    let node = &cluster.a;
+    let mut s3 = S3Server::start(&cluster.a);
     let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/fixtures/level-4");
     let unpack = r#"cp -R "$0/vault" "$0/identity.gz" . && gzip -dr vault identity.gz"#;
     run(tool("sh").args(["-c", unpack, fixture]).current_dir(&s3.dir));
@@ -219,7 +221,8 @@ fn chain_of_release_0_3_0_continues_and_that_release_cannot_damage_it() {
 #[test]
 fn encrypted_chain_is_restored_by_shimai_and_by_the_commands_of_the_guide() {
     let cluster = Cluster::with_primary(Options { disk_mib: 16, ..Options::default() });
-    let (node, mut s3) = (&cluster.a, S3Server::start(&cluster.a));
+    let node = &cluster.a;
+    let mut s3 = S3Server::start(&cluster.a);
     let [backup, restore] = ["backup", "restore --yes"].map(|verb| format!("{verb} {RESOURCE} s3://vault"));
     make_key(&s3, "backup");
     make_key(&s3, "other");

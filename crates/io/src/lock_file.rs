@@ -322,7 +322,8 @@ mod tests {
     #[test]
     fn symbolic_link_is_not_followed() {
         let directory = tempfile::tempdir().unwrap();
-        let (link, target) = (directory.path().join("link"), directory.path().join("target"));
+        let link = directory.path().join("link");
+        let target = directory.path().join("target");
         std::os::unix::fs::symlink(&target, &link).unwrap();
         assert!(matches!(Lock::on_file(&link, Duration::ZERO), Err(LockError::System { .. })) && !target.exists());
         fs::create_dir(&target).unwrap();

@@ -80,7 +80,9 @@ const COMMANDS: [&str; 10] =
 impl CommandLine {
     /// Returns `None` if an option before the command is unknown.
     fn split(program: Program, arguments: &[String]) -> Option<Self> {
-        let (mut line, mut moved, mut rest) = (Self::default(), Vec::new(), arguments.iter().cloned().peekable());
+        let mut line = Self::default();
+        let mut moved = Vec::new();
+        let mut rest = arguments.iter().cloned().peekable();
         while let Some(option) = rest.next_if(|word| word.starts_with('-')) {
             match option.split('=').next()? {
                 "-f" => line.file = Some(rest.next()?),

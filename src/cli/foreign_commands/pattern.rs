@@ -24,7 +24,8 @@ pub(super) struct Match<'a> {
 
 impl<'a> Match<'a> {
     pub(super) fn of(pattern: &'static str, words: &'a [String]) -> Option<Self> {
-        let (mut values, mut rest) = (BTreeMap::new(), words.iter().map(String::as_str));
+        let mut values = BTreeMap::new();
+        let mut rest = words.iter().map(String::as_str);
         let has = |flag: &str| words.iter().any(|word| word == flag);
         for part in pattern.split(' ') {
             let is_match = if part == REST {

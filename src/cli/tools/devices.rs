@@ -29,7 +29,8 @@ pub(super) fn run(mut arguments: Arguments) -> u8 {
         }
         resource.clone_from(&target.resource);
     }
-    let (common, resource) = (&arguments.common, resource.as_deref());
+    let common = &arguments.common;
+    let resource = resource.as_deref();
     if !matches!(arguments.command, Command::Primary(_)) {
         return run_without_devices(&arguments, resource);
     }
@@ -69,7 +70,9 @@ fn create(common: &Common, resource: Option<&str>, is_daemon_running: bool) {
 }
 
 fn run_without_devices(arguments: &Arguments, resource: Option<&str>) -> u8 {
-    let (common, mut removed, mut obstacles) = (&arguments.common, Vec::new(), Vec::new());
+    let common = &arguments.common;
+    let mut removed = Vec::new();
+    let mut obstacles = Vec::new();
     for name in with_manual_devices(common, resource) {
         match block_on(ResourceDevices::find(&common.run_dir, &name, DeviceOrigin::Manual).remove_if_unused()) {
             Ok(Ok(devices)) => removed.push((name, devices)),

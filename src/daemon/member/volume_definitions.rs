@@ -46,7 +46,8 @@ fn definition(node: &Node, name: &str) -> VolumeDefinition {
 pub(crate) async fn drbd_setup(node: Arc<Node>) -> DrbdSetup {
     let reader = Arc::clone(&node);
     let resources = spawn_blocking(move || defined_resources(&reader)).await.unwrap_or_default();
-    let (mut setup, deadline) = (DrbdSetup::default(), Instant::now() + CONNECT_TIMEOUT);
+    let mut setup = DrbdSetup::default();
+    let deadline = Instant::now() + CONNECT_TIMEOUT;
     setup.has_kernel_module = Path::new(KERNEL_STATUS).exists();
     for resource in resources {
         let name = &resource.name;

@@ -102,7 +102,8 @@ fn has_dependents(node: &Node, name: &str) -> bool {
 
 /// Demotes a resource.
 pub(crate) async fn demote(node: &Arc<Node>, name: &str, out: &ReplySink) -> Result<(), RequestError> {
-    let (node, running) = (Arc::clone(node), node.require(name)?);
+    let running = node.require(name)?;
+    let node = Arc::clone(node);
     // Without devices, a demotion does not wait for a command that holds the lock.
     if find(&node, name).is_empty() {
         return running.command(Command::Secondary).await.map_err(|error| name_holder(&node, name, None, error));

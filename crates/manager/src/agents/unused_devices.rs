@@ -87,7 +87,8 @@ impl ResourceDevices {
     /// # Errors
     /// The error names the users. All devices then work as before.
     pub async fn remove_if_unused(self) -> Result<RemovedDevices, AttachError> {
-        let (mut existing, mut failed) = (Vec::new(), Vec::new());
+        let mut existing = Vec::new();
+        let mut failed = Vec::new();
         for device in self.0 {
             match (device.origin(), device.name(), device.path()) {
                 (Some(origin), Some(name), Some(path)) => {

@@ -30,8 +30,11 @@ impl Source for Empty {
 #[test]
 fn full_backup_warns_before_the_upload_if_its_object_may_be_too_large() {
     for (tib, expected) in [(4, [0, 0]), (5, [1, 0])] {
-        let (lab, identity, warnings) = (Lab::default(), DataIdentity::default(), Mutex::new(0));
-        let (directory, checkpoints) = (lab.directory(lab.transport()), [(); 2].map(|()| lab.checkpoint()));
+        let lab = Lab::default();
+        let identity = DataIdentity::default();
+        let warnings = Mutex::new(0);
+        let directory = lab.directory(lab.transport());
+        let checkpoints = [(); 2].map(|()| lab.checkpoint());
         let report = |output| {
             if matches!(output, Output::Summary(text) if text.contains("one object of up to 5120 GiB")) {
                 assert!(!lab.state().bucket.objects.keys().any(|key| key.ends_with(".qcow2")));

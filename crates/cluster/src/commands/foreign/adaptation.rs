@@ -211,7 +211,8 @@ impl Adapter<'_> {
     fn unserved_users(&self) -> Vec<(String, String, Option<String>)> {
         let known = disks::named_devices(self.before);
         let served = |configuration| BTreeSet::from_iter(drbd_disks(configuration).into_iter().map(|disk| disk.device));
-        let (served_before, served) = (served(self.before), served(self.configuration()));
+        let served_before = served(self.before);
+        let served = served(self.configuration());
         let is_new = |named: &(String, String)| !known.contains(named) || served_before.contains(&named.1);
         let with_volume = |(user, device): (String, String)| {
             let volume = disks::volume_of(&self.devices(), &device);
@@ -229,7 +230,8 @@ impl Adapter<'_> {
 
     /// Adds a volume for a device that only DRBD's auto-promote would provide. Returns the new volumes.
     fn add_missing_volumes(&mut self) -> Result<Words, AdaptationError> {
-        let (known, mut added) = (disks::named_devices(self.before), Vec::new());
+        let known = disks::named_devices(self.before);
+        let mut added = Vec::new();
         for (user, device, volume) in self.unserved_users() {
             if known.contains(&(user.clone(), device.clone())) {
                 continue;
@@ -344,7 +346,8 @@ impl Adapter<'_> {
 
     /// Whether the operator removes a device's disk and keeps its volume. The review then refuses that for the device's users.
     fn is_deleted_by_change(&self, device: &str) -> bool {
-        let (known, volumes) = (effective::volumes(self.before), effective::volumes(self.configuration()));
+        let known = effective::volumes(self.before);
+        let volumes = effective::volumes(self.configuration());
         let is_kept = |resource: &str| known.iter().any(|(id, it)| it == resource && volumes.get(id) == Some(it));
         drbd_disks(self.before).iter().any(|disk| disk.device == device && is_kept(resource_of(&disk.volume)))
     }

@@ -50,7 +50,8 @@ fn ids(configuration: &Configuration) -> BTreeSet<&str> {
 /// The volume is built in, and only `user` runs with its disk and after it.
 #[track_caller]
 fn assert_served(configuration: &Configuration, volume: &str, user: &str) {
-    let (text, disk) = (render(configuration).join("\n"), format!("{volume}-disk"));
+    let text = render(configuration).join("\n");
+    let disk = format!("{volume}-disk");
     assert_eq!(
         effective::volumes_with_automatic_primary(configuration),
         [(volume.into(), "data".into())].into(),
