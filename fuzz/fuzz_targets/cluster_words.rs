@@ -23,6 +23,12 @@ fuzz_target!(|input: &[u8]| {
     let mut importer = commands::foreign::Importer::default();
     importer.read("file", &text);
     let _ = importer.finish();
+    if let Ok(mut change) = commands::foreign::import_typed(&nodes, &text, false) {
+        let mut setup = commands::foreign::DrbdSetup::default();
+        setup.devices.insert("/dev/drbd0".into(), "data/0".into());
+        let _ = commands::foreign::adapt(&nodes, &mut change, &setup, false);
+        assert_eq!(commands::check(&change.configuration), Ok(()), "an adapted change must be valid");
+    }
     if let Ok(change) = commands::import(&nodes, &text, false) {
         assert_eq!(commands::check(&change.configuration), Ok(()), "an accepted change must be valid");
         assert!(!commands::render(&change.configuration).is_empty() || change.configuration.nodes.is_empty());

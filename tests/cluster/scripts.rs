@@ -85,7 +85,7 @@ fn check_every_query(lab: &Lab) {
             "simulate" => "simulate --fail alpha".to_owned(),
             "resource describe" => "resource describe mount".to_owned(),
             "stonith describe" => "stonith describe poison-pill".to_owned(),
-            "stonith status" | "config diff" => spec.path.to_owned(),
+            "stonith status" | "stonith config" | "config diff" => spec.path.to_owned(),
             path => format!("{path} {}", spec.example),
         };
         let output = ok(lab, 0, &line);

@@ -224,8 +224,10 @@ fn manual_example_mounts_the_newer_copy_of_a_resource_that_is_down() {
     testbed.sh(1, "umount /mnt && drbdadm down data");
     // The machines have the real tools, and their path lacks `/usr/local`.
     testbed.run_all_blocks(&MANUAL.replace("ln -s", "ln -sf").replace("/local/", "/").replace("\n## ", "\n"), "# pcs");
-    testbed.wait(1, "grep newer /var/www/html/index.html");
+    // After a short resync, either node may be chosen.
     wait_until_in_sync(&testbed);
-    testbed.sh(0, "crm node standby bravo");
-    testbed.wait(0, "grep newer /var/www/html/index.html");
+    let primary = usize::from(testbed.try_sh(0, "shimai check primary").is_err());
+    testbed.wait(primary, "grep newer /var/www/html/index.html");
+    testbed.sh(primary, "crm node standby");
+    testbed.wait(1 - primary, "grep newer /var/www/html/index.html");
 }

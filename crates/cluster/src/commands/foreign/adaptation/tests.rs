@@ -1,5 +1,9 @@
 //! The volumes, disks and constraints that typed commands get.
 
+use proptest::prelude::*;
+use proptest::sample::{Index, select};
+use proptest::test_runner::RngSeed;
+
 use super::*;
 use crate::cib;
 use crate::commands::catalogue::AgentCatalogue;
@@ -142,4 +146,49 @@ fn what_can_never_run_is_refused() {
     assert!(cloned.contains("only one node serves a volume"), "{cloned}");
     let blocked = DrbdSetup { obstacles: [("data".into(), ("b".into(), "why".into()))].into(), ..setup() };
     assert_eq!(type_in(empty(), &blocked, &[DRBD]).unwrap_err(), "the cluster cannot take over data on b: why");
+}
+
+const COMMANDS: [&str; 16] = [
+    DRBD,
+    FILE_SYSTEM,
+    "config primitive Data ocf:linbit:drbd params drbd_resource=data",
+    "config ms Data-clone Data meta master-max=1",
+    "config primitive FS Filesystem params device=/dev/drbd/by-res/data/0 directory=/srv fstype=ext4",
+    "config primitive Web systemd:nginx op monitor interval=5s",
+    "config group Site FS Web",
+    "config colocation with inf: Site Data-clone:Master",
+    "config order after inf: Data-clone:promote Site:start",
+    "config rename FS Files",
+    "config delete FS",
+    "resource ungroup Site",
+    "resource clone Web",
+    "resource delete Data",
+    "resource update FS device=/dev/drbd0",
+    "resource create dev disk volume=data device=/dev/drbd0",
+];
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(43), cases: 128, ..ProptestConfig::default() })]
+
+    #[test]
+    fn any_accepted_commands_give_a_configuration_that_loads_unchanged(
+        commands in prop::collection::vec((select(&COMMANDS[..]), prop::option::weighted(0.2, any::<Index>())), 1..12),
+    ) {
+        let mut configuration = empty();
+        let mut lines = Vec::new();
+        for (command, omitted) in commands {
+            let mut words: Vec<&str> = command.split(' ').collect();
+            // The first two words make it a change.
+            if let Some(index) = omitted {
+                words.remove(2 + index.index(words.len() - 2));
+            }
+            lines.push(words.join(" "));
+            configuration = type_in(configuration.clone(), &setup(), &[&words.join(" ")]).unwrap_or(configuration);
+        }
+        let saved = import_typed(&configuration, &render(&configuration).join("\n"), true).unwrap();
+        prop_assert_eq!(difference(&configuration, &accept(&configuration, saved, &setup()).unwrap()), [""; 0]);
+        if let Ok(change) = import_typed(&empty(), &lines.join("\n"), false) {
+            prop_assert_eq!(check(&change.configuration), Ok(()));
+        }
+    }
 }
