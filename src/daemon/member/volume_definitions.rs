@@ -63,7 +63,7 @@ pub(crate) async fn drbd_setup(node: Arc<Node>) -> DrbdSetup {
                 status = hand_over::status_once_connected(&running, deadline).await.ok();
             }
         }
-        if let Some(obstacle) = hand_over::obstacle(&resource, status.as_ref()) {
+        if let Some(obstacle) = hand_over::obstacle(&node, &resource, status.as_ref()) {
             setup.obstacles.insert(name.clone(), (node.name().to_owned(), obstacle.to_string()));
         }
     }

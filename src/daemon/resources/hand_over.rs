@@ -12,6 +12,7 @@ use std::time::Duration;
 use shimai_config::{Config, Resource};
 use shimai_control::refusal::StateRefusal;
 use shimai_control::status::ResourceStatus;
+use shimai_manager::agents::{DeviceOrigin, ResourceDevices};
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use shimai_replica::event::Command;
 use shimai_replica::refusal::{Code, Refusal};
@@ -43,6 +44,10 @@ pub(crate) enum Obstacle {
     NotUpToDate,
     #[error("its I/O is suspended; resume it first")]
     Suspended,
+    #[error(
+        "it has a device of `attach-device`, which the cluster would fail at a move; unmount it, and run `shimai detach-device` first"
+    )]
+    ManualDevice,
 }
 
 /// Whether both nodes have their disks and are connected, so that the disk states are the result of a comparison.
@@ -54,12 +59,14 @@ pub(crate) fn is_compared(status: &ResourceStatus) -> bool {
 }
 
 /// What keeps the manager from taking a resource. `status` is `None` if it is down.
-pub(crate) fn obstacle(resource: &Resource, status: Option<&ResourceStatus>) -> Option<Obstacle> {
+pub(crate) fn obstacle(node: &Node, resource: &Resource, status: Option<&ResourceStatus>) -> Option<Obstacle> {
     if resource.peers.iter().any(|peer| peer.net.allow_two_primaries) {
         return Some(Obstacle::TwoPrimaries);
     }
     let status = status.filter(|status| status.role == Role::Primary)?;
-    if !is_compared(status) {
+    if !ResourceDevices::find(node.run_dir(), &resource.name, DeviceOrigin::Manual).is_empty() {
+        Some(Obstacle::ManualDevice)
+    } else if !is_compared(status) {
         Some(Obstacle::NotConnected)
     } else if status.volumes.iter().any(|volume| volume.disk != DiskState::UpToDate) {
         Some(Obstacle::NotUpToDate)
@@ -99,7 +106,7 @@ pub(crate) async fn perform(
         wait_for_primary_to_disconnect(&running).await?;
         return Ok(false);
     }
-    if let Some(obstacle) = obstacle(&running.resource(), Some(&status)) {
+    if let Some(obstacle) = obstacle(node, &running.resource(), Some(&status)) {
         tracing::warn!(resource = name, "the cluster cannot take over the running resource: {obstacle}");
         return Ok(false);
     }

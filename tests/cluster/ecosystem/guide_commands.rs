@@ -219,6 +219,9 @@ fn other_commands_work_or_name_their_equivalents() {
 fn manual_example_mounts_the_newer_copy_of_a_resource_that_is_down() {
     let testbed = two_nodes();
     replicate(&testbed);
+    // The agent `disk` adopts only the device of `drbdadm primary`.
+    let create = "shimai attach-device data && shimai resource create data ocf:linbit:drbd promotable";
+    assert!(testbed.try_sh(0, create).unwrap_err().contains("run `shimai detach-device` first"));
     testbed.sh(0, "umount /mnt/data && drbdadm down data");
     testbed.sh(1, "drbdadm primary --force data && mount /dev/drbd0 /mnt && echo newer >/mnt/html/index.html");
     testbed.sh(1, "umount /mnt && drbdadm down data");
