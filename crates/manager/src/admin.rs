@@ -33,7 +33,7 @@ use shimai_cluster::effective;
 use shimai_cluster::history::Report;
 use shimai_cluster::limits;
 use shimai_cluster::report::timeline::TimelineEvent;
-use shimai_cluster::state::{Entry, Refusal, Revision};
+use shimai_cluster::state::{ClusterState, Entry, Refusal, Revision};
 use shimai_cluster::status::NodeState;
 use shimai_cluster::voting::VotingChange;
 use shimai_io::clock;
@@ -188,8 +188,7 @@ impl Manager {
             for _ in 0..ATTEMPTS_MAX {
                 let state = self.consensus.latest();
                 let written = effective::written(&state);
-                let is_cleanup = arguments.iter().take(2).eq(["resource", "cleanup"]);
-                let with_orphans = is_cleanup.then(|| effective::with_orphans(&state));
+                let with_orphans = with_orphans_for(&state, arguments);
                 let (command, is_skipped) = foreign::interpret_typed(
                     with_orphans.as_ref().unwrap_or(&written),
                     &Default::default(),
@@ -555,6 +554,11 @@ impl Manager {
             |placement: &&shimai_cluster::plan::Placement| placement.before.nodes.iter().any(|other| other == node);
         plan.fates.iter().filter(is_present).map(|placement| placement.service.clone()).collect()
     }
+}
+
+/// For `resource cleanup`, the configuration with the deleted resources that still have failures.
+pub(super) fn with_orphans_for(state: &ClusterState, arguments: &[String]) -> Option<Configuration> {
+    arguments.iter().take(2).eq(["resource", "cleanup"]).then(|| effective::with_orphans(state))
 }
 
 /// The result of an admin operation: its reply, or a change to commit.

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::admin::AdminError;
+use super::admin::with_orphans_for;
 use super::status::now;
 use super::{AdminFailure, Boxed, Manager};
 use shimai_cluster::commands::{self, AdminOperation, ParsedCommand};
@@ -40,7 +41,7 @@ impl Manager {
                 return Ok(None);
             }
             let state = self.consensus.latest();
-            let written = effective::written(&state);
+            let written = with_orphans_for(&state, arguments).unwrap_or_else(|| effective::written(&state));
             let mut output = match commands::foreign::interpret_typed(&written, &Default::default(), arguments)?.0 {
                 ParsedCommand::Edit(_) => None,
                 ParsedCommand::Show(_) => commands::query_json(&written, arguments),

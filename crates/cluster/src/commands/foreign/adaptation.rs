@@ -333,6 +333,10 @@ impl Adapter<'_> {
                 Some(disk) if disk.device == device => {}
                 Some(disk) => self.rename_device(disk, device)?,
                 None if self.is_deleted_by_change(&device) => {}
+                // A second resource would share the device, and could not stop while the first one uses it.
+                None if is_used(&volume) => self.hints.push(format!(
+                    "WARNING: nothing creates {device}, because another resource has the device of {volume}; use its path, or replace it by a `disk` with device={device}"
+                )),
                 None => {
                     let id = self.draft.unused(&own_disk_id(holder, &volume));
                     self.run(&disks::create_disk(&id, &volume, &device))?;

@@ -118,6 +118,14 @@ fn disk_of_the_operator_is_left_alone() {
 }
 
 #[test]
+fn volume_that_has_a_device_gets_no_second_one() {
+    for agent in ["disk", "mount directory=/data fstype=ext4"] {
+        let own = format!("resource create data volume promotable\nresource create own {agent} volume=data");
+        assert_eq!(ids(&typed(&[&own, FILE_SYSTEM])), ["FS", "data", "own"].into());
+    }
+}
+
+#[test]
 fn agent_stays_only_for_a_resource_that_shimai_does_not_run() {
     let kernel = DrbdSetup { has_kernel_module: true, ..setup() };
     let forced = format!("{DRBD} --force");
