@@ -41,6 +41,7 @@ fn script_runs_twice_and_reads_results_and_errors_as_json() {
     check_query_results(&lab);
     check_dry_run(&lab);
     check_errors(&lab);
+    check_cleanup_of_a_deleted_resource(&lab);
     for is_changed in [true, false] {
         assert_eq!(ok(&lab, 1, "alert remove gone mail --if-exists")["changed"], is_changed);
     }
@@ -59,6 +60,17 @@ fn script_runs_twice_and_reads_results_and_errors_as_json() {
     let (exit, output) = run(&lab, ARBITER, "property set batch-limit=9");
     let kind = &output["error"]["kind"];
     assert!(exit == 20 && (kind == "no-quorum" || kind == "outcome-unknown"), "{output}");
+}
+
+fn check_cleanup_of_a_deleted_resource(lab: &Lab) {
+    // The probes find it on both nodes, and its stop fails.
+    assert_eq!(run(lab, 0, "resource create stuck exec start=true monitor=true stop=false --wait").0, 20);
+    ok(lab, 0, "resource delete stuck");
+    until("the health advises the cleanup", WAIT_TIMEOUT, || {
+        let status = ok(lab, 0, "cluster status").to_string();
+        if status.contains("resource cleanup stuck") { Ok(()) } else { Err(status) }
+    });
+    assert_eq!(ok(lab, 0, "resource cleanup stuck")["changed"], true);
 }
 
 fn check_second_run(lab: &Lab) {
