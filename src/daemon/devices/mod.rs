@@ -156,7 +156,8 @@ impl Devices {
     fn supervise(&self, device: KernelDevice, mut connection: Connection) {
         let (task, mut instruction) = watch::channel(Instruction::Serve);
         self.served().insert(device.token, task);
-        let (is_kept, reconnections) = (Arc::clone(&self.is_kept), Arc::clone(&self.reconnections));
+        let is_kept = Arc::clone(&self.is_kept);
+        let reconnections = Arc::clone(&self.reconnections);
         spawn(async move {
             let (resource, path) = (device.target.resource.clone(), device.path());
             let latest = instruction.clone();

@@ -161,7 +161,8 @@ impl Connection {
                 return error;
             }
             reconnections.record(&self.device).await;
-            let (resource, path) = (&self.device.target.resource, self.device.path());
+            let resource = &self.device.target.resource;
+            let path = self.device.path();
             tracing::warn!(resource, "the block device {} has got a new NBD connection; see `dmesg`", path.display());
             // Another program may have set a scheduler, and so have caused the loss.
             spawn(apply_scheduler(self.device.clone()));
@@ -208,7 +209,8 @@ impl Connection {
 
     async fn offer(&mut self) -> io::Result<()> {
         self.offers_left -= 1;
-        let (device, opened) = (self.device.nbd(), Arc::clone(&self.opened));
+        let device = self.device.nbd();
+        let opened = Arc::clone(&self.opened);
         // The driver would give the socket to a later device with this number, if that has no backend identifier.
         blocking(move || device.bytes().map_or(Err(ErrorKind::NotFound.into()), |_| device.offer(&opened))).await
     }

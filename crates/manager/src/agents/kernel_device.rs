@@ -215,9 +215,13 @@ impl KernelDevice {
 /// the mount of nbdfuse in it busy.
 pub(super) fn create_state_directory(file: &Path) -> io::Result<()> {
     let directory = file.parent().ok_or(io::ErrorKind::NotFound)?;
-    let run_dir = directory.ancestors().nth(2).and_then(|run_dir| fs::metadata(run_dir).ok());
+    let owner = match directory.ancestors().nth(2).map(fs::metadata) {
+        Some(Ok(run_dir)) => run_dir.uid(),
+        Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => nix::unistd::geteuid().as_raw(),
+    };
     // An unprivileged daemon reads the files that `attach-device` writes as root.
-    create_private_directory(directory, run_dir.map_or_else(|| nix::unistd::geteuid().as_raw(), |it| it.uid()))
+    create_private_directory(directory, owner)
 }
 
 /// The state files with this extension, of the devices of `attach-device` and of the agents.
