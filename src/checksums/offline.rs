@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::format::PAGE_BYTES;
 use super::format::map::{self, PAGE_RECORDS, Record};
 use super::format::page::Page;
 use super::{Anchor, Entry, ZERO_CRC};
@@ -109,6 +110,33 @@ impl TableReader {
         pages.iter().for_each(|page| page.visit(&blocks, |_, entry| entries.push(usable(entry))));
         Ok((entries, self.is_lost(record) || expected.is_some_and(|expected| expected != digest)))
     }
+
+    /// Like [`Self::entries_and_damage`], for a table whose open regions are those of [`TableWriter::begin_rewrite`]. Each of
+    /// their sectors has its old or its new entries.
+    ///
+    /// # Errors
+    ///
+    /// The error of `read`.
+    #[doc(hidden)]
+    pub fn entries_during_rewrite<E>(
+        &self,
+        region: u64,
+        read: impl FnOnce(Range<u64>) -> Result<Vec<u8>, E>,
+    ) -> Result<(Vec<Entry>, bool), E> {
+        if !self.is_open(region) || self.is_map_damaged {
+            return self.entries_and_damage(region, read);
+        }
+        let bytes = read(self.anchor.region_bytes(region))?;
+        let blocks = self.anchor.blocks_of_region(region);
+        let mut entries = Vec::new();
+        let mut are_lost = false;
+        for (number, stored) in self.anchor.geometry.pages_of_region(region).zip(bytes.chunks(PAGE_BYTES)) {
+            let (page, is_valid) = Page::decode(&self.anchor, number, stored, 0);
+            page.visit(&blocks, |_, entry| entries.push(entry));
+            are_lost |= !is_valid;
+        }
+        Ok((entries, are_lost))
+    }
 }
 
 /// Builds a table whose regions are all closed. Store its anchor only after the data and the table are durable.
@@ -149,6 +177,20 @@ impl TableWriter {
     pub fn set_zeroes(&mut self, region: u64) {
         let blocks = self.anchor.blocks_of_region(region);
         self.records[region as usize] = Record::Blank { zero_blocks: (blocks.end - blocks.start) as u16 };
+    }
+
+    /// Takes the digest from a region whose stored entries are about to change. A blank region has none that count.
+    #[doc(hidden)]
+    pub fn begin_rewrite(&mut self, region: u64) {
+        if let Some(record @ Record::Closed { .. }) = self.records.get_mut(region as usize) {
+            *record = record.opened();
+        }
+    }
+
+    /// Marks the entries of a region as lost, whatever is stored there.
+    #[doc(hidden)]
+    pub fn set_damaged(&mut self, region: u64) {
+        self.records.get_mut(region as usize).into_iter().for_each(|record| *record = DAMAGED);
     }
 
     /// Returns the offset and the bytes of the map.

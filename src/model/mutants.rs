@@ -470,6 +470,40 @@ pub enum Mutant {
     LastSnapshotSourceRemoved = 483,
     /// An arbiter with a former node's name counts as that node.
     ArbiterCountsAsNode = 484,
+    /// A layer gets its final name before it is durable.
+    LayerIsNotFlushed = 700,
+    /// The same for the union of two layers.
+    UnionIsNotFlushed = 701,
+    /// A layer is dropped before the image that has got its blocks is durable.
+    FoldIsNotFlushed = 702,
+    /// A fold stores the new digests before its data and its entries are durable.
+    FoldClosesRegionsBeforeFlush = 703,
+    /// A fold rewrites an image's table while the map has the old digests.
+    FoldOpensNoRegion = 704,
+    /// A fold changes an image that another layer reads.
+    FoldIgnoresSiblings = 705,
+    /// An image that has some blocks of its child is served as its own snapshot.
+    FoldingImageIsServed = 706,
+    /// A reader does not notice a merge.
+    ReaderKeepsOldFiles = 707,
+    /// A layer leaves a block to its parent because their checksums are equal.
+    EqualCrcMeansEqualBlock = 708,
+    /// A layer does not list the blocks that have become zeroes.
+    LayerOmitsZeroes = 709,
+    /// A union shows the blocks of its new parent that a smaller snapshot had cut off.
+    UnionForgetsShrink = 710,
+    /// A layer has the changes since another snapshot than its parent.
+    ChangesOfAnotherSnapshot = 711,
+    /// The changes since a snapshot are trusted after the disk was detached.
+    ChangesSurviveDetach = 712,
+    /// The second copy of a layer's index is never read.
+    SecondIndexIsIgnored = 713,
+    /// A snapshot is removed while a layer that may be its child cannot be read.
+    UnreadableLayerHasNoParent = 714,
+    /// Healing overwrites a block of an ancestor whose checksum is unknown.
+    HealingChangesAncestor = 715,
+    /// A merge stores lost entries as if the blocks had never had any.
+    MergeHidesLostChecksums = 716,
 }
 
 impl Mutant {

@@ -3,8 +3,14 @@
 use crate::repository::{Violation, assert_clean, lines, sources, violation};
 use crate::rust_text::{code_of, has_word, imports, is_word, without_strings, without_tests};
 
-const FOLDERS: &[&str] =
-    &["src/backup", "src/cli/backup", "src/pool_disks", "src/daemon", "src/engine/disk/snapshot_store"];
+const FOLDERS: &[&str] = &[
+    "src/backup",
+    "src/cli/backup",
+    "src/pool_disks",
+    "src/snapshot_chain",
+    "src/daemon",
+    "src/engine/disk/snapshot_store",
+];
 
 /// The calls and programs that destroy data. A function that has one of these names is checked at its callers.
 const DESTRUCTIVE: &[&str] = &[
@@ -70,6 +76,7 @@ const EXEMPT: &[(&str, &str, &str, &str)] = &[
     ("resources/timeouts.rs", "mark", "fs::write", "a marker"),
     ("resources/timeouts.rs", "mark", "remove_file", "a marker"),
     ("restores/marker.rs", "set", "remove_file", "a marker"),
+    ("snapshot_chain/file.rs", "zero", "FALLOC_FL_PUNCH_HOLE", "blocks of a deleted snapshot or a partial file"),
     ("snapshot_store/file.rs", "create", "remove_file", "a partial header"),
     ("snapshot_store/file.rs", "open", "set_len", "a torn record"),
     ("snapshot_store/file.rs", "append", "set_len", "a partial record"),

@@ -100,7 +100,15 @@ fn parse_arguments(arguments: &[&str]) -> Result<Invocation> {
         ["dist", names @ ..] => Plan::parse("dist", steps::DIST, names, AfterFailure::Stop),
         ["interop"] => Plan::parse("interop", steps::INTEROP_ONLY, &[], AfterFailure::Stop),
         ["mutants"] => {
-            let steps = ["full", "catalog-mutants", "log-mutants", "checksum-mutants", "disk-mutants", "mutants"];
+            let steps = [
+                "full",
+                "catalog-mutants",
+                "log-mutants",
+                "checksum-mutants",
+                "chain-mutants",
+                "disk-mutants",
+                "mutants",
+            ];
             return parse_arguments(&steps);
         }
         ["torture"] => return parse_arguments(&["full", "packages", "torture", "kernel-torture"]),

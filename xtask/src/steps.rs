@@ -243,6 +243,11 @@ pub(crate) const FULL: &[Step] = &[
         &["test", "--locked", "--package=shimai-checksums", "--features=mutants", "suite_finds_every_mutant"],
     ),
     cargo(
+        "chain-mutants",
+        "mutants that the tests of layered snapshots must find",
+        &["test", "--locked", "--package=shimai-snapshot-chain", "--features=mutants", "suite_finds_every_mutant"],
+    ),
+    cargo(
         "disk-mutants",
         "mutants that the tests of the engine's disk jobs must find",
         &["test", "--locked", "--package=shimai-engine", "--features=mutants", "suite_finds_every_mutant"],
