@@ -650,6 +650,12 @@ impl ResourceHandle {
         self.mailbox.try_send(Control::Snapshot(SnapshotMessage::Request(request)))
     }
 
+    /// Stores the changes of the volume as a layer, or measures them.
+    #[doc(hidden)]
+    pub fn request_layer(&self, request: super::LayerRequest) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::Snapshot(SnapshotMessage::Layer(request)))
+    }
+
     /// Sends a request that concerns the next daemon.
     #[doc(hidden)]
     pub fn request_resume(&self, request: super::ResumeRequest) -> Result<(), EngineError> {

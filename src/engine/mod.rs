@@ -63,6 +63,8 @@ pub use disk::node_id_record::recorded_node_id;
 pub use disk::pool_file;
 #[doc(hidden)]
 pub use disk::snapshot_copy::CopyTarget;
+#[doc(hidden)]
+pub use disk::snapshot_layer::LayerTarget;
 pub use disk::snapshot_store::SnapshotHeader;
 #[doc(hidden)]
 pub use handle::Inspection;
@@ -87,7 +89,7 @@ pub use peer::paths::{NetworkPath, NetworkPaths, PathCondition};
 #[doc(hidden)]
 pub use resource::{ChecksumSpec, CopyRequest, MultiCopySpec, PeerSpec};
 #[doc(hidden)]
-pub use resource::{Observation, ObservedVolume, ObserverCallback, SnapshotRequest, StoreNote};
+pub use resource::{LayerRequest, Observation, ObservedVolume, ObserverCallback, SnapshotRequest, StoreNote};
 #[doc(hidden)]
 pub use resource::{Predecessor, ReplaceRefusal, ResumeFile, ResumeRequest, ResumeSpec};
 #[doc(hidden)]

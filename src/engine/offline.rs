@@ -12,7 +12,6 @@
 //!
 //! `config` supplies a volume's path and placement, and `metadata` defines the formats.
 
-mod bad_sectors;
 mod check_resize;
 mod device;
 mod image;
@@ -35,8 +34,6 @@ use shimai_metadata::superblock::{DeviceFlags, Superblock, SuperblockError};
 use shimai_model::destruction::Proof;
 use shimai_model::units::BLOCK_BYTES;
 
-#[doc(hidden)]
-pub use self::bad_sectors::{is_medium_error, read_single_block};
 pub use self::check_resize::check_resize;
 pub use self::device::Obstacle;
 use self::device::{ExistingMetadata, MetadataDevice};
@@ -49,6 +46,8 @@ pub use self::initial::{INITIAL_STRIPING, create_initial_md, read_stopped_disk};
 pub use self::new_table::{NewTable, erase_stale_anchor};
 #[doc(hidden)]
 pub use self::old_end::find_old_end;
+#[doc(hidden)]
+pub use shimai_snapshot_chain::{is_medium_error, read_single_block};
 // The names that release 0.1.0 used.
 #[doc(hidden)]
 pub use self::{CommandOutput as Said, MetadataLocation as MetadataPlace, Obstacle as Found};

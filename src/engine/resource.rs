@@ -64,7 +64,7 @@ use self::shutdown::Shutdown;
 pub use self::stores::StoreNote;
 pub(super) use self::volume_snapshots::SnapshotMessage;
 #[doc(hidden)]
-pub use self::volume_snapshots::SnapshotRequest;
+pub use self::volume_snapshots::{LayerRequest, SnapshotRequest};
 use super::alarm::DeadlineTimers;
 use super::disk::diskless_reasons::DiskReasons;
 use super::disk::generations_file::GenerationsFiles;
@@ -470,7 +470,7 @@ impl ResourceLoop {
                 } else {
                     // End the images first, so that a failed sync also fails the writes that they were holding.
                     self.end_images(&error.to_string());
-                    self.fail_snapshot_copy(&error.to_string());
+                    self.on_disk_lost_for_snapshots(&error.to_string());
                 }
                 self.disks.on_failure_reported(*ticket);
                 self.fail_damaged_disks();
@@ -539,7 +539,7 @@ impl ResourceLoop {
                 ));
             }
             Action::ReleaseDisk { volume } => {
-                self.fail_snapshot_copy("the disk was detached or shrunk");
+                self.on_disk_lost_for_snapshots("the disk was detached or shrunk");
                 self.save_checkpoints(volume);
                 self.events.extend(self.disks.release(volume, &mut self.ring));
             }

@@ -12,6 +12,7 @@ use shimai_checksums::{Entry, Outcome, Request, Verdict, block_crc, blocks_of};
 use shimai_io::block_file::BlockFile;
 use shimai_io::buffer::{AlignedBuffer, BufferPool};
 use shimai_model::units::BLOCK_BYTES;
+use shimai_replica::checkpoints::GRANULE_BYTES;
 use shimai_replica::event::DiskError;
 
 /// How long the thread waits for healing. That needs the block's range lock, which a held write may have, and a write
@@ -77,13 +78,20 @@ impl CheckedDisk {
     }
 
     /// The offset at which the table first expects data in a hole of the file, or else the hole's end.
-    pub(super) fn allowed_end(&self, hole: &Range<u64>) -> u64 {
+    fn allowed_end(&self, hole: &Range<u64>) -> u64 {
         let allowed = self.allowed_holes(vec![hole.clone()]);
         allowed.first().filter(|first| first.start == hole.start).map_or(hole.start, |first| first.end)
     }
 
     pub(super) fn is_hole(&self, bytes: &Range<u64>) -> bool {
         self.file.is_hole(bytes) && self.allowed_end(bytes) == bytes.end
+    }
+
+    /// The end of the whole granules of the hole that contains `piece`, up to `most`.
+    pub(super) fn hole_end(&self, piece: &Range<u64>, most: u64) -> io::Result<u64> {
+        let data = self.file.next_data(piece.end).map_err(io::Error::other)?;
+        let end = self.allowed_end(&(piece.end..data.map_or(most, |data| data.start).clamp(piece.end, most)));
+        Ok(piece.end.max(end - end % GRANULE_BYTES))
     }
 
     /// Reads whole granules, and checks each block whose offset `is_stable`.

@@ -8,14 +8,17 @@
 //! so an unsaved granule cannot change while it is being read. A long operation, such as a trim, is saved in turns with
 //! all other work. A failure or a long delay ends the image, and never fails a write.
 //!
-//! `checkpoint_image` and `snapshot_copy` decide where the saved data goes.
+//! `checkpoint_image`, `snapshot_copy` and `snapshot_layer` decide where the saved data goes.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, TryRecvError};
 use std::time::Duration;
 
+use shimai_io::clock;
 use shimai_model::ids::{RequestId, Ticket};
 use shimai_model::time::{Instant, earlier};
 use shimai_nbd::Reply;
@@ -23,6 +26,8 @@ use shimai_nbd::session::CommandKind;
 use shimai_replica::action::DiskOperation;
 use shimai_replica::checkpoints::{Changes, GRANULE_BYTES};
 use shimai_replica::settings::Settings;
+
+use super::copy_position::Pace;
 
 /// The amount that is read from the disk at a time when saving data.
 pub(super) const PIECE_BYTES: u64 = 16 * GRANULE_BYTES;
@@ -50,8 +55,8 @@ pub(super) trait ImageStore {
         false
     }
 
-    /// Saves a piece that no write has asked for. Returns false once everything is saved.
-    fn save_next(&mut self) -> io::Result<bool> {
+    /// Saves a piece that no write has asked for, and reads at most `piece_bytes` for it. Returns false once everything is saved.
+    fn save_next(&mut self, _piece_bytes: u64) -> io::Result<bool> {
         Ok(false)
     }
 }
@@ -90,6 +95,8 @@ pub(crate) struct Image {
     pub(crate) bytes: u64,
     needed: Changes,
     saved: Changes,
+    /// The offset below which the thread has saved everything.
+    progress: Arc<AtomicU64>,
     /// The disk operations that were in flight when the image began and have not completed.
     in_flight: BTreeSet<Ticket>,
     /// The held operations, indexed by [`Length`].
@@ -107,8 +114,9 @@ impl Image {
         report: impl Fn(ImageResult) + Send + 'static,
     ) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel();
-        let (held, pending_requests) = Default::default();
-        let image = Self { bytes, needed, saved: Changes::new(bytes), in_flight, held, pending_requests, jobs };
+        let (held, pending_requests, progress) = Default::default();
+        let image =
+            Self { bytes, needed, saved: Changes::new(bytes), progress, in_flight, held, pending_requests, jobs };
         std::thread::Builder::new().name("image".into()).spawn(move || {
             // The store is closed before the last report, whose receiver may rename or remove its file.
             match open_store().and_then(|store| run(store, &queue, &report)) {
@@ -121,6 +129,11 @@ impl Image {
             image.send(ImageJob::Begin);
         }
         Ok(image)
+    }
+
+    /// Lets the writes below the offset in `progress` pass, which the store advances.
+    pub(super) fn with_progress(self, progress: Arc<AtomicU64>) -> Self {
+        Self { progress, ..self }
     }
 
     /// Records the successful completion of an operation on any disk.
@@ -136,7 +149,9 @@ impl Image {
         let Some(bytes) = operation.changed_data().map(|bytes| whole_granules(bytes, self.bytes)) else {
             return Some(operation);
         };
-        if self.needed.within(bytes.clone()).all(|part| self.saved.covers(part)) {
+        if bytes.end <= self.progress.load(Ordering::Acquire)
+            || self.needed.within(bytes.clone()).all(|part| self.saved.covers(part))
+        {
             return Some(operation);
         }
         self.held[Length::of(&bytes) as usize].push_back((now, ticket, operation));
@@ -205,10 +220,13 @@ impl Backlog {
     }
 
     /// Saves all short operations and one piece of a long one, and runs one command, so that none of them starves.
-    fn take_turn(&mut self, store: &mut impl ImageStore, report: &impl Fn(ImageResult)) -> io::Result<()> {
+    ///
+    /// Returns whether the short ones took any I/O.
+    fn take_turn(&mut self, store: &mut impl ImageStore, report: &impl Fn(ImageResult)) -> io::Result<bool> {
+        let mut has_saved = false;
         for mut bytes in self.short.drain(..) {
             while !bytes.is_empty() {
-                store.save(split_off_piece(&mut bytes))?;
+                has_saved |= store.save(split_off_piece(&mut bytes))?;
             }
             report(ImageResult::Saved(Length::Short));
         }
@@ -222,7 +240,7 @@ impl Backlog {
         if let Some((id, command)) = self.commands.pop_front() {
             report(ImageResult::Replied(id, store.execute(command)?));
         }
-        Ok(())
+        Ok(has_saved)
     }
 }
 
@@ -239,6 +257,7 @@ fn run(
     report: &impl Fn(ImageResult),
 ) -> io::Result<bool> {
     let (mut has_begun, mut backlog) = (false, Backlog::default());
+    let mut pace = Pace::new();
     loop {
         let has_work = has_begun && (store.saves_everything() || !backlog.is_empty());
         match if has_work { queue.try_recv() } else { queue.recv().map_err(TryRecvError::from) } {
@@ -248,9 +267,16 @@ fn run(
             Ok(ImageJob::Command(id, command)) => backlog.commands.push_back((id, command)),
             Err(TryRecvError::Disconnected) => return Ok(false),
             Err(TryRecvError::Empty) => {
-                backlog.take_turn(&mut store, report)?;
-                if store.saves_everything() && backlog.long.is_empty() && !store.save_next()? {
-                    return Ok(true);
+                let began = clock::now();
+                if backlog.take_turn(&mut store, report)? {
+                    pace.on_saved(began, clock::now());
+                }
+                if store.saves_everything() && backlog.long.is_empty() {
+                    let began = clock::now();
+                    if !store.save_next(pace.piece_bytes)? {
+                        return Ok(true);
+                    }
+                    pace.on_piece(began, clock::now());
                 }
             }
         }

@@ -41,6 +41,7 @@ use shimai_model::ids::Ticket;
 use shimai_model::mutants::Mutant;
 use shimai_replica::action::{Area, DiskOperation};
 use shimai_replica::event::{DiskError, Event};
+use shimai_snapshot_chain::ChangeTracker;
 use slab::Slab;
 
 use self::partial_blocks::{BlockLocks, Stage};
@@ -97,6 +98,8 @@ pub(crate) struct LocalDisks {
     errors: Vec<(usize, String)>,
     /// For each volume, whether a step has failed for lack of space since `take_lack_of_space`.
     lacks_space: Vec<bool>,
+    /// The ranges that were written since the latest snapshots. Only a resource with one volume has any.
+    pub(crate) changes: ChangeTracker,
     /// The descriptors of released disks that are still registered with the ring.
     released_descriptors: Vec<Descriptor>,
     /// The time until which the loop does not write inline to a disk's page cache.
@@ -159,6 +162,7 @@ impl LocalDisks {
             waiting,
             stalled,
             errors,
+            changes: ChangeTracker::default(),
             lacks_space: vec![false; volumes],
             released_descriptors,
             inline_from: None,
@@ -330,6 +334,9 @@ impl LocalDisks {
 
     /// Queues an operation for the next `pump`, which fails it if it cannot start.
     pub(crate) fn submit(&mut self, volume: usize, ticket: Ticket, operation: DiskOperation) {
+        if let Some(bytes) = operation.changed_data() {
+            self.changes.mark(&bytes);
+        }
         let sync_error = self.unreported_failures[volume].as_ref().map(|(_, reason)| reason.clone());
         self.waiting.push_back(QueuedOperation { volume, ticket, operation, sync_error });
     }

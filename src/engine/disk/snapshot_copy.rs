@@ -26,6 +26,7 @@ use shimai_replica::checkpoints::{Changes, GRANULE_BYTES};
 
 use super::checked_disk::{CheckedData, CheckedDisk};
 use super::copy_before_write::{Image, ImageResult, ImageStore, PIECE_BYTES};
+use super::copy_position::CopyPosition;
 use super::snapshot_table::SnapshotTable;
 
 /// The most that one reflink covers, however few extents that has.
@@ -61,12 +62,13 @@ pub(crate) fn begin(
     report: impl Fn(ImageResult) + Send + 'static,
 ) -> io::Result<Image> {
     let everything = (target.bytes, Changes::new(0));
+    let progress = Arc::clone(&target.progress);
     let open = move || {
         // Direct I/O, because a held write must not wait for the kernel to throttle dirty pages.
         let file = BlockFile::open(&target.path, Mode { direct: true, ..Mode::default() }).map_err(io::Error::other)?;
         Ok(SnapshotCopy::new(disk, file, target))
     };
-    Image::begin(everything, open, in_flight, report)
+    Ok(Image::begin(everything, open, in_flight, report)?.with_progress(progress))
 }
 
 struct SnapshotCopy {
@@ -76,10 +78,7 @@ struct SnapshotCopy {
     may_heal: bool,
     target: CopyTarget,
     file: BlockFile,
-    /// Everything below this offset is copied.
-    position: u64,
-    /// The granules beyond `position` that were copied for a write.
-    copied_ahead: Changes,
+    copied: CopyPosition,
 }
 
 /// Clones a range that is not empty. Returns false if it must be copied.
@@ -95,29 +94,19 @@ fn try_clone(disk: &BlockFile, file: &BlockFile, target: &mut CopyTarget, bytes:
 
 impl SnapshotCopy {
     fn new(disk: CheckedDisk, file: BlockFile, target: CopyTarget) -> Self {
-        let (table, copied_ahead) = (target.table.map(SnapshotTable::new), Changes::new(target.bytes));
-        Self { disk, table, may_heal: true, target, file, position: 0, copied_ahead }
+        let table = target.table.map(SnapshotTable::new);
+        Self { disk, table, may_heal: true, copied: CopyPosition::new(target.bytes), target, file }
     }
 
-    /// The end of a range from `position` on that has few extents and no copied granule. `None` if it is no longer than a
+    /// The end of a range from the position on that has few extents and no copied granule. `None` if it is no longer than a
     /// piece, or cannot be cloned.
     fn long_clone_end(&self) -> Option<u64> {
-        let start = Some(self.position).filter(|_| self.target.may_clone)?;
+        let start = Some(self.copied.position).filter(|_| self.target.may_clone)?;
         let end = self.target.bytes.min(start + CLONE_BYTES_MAX);
-        let end = self.copied_ahead.within(start..end).next().map_or(end, |copied| copied.start);
+        let end = self.copied.missing(start..end).into_iter().next().filter(|missing| missing.start == start)?.end;
         let end = reflink::short_clone_end(self.disk.file.descriptor().as_fd(), &(start..end)).ok()?;
         let end = end - end % GRANULE_BYTES;
         (end > start + PIECE_BYTES).then_some(end)
-    }
-
-    /// The parts of a range that are not copied yet.
-    fn missing(&self, bytes: Range<u64>) -> Vec<Range<u64>> {
-        let (mut start, end) = (bytes.start.max(self.position).min(bytes.end), bytes.end);
-        let copied = self.copied_ahead.within(start..end).chain(std::iter::once(end..end));
-        copied
-            .map(|copied| std::mem::replace(&mut start, copied.end)..copied.start)
-            .filter(|it| !it.is_empty())
-            .collect()
     }
 
     fn record(&mut self, bytes: &Range<u64>, entries: Vec<Entry>) {
@@ -140,7 +129,7 @@ impl SnapshotCopy {
     /// Records the entries of a hole, whose data needs no copy.
     fn skip_hole(&mut self, hole: Range<u64>) -> io::Result<()> {
         let Some(size) = self.table.as_ref().map(SnapshotTable::region_bytes) else { return Ok(()) };
-        for mut missing in self.missing(hole) {
+        for mut missing in self.copied.missing(hole) {
             while !missing.is_empty() {
                 // A blank region needs only one entry.
                 let part = missing.start..missing.end.min((missing.start + 1).next_multiple_of(size));
@@ -153,18 +142,15 @@ impl SnapshotCopy {
 
     /// The end of the hole that contains `piece`, as far as one step may skip it.
     fn hole_end(&self, piece: &Range<u64>) -> io::Result<u64> {
-        let data = self.disk.file.next_data(piece.end).map_err(io::Error::other)?;
         let most =
             self.table.as_ref().map_or(u64::MAX, |it| piece.end.next_multiple_of(HOLE_REGIONS_MAX * it.region_bytes()));
-        let end = data.map_or(most, |data| data.start.min(most)).clamp(piece.end, self.target.bytes);
-        let end = self.disk.allowed_end(&(piece.end..end));
-        Ok(piece.end.max(end - end % GRANULE_BYTES))
+        self.disk.hole_end(piece, most.min(self.target.bytes))
     }
 
     /// Copies the granules of `piece` that are not copied yet. Returns whether that took any I/O.
     fn copy_missing(&mut self, piece: Range<u64>, may_heal: &mut bool) -> io::Result<bool> {
         let mut has_read = false;
-        for missing in self.missing(piece) {
+        for missing in self.copied.missing(piece) {
             if self.target.is_zeroed && self.disk.is_hole(&missing) {
                 self.skip_hole(missing)?;
                 continue;
@@ -195,7 +181,7 @@ impl ImageStore for SnapshotCopy {
     fn save(&mut self, piece: Range<u64>) -> io::Result<bool> {
         // The held write has the range lock that healing would need.
         let has_read = self.copy_missing(piece.clone(), &mut false)?;
-        self.copied_ahead.mark(piece);
+        self.copied.mark_ahead(piece);
         Ok(has_read)
     }
 
@@ -207,10 +193,10 @@ impl ImageStore for SnapshotCopy {
         true
     }
 
-    fn save_next(&mut self) -> io::Result<bool> {
+    fn save_next(&mut self, piece_bytes: u64) -> io::Result<bool> {
         let bytes = self.target.bytes;
-        let piece = self.position..bytes.min(self.position + PIECE_BYTES);
-        self.position = if self.target.is_zeroed && self.disk.is_hole(&piece) {
+        let piece = self.copied.position..bytes.min(self.copied.position + piece_bytes);
+        self.copied.position = if self.target.is_zeroed && self.disk.is_hole(&piece) {
             // A granule in the hole was either copied before it was trimmed, or has been a hole all along.
             let end = self.hole_end(&piece)?;
             self.skip_hole(piece.start..end)?;
@@ -225,11 +211,12 @@ impl ImageStore for SnapshotCopy {
             self.may_heal = may_heal;
             piece.end
         };
-        for (offset, bytes) in self.table.iter_mut().flat_map(|table| table.take_writes(self.position == bytes)) {
+        for (offset, bytes) in self.table.iter_mut().flat_map(|table| table.take_writes(self.copied.position == bytes))
+        {
             self.file.write_at(&self.disk.pool.copy_of(&bytes), offset).map_err(io::Error::other)?;
         }
-        self.target.progress.store(self.position, Ordering::Relaxed);
-        Ok(self.position < bytes)
+        self.target.progress.store(self.copied.position, Ordering::Release);
+        Ok(self.copied.position < bytes)
     }
 }
 
@@ -272,10 +259,10 @@ mod tests {
                 copy.save(whole_granules(at..at + bytes, BYTES)).unwrap();
                 write(at, bytes, 2).unwrap();
                 if continues {
-                    copy.save_next().unwrap();
+                    copy.save_next(3 * GRANULE_BYTES).unwrap();
                 }
             }
-            while copy.save_next().unwrap() {}
+            while copy.save_next(PIECE_BYTES).unwrap() {}
             prop_assert!(std::fs::read(&path).unwrap() == expected);
         }
     }

@@ -8,6 +8,20 @@ use std::ops::Range;
 use shimai_checksums::{Anchor, Entry, TableWriter, ZERO_CRC};
 use shimai_model::units::BLOCK_BYTES;
 
+/// The entries that a snapshot stores for the volume's `entries` of a range: one for each block, or a single one for all.
+pub(super) fn carried_entries(bytes: &Range<u64>, mut entries: Vec<Entry>) -> Vec<Entry> {
+    if entries.is_empty() {
+        entries.push(Entry::Unknown);
+    }
+    if !bytes.end.is_multiple_of(BLOCK_BYTES) && !entries[entries.len() - 1].is_bad() {
+        let length = (bytes.end - bytes.start).div_ceil(BLOCK_BYTES) as usize;
+        entries.resize(length, entries[0]);
+        // The checksum of a short last block includes bytes that are not copied.
+        entries[length - 1] = Entry::Unknown;
+    }
+    if entries.iter().all(|entry| *entry == entries[0]) { vec![entries[0]] } else { entries }
+}
+
 pub(super) struct SnapshotTable {
     anchor: Anchor,
     writer: TableWriter,
@@ -28,20 +42,9 @@ impl SnapshotTable {
     }
 
     /// Records the entries of a range that is not empty, once. A single entry stands for all, and none for unknown.
-    pub(super) fn record(&mut self, bytes: &Range<u64>, mut entries: Vec<Entry>) {
+    pub(super) fn record(&mut self, bytes: &Range<u64>, entries: Vec<Entry>) {
         let length = (bytes.end - bytes.start).div_ceil(BLOCK_BYTES) as usize;
-        if entries.is_empty() {
-            entries.push(Entry::Unknown);
-        }
-        if !bytes.end.is_multiple_of(BLOCK_BYTES) && !entries[entries.len() - 1].is_bad() {
-            entries.resize(length, entries[0]);
-            // The checksum of a short last block includes bytes that are not copied.
-            entries[length - 1] = Entry::Unknown;
-        }
-        if entries.iter().all(|entry| *entry == entries[0]) {
-            entries = vec![entries[0]];
-        }
-        self.ahead.insert(bytes.start / BLOCK_BYTES, (length, entries));
+        self.ahead.insert(bytes.start / BLOCK_BYTES, (length, carried_entries(bytes, entries)));
     }
 
     /// Returns the writes for the regions that are now complete, or for the rest of the table if `is_last`.

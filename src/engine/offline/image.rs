@@ -1,28 +1,22 @@
 //! Checked reads of a disk that no replica writes, such as a snapshot. All methods block.
 //!
-//! The anchor of the checksum table is in the disk's last block. Entries that the disk lacks can come from
-//! [`OtherCopies`]. A block without an entry is unverified.
+//! A `Chain` has the data and the stored entries. Entries that it lacks can come from [`OtherCopies`]. A block without an
+//! entry is unverified.
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::VecDeque;
-use std::fs::File;
-use std::io::{self, Seek, SeekFrom};
+use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-use shimai_checksums::{Anchor, Entry, Geometry, TableReader, Verdict, ZERO_CRC, block_crc};
-use shimai_io::descriptor::Descriptor;
-use shimai_io::{clock, holes};
-use shimai_metadata::layout::{Placement, superblock_offset};
+use shimai_checksums::{Entry, Verdict, ZERO_CRC, block_crc};
+use shimai_io::clock;
 use shimai_model::time::Instant;
 use shimai_model::units::BLOCK_BYTES;
-
-use super::{NewTable, is_medium_error, read_single_block};
+use shimai_snapshot_chain::{Chain, ChainError};
 
 /// The number of regions whose entries stay in memory. They cover 14 GiB of data, and take 28 MiB.
 const CACHED_REGIONS_MAX: usize = 64;
@@ -108,10 +102,8 @@ impl DamagedBlock {
 /// The data at the start of a disk, with its checksums.
 #[doc(hidden)]
 pub struct DiskImage {
-    path: PathBuf,
-    file: File,
-    bytes: u64,
-    table: Option<(Anchor, TableReader)>,
+    chain: Chain,
+    has_table: bool,
     /// The entries of the regions that were loaded last.
     regions: VecDeque<(u64, Vec<Entry>)>,
     /// When `regions` are dropped, because one of them has lost entries.
@@ -119,25 +111,23 @@ pub struct DiskImage {
     others: Option<Box<dyn OtherCopies>>,
 }
 
-/// The offset of the block that can hold an anchor. `None` if the disk ends with the `bytes` of data.
-pub(super) fn anchor_block(mut file: &File, bytes: u64) -> io::Result<Option<u64>> {
-    Ok(superblock_offset(Placement::Internal, file.seek(SeekFrom::End(0))?).filter(|offset| *offset >= bytes))
-}
-
 impl DiskImage {
     /// Opens a disk that has `bytes` of data.
     pub fn open(path: &Path, bytes: u64) -> io::Result<Self> {
-        let (file, path) = (File::open(path)?, path.to_owned());
-        let mut image = Self { path, file, bytes, table: None, regions: VecDeque::new(), retry_at: None, others: None };
-        image.load_map().map(|()| image)
+        Chain::of_image(path, bytes).map(Self::new)
     }
 
-    fn load_map(&mut self) -> io::Result<()> {
-        if let Some(offset) = anchor_block(&self.file, self.bytes)? {
-            let anchor = Anchor::decode(&self.read_table(offset..offset + BLOCK_BYTES));
-            let anchor = anchor.filter(|it| it.offset >= self.bytes && it.table_bytes().end <= offset);
-            self.table = anchor.map(|it| (it, TableReader::new(it, &self.read_table(it.map_bytes()))));
-        }
+    pub fn new(chain: Chain) -> Self {
+        Self { has_table: chain.has_checksums(), chain, regions: VecDeque::new(), retry_at: None, others: None }
+    }
+
+    pub const fn chain(&self) -> &Chain {
+        &self.chain
+    }
+
+    fn reload(&mut self) -> io::Result<()> {
+        self.chain.reload()?;
+        self.has_table = self.chain.has_checksums();
         Ok(())
     }
 
@@ -158,20 +148,20 @@ impl DiskImage {
     }
 
     fn region_blocks(&self) -> u64 {
-        self.table.as_ref().map_or(Geometry::DEFAULT, |(anchor, _)| anchor.geometry).region_blocks()
+        self.chain.region_blocks()
     }
 
     pub const fn has_table(&self) -> bool {
-        self.table.is_some()
+        self.has_table
     }
 
     /// The number of blocks. The last one can be short.
     pub const fn blocks(&self) -> u64 {
-        self.bytes.div_ceil(BLOCK_BYTES)
+        self.chain.blocks()
     }
 
     pub fn entries(&mut self, blocks: Range<u64>) -> io::Result<Entries> {
-        let are_zeroes = self.table.as_ref().is_some_and(|(_, reader)| reader.are_zeroes(&blocks));
+        let are_zeroes = self.has_table && blocks.end <= self.blocks() && self.chain.are_zeroes(blocks.clone())?;
         if are_zeroes { Ok(Entries::Zeroes) } else { self.list(blocks).map(Entries::Listed) }
     }
 
@@ -199,7 +189,7 @@ impl DiskImage {
         let (mut entries, mut are_lost) = self.stored_entries(region)?;
         if are_lost {
             // Another thread may have recovered the region.
-            self.load_map()?;
+            self.reload()?;
             (entries, are_lost) = self.stored_entries(region)?;
         }
         if !self.complete(region, &mut entries, are_lost) && are_lost {
@@ -212,10 +202,9 @@ impl DiskImage {
 
     /// Returns the disk's own entries of a whole region, and whether some are lost.
     fn stored_entries(&self, region: u64) -> io::Result<(Vec<Entry>, bool)> {
-        let (mut entries, are_lost) = match &self.table {
-            Some((_, reader)) => reader.entries_and_damage(region, |range| io::Result::Ok(self.read_table(range)))?,
-            None => (Vec::new(), true),
-        };
+        let blocks = [region, region + 1].map(|region| self.blocks().min(region * self.region_blocks()));
+        let (mut entries, are_lost) =
+            if self.has_table { self.chain.entries(blocks[0]..blocks[1])? } else { (Vec::new(), true) };
         // A repair leaves the table alone, so a block that was bad is good once it matches its checksum.
         for entry in &mut entries {
             if let Entry::Bad(crc @ 1..) = *entry {
@@ -230,7 +219,7 @@ impl DiskImage {
     fn complete(&self, region: u64, entries: &mut [Entry], are_lost: bool) -> bool {
         let first = region * self.region_blocks();
         // A short last block usually has no checksum in any copy.
-        let count = (self.bytes / BLOCK_BYTES).saturating_sub(first).min(self.region_blocks());
+        let count = (self.chain.bytes() / BLOCK_BYTES).saturating_sub(first).min(self.region_blocks());
         let entries = &mut entries[..count as usize];
         if let Some(others) = self.others.as_ref().filter(|_| !Entries::are_complete(entries)) {
             others.complete(first..first + count, entries, are_lost);
@@ -238,48 +227,24 @@ impl DiskImage {
         Entries::are_complete(entries)
     }
 
-    /// Durably replaces the lost entries of a region with those of the other copies. Only one thread may do so at a time.
-    ///
-    /// The order of the writes does not matter: the region stays damaged until its entries match the digest in the map.
+    /// Durably replaces the lost entries of a region with those of the other copies. In a layer they stay lost, until the
+    /// snapshot of the image has recovered them.
     pub fn recover_region(&mut self, region: u64) -> io::Result<RegionRecovery> {
         let (mut entries, true) = self.stored_entries(region)? else { return Ok(RegionRecovery::Intact) };
-        if !self.complete(region, &mut entries, true) {
+        if !self.complete(region, &mut entries, true) || !self.chain.rewrite_region(region, &entries)? {
             return Ok(RegionRecovery::Lost);
         }
-        if !self.has_table() {
-            self.rewrite_unreadable_anchor()?;
-            // No stored sector has the new anchor's ID, so all regions are damaged until they are recovered.
-            NewTable::plan(&self.path, self.bytes, None)?.write_anchor()?;
-            self.load_map()?;
-        }
-        let Some((_, reader)) = &self.table else { return Ok(RegionRecovery::Lost) };
-        let (mut writer, file) = (reader.to_writer(), File::options().write(true).open(&self.path)?);
-        for (offset, bytes) in writer.region(region, &entries).into_iter().chain([writer.finish()]) {
-            file.write_all_at(&bytes, offset)?;
-        }
-        file.sync_data()?;
-        self.load_map().map(|()| RegionRecovery::Recovered)
-    }
-
-    /// Overwrites the anchor's block with zeroes if it has a bad sector. Writing an anchor reads that block first.
-    fn rewrite_unreadable_anchor(&self) -> io::Result<()> {
-        let Some(offset) = anchor_block(&self.file, self.bytes)? else { return Ok(()) };
-        if !read_single_block(&self.path, offset..offset + BLOCK_BYTES).is_err_and(|error| is_medium_error(&error)) {
-            return Ok(());
-        }
-        let file = File::options().write(true).open(&self.path)?;
-        file.write_all_at(&[0; BLOCK_BYTES as usize], offset)?;
-        file.sync_data()
+        self.reload().map(|()| RegionRecovery::Recovered)
     }
 
     /// Returns the data in a range, or else its damaged blocks.
     pub(crate) fn read(&mut self, range: Range<u64>) -> io::Result<Result<Vec<u8>, Vec<DamagedBlock>>> {
         if !self.is_checked() {
-            return self.read_raw(range).map(Ok);
+            return self.chain.read(range).map(Ok);
         }
         let first = range.start / BLOCK_BYTES;
         let entries = self.list(first..range.end.div_ceil(BLOCK_BYTES))?;
-        Ok(self.read_blocks(first, &entries).map(|mut data| {
+        Ok(self.read_blocks(first, &entries)?.map(|mut data| {
             data.truncate((range.end - first * BLOCK_BYTES) as usize);
             data.drain(..(range.start % BLOCK_BYTES) as usize);
             data
@@ -294,11 +259,10 @@ impl DiskImage {
     /// Returns those of `blocks` that do not match `entries`. It reads the disk, not the page cache.
     pub fn compare(&self, blocks: Range<u64>, entries: &Entries) -> io::Result<Vec<DamagedBlock>> {
         let (first, count) = (blocks.start, (blocks.end - blocks.start) as usize);
-        // Readahead would fill the cache for preallocated ranges, which then no longer count as holes.
-        posix_fadvise(&self.file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM)?;
+        self.chain.avoid_readahead();
         let (whole, mut damaged) = (self.byte_range(first, count), Vec::new());
-        self.drop_cache(&whole)?;
-        let holes = self.raw_holes(whole.clone(), usize::MAX)?;
+        self.chain.drop_cache(&whole)?;
+        let holes = self.chain.holes(whole.clone(), usize::MAX)?;
         if *entries == Entries::Zeroes && holes.first() == Some(&whole) {
             return Ok(damaged);
         }
@@ -308,16 +272,16 @@ impl DiskImage {
             let hole = holes.get(holes.partition_point(|hole| hole.end < piece.end));
             if hole.is_some_and(|hole| hole.start <= piece.start) {
                 damaged.extend(mismatches(first, entries, std::iter::repeat(ZERO_CRC)));
-            } else if let Err(found) = self.read_blocks(first, entries) {
+            } else if let Err(found) = self.read_blocks(first, entries)? {
                 damaged.extend(found);
             }
         }
-        self.drop_cache(&whole).map(|()| damaged)
+        self.chain.drop_cache(&whole).map(|()| damaged)
     }
 
     /// Returns the first holes in a range. A hole ends where the table expects data, because a write was lost there.
     pub(crate) fn holes(&mut self, range: Range<u64>, holes_max: usize) -> io::Result<Vec<Range<u64>>> {
-        let mut holes = self.raw_holes(range, holes_max)?;
+        let mut holes = self.chain.holes(range, holes_max)?;
         if !self.is_checked() {
             return Ok(holes);
         }
@@ -346,62 +310,45 @@ impl DiskImage {
         damaged: &[DamagedBlock],
         find: &mut dyn FnMut(Range<u64>, u32) -> Option<Vec<u8>>,
     ) -> io::Result<Vec<DamagedBlock>> {
-        let (file, mut left) = (File::options().write(true).open(&self.path)?, Vec::new());
-        for block in damaged {
-            let range = self.byte_range(block.block, 1);
-            let found = block.expected.and_then(|crc| find(range.clone(), crc).filter(|data| block_crc(data) == crc));
-            match found.filter(|data| data.len() as u64 == range.end - range.start) {
-                Some(data) => file.write_all_at(&data, range.start)?,
-                None => left.push(*block),
-            }
+        let mut left = Vec::new();
+        for batch in damaged.chunks(PIECE_BLOCKS) {
+            let mut right_data = |block: &DamagedBlock| {
+                let (range, crc) = (self.byte_range(block.block, 1), block.expected?);
+                let is_right = |data: &Vec<u8>| block_crc(data) == crc && data.len() as u64 == range.end - range.start;
+                Some((block.block, find(range.clone(), crc).filter(is_right)?, crc))
+            };
+            let found = Vec::from_iter(batch.iter().filter_map(&mut right_data));
+            let unwritten = self.chain.overwrite(&found)?;
+            let is_healed = |block: u64| found.iter().any(|(it, ..)| *it == block) && !unwritten.contains(&block);
+            left.extend(batch.iter().filter(|it| !is_healed(it.block)));
         }
-        file.sync_data().map(|()| left)
+        Ok(left)
     }
 
     fn byte_range(&self, first: u64, count: usize) -> Range<u64> {
-        self.bytes.min(first * BLOCK_BYTES)..self.bytes.min((first + count as u64) * BLOCK_BYTES)
+        self.chain.byte_range(&(first..first + count as u64))
     }
 
-    fn read_blocks(&self, first: u64, entries: &[Entry]) -> Result<Vec<u8>, Vec<DamagedBlock>> {
+    /// Returns the data of the blocks from `first` on, or else those that are damaged.
+    fn read_blocks(&self, first: u64, entries: &[Entry]) -> io::Result<Result<Vec<u8>, Vec<DamagedBlock>>> {
         let (mut data, mut damaged) = (Vec::new(), Vec::new());
-        match self.read_raw(self.byte_range(first, entries.len())) {
+        match self.chain.read(self.byte_range(first, entries.len())) {
             Ok(all) => {
                 damaged.extend(mismatches(first, entries, all.chunks(BLOCK_BYTES as usize).map(block_crc)));
                 data = all;
             }
+            // Healing cannot bring back a file or an index.
+            Err(error) if ChainError::inside(&error).is_some() => return Err(error),
             Err(_) => {
                 for (block, entry) in (first..).zip(entries) {
-                    match read_single_block(&self.path, self.byte_range(block, 1)) {
+                    match self.chain.read_alone(self.byte_range(block, 1)) {
                         Ok(one) if entry.verdict(block_crc(&one)) != Verdict::Damaged => data.extend(one),
                         _ => damaged.push(DamagedBlock::of(block, *entry)),
                     }
                 }
             }
         }
-        if damaged.is_empty() { Ok(data) } else { Err(damaged) }
-    }
-
-    fn read_raw(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
-        let mut data = vec![0; (range.end - range.start) as usize];
-        self.file.read_exact_at(&mut data, range.start).map(|()| data)
-    }
-
-    /// Returns zeroes for an unreadable range, which then counts as invalid. The data must stay readable.
-    fn read_table(&self, range: Range<u64>) -> Vec<u8> {
-        self.read_raw(range.clone()).unwrap_or_else(|error| {
-            tracing::warn!("cannot read the checksums of {}: {error}", self.path.display());
-            vec![0; (range.end - range.start) as usize]
-        })
-    }
-
-    fn raw_holes(&self, range: Range<u64>, holes_max: usize) -> io::Result<Vec<Range<u64>>> {
-        // Without knowledge of holes everything is data, which is always valid.
-        Ok(holes::find(&Descriptor::from(self.file.try_clone()?), range, holes_max).unwrap_or_default())
-    }
-
-    fn drop_cache(&self, range: &Range<u64>) -> io::Result<()> {
-        let (start, bytes) = (range.start.cast_signed(), (range.end - range.start).cast_signed());
-        Ok(posix_fadvise(&self.file, start, bytes, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?)
+        Ok(if damaged.is_empty() { Ok(data) } else { Err(damaged) })
     }
 }
 

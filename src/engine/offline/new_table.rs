@@ -3,7 +3,7 @@
 //! The order of the writes does not matter, because such a disk is discarded after a crash.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Seek, SeekFrom};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -12,8 +12,9 @@ use shimai_checksums::{Anchor, Geometry, TableWriter};
 use shimai_io::random::random_u64;
 use shimai_metadata::METADATA_BLOCK_BYTES;
 use shimai_model::units::BLOCK_BYTES;
+use shimai_snapshot_chain::ChainError;
 
-use super::image::{Entries, anchor_block};
+use super::image::Entries;
 
 /// The number of regions written between two flushes. A large backlog would delay the cluster log on the same disk.
 const UNFLUSHED_REGIONS_MAX: u64 = 64;
@@ -30,7 +31,7 @@ impl NewTable {
     /// Plans the table for `bytes` of data. It ends at `metadata`, where DRBD's metadata begins, or else at the last block.
     pub fn plan(path: &Path, bytes: u64, metadata: Option<u64>) -> io::Result<Self> {
         let file = File::options().read(true).write(true).open(path)?;
-        let no_room = || io::Error::other("the disk has no room for its checksums");
+        let no_room = || ChainError::NoRoomForTable;
         let anchor_block = anchor_block(&file, bytes)?.ok_or_else(no_room)?;
         let anchor = Anchor::at_end(random_u64()?, metadata.unwrap_or(anchor_block), Geometry::DEFAULT);
         let anchor = anchor.filter(|it| it.offset >= bytes && it.blocks * BLOCK_BYTES >= bytes).ok_or_else(no_room)?;
@@ -88,4 +89,8 @@ pub fn erase_stale_anchor(path: &Path, bytes: u64) -> io::Result<()> {
         file.sync_data()?;
     }
     Ok(())
+}
+
+fn anchor_block(mut file: &File, bytes: u64) -> io::Result<Option<u64>> {
+    Ok(shimai_snapshot_chain::anchor_block(file.seek(SeekFrom::End(0))?, bytes))
 }

@@ -69,7 +69,7 @@ impl ResourceLoop {
                 // The replica has the reason.
                 self.reasons.set(volume, None);
                 self.end_images("the disk was detached or shrunk");
-                self.fail_snapshot_copy("the disk was detached or shrunk");
+                self.on_disk_lost_for_snapshots("the disk was detached or shrunk");
             }
             self.schedule_full_disk(volume);
             self.schedule_failed_disk(volume);

@@ -5,8 +5,9 @@
 //! Invariant: a pause ends by itself at its deadline, on a demotion and on a stop, so a failed caller cannot block
 //! clients.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::time::Duration;
 
 use shimai_checksums::{Amendment, Request};
@@ -18,11 +19,14 @@ use shimai_model::units::SECTOR_BYTES;
 use shimai_nbd::session::CommandKind;
 use shimai_nbd::{NbdErrno, Reply};
 use shimai_replica::action::DiskOperation;
+use shimai_replica::checkpoints::Changes;
 use shimai_replica::refusal::Refusal;
 
 use super::ResourceLoop;
+use crate::disk::checked_disk::CheckedDisk;
 use crate::disk::copy_before_write::{Image, ImageResult, hold_limit};
 use crate::disk::snapshot_copy::{self, CopyTarget};
+use crate::disk::snapshot_layer::{self, LayerTarget};
 use crate::handle::{Control, ReplyCallback};
 use crate::nbd::client::OpenExport;
 use crate::nbd::snapshot_reader::{SnapshotExport, SnapshotReader};
@@ -47,9 +51,20 @@ pub enum SnapshotRequest {
     Export(Vec<SnapshotExport>, Box<dyn FnOnce(BTreeMap<String, String>) + Send>),
 }
 
+/// A request about snapshots that store only their changes.
+#[doc(hidden)]
+#[non_exhaustive]
+pub enum LayerRequest {
+    /// Like [`SnapshotRequest::Copy`]. With `compares_all`, the tracked changes are ignored.
+    Copy { target: Box<LayerTarget>, compares_all: bool, begun: ReplyCallback, finished: ReplyCallback },
+    /// The callback gets the bytes that may have changed since the snapshot with this id, if they are tracked.
+    ChangedBytes(u64, Box<dyn FnOnce(Option<u64>) + Send>),
+}
+
 /// A request, or a result from a helper thread.
 pub(crate) enum SnapshotMessage {
     Request(SnapshotRequest),
+    Layer(LayerRequest),
     Copied(u64, ImageResult),
     Replied(RequestId, Reply),
 }
@@ -115,6 +130,7 @@ impl ResourceLoop {
     pub(super) fn on_snapshot_message(&mut self, message: SnapshotMessage) {
         match message {
             SnapshotMessage::Request(request) => self.on_snapshot_request(request),
+            SnapshotMessage::Layer(request) => self.on_layer_request(request),
             SnapshotMessage::Copied(id, result) => self.on_copy_result(id, result),
             SnapshotMessage::Replied(id, reply) => self.nbd.send_reply(id, reply),
         }
@@ -129,7 +145,18 @@ impl ResourceLoop {
                 self.resume_writes("the pause was cancelled");
                 callback(if was_intact { Ok(()) } else { Err(refusal("the pause of writes ended too early")) });
             }
-            SnapshotRequest::Copy { target, begun, finished } => begun(self.begin_copy(target, finished)),
+            SnapshotRequest::Copy { target, begun, finished } => {
+                let id = target.id;
+                // Reflinks need no layers.
+                let tracked = Some(target.bytes).filter(|_| !target.may_clone);
+                let begin = |disk, in_flight, report| snapshot_copy::begin(disk, target, in_flight, report);
+                let result = self.begin_copy(id, begin, finished);
+                tracked
+                    .into_iter()
+                    .filter(|_| result.is_ok())
+                    .for_each(|bytes| self.disks.changes.begin(id, bytes, None));
+                begun(result);
+            }
             SnapshotRequest::CloseChecksums(callback) => self.query_table(
                 VOLUME,
                 Request::Amend(Amendment::CloseAll),
@@ -141,6 +168,26 @@ impl ResourceLoop {
                 }
             }
             SnapshotRequest::Export(exports, callback) => callback(self.export_snapshots(exports)),
+        }
+    }
+
+    fn on_layer_request(&mut self, request: LayerRequest) {
+        self.handle_events();
+        match request {
+            LayerRequest::Copy { target, compares_all, begun, finished } => {
+                let header = *target.builder.header();
+                let tracked = self.disks.changes.since(header.parent).filter(|_| !compares_all);
+                let needed = tracked.cloned().unwrap_or_else(|| Changes::new(0));
+                let begin = |disk, in_flight, report| snapshot_layer::begin(disk, *target, needed, in_flight, report);
+                let result = self.begin_copy(header.id, begin, finished);
+                begun(result.map(|()| self.disks.changes.begin(header.id, header.bytes, Some(header.parent))));
+            }
+            LayerRequest::ChangedBytes(id, callback) => {
+                let all = 0..self.resource.device_sectors(VOLUME) * SECTOR_BYTES;
+                callback(
+                    self.disks.changes.since(id).map(|changes| changes.within(all).map(|it| it.end - it.start).sum()),
+                );
+            }
         }
     }
 
@@ -164,6 +211,9 @@ impl ResourceLoop {
             && let Some(drained) = pause.drained.take_if(|_| !self.nbd.has_writes_in_flight())
         {
             drained(Ok(()));
+        }
+        if self.volume_snapshots.has_copied {
+            self.disks.changes.limit(self.resource.device_sectors(VOLUME) * SECTOR_BYTES);
         }
         if let Some(RunningCopy { image, hold_limit, .. }) = &self.volume_snapshots.copy {
             if self.disks.data(VOLUME).is_none() || self.resource.device_sectors(VOLUME) * SECTOR_BYTES < image.bytes {
@@ -219,15 +269,20 @@ impl ResourceLoop {
         }
     }
 
-    fn begin_copy(&mut self, target: CopyTarget, finished: ReplyCallback) -> Result<(), Refusal> {
+    fn begin_copy(
+        &mut self,
+        id: u64,
+        begin: impl FnOnce(CheckedDisk, BTreeSet<Ticket>, Box<dyn Fn(ImageResult) + Send>) -> io::Result<Image>,
+        finished: ReplyCallback,
+    ) -> Result<(), Refusal> {
         if self.volume_snapshots.copy.is_some() {
             return Err(refusal("another snapshot is still being copied"));
         }
         let disk = self.checked_disk(VOLUME).filter(|_| self.resource.volume_facts(VOLUME).disk == DiskState::UpToDate);
         let disk = disk.ok_or_else(|| refusal("the disk is not UpToDate"))?;
-        let (id, mailbox) = (target.id, self.mailbox.clone());
+        let mailbox = self.mailbox.clone();
         let report = move |result| mailbox.send_blocking(Control::Snapshot(SnapshotMessage::Copied(id, result)));
-        let image = snapshot_copy::begin(disk, target, self.disks.tickets_in_flight(VOLUME), report)
+        let image = begin(disk, self.disks.tickets_in_flight(VOLUME), Box::new(report))
             .map_err(|error| refusal(format!("cannot start a thread for an image: {error}")))?;
         let hold_limit = hold_limit(&self.spec.settings);
         self.volume_snapshots.copy = Some(RunningCopy { id, image, hold_limit, finished });
@@ -248,8 +303,14 @@ impl ResourceLoop {
         }
     }
 
+    /// Ends the copy and the tracking of changes, because the disk has failed or is detached.
+    pub(super) fn on_disk_lost_for_snapshots(&mut self, reason: &str) {
+        self.disks.changes.lose();
+        self.fail_snapshot_copy(reason);
+    }
+
     /// Ends the copy, if one runs. Held writes proceed.
-    pub(super) fn fail_snapshot_copy(&mut self, reason: &str) {
+    fn fail_snapshot_copy(&mut self, reason: &str) {
         self.end_copy(Err(refusal(reason)));
     }
 

@@ -1,6 +1,10 @@
 //! Tests of checked reads, on tables that `NewTable` has written.
 
+use std::os::unix::fs::FileExt;
+
 use nix::fcntl::{FallocateFlags, fallocate};
+use shimai_checksums::Anchor;
+use shimai_metadata::layout::Placement;
 use tempfile::{NamedTempFile, TempPath};
 
 use super::*;
@@ -127,7 +131,9 @@ fn with_other(own: &TempPath, known_blocks: u64) -> DiskImage {
 #[test]
 fn lost_anchor_map_or_entries_are_supplied_and_recovered_by_another_copy() {
     use RegionRecovery::{Intact, Lost, Recovered};
-    let (anchor, _) = DiskImage::open(&disk(Entry::Sure), BYTES).unwrap().table.unwrap();
+    let anchor =
+        Anchor::decode(&crate::offline::read_single_block(&disk(Entry::Sure), (228 << 20) - 4096..228 << 20).unwrap())
+            .unwrap();
     for (offset, first_region) in
         [((228 << 20) - 512, Recovered), (anchor.offset, Recovered), (anchor.region_bytes(1).start, Intact)]
     {
