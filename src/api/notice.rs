@@ -163,6 +163,14 @@ pub enum Note {
     SnapshotCreated { volume: String, snapshot: String },
     #[error("  {node}: {uri}")]
     SnapshotExported { node: String, uri: String },
+    #[error("the snapshot is a full copy on {}, and takes {}", .nodes.join(", "), format_size(*.bytes))]
+    SnapshotIsCopy { nodes: Vec<String>, bytes: u64 },
+    #[error("the snapshot stores its changes since {since} on {}, and takes {}", .nodes.join(", "), format_size(*.bytes))]
+    SnapshotIsLayer { nodes: Vec<String>, since: String, bytes: u64 },
+    #[error("the next snapshot of {volume} will copy up to {} on {}; later ones store only their changes", format_size(*.bytes), .nodes.join(", "))]
+    NextSnapshotIsCopy { volume: String, nodes: Vec<String>, bytes: u64 },
+    #[error("the next snapshot of {volume} will store its changes since {since} on {}, so far up to {}", .nodes.join(", "), format_size(*.bytes))]
+    NextSnapshotIsLayer { volume: String, nodes: Vec<String>, since: String, bytes: u64 },
     #[error("{node} does not have the snapshot, because its copy is asynchronous")]
     SnapshotSkipsAsynchronousCopy { node: String },
     #[error("{node} does not have the snapshot: it was offline or not in sync, or see `shimai timeline`")]

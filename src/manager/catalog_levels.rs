@@ -28,6 +28,11 @@ const LEVEL_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct SupportedLevel(u32);
 
 impl SupportedLevel {
+    /// Whether every member can read snapshots that are stored as layers.
+    pub const fn has_layers(self) -> bool {
+        self.0 >= REVIEW_LEVEL
+    }
+
     /// Raises the cluster to this level with `edit`. Levels below [`SAFETY_LEVEL`] are required only by the changes that use them.
     pub fn require(self, edit: &mut Edit<'_>) {
         match self.0 {

@@ -8,6 +8,7 @@
 #![allow(missing_docs, reason = "only the other packages of shimai use these items")]
 
 pub mod directory;
+mod extract;
 pub mod lvm;
 mod ranking;
 #[cfg(test)]
@@ -18,7 +19,9 @@ use std::path::{Path, PathBuf};
 
 use shimai_cluster::catalog::{DiskDescription, DiskId, DiskRole};
 use shimai_engine::offline::{FoundMetadata, read_found_metadata};
+use shimai_snapshot_chain::{Form, Name};
 
+pub use self::extract::{ExtractError, extract};
 pub use self::ranking::{Condition, condition, is_newest};
 
 /// A finished disk of a pool.
@@ -28,6 +31,8 @@ pub struct FoundDisk {
     /// The beginning of the volume's name, as the disk's own name has it.
     pub label: String,
     pub path: PathBuf,
+    /// Whether it has only the changes of a snapshot, and so is no raw image.
+    pub is_layer: bool,
     /// `None` if it is missing or damaged.
     pub description: Option<DiskDescription>,
     /// `None` if the disk has none, or is an inactive logical volume.
@@ -46,11 +51,13 @@ pub enum ScanError {
 }
 
 impl FoundDisk {
-    fn read(id: DiskId, label: &str, path: PathBuf, stored: &[u8]) -> Self {
-        let (description, metadata) = (decode(stored).filter(|it| it.disk.id == id), read_found_metadata(&path));
+    fn read(name: Name, label: &str, path: PathBuf, stored: &[u8]) -> Self {
+        let (id, is_layer) = (DiskId(name.id), name.form.is_layer());
+        let description = decode(stored).filter(|it| it.disk.id == id);
+        let metadata = if is_layer { None } else { read_found_metadata(&path) };
         let modified = path.metadata().ok().filter(|it| it.is_file()).and_then(|it| it.modified().ok());
         let modified = modified.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()).map(|it| it.as_secs());
-        Self { id, label: label.to_owned(), path, description, metadata, modified }
+        Self { id, label: label.to_owned(), path, is_layer, description, metadata, modified }
     }
 
     /// The name of the volume.
@@ -92,6 +99,21 @@ pub fn scan(path: &Path) -> Result<Vec<FoundDisk>, ScanError> {
         Some(group) => Ok(lvm::scan(group, None)?),
         None => directory::scan(path).map_err(|source| ScanError::Directory { path: path.to_owned(), source }),
     }
+}
+
+/// Splits a name without its suffix into the part up to its last hyphen, and the id after that.
+fn parse_id(stem: &str, form: Form) -> Option<(&str, Name)> {
+    let (prefix, id) = stem.split_at(stem.rfind('-')? + 1);
+    Some((prefix, form.of(u64::from_str_radix(id, 16).ok().filter(|_| id.len() == 16)?)))
+}
+
+/// Keeps the files that count for their disks. A merge leaves others until it has ended.
+fn standing<T>(mut files: Vec<(Name, T)>) -> Vec<(Name, T)> {
+    let all = Vec::from_iter(files.iter().map(|(name, _)| *name));
+    let is_replaced =
+        |name: &Name| name.form.is_layer() && all.iter().any(|it| it.id == name.id && it.form < name.form);
+    files.retain(|(name, _)| name.form <= Form::Layer && !is_replaced(name));
+    files
 }
 
 /// One line of JSON, and one with its CRC-32C.

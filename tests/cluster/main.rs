@@ -103,6 +103,7 @@ mod self_fencing;
 mod services;
 mod slow_actions;
 mod snapshot_checksums;
+mod snapshot_layers;
 mod snapshot_mounts;
 mod snapshot_transfers;
 mod snapshots;

@@ -154,9 +154,11 @@ fn snapshot_schedule_in_a_small_pool_continues_and_leaves_room_for_a_rollback(ru
     lab.ok(0, "snapshot create data mine");
     lab.fill("data", 9);
     let output = lab.ok(0, "schedule create data snapshot --every 1s --json");
-    assert!(output.contains("each snapshot of data is a full copy on alpha"), "{output}");
-    let mut errors = BTreeSet::new();
+    assert!(output.contains("the next snapshot of data will store its changes since mine"), "{output}");
+    let (mut errors, mut bytes) = (BTreeSet::new(), (10..=u8::MAX).cycle());
     wait_for_volume(&lab, "three runs have replaced an older snapshot", |volume| {
+        // A snapshot takes only as much room as has changed.
+        lab.open(lab.primary("data"), "data").write(0, &vec![bytes.next().unwrap(); 8 << 20]).unwrap();
         let error = schedule(volume, "snapshot")["last-error"].as_str();
         errors.extend(error.filter(|it| it.contains("early, because a rollback needs")).map(str::to_owned));
         errors.len() >= 3

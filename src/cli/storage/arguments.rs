@@ -531,6 +531,17 @@ pub enum PoolArguments {
         #[command(flatten)]
         format: Format,
     },
+    /// Write a snapshot or a copy on a pool's storage to a raw image, without a daemon
+    Extract {
+        /// The disk, as `pool scan` shows it
+        #[arg(value_name = "PATH", value_hint = ValueHint::FilePath)]
+        path: std::path::PathBuf,
+        /// The file to create
+        #[arg(value_name = "IMAGE", value_hint = ValueHint::FilePath)]
+        image: std::path::PathBuf,
+        #[command(flatten)]
+        format: Format,
+    },
     /// Remove the definition of an empty pool
     Delete {
         /// Name of the pool

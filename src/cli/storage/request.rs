@@ -135,7 +135,7 @@ fn pool(command: PoolArguments) -> Invocation {
             flags.invoke(act!(CreatePool { name, kind, nodes })).if_not_exists(if_not_exists)
         }
         PoolArguments::List(format) => Invocation::query(Request::Pools(Selection::default()), format),
-        PoolArguments::Scan { .. } => unreachable!("this command sends no request"),
+        PoolArguments::Scan { .. } | PoolArguments::Extract { .. } => unreachable!("this command sends no request"),
         PoolArguments::Delete { name, if_exists, flags } => {
             flags.invoke(act!(DeletePool { name })).if_exists(if_exists)
         }

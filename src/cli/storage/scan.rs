@@ -1,7 +1,7 @@
-//! The command `pool scan`, which needs no daemon and writes nothing.
+//! The commands `pool scan` and `pool extract`, which need no daemon and write nothing to the pool.
 
 use std::cmp::Reverse;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use shimai_api::{ApiError, ErrorKind, Id};
@@ -28,6 +28,7 @@ struct Row<'a> {
     node: Option<&'a str>,
     disk: Id,
     path: String,
+    is_layer: bool,
 }
 
 /// Prints the disks at `paths`, and returns the exit code.
@@ -60,6 +61,26 @@ pub(super) fn perform(paths: &[PathBuf], format: Format) -> u8 {
     if has(Condition::Undescribed) {
         remark!("undescribed: the disk may be a copy or a snapshot; a copy is usually the one that was written last");
     }
+    if rows.iter().any(|row| row.is_layer) {
+        remark!(
+            "a layer needs the older snapshots of its volume; `shimai pool extract PATH IMAGE` writes its data to a raw image"
+        );
+    }
+    0
+}
+
+/// Writes the disk at `path` to a raw image, and returns the exit code.
+pub(super) fn extract(path: &Path, image: &Path, format: Format) -> u8 {
+    #[derive(Serialize)]
+    struct Extracted {
+        image: String,
+        size: u64,
+    }
+    match pool_disks::extract(path, image) {
+        Ok(size) if format.json => print_json(&Extracted { image: image.display().to_string(), size }),
+        Ok(size) => remark!("wrote {} to {}", format_size(size), image.display()),
+        Err(error) => return print_error(&ApiError::new(ErrorKind::Failed, error.to_string()), format),
+    }
     0
 }
 
@@ -67,6 +88,7 @@ fn row<'a>(disk: &'a FoundDisk, all: &[FoundDisk]) -> Row<'a> {
     let description = disk.description.as_ref();
     Row {
         volume: disk.volume(),
+        is_layer: disk.is_layer,
         volume_id: description.map(|it| Id(it.volume_id)),
         snapshot: if let Some(DiskRole::Snapshot { name, .. }) = disk.role() { Some(name) } else { None },
         state: condition(disk, all).name(),

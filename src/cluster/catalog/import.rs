@@ -32,6 +32,8 @@ pub struct Import {
     pub settings: Volume,
     /// The snapshots by name, each with its disk.
     pub snapshots: BTreeMap<String, (Snapshot, Disk)>,
+    /// Whether one of the snapshots is a layer, which releases up to 0.4.0 cannot read.
+    pub has_layers: bool,
     /// The nodes for the copies. If it is empty, the cluster chooses them.
     pub nodes: Vec<String>,
     /// The most copies that the cluster chooses nodes for.
@@ -55,6 +57,9 @@ pub fn record_import(
     schedules_mut(&mut volume).for_each(|schedule| schedule.created = edit.now);
     if volume.all_schedules().any(|(_, schedule)| schedule.check_every_seconds.is_some()) {
         edit.require_members_level();
+    }
+    if import.has_layers {
+        edit.require_review_level();
     }
     for (snapshot, (record, disk)) in &import.snapshots {
         let part = SnapshotPart { disk: disk.clone(), is_ready: true, ..SnapshotPart::default() };

@@ -476,6 +476,11 @@ impl RunningResource {
         self.handle.request_snapshot(request).map_err(|error| self.unreachable(error))
     }
 
+    /// Like [`Self::request_snapshot`], for layers.
+    pub(crate) fn request_layer(&self, request: shimai_engine::LayerRequest) -> Result<(), RequestError> {
+        self.handle.request_layer(request).map_err(|error| self.unreachable(error))
+    }
+
     /// Disconnects the clients, demotes, disconnects from the peer, detaches and stops the thread.
     pub(crate) async fn stop_gracefully(&self) -> Result<(), RequestError> {
         self.is_stopping.store(true, Ordering::SeqCst);

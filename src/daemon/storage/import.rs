@@ -6,9 +6,11 @@ use std::path::Path;
 use shimai_api::action::ImportVolume;
 use shimai_api::{ErrorKind, build};
 use shimai_cluster::catalog::{
-    Catalog, CatalogError, DEFAULT_POOL, Disk, DiskId, DiskRole, Import, Volume, is_former_copy,
+    Catalog, CatalogError, DEFAULT_POOL, Disk, DiskId, DiskRole, Import, Snapshot, SnapshotState, Volume,
+    is_former_copy,
 };
 use shimai_cluster::state::ClusterState;
+use shimai_cluster::status::Timestamp;
 use shimai_engine::offline::{MetadataLocation, check_resize, read_found_metadata, reset_for_import};
 use shimai_metadata::layout::Placement;
 use shimai_pool_disks::{Condition, FoundDisk, condition};
@@ -69,8 +71,39 @@ pub(crate) fn find(
         }
         DiskRole::Copy { .. } => None,
     });
-    let (snapshots, nodes) = (snapshots.collect(), request.nodes.clone());
-    Ok((build!(Import { node: node.name().into(), disk, settings, snapshots, nodes, copies }), condition))
+    let mut snapshots: BTreeMap<_, _> = snapshots.collect();
+    add_ancestors(node, catalog, &records, &mut snapshots)?;
+    let has_layers = found.iter().any(|it| it.is_layer && snapshots.values().any(|(_, part)| part.id == it.id));
+    let nodes = request.nodes.clone();
+    Ok((build!(Import { node: node.name().into(), disk, settings, snapshots, has_layers, nodes, copies }), condition))
+}
+
+/// Adds the disks that the layers among `snapshots` read, and that have lost their descriptions or their names. Outside the
+/// catalog, they would look like leftovers that an operator may delete.
+fn add_ancestors(
+    node: &Node,
+    catalog: &Catalog,
+    records: &BTreeMap<DiskId, Disk>,
+    snapshots: &mut BTreeMap<String, (Snapshot, Disk)>,
+) -> Result<(), CatalogError> {
+    let mut unvisited = Vec::from_iter(snapshots.values().cloned());
+    while let Some((child, disk)) = unvisited.pop() {
+        let pool = PoolStorage::open(node.state_dir(), catalog, disk.pool.as_deref().unwrap_or_default())?;
+        // A layer whose header cannot be read is imported as a missing part.
+        let header = pool.may_have_layers().then(|| pool.family(&disk).ok()?.header(disk.id.0).ok()?).flatten();
+        let Some((header, parent)) = header.and_then(|header| Some((header, records.get(&DiskId(header.parent))?)))
+        else {
+            continue;
+        };
+        if snapshots.values().all(|(_, known)| known.id != parent.id) {
+            let at = Timestamp(child.at.0.saturating_sub(1));
+            let record =
+                build!(Snapshot { id: header.parent, at, size: header.parent_bytes, state: SnapshotState::Taken });
+            snapshots.insert(format!("recovered-{}", parent.id), (record.clone(), parent.clone()));
+            unvisited.push((record, parent.clone()));
+        }
+    }
+    Ok(())
 }
 
 fn scan(node: &Node, catalog: &Catalog, request: &ImportVolume) -> Result<UnusedDisks, CatalogError> {
@@ -80,13 +113,17 @@ fn scan(node: &Node, catalog: &Catalog, request: &ImportVolume) -> Result<Unused
     let pools = only.map_or_else(|| all.filter(|it| catalog.has_pool_on(it, node.name())).collect(), |it| vec![it]);
     let (mut found, mut records) = (Vec::new(), BTreeMap::new());
     for pool in pools {
-        for disk in PoolStorage::open(node.state_dir(), catalog, pool)?.scan()? {
+        let storage = PoolStorage::open(node.state_dir(), catalog, pool)?;
+        for disk in storage.scan()? {
             if former != Some(disk.id) && catalog.disks().any(|(_, known)| known.id == disk.id) {
                 continue;
             }
             let path = disk.path.display().to_string();
             let volume = disk.description.as_ref().map_or(&disk.label, |it| &it.disk.volume).clone();
-            let record = build!(Disk { id: disk.id, volume, pool: Some(pool.into()), path: path.clone() });
+            let mut record = build!(Disk { id: disk.id, volume, pool: Some(pool.into()), path: path.clone() });
+            if disk.is_layer {
+                record.path = storage.image_path(&record)?.display().to_string();
+            }
             if let Some(Disk { path: other, .. }) = records.insert(disk.id, record) {
                 return Err(CatalogError::new(format!("{path} and {other} have the same id; choose one with --pool")));
             }
@@ -147,7 +184,7 @@ fn open(node: &Node, catalog: &Catalog, disk: &Disk, chosen: &mut FoundDisk) -> 
     chosen.metadata = read_found_metadata(&chosen.path);
     if chosen.metadata.is_none() || matches!(chosen.role(), Some(DiskRole::Snapshot { .. })) {
         return Err(CatalogError::new(format!(
-            "{path} is a snapshot or has no usable metadata; import a copy of its volume, or copy the raw image at its start into a new volume"
+            "{path} is a snapshot or has no usable metadata; import a copy of its volume, or write its data to a raw image with `shimai pool extract`"
         )));
     }
     Ok(())

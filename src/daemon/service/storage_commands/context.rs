@@ -191,7 +191,10 @@ impl Context {
         if self.options.dry_run {
             let verdict = &self.lock().verdict;
             let lines = verdict.dry_run_lines(change.changed).into_iter();
-            change.notes = lines.map(|line| Note::DryRun { line }.into()).collect();
+            let is_forecast =
+                |note: &Note| matches!(note, Note::NextSnapshotIsCopy { .. } | Note::NextSnapshotIsLayer { .. });
+            change.notes.retain(|note| is_forecast(&note.fact));
+            change.notes.extend(lines.map(|line| Note::DryRun { line }.into()));
             change.effects = effect_views(&verdict.effects);
             change.dry_run = true;
             return Ok(change);

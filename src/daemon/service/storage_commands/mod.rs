@@ -22,6 +22,7 @@ mod repetition;
 mod schedule;
 mod services;
 mod snapshot;
+mod snapshot_costs;
 mod take_back;
 mod volume;
 mod wait;

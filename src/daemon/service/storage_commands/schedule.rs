@@ -10,9 +10,11 @@ use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, Schedule, Schedule
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_io::date;
+use shimai_manager::SupportedLevel;
 use shimai_watch::storage_view;
 
 use super::context::Context;
+use super::snapshot_costs::Forecast;
 use super::warnings::of_snapshot_cost;
 use crate::service::views::add_usage;
 use crate::storage::schedules::trial;
@@ -53,13 +55,14 @@ pub(super) async fn set(context: &Context, state: &ClusterState, request: &SetSc
             warnings.into_iter().for_each(|warning| context.warn(warning));
         }
     }
+    let mut level = SupportedLevel::default();
     if request.job == Job::Snapshot && !(exists && settings.with.is_empty()) {
-        let mut pools = storage_view::of(state).pools;
-        add_usage(&context.manager().await?, &mut pools).await;
-        for name in std::iter::once(&volume).chain(&planned.with) {
-            of_snapshot_cost(name, state.catalog().volume(name)?, &pools).into_iter().for_each(|it| context.warn(it));
-        }
+        level = forecast_snapshots(context, state, std::iter::once(&volume).chain(&planned.with)).await?;
     }
+    let plan = |edit: &mut Edit<'_>| {
+        level.require(edit);
+        plan(edit)
+    };
     let (existed, schedule) = context.commit(Goal::Saved, plan).await?;
     let job = id.to_string();
     context.note(match (existed, context.has_changed()) {
@@ -68,6 +71,25 @@ pub(super) async fn set(context: &Context, state: &ClusterState, request: &SetSc
         (true, false) => Note::ScheduleUnchanged { volume, job },
     });
     Ok(())
+}
+
+/// Says what the snapshots of a schedule will store, and returns the catalog level that this needs.
+async fn forecast_snapshots(
+    context: &Context,
+    state: &ClusterState,
+    volumes: impl Iterator<Item = &String> + Send,
+) -> Result<SupportedLevel, CatalogError> {
+    let manager = context.manager().await?;
+    let Forecast { level, notes, copying } = Forecast::of(&manager, volumes).await;
+    notes.into_iter().for_each(|note| context.note(note));
+    let mut pools = storage_view::of(state).pools;
+    add_usage(&manager, &mut pools).await;
+    for (name, nodes) in copying {
+        let mut volume = state.catalog().volume(&name)?.clone();
+        volume.copies.retain(|node, _| nodes.contains(node));
+        of_snapshot_cost(&name, &volume, &pools).into_iter().for_each(|it| context.warn(it));
+    }
+    Ok(level)
 }
 
 /// A network caller can delete a volume, so it must not be able to delete the backups too.

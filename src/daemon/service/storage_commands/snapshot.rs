@@ -5,12 +5,21 @@ use shimai_api::action::{CreateSnapshot, DeleteSnapshot};
 use shimai_cluster::catalog::{self, CatalogError, Edit, Goal};
 
 use super::context::Context;
-use crate::storage::snapshots::{update_exports, wait_until_finished};
+use super::snapshot_costs::{Forecast, note_stored};
+use crate::storage::snapshots::{are_layers_allowed, update_exports, wait_until_finished};
 
 /// Takes a snapshot, and returns when each node that has it exports it.
 pub(super) async fn create(context: &Context, request: &CreateSnapshot) -> Result<(), CatalogError> {
     let CreateSnapshot { volume, snapshot: name, labels, with, .. } = request;
+    let manager = context.manager().await?;
+    let forecast = match context.options.dry_run || !are_layers_allowed(&manager.consensus().latest()) {
+        true => Forecast::of(&manager, std::iter::once(volume).chain(with)).await,
+        false => Forecast::default(),
+    };
+    drop(manager);
+    forecast.notes.into_iter().filter(|_| context.options.dry_run).for_each(|note| context.note(note));
     let plan = |edit: &mut Edit<'_>| {
+        forecast.level.require(edit);
         let ids = catalog::request_snapshots(edit, volume, with, name, None)?;
         ids.iter().try_for_each(|(volume, _)| catalog::change_labels(edit, volume, Some(name), labels))?;
         for (volume, _) in ids.iter().filter(|_| request.for_backup) {
@@ -38,6 +47,7 @@ async fn wait_for_exports(context: &Context, volume: &str, name: &str, id: u64) 
             context.note(Note::SnapshotExported { node, uri });
         }
     }
+    note_stored(context, &manager, volume, &snapshot).await;
     Ok(())
 }
 

@@ -22,10 +22,11 @@ use shimai_io::files::{self, rename_to_unused};
 use shimai_io::lock_file::is_locked;
 use shimai_io::{clock, holes, reflink};
 use shimai_model::destruction::{Permit, Proof, Reading, permit};
-use shimai_pool_disks::directory::description_path;
+use shimai_pool_disks::directory::{description_path, file_name, parse_file_name};
+use shimai_snapshot_chain::{Form, Name};
 
 use super::{
-    Backend, Contents, MIB, PoolError, PoolStorage, THIN_PERCENT_MAX, WriteBudget, check_room, copy, extended_bytes,
+    Backend, Filling, MIB, PoolError, PoolStorage, THIN_PERCENT_MAX, WriteBudget, check_room, copy, extended_bytes,
     failed, volume_label,
 };
 
@@ -106,7 +107,7 @@ impl DirectoryPool<'_> {
 
     /// Removes this pool's marker. It stays while the directory has disks, which may belong to another cluster.
     pub(super) fn unmark(&self) -> Result<(), PoolError> {
-        if files::list(&self.path)?.iter().any(|entry| disk_id(entry).is_some()) {
+        if files::list(&self.path)?.iter().any(|entry| parse(entry).is_some()) {
             return Ok(());
         }
         let marker = self.path.join(MARKER);
@@ -159,6 +160,13 @@ impl DirectoryPool<'_> {
             usage.free = 0;
         }
         Ok(usage)
+    }
+
+    /// The bytes that the file system has available, with its reserves, and that no volume can still consume.
+    pub(super) fn unpromised_bytes(&self) -> Result<u64, PoolError> {
+        let available = files::free_bytes(&self.path).map_err(failed("read", &self.path))?;
+        Ok(available
+            .saturating_sub(self.promised_bytes(FileSystemId::of(&self.path), reflink::is_supported(&self.path))?))
     }
 
     /// Fails unless a disk can get `bytes` longer. A thin pool may be overcommitted until it is nearly full.
@@ -250,19 +258,48 @@ impl DirectoryPool<'_> {
         Ok(promised)
     }
 
+    /// The start of the names of a volume's files.
+    fn prefix(&self, disk: &Disk) -> String {
+        volume_label(disk, |it| it == '_') + if self.is_thin { THIN_SEPARATOR } else { "-" }
+    }
+
+    pub(super) fn path_of(&self, disk: &Disk, form: Form) -> PathBuf {
+        self.path.join(file_name(&self.prefix(disk), form.of(disk.id.0)))
+    }
+
     pub(super) fn file(&self, disk: &Disk) -> PathBuf {
-        let separator = if self.is_thin { THIN_SEPARATOR } else { "-" };
-        self.path.join(format!("{}{separator}{}.img", volume_label(disk, |it| it == '_'), disk.id))
+        self.path_of(disk, Form::Image)
     }
 
     fn partial_file(&self, disk: &Disk) -> PathBuf {
-        self.file(disk).with_extension("img.partial")
+        self.path_of(disk, Form::Partial)
+    }
+
+    /// The file that counts for a finished disk.
+    pub(super) fn finished_file(&self, disk: &Disk) -> Result<Option<PathBuf>, PoolError> {
+        for path in [Form::Image, Form::Merged, Form::Layer].map(|form| self.path_of(disk, form)) {
+            if path.try_exists().map_err(failed("read", &path))? {
+                return Ok(Some(path));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The files whose names begin like those of `disk`.
+    pub(super) fn names_beside(&self, disk: &Disk) -> Result<Vec<Name>, PoolError> {
+        self.check_reachable()?;
+        let (entries, own) = (files::list(&self.path)?, self.prefix(disk));
+        Ok(entries
+            .iter()
+            .filter_map(|entry| parse(entry))
+            .filter(|(prefix, _)| *prefix == own)
+            .map(|it| it.1)
+            .collect())
     }
 
     pub(super) fn exists(&self, disk: &Disk) -> Result<bool, PoolError> {
         self.check_reachable()?;
-        let path = self.file(disk);
-        path.try_exists().map_err(failed("read", &path))
+        Ok(self.finished_file(disk)?.is_some())
     }
 
     /// Creates the partial file with its contents in place. Unless the pool is thin, all its space is allocated.
@@ -270,15 +307,15 @@ impl DirectoryPool<'_> {
         &self,
         disk: &Disk,
         bytes: u64,
-        contents: Contents<'_>,
+        contents: Filling<'_>,
         progress: &dyn Fn(u64) -> bool,
     ) -> Result<PathBuf, PoolError> {
         self.create_directory()?;
         let path = self.partial_file(disk);
         let source = match contents {
-            Contents::CopyOf { disk, bytes } => Some((Path::new(&disk.path), bytes)),
-            Contents::Blank => None,
-            Contents::ForCloning(origin) => {
+            Filling::CopyOf { disk, chain } => Some((Path::new(&disk.path), chain)),
+            Filling::Blank => None,
+            Filling::ForCloning(origin) => {
                 let file = create_new(&path)?;
                 open_clone_source(&self.file(origin), &file)
                     .and_then(|_| set_length(&file, bytes))
@@ -290,19 +327,40 @@ impl DirectoryPool<'_> {
         let room = self.check_room(bytes)?.bulk_room();
         let file = create_new(&path)?;
         file_system_kind::set_copy_on_write(&file, false).map_err(failed("create", &path))?;
-        let is_cloned = source.is_some_and(|(source, bytes)| {
-            File::open(source).and_then(|source| reflink::clone(&source, &file, bytes)).is_ok()
+        let is_cloned = source.is_some_and(|(source, chain)| {
+            chain.ancestors().is_empty()
+                && File::open(source).and_then(|it| reflink::clone(&it, &file, chain.bytes())).is_ok()
         });
         self.lengthen(&file, 0, bytes).map_err(failed("allocate", &path))?;
         drop(allocation);
-        if let Some((source, bytes)) = source.filter(|_| !is_cloned) {
+        if let Some((source, chain)) = source.filter(|_| !is_cloned) {
             if let Some(free) = room {
-                let found = fs::metadata(source).map_err(failed("read", source))?;
-                check_room(self.name, free, if found.is_file() { bytes.min(found.blocks() * 512) } else { bytes })?;
+                let holes = chain.holes(0..chain.bytes(), usize::MAX).map_err(failed("read", source))?;
+                check_room(
+                    self.name,
+                    free,
+                    chain.bytes() - holes.iter().map(|hole| hole.end - hole.start).sum::<u64>(),
+                )?;
             }
-            copy::copy(source, &path, bytes, true, WriteBudget::new(self.name, &|| self.usage()), progress)?;
+            copy::copy((source, chain), &path, true, WriteBudget::new(self.name, &|| self.usage()), progress)?;
         }
         Ok(path)
+    }
+
+    /// Creates the partial file of a snapshot, without allocating its `bytes`.
+    pub(super) fn create_sparse(&self, disk: &Disk, bytes: u64) -> Result<PathBuf, PoolError> {
+        let path = self.partial_file(disk);
+        let file = create_new(&path)?;
+        let created = file_system_kind::set_copy_on_write(&file, false).and_then(|()| set_length(&file, bytes));
+        created.map_err(failed("create", &path))?;
+        Ok(path)
+    }
+
+    /// Durably renames a file of a snapshot.
+    pub(super) fn rename(&self, (from, old): (&Disk, Form), (to, new): (&Disk, Form)) -> Result<(), PoolError> {
+        let path = self.path_of(from, old);
+        rename_to_unused(&path, &self.path_of(to, new)).map_err(failed("rename", &path))?;
+        sync(&self.path)
     }
 
     /// Makes the partial file durable, and gives it its final name.
@@ -353,7 +411,14 @@ impl DirectoryPool<'_> {
 
     pub(super) fn remove(&self, permit: &Permit<Disk>) -> Result<(), PoolError> {
         let disk = permit.target();
-        self.remove_files(disk, vec![self.partial_file(disk), self.file(disk), description_path(&self.file(disk))])
+        // The file that counts goes after those that it hides.
+        let paths = Form::ALL.into_iter().rev().map(|form| self.path_of(disk, form));
+        self.remove_files(disk, paths.chain([description_path(&self.file(disk))]).collect())
+    }
+
+    /// Deletes one of the files of a snapshot.
+    pub(super) fn remove_form(&self, disk: &Disk, permit: &Permit<Name>) -> Result<(), PoolError> {
+        self.remove_files(disk, vec![self.path_of(disk, permit.target().form)])
     }
 
     /// Deletes what an unfinished build has left.
@@ -363,6 +428,11 @@ impl DirectoryPool<'_> {
 
     pub(super) fn allocated_bytes(&self, disk: &Disk) -> Option<u64> {
         fs::metadata(self.file(disk)).ok().map(|file| file.blocks() * 512)
+    }
+
+    pub(super) fn stored_bytes(&self, disk: &Disk) -> Result<Option<u64>, PoolError> {
+        let Some(path) = self.finished_file(disk)? else { return Ok(None) };
+        Ok(files::if_present(&path, fs::metadata(&path))?.map(|file| file.blocks() * 512))
     }
 
     fn remove_files(&self, disk: &Disk, paths: Vec<PathBuf>) -> Result<(), PoolError> {
@@ -388,7 +458,11 @@ impl DirectoryPool<'_> {
     }
 }
 
-/// The id of the finished or partial disk that a directory entry names.
+fn parse(entry: &Path) -> Option<(&str, Name)> {
+    parse_file_name(entry.file_name()?.to_str()?)
+}
+
+/// The id of the finished or partial image that a directory entry names.
 fn disk_id(entry: &Path) -> Option<DiskId> {
     entry.file_name()?.to_str().and_then(id_in_name).map(DiskId)
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use shimai_cluster::catalog::CatalogError;
+use shimai_cluster::catalog::{CatalogError, Disk};
 use shimai_control::split_brain::size;
 use shimai_io::files::ReadError;
 use shimai_model::error_kind::ErrorKind;
@@ -51,6 +51,14 @@ pub(crate) enum PoolError {
     NotUtf8(PathBuf),
     #[error("cannot remove {path}: a resource or another program has locked it; stop that first")]
     Locked { path: PathBuf },
+    #[error(
+        "a deleted snapshot of {volume} keeps its space, because merging it into the next one needs {} and pool {pool} has {} free; add space, or delete the newest snapshots", size(*.needed), size(*.free)
+    )]
+    NoRoomToMerge { volume: String, pool: String, free: u64, needed: u64 },
+    #[error(
+        "a deleted snapshot of {volume} keeps its space, because it cannot be merged into the next one: {source}; run `shimai verify --wait {volume}`, or delete the later snapshots"
+    )]
+    Merge { volume: String, source: io::Error },
     #[error("{path} is not the file that shimai created; remove or rename it by hand")]
     ForeignFile { path: PathBuf },
     #[error("the thin pool {} is not active", .name)]
@@ -82,6 +90,16 @@ pub(crate) enum PoolError {
 }
 
 impl PoolError {
+    /// The error for a disk whose blocks could not be given to the layers that read it.
+    pub(super) fn of_merge(disk: &Disk, error: io::Error) -> Self {
+        let volume = disk.volume.clone();
+        match error.downcast() {
+            Ok(Self::NoRoom { pool, free, needed }) => Self::NoRoomToMerge { volume, pool, free, needed },
+            Ok(error) => error,
+            Err(source) => Self::Merge { volume, source },
+        }
+    }
+
     pub(crate) fn kind(&self) -> ErrorKind {
         match self {
             Self::Unknown { .. } => ErrorKind::NotFound,
@@ -93,6 +111,7 @@ impl PoolError {
             | Self::ThinDirectoryFull { .. }
             | Self::ThinPoolFull { .. }
             | Self::NoRoomBesideOldDisk { .. }
+            | Self::NoRoomToMerge { .. }
             | Self::WouldFill { .. } => ErrorKind::NoSpace,
             Self::Replicated(_) | Self::NoDirectory(_) | Self::DaemonDirectory { .. } | Self::NotThinPool { .. } => {
                 ErrorKind::Invalid

@@ -7,15 +7,16 @@ use std::io::{Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use shimai_cluster::catalog::{Disk, PoolUsage};
+use shimai_cluster::catalog::{Disk, DiskId, PoolUsage};
 use shimai_metadata::METADATA_BLOCK_BYTES;
 use shimai_metadata::superblock::UnverifiedSuperblock;
 use shimai_model::destruction::Permit;
-use shimai_pool_disks::lvm::{ID_TAG, run};
+use shimai_pool_disks::lvm::{self as names, id_tag, inherit_tags, parse_volume_name, run};
+use shimai_snapshot_chain::{Form, Name};
 
 use super::lvm_report::{self, LogicalVolume};
 use super::{
-    Contents, MIB, PoolError, THIN_PERCENT_MAX, WriteBudget, check_room, copy, extended_bytes, failed, volume_label,
+    Filling, MIB, PoolError, THIN_PERCENT_MAX, WriteBudget, check_room, copy, extended_bytes, failed, volume_label,
 };
 
 /// The number of bytes zeroed at the start of a new volume, so that no old file system is recognized there.
@@ -90,11 +91,26 @@ impl LvmPool<'_> {
         Path::new("/dev").join(self.group).join(volume)
     }
 
-    /// Lists the finished and the partial volume of a disk, as far as they exist.
+    pub(super) fn path_of(&self, disk: &Disk, form: Form) -> PathBuf {
+        self.device(&name_of(disk, form))
+    }
+
+    /// The logical volumes whose names begin like those of `disk`.
+    pub(super) fn names_beside(&self, disk: &Disk) -> Result<Vec<Name>, PoolError> {
+        let all = lvm_report::logical_volumes(&report("lvs", lvm_report::VOLUME_COLUMNS, &[self.group])?)?;
+        let name = |volume: &LogicalVolume| {
+            let (_, name) = parse_volume_name(&volume.name).filter(|(found, _)| *found == prefix(disk))?;
+            volume.tags.contains(&id_tag(DiskId(name.id))).then_some(name)
+        };
+        Ok(all.iter().filter_map(name).collect())
+    }
+
+    /// Lists the volumes of a disk that exist, in the order of their forms.
     fn volumes_of(&self, disk: &Disk) -> Result<Vec<LogicalVolume>, PoolError> {
-        let selection = format!("lv_name=\"{}\" || lv_name=\"{}\"", volume_name(disk), partial_name(disk));
+        let selection = Form::ALL.map(|form| format!("lv_name=\"{}\"", name_of(disk, form))).join(" || ");
         let output = report("lvs", lvm_report::VOLUME_COLUMNS, &["--select", &selection, self.group])?;
-        let volumes = lvm_report::logical_volumes(&output)?;
+        let mut volumes = lvm_report::logical_volumes(&output)?;
+        volumes.sort_by_key(form_of);
         if let Some(foreign) = volumes.iter().find(|it| !it.tags.contains(&tag(disk))) {
             return Err(PoolError::ForeignVolume { name: self.qualified(&foreign.name) });
         }
@@ -102,7 +118,7 @@ impl LvmPool<'_> {
     }
 
     pub(super) fn finished_volume(&self, disk: &Disk) -> Result<Option<LogicalVolume>, PoolError> {
-        Ok(self.volumes_of(disk)?.into_iter().find(|it| it.name == volume_name(disk)))
+        Ok(self.volumes_of(disk)?.into_iter().find(|it| form_of(it) <= Form::Layer))
     }
 
     pub(super) fn exists(&self, disk: &Disk) -> Result<bool, PoolError> {
@@ -114,11 +130,11 @@ impl LvmPool<'_> {
         &self,
         disk: &Disk,
         bytes: u64,
-        contents: Contents<'_>,
+        contents: Filling<'_>,
         progress: &dyn Fn(u64) -> bool,
     ) -> Result<PathBuf, PoolError> {
         let is_snapshot = self.thin_pool.is_some()
-            && matches!(contents, Contents::CopyOf { disk: source, .. } if source.pool == disk.pool);
+            && matches!(contents, Filling::CopyOf { disk: source, .. } if source.pool == disk.pool);
         let reads_zeroes = self.check_room(if is_snapshot { 0 } else { bytes })?.reads_zeroes;
         let (name, tag, size) = (partial_name(disk), tag(disk), format!("{bytes}b"));
         let device = self.device(&name);
@@ -126,7 +142,7 @@ impl LvmPool<'_> {
             lvm(&[&["lvcreate", "--yes", "--activate", "y", "--name", &name, "--addtag", &tag], how].concat())
         };
         match (self.thin_pool, contents) {
-            (_, Contents::CopyOf { disk: source, .. }) if is_snapshot => {
+            (_, Filling::CopyOf { disk: source, .. }) if is_snapshot => {
                 create(&["--setactivationskip", "n", "--snapshot", &self.qualified(&volume_name(source))])?;
                 let current = File::open(&device).and_then(|mut file| file.seek(SeekFrom::End(0)));
                 if current.map_err(failed("read", &device))? < bytes {
@@ -138,21 +154,61 @@ impl LvmPool<'_> {
             (None, _) => create(&["--size", &size, self.group])?,
         };
         match contents {
-            Contents::CopyOf { disk, bytes } => {
+            Filling::CopyOf { disk, chain } => {
                 let measure = || self.usage();
                 copy::copy(
-                    Path::new(&disk.path),
+                    (Path::new(&disk.path), chain),
                     &device,
-                    bytes,
                     reads_zeroes,
                     WriteBudget::new(self.name, &measure),
                     progress,
                 )?
             }
-            Contents::Blank | Contents::ForCloning(_) if reads_zeroes => {}
-            Contents::Blank | Contents::ForCloning(_) => zero(&device, 0, HEAD_BYTES.min(bytes))?,
+            Filling::Blank | Filling::ForCloning(_) if reads_zeroes => {}
+            Filling::Blank | Filling::ForCloning(_) => zero(&device, 0, HEAD_BYTES.min(bytes))?,
         }
         Ok(device)
+    }
+
+    /// Creates the partial volume of a snapshot, active and with undefined contents.
+    pub(super) fn create_unzeroed(&self, disk: &Disk, bytes: u64) -> Result<PathBuf, PoolError> {
+        self.check_room(bytes)?;
+        let (name, size) = (partial_name(disk), format!("{bytes}b"));
+        lvm(&[
+            "lvcreate",
+            "--yes",
+            "--activate",
+            "y",
+            "--name",
+            &name,
+            "--addtag",
+            &tag(disk),
+            "--size",
+            &size,
+            self.group,
+        ])?;
+        Ok(self.device(&name))
+    }
+
+    pub(super) fn extend_partial(&self, disk: &Disk, bytes: u64) -> Result<(), PoolError> {
+        let (size, name) = (format!("{}b", bytes.next_multiple_of(MIB)), self.qualified(&partial_name(disk)));
+        // `lvextend` refuses a size that the volume has after LVM's rounding.
+        let current = File::open(self.path_of(disk, Form::Partial)).and_then(|mut file| file.seek(SeekFrom::End(0)));
+        if current.is_ok_and(|current| current >= bytes) {
+            return Ok(());
+        }
+        lvm(&["lvextend", "--autobackup", "n", "--size", &size, &name]).map(drop)
+    }
+
+    /// Renames a volume of a snapshot. It first gets the tags of the volume whose place it takes.
+    pub(super) fn rename(&self, (from, old): (&Disk, Form), (to, new): (&Disk, Form)) -> Result<(), PoolError> {
+        let name = name_of(from, old);
+        if let Some(replaced) = self.finished_volume(to)?.filter(|it| it.name != name) {
+            let own = self.volumes_of(from)?.into_iter().find(|it| it.name == name);
+            let own = own.ok_or_else(|| PoolError::MissingVolume { name: self.qualified(&name) })?;
+            inherit_tags(&self.qualified(&name), from.id, &own.tags, &replaced.tags)?;
+        }
+        lvm(&["lvrename", self.group, &name, &name_of(to, new)]).map(drop)
     }
 
     /// Makes the partial volume durable, and gives it its final name.
@@ -210,16 +266,41 @@ impl LvmPool<'_> {
         Some((volume.bytes as f64 * volume.data_percent? / 100.0) as u64)
     }
 
+    pub(super) fn stored_bytes(&self, disk: &Disk) -> Result<Option<u64>, PoolError> {
+        Ok(self.finished_volume(disk)?.map(|volume| volume.bytes))
+    }
+
     pub(super) fn activate(&self, disk: &Disk) -> Result<(), PoolError> {
-        let name = volume_name(disk);
-        if !shimai_io::files::exists(&self.device(&name))? {
-            lvm(&["lvchange", "--activate", "y", "--ignoreactivationskip", &self.qualified(&name)])?;
+        let is_active = |form| shimai_io::files::exists(&self.path_of(disk, form));
+        if is_active(Form::Image)? || is_active(Form::Layer)? {
+            return Ok(());
         }
-        Ok(())
+        self.activate_volume(&volume_name(disk))
+            .or_else(|error| if self.activate_all_forms(disk)? { Ok(()) } else { Err(error) })
+    }
+
+    /// Activates the volumes of a disk other than a partial one. Returns whether it has any.
+    pub(super) fn activate_all_forms(&self, disk: &Disk) -> Result<bool, PoolError> {
+        let mut volumes = self.volumes_of(disk)?;
+        volumes.retain(|volume| form_of(volume) != Form::Partial);
+        volumes.iter().try_for_each(|volume| self.activate_volume(&volume.name))?;
+        Ok(!volumes.is_empty())
+    }
+
+    fn activate_volume(&self, name: &str) -> Result<(), PoolError> {
+        lvm(&["lvchange", "--activate", "y", "--ignoreactivationskip", &self.qualified(name)]).map(drop)
     }
 
     pub(super) fn remove(&self, permit: &Permit<Disk>) -> Result<(), PoolError> {
-        self.remove_volumes(self.volumes_of(permit.target())?)
+        // The volume that counts goes after those that it hides.
+        self.remove_volumes(self.volumes_of(permit.target())?.into_iter().rev().collect())
+    }
+
+    /// Deletes one of the volumes of a snapshot.
+    pub(super) fn remove_form(&self, disk: &Disk, permit: &Permit<Name>) -> Result<(), PoolError> {
+        self.remove_volumes(
+            self.volumes_of(disk)?.into_iter().filter(|it| form_of(it) == permit.target().form).collect(),
+        )
     }
 
     /// Deletes what an unfinished build has left.
@@ -239,17 +320,29 @@ impl LvmPool<'_> {
     }
 }
 
-/// The name of a disk's logical volume. It has no underscores, because LVM reserves parts such as `_tdata`.
+/// The start of the names of a volume's logical volumes. It has no underscores, because LVM reserves parts such as `_tdata`.
+fn prefix(disk: &Disk) -> String {
+    format!("shimai-{}-", volume_label(disk, |_| false))
+}
+
+fn name_of(disk: &Disk, form: Form) -> String {
+    names::volume_name(&prefix(disk), form.of(disk.id.0))
+}
+
+fn form_of(volume: &LogicalVolume) -> Form {
+    parse_volume_name(&volume.name).map_or(Form::Partial, |(_, name)| name.form)
+}
+
 pub(super) fn volume_name(disk: &Disk) -> String {
-    format!("shimai-{}-{}", volume_label(disk, |_| false), disk.id)
+    name_of(disk, Form::Image)
 }
 
 fn partial_name(disk: &Disk) -> String {
-    volume_name(disk) + "-partial"
+    name_of(disk, Form::Partial)
 }
 
 fn tag(disk: &Disk) -> String {
-    format!("{ID_TAG}{}", disk.id)
+    id_tag(disk.id)
 }
 
 /// Overwrites a range of a device with zeroes, unless another program has claimed the device.

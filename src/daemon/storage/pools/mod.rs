@@ -13,6 +13,7 @@ mod copy;
 mod descriptions;
 mod directory;
 mod error;
+mod families;
 mod limits;
 mod lvm;
 mod lvm_report;
@@ -33,16 +34,19 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use shimai_checksums::usable_bytes_for;
-use shimai_cluster::catalog::{Catalog, DEFAULT_POOL, Disk, DiskId, PoolKind, PoolUsage, Snapshot};
+use shimai_cluster::catalog::{Catalog, DEFAULT_POOL, Disk, DiskId, PoolKind, PoolUsage, Snapshot, is_former_copy};
 use shimai_engine::offline::INITIAL_STRIPING;
 use shimai_metadata::layout::Striping;
 use shimai_model::destruction::Permit;
 use shimai_model::units::BLOCK_BYTES;
+use shimai_snapshot_chain::{Chain, Need, Release};
 
 use self::directory::DirectoryPool;
 pub(crate) use self::directory::check_writable;
 pub(crate) use self::error::PoolError;
 use self::error::failed;
+use self::families::Purpose;
+pub(crate) use self::families::from_chain;
 pub(crate) use self::limits::PoolLimits;
 use self::lvm::LvmPool;
 pub(crate) use self::responsiveness::{HungPool, PoolCalls, RESPONSE_TIMEOUT};
@@ -64,7 +68,7 @@ pub(crate) struct PoolStorage {
     state_dir: PathBuf,
     /// All pools, including this one. Pools can share a file system, and a disk can be copied from another pool.
     kinds: BTreeMap<String, PoolKind>,
-    /// The disks of snapshots. They are never written, so no space is set aside for them.
+    /// The disks of snapshots, and those that wait for their removal. No client writes them, so no space is set aside for them.
     snapshots: BTreeSet<DiskId>,
     limits: PoolLimits,
 }
@@ -78,6 +82,14 @@ pub(crate) enum Contents<'a> {
     ForCloning(&'a Disk),
     /// The first `bytes` of another disk, which may be in any pool or adopted.
     CopyOf { disk: &'a Disk, bytes: u64 },
+}
+
+/// [`Contents`] with the source opened.
+#[derive(Clone, Copy)]
+enum Filling<'a> {
+    Blank,
+    ForCloning(&'a Disk),
+    CopyOf { disk: &'a Disk, chain: &'a Chain },
 }
 
 /// The implementation for a pool's kind.
@@ -95,6 +107,7 @@ macro_rules! on_backend {
         }
     };
 }
+use on_backend;
 
 impl PoolStorage {
     /// Looks up a pool in the catalog. It does not access the storage.
@@ -108,7 +121,8 @@ impl PoolStorage {
         let known = catalog.pools.iter().map(|(name, pool)| (name.clone(), pool.kind.clone()));
         let kinds = known.chain([(DEFAULT_POOL.to_owned(), PoolKind::Default), (pool.to_owned(), kind)]).collect();
         let snapshots = catalog.volumes.values().flat_map(|volume| volume.snapshots.values());
-        let snapshots = snapshots.flat_map(Snapshot::disks).map(|(_, disk)| disk.id).collect();
+        let discarded = catalog.tombstones.keys().copied().filter(|id| !is_former_copy(catalog, *id));
+        let snapshots = snapshots.flat_map(Snapshot::disks).map(|(_, disk)| disk.id).chain(discarded).collect();
         // Disk paths go into the cluster log, so they must not depend on the working directory.
         let state_dir = std::path::absolute(state_dir).unwrap_or_else(|_| state_dir.to_owned());
         Self { name: pool.to_owned(), state_dir, kinds, snapshots, limits: PoolLimits::installed() }
@@ -146,7 +160,8 @@ impl PoolStorage {
 
     /// Whether a new disk with the contents of `source` shares its blocks instead of copying them.
     pub(crate) fn shares_blocks_with(&self, source: &Disk) -> Result<bool, PoolError> {
-        Ok(source.pool.as_ref() == Some(&self.name) && self.usage()?.has_fast_snapshots)
+        let header = || self.family(source)?.header(source.id.0).map_err(from_chain("read", source.path.as_ref()));
+        Ok(source.pool.as_ref() == Some(&self.name) && self.usage()?.has_fast_snapshots && header()?.is_none())
     }
 
     /// Prepares the pool for use on this node.
@@ -192,9 +207,15 @@ impl PoolStorage {
     ) -> Result<String, E> {
         let backend = self.backend_owning(disk)?;
         if !self.exists(disk)? {
-            if let Contents::CopyOf { disk: source, .. } = contents {
-                self.activate(source)?;
-            }
+            let chain;
+            let contents = match contents {
+                Contents::Blank => Filling::Blank,
+                Contents::ForCloning(origin) => Filling::ForCloning(origin),
+                Contents::CopyOf { disk, bytes } => {
+                    chain = self.open_part(disk, bytes).map_err(from_chain("read", disk.path.as_ref()))?;
+                    Filling::CopyOf { disk, chain: &chain }
+                }
+            };
             on_backend!(&backend, pool => {
                 pool.remove_partial(disk)?;
                 let built = pool.create_partial(disk, bytes, contents, progress).map_err(E::from).and_then(|path| prepare(&path));
@@ -220,11 +241,11 @@ impl PoolStorage {
         let end = match contents {
             _ if !self.usage()?.reads_zeroes => rest.end,
             // A thin snapshot has all of its source, with the metadata at the end.
-            Contents::CopyOf { disk, .. } => {
+            Contents::CopyOf { disk, .. } if self.shares_blocks_with(disk)? => {
                 let source = Path::new(&disk.path);
                 File::open(source).and_then(|mut file| file.seek(SeekFrom::End(0))).map_err(failed("read", source))?
             }
-            Contents::Blank | Contents::ForCloning(_) => return Ok(()),
+            Contents::Blank | Contents::ForCloning(_) | Contents::CopyOf { .. } => return Ok(()),
         };
         copy::zero(partial, rest.start..end.min(rest.end), WriteBudget::new(&self.name, &|| self.usage()), progress)
     }
@@ -268,9 +289,19 @@ impl PoolStorage {
         }
     }
 
-    /// Deletes a disk, whether finished or partial.
-    pub(crate) fn remove(&self, permit: &Permit<Disk>) -> Result<(), PoolError> {
-        on_backend!(self.backend_owning(permit.target())?, pool => pool.remove(permit))
+    /// Deletes a disk, whether finished or partial. The layers that read it first get its blocks, unless `need` makes it wait.
+    pub(crate) fn remove(&self, permit: &Permit<Disk>, need: &dyn Fn(DiskId) -> Need) -> Result<Release, PoolError> {
+        let disk = permit.target();
+        let backend = self.backend_owning(disk)?;
+        let release = match self.may_have_layers() {
+            true => self.family_for(disk, Purpose::Merge)?.release(disk.id.0, &|id| need(DiskId(id))),
+            false => Ok(Release::Free),
+        };
+        let release = release.map_err(|error| PoolError::of_merge(disk, error))?;
+        if release == Release::Free {
+            on_backend!(backend, pool => pool.remove(permit))?;
+        }
+        Ok(release)
     }
 }
 

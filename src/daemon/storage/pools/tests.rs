@@ -95,7 +95,9 @@ fn partial_disk_of_a_killed_build_is_replaced_or_removed() {
     assert_eq!(fs::read(fixture.build(1, 7).path).unwrap()[0], 0);
     assert_eq!(fixture.names(), [FIRST]);
     fs::write(&partial, [5; 4096]).unwrap();
-    (0..2).for_each(|_| fixture.storage.remove(&unwanted(&disk(1))).unwrap());
+    (0..2).for_each(|_| {
+        assert_eq!(fixture.storage.remove(&unwanted(&disk(1)), &|_| Need::Wanted).unwrap(), Release::Free)
+    });
     assert_eq!(fixture.names(), [""; 0]);
 }
 
@@ -121,7 +123,7 @@ fn removal_spares_other_files_symlinks_and_adopted_disks() {
     assert!(
         fixture
             .storage
-            .remove(&unwanted(&disk(1)))
+            .remove(&unwanted(&disk(1)), &|_| Need::Wanted)
             .unwrap_err()
             .to_string()
             .contains("is not the file that shimai created")
@@ -129,13 +131,18 @@ fn removal_spares_other_files_symlinks_and_adopted_disks() {
     let mut adopted = other.clone();
     adopted.pool = None;
     assert!(
-        fixture.storage.remove(&unwanted(&adopted)).unwrap_err().to_string().contains("was not created in pool files")
+        fixture
+            .storage
+            .remove(&unwanted(&adopted), &|_| Need::Wanted)
+            .unwrap_err()
+            .to_string()
+            .contains("was not created in pool files")
     );
     assert!(fixture.storage.extend(&adopted, 8 * MIB).is_err());
     // The path in the record is not trusted; the name follows from the id.
     let mut misdirected = disk(3);
     (misdirected.path, misdirected.volume) = (other.path, "../files/data".into());
-    fixture.storage.remove(&unwanted(&misdirected)).unwrap();
+    fixture.storage.remove(&unwanted(&misdirected), &|_| Need::Wanted).unwrap();
     assert_eq!(fixture.names(), [FIRST, "data-0000000000000002.img", "data.img"]);
 }
 
@@ -145,9 +152,12 @@ fn unmounted_pool_is_not_mistaken_for_an_empty_one() {
     fs::remove_file(fixture.path(MARKER)).unwrap();
     let storage = &fixture.storage;
     let built = storage.build::<PoolError>(&disk(1), MIB, Contents::Blank, &|_| true, &mut |_| Ok(()));
-    for error in
-        [storage.remove(&unwanted(&disk(1))).err(), storage.exists(&disk(1)).err(), storage.usage().err(), built.err()]
-    {
+    for error in [
+        storage.remove(&unwanted(&disk(1)), &|_| Need::Wanted).err(),
+        storage.exists(&disk(1)).err(),
+        storage.usage().err(),
+        built.err(),
+    ] {
         assert!(error.unwrap().to_string().contains("mount the pool's file system"));
     }
 }
@@ -313,10 +323,12 @@ fn disk_that_is_attached_under_another_path_is_not_removed() {
     std::os::unix::fs::symlink(&disk.path, &link).unwrap();
     let attached = fs::File::open(link).unwrap();
     attached.lock().unwrap();
-    assert!(fixture.storage.remove(&unwanted(&disk)).unwrap_err().to_string().contains("has locked it"));
+    assert!(
+        fixture.storage.remove(&unwanted(&disk), &|_| Need::Wanted).unwrap_err().to_string().contains("has locked it")
+    );
     assert_eq!(fixture.names(), [FIRST]);
     attached.unlock().unwrap();
-    fixture.storage.remove(&unwanted(&disk)).unwrap();
+    fixture.storage.remove(&unwanted(&disk), &|_| Need::Wanted).unwrap();
     assert_eq!(fixture.names(), [""; 0]);
 }
 
@@ -326,7 +338,7 @@ fn marker_stays_while_the_directory_has_disks_and_overwrites_no_other_file() {
     let Ok(Backend::Directory(pool)) = fixture.storage.backend() else { panic!("it is a directory pool") };
     let disk = fixture.build(1, 7);
     pool.unmark().unwrap();
-    fixture.storage.remove(&unwanted(&disk)).unwrap();
+    fixture.storage.remove(&unwanted(&disk), &|_| Need::Wanted).unwrap();
     pool.unmark().unwrap();
     assert!(!fixture.path(MARKER).try_exists().unwrap());
     fs::write(fixture.path("foreign"), "rows").unwrap();

@@ -71,6 +71,16 @@ impl SnapshotChecksums {
         Ok(has_table.then(|| Self { node: Arc::clone(node), part: part.clone(), parts }))
     }
 
+    /// One entry for each of `blocks`, from the first part that has them.
+    pub(super) fn entries(&mut self, blocks: Range<u64>) -> Result<Entries, TransferError> {
+        self.parts.entries(blocks)
+    }
+
+    /// The block in this byte range, from any part in which it has the checksum `expected`.
+    pub(super) fn find_block(&mut self, range: Range<u64>, expected: u32) -> Option<Vec<u8>> {
+        self.parts.find_block(range, expected)
+    }
+
     /// Checks the disk, repairs it from any part, and writes its table if it is to have one.
     pub(crate) fn apply(mut self, disk: &FilledDisk<'_>, table: Option<NewTable>) -> Result<(), TransferError> {
         let applied = DiskImage::open(disk.path, self.parts.size).and_then(|image| match table {

@@ -6,16 +6,12 @@
 //!
 //! Numbers are big-endian. From `offset` on, the snapshot has `zeroes` zero bytes and then `data`.
 
-use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use nix::errno::Errno;
-use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-use nix::unistd::{Whence, lseek};
-use shimai_engine::offline::{is_medium_error, read_single_block};
 use shimai_model::units;
+use shimai_model::zeroes::is_zero;
+use shimai_snapshot_chain::{Access, Chain, Disk, PlainFile, ReadBack};
 
 /// The most data in a chunk. The thread that sends heartbeats encrypts it, which must take about a millisecond at most.
 const DATA_BYTES_MAX: u64 = 1 << 20;
@@ -26,13 +22,10 @@ const SCAN_BYTES_MAX: u64 = 32 << 20;
 /// The unit in which unchanged data is left unwritten. It is the smallest chunk size of a thin pool.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// The number of bytes written between two flushes. A large backlog would delay the cluster log on the same disk.
-const UNFLUSHED_BYTES_MAX: usize = 16 << 20;
-
 static ZEROES: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
 /// A range of a snapshot.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Chunk {
     offset: u64,
     zeroes: u64,
@@ -40,31 +33,24 @@ pub(super) struct Chunk {
 }
 
 impl Chunk {
-    /// Reads the chunk at `offset` of a snapshot that has `size` bytes. It ends before a bad sector.
-    pub(super) fn read(path: &Path, offset: u64, size: u64) -> io::Result<Self> {
+    /// Reads the chunk at `offset` of a snapshot. It ends before a bad sector.
+    pub(super) fn read(chain: &Chain, offset: u64) -> io::Result<Self> {
+        let size = chain.bytes();
         if offset >= size {
             return Err(ErrorKind::InvalidInput.into());
         }
-        let file = File::open(path)?;
-        // Without this check, the missing end of a truncated file would look like a hole.
-        file.read_exact_at(&mut [0], size - 1)
-            .or_else(|error| if is_medium_error(&error) { Ok(()) } else { Err(error) })?;
         let mut start = offset;
         for _ in 0..SCAN_BYTES_MAX / DATA_BYTES_MAX {
-            start = next_data(&file, start).min(size);
-            let mut data = vec![0; DATA_BYTES_MAX.min(size - start) as usize];
-            if let Err(error) = file.read_exact_at(&mut data, start) {
-                let chunk = Self {
-                    offset,
-                    zeroes: start - offset,
-                    data: readable_start(path, start, start + data.len() as u64),
-                };
-                return if chunk.end() > offset { Ok(chunk) } else { Err(error) };
+            start = chain.next_data(start)?;
+            let end = size.min(start + DATA_BYTES_MAX);
+            match chain.read(start..end) {
+                Ok(data) if start < size && is_zero(&data) => start = end,
+                Ok(data) => return Ok(Self { offset, zeroes: start - offset, data }),
+                Err(error) => {
+                    let chunk = Self { offset, zeroes: start - offset, data: readable_start(chain, start, end) };
+                    return if chunk.end() > offset { Ok(chunk) } else { Err(error) };
+                }
             }
-            if start == size || !data.chunks(BLOCK_BYTES).all(is_zero) {
-                return Ok(Self { offset, zeroes: start - offset, data });
-            }
-            start += data.len() as u64;
         }
         Ok(Self { offset, zeroes: start - offset, data: Vec::new() })
     }
@@ -74,15 +60,25 @@ impl Chunk {
         Self { offset, zeroes: block_end(offset).min(size) - offset, data: Vec::new() }
     }
 
+    /// The offset at which the zeroes end.
+    pub(super) const fn data_start(&self) -> u64 {
+        self.offset.saturating_add(self.zeroes)
+    }
+
     /// The offset of the next chunk.
     pub(super) fn end(&self) -> u64 {
-        self.offset.saturating_add(self.zeroes).saturating_add(self.data.len() as u64)
+        self.data_start().saturating_add(self.data.len() as u64)
     }
 
     /// The bytes of a range of the snapshot, if the chunk has all of them.
     pub(super) fn bytes(&self, range: &std::ops::Range<u64>) -> Option<Vec<u8>> {
-        let byte = |at: u64| (at - self.offset).checked_sub(self.zeroes).map_or(0, |index| self.data[index as usize]);
-        (self.offset <= range.start && range.end <= self.end()).then(|| range.clone().map(byte).collect())
+        if range.start < self.offset || range.end > self.end() {
+            return None;
+        }
+        let [start, end] = [range.start, range.end].map(|at| at.saturating_sub(self.data_start()) as usize);
+        let mut bytes = vec![0; (range.end - range.start) as usize - (end - start)];
+        bytes.extend_from_slice(&self.data[start..end]);
+        Some(bytes)
     }
 
     pub(super) fn encode(self) -> Vec<u8> {
@@ -117,10 +113,8 @@ pub(super) enum InitialContents {
 
 /// Writes chunks to a new disk, and reads back what it has written.
 pub(super) struct ChunkWriter<'a> {
-    file: File,
+    disk: ReadBack,
     initial: InitialContents,
-    /// The offset, length and checksum of each block since the last flush.
-    unverified: Vec<(u64, usize, u32)>,
     /// Called after each flush. An error ends the writing.
     may_continue: &'a dyn Fn() -> io::Result<()>,
 }
@@ -131,16 +125,14 @@ impl<'a> ChunkWriter<'a> {
         initial: InitialContents,
         may_continue: &'a dyn Fn() -> io::Result<()>,
     ) -> io::Result<Self> {
-        let file = File::options().read(true).write(true).open(path)?;
-        // Readahead would fill the cache for preallocated ranges, which then no longer count as holes.
-        posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM)?;
-        Ok(Self { file, initial, unverified: Vec::new(), may_continue })
+        Ok(Self { disk: ReadBack::new(Box::new(PlainFile::open(path, Access::Write)?))?, initial, may_continue })
     }
 
     pub(super) fn write(&mut self, chunk: &Chunk) -> io::Result<()> {
-        let (mut offset, data_start) = (chunk.offset, chunk.offset + chunk.zeroes);
+        let (mut offset, data_start) = (chunk.offset, chunk.data_start());
         while offset < data_start && self.initial != InitialContents::Zeroes {
-            offset = next_data(&self.file, offset).min(data_start);
+            let hole = self.disk.holes(offset..data_start, 1).pop().filter(|hole| hole.start == offset);
+            offset = hole.map_or(offset, |hole| hole.end);
             let length = (BLOCK_BYTES as u64).min(data_start - offset);
             self.write_block(offset, &ZEROES[..length as usize])?;
             offset += length;
@@ -155,34 +147,21 @@ impl<'a> ChunkWriter<'a> {
             InitialContents::OtherSnapshot => self.read_block(offset, block.len())? == block,
             InitialContents::Undefined => false,
         };
-        if is_there {
+        if is_there || block.is_empty() {
             return Ok(());
         }
-        self.file.write_all_at(block, offset)?;
-        self.unverified.push((offset, block.len(), crc32c::crc32c(block)));
-        if self.unverified.len() >= UNFLUSHED_BYTES_MAX / BLOCK_BYTES {
-            self.flush()?;
-            (self.may_continue)()?;
-        }
-        Ok(())
+        self.disk.write(offset, block)?;
+        if self.disk.unflushed_bytes() == 0 { (self.may_continue)() } else { Ok(()) }
     }
 
-    fn read_block(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+    fn read_block(&mut self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let mut block = vec![0; length];
-        self.file.read_exact_at(&mut block, offset).map(|()| block)
+        self.disk.read(offset, &mut block).map(|()| block)
     }
 
     /// Makes the written blocks durable, and checks that the disk returns them.
     pub(super) fn flush(&mut self) -> io::Result<()> {
-        self.file.sync_data()?;
-        posix_fadvise(&self.file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
-        for (offset, length, checksum) in std::mem::take(&mut self.unverified) {
-            if crc32c::crc32c(&self.read_block(offset, length)?) != checksum {
-                let message = format!("the disk returns other data than was written at byte {offset}");
-                return Err(io::Error::new(ErrorKind::InvalidData, message));
-            }
-        }
-        Ok(())
+        self.disk.flush()
     }
 }
 
@@ -191,10 +170,10 @@ fn block_end(offset: u64) -> u64 {
 }
 
 /// Reads from `offset` to `end`, or to the first unreadable block.
-fn readable_start(path: &Path, mut offset: u64, end: u64) -> Vec<u8> {
+fn readable_start(chain: &Chain, mut offset: u64, end: u64) -> Vec<u8> {
     let mut data = Vec::new();
     while offset < end
-        && let Ok(block) = read_single_block(path, offset..block_end(offset).min(end))
+        && let Ok(block) = chain.read_alone(offset..block_end(offset).min(end))
     {
         data.extend(block);
         offset = block_end(offset);
@@ -202,23 +181,10 @@ fn readable_start(path: &Path, mut offset: u64, end: u64) -> Vec<u8> {
     data
 }
 
-fn is_zero(block: &[u8]) -> bool {
-    *block == ZEROES[..block.len()]
-}
-
-/// The first offset from `offset` on that is not in a hole, or `u64::MAX` if only a hole follows.
-fn next_data(file: &File, offset: u64) -> u64 {
-    match lseek(file, offset.cast_signed(), Whence::SeekData) {
-        Ok(data) => data.cast_unsigned(),
-        Err(Errno::ENXIO) => u64::MAX,
-        // Block devices do not report holes.
-        Err(_) => offset,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::os::unix::fs::FileExt;
 
     use tempfile::NamedTempFile;
 
@@ -235,16 +201,19 @@ mod tests {
         file
     }
 
+    fn read(file: &NamedTempFile, offset: u64, size: u64) -> io::Result<Chunk> {
+        Chunk::read(&Chain::of_image(file.path(), size)?, offset)
+    }
+
     /// Copies `source` to `target`, and returns the number of blocks written.
     fn transfer(source: &NamedTempFile, target: &NamedTempFile, initial: InitialContents) -> usize {
         let (mut writer, mut offset) = (ChunkWriter::open(target.path(), initial, &|| Ok(())).unwrap(), 0);
         while offset < SIZE {
-            let chunk =
-                Chunk::decode(&Chunk::read(source.path(), offset, SIZE).unwrap().encode(), offset, SIZE).unwrap();
+            let chunk = Chunk::decode(&read(source, offset, SIZE).unwrap().encode(), offset, SIZE).unwrap();
             writer.write(&chunk).unwrap();
             offset = chunk.end();
         }
-        let written = writer.unverified.len();
+        let written = (writer.disk.unflushed_bytes() as usize).div_ceil(BLOCK_BYTES);
         writer.flush().unwrap();
         assert!(fs::read(source).unwrap() == fs::read(target).unwrap(), "{initial:?}");
         written
@@ -263,8 +232,8 @@ mod tests {
     #[test]
     fn hole_of_any_length_is_one_chunk_but_a_truncated_source_is_an_error() {
         let (size, source) = (1 << 40, image(1 << 40, &[]));
-        assert_eq!(Chunk::read(source.path(), 0, size).unwrap(), Chunk { offset: 0, zeroes: size, data: Vec::new() });
-        assert!(Chunk::read(source.path(), 0, size + 1).is_err() && Chunk::read(source.path(), size, size).is_err());
+        assert_eq!(read(&source, 0, size).unwrap(), Chunk { offset: 0, zeroes: size, data: Vec::new() });
+        assert!(read(&source, 0, size + 1).is_err() && read(&source, size, size).is_err());
     }
 
     #[test]
@@ -290,7 +259,7 @@ mod tests {
         writer.write(&Chunk { offset: 0, zeroes: 0, data: vec![1; 512] }).unwrap();
         target.as_file().write_all_at(&[2], 9).unwrap();
         assert_eq!(writer.flush().unwrap_err().kind(), ErrorKind::InvalidData);
-        let large = Chunk { offset: 0, zeroes: 0, data: vec![1; UNFLUSHED_BYTES_MAX] };
+        let large = Chunk { offset: 0, zeroes: 0, data: vec![1; 16 << 20] };
         assert_eq!(writer.write(&large).unwrap_err().kind(), ErrorKind::StorageFull);
     }
 }

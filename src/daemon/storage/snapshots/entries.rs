@@ -8,8 +8,8 @@
 
 use std::ops::Range;
 
-use shimai_checksums::Entry;
 use shimai_engine::offline::Entries;
+use shimai_snapshot_chain::{decode_entry, encode_entry};
 
 /// The most entries that one question may ask for.
 pub(super) const ENTRIES_MAX: u64 = 1 << 16;
@@ -19,16 +19,7 @@ pub(super) const NO_TABLE: Entries = Entries::Listed(Vec::new());
 
 pub(super) fn encode(first: u64, entries: &Entries) -> Vec<u8> {
     let (list, mut bytes) = (if let Entries::Listed(list) = entries { &list[..] } else { &[] }, Vec::new());
-    for entry in list {
-        let (state, crc) = match *entry {
-            Entry::Unknown => (0, 0),
-            Entry::Hint(crc) => (1, crc),
-            Entry::Sure(crc) => (2, crc),
-            Entry::Bad(crc) => (3, crc),
-        };
-        bytes.push(state);
-        bytes.extend(u32::to_be_bytes(crc));
-    }
+    bytes.extend(list.iter().copied().flat_map(encode_entry));
     bytes.push(u8::from(*entries == Entries::Zeroes));
     bytes.extend(first.to_be_bytes());
     bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
@@ -42,14 +33,10 @@ pub(super) fn decode(bytes: &[u8], blocks: &Range<u64>) -> Option<Entries> {
     if crc32c::crc32c(checked) != u32::from_be_bytes(*checksum) || u64::from_be_bytes(*first) != blocks.start {
         return None;
     }
-    let entry = |&[state, crc @ ..]: &[u8; 5]| {
-        let crc = u32::from_be_bytes(crc);
-        [Entry::Unknown, Entry::Hint(crc), Entry::Sure(crc), Entry::Bad(crc)].get(usize::from(state)).copied()
-    };
     match encoded.as_chunks::<5>() {
         ([], [1]) => Some(Entries::Zeroes),
         (list, [0]) if list.is_empty() || list.len() as u64 == blocks.end - blocks.start => {
-            list.iter().map(entry).collect::<Option<_>>().map(Entries::Listed)
+            list.iter().copied().map(decode_entry).collect::<Option<_>>().map(Entries::Listed)
         }
         _ => None,
     }
@@ -57,6 +44,8 @@ pub(super) fn decode(bytes: &[u8], blocks: &Range<u64>) -> Option<Entries> {
 
 #[cfg(test)]
 mod tests {
+    use shimai_checksums::Entry;
+
     use super::*;
 
     #[test]

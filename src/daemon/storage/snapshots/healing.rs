@@ -62,6 +62,15 @@ pub(super) fn heal(node: &Arc<Node>, disk: &Disk, blocks: &[u64]) {
     log_failure(disk, try_heal(node, disk, blocks));
 }
 
+/// Heals a block in each of this node's parts of a volume. It blocks.
+pub(crate) fn heal_all_parts(node: &Arc<Node>, volume: &str, block: u64) {
+    let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return };
+    let parts = super::exports::ready_parts(&state, volume, node.name());
+    parts
+        .filter(|(_, snapshot, _)| block * BLOCK_BYTES < snapshot.size)
+        .for_each(|(.., disk)| heal(node, disk, &[block]));
+}
+
 fn log_failure(disk: &Disk, result: Result<(), TransferError>) {
     match result {
         Ok(()) | Err(TransferError::NoPart | TransferError::Cancelled) => {}

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   command ─▶ Requested ─▶ the Primary (`coordinator`): prepare all ─▶ freeze ─▶ pause ─▶ capture all ─▶ resume ─▶ thaw
-//!                                         each node (`part`): a fast snapshot, or a copy while writes continue ─▶ ready
+//!                                         each node (`part`): a fast snapshot, or a copy or layer while writes continue ─▶ ready
 //! ```
 //!
 //! The command only waits, so its client or its daemon may die. No log entry is written while writes are paused.
@@ -17,15 +17,18 @@ mod checksums;
 mod chunk;
 mod condition;
 mod coordinator;
+mod cost;
 mod entries;
 mod error;
 mod exports;
 mod fetch;
 mod freeze;
 mod healing;
+mod parents;
 mod part;
 mod part_reader;
 mod part_table;
+mod received_layer;
 mod reconciler;
 mod resync;
 mod scrub;
@@ -55,10 +58,13 @@ use tokio::time::Instant;
 pub(crate) use self::checksums::{FilledDisk, SnapshotChecksums, require_no_placeholders};
 pub(crate) use self::condition::Condition;
 pub(crate) use self::coordinator::take_requested;
+pub(crate) use self::cost::Cost;
 pub(crate) use self::error::SnapshotError;
 pub(crate) use self::exports::Exported;
 pub(crate) use self::fetch::Download;
 pub(crate) use self::freeze::BackupFreeze;
+pub(crate) use self::healing::heal_all_parts;
+pub(crate) use self::parents::{are_layers_allowed, need_of, pinned_parts};
 pub(crate) use self::reconciler::keep_parts;
 pub(crate) use self::resync::{perform_resync_handler, resync_hook, resync_problem};
 pub(crate) use self::scrub_records::damaged_snapshots;
@@ -87,6 +93,9 @@ pub(crate) struct Snapshots {
     freeze_turns: Turns,
     /// The parts that a task is building here.
     parts: Mutex<BTreeMap<DiskId, part::PartEntry>>,
+    /// The parts on which layers are being built, each with their number.
+    parents: Mutex<BTreeMap<DiskId, usize>>,
+    recent_chains: transfer::RecentChains,
     /// Why the snapshot before a resync has failed, by volume.
     resync_problems: Mutex<BTreeMap<String, String>>,
     /// Why a snapshot cannot be copied to this node, by volume.
@@ -142,6 +151,8 @@ pub(crate) enum Question {
     Verify { volume: String, disk: DiskId, block: u64 },
     /// The reply is the [`Condition`] of a part. With `scrubs`, an unread one is scrubbed now. Members up to 0.3.0 refuse it.
     Condition { volume: String, disk: DiskId, version: u64, scrubs: bool },
+    /// The reply is the [`Cost`] of a ready part, or of the next snapshot. Members up to 0.4.0 refuse it.
+    Cost { volume: String, part: Option<DiskId>, version: u64 },
 }
 
 /// Why a snapshot of a volume cannot be copied to this node, if so.
@@ -154,9 +165,9 @@ pub(crate) fn transfer_percent(node: &Node, volume: &str) -> Option<u8> {
     lock(&node.snapshots.transfer_percents).get(volume).copied()
 }
 
-/// Whether a task may still create or write this disk, so that it must not be removed yet.
+/// Whether a task may still create or write this disk, or builds a layer on it, so that it must not be removed yet.
 pub(crate) fn is_busy(node: &Node, disk: DiskId) -> bool {
-    lock(&node.snapshots.parts).contains_key(&disk)
+    lock(&node.snapshots.parts).contains_key(&disk) || lock(&node.snapshots.parents).contains_key(&disk)
 }
 
 /// Runs until the manager ends.
@@ -186,6 +197,10 @@ pub(crate) fn serve_call(node: Arc<Node>, question: Question, call: MemberCall) 
             spawn(
                 async move { member_calls::reply(call, condition::of_part(node, (volume, disk), version, scrubs).await) },
             );
+        }
+        Question::Cost { volume, part, version } => {
+            let cost = cost::measure(node, volume, part, version);
+            spawn(async move { member_calls::reply(call, cost.await.map_err(|error| (&error).into())) });
         }
         Question::Export { volume, version } => {
             spawn(async move {

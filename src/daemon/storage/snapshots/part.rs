@@ -1,7 +1,7 @@
 //! Builds this node's part of a snapshot.
 //!
 //! ```text
-//!   Prepare ─▶ flush the disk, or allocate the copy ─▶ Capture ─▶ thin snapshot, clone or copy ─▶ Taken ─▶ record it
+//!   Prepare ─▶ flush the disk, or allocate the copy ─▶ Capture ─▶ thin snapshot, clone, copy or layer ─▶ Taken ─▶ record it
 //! ```
 //!
 //! Invariant: the part is marked busy before the catalog is read, and until nothing can touch its disk any more. A
@@ -14,21 +14,26 @@ use std::sync::{Arc, Weak};
 use shimai_cluster::catalog::{self, Disk, DiskId, PoolUsage, Snapshot, SnapshotState};
 use shimai_cluster::state::ClusterState;
 use shimai_engine::offline::{NewTable, erase_stale_anchor};
-use shimai_engine::{CopyTarget, SnapshotRequest};
+use shimai_engine::{CopyTarget, LayerRequest, LayerTarget, ReplyCallback, SnapshotRequest};
 use shimai_io::holes;
 use shimai_io::task::spawn_blocking;
 use shimai_manager::Manager;
 use shimai_manager::consensus::MemberCall;
 use shimai_model::state::DiskState;
 use shimai_model::units::BLOCK_BYTES;
+use shimai_snapshot_chain::LayerBuilder;
 use tokio::sync::oneshot;
 
-use super::{SnapshotError, blocking, caught_up, close_checksums, commit, engine_reply, lock, wait_for_state};
+use super::parents::{self, Parent};
+use super::{
+    SnapshotError, blocking, caught_up, close_checksums, commit, engine_reply, lock, scrub_records, wait_for_state,
+};
 use crate::host::crash_point::crash_point;
+use crate::host::error::RequestError;
 use crate::host::member_calls::reply;
 use crate::resources::running::RunningResource;
 use crate::storage::node::Node;
-use crate::storage::pools::{Contents, PoolError, PoolStorage, part_bytes};
+use crate::storage::pools::{Contents, PoolError, PoolStorage, from_chain, part_bytes};
 
 /// How other requests reach the task of a part.
 #[derive(Debug)]
@@ -63,7 +68,7 @@ pub(super) async fn build(node: Arc<Node>, volume: String, disk: DiskId, version
         Err(reason) => return reply::<()>(call, Err((&reason).into())),
     };
     let mut calls = Calls { pending: Some(call), capture };
-    let outcome = task.create_disk(&mut calls, copied).await;
+    let outcome = task.create_disk(&node, &mut calls, copied).await;
     if let Err(reason) = &outcome {
         tracing::warn!(resource = task.volume, "cannot take a snapshot: {reason}");
     }
@@ -71,11 +76,10 @@ pub(super) async fn build(node: Arc<Node>, volume: String, disk: DiskId, version
     let outcome = outcome.map_err(|error| error.to_string());
     drop(calls);
     crash_point("snapshot:built");
-    if let Ok(path) = outcome.clone() {
-        let (node, size) = (Arc::clone(&node), task.bytes);
-        // A thin snapshot cannot be opened yet. The scrub records its table.
-        let _ =
-            spawn_blocking(move || drop(super::part_table::open_and_record(&node, disk, Path::new(&path), size))).await;
+    // A thin snapshot is not active yet. The scrub records its table.
+    if outcome.is_ok() && task.pool.may_have_layers() {
+        let (node, disk, size) = (Arc::clone(&node), task.disk.clone(), task.bytes);
+        let _ = spawn_blocking(move || drop(super::part_table::open_and_record(&node, &disk, size))).await;
     }
     // Only the coordinator knows whether the part is of the right instant.
     wait_for_state(&task.manager, |state| task.snapshot_in(state).is_none_or(|it| it.state == SnapshotState::Taken))
@@ -136,6 +140,7 @@ struct PartTask {
     origin: Disk,
     disk: Disk,
     bytes: u64,
+    may_be_layer: bool,
 }
 
 impl PartTask {
@@ -151,6 +156,7 @@ impl PartTask {
             running: node.find(&volume).ok_or(SnapshotError::NotRunning)?,
             pool: PoolStorage::open(node.state_dir(), state.catalog(), disk.pool.as_deref().unwrap_or_default())?,
             bytes: snapshot.size,
+            may_be_layer: parents::are_layers_allowed(&state),
             volume,
             origin,
             disk,
@@ -179,10 +185,18 @@ impl PartTask {
     }
 
     /// Returns the path of the finished disk.
-    async fn create_disk(&self, calls: &mut Calls, copied: Arc<AtomicU64>) -> Result<String, SnapshotError> {
+    async fn create_disk(
+        &self,
+        node: &Arc<Node>,
+        calls: &mut Calls,
+        copied: Arc<AtomicU64>,
+    ) -> Result<String, SnapshotError> {
         let pool = self.pool.clone();
         let usage = blocking(move || pool.usage()).await?;
         if !usage.has_fast_snapshots || self.origin.pool != self.disk.pool {
+            if let Some(parent) = self.choose_parent(node).await? {
+                return self.store_layer(node, calls, copied, parent).await;
+            }
             if let Some(free) = usage.bulk_room().filter(|_| self.pool.is_directory()) {
                 // The pool reserves nothing for the copy, and must not be filled by it.
                 let (name, path) = (self.disk.pool.clone().unwrap_or_default(), self.origin.path.clone());
@@ -222,7 +236,7 @@ impl PartTask {
     ) -> Result<String, SnapshotError> {
         let (allocated, partial) = oneshot::channel();
         let (filled, result) = std::sync::mpsc::channel::<Result<(), SnapshotError>>();
-        let has_table = !self.running.inspect().await.map_err(|_| SnapshotError::NotRunning)?.checksums.is_empty();
+        let has_table = self.has_table().await?;
         let (pool, disk, size) = (self.pool.clone(), self.disk.clone(), self.bytes);
         let origin = self.origin.clone();
         let built = blocking(move || {
@@ -239,19 +253,76 @@ impl PartTask {
         });
         let Ok((path, table)) = partial.await else { return built.await.and(Err(SnapshotError::Cancelled)) };
         let target = CopyTarget { id: self.disk.id.0, path, bytes: self.bytes, is_zeroed, may_clone, progress, table };
-        let outcome = self.fill(calls, target).await;
+        let takes_room = !target.may_clone;
+        let begin = |begun, finished| self.running.request_snapshot(SnapshotRequest::Copy { target, begun, finished });
+        let outcome = self.fill(calls, begin, takes_room).await;
         // Writes stay paused until the reply, and removing the partial disk takes time.
         calls.reply(outcome.as_ref().copied());
         let _ = filled.send(outcome);
         built.await
     }
 
-    async fn fill(&self, calls: &mut Calls, target: CopyTarget) -> Result<(), SnapshotError> {
+    async fn has_table(&self) -> Result<bool, SnapshotError> {
+        Ok(!self.running.inspect().await.map_err(|_| SnapshotError::NotRunning)?.checksums.is_empty())
+    }
+
+    async fn choose_parent(&self, node: &Arc<Node>) -> Result<Option<Parent>, SnapshotError> {
+        if !(self.may_be_layer && self.pool.may_have_layers()) {
+            return Ok(None);
+        }
+        let has_table = self.has_table().await?;
+        let (node, pool, disk) = (Arc::clone(node), self.pool.clone(), self.disk.clone());
+        Ok(spawn_blocking(move || parents::choose(&node, &pool, &disk, has_table)).await?)
+    }
+
+    /// Like [`Self::copy`], for a part that stores only the blocks in which it differs from `parent`.
+    async fn store_layer(
+        &self,
+        node: &Node,
+        calls: &mut Calls,
+        progress: Arc<AtomicU64>,
+        Parent { chain, is_damaged, checked_at, pin, .. }: Parent,
+    ) -> Result<String, SnapshotError> {
+        let (created, empty) = oneshot::channel();
+        let (filled, full) = std::sync::mpsc::channel::<LayerBuilder>();
+        let (ended, result) = std::sync::mpsc::channel::<Result<(), SnapshotError>>();
+        let (pool, disk, size) = (self.pool.clone(), self.disk.clone(), self.bytes);
+        let built = blocking(move || {
+            let (_pin, path) = (pin, pool.image_path(&disk)?);
+            let mut inputs = Some((chain, created));
+            pool.build_layer(&disk, &mut |file| {
+                let (parent, created) = inputs.take().ok_or(SnapshotError::Cancelled)?;
+                let _ = created.send(LayerBuilder::new(parent, file, disk.id.0, size));
+                result.recv().unwrap_or(Err(SnapshotError::Cancelled))?;
+                let builder = full.try_recv().map_err(|_| SnapshotError::Cancelled)?;
+                builder.finish().map_err(|error| SnapshotError::Pool(from_chain("write", &path)(error)))
+            })
+        });
+        let Ok(builder) = empty.await else { return built.await.and(Err(SnapshotError::Cancelled)) };
+        let target = Box::new(LayerTarget { builder, filled, progress });
+        // Only a comparison finds the damaged blocks of the parent, so that the layer gets its own.
+        let begin = |begun, finished| {
+            self.running.request_layer(LayerRequest::Copy { target, compares_all: is_damaged, begun, finished })
+        };
+        let outcome = self.fill(calls, begin, false).await;
+        calls.reply(outcome.as_ref().copied());
+        let _ = ended.send(outcome);
+        let path = built.await?;
+        scrub_records::change(node, self.disk.id, |record| record.shared_checked_at = Some(checked_at));
+        Ok(path)
+    }
+
+    /// Waits for the capture, has `begin` start the resource's copy, and waits for its end.
+    async fn fill(
+        &self,
+        calls: &mut Calls,
+        begin: impl FnOnce(ReplyCallback, ReplyCallback) -> Result<(), RequestError>,
+        takes_room: bool,
+    ) -> Result<(), SnapshotError> {
         self.wait_for_capture(calls).await?;
         let ((begun, beginning), (finished, end)) = (engine_reply(), engine_reply());
         let request = |request| self.running.request_snapshot(request).map_err(SnapshotError::Resource);
-        let takes_room = !target.may_clone;
-        request(SnapshotRequest::Copy { target, begun, finished })?;
+        begin(begun, finished)?;
         beginning.await?;
         calls.reply(Ok(()));
         crash_point("snapshot:copying");

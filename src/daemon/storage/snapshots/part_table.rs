@@ -8,7 +8,6 @@
 
 use std::io;
 use std::ops::Range;
-use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use shimai_checksums::Entry;
@@ -20,7 +19,7 @@ use tokio::runtime::Handle;
 use super::healing::snapshot_name;
 use super::part_reader::PartReader;
 use super::scrub_records;
-use super::transfer::{TransferError, ready_part};
+use super::transfer::{TransferError, open_chain, ready_part};
 use crate::storage::node::Node;
 
 /// The other parts of the snapshot to which `disk` belongs.
@@ -57,7 +56,7 @@ pub(super) fn open(node: &Arc<Node>, disk: &Disk, size: u64) -> io::Result<DiskI
 
 /// Like [`open`], with only the part's own entries.
 pub(super) fn open_alone(node: &Arc<Node>, disk: &Disk, size: u64) -> io::Result<DiskImage> {
-    let image = open_and_record(node, disk.id, Path::new(&disk.path), size)?;
+    let image = open_and_record(node, disk, size)?;
     if !scrub_records::of(node, disk.id).has_had_table {
         return Ok(image);
     }
@@ -68,10 +67,10 @@ pub(super) fn open_alone(node: &Arc<Node>, disk: &Disk, size: u64) -> io::Result
 }
 
 /// Opens the disk of a part, and records it if it has a table.
-pub(super) fn open_and_record(node: &Node, disk: DiskId, path: &Path, size: u64) -> io::Result<DiskImage> {
-    let image = DiskImage::open(path, size)?;
+pub(super) fn open_and_record(node: &Node, disk: &Disk, size: u64) -> io::Result<DiskImage> {
+    let image = DiskImage::new(open_chain(node, disk, size)?);
     scrub_records::load(node)?;
-    if image.has_table() && !scrub_records::change(node, disk, |it| std::mem::replace(&mut it.has_had_table, true)) {
+    if image.has_table() && !scrub_records::change(node, disk.id, |it| std::mem::replace(&mut it.has_had_table, true)) {
         scrub_records::save(node);
     }
     Ok(image)
@@ -101,6 +100,13 @@ pub(super) fn recover(node: &Arc<Node>, disk: &Disk) -> Result<(), TransferError
     let failed = |source| TransferError::Table { path: disk.path.clone(), source };
     let (_, size) = ready_part(node, &disk.volume, disk.id)?;
     let (mut image, mut results) = (open(node, disk, size).map_err(failed)?, Vec::new());
+    // The table is in the image, which only its own snapshot can rewrite.
+    if let Some(Ok((owner, size))) =
+        image.chain().ancestors().pop().map(|id| ready_part(node, &disk.volume, DiskId(id)))
+    {
+        open(node, &owner, size).map_err(failed)?;
+        record_loss(node, &owner);
+    }
     for region in 0..image.region_count() {
         // A deleted snapshot must not stay busy.
         ready_part(node, &disk.volume, disk.id)?;

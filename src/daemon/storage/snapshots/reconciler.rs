@@ -156,15 +156,31 @@ fn find_disks(node: &Node, state: &ClusterState, volume: &Volume) -> PartPresenc
         Some((ready.or_else(|| snapshot.missing.get(node.name()))?, snapshot.size))
     });
     let copy = volume.copies.get(node.name()).map(|copy| (&copy.disk, 0));
-    parts.chain(copy).filter_map(|(disk, size)| Some((disk.id, is_present(node, state, disk, size)?))).collect()
+    let mut layers = BTreeMap::new();
+    let present = |(disk, size): (&Disk, u64)| Some((disk.id, is_present(node, state, disk, size, &mut layers)?));
+    parts.chain(copy).filter_map(present).collect()
 }
 
-/// Whether a disk exists and is not truncated. `None` if its pool is unreachable.
-fn is_present(node: &Node, state: &ClusterState, disk: &Disk, size: u64) -> Option<bool> {
+/// Whether a disk exists and is not truncated. A layer also needs its index and its ancestors. `None` if its pool is
+/// unreachable. `layers` keeps the results for the next call.
+fn is_present(
+    node: &Node,
+    state: &ClusterState,
+    disk: &Disk,
+    size: u64,
+    layers: &mut BTreeMap<u64, bool>,
+) -> Option<bool> {
     match std::fs::metadata(&disk.path) {
         Ok(found) => Some(!found.is_file() || found.len() >= size),
         Err(error) if disk.pool.is_none() => (error.kind() == std::io::ErrorKind::NotFound).then_some(false),
-        // A logical volume may be inactive, and a file system unmounted.
-        Err(_) => pool_of(node, state, disk).ok()?.exists(disk).ok(),
+        Err(_) => {
+            let pool = pool_of(node, state, disk).ok()?;
+            // A logical volume may be inactive, and a file system unmounted.
+            let is_part = size > 0 && pool.may_have_layers();
+            match is_part && pool.family(disk).ok()?.is_whole(disk.id.0, size, layers).ok()? {
+                true => Some(true),
+                false => pool.exists(disk).ok().map(|exists| exists && !is_part),
+            }
+        }
     }
 }

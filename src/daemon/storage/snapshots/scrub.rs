@@ -1,12 +1,15 @@
 //! Checks this node's snapshot parts against their checksums, one at a time, at the `scrub-interval` of their volumes.
 //!
 //! A part is open only during a step, so a scrub delays its removal by one step at most.
+//!
+//! A layer shares most blocks with its ancestors. Its scrub skips those of an ancestor that is intact and not due, so each file
+//! is read once. The layer is then due when that ancestor is, so short-lived snapshots keep no old block from being checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use shimai_cluster::catalog::{self, Disk, DiskId};
+use shimai_cluster::catalog::{self, Disk, DiskId, Volume};
 use shimai_cluster::state::ClusterState;
 use shimai_config::ChecksumConfig;
 use shimai_io::clock;
@@ -91,16 +94,18 @@ pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
 }
 
 impl Scrubber {
-    /// Gives each part that has work one turn. Returns the time until more is due.
+    /// Gives the oldest due part of each volume one turn. Returns the time until more is due.
     async fn run_once(&mut self, node: &Arc<Node>, state: &ClusterState) -> Duration {
         self.failed.retain(|_, at| at.elapsed() < RETRY_DELAY);
         self.tried.retain(|disk, _| scrub_records::of(node, *disk).is_damaged());
         let inspected = std::mem::take(&mut self.inspected);
         let (mut pause, mut parts) = (RETRY_DELAY, BTreeSet::new());
         for (name, volume) in state.catalog().volumes.iter().filter(|(_, it)| !it.snapshots.is_empty()) {
-            let options =
-                ChecksumConfig::parse(|option| volume.options.get(&["disk", option].join(".")).map(String::as_str));
-            for (_, snapshot, disk) in Vec::from_iter(ready_parts(state, name, node.name())) {
+            let options = checksum_options(volume);
+            let mut own = Vec::from_iter(ready_parts(state, name, node.name()));
+            own.sort_by_key(|(_, snapshot, _)| (snapshot.at, snapshot.sequence));
+            let mut has_had_turn = false;
+            for (_, snapshot, disk) in own {
                 parts.insert(disk.id.to_string());
                 let record = scrub_records::of(node, disk.id);
                 if volume.has_checksums() && !record.has_had_table {
@@ -122,7 +127,11 @@ impl Scrubber {
                 };
                 let due_in = record.due_in(snapshot.at.0, interval.as_secs(), clock::time_of_day().as_secs());
                 pause = pause.min(Duration::from_secs(due_in));
-                if due_in == 0 && scrub_for_a_turn(node, disk, options.scrub_rate).await.is_none() {
+                // The later parts wait, so that they can skip what they share with this one.
+                if due_in == 0
+                    && !std::mem::replace(&mut has_had_turn, true)
+                    && scrub_for_a_turn(node, disk, options.scrub_rate).await.is_none()
+                {
                     self.failed.insert(disk.id, Instant::now());
                 }
             }
@@ -152,6 +161,10 @@ impl Scrubber {
         self.tried.insert(disk.id, HealingAttempt { at: Instant::now(), delay, online, had_lost_checksums });
         delay
     }
+}
+
+fn checksum_options(volume: &Volume) -> ChecksumConfig {
+    ChecksumConfig::parse(|option| volume.options.get(&["disk", option].join(".")).map(String::as_str))
 }
 
 /// Records whether a part has a table. Its next reader reports any error. It blocks.
@@ -191,7 +204,7 @@ pub(super) async fn on_part<T: Send + 'static>(
 ) -> Option<T> {
     let _turn = node.snapshots.check_turns.take(&disk.id.to_string()).await;
     // The task that has built the part keeps its mark for a moment after the part is ready.
-    if super::is_busy(node, disk.id) {
+    if super::lock(&node.snapshots.parts).contains_key(&disk.id) {
         sleep(SEARCH_INTERVAL_MIN).await;
     }
     let ((busy, ..), node, disk) = (BusyMark::set(node, disk.id)?, Arc::clone(node), disk.clone());
@@ -227,13 +240,49 @@ pub(super) fn check(node: &Arc<Node>, disk: &Disk, first: u64, blocks: u64) -> R
     let (_, size) = ready_part(node, &disk.volume, disk.id)?;
     let failed = |source| TransferError::Read { path: disk.path.clone(), source };
     let mut image = part_table::open(node, disk, size).map_err(failed)?;
+    let is_start = first == 0 && blocks > 0;
+    if is_start && image.chain().mend_index().map_err(failed)? {
+        tracing::warn!(
+            resource = disk.volume,
+            "one copy of the index of the snapshot {} was damaged, and is rewritten",
+            disk.path
+        );
+    }
     if !image.is_checked() {
         return Ok(Checked::NoChecksums);
     }
-    let end = image.blocks().min(first.saturating_add(blocks));
-    let damaged = image.check(first.min(end)..end).map_err(failed)?;
+    let ancestor = checked_ancestor(node, disk, &image.chain().ancestors()).filter(|_| blocks > 0);
+    scrub_records::change(node, disk.id, |record| {
+        let earlier = record.shared_checked_at.filter(|_| !is_start);
+        record.shared_checked_at = earlier.into_iter().chain(ancestor.map(|(_, checked_at)| checked_at)).min();
+    });
+    let (ranges, end) = match ancestor {
+        Some((id, _)) => image.chain().blocks_since(id, first, blocks).map_err(failed)?,
+        None => {
+            let end = image.blocks().min(first.saturating_add(blocks));
+            (Vec::from_iter(Some(first..end).filter(|it| !it.is_empty())), end)
+        }
+    };
+    let mut damaged = Vec::new();
+    for range in ranges {
+        damaged.extend(image.check(range).map_err(failed)?.iter().map(|it| it.block));
+    }
     if !damaged.is_empty() {
-        healing::heal(node, disk, &damaged.iter().map(|it| it.block).collect::<Vec<_>>());
+        healing::heal(node, disk, &damaged);
     }
     Ok(if end == image.blocks() { Checked::All } else { Checked::Until(end) })
+}
+
+/// The nearest of a part's `ancestors` whose blocks need no check now, and when they last had one.
+fn checked_ancestor(node: &Node, disk: &Disk, ancestors: &[u64]) -> Option<(u64, u64)> {
+    let state = node.try_manager()?.consensus().latest();
+    let interval = checksum_options(state.catalog().volumes.get(&disk.volume)?).scrub_interval;
+    ancestors.iter().find_map(|id| {
+        let (_, snapshot, _) = ready_parts(&state, &disk.volume, node.name()).find(|(.., part)| part.id.0 == *id)?;
+        let record = scrub_records::of(node, DiskId(*id));
+        let is_due =
+            interval.is_some_and(|it| record.due_in(snapshot.at.0, it.as_secs(), clock::time_of_day().as_secs()) == 0);
+        (record.scrubbed_at.is_some() && !record.is_damaged() && !is_due)
+            .then(|| (*id, record.checked_at(snapshot.at.0)))
+    })
 }

@@ -41,6 +41,9 @@ pub(super) struct ScrubRecord {
     pub(super) position: u64,
     /// When the last scrub ended, in seconds since 1970.
     pub(super) scrubbed_at: Option<u64>,
+    /// When the blocks were last checked that the part shares with its ancestors, if its own scrubs have not read them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) shared_checked_at: Option<u64>,
     /// The damaged blocks that no other part could heal.
     pub(super) bad: BTreeSet<u64>,
     pub(super) healed: u64,
@@ -88,10 +91,15 @@ impl ScrubRecord {
         (self.position, self.scrubbed_at, self.has_reported_healing) = (0, Some(now), false);
     }
 
+    /// When every block of a snapshot that was taken at `taken_at` had last been written or checked.
+    pub(super) fn checked_at(&self, taken_at: u64) -> u64 {
+        self.shared_checked_at.or(self.scrubbed_at).unwrap_or(taken_at)
+    }
+
     /// The seconds until a snapshot that was taken at `taken_at` needs scrubbing.
     pub(super) fn due_in(&self, taken_at: u64, interval: u64, now: u64) -> u64 {
         // A time far in the future comes from a wrong clock, and must not prevent all scrubs.
-        let age = self.scrubbed_at.unwrap_or(taken_at).abs_diff(now);
+        let age = self.checked_at(taken_at).abs_diff(now);
         if self.position > 0 { 0 } else { interval.saturating_sub(age) }
     }
 }
@@ -203,6 +211,8 @@ mod tests {
         assert_eq!([1000, 1099, 1100, 0].map(|now| record.due_in(1000, 100, now)), [100, 1, 0, 0]);
         record.on_scrubbed(1200);
         assert_eq!(record.due_in(1000, 100, 1210), 90);
+        record.shared_checked_at = Some(1150);
+        assert_eq!(record.due_in(1000, 100, 1210), 40, "a layer is due with the blocks that it shares");
     }
 
     #[test]

@@ -4,10 +4,8 @@
 //! Invariant: a spare disk may differ from the snapshot, so its block is used only if it matches the part's own checksum.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -20,7 +18,7 @@ use shimai_manager::Manager;
 use shimai_manager::consensus::MemberCall;
 use shimai_model::units::BLOCK_BYTES;
 
-use super::transfer::{TransferError, pool_of, ready_part};
+use super::transfer::{TransferError, open_chain, pool_of, ready_part};
 use super::{Question, SnapshotError, ask_online, healing, part_table, scrub_records};
 use crate::host::member_calls;
 use crate::storage::node::Node;
@@ -172,13 +170,16 @@ fn read_block(node: &Node, disk: DiskId, block: u64) -> Result<Vec<u8>, Transfer
     let tombstone = state.catalog().tombstones.get(&disk).filter(|it| it.node == node.name());
     let mut copies = state.catalog().volumes.values().filter_map(|it| Some(&it.copies.get(node.name())?.disk));
     let disk = tombstone.map(|it| &it.disk).or_else(|| copies.find(|it| it.id == disk)).ok_or(TransferError::NoPart)?;
-    if std::fs::metadata(&disk.path).is_err() {
-        pool_of(node, &state, disk)?.activate(disk)?;
-    }
-    let mut data = vec![0; BLOCK_BYTES as usize];
-    match File::open(&disk.path).and_then(|file| file.read_exact_at(&mut data, block.saturating_mul(BLOCK_BYTES))) {
-        Ok(()) => Ok(data),
-        Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(Vec::new()),
-        Err(source) => Err(TransferError::Read { path: disk.path.clone(), source }),
+    let failed = |source| TransferError::Read { path: disk.path.clone(), source };
+    let range = block.saturating_mul(BLOCK_BYTES)..block.saturating_add(1).saturating_mul(BLOCK_BYTES);
+    let family = disk.pool.as_ref().map(|_| pool_of(node, &state, disk)?.family(disk)).transpose()?;
+    let layer = family.map(|family| family.header(disk.id.0)).transpose().map_err(failed)?.flatten();
+    // The catalog no longer has the size of a discarded image.
+    match open_chain(node, disk, layer.map_or(range.end, |header| header.bytes)) {
+        Ok(chain) if range.start < chain.bytes() => {
+            chain.read_alone(range.start..range.end.min(chain.bytes())).map_err(failed)
+        }
+        Err(error) if error.kind() != ErrorKind::UnexpectedEof => Err(failed(error)),
+        _ => Ok(Vec::new()),
     }
 }

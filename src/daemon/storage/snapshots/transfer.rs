@@ -7,16 +7,18 @@
 //! Invariants: the disk gets its final name only after every chunk was written and read back. It is marked busy before the
 //! catalog is read, and until that thread ends, so a tombstone is either seen here or waits.
 
-use std::io;
+use std::collections::VecDeque;
 use std::path::Path;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
+use std::{fmt, io};
 
 use shimai_cluster::catalog::{self, Disk, DiskId, PoolUsage, Snapshot};
 use shimai_cluster::state::ClusterState;
-use shimai_engine::offline::{NewTable, erase_stale_anchor, is_medium_error, read_single_block};
+use shimai_engine::offline::{NewTable, erase_stale_anchor, is_medium_error};
 use shimai_io::task::spawn_blocking;
 use shimai_manager::Manager;
 use shimai_manager::consensus::{CallError, MemberCall};
+use shimai_snapshot_chain::{Chain, LayerBuilder, ReadBack};
 use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::task::JoinError;
@@ -24,14 +26,19 @@ use tokio::task::JoinError;
 use super::checksums::{FilledDisk, SnapshotChecksums, require_no_placeholders};
 use super::chunk::{Chunk, ChunkWriter, InitialContents};
 use super::fetch::{Fetched, Fetcher};
+use super::parents::{self, Parent};
 use super::part::BusyMark;
+use super::received_layer::{self, Chunks};
 use super::{commit, lock, wait_for_state};
 use crate::host::crash_point::crash_point;
 use crate::storage::node::Node;
-use crate::storage::pools::{Contents, PoolError, PoolStorage, part_bytes};
+use crate::storage::pools::{Contents, PoolError, PoolStorage, from_chain, part_bytes};
 
 /// The number of chunks that may wait for the disk. It covers one flush.
 pub(super) const QUEUE_MAX: usize = 16;
+
+/// The number of snapshots that other nodes are expected to read from this one at a time.
+const RECENT_CHAINS_MAX: usize = 2;
 
 /// The usage of a thin pool at which a transfer fails. A full thin pool would fail the writes of all its volumes.
 const THIN_PERCENT_MAX: u8 = 90;
@@ -84,30 +91,58 @@ pub(super) fn serve(node: Arc<Node>, volume: String, disk: DiskId, offset: u64, 
     });
 }
 
+/// The chains with layers from which chunks were read last. Merging their indexes for each chunk would take longer than
+/// reading it. They keep no file open.
+#[derive(Default)]
+pub(super) struct RecentChains(Mutex<VecDeque<Chain>>);
+
+impl fmt::Debug for RecentChains {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("RecentChains")
+    }
+}
+
 /// Reads a chunk of a disk that the catalog lists as a ready part on this node. It blocks.
 pub(super) fn read_part(node: &Node, volume: &str, disk: DiskId, offset: u64) -> Result<Chunk, TransferError> {
-    let (Disk { path, .. }, size) = ready_part(node, volume, disk)?;
-    Chunk::read(Path::new(&path), offset, size).map_err(|source| TransferError::Read { path, source })
+    let (disk, size) = ready_part(node, volume, disk)?;
+    let failed = |source| TransferError::Read { path: disk.path.clone(), source };
+    let recent = {
+        let mut chains = lock(&node.snapshots.recent_chains.0);
+        chains.iter().position(|chain| chain.id() == disk.id.0).and_then(|index| chains.remove(index))
+    };
+    let chain = recent.map_or_else(|| open_chain(node, &disk, size), Ok).map_err(failed)?;
+    let chunk = Chunk::read(&chain, offset).map_err(failed)?;
+    if !chain.ancestors().is_empty() && chunk.end() < size {
+        let mut chains = lock(&node.snapshots.recent_chains.0);
+        chains.push_front(chain);
+        chains.truncate(RECENT_CHAINS_MAX);
+    }
+    Ok(chunk)
 }
 
 /// Whether a ready part on this node has a bad sector in the block at `offset`. It blocks.
 pub(super) fn is_unreadable(node: &Node, volume: &str, disk: DiskId, offset: u64) -> bool {
-    ready_part(node, volume, disk).is_ok_and(|(disk, size)| {
-        offset < size
-            && read_single_block(Path::new(&disk.path), offset..offset + 1).is_err_and(|it| is_medium_error(&it))
+    let chain = ready_part(node, volume, disk).ok().and_then(|(disk, size)| open_chain(node, &disk, size).ok());
+    chain.is_some_and(|it| {
+        offset < it.bytes() && it.read_alone(offset..offset + 1).is_err_and(|it| is_medium_error(&it))
     })
 }
 
-/// Activates a ready part on this node, and returns it with the size of its snapshot. It blocks.
+/// Returns a ready part on this node, with the size of its snapshot.
 pub(super) fn ready_part(node: &Node, volume: &str, disk: DiskId) -> Result<(Disk, u64), TransferError> {
     let state = node.try_manager().ok_or(TransferError::Cancelled)?.consensus().latest();
     let mut parts = snapshots_of(&state, volume).filter_map(|it| Some((it.parts.get(node.name())?, it.size)));
     let (part, size) = parts.find(|(part, _)| part.is_ready && part.disk.id == disk).ok_or(TransferError::NoPart)?;
-    let path = Path::new(&part.disk.path);
-    if part.disk.pool.is_some() && path.metadata().is_err() {
-        pool_of(node, &state, &part.disk)?.activate(&part.disk)?;
-    }
     Ok((part.disk.clone(), size))
+}
+
+/// Opens a disk on this node that has `size` bytes of data, and activates it if necessary. It blocks.
+pub(super) fn open_chain(node: &Node, disk: &Disk, size: u64) -> io::Result<Chain> {
+    if disk.pool.is_none() {
+        return Chain::of_image(Path::new(&disk.path), size);
+    }
+    let state = node.try_manager().ok_or(io::ErrorKind::Interrupted)?.consensus().latest();
+    pool_of(node, &state, disk).map_err(io::Error::other)?.open_part(disk, size)
 }
 
 pub(super) fn snapshots_of<'a>(state: &'a ClusterState, volume: &str) -> impl Iterator<Item = &'a Snapshot> + use<'a> {
@@ -171,6 +206,7 @@ impl Transfer<'_> {
             disk: self.disk.clone(),
             size: snapshot.size,
             base,
+            may_be_layer: parents::are_layers_allowed(&state),
             _busy: busy,
         };
         let (queue, chunks) = mpsc::channel(QUEUE_MAX);
@@ -203,6 +239,7 @@ struct Target {
     size: u64,
     /// A part with which the disk can share blocks.
     base: Option<Disk>,
+    may_be_layer: bool,
     _busy: BusyMark,
 }
 
@@ -214,6 +251,13 @@ impl Target {
             first = Some(chunks.blocking_recv().ok_or(TransferError::Cancelled)?);
             usage = check_room(&self.pool)?;
             checksums = SnapshotChecksums::of(&self.node, &self.disk)?;
+        }
+        if first.is_some()
+            && self.may_be_layer
+            && !usage.has_fast_snapshots
+            && let Some(parent) = parents::choose(&self.node, &self.pool, &self.disk, checksums.is_some())
+        {
+            return self.build_layer(parent, &mut || first.take().or_else(|| chunks.blocking_recv()), checksums);
         }
         let (contents, initial) = match &self.base {
             _ if !usage.reads_zeroes => (Contents::Blank, InitialContents::Undefined),
@@ -251,6 +295,28 @@ impl Target {
             checksums.apply(&disk, Some(table))
         };
         self.pool.build(&self.disk, bytes, contents, &|_| true, &mut prepare)
+    }
+
+    fn build_layer(
+        &self,
+        Parent { chain, pin: _pin, .. }: Parent,
+        next: &mut dyn FnMut() -> Option<Fetched>,
+        checksums: Option<SnapshotChecksums>,
+    ) -> Result<String, TransferError> {
+        let path = self.pool.image_path(&self.disk)?;
+        let mut inputs = Some((chain, checksums));
+        self.pool.build_layer(&self.disk, &mut |file| {
+            let (parent, checksums) = inputs.take().ok_or(TransferError::Cancelled)?;
+            let chunks = Chunks { next, current: Chunk::default(), placeholders: Vec::new() };
+            let stored = ReadBack::new(file).and_then(|file| {
+                received_layer::store(
+                    LayerBuilder::new(parent, Box::new(file), self.disk.id.0, self.size),
+                    chunks,
+                    checksums,
+                )
+            });
+            stored.map_err(|error| error.downcast().unwrap_or_else(|error| from_chain("write", &path)(error).into()))
+        })
     }
 
     fn is_wanted(&self) -> bool {

@@ -55,7 +55,10 @@ pub(crate) async fn verify_snapshots(node: &Node, volume: &str, out: &ReplySink)
         return Ok(());
     };
     let (Some(record), mut failed) = (state.catalog().volumes.get(volume), Vec::new()) else { return Ok(()) };
-    for (name, snapshot) in &record.snapshots {
+    // A layer skips the blocks of an ancestor that has just been verified.
+    let mut snapshots = Vec::from_iter(&record.snapshots);
+    snapshots.sort_by_key(|(_, snapshot)| (snapshot.at, snapshot.sequence));
+    for (name, snapshot) in snapshots {
         let (target, mut checks) = (format!("{volume}@{name}"), JoinSet::new());
         for (host, part) in snapshot.parts.iter().filter(|(_, part)| part.is_ready) {
             let (manager, host, disk) = (manager.clone(), host.clone(), part.disk.clone());

@@ -1,25 +1,28 @@
 //! Deletes the disks that have tombstones, each after gathering the proof that its data is not needed.
 //!
-//! Reading a successor can take hours, and a pool can hang. So each removal runs in a task of its own.
+//! Reading a successor or merging a snapshot into the next one can take hours, and a pool can hang. So each removal runs in a task of its own.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shimai_cluster::catalog::{self, Disk, RemovalCheck, RemovalFindings, Successor};
+use shimai_cluster::catalog::{self, Disk, DiskId, RemovalCheck, RemovalFindings, Successor};
 use shimai_cluster::state::ClusterState;
 use shimai_engine::offline::read_found_metadata;
 use shimai_io::task::spawn;
 use shimai_io::watched::Watched;
 use shimai_model::destruction::{Objection, Permit, Reading, permit};
+use shimai_model::units::BLOCK_BYTES;
+use shimai_snapshot_chain::{ChainError, Need, Release};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 use super::reconciler::VolumeTask;
 use super::steps::{Unfinished, in_pool};
 use super::{VolumeError, blocking, former_copies, lock};
+use crate::host::node::ShutdownPhase;
 use crate::resources::running::RunningResource;
-use crate::storage::pools::PoolStorage;
+use crate::storage::pools::{PoolError, PoolStorage};
 use crate::storage::snapshots::{self, PartCheck, PartDamage};
 
 /// How long the other steps of a volume wait for a removal.
@@ -61,20 +64,60 @@ pub(super) async fn remove(task: &VolumeTask, state: &Arc<ClusterState>, disk: D
 }
 
 async fn prove_and_delete(task: VolumeTask, state: Arc<ClusterState>, disk: Disk) -> Result<(), Unfinished> {
+    if has_pending_descendant(&task, &state, &disk).await? {
+        return Err(Unfinished::Waiting);
+    }
     let permit = obtain_permit(&task, &state, &disk).await?;
     let (states, before) = (task.manager()?.consensus().state(), Arc::clone(&state));
+    let (need, node) = (needs(&task, &disk)?, Arc::clone(&task.node));
     let delete = move |pool: &PoolStorage, disk: &Disk| {
-        let is_valid = catalog::is_proof_current(&before, &states.current(), disk);
-        if is_valid {
-            pool.remove(&permit)?;
+        if !catalog::is_proof_current(&before, &states.current(), disk) {
+            return Ok(false);
         }
-        Ok(is_valid)
+        let removed = pool.remove(&permit, &need);
+        if let Err(PoolError::Merge { source, .. }) = &removed
+            && let Some(ChainError::Unreadable { offset, .. }) = ChainError::inside(source)
+        {
+            snapshots::heal_all_parts(&node, &disk.volume, offset / BLOCK_BYTES);
+        }
+        Ok(removed? == Release::Free)
     };
     if !in_pool(&task.node, &state, disk.clone(), delete).await? {
         return Err(Unfinished::Waiting);
     }
     lock(&task.node.volumes.needed_spares).remove(&disk.id);
     Ok(former_copies::forget(&task, &disk).await?)
+}
+
+/// Returns the function that says which snapshots must stay readable while `removed` goes.
+fn needs(task: &VolumeTask, removed: &Disk) -> Result<impl Fn(DiskId) -> Need + Send + use<>, VolumeError> {
+    let (node, removed) = (Arc::clone(&task.node), removed.clone());
+    let states = task.manager()?.consensus().state();
+    // The layer on such a part may get its name after the files were listed.
+    let pinned = snapshots::pinned_parts(&node);
+    Ok(move |id| match snapshots::need_of(&states.current(), &removed, id) {
+        // This ends a running merge, which the next daemon repeats.
+        _ if node.shutdown_phase.current() != ShutdownPhase::NotRequested => Need::Pending,
+        Need::Discarded if pinned.contains(&id) => Need::Pending,
+        need => need,
+    })
+}
+
+/// Whether a disk must wait for a layer that will be removed too. Reading its successor would be wasted until then.
+async fn has_pending_descendant(
+    task: &VolumeTask,
+    state: &Arc<ClusterState>,
+    disk: &Disk,
+) -> Result<bool, VolumeError> {
+    if !matches!(catalog::successor_of(state, disk), Some(Successor::Snapshots { .. })) {
+        return Ok(false);
+    }
+    let need = needs(task, disk)?;
+    let ask = move |pool: &PoolStorage, disk: &Disk| {
+        // The removal reports a pool that cannot be read.
+        Ok(pool.may_have_layers() && pool.family(disk)?.must_wait(disk.id.0, &|id| need(DiskId(id))).unwrap_or(false))
+    };
+    in_pool(&task.node, state, disk.clone(), ask).await
 }
 
 /// Performs the checks that the catalog asks for.

@@ -167,6 +167,63 @@ fn lvm_and_thin_pools_serve_snapshot_grow_roll_back_and_remove_only_their_own_vo
 }
 
 #[test]
+fn layers_in_a_volume_group_grow_merge_and_are_activated_after_a_boot() {
+    let testbed = boot_testbed(1);
+    install(&testbed, 0, "udev lvm2 thin-provisioning-tools");
+    // The guest takes over this machine's address.
+    testbed.network.unplug(0);
+    let template = Template::new(&testbed, 0, MODULES);
+    let cluster = Cluster::start(template.boot("alpha", 1));
+    cluster.sh(SET_UP_LVM);
+    let list = "lvs --noheadings --options lv_name vg0 | xargs";
+    let foreign = cluster.sh(list);
+    cluster.sh("shimai run-as-root");
+    cluster.guest.wait("shimai status | grep -F 'Online: [ alpha bravo ]'");
+    cluster.sh("shimai pool create thick --lvm vg0 --nodes alpha");
+    cluster.sh("shimai volume create plain --size 12M --pool thick --copies 1 --nodes alpha");
+    let io = |export: &str, commands: &str| {
+        let flag = if export.contains('@') { "-r" } else { "" };
+        cluster
+            .guest
+            .wait(&format!("qemu-io {flag} -f raw 'nbd+unix:///{export}?socket=/run/shimai/plain.nbd' {commands}"));
+    };
+    let wait_for_sizes = |expected: &str| {
+        let sizes = "lvs --noheadings --units m --options lv_name,lv_size vg0 | grep -v 000000000 | \
+            sed -n 's/.*shimai-plain-[0-9a-f]*-* *//p' | tr -s ' ' = | sort | xargs";
+        cluster.guest.wait(&format!("{sizes}; [ \"$({sizes})\" = '{expected}' ]"));
+    };
+    for (name, write) in [("one", "1 0 12M"), ("two", "2 0 6M"), ("three", "3 5M 64k"), ("four", "4 8M 64k")] {
+        io("plain", &format!("-c 'write -P {write}'"));
+        cluster.sh(&format!("shimai snapshot create plain {name}"));
+    }
+    wait_for_sizes("16.00m 16.00m layer=4.00m layer=4.00m layer=8.00m");
+    let reads = "-c 'read -P 2 0 5M' -c 'read -P 3 5M 64k' -c 'read -P 1 6M 2M' -c 'read -P 4 8M 64k'";
+
+    cluster.sh("shimai node standby alpha --wait --force");
+    cluster.guest.wait("vgchange --activate n vg0");
+    cluster.sh("shimai snapshot delete plain two");
+    wait_for_sizes("16.00m 16.00m layer=4.00m layer=8.00m");
+    cluster.guest.wait("vgchange --activate n vg0");
+    cluster.sh("shimai node unstandby alpha");
+    io("plain@four", reads);
+    cluster.sh("shimai snapshot delete plain one");
+    wait_for_sizes("16.00m 16.00m layer=4.00m");
+    // A merged volume has the description of the one that it has replaced.
+    cluster.sh("shimai pool scan /dev/vg0 | grep '^plain *three *snapshot'");
+    cluster.sh("shimai volume grow plain --size 20M && shimai snapshot create plain five");
+    cluster.sh("shimai snapshot delete plain three && shimai snapshot delete plain four");
+    wait_for_sizes("24.00m 24.00m");
+    io("plain@five", &format!("{reads} -c 'read -P 0 12M 8M'"));
+    io("plain", "-c 'write -P 6 19M 1M'");
+    cluster.sh("shimai snapshot create plain six && shimai snapshot rollback plain six --yes");
+    io("plain", &format!("{reads} -c 'read -P 0 12M 7M' -c 'read -P 6 19M 1M'"));
+    cluster.sh("shimai verify --wait plain | grep 'plain@six on alpha: verify found no damage'");
+
+    cluster.sh("shimai volume delete plain --yes");
+    cluster.guest.wait(&format!("[ \"$({list})\" = '{foreign}' ]"));
+}
+
+#[test]
 fn mounted_ext4_grows_online_and_rolls_back_to_a_snapshot() {
     let testbed = boot_testbed(1);
     install(&testbed, 0, "udev");
