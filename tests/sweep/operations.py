@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import time
+from pathlib import Path
 
 from checks import Check, Finding
 from cluster import COMMAND_SECONDS, JOINER, MEMBERS, THIRD, Volume
@@ -19,6 +20,8 @@ MIB = 1 << 20
 DONE = Output(0, "")
 # Longer than the interval of the monitors.
 IDLE_SECONDS = 12
+# Longer than a fault, and the pause before a failed step is repeated.
+MERGE_SECONDS = 30
 
 
 class Operation:
@@ -317,6 +320,87 @@ class Snapshot(Capture):
         return ["snapshot delete data new"]
 
 
+class OnLayers(Operation):
+    """The image `base` gets the layers `first` and `second`, each with other contents."""
+
+    roles = (Role.PRIMARY, Role.PEER)
+
+    def prepare(self) -> None:
+        for name in "first", "second":
+            self.data.write("data")
+            self.data.expected[f"data@{name}"] = self.data.current()
+            self.cluster.need(self.primary, f"snapshot create data {name}")
+        self.site.health.require()
+
+    def files(self, node: str, extension: str) -> list[Path]:
+        return list(self.before.disks[node].parent.glob(f"data-*.{extension}"))
+
+    def reverse(self) -> list[str]:
+        return [f"snapshot delete data {name}" for name in self.volume("data").snapshots if name != "base"]
+
+
+class Unite(OnLayers):
+    """Deletes a snapshot whose blocks the next one gets."""
+
+    deleted = "first"
+
+    def act(self) -> Output:
+        output = self.cluster.shimai(self.primary, f"snapshot delete data {self.deleted} --json")
+
+        def is_merged() -> bool:
+            return all(len(self.files(node, "*")) == 3 for node in self.before.disks)
+
+        # The nodes merge after the reply. The check for leaks finds a merge that never ends.
+        if output.code == 0:
+            self.cluster.until(is_merged, MERGE_SECONDS, 0.2)
+        return output
+
+    def has_effect(self) -> bool:
+        return self.deleted not in self.volume("data").snapshots
+
+    def expect(self) -> None:
+        del self.data.expected[f"data@{self.deleted}"]
+
+
+class Fold(Unite):
+    """Deletes the image, into which the nodes write the next snapshot."""
+
+    deleted = "base"
+
+    def reverse(self) -> list[str]:
+        self.data.expected["data@base"] = self.data.current()
+        return ["snapshot create data base", *super().reverse()]
+
+
+class LayerClone(OnLayers):
+    line = "volume clone data@second new --nodes {pair} --mount /srv/new --json"
+
+    def has_effect(self) -> bool:
+        return "new" in self.cluster.volumes
+
+    def expect(self) -> None:
+        self.data.expected["new"] = Contents(self.data.expected["data@second"].blocks)
+
+    def reverse(self) -> list[str]:
+        return ["volume delete new --yes", *super().reverse()]
+
+
+class LayerTransfer(OnLayers):
+    """The peer has lost the newest layer, and gets it from the Primary."""
+
+    def act(self) -> Output:
+        lost = max(self.files(self.peer, "layer"), key=lambda path: path.stat().st_mtime_ns)
+        lost.unlink()
+        # Any change of the volume makes its nodes look for their parts. Otherwise they do within a minute.
+        for change in "attempt=1", "attempt=":
+            self.cluster.shimai(THIRD, f"volume set data --label {change}")
+        self.cluster.until(self.has_effect, 60 + MERGE_SECONDS, 0.2)
+        return DONE
+
+    def has_effect(self) -> bool:
+        return len(self.files(self.peer, "layer")) == 2
+
+
 class Backup(Capture):
     line = "backup data {backups}"
     command_has_shim = True
@@ -431,6 +515,10 @@ OPERATIONS: dict[str, type[Operation]] = {
     "move": Move,
     "grow": Grow,
     "snapshot": Snapshot,
+    "unite": Unite,
+    "fold": Fold,
+    "layer-clone": LayerClone,
+    "layer-transfer": LayerTransfer,
     "rollback": Rollback,
     "backup": Backup,
     "s3-backup": S3Backup,
