@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Buf;
 
 use super::anchor::Anchor;
-use super::entry::Entry;
+use super::entry::{Entry, ZERO_CRC};
 use super::{PAGE_BYTES, PAGE_SECTORS, SECTOR_BYTES, valid_sector, write_trailer};
 
 pub(super) const SECTOR_ENTRIES: usize = 112;
@@ -15,6 +15,11 @@ const UNKNOWN: u8 = 0;
 const HINT: u8 = 1;
 const SURE: u8 = 2;
 const BAD: u8 = 3;
+
+/// The CRCs of a sector whose blocks are all zeroes.
+const ZERO_CRCS: [[u8; 4]; SECTOR_ENTRIES] = [ZERO_CRC.to_be_bytes(); SECTOR_ENTRIES];
+/// The states of four sure entries.
+const FOUR_SURE: u8 = SURE * 0b0101_0101;
 
 /// A page in memory, in its stored form.
 #[derive(Debug)]
@@ -40,8 +45,9 @@ impl Page {
                 page.bytes[index * SECTOR_BYTES..][..SECTOR_BYTES].copy_from_slice(sector);
                 page.digest = page.digest.wrapping_add(mix(crc));
             } else {
-                let blocks = sector_number * u64::from(sector_blocks)..(sector_number + 1) * u64::from(sector_blocks);
-                page.update(&blocks, |block, _| Entry::blank(block - region_start, zero_blocks));
+                let first = sector_number * u64::from(sector_blocks) - region_start;
+                let zeroes = u64::from(zero_blocks).saturating_sub(first).min(u64::from(sector_blocks));
+                set_leading_zeroes(&mut page.bytes[index * SECTOR_BYTES..], zeroes as usize);
                 is_valid = false;
             }
         }
@@ -123,6 +129,13 @@ fn sector_numbers(page: u64) -> Range<u64> {
     page * PAGE_SECTORS as u64..(page + 1) * PAGE_SECTORS as u64
 }
 
+/// Makes the first `count` entries of an empty sector sure zeroes. The others stay unknown, which is stored as zero bytes.
+fn set_leading_zeroes(sector: &mut [u8], count: usize) {
+    sector[..count * 4].copy_from_slice(ZERO_CRCS[..count].as_flattened());
+    sector[STATES][..count / 4].fill(FOUR_SURE);
+    (count - count % 4..count).for_each(|index| set(sector, index, Entry::Sure(ZERO_CRC)));
+}
+
 #[inline]
 fn get(sector: &[u8], index: usize) -> Entry {
     let crc = (&sector[index * 4..]).get_u32();
@@ -145,4 +158,30 @@ fn set(sector: &mut [u8], index: usize, entry: Entry) {
     sector[index * 4..][..4].copy_from_slice(&crc.to_be_bytes());
     let (states, shift) = (&mut sector[STATES.start + index / 4], index % 4 * 2);
     *states = (*states & !(3 << shift)) | (state << shift);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Geometry;
+
+    #[test]
+    fn blank_page_has_the_bytes_of_one_whose_entries_are_set_one_by_one() {
+        for sector_blocks in [1, 3, 4, 7, 111, 112] {
+            let geometry = Geometry::new(sector_blocks, 2).unwrap();
+            let anchor = Anchor::at_end(7, 1 << 30, geometry).unwrap();
+            let region_blocks = geometry.region_blocks();
+            let ends =
+                (0..=region_blocks).filter(|end| *end < 120 || end.is_multiple_of(37) || end + 5 > region_blocks);
+            for zero_blocks in ends.map(|end| end as u16) {
+                for number in geometry.pages_of_region(1) {
+                    let (mut page, is_valid) = Page::decode(&anchor, number, &[], zero_blocks);
+                    let mut expected = Page { bytes: Box::new([0; PAGE_BYTES]), blocks: page.blocks.clone(), ..page };
+                    expected.update(&page.blocks, |block, _| Entry::blank(block - region_blocks, zero_blocks));
+                    assert!(!is_valid);
+                    assert!(page.encode(7, number) == expected.encode(7, number), "{sector_blocks}, {zero_blocks}");
+                }
+            }
+        }
+    }
 }
