@@ -1,5 +1,6 @@
 //! The speed of a created volume with nothing tuned: writes, resyncs and recovery.
 
+use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -12,6 +13,7 @@ use super::created_volume::{CreatedVolume, poll, write_sequentially};
 use super::file_system::FileSystem;
 use super::load::{Load, RATE};
 use super::network::{PrivateNetwork, isolated};
+use super::servers::make_image;
 use super::{COLUMNS, format_number, heading, rounds, row, setting};
 use crate::steps::output;
 
@@ -25,9 +27,12 @@ const RESYNC_TIME_MAX: Duration = Duration::from_secs(10);
 const IDLE_SECONDS: usize = 25;
 /// The delay in each direction, which makes a round trip of 50 ms.
 const DELAY: Duration = Duration::from_millis(25);
+/// The data that one region of the checksum table covers.
+const REGION_MIB: u64 = 224;
 
 const QUEUED: Load = Load { range_bytes: 256 << 20, ..Load::WRITE };
 const COMMITS: Load = Load { depth: 1, flush_every: 1, ..QUEUED };
+const RANDOM_WRITES: [(&str, Load); 2] = [("random write 4 KiB, depth 32", QUEUED), ("commits", COMMITS)];
 
 /// Measures a full volume with two copies, and one with three.
 pub(crate) fn defaults() -> Result<()> {
@@ -77,26 +82,57 @@ fn measure(network: &PrivateNetwork, copies: usize, mib: u64) -> Result<()> {
 /// Measures a volume of 1 TiB that is nearly unwritten, within and beyond what its activity log can cover.
 pub(crate) fn sparse() -> Result<()> {
     heading(COLUMNS);
-    with_sparse_volume("unwritten", |_| Ok(()))?;
-    with_sparse_volume("after these writes", |volume| {
-        compare_ranges(volume, "first 128 GiB", 128 << 10)?;
-        compare_ranges(volume, "1 TiB", volume.mib)?;
+    with_sparse_volume("unwritten", |_, _| Ok(()))?;
+    with_sparse_volume("after these writes", |volume, disk| {
+        let file = disk.path().join("local");
+        make_image(&file, volume.mib << 20)?;
+        touch_regions(&file.display().to_string(), volume.mib)?;
+        let (regions, uri) = (volume.mib.div_ceil(REGION_MIB) as f64, volume.uri()?);
+        let before = volume.cluster.cpu_seconds()?;
+        touch_regions(&uri, volume.mib)?;
+        let cpu_us = (volume.cluster.cpu_seconds()? - before) / regions * 1e6;
+        println!("| 1 TiB: first write to a region | CPU µs | {} |  |  |  |", format_number(cpu_us));
+        compare_with_file(volume, &file, "first 128 GiB", 128 << 10)?;
+        compare_with_file(volume, &file, "1 TiB", volume.mib)?;
         print_seconds("1 TiB: redundant after a crash, idle", recovery_seconds(volume, idle_time()?)?);
         Ok(())
     })
 }
 
 /// Runs `work` on a new pair of 1 TiB, and then measures the start of a full resync.
-fn with_sparse_volume(state: &str, work: fn(&mut CreatedVolume) -> Result<()>) -> Result<()> {
+fn with_sparse_volume(state: &str, work: fn(&mut CreatedVolume, &FileSystem) -> Result<()>) -> Result<()> {
     isolated(|_| {
         let xfs = FileSystem::sparse_xfs()?;
         let mut volume = CreatedVolume::with_defaults(&xfs, 0, 2, 1 << 20)?;
-        work(&mut volume)?;
+        work(&mut volume, &xfs)?;
         volume.cluster.run_cli(volume.secondary(), "invalidate data")?;
         ensure!(poll(TIMEOUT, || Ok(volume.out_of_sync_mib()? > 0.0))?, "the resync does not start");
         println!("| 1 TiB: full resync, {state} | MiB/s | {} |  |  |  |", format_number(resync_rate(&volume)?));
         Ok(())
     })
+}
+
+/// Writes one block in each region of an export or a file. A volume creates a region's checksum table only once, so a short run
+/// would otherwise measure mostly that.
+fn touch_regions(target: &str, mib: u64) -> Result<()> {
+    let arguments =
+        format!("bench -w -f raw -t none -d 8 -s 4k -S {REGION_MIB}M -c {} --pattern 1", mib.div_ceil(REGION_MIB));
+    output(Command::new("qemu-img").args(arguments.split(' ')).arg(target)).map(drop)
+}
+
+/// Compares random writes to the first `mib` MiB of the volume and of a sparse file, after a warm-up. Nearly every write
+/// makes the file system allocate a block, on both sides.
+fn compare_with_file(volume: &CreatedVolume, file: &Path, name: &str, mib: u64) -> Result<()> {
+    let rate = |side: usize, load: Load| {
+        let load = Load { range_bytes: mib << 20, ..load };
+        if side == 0 { Ok(volume.run(load)?.per_second) } else { load.rate_on_file(file) }
+    };
+    (0..2).try_for_each(|side| rate(side, Load { seconds: 3, ..QUEUED }).map(drop))?;
+    for (job, load) in RANDOM_WRITES {
+        let [ours, theirs] = rounds(|side| rate(side, load))?;
+        println!("{}", row(&format!("{name}: {job}"), (RATE.0, |it| *it), &ours, ("local sparse file", &theirs)));
+    }
+    Ok(())
 }
 
 fn print_seconds(job: &str, seconds: f64) {
@@ -115,7 +151,7 @@ fn disk_rate(disk: &FileSystem, mib: u64) -> Result<f64> {
 fn compare_ranges(volume: &CreatedVolume, name: &str, mib: u64) -> Result<()> {
     let wide = |load| Load { range_bytes: mib << 20, ..load };
     volume.run(Load { seconds: 3, ..wide(QUEUED) })?;
-    for (job, load) in [("random write 4 KiB, depth 32", QUEUED), ("commits", COMMITS)] {
+    for (job, load) in RANDOM_WRITES {
         let [all, start] = rounds(|side| volume.run([wide(load), load][side]))?;
         println!("{}", row(&format!("{name}: {job}"), RATE, &all, ("first 256 MiB", &start)));
     }

@@ -1,6 +1,7 @@
-//! Runs `shimai bench` once against a server, and measures its speed and CPU cost.
+//! Runs one load: with `shimai bench` against a server, whose speed and CPU cost it measures, or with fio on a local file.
 
 use std::fmt;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -66,6 +67,21 @@ impl Load {
     /// Like `run_on`, for any export. `cpu_seconds` returns the CPU time of its servers.
     pub(super) fn run_at(self, uri: &str, cpu_seconds: impl Fn() -> Result<f64>) -> Result<Sample> {
         self.measure(uri, cpu_seconds, &mut program("shimai"))
+    }
+
+    /// Returns the requests per second of this load on an existing local file, with direct I/O.
+    pub(super) fn rate_on_file(self, file: &Path) -> Result<f64> {
+        let Self { kind, kib, depth, range_bytes, seconds, flush_every, .. } = self;
+        // As in `shimai bench`, the offsets are independent of each other and of earlier runs.
+        let arguments = format!(
+            "--name=job --output-format=json --ioengine=libaio --direct=1 --rw={kind} --bs={kib}k --iodepth={depth} \
+             --size={range_bytes} --time_based --runtime={seconds} --fdatasync={flush_every} \
+             --norandommap --randrepeat=0 --fallocate=none"
+        );
+        let report = output(Command::new("fio").args(arguments.split(' ')).arg("--filename").arg(file))?;
+        let report: Value = serde_json::from_str(&report).context("fio printed no JSON")?;
+        let rate = report["jobs"][0][kind.trim_start_matches("rand")]["iops"].as_f64();
+        rate.with_context(|| format!("fio reported no rate: {report}"))
     }
 
     fn run(self, server: &Server, shimai: &mut Command) -> Result<Sample> {
