@@ -386,6 +386,12 @@ pub enum Mutant {
     RegionsOpenAlone = 443,
     /// Only a strictly sequential writer has its next checksum region opened.
     RegionTailOpensNothing = 444,
+    /// A block that was written after a comparison has read it gets the checksum of the compared data.
+    ComparisonSurvivesWrite = 445,
+    /// A block gets the checksum of compared data that a failed flush may have lost.
+    ComparisonSurvivesFailedFlush = 446,
+    /// An equal comparison makes an adopted block sure, so that it is never compared with a returning copy.
+    ComparisonConfirmsAdopted = 447,
     /// A stale copy that matches a hint overwrites the block.
     HintHealsFromAnyCopy = 340,
     /// A damaged block is healed from a copy for which it is marked.

@@ -6,6 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use shimai_model::units::BLOCK_BYTES;
 
+use super::comparison::ComparedBlocks;
 use super::locks::Locks;
 use super::partial::RecentBlocks;
 use crate::interface::{Io, IoFailed, IoId, Poll, Wait};
@@ -16,6 +17,7 @@ use crate::table::{Span, Table};
 pub(super) struct Shared {
     pub(super) locks: Locks,
     pub(super) recent: RecentBlocks,
+    pub(super) compared: ComparedBlocks,
     pub(super) unsent: VecDeque<(IoId, Io)>,
     /// The size of the volume, which may end inside a block.
     pub(super) volume_bytes: u64,

@@ -9,7 +9,7 @@ use std::ops::Range;
 use shimai_model::ids::Ticket;
 use shimai_model::units::BLOCK_BYTES;
 
-use super::read::Read;
+use super::read::{Purpose, Read};
 use super::{Layer, Work};
 use crate::interface::{IoId, blocks_of};
 use crate::table::Span;
@@ -37,7 +37,7 @@ impl Layer {
         self.shared.volume_bytes = volume_bytes;
         let crcs = self.spare_crcs.pop().unwrap_or_default();
         // A direct read starts only while no failure is counted.
-        self.add_job(ticket, blocks_of(&bytes), Work::Read(Read::new(bytes, 0)), crcs).map(IoId::Data)
+        self.add_job(ticket, blocks_of(&bytes), Work::Read(Read::new(bytes, 0, Purpose::Plain)), crcs).map(IoId::Data)
     }
 
     /// The span of whole blocks whose entries are in memory, on a disk that has had no I/O error.

@@ -5,6 +5,7 @@
 //! Invariants: every request completes exactly once. A request whose write of the data fails completes in the same
 //! call, so the owner learns of a failed flush before it starts another.
 
+mod comparison;
 mod context;
 mod direct_read;
 mod locks;
@@ -25,7 +26,7 @@ use shimai_model::units::BLOCK_BYTES;
 use slab::Slab;
 
 use self::context::{Context, Held, Shared};
-use self::read::Read;
+use self::read::{Purpose, Read};
 use self::table_jobs::TableJob;
 use self::write::Write;
 use super::interface::{Io, IoFailed, IoId, Outcome, Request, Wait, blocks_of};
@@ -84,24 +85,16 @@ impl Layer {
     /// Starts a request on a volume of `volume_bytes`. One beyond the blocks that the table covers fails.
     #[inline]
     pub fn submit(&mut self, now: Instant, volume_bytes: u64, ticket: Ticket, request: Request) {
-        (self.table.now, self.shared.volume_bytes) = (now, volume_bytes);
         let mut crcs = self.spare_crcs.pop().unwrap_or_default();
         let (blocks, work) = self.plan(request, &mut crcs);
-        if let Some(key) = self.add_job(ticket, blocks, work, crcs) {
-            self.run(key);
-            self.settle();
-        }
+        self.start_job(now, volume_bytes, ticket, blocks, work, crcs);
     }
 
     /// Like [`Amendment::Confirm`], but the entries become [`Entry::adopted`].
     #[doc(hidden)]
     pub fn adopt(&mut self, now: Instant, volume_bytes: u64, ticket: Ticket, first: u64, crcs: Vec<u32>) {
-        (self.table.now, self.shared.volume_bytes) = (now, volume_bytes);
         let blocks = first..first + crcs.len() as u64;
-        if let Some(key) = self.add_job(ticket, blocks, Work::Table(TableJob::Adopt), crcs) {
-            self.run(key);
-            self.settle();
-        }
+        self.start_job(now, volume_bytes, ticket, blocks, Work::Table(TableJob::Adopt), crcs);
     }
 
     /// Starts one or more writes and amendments that complete together.
@@ -154,6 +147,9 @@ impl Layer {
         }
         self.shared.failures += 1;
         self.shared.recent.forget(&(0..u64::MAX));
+        if !Mutant::ComparisonSurvivesFailedFlush.active() {
+            self.shared.compared.forget(&(0..u64::MAX));
+        }
         for (_, job) in &mut self.jobs {
             job.must_fail |= match &job.work {
                 Work::Read(read) => read.is_storing(),
@@ -298,10 +294,12 @@ impl Layer {
         let mut write = |io: Io, is_healing| (blocks_of(&io.bytes()), Work::Write(Write::new(io, is_healing, crcs)));
         let (blocks, job) = match request {
             Request::Data(io @ Io::Read { .. }) => {
-                return (blocks_of(&io.bytes()), Work::Read(Read::new(io.bytes(), self.shared.failures)));
+                let read = Read::new(io.bytes(), self.shared.failures, Purpose::Plain);
+                return (blocks_of(&io.bytes()), Work::Read(read));
             }
             Request::ReadBeforeWrite(block) => {
-                return (block..block + 1, Work::Read(Read::before_write(block, self.shared.failures)));
+                let bytes = block * BLOCK_BYTES..(block + 1) * BLOCK_BYTES;
+                return (block..block + 1, Work::Read(Read::new(bytes, self.shared.failures, Purpose::BeforeWrite)));
             }
             Request::Data(io) => return write(io, false),
             Request::Amend(Amendment::Heal { first, payload }) => {
@@ -328,6 +326,24 @@ impl Layer {
             Request::Holes(holes) => (0..0, TableJob::Holes { unchecked: holes.into(), allowed: Vec::new() }),
         };
         (blocks, Work::Table(job))
+    }
+
+    /// Adds a job, and runs it until it must wait.
+    #[inline]
+    fn start_job(
+        &mut self,
+        now: Instant,
+        volume_bytes: u64,
+        ticket: Ticket,
+        blocks: Range<u64>,
+        work: Work,
+        crcs: Vec<u32>,
+    ) {
+        (self.table.now, self.shared.volume_bytes) = (now, volume_bytes);
+        if let Some(key) = self.add_job(ticket, blocks, work, crcs) {
+            self.run(key);
+            self.settle();
+        }
     }
 
     /// Returns the key of a new job, or fails its request.

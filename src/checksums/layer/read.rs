@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The first read takes no lock, so its mismatch may only mean that it has raced a write. An I/O error also leads to
-//! the second read, which `narrowing` performs.
+//! the second read, which `narrowing` performs. A read for a comparison locks at once, and is repeated only for damage.
 
 use std::ops::Range;
 
@@ -27,9 +27,32 @@ pub(super) struct Read {
     data: Bytes,
     /// The count of failures before `data` was read. After a later one, the data must not prove a hint.
     failures: u64,
-    /// True for `Request::ReadBeforeWrite`, which locks its block at once.
-    is_before_write: bool,
+    purpose: Purpose,
     stage: Stage,
+}
+
+/// What the data is read for. All but a plain read lock their blocks at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Plain,
+    /// `Request::ReadBeforeWrite`.
+    BeforeWrite,
+    /// `Layer::read_to_compare`.
+    Comparison {
+        may_confirm: bool,
+    },
+}
+
+impl Purpose {
+    /// True if a block that does not match this entry is read again, and judged.
+    fn needs_second_read(self, entry: Entry) -> bool {
+        match entry {
+            Entry::Unknown => false,
+            // No healing follows a comparison, so nothing relies on the hint.
+            Entry::Hint(_) => !matches!(self, Self::Comparison { .. }),
+            Entry::Sure(_) | Entry::Bad(_) => true,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -43,12 +66,8 @@ enum Stage {
 }
 
 impl Read {
-    pub(super) fn new(bytes: Range<u64>, failures: u64) -> Self {
-        Self { bytes, data: Bytes::new(), failures, is_before_write: false, stage: Stage::Reading }
-    }
-
-    pub(super) fn before_write(block: u64, failures: u64) -> Self {
-        Self { is_before_write: true, ..Self::new(block * BLOCK_BYTES..(block + 1) * BLOCK_BYTES, failures) }
+    pub(super) fn new(bytes: Range<u64>, failures: u64, purpose: Purpose) -> Self {
+        Self { bytes, data: Bytes::new(), failures, purpose, stage: Stage::Reading }
     }
 
     pub(super) fn is_storing(&self) -> bool {
@@ -58,15 +77,15 @@ impl Read {
     #[inline]
     pub(super) fn advance(&mut self, cx: &mut Context<'_>) -> Poll<Outcome> {
         let blocks = cx.held.span.blocks.clone();
+        if self.purpose != Purpose::Plain {
+            cx.lock(true)?;
+        }
         let findings = loop {
             self.stage = match &mut self.stage {
-                Stage::Reading if self.is_before_write => {
-                    cx.lock(true)?;
-                    match cx.shared.recent.take(blocks.start) {
-                        Some(data) => self.take_data(cx, data.into(), Stage::Judging(Vec::new())),
-                        None => Stage::ReadingLocked(NarrowingRead::default()),
-                    }
-                }
+                Stage::Reading if self.purpose == Purpose::BeforeWrite => match cx.shared.recent.take(blocks.start) {
+                    Some(data) => self.take_data(cx, data.into(), Stage::Judging(Vec::new())),
+                    None => Stage::ReadingLocked(NarrowingRead::default()),
+                },
                 Stage::Reading => match cx.try_read(blocks.clone())? {
                     Ok(data) => self.take_data(cx, data, Stage::Comparing),
                     Err(IoFailed) => Stage::ReadingLocked(NarrowingRead::after_error()),
@@ -77,7 +96,7 @@ impl Read {
                 }
                 Stage::Comparing => {
                     let findings = compare(cx.table, &cx.held.span, &cx.held.crcs, &[])?;
-                    if findings.iter().all(|finding| finding.entry == Entry::Unknown) {
+                    if !findings.iter().any(|finding| self.purpose.needs_second_read(finding.entry)) {
                         break findings;
                     }
                     match Mutant::NoSecondRead.active() {
@@ -106,8 +125,15 @@ impl Read {
                 }
             };
         };
-        if self.is_before_write && findings.is_empty() {
-            cx.shared.recent.insert(blocks.start, self.data.to_vec());
+        match self.purpose {
+            Purpose::BeforeWrite if findings.is_empty() => cx.shared.recent.insert(blocks.start, self.data.to_vec()),
+            Purpose::Comparison { may_confirm } => {
+                cx.shared.compared.forget(&blocks);
+                if may_confirm {
+                    cx.shared.compared.insert(blocks.start, &cx.held.crcs, &findings);
+                }
+            }
+            Purpose::Plain | Purpose::BeforeWrite => {}
         }
         let (data, length) = (std::mem::take(&mut self.data), (self.bytes.end - self.bytes.start) as usize);
         let skipped = (self.bytes.start % BLOCK_BYTES) as usize;

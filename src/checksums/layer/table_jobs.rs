@@ -6,6 +6,7 @@ use std::ops::Range;
 use shimai_model::mutants::Mutant;
 use shimai_model::units::BLOCK_BYTES;
 
+use super::comparison;
 use super::context::Context;
 use crate::interface::{Outcome, Poll, Wait, blocks_of};
 use crate::table::Storing;
@@ -17,6 +18,8 @@ pub(super) enum TableJob {
     Confirm,
     /// Like `Confirm`, but the entries become [`Entry::adopted`].
     Adopt,
+    /// Like `Confirm`, with the checksums that a comparison has read.
+    ConfirmCompared,
     Forget,
     StoreBad {
         expected: u32,
@@ -46,6 +49,7 @@ impl TableJob {
                 cx.table.fetch_to_update(&span)?;
                 replace_unverified(cx, Entry::adopted);
             }
+            Self::ConfirmCompared => comparison::confirm(cx)?,
             Self::Forget => {
                 cx.table.fetch(&span)?;
                 cx.table.update(&span, |_, entry| if let Entry::Hint(_) = entry { Entry::Unknown } else { entry });

@@ -124,6 +124,9 @@ impl Write {
             cx.table.open_ahead(&cx.held.span);
         }
         cx.shared.recent.forget(&cx.held.span.blocks);
+        if !Mutant::ComparisonSurvivesWrite.active() {
+            cx.shared.compared.forget(&cx.held.span.blocks);
+        }
         Ok(self.io.take().expect("the operation starts once"))
     }
 

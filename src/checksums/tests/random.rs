@@ -39,6 +39,9 @@ struct Run {
     /// The blocks whose entries may not be durable.
     changed: BTreeSet<u64>,
     has_rotted: BTreeSet<u64>,
+    /// The last read for a comparison, and its bytes once it has returned data that another copy could have.
+    comparison: Option<Ticket>,
+    equal: Option<Range<u64>>,
 }
 
 impl Run {
@@ -62,6 +65,7 @@ impl Run {
                 let crcs = self.rig.bytes(bytes_of(blocks.clone())).chunks(BLOCK as usize).map(block_crc).collect();
                 (Request::Amend(Amendment::Confirm { first: blocks.start, crcs }), bytes_of(blocks))
             }
+            11 | 12 => return self.advance_comparison(bytes_of(blocks)),
             _ => (Request::Data(Io::read(bytes)), 0..0),
         };
         if !self.pending.values().any(|other| other.locked.start < locked.end && locked.start < other.locked.end) {
@@ -71,12 +75,27 @@ impl Run {
         }
     }
 
+    /// Confirms the last comparison if its data was equal, and otherwise begins one of `bytes`.
+    fn advance_comparison(&mut self, bytes: Range<u64>) {
+        let (ticket, request) = if let Some(equal) = self.equal.take() {
+            // For the checks, a confirmation is any request that changes no data.
+            (self.rig.confirm_compared(equal.clone()), Request::Entries(blocks_of(&equal)))
+        } else {
+            (*self.comparison.insert(self.rig.read_to_compare(bytes.clone())), Request::Data(Io::read(bytes)))
+        };
+        self.pending.insert(ticket, Pending { request, locked: 0..0, known: self.known.clone() });
+    }
+
     fn check_completions(&mut self) {
         while let Some((ticket, result)) = self.rig.layer.take_completion() {
             let Pending { request, locked, known } = self.pending.remove(&ticket).unwrap();
             match (request, result) {
                 (Request::Data(io), Ok(Outcome::Read(data, findings))) => {
-                    self.check_read(io.bytes(), &data, &findings, &known)
+                    self.check_read(io.bytes(), &data, &findings, &known);
+                    let is_intact = data.chunks(512).all(|sector| sector[0] != ROT);
+                    if self.comparison == Some(ticket) && is_intact {
+                        self.equal = Some(io.bytes());
+                    }
                 }
                 (_, Ok(_)) => {
                     for block in locked.start.div_ceil(BLOCK)..locked.end / BLOCK {
@@ -191,8 +210,9 @@ impl Run {
     fn run(seed: u64, faults: Faults) {
         let zero_blocks = [BLOCKS, 20, 0][seed as usize % 3];
         let known = Known { may_be_unverified: (zero_blocks..BLOCKS).collect(), ..Known::default() };
-        let (pending, changed, has_rotted) = Default::default();
-        let mut run = Self { rig: Rig::new(seed, zero_blocks), faults, pending, known, changed, has_rotted };
+        let (pending, changed, has_rotted, comparison, equal) = Default::default();
+        let rig = Rig::new(seed, zero_blocks);
+        let mut run = Self { rig, faults, pending, known, changed, has_rotted, comparison, equal };
         for _ in 0..600 {
             match run.rig.rng.u8(..200) {
                 0..2 => run.crash(),

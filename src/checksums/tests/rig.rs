@@ -88,8 +88,21 @@ impl Rig {
     }
 
     pub(super) fn submit(&mut self, request: Request) -> Ticket {
+        self.start(|layer, now, volume_bytes, ticket| layer.submit(now, volume_bytes, ticket, request))
+    }
+
+    pub(super) fn read_to_compare(&mut self, bytes: Range<u64>) -> Ticket {
+        self.start(|layer, now, volume_bytes, ticket| layer.read_to_compare(now, volume_bytes, ticket, bytes, true))
+    }
+
+    pub(super) fn confirm_compared(&mut self, bytes: Range<u64>) -> Ticket {
+        self.start(|layer, now, volume_bytes, ticket| layer.confirm_compared(now, volume_bytes, ticket, &bytes))
+    }
+
+    /// Calls an input of the layer with the time, the volume's size and a new ticket.
+    pub(super) fn start(&mut self, input: impl FnOnce(&mut Layer, Instant, u64, Ticket)) -> Ticket {
         self.tickets += 1;
-        self.layer.submit(self.now, self.volume_bytes, Ticket(self.tickets), request);
+        input(&mut self.layer, self.now, self.volume_bytes, Ticket(self.tickets));
         self.collect();
         Ticket(self.tickets)
     }

@@ -8,7 +8,7 @@
 //! | Resync source | yes | is sent as bad |
 //! | Verify | yes | differs from every other copy |
 //! | Repair | yes | is copied if the operator has named this copy |
-//! | Digest of a resync target | no | differs, and is requested |
+//! | Digest of a resync target | no: an equal digest makes it sure | differs, and is requested |
 //! | Undo snapshot | no: a held write has the lock | is unreadable in the snapshot |
 
 use bytes::Bytes;

@@ -253,7 +253,10 @@ impl Syncer<'_> {
         // A checksum request is sent only after the local read.
         request.sent = (!compares).then_some(context.out.now);
         if compares {
-            context.disk.read(context.out, Pending::TargetChecksum(volume, number, first), range);
+            // `csums-alg` may be as weak as a CRC, so it does not prove that a block is right.
+            let may_confirm = !context.compares_checksums();
+            let pending = Pending::TargetChecksum(volume, number, first);
+            context.disk.read_to_compare(context.out, pending, range, may_confirm);
         } else {
             request.send_without_digest(context);
         }

@@ -27,7 +27,7 @@ pub(super) struct TargetWrite {
     volume: VolumeIndex,
     peer: PeerIndex,
     range: SectorRange,
-    /// `None` if the range was found equal. It then only waits for earlier writes, and for the flush.
+    /// `None` if the range was found equal. It then waits for earlier writes, makes its blocks sure, and waits for the flush.
     content: Option<Content>,
     /// The blocks that keep their data and become bad, each with its expected checksum.
     bad: Vec<(u64, u32)>,
@@ -138,6 +138,9 @@ impl Syncer<'_> {
             return self.fail_range(context, Written { range, was_equal: false, completion: Completion::Dropped });
         }
         let Some(content) = &write.content else {
+            if context.disk.has_unconfirmed(write.range) {
+                return context.disk.confirm_compared(context.out, Pending::TargetWrite(key), write.range);
+            }
             let TargetWrite { range, held, .. } = self.shared.target_writes.remove(key);
             context.locks.release(held);
             let written = Written { range, was_equal: false, completion: Completion::WithoutData };

@@ -164,3 +164,13 @@ fn invariants_hold_for_seeds_with_rare_checksum_situations() {
         assert!(failure.is_none(), "seed {seed}: {failure:?}");
     }
 }
+
+#[test]
+fn checksum_invariants_hold_while_a_crashed_node_is_compared_by_digest() {
+    for (seed, round) in super::rounds::comparison_cases() {
+        let mut profile = Profile { has_automatic_resync: true, ..Profile::rounds(seed, Some(round)) };
+        profile.peer.csums = None;
+        let failure = crate::runner::run(profile, false).failure;
+        assert!(failure.is_none(), "seed {seed}: {failure:?}");
+    }
+}

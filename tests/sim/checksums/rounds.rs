@@ -12,6 +12,7 @@ use super::driver::{Checked, Copies, Driver, require, stored_entries};
 use super::watch::{Access, Tolerance, WATCHED};
 use crate::contents::{BLOCK, SECTOR};
 use crate::profile::{MILLISECOND, SECOND};
+use crate::runner::{IS_SAMPLED, env_number};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Round {
@@ -47,6 +48,12 @@ pub(crate) enum Round {
 }
 
 pub(crate) const SPREAD: &str = "resyncs that spread rot";
+
+/// The seeds and rounds in which a crashed copy with stale hints is compared by digest. `SHIMAI_COMPARISON_SEEDS` sets their number.
+pub(crate) fn comparison_cases() -> impl Iterator<Item = (u64, Round)> {
+    let seeds = env_number("SHIMAI_COMPARISON_SEEDS").unwrap_or(if IS_SAMPLED { 2 } else { 60 });
+    (0..seeds).zip([Round::Crashes, Round::RotAndCrashes, Round::Crashes, Round::RotAtRest].into_iter().cycle())
+}
 
 const ROUNDS: [Round; 15] = [
     Round::FlushAfterCrash,

@@ -176,3 +176,12 @@ fn rot_that_a_resync_has_spread_is_healed_after_the_primary_has_restarted() {
     // The Primary often has the right checksum in memory, and then sends the block as bad.
     assert!(runs < 40 || spread >= 4, "only {spread} resyncs have spread rot");
 }
+
+#[test]
+fn checksum_invariants_hold_while_a_crashed_copy_is_compared_by_digest() {
+    for (seed, round) in crate::checksums::rounds::comparison_cases() {
+        let profile = Profile { has_automatic_resync: true, ..Profile::rounds(seed, Some(round)) };
+        let failure = super::runner::run(profile, false).failure;
+        assert!(failure.is_none(), "seed {seed}: {failure:?}");
+    }
+}

@@ -1,7 +1,7 @@
 //! The mutants of the block checksums.
 //!
-//! The layer's unit tests find the others: 310 needs two faults and a crash, 319 and 322 need the engine, and 318, 323 and 324 a
-//! fault at one exact operation. A scrub repairs what 321 loses.
+//! The layer's unit tests find the others: 310 needs two faults and a crash, 319 and 322 need the engine, and 318, 323, 324 and
+//! 445 to 447 a fault or a write at one exact operation. A scrub repairs what 321 loses.
 
 use shimai_model::mutants::Mutant;
 

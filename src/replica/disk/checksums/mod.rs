@@ -207,6 +207,37 @@ impl LocalDisk<'_> {
         self.with_layer(out, |layer, now, volume_bytes| layer.adopt(now, volume_bytes, ticket, first, crcs));
     }
 
+    /// Reads a range that a resync compares with its source. See [`Layer::read_to_compare`].
+    pub(crate) fn read_to_compare(
+        &mut self,
+        out: &mut Output,
+        pending: Pending,
+        range: SectorRange,
+        may_confirm: bool,
+    ) {
+        if !self.has_checksums() {
+            return self.read(out, pending, range);
+        }
+        self.counters.sectors_read += range.sectors;
+        let (ticket, bytes) = (self.ticket(out.now, pending), range.start.byte()..range.end().byte());
+        self.pending[ticket].is_read = true;
+        self.with_layer(out, |layer, now, volume_bytes| {
+            layer.read_to_compare(now, volume_bytes, ticket, bytes, may_confirm)
+        });
+    }
+
+    /// True if [`Self::read_to_compare`] has found unverified blocks in the range, which are unchanged since.
+    pub(crate) fn has_unconfirmed(&mut self, range: SectorRange) -> bool {
+        let layer = self.attached.as_mut().and_then(|disk| disk.checksums.active());
+        layer.is_some_and(|layer| layer.has_unconfirmed(&(range.start.byte()..range.end().byte())))
+    }
+
+    /// Like [`Self::amend`], to make those blocks sure after the range was found equal.
+    pub(crate) fn confirm_compared(&mut self, out: &mut Output, pending: Pending, range: SectorRange) {
+        let (ticket, bytes) = (self.ticket(out.now, pending), range.start.byte()..range.end().byte());
+        self.with_layer(out, |layer, now, volume_bytes| layer.confirm_compared(now, volume_bytes, ticket, &bytes));
+    }
+
     /// Submits a request to the layer. The disk must have a table.
     pub(crate) fn request(&mut self, out: &mut Output, pending: Pending, request: Request) {
         let ticket = self.ticket(out.now, pending);

@@ -1,5 +1,6 @@
 //! Blocks that fail their checksums: healing, resync, verify, repair and the scrub.
 
+use shimai_checksums::{Entry, Outcome, Request, block_crc};
 use shimai_control::causes::DetachCause;
 use shimai_control::checksums::ChecksumStatus;
 use shimai_model::ids::NodeId;
@@ -7,7 +8,7 @@ use shimai_model::units::{Sector, SectorRange};
 
 use super::*;
 use crate::disk::error::UNREADABLE_BLOCKS_MAX;
-use crate::{DifferenceRequest, ScrubOptions};
+use crate::{AutomaticOptions, ChecksumDriver, DifferenceRequest, ScrubOptions};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -115,6 +116,34 @@ fn partial_write_of_a_diskless_primary_heals_its_source_first_while_a_copy_is_ab
         damage(&mut lab, &[1]);
         assert_eq!(write_last_sector(&mut lab), Ok(Vec::new()));
         assert_eq!((*lab.stored(1, 5), status(&lab, 1).healed_blocks), (1, 1));
+    }
+}
+
+#[test]
+fn crashed_primary_reads_each_block_once_and_makes_the_equal_ones_sure() {
+    for mut lab in checked("cc").chain(checked("ccc")) {
+        (0..BLOCKS).for_each(|block| lab.write(block, 2));
+        // The second source is the first target, which would ask for the blocks whose hints had stayed stale.
+        for (crashed, next) in [(0, 1), (1, 0)] {
+            lab.write(7, 2);
+            lab.restart(crashed);
+            lab.nodes[crashed]
+                .resource
+                .set_automatic_options(AutomaticOptions { resync_digests: true, ..Default::default() });
+            lab.nodes[crashed].read_bytes = 0;
+            lab.drop_copy(crashed);
+            lab.promote(next);
+            lab.run_until("the copy is synchronized", |lab| lab.state_of(crashed) == CopyState::Synchronized);
+            assert_eq!((lab.nodes[crashed].read_bytes, lab.nodes[crashed].written.len()), (BLOCKS * 4096, 0));
+
+            lab.call(crashed, |it, now, actions| {
+                ChecksumDriver::new(it, 0).query(now, 1, Request::Entries(0..BLOCKS), actions)
+            });
+            lab.run_until_idle();
+            let (_, entries) = ChecksumDriver::new(&mut lab.nodes[crashed].resource, 0).take_reply().unwrap();
+            assert_eq!(entries, Ok(Outcome::Entries(vec![Entry::Sure(block_crc(&[2; 4096])); BLOCKS as usize])));
+            lab.count_copy(crashed);
+        }
     }
 }
 

@@ -22,7 +22,7 @@ use shimai_model::time::Instant;
 use shimai_model::units::{BLOCK_SECTORS, BlockIndex, SectorRange};
 use shimai_wire::packet::ReplicationProtocol;
 
-use crate::action::{Action, DiskOperation, RequestError};
+use crate::action::{Action, Area, DiskOperation, RequestError};
 use crate::event::{Command, DeviceFacts, DiskError, Event, RememberedSizes, Request, RequestKind};
 use crate::random::Random;
 use crate::refusal::Refusal;
@@ -53,6 +53,8 @@ pub(super) struct Node {
     pub(super) unreadable_block: Option<u64>,
     /// The blocks that have been written to the volume's part of the disk.
     pub(super) written: BTreeSet<u64>,
+    /// The bytes that have been read from that part.
+    pub(super) read_bytes: u64,
 }
 
 struct Socket {
@@ -196,6 +198,7 @@ impl Lab {
             fails_flushes: false,
             unreadable_block: None,
             written: BTreeSet::new(),
+            read_bytes: 0,
         }
     }
 
@@ -617,7 +620,8 @@ impl Node {
             self.unreadable_block.take_if(|block| bytes.contains(&(*block * BLOCK as u64)));
         }
         match *operation {
-            DiskOperation::Read { offset, bytes, .. } => {
+            DiskOperation::Read { area, offset, bytes } => {
+                self.read_bytes += if area == Area::Data { bytes } else { 0 };
                 let range = offset..offset + bytes;
                 if self.unreadable_block.is_some_and(|block| range.contains(&(block * BLOCK as u64))) {
                     return Err(DiskError { operation: "read", offset, bytes, reason: "injected".into() });
