@@ -182,7 +182,7 @@ impl Resource {
             out: Output::new(),
             requests: RequestState::default(),
             receiver: ReceiverState::default(),
-            resync: ResyncState::default(),
+            resync: ResyncState::new(settings.seed),
             undo: UndoState::default(),
             lease: LeaseState::new(settings.is_managed, settings.peers.len()),
             connection: SharedConnectionState::default(),

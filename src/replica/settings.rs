@@ -37,7 +37,7 @@ pub struct Settings {
     pub is_managed: bool,
     /// `handlers`: the shell command of each. The state machine only checks which ones exist.
     pub handlers: BTreeMap<Handler, String>,
-    /// The seed for all randomness: generation UUIDs, challenges and jitter.
+    /// The seed for all randomness: generation UUIDs, challenges, keys and jitter. It must be secret and unpredictable.
     pub seed: [u8; 32],
 }
 

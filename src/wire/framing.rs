@@ -65,6 +65,9 @@ impl Features {
     /// shimai only: a resync target may poll the source's load, ask for holes and compare by digest.
     #[doc(hidden)]
     pub const PACED_RESYNC: Self = Self(1 << 24);
+    /// shimai only: the digest in a resync's `Compare` is a key and an AES-GCM tag, and not SHA-512.
+    #[doc(hidden)]
+    pub const KEYED_DIGESTS: Self = Self(1 << 14);
     /// shimai only, offered by a volume of the catalog: both nodes zero added space, and a handshake adds none.
     #[doc(hidden)]
     pub const ZEROED_GROWTH: Self = Self(1 << 19);

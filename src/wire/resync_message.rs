@@ -16,7 +16,8 @@ pub enum ResyncMessage {
     Poll { size_class: u8 },
     /// The reply to `Poll`.
     Load(SourceLoad),
-    /// Target to source: a resync request with the SHA-512 of the target's data.
+    /// Target to source: a resync request with a digest of the target's data, in 64 bytes. `Features::KEYED_DIGESTS`
+    /// selects its kind.
     Compare(SectorRange, Bytes),
     /// The reply to `Compare` in place of the data. The target acknowledges it like data.
     Equal(SectorRange),

@@ -1,13 +1,16 @@
-//! The bytes of every extension message of release 0.2.0. The types are private, so `wire::extension` includes this file.
+//! The bytes of every extension message of release 0.2.0, and of the comparison by digest.
+//! The types are private, so `wire::extension` includes this file.
 
 use bytes::{Bytes, BytesMut};
 use shimai_model::generation_id::GenerationId;
 use shimai_model::ids::{NodeId, VolumeNumber};
 use shimai_model::state::DiskState;
+use shimai_model::units::{Sector, SectorRange};
 
 use super::{Extension, RecordMessage, RepairStep};
 use crate::copy_message::{CopyMessage, NodeStatus, SessionTerms};
 use crate::framing::Features;
+use crate::resync_message::ResyncMessage;
 
 /// Asserts that a packet's body is `head` followed by big-endian 64-bit `numbers`, in both directions.
 #[track_caller]
@@ -97,4 +100,15 @@ fn released_record_repair_and_port_messages_keep_their_bytes() {
     check(RepairStep::Finished, &[6], &[]);
     check(RepairStep::Failed("why".into()), b"\x07why", &[]);
     assert_bytes(Extension::NbdPortOffset(258), &[2, 0, 0, 1, 2], &[]);
+}
+
+#[test]
+fn comparison_messages_keep_their_bytes() {
+    assert_eq!([Features::PACED_RESYNC.0, Features::KEYED_DIGESTS.0], [1 << 24, 1 << 14]);
+    let range = SectorRange { start: Sector(24), sectors: 16 };
+    let head = |kind: u8| [8, kind, 0, 0, 0, 0, 0, 0, 0, 24, 0, 0, 0x20, 0];
+    let numbers = [1, 2, 3, 4, 5, 6, 7, 8];
+    let digest = numbers.map(u64::to_be_bytes).concat().into();
+    assert_bytes(Extension::Resync(ResyncMessage::Compare(range, digest)), &head(2), &numbers);
+    assert_bytes(Extension::Resync(ResyncMessage::Equal(range)), &head(3), &[]);
 }

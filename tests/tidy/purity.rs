@@ -57,6 +57,8 @@ const PURE_CRATES: &[&str] = &[
     "quick-xml",
     "regex-automata",
     "regex-syntax",
+    // For AES-GCM. Its module `rand` is a forbidden word.
+    "ring",
     "serde",
     "serde_json",
     "sha1",
@@ -142,6 +144,7 @@ fn a_planted_clock_in_pure_code_is_caught() {
         "let home = std::env::var(\"HOME\");",
         "use std::os::fd::AsFd;",
         "use std as s;",
+        "use ring::rand::SystemRandom;",
         "static SEEN: std::sync::OnceLock<u32> = std::sync::OnceLock::new();",
         "static COUNT: AtomicU64 = std::sync::atomic::AtomicU64::new(0);",
         "let later = async { 1 };",

@@ -57,6 +57,7 @@ pub(crate) fn own_features(settings: &PeerSettings, is_managed: bool) -> Connect
     let always = Features::OURS
         .with(Features::LAST_DISK)
         .with(Features::PACED_RESYNC)
+        .with(Features::KEYED_DIGESTS)
         .with(Features::REPAIR)
         .with(Features::UNORDERED_WRITES)
         .with(Features::THIN_ZEROES);

@@ -6,31 +6,10 @@
 //! nodes keep its bits until the target has flushed it, because the target may have read it from a volatile cache. A
 //! write between the two nodes' reads is mirrored, so it leaves equal ranges equal.
 
-use bytes::Bytes;
-use sha2::{Digest as _, Sha512};
-use shimai_model::mutants::Mutant;
-use shimai_model::units::BLOCK_BYTES;
-use shimai_model::zeroes::is_zero;
-
 use super::context::Context;
 
 /// After this many differences in a row, only one range in this many is compared.
 const SAMPLE: u32 = 16;
-
-/// The digest in a `Compare` message. Applications choose the data, so it must resist deliberate collisions.
-/// A block of zeroes counts as one byte, because hashing limits the speed of this resync.
-pub(super) fn digest(data: &[u8]) -> Bytes {
-    let data = if Mutant::DigestOfFirstSector.active() { &data[..512] } else { data };
-    let mut hash = Sha512::new();
-    for block in data.chunks(BLOCK_BYTES as usize) {
-        let has_data = !is_zero(block);
-        hash.update([u8::from(has_data)]);
-        if has_data {
-            hash.update(block);
-        }
-    }
-    Bytes::copy_from_slice(&hash.finalize())
-}
 
 /// Stops comparing where it does not pay: in ranges that were written while the target was away.
 #[derive(Debug, Default)]
@@ -70,12 +49,6 @@ impl Context<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn digest_depends_on_the_position_of_zero_blocks() {
-        let (zeroes, data) = ([0; 4096], [1; 4096]);
-        assert_ne!(digest(&[zeroes, data].concat()), digest(&[data, zeroes].concat()));
-    }
 
     #[test]
     fn differing_ranges_are_only_sampled_until_one_is_equal() {

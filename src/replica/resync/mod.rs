@@ -15,13 +15,14 @@
 //! the target, `target_request` requests ranges, `target_write` writes and acknowledges them, and `pending_acks` covers a
 //! race with kernel DRBD. `rate` paces the requests as DRBD does, and `progress` measures them. `pacer` is the automatic
 //! controller, `target_paced` applies it, and `sharing` connects it to the rest of the node. `comparison` skips equal ranges
-//! after a crash.
+//! after a crash, and `digest` computes what it compares.
 //!
 //! Not here: the changes of generations and states at the start and the end (`replica::state::resync`).
 
 pub(super) mod bitmap_exchange;
 mod comparison;
 pub(super) mod context;
+mod digest;
 mod handler;
 mod pacer;
 mod pending_acks;
@@ -39,6 +40,7 @@ mod target_write;
 use std::time::Duration;
 
 use context::Context;
+pub(super) use digest::DigestKind;
 use progress::{BLOCK_KIB, Marks, STALLED_AFTER, rate_kib};
 use shimai_control::status::SyncStatus;
 use shimai_model::ids::{NodeId, VolumeNumber};

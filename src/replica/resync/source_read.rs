@@ -18,7 +18,7 @@ use shimai_wire::resync_message::ResyncMessage;
 
 use super::context::{Context, Outcome};
 use super::state::{PeerVolumeResync, ResyncState};
-use super::{InFlight, SourceReadKey, Syncer, comparison, is_source};
+use super::{InFlight, SourceReadKey, Syncer, is_source};
 use crate::action::LogLevel;
 use crate::disk::error::Attempt;
 use crate::disk::io::Pending;
@@ -275,7 +275,8 @@ impl Syncer<'_> {
         } else if wanted == Wanted::Hole {
             context.send_message(ResyncMessage::Allocated(range));
             return self.remove_read(context, key);
-        } else if matches!(&wanted, Wanted::UnlessDigest(theirs) if comparison::digest(&payload) == *theirs) {
+        } else if matches!(&wanted, Wanted::UnlessDigest(theirs) if context.facts.digest_kind.matches(theirs, &payload))
+        {
             self.count_same(range);
             context.send_message(ResyncMessage::Equal(range));
         } else {

@@ -17,10 +17,11 @@ use super::target_write::TargetWrite;
 use super::{Resync, Side, SourceReadKey, Summary, TargetWriteKey, rate};
 use crate::index::{KeyedSlab, PeerIndex, VolumeIndex};
 use crate::peer::PeerCounters;
+use crate::random::Random;
 use crate::settings::ResyncSettings;
 
 /// The resync I/O of all volumes.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct ResyncState {
     pub(super) source_reads: KeyedSlab<SourceReadKey, SourceRead>,
     pub(super) target_writes: KeyedSlab<TargetWriteKey, TargetWrite>,
@@ -32,9 +33,23 @@ pub(crate) struct ResyncState {
     pub(crate) crashed_copies: BTreeSet<VolumeIndex>,
     /// Deferred peer states from aborted resyncs, still to be applied.
     pub(super) deferred_states: VecDeque<(VolumeIndex, PeerIndex, StateWord)>,
+    /// The source of the keys for digests.
+    pub(super) keys: Random,
 }
 
 impl ResyncState {
+    pub(crate) fn new(seed: [u8; 32]) -> Self {
+        Self {
+            source_reads: KeyedSlab::default(),
+            target_writes: KeyedSlab::default(),
+            started: 0,
+            requests: [0; 3],
+            crashed_copies: BTreeSet::new(),
+            deferred_states: VecDeque::new(),
+            keys: Random::for_keys(seed),
+        }
+    }
+
     /// The number of resyncs started so far.
     pub(crate) fn started(&self) -> u64 {
         self.started

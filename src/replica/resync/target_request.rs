@@ -17,7 +17,7 @@ use super::rate::TICK;
 use super::state::PeerVolumeResync;
 use super::target::{END_OF_PASS, Target};
 use super::target_write::Written;
-use super::{InFlight, Syncer, comparison, next_range};
+use super::{InFlight, Syncer, next_range};
 use crate::disk::io::Pending;
 use crate::request::Content;
 use crate::request::conflicts::{Held, Kind};
@@ -268,7 +268,7 @@ impl Syncer<'_> {
         if self.state.number() != Some(number) {
             return;
         }
-        let Some(outstanding) = self.request_mut(first) else { return };
+        let Some(outstanding) = self.state.target_mut().and_then(|it| it.requests.get_mut(&first)) else { return };
         outstanding.sent = Some(context.out.now);
         if !context.compares_checksums() {
             // Zeroes need no digest: if the source has them too, it sends no data.
@@ -276,7 +276,8 @@ impl Syncer<'_> {
                 return outstanding.send_without_digest(context);
             };
             outstanding.form = Form::Compared;
-            return context.send_message(ResyncMessage::Compare(outstanding.range, comparison::digest(own)));
+            let digest = context.facts.digest_kind.digest(&mut self.shared.keys, own);
+            return context.send_message(ResyncMessage::Compare(outstanding.range, digest));
         }
         let request = block_request(outstanding.range);
         let packet = match (own, &context.digests.csums) {
@@ -284,10 +285,6 @@ impl Syncer<'_> {
             _ => Packet::ResyncDataRequest(request),
         };
         context.send(&packet);
-    }
-
-    fn request_mut(&mut self, first: u64) -> Option<&mut Request> {
-        self.state.target_mut()?.requests.get_mut(&first)
     }
 
     /// Moves the cursor back, so that the range is requested again.
