@@ -50,6 +50,8 @@ pub mod mount_table;
 pub mod namespace;
 pub mod nbd_device;
 pub mod netlink;
+#[doc(hidden)]
+pub mod on_demand;
 pub mod page_cache;
 pub mod priority_thread;
 pub mod process;

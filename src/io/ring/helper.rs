@@ -1,11 +1,11 @@
 //! A thread for the few requests that only exist as a blocking system call.
 //!
-//! It is started by `Ring::start_helper`, or else by the first such request.
+//! It runs only while there are such requests. If it cannot be started, the *reserve* performs the request: one thread for all
+//! rings of the process. So a lack of threads fails no request, and a hung disk delays other rings only during such a lack.
 
 use std::io;
 use std::ops::Range;
-use std::sync::mpsc;
-use std::thread::JoinHandle;
+use std::sync::{Arc, Mutex, PoisonError, Weak, mpsc};
 
 use super::calls::zeroes;
 use super::operation::{OpKey, Outcome};
@@ -13,6 +13,7 @@ use super::worker;
 use crate::buffer::BufferPool;
 use crate::descriptor::Descriptor;
 use crate::holes;
+use crate::on_demand::{OnDemandThread, Worker};
 use crate::wake::{Mailbox, Waker};
 use crate::zeroing::{discard, fill_unwritten, overwrite_data};
 
@@ -24,31 +25,78 @@ pub(super) enum Job {
     FillUnwritten { file: Descriptor, range: Range<u64> },
 }
 
+impl Job {
+    fn perform(self, buffers: &BufferPool) -> io::Result<Outcome> {
+        match self {
+            Self::Discard { file, offset, len } => discard(&file, offset, len).map(|()| Outcome::Done),
+            Self::FindHoles { file, range, holes_max } => holes::find(&file, range, holes_max).map(Outcome::Holes),
+            Self::OverwriteData { file, range } => overwrite_data(&file, range, buffers).map(|()| Outcome::Done),
+            Self::FillUnwritten { file, range } => fill_unwritten(&file, range, zeroes()).map(|()| Outcome::Done),
+        }
+    }
+}
+
+type Results = Mailbox<(OpKey, io::Result<Outcome>)>;
+
+/// A job, with the place for its result.
+struct Task {
+    key: OpKey,
+    job: Job,
+    results: Results,
+}
+
+impl Task {
+    fn perform(self, buffers: &BufferPool) {
+        let posted = self.results.post((self.key, self.job.perform(buffers)));
+        assert!(posted.is_ok(), "the mailbox has room for one result per operation in the ring");
+    }
+}
+
+struct HelperWorker(BufferPool);
+
+impl Worker for HelperWorker {
+    type Job = Task;
+
+    fn on_job(&mut self, task: Task, _: &mpsc::Receiver<Task>) {
+        task.perform(&self.0);
+    }
+}
+
+/// The queue of the reserve, whose thread ends with the last helper that has it.
+static RESERVE: Mutex<Weak<mpsc::Sender<Task>>> = Mutex::new(Weak::new());
+
 pub(super) struct Helper {
-    /// Taken when the helper is dropped, which ends the thread.
-    jobs: Option<mpsc::Sender<(OpKey, Job)>>,
-    results: Mailbox<(OpKey, io::Result<Outcome>)>,
-    thread: Option<JoinHandle<()>>,
+    thread: OnDemandThread<HelperWorker>,
+    reserve: Option<Arc<mpsc::Sender<Task>>>,
+    results: Results,
 }
 
 impl Helper {
-    pub(super) fn start(capacity: usize) -> io::Result<Self> {
-        let results = Mailbox::new(capacity)?;
-        let (jobs, queue) = mpsc::channel();
-        let thread = worker::spawn("ring-helper", {
-            let results = results.clone();
-            move || serve(&queue, &results)
-        })?;
-        Ok(Self { jobs: Some(jobs), results, thread: Some(thread) })
+    pub(super) fn new(capacity: usize) -> io::Result<Self> {
+        let thread = OnDemandThread::new("ring-helper".to_owned(), HelperWorker(BufferPool::new()));
+        Ok(Self { thread, reserve: None, results: Mailbox::new(capacity)? })
+    }
+
+    /// Gives this helper the reserve, and starts that if necessary.
+    pub(super) fn add_reserve(&mut self) -> io::Result<()> {
+        // Poisoning is harmless: the value is only ever replaced whole.
+        let mut shared = RESERVE.lock().unwrap_or_else(PoisonError::into_inner);
+        let reserve = shared.upgrade().map_or_else(start_reserve, Ok)?;
+        *shared = Arc::downgrade(self.reserve.insert(reserve));
+        Ok(())
     }
 
     pub(super) fn waker(&self) -> &Waker {
         self.results.waker()
     }
 
-    pub(super) fn submit(&self, key: OpKey, job: Job) -> io::Result<()> {
-        let jobs = self.jobs.as_ref().ok_or(io::ErrorKind::BrokenPipe)?;
-        jobs.send((key, job)).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    pub(super) fn submit(&mut self, key: OpKey, job: Job) -> io::Result<()> {
+        let task = Task { key, job, results: self.results.clone() };
+        let is_sent = match self.thread.queue() {
+            Ok(queue) => queue.send(task).is_ok(),
+            Err(error) => self.reserve.as_ref().ok_or(error)?.send(task).is_ok(),
+        };
+        if is_sent { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
     }
 
     pub(super) fn drain(&self, into: &mut Vec<(OpKey, io::Result<Outcome>)>) {
@@ -56,26 +104,42 @@ impl Helper {
     }
 }
 
-impl Drop for Helper {
-    fn drop(&mut self) {
-        self.jobs = None;
-        if let Some(thread) = self.thread.take() {
-            // A panic there has been reported by the thread itself.
-            let _ = thread.join();
-        }
-    }
+fn start_reserve() -> io::Result<Arc<mpsc::Sender<Task>>> {
+    let (queue, tasks) = mpsc::channel::<Task>();
+    worker::spawn("ring-reserve", move || {
+        let buffers = BufferPool::new();
+        tasks.iter().for_each(|task| task.perform(&buffers));
+    })?;
+    Ok(Arc::new(queue))
 }
 
-fn serve(queue: &mpsc::Receiver<(OpKey, Job)>, results: &Mailbox<(OpKey, io::Result<Outcome>)>) {
-    let buffers = BufferPool::new();
-    while let Ok((key, job)) = queue.recv() {
-        let result = match job {
-            Job::Discard { file, offset, len } => discard(&file, offset, len).map(|()| Outcome::Done),
-            Job::FindHoles { file, range, holes_max } => holes::find(&file, range, holes_max).map(Outcome::Holes),
-            Job::OverwriteData { file, range } => overwrite_data(&file, range, &buffers).map(|()| Outcome::Done),
-            Job::FillUnwritten { file, range } => fill_unwritten(&file, range, zeroes()).map(|()| Outcome::Done),
-        };
-        let posted = results.post((key, result));
-        assert!(posted.is_ok(), "the mailbox has room for one result per operation in the ring");
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::clock;
+
+    #[test]
+    fn job_without_a_thread_fails_unless_the_shared_reserve_performs_it() {
+        let file = Descriptor::from(tempfile::tempfile().unwrap());
+        let job = || Job::FindHoles { file: file.clone(), range: 0..4096, holes_max: 1 };
+        let key = OpKey { index: 0, generation: 0 };
+        let helpers = [(); 2].map(|()| {
+            let mut helper = Helper::new(1).unwrap();
+            helper.thread.set_fails_to_start(true);
+            helper.submit(key, job()).unwrap_err();
+            helper.add_reserve().unwrap();
+            helper.submit(key, job()).unwrap();
+            let (mut results, deadline) = (Vec::new(), clock::now() + Duration::from_secs(60));
+            while results.is_empty() && clock::now() < deadline {
+                clock::pause(Duration::from_millis(5));
+                helper.drain(&mut results);
+            }
+            assert!(matches!(results[..], [(_, Ok(Outcome::Holes(_)))]) && !helper.thread.is_running());
+            helper
+        });
+        let [first, second] = helpers.map(|helper| helper.reserve.unwrap());
+        assert!(Arc::ptr_eq(&first, &second));
     }
 }

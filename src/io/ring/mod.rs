@@ -144,13 +144,13 @@ impl Ring {
         }
     }
 
-    /// Starts the thread for blocking calls now, so that no later operation depends on getting a thread or a descriptor.
+    /// Prepares for blocking calls now, so that no later operation depends on getting a thread or a descriptor.
     ///
     /// # Errors
     /// The process has none left.
     #[doc(hidden)]
     pub fn start_helper(&mut self) -> io::Result<()> {
-        self.helper().map(drop)
+        self.helper()?.add_reserve()
     }
 
     /// Starts the first disk thread of a file, if the back end has such threads. It stays until the file is unregistered or closed.
@@ -412,12 +412,12 @@ impl Ring {
         }
     }
 
-    fn helper(&mut self) -> io::Result<&Helper> {
+    fn helper(&mut self) -> io::Result<&mut Helper> {
         if self.helper.is_none() {
-            self.helper = Some(Helper::start(OPERATIONS_MAX)?);
+            self.helper = Some(Helper::new(OPERATIONS_MAX)?);
             self.poll_helper();
         }
-        self.helper.as_ref().ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.helper.as_mut().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     fn poll_helper(&mut self) {

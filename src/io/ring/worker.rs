@@ -3,7 +3,7 @@
 use std::io;
 use std::thread::JoinHandle;
 
-/// Starts a thread in the I/O path. Every disk thread and helper thread of a ring starts here.
+/// Starts a thread in the I/O path. Every disk thread of a ring, and the helpers' reserve, starts here.
 pub(super) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     std::thread::Builder::new().name(name.to_owned()).spawn(work)
 }
