@@ -278,7 +278,7 @@ impl Stream {
             let queue = handshakes.queue().map_err(ReceiveEnd::Tls)?;
             let tls_session = self.tls_session.take().expect("the stream has a TLS session");
             let job = (Tag::decode(completion.tag), tls_session, received);
-            queue.send(job).expect("the thread lives as long as its queue");
+            queue.send(job).expect("the handshake thread does not panic");
             self.is_handshake_offloaded = true;
         }
         result

@@ -1,5 +1,5 @@
-//! A thread for TLS handshakes, started on first use. A signature takes as long as hundreds of requests, and any
-//! unauthenticated client can trigger one.
+//! A thread for TLS handshakes, which runs only while there are some. A signature takes as long as hundreds of requests,
+//! and any unauthenticated client can trigger one.
 //!
 //! Invariant: a connection has at most one job here, and stays alive until that job returns.
 
@@ -7,6 +7,7 @@ use std::io;
 use std::sync::mpsc;
 
 use bytes::Bytes;
+use shimai_io::on_demand::{OnDemandThread, Queue, Worker};
 use shimai_io::ring::{Operation, Ring};
 use shimai_io::wake::Mailbox;
 
@@ -23,20 +24,31 @@ pub(super) struct HandshakeResult {
     pub(super) plain: io::Result<Bytes>,
 }
 
-type Job = (Tag, Box<TlsSession>, Vec<u8>);
+/// Lets a session process received bytes, and posts the result.
+pub(super) struct HandshakeWorker(Mailbox<HandshakeResult>);
+
+impl Worker for HandshakeWorker {
+    type Job = (Tag, Box<TlsSession>, Vec<u8>);
+
+    fn on_job(&mut self, (tag, mut tunnel, received): Self::Job, _: &mpsc::Receiver<Self::Job>) {
+        let plain = tunnel.decrypt(&received);
+        let _ = self.0.post(HandshakeResult { tag, tunnel, plain });
+    }
+}
 
 /// The handle of the handshake thread. The thread exits when this is dropped.
 #[derive(Debug, Default)]
 pub(super) struct HandshakeThread {
-    thread: Option<(mpsc::Sender<Job>, Mailbox<HandshakeResult>)>,
+    /// `None` until the first job, so that a resource without TLS has no descriptor for the results.
+    thread: Option<(OnDemandThread<HandshakeWorker>, Mailbox<HandshakeResult>)>,
     is_polling: bool,
 }
 
 impl HandshakeThread {
     /// Returns the job queue, and starts the thread if necessary.
-    pub(super) fn queue(&mut self) -> io::Result<&mpsc::Sender<Job>> {
-        let thread = self.thread.take().map_or_else(start, Ok)?;
-        Ok(&self.thread.insert(thread).0)
+    pub(super) fn queue(&mut self) -> io::Result<Queue<'_, HandshakeWorker>> {
+        let thread = self.thread.take().map_or_else(create, Ok)?;
+        self.thread.insert(thread).0.queue()
     }
 
     /// Submits a poll for finished jobs. If the ring is full, the next pass tries again.
@@ -57,16 +69,8 @@ impl HandshakeThread {
     }
 }
 
-fn start() -> io::Result<(mpsc::Sender<Job>, Mailbox<HandshakeResult>)> {
-    let (jobs, queue) = mpsc::channel::<Job>();
+fn create() -> io::Result<(OnDemandThread<HandshakeWorker>, Mailbox<HandshakeResult>)> {
     // The number of connections is limited, which bounds the number of results.
     let results = Mailbox::new(usize::MAX)?;
-    let theirs = results.clone();
-    std::thread::Builder::new().name("handshakes".into()).spawn(move || {
-        for (tag, mut tunnel, received) in queue {
-            let plain = tunnel.decrypt(&received);
-            let _ = theirs.post(HandshakeResult { tag, tunnel, plain });
-        }
-    })?;
-    Ok((jobs, results))
+    Ok((OnDemandThread::new("handshakes".to_owned(), HandshakeWorker(results.clone())), results))
 }

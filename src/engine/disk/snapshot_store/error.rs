@@ -18,6 +18,13 @@ pub(crate) enum StoreError {
     NamesTooLong,
     #[error("{directory} would have less than the reserved {mebibytes} MiB free (split-brain-undo-reserve)")]
     NoSpace { directory: PathBuf, mebibytes: u64 },
+    #[error("there is no state directory for it")]
+    NoDirectory,
+    #[error("cannot start a helper thread: {error}")]
+    NoThread {
+        #[source]
+        error: io::Error,
+    },
     #[error("there is no such snapshot")]
     NoSnapshot,
     #[error("{0}: an unusable snapshot may have replaced it")]

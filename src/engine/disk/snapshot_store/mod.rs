@@ -1,7 +1,8 @@
 //! Stores a resource's undo snapshots as files in the state directory, using a worker thread.
 //!
 //! File I/O may be slow, so the event loop never waits for it. It sends operations to the worker, and the results come
-//! back as messages. Operations that have queued up are synced together.
+//! back as messages. Operations that have queued up are synced together. The thread runs only while it has
+//! work or a snapshot exists, so a lack of threads can prevent a snapshot but not abandon one.
 //!
 //! A file is named `RESOURCE.VOLUME.NUMBER.undo`. `found` handles the files that exist when a resource comes up.
 //!
@@ -25,10 +26,10 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai_io::on_demand::{OnDemandThread, Worker, WorkerLost};
 use shimai_io::{clock, files};
 use shimai_model::destruction::{Proof, permit};
 use shimai_model::generation_id::GenerationId;
@@ -78,8 +79,7 @@ pub(crate) type BatchResults = Vec<(Ticket, Result<Bytes, Arc<StoreError>>)>;
 #[derive(Debug)]
 pub(crate) struct SnapshotStore {
     spec: Option<UndoSpec>,
-    sender: Option<mpsc::Sender<Job>>,
-    thread: Option<JoinHandle<()>>,
+    thread: Option<OnDemandThread<SnapshotWorker>>,
     headers: BTreeMap<SnapshotKey, (SnapshotHeader, Expiry)>,
     /// The start times of this node's generations, for each volume.
     generation_times: BTreeMap<usize, GenerationTimes>,
@@ -89,8 +89,7 @@ impl Drop for SnapshotStore {
     /// Waits for the worker to finish, so that the next user of the files does not race with it. The wait is bounded,
     /// in case the directory hangs.
     fn drop(&mut self) {
-        self.sender = None;
-        let Some(thread) = self.thread.take() else { return };
+        let Some(thread) = self.thread.take().and_then(OnDemandThread::close) else { return };
         for _ in 0..STOP_TIMEOUT.as_millis() / STOP_POLL_INTERVAL.as_millis() {
             if thread.is_finished() {
                 return;
@@ -102,8 +101,8 @@ impl Drop for SnapshotStore {
 }
 
 impl SnapshotStore {
-    /// Scans the existing snapshots and starts the worker. The replica must receive the returned events before any
-    /// others.
+    /// Scans the existing snapshots and starts the worker if there are any. The replica must receive the returned events
+    /// before any others.
     pub(crate) fn open(
         spec: Option<UndoSpec>,
         settings: &Settings,
@@ -111,7 +110,7 @@ impl SnapshotStore {
     ) -> std::io::Result<(Self, Vec<Event>)> {
         let Some(undo) = &spec else {
             let (headers, generation_times) = (BTreeMap::new(), BTreeMap::new());
-            return Ok((Self { spec, sender: None, thread: None, headers, generation_times }, Vec::new()));
+            return Ok((Self { spec, thread: None, headers, generation_times }, Vec::new()));
         };
         let ScanResult { stores, last } = scan::scan(undo, settings);
         let headers: BTreeMap<_, _> =
@@ -120,7 +119,6 @@ impl SnapshotStore {
         let whole =
             stores.iter().map(|(key, store)| Event::SnapshotFound { volume: key.0, found: store.describe(key.1) });
         let mut events: Vec<Event> = numbers.chain(whole).collect();
-        let (sender, receiver) = mpsc::channel();
         let reserve_bytes = undo.reserve_bytes;
         let worker = SnapshotWorker {
             directory: directory(undo),
@@ -129,13 +127,15 @@ impl SnapshotStore {
             reserve_bytes,
             free_bytes: 0,
         };
-        let thread = std::thread::Builder::new().name(format!("undo-{}", settings.name));
-        let thread = thread.spawn(move || worker.run(&receiver))?;
+        let mut thread = OnDemandThread::new(format!("undo-{}", settings.name), worker);
+        if !headers.is_empty() {
+            thread.queue()?;
+        }
         let generation_times = load_generation_times(undo, settings);
         events.extend(
             generation_times.iter().map(|(volume, generation_times)| generation_times_event(*volume, generation_times)),
         );
-        Ok((Self { spec, sender: Some(sender), thread: Some(thread), headers, generation_times }, events))
+        Ok((Self { spec, thread: Some(thread), headers, generation_times }, events))
     }
 
     /// Queues an operation, which completes with `Event::Stored`. Returns that event directly if the operation cannot
@@ -160,9 +160,14 @@ impl SnapshotStore {
                 Work::Other(other)
             }
         };
-        let is_sent = self.sender.as_ref().is_some_and(|sender| sender.send(Job { key, ticket, work }).is_ok());
-        let reason = "there is no state directory for it".to_owned();
-        (!is_sent).then_some(Event::Stored { ticket, result: Err(reason) })
+        let error = self.send(Job { key, ticket, work }).err()?;
+        Some(Event::Stored { ticket, result: Err(error.to_string()) })
+    }
+
+    fn send(&mut self, job: Job) -> Result<(), StoreError> {
+        let thread = self.thread.as_mut().ok_or(StoreError::NoDirectory)?;
+        let queue = thread.queue().map_err(|error| StoreError::NoThread { error })?;
+        queue.send(job).map_err(|WorkerLost| StoreError::NoDirectory)
     }
 
     /// Records the start time of a local generation. The returned event has it immediately, and the file is written in
@@ -178,8 +183,9 @@ impl SnapshotStore {
         generation_times.add(GenerationId(generation.masked()), began.unwrap_or_else(seconds_now));
         let event = generation_times_event(volume, generation_times);
         let (key, ticket, work) = ((volume, 0), Ticket::default(), Work::WriteTimes(generation_times.clone()));
-        if self.sender.as_ref().is_none_or(|sender| sender.send(Job { key, ticket, work }).is_err()) {
-            tracing::debug!(resource = settings.name, volume, "nobody writes down when the generation began");
+        // Each write has all times, so the next one makes up for a failure.
+        if let Err(error) = self.send(Job { key, ticket, work }) {
+            tracing::warn!(resource = settings.name, volume, %error, "cannot record when this node started to run alone");
         }
         Some(event)
     }
@@ -253,16 +259,22 @@ struct SnapshotWorker {
     free_bytes: u64,
 }
 
-impl SnapshotWorker {
-    fn run(mut self, jobs: &mpsc::Receiver<Job>) {
-        while let Ok(first) = jobs.recv() {
-            let batch: Vec<Job> = std::iter::once(first).chain(jobs.try_iter().take(BATCH_MAX - 1)).collect();
-            // Complete the queued work even if the resource has stopped.
-            let stored = self.perform(batch);
-            self.mailbox.send_blocking(Control::SnapshotResults(stored));
-        }
+impl Worker for SnapshotWorker {
+    type Job = Job;
+
+    fn on_job(&mut self, first: Job, queued: &mpsc::Receiver<Job>) {
+        let batch: Vec<Job> = std::iter::once(first).chain(queued.try_iter().take(BATCH_MAX - 1)).collect();
+        // Complete the queued work even if the resource has stopped.
+        let stored = self.perform(batch);
+        self.mailbox.send_blocking(Control::SnapshotResults(stored));
     }
 
+    fn needs_thread(&self) -> bool {
+        !self.stores.is_empty()
+    }
+}
+
+impl SnapshotWorker {
     fn perform(&mut self, batch: Vec<Job>) -> BatchResults {
         let mut results: Vec<(Ticket, SnapshotKey, Result<Bytes, StoreError>)> = Vec::new();
         let mut touched = BTreeSet::new();

@@ -15,7 +15,7 @@ use shimai_replica::snapshot::{DiskMark, StoreOperation};
 use super::file::StoreFile;
 use super::format::{DURABLE_OFFSET, HEADER_BYTES, SnapshotHeader, encode_durable};
 use super::scan::{ScanResult, file_name, parse_name, scan};
-use super::{Job, ResourceMailbox, SnapshotWorker, Work, seconds_now};
+use super::{Job, ResourceMailbox, SnapshotStore, SnapshotWorker, StoreError, Work, seconds_now};
 use crate::specification::UndoSpec;
 
 const BLOCK: usize = 4096;
@@ -321,20 +321,46 @@ fn file_name_encodes_resource_volume_and_number() {
     assert_eq!(parse_name("data.0.4.old"), None);
 }
 
+fn mailbox() -> ResourceMailbox {
+    ResourceMailbox {
+        mailbox: Mailbox::new(8).unwrap(),
+        is_closed: Arc::default(),
+        progress: Default::default(),
+        liveness: Arc::default(),
+    }
+}
+
+#[test]
+fn thread_runs_while_a_snapshot_exists_and_a_failed_start_fails_one_operation() {
+    let directory = tempfile::tempdir().unwrap();
+    let spec =
+        UndoSpec { state_directory: directory.path().to_owned(), retention: Duration::from_secs(60), reserve_bytes: 0 };
+    let open = || SnapshotStore::open(Some(spec.clone()), &settings(), &mailbox()).unwrap().0;
+    let begin = || Job { key: (0, 1), ticket: Ticket::default(), work: Work::Begin(Box::new(header())) };
+    let mut store = open();
+    assert!(!store.thread.as_ref().unwrap().is_running());
+    store.thread.as_mut().unwrap().set_fails_to_start(true);
+    assert!(matches!(store.send(begin()), Err(StoreError::NoThread { .. })));
+    store.thread.as_mut().unwrap().set_fails_to_start(false);
+    store.send(begin()).unwrap();
+    let seal = StoreOperation::Seal(DiskMark { generation: 9, is_clean: true });
+    assert!(store.submit(&settings(), (0, 1), Ticket::default(), seal).is_none());
+    drop(store);
+
+    let mut store = open();
+    assert!(store.thread.as_ref().unwrap().is_running());
+    assert!(store.submit(&settings(), (0, 1), Ticket::default(), StoreOperation::Remove).is_none());
+    store.thread.as_ref().unwrap().wait_for_end();
+}
+
 #[test]
 fn store_refuses_to_use_the_reserved_space() {
     let directory = tempfile::tempdir().unwrap();
     let snapshots = directory.path().join("snapshots");
-    let mailbox = ResourceMailbox {
-        mailbox: Mailbox::new(1).unwrap(),
-        is_closed: Arc::default(),
-        progress: Default::default(),
-        liveness: Arc::default(),
-    };
     let mut worker = SnapshotWorker {
         directory: snapshots.clone(),
         stores: BTreeMap::new(),
-        mailbox,
+        mailbox: mailbox(),
         reserve_bytes: 0,
         free_bytes: 0,
     };
