@@ -133,6 +133,24 @@ fn libnbd_and_qemu_copy_through_tls() {
 }
 
 #[test]
+fn idle_resource_has_no_helper_threads_and_starts_one_for_the_next_handshake() {
+    let server = TlsServer::serving(&[]);
+    let counts = || {
+        let tasks = fs::read_dir(format!("/proc/{}/task", server.cluster.a.process())).expect("the daemon runs");
+        let names: Vec<_> = tasks.flatten().filter_map(|it| fs::read_to_string(it.path().join("comm")).ok()).collect();
+        ["handshakes", "undo-", "ring-helper", "store-read", "store-watch"]
+            .map(|kind| names.iter().filter(|it| it.starts_with(kind)).count())
+    };
+    for _ in 0..2 {
+        assert!(server.opens(&server.uri("db", "")));
+        until("only the thread that both volumes share is left", SHORT, || match counts() {
+            [0, 0, 0, 0, 1] => Ok(()),
+            other => Err(format!("{other:?}")),
+        });
+    }
+}
+
+#[test]
 fn tls_client_with_unread_replies_does_not_block_shutdown() {
     let mut server = TlsServer::serving(&[]);
     let script = nbd_script("leave_unread.py");

@@ -20,7 +20,7 @@ use shimai_replica::refusal::{Code, Refusal};
 use shimai_replica::store::OpenedStore;
 
 use super::pool_file;
-use super::store_watch::StoreWatch;
+use super::store_watch::{StoreLocation, StoreWatch};
 use crate::specification::BackingPaths;
 
 /// The largest request that is sent to a store or advertised to the peer. It is DRBD's own limit.
@@ -45,6 +45,7 @@ pub(crate) struct OpenStores {
     pub(crate) zeroes_ahead: bool,
     /// What the machine is told about the stores before the attach.
     pub(crate) inspected: Option<Box<OpenedStore>>,
+    pub(crate) location: StoreLocation,
     pub(crate) watch: Option<StoreWatch>,
 }
 
@@ -67,6 +68,7 @@ impl OpenStores {
         let inline = if direct { Punted::None } else { data.punted() };
         let zeroes_ahead = data.journals_first_writes();
         Ok(Self {
+            location: StoreLocation::of(&data, metadata.as_ref()),
             data,
             metadata,
             checksums: None,

@@ -70,7 +70,7 @@ impl ResourceLoop {
     pub(super) fn start_store_threads(&mut self, volume: usize, opened: &mut OpenStores) -> std::io::Result<()> {
         opened.files().try_for_each(|file| self.ring.start_disk_thread(file.descriptor()))?;
         let mailbox = self.mailbox.clone();
-        let report = move |finding| mailbox.send_blocking(Control::StoreFinding { volume, finding });
+        let report = move |finding| mailbox.try_send(Control::StoreFinding { volume, finding }).is_ok();
         opened.watch = Some(StoreWatch::start(opened, report)?);
         Ok(())
     }

@@ -105,7 +105,7 @@ fn zeroes_in_flight_keep_a_released_disk_locked() {
 fn zeroes_never_reach_the_end_of_the_store() {
     let mut fixture = preallocated();
     let disk = fixture.disks.disks[0].as_mut().unwrap();
-    let mut watch = StoreWatch::start(disk, drop).unwrap();
+    let mut watch = StoreWatch::start(disk, |_| true).unwrap();
     watch.set_use(StoreUse { data_bytes: AHEAD * 4096, metadata_bytes: 0, superblock: 0 });
     disk.watch = Some(watch);
     assert!(grow_log(&mut fixture).is_empty());
