@@ -17,6 +17,18 @@ fn unwanted(disk: &Disk) -> Permit<Disk> {
     permit(disk.clone(), Proof::Unwanted).unwrap()
 }
 
+fn copy_file(
+    source: &Path,
+    target: &Path,
+    bytes: u64,
+    reads_zeroes: bool,
+    budget: WriteBudget<'_>,
+    progress: &dyn Fn(u64) -> bool,
+) -> Result<(), PoolError> {
+    let chain = Chain::of_image(source, bytes).map_err(failed("read", source))?;
+    copy::copy((source, &chain), target, reads_zeroes, budget, progress)
+}
+
 /// A pool `files` in a temporary directory, beside the state directory.
 struct Fixture {
     dir: TempDir,
@@ -244,7 +256,7 @@ fn copy_stops_before_it_fills_a_thin_pool() {
     fs::write(&source, vec![9; 8 * MIB as usize]).and_then(|()| fs::write(&target, "")).unwrap();
     let written = || fs::metadata(&target).unwrap().len();
     let measure = || Ok(shimai_model::build!(PoolUsage { total: 100 * MIB, free: 9 * MIB - written(), is_thin: true }));
-    let result = copy::copy(&source, &target, 8 * MIB, true, WriteBudget::new("thin", &measure), &|_| true);
+    let result = copy_file(&source, &target, 8 * MIB, true, WriteBudget::new("thin", &measure), &|_| true);
     assert!(matches!(result, Err(PoolError::WouldFill { .. })) && written() == 3 * MIB, "{result:?}");
 }
 
@@ -254,13 +266,13 @@ fn copy_overwrites_old_data_can_be_cancelled_and_refuses_a_short_source() {
     let (source, target) = (PathBuf::from(fixture.build(1, 7).path), fixture.path("target"));
     fs::write(&target, vec![9; 4 * MIB as usize]).unwrap();
     let budget = || WriteBudget::new("thick", &|| Ok(PoolUsage::default()));
-    copy::copy(&source, &target, 4 * MIB, false, budget(), &|_| true).unwrap();
+    copy_file(&source, &target, 4 * MIB, false, budget(), &|_| true).unwrap();
     assert!(fs::read(&target).unwrap() == fs::read(&source).unwrap());
     let calls = Cell::new(0);
-    let cancelled = copy::copy(&source, &target, 4 * MIB, false, budget(), &|_| calls.replace(calls.get() + 1) < 1);
+    let cancelled = copy_file(&source, &target, 4 * MIB, false, budget(), &|_| calls.replace(calls.get() + 1) < 1);
     assert!(cancelled.unwrap_err().to_string().contains("was cancelled") && calls.get() == 2);
     assert!(
-        copy::copy(&source, &target, 5 * MIB, true, budget(), &|_| true)
+        copy_file(&source, &target, 5 * MIB, true, budget(), &|_| true)
             .unwrap_err()
             .to_string()
             .starts_with("cannot read")
