@@ -1,5 +1,6 @@
-//! The `shimai` command-line tool. `shimai daemon …` is the same as `shimaid …`, so one binary can run both. When
-//! invoked as `drbdadm` or `drbdsetup`, it emulates that tool.
+//! The `shimai` command-line tool. It is also the daemon: as `shimai daemon …`, or in a file with the name `shimaid`.
+
+mod entry;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -9,26 +10,17 @@ use shimai::cli::{self, arguments::Arguments};
 use shimai::daemon;
 
 fn main() -> ExitCode {
+    if let Some(exit) = entry::run_as_helper() {
+        return exit;
+    }
     let mut command_line = std::env::args_os();
     let program = command_line.next();
-    if let Some(exit) = program.as_deref().and_then(daemon::run_as_file_system_helper) {
-        return exit;
-    }
-    if let Some(exit) = program.as_deref().and_then(daemon::run_as_backup_worker) {
-        return exit;
-    }
-    // When running as the daemon, this program starts services through a link to itself.
-    if program.as_ref().is_some_and(|program| Path::new(program).ends_with(daemon::IN_CGROUP)) {
-        return daemon::run_in_cgroup(command_line);
-    }
-    if program.as_ref().is_some_and(|program| program == daemon::GROW_DEVICES) {
-        return daemon::run_grow_devices(command_line);
-    }
-    if program.as_ref().is_some_and(|program| program == daemon::DEVICE_TIMEOUT) {
-        return daemon::run_device_timeout(command_line);
-    }
-    if let Some(exit) = program.as_deref().and_then(|program| cli::run_as_tool(program, &mut command_line)) {
-        return exit;
+    // The file's own name also counts, because a symbolic link to the daemon may have any name.
+    let is_daemon = |path: &Path| path.ends_with("shimaid");
+    if program.as_ref().is_some_and(|it| is_daemon(it.as_ref()))
+        || std::env::current_exe().is_ok_and(|it| is_daemon(&it))
+    {
+        return entry::run_daemon(std::env::args_os());
     }
     let first = command_line.next().unwrap_or_default();
     if first == "manuals"
@@ -37,8 +29,7 @@ fn main() -> ExitCode {
         return cli::write_manuals(dir.as_ref(), daemon::Invocation::command());
     }
     if first == "daemon" {
-        return cli::parse_arguments(program.into_iter().chain(command_line))
-            .map_or_else(|exit| exit, daemon::run_invocation);
+        return entry::run_daemon(program.into_iter().chain(command_line));
     }
     cli::language::set_from_environment();
     if let Some(exit) = cli::run_foreign_command(std::env::args_os()) {

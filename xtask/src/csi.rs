@@ -49,7 +49,7 @@ pub(crate) fn dist() -> Result<()> {
     run(&mut cargo("build", &["--release"]))?;
     run(Command::new("packaging/container/build-kubernetes-image")
         .arg("target/dist/shimai-kubernetes.tar")
-        .args(["shimai", "shimaid"].map(|program| programs.join(program)))
+        .arg(programs.join("shimai"))
         .arg("target/release/shimai-csi"))?;
     run(Command::new("packaging/helm/pack-chart").arg("target/dist/shimai-chart.tgz"))
 }

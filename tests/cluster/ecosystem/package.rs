@@ -79,6 +79,7 @@ fn an_upgrade_is_no_error_for_a_client_also_from_a_damaged_state() {
     let upgrade = testbed.run_section(&page, "Upgrade the members");
     assert_eq!(upgrade.matches("shimaid keeps running the old version").count(), 3);
     testbed.sh(1, "journalctl -p err -u shimaid | grep cluster/log");
+    testbed.sh_on_both("test /usr/sbin/shimaid -ef /usr/bin/shimai && shimaid --help | grep -q -- --state-dir");
     testbed.sh_on_both("readlink /proc/$(systemctl show -P MainPID shimaid)/exe | grep -x /usr/sbin/shimaid");
     client.assert_progress();
     testbed.sh_on_both(
