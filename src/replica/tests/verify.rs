@@ -440,3 +440,20 @@ fn the_first_block_of_a_verify_is_asked_for_first_though_it_is_being_written() {
     fixture.advance_time(Duration::from_millis(100));
     assert_eq!(fixture.all_sent(verify_request_of)[..2], [0, 1]);
 }
+
+/// The peer's superblock may still say UpToDate, and its NegAck comes later on the other stream.
+#[test]
+fn a_primary_starts_a_generation_when_the_peers_disk_fails_a_write_during_a_verify() {
+    for is_source in [true, false] {
+        let mut fixture = Fixture::connected_for_verify();
+        fixture.promote();
+        if is_source {
+            fixture.become_verify_source(None, None);
+        } else {
+            assert_eq!(fixture.peer_requests_verify(), 1);
+        }
+        fixture.peer_sends_state(ConnectionState::Connected, DiskState::Inconsistent, DiskState::UpToDate);
+        assert_eq!((fixture.state().conn, fixture.state().pdsk), (ConnectionState::Connected, DiskState::Inconsistent));
+        assert!(fixture.generations().bitmap[0].same_as(COMMON));
+    }
+}

@@ -49,9 +49,10 @@ impl Resource {
         let lost = has_contents(old.pdsk) && !has_contents(new.pdsk);
         let has_primary = new.role == Role::Primary || new.peer == Role::Primary;
         // The peer's disk failed a write but stays attached. It gets no more writes, and its superblock may not show
-        // that yet.
+        // that yet. The same change ends a verify.
         let connected = ConnectionState::Connected;
-        let peer_write_failed = (old.conn, new.conn) == (connected, connected)
+        let peer_write_failed = old.conn >= connected
+            && new.conn == connected
             && old.pdsk == DiskState::UpToDate
             && new.pdsk == DiskState::Inconsistent;
         // Until a resync has its UUID, an Inconsistent peer shares this node's generation like a good one.
