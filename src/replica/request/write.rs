@@ -41,7 +41,7 @@ impl Content {
 pub(crate) enum Local {
     /// The local write has not begun.
     Waiting,
-    /// There is no disk.
+    /// There is no disk that may take the request.
     Absent,
     Running,
     Done,
@@ -100,7 +100,7 @@ pub(crate) struct Write {
     /// local disk has it.
     pub(crate) lacked_replica: bool,
     /// True if this is a retry, so an earlier attempt may be on a disk.
-    pub(super) is_retry: bool,
+    pub(crate) is_retry: bool,
     /// The resync target that already has this write. Its bits are cleared once the local write is done.
     pub(super) in_sync_with: Option<PeerIndex>,
     /// The conflicting peer writes that this write displaces (see `concurrent_writes`).

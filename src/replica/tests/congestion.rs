@@ -406,3 +406,20 @@ fn failed_flush_while_ahead_forces_a_new_handshake() {
     fixture.fail_held();
     assert!(fixture.state().conn < ConnectionState::Connected && fixture.bits().contains(&9));
 }
+
+/// An Outdated disk counts as consistent, and this one lacks the earlier write to block 3.
+#[test]
+fn primary_that_is_behind_leaves_its_outdated_disk_unchanged_until_the_resync() {
+    let mut fixture = Fixture::with_settings(congested_settings());
+    fixture.complete_handshake(&EQUAL);
+    fixture.peer_sends_state(ConnectionState::Ahead, DiskState::UpToDate, DiskState::Consistent);
+    fixture.peer_sends(Stream::Data, &out_of_sync(3));
+    fixture.promote();
+    let id = fixture.write(9, 1);
+    assert_eq!((fixture.state().disk, fixture.block_on_disk(9), fixture.bits()), (DiskState::Outdated, 0, vec![3, 9]));
+    fixture.confirm(1);
+    assert_eq!(fixture.replies.get(&id), Some(&true));
+
+    fixture.peer_sends(Stream::Data, &Packet::SyncUuid(RESYNC_UUID));
+    assert_eq!(fixture.all_sent(requested_sector_of), [3, 9].map(|block| BlockIndex(block).sector()));
+}

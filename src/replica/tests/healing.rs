@@ -98,3 +98,26 @@ fn a_scrub_keeps_its_rate_and_resumes_after_a_crash() {
     fixture.advance_time(Duration::from_secs(600));
     assert_eq!(percent(&fixture), None);
 }
+
+fn write_first_sector(fixture: &mut Fixture, block: u64) -> u64 {
+    fixture.last_id += 1;
+    let kind = RequestKind::Write { start: BlockIndex(block).sector(), payload: vec![0xaa; 512].into(), fua: false };
+    fixture.event(Event::Request(Request { id: RequestId(fixture.last_id), volume: 0, kind }));
+    fixture.last_id
+}
+
+/// Both disks keep their generation, so the next handshake would not resync the block.
+#[test]
+fn write_that_has_waited_until_no_good_disk_is_reachable_leaves_an_outdated_disk_unchanged() {
+    let mut fixture = checked(settings());
+    fixture.complete_handshake(&EQUAL);
+    fixture.promote();
+    fixture.command(Command::Detach { volume: 0, force: false });
+    fixture.peer_sends(Stream::Meta, &Packet::StateChangeReply(1));
+    // The write waits for the peer's check of its block.
+    let id = write_first_sector(&mut fixture, 5);
+    fixture.attach();
+    fixture.close_from_peer();
+    assert_eq!((fixture.state().disk, fixture.replies.get(&id)), (DiskState::Outdated, Some(&false)));
+    assert_eq!((fixture.block_on_disk(5), fixture.bits()), (0, Vec::new()));
+}

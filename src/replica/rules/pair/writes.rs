@@ -1,6 +1,6 @@
 //! Submits a write of a pair to the peer and to the local disk.
 
-use shimai_model::state::ConnectionState;
+use shimai_model::state::{ConnectionState, DiskState};
 use shimai_model::units::SectorRange;
 use shimai_wire::packet::DataFlags;
 
@@ -18,8 +18,13 @@ impl Resource {
         for peer in self.peers.indices() {
             self.submit_to_peer(write, volume, peer, range);
         }
-        if self.volumes[volume].has_disk() {
+        if self.may_write_locally(volume) {
             self.submit_to_disk(write, volume, range);
+        } else if self.volumes[volume].has_disk() {
+            self.requests.writes[write].local = Local::Absent;
+            if self.reaches_data(volume) {
+                self.mark_out_of_sync(volume, range);
+            }
         } else {
             self.requests.writes[write].local = Local::Absent;
             // Only the peer gets this write, so the detached local disk is outdated from now on.
@@ -27,6 +32,20 @@ impl Resource {
             self.volumes[volume].generations.disk_missed_writes |= sent;
         }
         self.try_complete(write);
+    }
+
+    /// True if an application's write may go to the local disk.
+    ///
+    /// Without UpToDate data the write fails or is repeated, and no new generation would show that it has changed this disk. An
+    /// Outdated disk that is Behind counts as consistent, so it must not get writes that follow those which it lacks.
+    fn may_write_locally(&self, volume: VolumeIndex) -> bool {
+        let is_behind = |peer| self.view(volume, peer).conn == ConnectionState::Behind;
+        match self.volumes[volume].disk_state {
+            _ if !self.volumes[volume].has_disk() => false,
+            DiskState::UpToDate => true,
+            DiskState::Outdated if self.peers.indices().any(is_behind) => false,
+            _ => self.reaches_data(volume),
+        }
     }
 
     fn submit_to_peer(&mut self, write: WriteKey, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
@@ -50,6 +69,10 @@ impl Resource {
                 DataFlags::NONE
             };
             self.send_write(write, volume, peer, order);
+            return;
+        }
+        // The write goes to no disk. Only an earlier attempt can have made the disks differ.
+        if !self.reaches_data(volume) && !self.requests.writes[write].is_retry {
             return;
         }
         let newly = self.mark_out_of_sync(volume, range);
