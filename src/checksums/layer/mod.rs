@@ -60,6 +60,8 @@ pub struct Layer {
     /// For each ticket of `submit_all`, the number of requests left and their result so far.
     groups: BTreeMap<Ticket, (usize, Result<(), IoFailed>)>,
     spare_crcs: Vec<Vec<u32>>,
+    /// See [`Self::take_unreadable_write`].
+    unreadable_writes: BTreeSet<Ticket>,
     has_failed: bool,
 }
 
@@ -77,8 +79,19 @@ impl Layer {
 
     fn new(mut table: Table) -> Self {
         table.advance();
-        let (shared, jobs, runnable, waiting, completions, groups, spare_crcs) = Default::default();
-        Self { table, shared, jobs, runnable, waiting, completions, groups, spare_crcs, has_failed: false }
+        let (shared, jobs, runnable, waiting, completions, groups, spare_crcs, unreadable_writes) = Default::default();
+        Self {
+            table,
+            shared,
+            jobs,
+            runnable,
+            waiting,
+            completions,
+            groups,
+            spare_crcs,
+            unreadable_writes,
+            has_failed: false,
+        }
     }
 
     /// Starts a request on a volume of `volume_bytes`. One beyond the blocks that the table covers fails.
@@ -227,6 +240,13 @@ impl Layer {
         }
     }
 
+    /// True, once, if this failed request is a write that has changed nothing, because it could not read a block that it
+    /// covers in part.
+    #[doc(hidden)]
+    pub fn take_unreadable_write(&mut self, ticket: Ticket) -> bool {
+        self.unreadable_writes.remove(&ticket)
+    }
+
     /// True if [`Self::settle`], `take_io` or `take_completion` has something to do.
     #[inline]
     pub fn has_output(&self) -> bool {
@@ -363,7 +383,12 @@ impl Layer {
         };
         match step {
             Ok(outcome) => self.finish(key, Ok(outcome)),
-            Err(Wait::Failure) => self.finish(key, Err(IoFailed)),
+            Err(Wait::Failure) => {
+                if matches!(&job.work, Work::Write(write) if !write.has_started()) {
+                    self.unreadable_writes.insert(job.ticket);
+                }
+                self.finish(key, Err(IoFailed));
+            }
             Err(Wait::Data) => {}
             Err(wait) => _ = self.waiting.insert((wait, key)),
         }

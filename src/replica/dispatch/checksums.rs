@@ -226,6 +226,12 @@ impl ChecksumDriver<'_> {
 
     #[inline]
     fn complete(&mut self, ticket: Ticket, result: Result<Outcome, DiskError>) {
+        if result.is_err()
+            && self.state().is_some_and(|state| state.take_unreadable_write(ticket))
+            && let Pending::LocalWrite(write) = self.resource.pending[ticket].pending
+        {
+            self.resource.requests.writes[write].has_unreadable_block = true;
+        }
         let (resource, volume) = (&mut *self.resource, self.volume);
         let (result, findings) = match (&resource.pending[ticket].pending, result) {
             (Pending::Checksums(_, ChecksumTask::Query(id)), result) => {

@@ -35,7 +35,7 @@ impl Resource {
         if let Err(error) = result {
             let range = self.requests.writes[write].range;
             self.mark_out_of_sync(volume, range);
-            self.on_data_error(volume, &error, Attempt::write(self.requests.writes[write].fua));
+            self.on_data_error(volume, &error, self.failed_attempt(write));
         }
         // Set this only now: the error may also have closed the connection, which must not retire the write.
         self.requests.writes[write].local = if failed { Local::Failed } else { Local::Done };
@@ -45,6 +45,14 @@ impl Resource {
         }
         self.try_complete(write);
         self.requests.retire(&self.rules, &mut self.volumes, &self.peers, write);
+    }
+
+    /// Classifies a failed local write. One that has reached no disk of a pair is only a failed read, which the last good
+    /// disk survives.
+    fn failed_attempt(&self, write: WriteKey) -> Attempt {
+        let Write { has_unreadable_block, fua, net, .. } = &self.requests.writes[write];
+        let is_unsent = self.rules.compare_generations() && net.iter().all(|net| *net == Net::NotSent);
+        if *has_unreadable_block && is_unsent { Attempt::Read } else { Attempt::write(*fua && !has_unreadable_block) }
     }
 
     /// Records a write's new replication state for one peer, and completes the write if possible.

@@ -78,6 +78,9 @@ impl Resource {
         let mut again = Write::new(state.parent, state.volume, state.range, state.content.clone(), state.fua);
         let (volume, held) = (state.volume, state.held.take().expect("a running write holds its interval"));
         again.held = Some(held);
+        if !state.lacked_replica {
+            again.skip_partial_check();
+        }
         state.stage = Stage::Completed;
         self.volumes[volume].requests.writes_running -= 1;
         self.drop_conflicting_writes(old);

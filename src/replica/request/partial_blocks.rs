@@ -1,7 +1,8 @@
 //! Checks the blocks that a write changes only in part, before the write goes to any disk.
 //!
 //! Such a write cannot be read back from a damaged block, and its expected checksum would be lost. So the block is healed
-//! first, or the write fails. The check runs between steps 2 and 3.
+//! first, or the write fails. The check runs between steps 2 and 3. It runs again for a write that has waited for a lost
+//! disk: an unreadable block may have caused that loss, and would otherwise cause it after each attach.
 //!
 //! A Primary that cannot read its own disk reads the block from a peer. It does so even while all copies seem to be in
 //! sync, because the only one with an intact block may just have lost its link.
@@ -33,12 +34,18 @@ pub(super) struct PartialCheck {
     has_tried_healing: bool,
 }
 
+impl Write {
+    /// Omits the check for a retry that must not fail, because its first attempt may be on a disk that stays in use.
+    pub(crate) fn skip_partial_check(&mut self) {
+        self.partial_check.passed = u8::MAX;
+    }
+}
+
 /// Starts the next check of a write that has its range lock. Returns false if the write may continue instead.
 #[inline]
 pub(super) fn begin_read(resource: &mut Resource, write: WriteKey) -> bool {
-    let Write { volume, range, is_retry, .. } = resource.requests.writes[write];
-    // The first attempt of a retry has passed, and may be on a disk.
-    if (range.start.0 | range.sectors).is_multiple_of(BLOCK_SECTORS) || is_retry || is_disabled_by_mutant() {
+    let Write { volume, range, .. } = resource.requests.writes[write];
+    if (range.start.0 | range.sectors).is_multiple_of(BLOCK_SECTORS) || is_disabled_by_mutant() {
         return false;
     }
     let Some(block) = next_block(resource, write) else { return false };
@@ -151,12 +158,13 @@ fn wait_for_healing(resource: &mut Resource, write: WriteKey) {
     resource.ready.push_back((volume, Owner::Write(write)));
 }
 
-/// Fails a write that has gone to no disk.
+/// Fails a write that is on no up-to-date disk.
 fn fail(resource: &mut Resource, write: WriteKey) {
     resource.requests.writes[write].unpin(&mut resource.volumes);
     let Write { volume, parent, held, .. } = resource.requests.writes.remove(write);
     resource.release_range_lock(volume, held.expect("a write that is not completed holds its interval"));
     resource.finish_piece(parent, Some(RequestError::Disk));
+    resource.reply_to_deferred_reads(write, Some(RequestError::Disk));
 }
 
 #[cfg(test)]

@@ -95,6 +95,8 @@ pub(crate) struct Write {
     /// True while the write waits for its activity log extents.
     pub(super) waiting_for_log: bool,
     pub(super) partial_check: PartialCheck,
+    /// True if the local write has failed without a change, on the read of a block that it covers in part.
+    pub(crate) has_unreadable_block: bool,
     pub(crate) stage: Stage,
     /// True if no up-to-date replica could take the write, or the one that had it was lost. It is restarted unless the
     /// local disk has it.
@@ -128,6 +130,7 @@ impl Write {
             pin: None,
             waiting_for_log: false,
             partial_check: PartialCheck::default(),
+            has_unreadable_block: false,
             stage: Stage::Active,
             lacked_replica: false,
             is_retry: false,

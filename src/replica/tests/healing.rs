@@ -106,6 +106,18 @@ fn write_first_sector(fixture: &mut Fixture, block: u64) -> u64 {
     fixture.last_id
 }
 
+fn is_read_of_block_5(operation: &DiskOperation) -> bool {
+    matches!(operation, DiskOperation::Read { area: Area::Data, offset: 20480, .. })
+}
+
+/// Fails the held reads, and those that follow from that.
+fn fail_held_reads(fixture: &mut Fixture) {
+    while let Some((ticket, _)) = fixture.held_operations.pop() {
+        let error = DiskError { operation: "read", offset: 20480, bytes: 4096, reason: "Input/output error".into() };
+        fixture.event(Event::Disk { ticket, result: Err(error) });
+    }
+}
+
 /// Both disks keep their generation, so the next handshake would not resync the block.
 #[test]
 fn write_that_has_waited_until_no_good_disk_is_reachable_leaves_an_outdated_disk_unchanged() {
@@ -120,4 +132,60 @@ fn write_that_has_waited_until_no_good_disk_is_reachable_leaves_an_outdated_disk
     fixture.close_from_peer();
     assert_eq!((fixture.state().disk, fixture.replies.get(&id)), (DiskState::Outdated, Some(&false)));
     assert_eq!((fixture.block_on_disk(5), fixture.bits()), (0, Vec::new()));
+}
+
+#[test]
+fn partial_write_that_has_waited_for_the_last_disk_fails_on_an_unreadable_block_and_keeps_the_disk() {
+    let mut fixture = checked(Settings { suspend_without_data: true, ..settings() });
+    fixture.promote();
+    fixture.hold_filter = is_data_write;
+    let id = write_first_sector(&mut fixture, 5);
+    fixture.fail_held();
+    assert_eq!((fixture.state().disk, fixture.replies.get(&id)), (DiskState::Diskless, None));
+
+    fixture.hold_filter = is_read_of_block_5;
+    fixture.attach();
+    fail_held_reads(&mut fixture);
+    assert_eq!((fixture.state().disk, fixture.replies.get(&id)), (DiskState::UpToDate, Some(&false)));
+}
+
+/// The write may be what made the peer detach its disk, and would do so again.
+#[test]
+fn partial_write_that_has_waited_for_the_peers_disk_is_checked_again() {
+    let mut fixture = checked(Settings { suspend_without_data: true, ..settings() });
+    fixture.complete_handshake(&EQUAL);
+    fixture.promote();
+    fixture.lose_disk();
+    write_first_sector(&mut fixture, 5);
+    for _attempt in 0..2 {
+        assert_eq!(fixture.all_sent(data_of), []);
+        let BlockRequest { sector, block_id, .. } =
+            fixture.last_sent(|it| if let Packet::DataRequest(request) = it { Some(*request) } else { None });
+        let reply = ReadReply { sector, block_id, digest: Bytes::new(), payload: vec![0; 512].into() };
+        fixture.peer_sends(Stream::Data, &Packet::DataReply(reply));
+        assert_eq!(fixture.all_sent(data_of).len(), 1);
+        fixture.close_from_peer();
+        fixture.complete_handshake(&NEWER);
+    }
+}
+
+#[test]
+fn block_that_becomes_unreadable_after_the_check_of_a_partial_write_fails_only_that_write() {
+    let mut fixture = checked(settings());
+    fixture.promote();
+    // The write passes its check, and then waits for the activity log.
+    fixture.hold_filter = |it| matches!(it, DiskOperation::Write { area: Area::Metadata, .. });
+    let id = write_first_sector(&mut fixture, 5);
+    let metadata_writes = std::mem::take(&mut fixture.held_operations);
+    fixture.hold_filter = is_read_of_block_5;
+    fixture.read(5, 1);
+    fail_held_reads(&mut fixture);
+    for (ticket, operation) in metadata_writes {
+        let event = fixture.complete_operation(ticket, &operation);
+        fixture.event(event);
+    }
+    fail_held_reads(&mut fixture);
+    assert_eq!((fixture.state().disk, fixture.replies.get(&id)), (DiskState::UpToDate, Some(&false)));
+    let flush = fixture.flush();
+    assert_eq!(fixture.replies.get(&flush), Some(&true));
 }

@@ -152,6 +152,11 @@ impl DiskChecksums {
         Some((ticket, result.map_err(|IoFailed| self.error())))
     }
 
+    /// See [`Layer::take_unreadable_write`].
+    pub(crate) fn take_unreadable_write(&mut self, ticket: Ticket) -> bool {
+        self.layer.as_mut().is_some_and(|layer| layer.take_unreadable_write(ticket))
+    }
+
     fn error(&self) -> DiskError {
         let beyond_end = || super::timeout::abandoned("the request is beyond the end of the volume");
         self.last_error.clone().unwrap_or_else(beyond_end)

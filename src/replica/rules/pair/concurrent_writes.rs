@@ -295,6 +295,7 @@ impl Resource {
         let (volume, range) = (state.volume, state.range);
         let mut again = Write::new(state.parent, volume, range, state.content.clone(), state.fua);
         again.pin = state.pin.take();
+        again.skip_partial_check();
         let held = state.held.take().expect("a write that is not completed holds its interval");
         state.stage = Stage::Completed;
         self.volumes[volume].requests.writes_running -= 1;
