@@ -88,6 +88,8 @@ impl Resource {
             for write in std::mem::take(&mut self.volumes[volume].requests.postponed) {
                 self.resume_postponed(write);
             }
+            // As below, a write may need an activity log record.
+            self.out.needs_another_pass = true;
         }
         while self.volumes[volume].requests.blocked.front().is_some_and(|request| !self.must_wait(request)) {
             let request = self.volumes[volume].requests.blocked.pop_front().expect("just seen");

@@ -328,3 +328,15 @@ fn replicated_writes_share_a_barrier_until_barrier_delay_or_a_flush() {
         assert_eq!(fixture.state().conn, ConnectionState::Connected);
     }
 }
+
+#[test]
+fn write_that_has_waited_for_the_disk_continues_without_another_event() {
+    let mut fixture = Fixture::with_settings(Settings { suspend_without_data: true, ..settings() });
+    fixture.promote();
+    fixture.hold_filter = is_data_write;
+    let id = fixture.write(5, 1);
+    fixture.fail_held();
+    assert_eq!((fixture.state().disk, fixture.replies.get(&id)), (DiskState::Diskless, None));
+    fixture.attach();
+    assert_eq!(fixture.replies.get(&id), Some(&true));
+}
