@@ -71,11 +71,22 @@ pub(super) struct Resolution {
     pub(super) undecided: Vec<u64>,
     /// For a reader, the contents of all blocks.
     pub(super) data: Vec<u8>,
+    /// The subject's own data, by offset in `data`, of each block that the current fixes take back to a crash witness's version.
+    taken_back: Vec<(usize, Bytes)>,
 }
 
 impl Resolution {
     pub(super) fn is_good(&self) -> bool {
         self.is_complete && !self.lacks_fix && self.findings.is_empty()
+    }
+
+    /// Records that the current fixes were refused. The subject then keeps its unverified data, which may be a newer
+    /// write. The reader must get that data too, or a resync would leave the copies different.
+    fn on_fixes_refused(&mut self) {
+        self.lacks_fix = true;
+        for (offset, own) in self.taken_back.drain(..) {
+            self.data[offset..][..own.len()].copy_from_slice(&own);
+        }
     }
 }
 
@@ -152,7 +163,9 @@ impl Job {
             }
             (Stage::Fixing { awaited, .. }, HealingMessage::Fixed { is_applied, .. }) => {
                 awaited.retain(|other| *other != route);
-                self.resolution.lacks_fix |= !is_applied;
+                if !is_applied {
+                    self.resolution.on_fixes_refused();
+                }
             }
             (Stage::Delegated(primary), HealingMessage::Resolved { is_good, mut undecided, .. })
                 if *primary == route =>
@@ -224,6 +237,7 @@ impl Job {
             return Stage::Ended;
         }
         self.id = shared.next_id();
+        self.resolution.taken_back.clear();
         let (mut local, mut awaited) = (LocalFixes::default(), Vec::new());
         for copy in all {
             mark_healed_in_checkpoints(cx, blocks.clone(), copy);
@@ -251,7 +265,8 @@ impl Job {
                     cx.send(route, HealingMessage::Fix { id: self.id, fixes });
                     awaited.push(route);
                 }
-                place => self.resolution.lacks_fix |= subject.place() == Some(place),
+                place if subject.place() == Some(place) => self.resolution.on_fixes_refused(),
+                _ => {}
             }
         }
         Stage::Fixing { end: blocks.end, local, awaited }
@@ -271,6 +286,10 @@ impl Job {
             }
             if matches!(self.task, Task::Read(_)) {
                 let data = if let Some(Remedy::Heal(data)) = &remedy { data } else { &found };
+                let is_witness = |other: &Judged| other.place != copy.place && other.report.blocks[index].is_current;
+                if *data != found && !entry.is_bad() && !all.iter().any(is_witness) {
+                    self.resolution.taken_back.push((self.resolution.data.len(), found.clone()));
+                }
                 self.resolution.data.extend_from_slice(data);
             }
             fixes.extend(remedy.map(|remedy| copy.fix(index, block, remedy)));

@@ -1,7 +1,8 @@
-//! Block checksums on a pair whose peer has none, as kernel DRBD.
+//! Block checksums on a pair whose peer has none, as kernel DRBD, unless a test adds the healing feature.
 
-use shimai_checksums::ChecksumOptions;
+use shimai_checksums::{ChecksumOptions, Entry, block_crc};
 use shimai_model::build;
+use shimai_wire::healing_message::{BlockReport, HealingMessage, Report};
 
 use super::*;
 use crate::ScrubOptions;
@@ -188,4 +189,56 @@ fn block_that_becomes_unreadable_after_the_check_of_a_partial_write_fails_only_t
     assert_eq!((fixture.state().disk, fixture.replies.get(&id)), (DiskState::UpToDate, Some(&false)));
     let flush = fixture.flush();
     assert_eq!(fixture.replies.get(&flush), Some(&true));
+}
+
+/// Replies to the last `Ask` as a resync target that has this data in the block.
+fn report_marked_block(fixture: &mut Fixture, data: &[u8]) {
+    let ask = fixture.sent_extensions.drain(..).rev().find_map(|it| match it {
+        Extension::Healing(HealingMessage::Ask { id, wants_data, .. }) => Some((id, wants_data)),
+        _ => None,
+    });
+    let ((id, wants_data), crc) = (ask.expect("the node has asked"), block_crc(data));
+    let blocks = vec![BlockReport { entry: Entry::Sure(crc), crc, is_current: false }];
+    let report = Report { has_table: true, blocks, data: if wants_data { data.to_vec().into() } else { Bytes::new() } };
+    let mut bytes = BytesMut::new();
+    let message = Extension::Healing(HealingMessage::Report { id, report });
+    let payload = message.encode(VERSION, VolumeNumber(0), &mut bytes);
+    bytes.extend_from_slice(payload.as_deref().unwrap_or_default());
+    fixture.event(Event::Received { socket: fixture.link[0], bytes: bytes.freeze() });
+}
+
+#[test]
+fn resync_sends_the_older_version_of_an_unflushed_block_only_if_the_source_has_stored_it() {
+    for keeps_checksums in [true, false] {
+        let mut fixture = checked(settings());
+        fixture.complete_handshake(&EQUAL);
+        fixture.promote();
+        let older = fixture.write(5, 1) as u8;
+        fixture.acknowledge();
+        fixture.confirm(1);
+        fixture.advance_time(Duration::from_secs(15));
+        let newer = fixture.write(5, 1) as u8;
+        // The first scrub holds the block until it gives up waiting for the peer.
+        while fixture.block_on_disk(5) != newer {
+            fixture.advance_time(Duration::from_secs(1));
+        }
+        restart(&mut fixture);
+        fixture.resource.offer_healing();
+        fixture.extra_features = Features::HEALING.with(Features::REPAIR);
+        fixture.complete_handshake(&EQUAL);
+        fixture.peer_sends_bitmap(&[]);
+        let request = BlockRequest { sector: BlockIndex(5).sector(), block_id: BlockId::RESYNC, bytes: 4096 };
+        fixture.peer_sends(Stream::Data, &Packet::ResyncDataRequest(request));
+        report_marked_block(&mut fixture, &[older; 4096]);
+
+        let (options, mut actions) = (build!(ChecksumOptions { is_enabled: keeps_checksums }), Vec::new());
+        fixture.resource.set_checksum_options(fixture.now, 0, options, &mut actions);
+        let events: Vec<_> = actions.into_iter().filter_map(|action| fixture.perform(action)).collect();
+        events.into_iter().for_each(|event| fixture.event(event));
+        report_marked_block(&mut fixture, &[older; 4096]);
+
+        let sent =
+            fixture.last_sent(|it| if let Packet::ResyncDataReply(it) = it { Some(it.payload[0]) } else { None });
+        assert_eq!([sent, fixture.block_on_disk(5)], [if keeps_checksums { older } else { newer }; 2]);
+    }
 }

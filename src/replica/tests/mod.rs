@@ -48,6 +48,7 @@ use shimai_model::time::Instant;
 use shimai_model::units::{BLOCK_SECTORS, BlockIndex, Sector, SectorRange};
 use shimai_wire::bitmap_rle::BitSource;
 use shimai_wire::bitmap_transfer::{BitmapSender, WordSource};
+use shimai_wire::extension::Extension;
 use shimai_wire::framing::{Features, PacketReader, Stream};
 use shimai_wire::packet::{
     AfterSplitBrain, BarrierId, BlockAck, BlockId, BlockRequest, ConnectionFeatures, Data, DataFlags, Packet, Protocol,
@@ -166,6 +167,7 @@ struct Fixture {
     /// True while the node has paused reading the data stream.
     is_throttled: bool,
     sent: Vec<Packet>,
+    sent_extensions: Vec<Extension>,
     command_results: BTreeMap<u64, bool>,
     replies: BTreeMap<u64, bool>,
     last_id: u64,
@@ -223,6 +225,7 @@ impl Fixture {
             dialled: 0,
             is_throttled: false,
             sent: Vec::new(),
+            sent_extensions: Vec::new(),
             command_results: BTreeMap::new(),
             replies: BTreeMap::new(),
             last_id: 0,
@@ -287,6 +290,7 @@ impl Fixture {
                 }
                 while let Some((_, packet)) = output.reader.next().expect("what we say can be understood") {
                     self.sent.push(packet);
+                    self.sent_extensions.extend(output.reader.take_extension().and_then(Extension::decode));
                 }
                 Some(Event::Sent { socket, total: output.bytes })
             }
