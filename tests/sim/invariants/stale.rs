@@ -29,6 +29,8 @@ pub(crate) struct Knowledge {
     /// The node has lost its state directory and has not begun an attach since, which can read the generations and then
     /// fail.
     has_no_record: Vec<[bool; 2]>,
+    /// The peer had no record when this node began its handshake. A paused node can still read the packets of a process that had one.
+    meets_no_record: Vec<[bool; 2]>,
     /// What the state directory holds.
     pub(crate) stored: Vec<[KnownGenerations; 2]>,
     /// The node has been Primary since it was last in sync as Secondary.
@@ -44,6 +46,7 @@ impl Knowledge {
             after_handshake: vec![[false; 2]; volumes],
             has_lost_state: vec![[false; 2]; volumes],
             has_no_record: vec![[false; 2]; volumes],
+            meets_no_record: vec![[false; 2]; volumes],
             stored: vec![Default::default(); volumes],
             was_primary: [false; 2],
             has_used_peer: vec![[false; 2]; volumes],
@@ -121,6 +124,7 @@ impl Simulation {
         let is_handshake = |facts: VolumeState| facts.connection == ConnectionState::WfReportParams;
         if is_handshake(new) && !old.is_some_and(is_handshake) {
             self.knowledge.after_handshake[volume][node] = self.peer_knows_stale(volume, node);
+            self.knowledge.meets_no_record[volume][node] = self.knowledge.has_no_record[volume][1 - node];
         }
         let knowledge = &mut self.knowledge;
         if new.is_connected() && !old.is_some_and(|old| old.is_connected()) {
@@ -147,6 +151,7 @@ impl Simulation {
         let connects_to_unknown_disk = arrives
             && new.is_connected()
             && (new.role, new.peer_disk) == (Role::Secondary, DiskState::Diskless)
+            && self.knowledge.meets_no_record[volume][node]
             && self.knowledge.has_no_record[volume][1 - node];
         let could_know = connects_to_unknown_disk || !self.excuse_uninformed(volume, node);
         if could_know && is_new && new.disk == DiskState::UpToDate && !(was_primary && new.role == Role::Primary) {
