@@ -640,6 +640,9 @@ impl Simulation {
         if is_receiving(new) && !old.is_some_and(is_receiving) {
             self.check_resync_size(node, volume);
             self.check_resync_id(node, volume, new);
+            // The target can finish with this data after the source has left and overwritten it.
+            let source = self.oracle.copies[volume][1 - node].clone();
+            self.oracle.copies[volume][node].allow(source);
         }
         let has_exclusive_writes = self.oracle.copies[volume][node].has_exclusive_writes();
         if new.connection == ConnectionState::SyncTarget
