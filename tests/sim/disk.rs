@@ -226,6 +226,11 @@ impl Disk {
         end - start == BLOCK && self.failed_reads.iter().any(|(from, to)| (*from..*to).contains(&start))
     }
 
+    /// True if two reads of the same sectors have failed.
+    pub(crate) fn has_failed_read_twice(&self) -> bool {
+        self.failed_reads.iter().enumerate().any(|(index, span)| self.failed_reads[..index].contains(span))
+    }
+
     /// Starts an operation and returns its number. The error describes how the operation violates the disk interface.
     pub(crate) fn begin(
         &mut self,

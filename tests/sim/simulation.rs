@@ -646,7 +646,7 @@ impl Simulation {
             }
             Action::Log { level, sentence: message } => {
                 self.invariants.has_warned[node] |= message.ends_with("an acknowledged write may be lost");
-                if self.invariants.may_have_torn_log[node] && message.contains("activity log is unusable") {
+                if self.excuse_lost_marks(node, &message) {
                     self.invariants.full_sync_was_due.fill(true);
                 }
                 self.note(|| format!("{}: [{level:?}] {message}", name(node)));

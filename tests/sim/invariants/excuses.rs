@@ -25,7 +25,7 @@ use shimai_wire::framing::Features;
 
 use crate::client::{Expectation, Outstanding};
 use crate::contents::SECTOR;
-use crate::disk::Span;
+use crate::disk::{Disk, Span};
 use crate::inspect::VolumeState;
 use crate::oracle::decode_sector;
 use crate::profile::Fault;
@@ -163,6 +163,16 @@ impl Simulation {
         let marks_reads = self.profile.has(Fault::DiskDeath)
             && (self.profile.volume.on_io_error == OnIoError::PassOn || !self.profile.peer.verify_alg.is_empty());
         self.invariants.full_sync_was_due[volume] || self.profile.has_disk_errors() || marks_reads
+    }
+
+    /// G6: an attach has logged that it cannot tell which blocks differ, and has a reason. A power loss has torn the activity log,
+    /// or a dead disk has failed both reads of the log or the bitmap. If that disk works again for the writes that follow,
+    /// it looks like one with a bad sector there.
+    pub(crate) fn excuse_lost_marks(&self, node: usize, message: &str) -> bool {
+        let is_unreadable =
+            ["activity log is unreadable", "bitmap is unreadable"].iter().any(|it| message.contains(it));
+        self.invariants.may_have_torn_log[node] && message.contains("activity log is unusable")
+            || is_unreadable && self.nodes[node].disks.iter().any(Disk::has_failed_read_twice)
     }
 
     /// No power loss is simulated on a copy of the disks while one is dead, or restored and not yet invalidated: neither could be attached.
