@@ -41,7 +41,7 @@ impl Content {
 pub(crate) enum Local {
     /// The local write has not begun.
     Waiting,
-    /// There is no disk.
+    /// There is no disk that may take the request.
     Absent,
     Running,
     Done,
@@ -95,12 +95,14 @@ pub(crate) struct Write {
     /// True while the write waits for its activity log extents.
     pub(super) waiting_for_log: bool,
     pub(super) partial_check: PartialCheck,
+    /// True if the local write has failed without a change, on the read of a block that it covers in part.
+    pub(crate) has_unreadable_block: bool,
     pub(crate) stage: Stage,
     /// True if no up-to-date replica could take the write, or the one that had it was lost. It is restarted unless the
     /// local disk has it.
     pub(crate) lacked_replica: bool,
     /// True if this is a retry, so an earlier attempt may be on a disk.
-    pub(super) is_retry: bool,
+    pub(crate) is_retry: bool,
     /// The resync target that already has this write. Its bits are cleared once the local write is done.
     pub(super) in_sync_with: Option<PeerIndex>,
     /// The conflicting peer writes that this write displaces (see `concurrent_writes`).
@@ -128,6 +130,7 @@ impl Write {
             pin: None,
             waiting_for_log: false,
             partial_check: PartialCheck::default(),
+            has_unreadable_block: false,
             stage: Stage::Active,
             lacked_replica: false,
             is_retry: false,
