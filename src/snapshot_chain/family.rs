@@ -216,7 +216,7 @@ impl Family {
     ///
     /// No layer may be built on the snapshot meanwhile. `need` is asked again during a merge, which ends once it is useless.
     pub fn release(&self, id: u64, need: &dyn Fn(u64) -> Need) -> io::Result<Release> {
-        if self.store.names()?.iter().all(|name| matches!(name.form, Form::Image | Form::Partial)) {
+        if self.is_unrelated(id)? {
             return Ok(Release::Free);
         }
         let _turn = match self.state.merging.try_lock() {
@@ -234,6 +234,22 @@ impl Family {
             Err(error) if matches!(ChainError::inside(&error), Some(ChainError::Cancelled)) => Ok(Release::Waiting),
             result => result,
         }
+    }
+
+    /// Whether no merge can concern a disk, so that its removal need not wait for one.
+    fn is_unrelated(&self, id: u64) -> io::Result<bool> {
+        let names = self.store.names()?;
+        let is_plain = |name: &Name| matches!(name.form, Form::Image | Form::Partial);
+        if names.iter().all(is_plain) {
+            return Ok(true);
+        }
+        if !names.contains(&Form::Image.of(id))
+            || names.iter().any(|it| it.form == Form::Folding || it.id == id && !is_plain(it))
+        {
+            return Ok(false);
+        }
+        let survey = self.survey(&names);
+        Ok(survey.unreadable.is_empty() && survey.children(id).next().is_none())
     }
 
     fn merge_into_children(&self, id: u64, need: &dyn Fn(u64) -> Need) -> io::Result<Release> {

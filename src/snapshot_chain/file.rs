@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, PosixFadviseAdvice, fallocate, posix_fadvise};
+use nix::unistd::{Whence, lseek};
 use shimai_io::descriptor::Descriptor;
 use shimai_io::holes;
 use shimai_model::destruction::Permit;
@@ -68,12 +69,18 @@ impl Disk for PlainFile {
         }
     }
 
-    fn holes(&mut self, range: Range<u64>, holes_max: usize) -> Vec<Range<u64>> {
+    fn next_hole(&mut self, offset: u64) -> Option<Range<u64>> {
         // Without knowledge of holes everything is data, which is always valid.
-        self.file
-            .try_clone()
-            .and_then(|file| holes::find(&Descriptor::from(file), range, holes_max))
-            .unwrap_or_default()
+        holes::find(&Descriptor::from(self.file.try_clone().ok()?), offset..u64::MAX, 1).ok()?.pop()
+    }
+
+    fn next_data(&mut self, offset: u64) -> u64 {
+        match lseek(&self.file, offset.cast_signed(), Whence::SeekData) {
+            Ok(data) => data.cast_unsigned(),
+            Err(Errno::ENXIO) => u64::MAX,
+            // Block devices do not report holes.
+            Err(_) => offset,
+        }
     }
 
     fn drop_cache(&mut self, range: Range<u64>) -> io::Result<()> {

@@ -15,7 +15,7 @@ use crate::error::ChainError;
 use crate::file::is_medium_error;
 use crate::format::BLOCK;
 use crate::layer::read_around_bad_sectors;
-use crate::store::{Disk, Form, Name};
+use crate::store::{Disk, Form, HoleSearch, Name};
 
 /// The entries of a whole region, and whether some are lost.
 pub(crate) type RegionEntries = (Arc<Vec<Entry>>, bool);
@@ -24,6 +24,7 @@ pub(crate) struct Image {
     pub(crate) name: Name,
     path: PathBuf,
     pub(crate) table: Option<(Anchor, TableReader)>,
+    pub(crate) holes: HoleSearch,
     /// The regions that were loaded last, each after its number.
     regions: VecDeque<(u64, RegionEntries)>,
 }
@@ -39,7 +40,7 @@ impl Image {
         if size < bytes {
             return Err(ChainError::Truncated(path).into());
         }
-        let mut image = Self { name, path, table: None, regions: VecDeque::new() };
+        let mut image = Self { name, path, table: None, holes: HoleSearch::default(), regions: VecDeque::new() };
         if let Some(offset) = anchor_block(size, bytes) {
             let anchor = Anchor::decode(&image.read_table(disk, offset..offset + BLOCK_BYTES)?);
             if let Some(anchor) = anchor.filter(|it| it.offset >= bytes && it.table_bytes().end <= offset) {

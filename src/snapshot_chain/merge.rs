@@ -25,7 +25,7 @@ use crate::family::Family;
 use crate::format::{BLOCK, Header, Run};
 use crate::image::{anchor_block, write_new_anchor};
 use crate::read_back::ReadBack;
-use crate::store::{Access, Disk, Form};
+use crate::store::{Access, Disk, Form, HoleSearch};
 use crate::writer::LayerWriter;
 
 /// The number of blocks that are read at once.
@@ -124,6 +124,7 @@ impl Merge<'_> {
     fn check_room_for_fold(&self) -> io::Result<BTreeSet<u64>> {
         let length = self.child.region_blocks();
         let mut regions = BTreeSet::new();
+        let mut search = HoleSearch::default();
         let (mut all_bytes, mut new_bytes) = (0, 0);
         let image = self.child.with_view(|view| Ok(view.image.name))?;
         let mut disk = open_existing(&*self.family.store, image, Access::Read)?;
@@ -131,7 +132,7 @@ impl Merge<'_> {
             regions.extend(run.blocks.start / length..run.blocks.end.div_ceil(length));
             if run.offset.is_some() {
                 all_bytes += run.count() * BLOCK_BYTES;
-                let holes = disk.holes(self.child.byte_range(&run.blocks), usize::MAX);
+                let holes = search.find(&mut *disk, self.child.byte_range(&run.blocks), usize::MAX);
                 new_bytes += holes.iter().map(|hole| hole.end - hole.start).sum::<u64>();
             }
             Ok(())

@@ -78,7 +78,7 @@ impl Disk for ReadBack {
         self.disk.zero(range)
     }
 
-    fn holes(&mut self, range: Range<u64>, holes_max: usize) -> Vec<Range<u64>> {
-        self.disk.holes(range, holes_max)
+    fn next_data(&mut self, offset: u64) -> u64 {
+        self.disk.next_data(offset)
     }
 }

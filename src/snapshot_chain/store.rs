@@ -67,9 +67,14 @@ pub trait Disk: Send {
         write_zeroes(self, range)
     }
 
-    /// The first holes in a range.
-    fn holes(&mut self, _range: Range<u64>, _holes_max: usize) -> Vec<Range<u64>> {
-        Vec::new()
+    /// The first hole from `offset` on. The search passes each extent before it, so callers remember the result.
+    fn next_hole(&mut self, _offset: u64) -> Option<Range<u64>> {
+        None
+    }
+
+    /// The first offset from `offset` on that is not in a hole, or at least the size if there is none.
+    fn next_data(&mut self, offset: u64) -> u64 {
+        offset
     }
 
     /// Has the next read of a range go to the disk.
@@ -80,6 +85,31 @@ pub trait Disk: Send {
     /// Reads only what is asked for from now on.
     fn avoid_readahead(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+/// Finds the holes of one disk.
+#[derive(Default)]
+pub(crate) struct HoleSearch {
+    /// A range that had no hole. Counting a later one as data does no harm.
+    data: Range<u64>,
+}
+
+impl HoleSearch {
+    /// The first holes in a range.
+    pub(crate) fn find(&mut self, disk: &mut dyn Disk, mut range: Range<u64>, holes_max: usize) -> Vec<Range<u64>> {
+        let mut holes = Vec::new();
+        while !range.is_empty() && holes.len() < holes_max {
+            if self.data.contains(&range.start) {
+                range.start = self.data.end;
+                continue;
+            }
+            let hole = disk.next_hole(range.start).unwrap_or(u64::MAX..u64::MAX);
+            self.data = range.start..hole.start;
+            holes.extend((hole.start < range.end).then_some(hole.start..hole.end.min(range.end)));
+            range.start = hole.end;
+        }
+        holes
     }
 }
 

@@ -167,7 +167,9 @@ impl Chain {
                     let bytes = bytes.start.max(range.start)..bytes.end.min(range.end);
                     let found = match span.run.offset {
                         None => vec![bytes],
-                        Some(_) if view.is_in_image(&span) => view.files.get(view.image.name)?.holes(bytes, holes_max),
+                        Some(_) if view.is_in_image(&span) => {
+                            view.image.holes.find(view.files.get(view.image.name)?, bytes, holes_max)
+                        }
                         Some(_) => Vec::new(),
                     };
                     for hole in found {
@@ -186,8 +188,15 @@ impl Chain {
 
     /// The first offset from `offset` on that may have data.
     pub fn next_data(&self, offset: u64) -> io::Result<u64> {
-        // The search for a distant hole could read the whole index.
-        if self.holes(offset..offset + 1, 1)?.is_empty() {
+        // The search for a distant hole could read the whole index, or pass all extents of the image.
+        let is_data = |view: &mut View| {
+            let span = view.spans(offset / BLOCK_BYTES..offset / BLOCK_BYTES + 1)?.remove(0);
+            Ok(match view.is_in_image(&span) {
+                true => view.files.get(view.image.name)?.next_data(offset) == offset,
+                false => span.run.offset.is_some(),
+            })
+        };
+        if offset >= self.bytes || self.with_view(is_data)? {
             return Ok(offset);
         }
         Ok(self.holes(offset..self.bytes, 1)?.pop().filter(|hole| hole.start == offset).map_or(offset, |hole| hole.end))

@@ -43,6 +43,7 @@ pub(super) struct Pool {
     pub(super) is_full: bool,
     /// Whether writes are acknowledged and dropped.
     pub(super) loses_writes: bool,
+    pub(super) hole_searches: u32,
     pub(super) bytes_read: u64,
     pub(super) bytes_written: u64,
 }
@@ -221,19 +222,18 @@ impl Disk for MemoryDisk {
         })
     }
 
-    fn holes(&mut self, range: Range<u64>, holes_max: usize) -> Vec<Range<u64>> {
-        let pool = self.store.pool();
-        let Some(file) = pool.files.get(&self.inode).filter(|_| !pool.is_lvm) else { return Vec::new() };
-        let mut holes = Vec::<Range<u64>>::new();
-        for block in range.start as usize / BLOCK..(range.end as usize).div_ceil(BLOCK) {
-            let hole = range.start.max((block * BLOCK) as u64)..range.end.min(((block + 1) * BLOCK) as u64);
-            match holes.last_mut().filter(|last| last.end == hole.start) {
-                _ if !is_zero(&file.bytes[block * BLOCK..][..BLOCK]) => {}
-                Some(last) => last.end = hole.end,
-                None => holes.push(hole),
-            }
-        }
-        holes.truncate(holes_max);
-        holes
+    fn next_hole(&mut self, offset: u64) -> Option<Range<u64>> {
+        let mut pool = self.store.pool();
+        pool.hole_searches += 1;
+        let file = pool.files.get(&self.inode).filter(|_| !pool.is_lvm)?;
+        let is_hole = |block: &usize| is_zero(&file.bytes[block * BLOCK..][..BLOCK]);
+        let blocks = file.bytes.len() / BLOCK;
+        let first = (offset as usize / BLOCK..blocks).find(is_hole)?;
+        let end = (first..blocks).find(|block| !is_hole(block)).unwrap_or(blocks);
+        Some(offset.max((first * BLOCK) as u64)..(end * BLOCK) as u64)
+    }
+
+    fn next_data(&mut self, offset: u64) -> u64 {
+        self.next_hole(offset).filter(|hole| hole.start == offset).map_or(offset, |hole| hole.end)
     }
 }

@@ -247,6 +247,8 @@ pub(super) fn compare(chain: &Chain, contents: &Contents) -> io::Result<Damage> 
     for hole in chain.holes(0..contents.bytes(), usize::MAX)? {
         assert!(shimai_model::zeroes::is_zero(&data[hole.start as usize..hole.end as usize]), "snapshot {id}");
     }
+    let next = chain.next_data(0)? as usize;
+    assert!(shimai_model::zeroes::is_zero(&data[..next]), "snapshot {id}");
     let length = chain.region_blocks();
     for region in (0..chain.blocks().div_ceil(length)).filter(|_| contents.has_checksums) {
         let blocks = region * length..chain.blocks().min((region + 1) * length);

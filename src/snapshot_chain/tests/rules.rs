@@ -238,3 +238,27 @@ fn blocks_that_a_smaller_snapshot_has_cut_off_stay_zeroes_in_a_union() {
     }
     assert_eq!(node.forms(), [(5, Form::Image)]);
 }
+
+#[test]
+fn image_without_holes_is_searched_once_however_many_pieces_a_layer_leaves() {
+    let mut node = three_snapshots(true);
+    (0..256).step_by(2).for_each(|block| node.write(block, 7));
+    let id = node.take().unwrap();
+    let chain = node.open(id).unwrap();
+    let before = node.store.pool().hole_searches;
+    assert_eq!(chain.holes(0..chain.bytes(), usize::MAX).unwrap(), []);
+    assert_eq!(node.store.pool().hole_searches - before, 1);
+}
+
+#[test]
+fn image_without_children_is_released_beside_a_running_merge() {
+    let mut node = three_snapshots(true);
+    let other = node.take_on(None).unwrap();
+    node.delete(1);
+    let results = std::cell::RefCell::new(Vec::new());
+    let meanwhile = |node: &Node| {
+        results.borrow_mut().push([other, 3].map(|id| node.family.release(id, &|_| Need::Discarded).unwrap()));
+    };
+    node.remove_with(1, &meanwhile).unwrap();
+    assert_eq!(results.borrow()[0], [Release::Free, Release::Waiting]);
+}

@@ -88,6 +88,25 @@ impl PoolStorage {
         Ok(on_backend!(&backend, pool => pool.finished_path(disk))?)
     }
 
+    /// Whether a finished disk exists. A layer also needs its index and its ancestors, unless it is an inactive logical volume.
+    ///
+    /// `layers` keeps the results for the next call.
+    pub(crate) fn is_whole(
+        &self,
+        disk: &Disk,
+        bytes: u64,
+        layers: &mut BTreeMap<u64, bool>,
+    ) -> Result<bool, PoolError> {
+        let path = self.files_of(disk, Purpose::Snapshot)?.path(Form::Layer.of(disk.id.0));
+        let family = self.family(disk)?;
+        if !shimai_io::files::exists(&path)? {
+            return family.with_stable_names(|| self.exists(disk));
+        }
+        let is_whole = family.is_whole(disk.id.0, bytes, layers).map_err(from_chain("read", &path))?;
+        // A pool that is no longer mounted has lost nothing.
+        Ok(is_whole || self.exists(disk).map(|_| false)?)
+    }
+
     /// The space that the own file of a finished part takes.
     pub(crate) fn stored_bytes(&self, disk: &Disk) -> Result<Option<u64>, PoolError> {
         Ok(on_backend!(self.backend_owning(disk)?, pool => pool.stored_bytes(disk)?))

@@ -131,8 +131,7 @@ impl<'a> ChunkWriter<'a> {
     pub(super) fn write(&mut self, chunk: &Chunk) -> io::Result<()> {
         let (mut offset, data_start) = (chunk.offset, chunk.data_start());
         while offset < data_start && self.initial != InitialContents::Zeroes {
-            let hole = self.disk.holes(offset..data_start, 1).pop().filter(|hole| hole.start == offset);
-            offset = hole.map_or(offset, |hole| hole.end);
+            offset = self.disk.next_data(offset).min(data_start);
             let length = (BLOCK_BYTES as u64).min(data_start - offset);
             self.write_block(offset, &ZEROES[..length as usize])?;
             offset += length;

@@ -173,14 +173,7 @@ fn is_present(
     match std::fs::metadata(&disk.path) {
         Ok(found) => Some(!found.is_file() || found.len() >= size),
         Err(error) if disk.pool.is_none() => (error.kind() == std::io::ErrorKind::NotFound).then_some(false),
-        Err(_) => {
-            let pool = pool_of(node, state, disk).ok()?;
-            // A logical volume may be inactive, and a file system unmounted.
-            let is_part = size > 0 && pool.may_have_layers();
-            match is_part && pool.family(disk).ok()?.is_whole(disk.id.0, size, layers).ok()? {
-                true => Some(true),
-                false => pool.exists(disk).ok().map(|exists| exists && !is_part),
-            }
-        }
+        // A logical volume may be inactive, and a file system unmounted.
+        Err(_) => pool_of(node, state, disk).ok()?.is_whole(disk, size, layers).ok(),
     }
 }
