@@ -42,7 +42,9 @@ jobs:
           persist-credentials: false
       - name: Let root use the runner's checkout
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - name: Install rpmbuild
+      - name: Install rpmbuild, and the tools for a profile-guided build
         if: matrix.command == 'cargo xtask dist'
-        run: apt-get update -q && apt-get install -q -y --no-install-recommends rpm
+        run: |
+          apt-get update -q && apt-get install -q -y --no-install-recommends rpm
+          rustup component add llvm-tools
       - run: ${{ matrix.command }}

@@ -37,6 +37,8 @@ jobs:
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Install rpmbuild
         run: apt-get update -q && apt-get install -q -y --no-install-recommends rpm
+      - name: Install the tools for a profile-guided build
+        run: rustup component add llvm-tools
       - name: Build the packages, the image and the chart
         env:
           DEBFULLNAME: ${{ vars.DEBFULLNAME }}

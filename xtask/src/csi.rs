@@ -43,9 +43,9 @@ pub(crate) fn test(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
 }
 
 /// Builds the image and packs the chart.
-pub(crate) fn dist() -> Result<()> {
+pub(crate) fn dist(scope: &Scope) -> Result<()> {
     packages::install_image_builder()?;
-    let programs = dist::build_programs()?;
+    let programs = dist::build_programs(scope)?;
     run(&mut cargo("build", &["--release"]))?;
     run(Command::new("packaging/container/build-kubernetes-image")
         .arg("target/dist/shimai-kubernetes.tar")
@@ -61,7 +61,7 @@ pub(crate) fn full(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
         packages::install_image_builder()?;
         compat::build_kubernetes_release()?;
     }
-    let scenarios = on_kubernetes(&["--skip=benchmarks::"], run_tests);
+    let scenarios = on_kubernetes(scope, &["--skip=benchmarks::"], run_tests);
     if scope.filter.is_empty() {
         packages::install_for(|step| step == "cluster")?;
         run_tests(cargo_release(&["--test=cluster", "--", "--test-threads=1", DEVICE_TESTS]))?;
@@ -71,13 +71,13 @@ pub(crate) fn full(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
 
 /// Runs the benchmarks on Kubernetes, or the named ones.
 pub(crate) fn bench(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
-    on_kubernetes(if scope.filter.is_empty() { &["benchmarks::"] } else { &[] }, run_tests)
+    on_kubernetes(scope, if scope.filter.is_empty() { &["benchmarks::"] } else { &[] }, run_tests)
 }
 
 /// Runs tests of the release files. The first test starts the cluster, and the others share it.
-fn on_kubernetes(selection: &[&str], run_tests: RunTests<'_>) -> Result<()> {
+fn on_kubernetes(scope: &Scope, selection: &[&str], run_tests: RunTests<'_>) -> Result<()> {
     packages::install_kubernetes()?;
-    dist()?;
+    dist(scope)?;
     // An interrupted run leaves its cluster, with the old image.
     run(Command::new(CLUSTER).arg("down"))?;
     let arguments = ["--release", "--test=kubernetes", "--", "--test-threads=1", "--nocapture"];

@@ -43,6 +43,8 @@ usage: cargo xtask quick [STEP...]    after each edit: lints, unit and golden te
        cargo xtask bench [STEP...]    the benchmarks, beside other servers
        cargo xtask chart              draws the chart of docs/guide/performance.md from benches/README.md
        cargo xtask dist [STEP...]     the Debian package, the RPM, a static program, the image and chart for Kubernetes
+                [--no-training]       without profile-guided optimization, in half of the time
+       cargo xtask train              runs the workload for which `dist` optimizes (SHIMAI_BENCH_PROGRAMS)
        cargo xtask messages           updates po/ja.po from the source
        cargo xtask metrics            compile time and lines of each package, and the number of dependencies
        cargo xtask steps              lists all steps";
@@ -66,6 +68,7 @@ fn dispatch(arguments: &[&str]) -> Result<()> {
             packages::try_install_for(tiers::TEST);
             tiers::test()?.leaving_out(packages::obstacle).run()?;
         }
+        Invocation::Train => bench::training::train()?,
         Invocation::Chart => chart::update()?,
         Invocation::Messages => messages::update()?,
         Invocation::Metrics => metrics::print()?,
@@ -79,6 +82,7 @@ enum Invocation {
     Run(Plan<'static>),
     /// The README's test command, whose steps depend on what can be installed.
     Test,
+    Train,
     Chart,
     Messages,
     Metrics,
@@ -97,7 +101,11 @@ fn parse_arguments(arguments: &[&str]) -> Result<Invocation> {
         }
         ["full", names @ ..] => Plan::parse("full", steps::FULL, names, AfterFailure::Continue),
         ["bench", names @ ..] => Plan::parse("bench", steps::BENCH, names, AfterFailure::Continue),
-        ["dist", names @ ..] => Plan::parse("dist", steps::DIST, names, AfterFailure::Stop),
+        ["dist", words @ ..] => {
+            let (flags, names): (Vec<&str>, Vec<&str>) = words.iter().partition(|word| **word == dist::NO_TRAINING);
+            Ok(Plan::parse("dist", steps::DIST, &names, AfterFailure::Stop)?.with_training(flags.is_empty()))
+        }
+        ["train"] => return Ok(Invocation::Train),
         ["interop"] => Plan::parse("interop", steps::INTEROP_ONLY, &[], AfterFailure::Stop),
         ["mutants"] => {
             let steps = [

@@ -85,6 +85,8 @@ pub(crate) struct Scope {
     pub(crate) rotation: Option<u64>,
     /// Arguments for the test programs, such as the name of one test.
     pub(crate) filter: Vec<String>,
+    /// Whether the packaged program is profile-guided, where this machine has the tools.
+    pub(crate) is_trained: bool,
 }
 
 /// Runs a `cargo test` with the filter of the run, and counts its results.
@@ -118,12 +120,17 @@ impl<'a> Plan<'a> {
         let selected = select_steps(steps.into_iter().collect(), names)?;
         let filter = filter.iter().map(ToString::to_string).collect();
         let steps = selected.iter().map(|step| step.name).collect();
-        let scope = Scope { steps, profile: Profile::Release, rotation: None, filter };
+        let scope = Scope { steps, profile: Profile::Release, rotation: None, filter, is_trained: true };
         Ok(Self { command, selected, scope, after_failure, left_out: Vec::new() })
     }
 
     pub(crate) fn with_profile(mut self, profile: Profile) -> Self {
         self.scope.profile = profile;
+        self
+    }
+
+    pub(crate) fn with_training(mut self, is_trained: bool) -> Self {
+        self.scope.is_trained = is_trained;
         self
     }
 
@@ -236,7 +243,8 @@ impl<'a> Plan<'a> {
     /// The command line that runs the named steps with the same tests.
     fn rerun_command(&self, steps: &str) -> String {
         let rotation = self.scope.rotation.map(|it| format!("SHIMAI_ROTATION={it} ")).unwrap_or_default();
-        format!("{rotation}cargo xtask {} {steps}", self.command)
+        let flag = if self.scope.is_trained { String::new() } else { format!(" {}", crate::dist::NO_TRAINING) };
+        format!("{rotation}cargo xtask {}{flag} {steps}", self.command)
     }
 }
 

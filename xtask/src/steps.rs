@@ -1,7 +1,7 @@
 //! The type of a step, and the tables of the long runs, the benchmarks and the release files. `tiers` has the test tiers.
 
 use crate::bench::{
-    ceph, checksums, comparisons, configuration, copies, defaults, monitoring, postgres, scaling, volumes,
+    ceph, checksums, comparisons, configuration, copies, defaults, monitoring, postgres, scaling, training, volumes,
 };
 use crate::run::{Priority, Profile, RunTests, Scope};
 use crate::suites::{
@@ -46,6 +46,10 @@ pub(crate) const fn cargo(name: &'static str, heading: &'static str, arguments: 
 
 pub(crate) const fn function(name: &'static str, heading: &'static str, work: fn() -> Result<()>) -> Step {
     Step { name, heading, work: Work::Function(work) }
+}
+
+pub(crate) const fn scoped(name: &'static str, heading: &'static str, work: fn(&Scope) -> Result<()>) -> Step {
+    Step { name, heading, work: Work::Scoped(work) }
 }
 
 pub(crate) const fn target(name: &'static str, heading: &'static str) -> Step {
@@ -462,10 +466,14 @@ pub(crate) const FULL: &[Step] = &[
         heading: "pairs with the kernel's DRBD, an hour of random operations (SHIMAI_INTEROP_SECONDS)",
         work: Work::Target { target: "interop", environment: &[("SHIMAI_INTEROP_SECONDS", "3600")] },
     },
+    scoped("training", "the workload of the profile-guided build runs to its end", |scope| {
+        tiers::build_programs(scope)?;
+        run(&mut training::command(&scope.profile.programs()))
+    }),
     Step {
         name: "kernel-bench",
         heading: KERNEL_BENCH.heading,
-        work: Work::Tests(|scope, run_tests| dist::build_programs().and_then(|_| kernel_bench(scope, run_tests))),
+        work: Work::Tests(|scope, run_tests| dist::build_programs(scope).and_then(|_| kernel_bench(scope, run_tests))),
     },
     Step {
         name: "fuzz",
@@ -502,7 +510,9 @@ fn kernel_bench(_: &Scope, run_tests: RunTests<'_>) -> Result<()> {
 /// The benchmarks.
 pub(crate) const BENCH: &[Step] = &[
     function("packages", "programs that the benchmarks use", packages::install_for_benchmarks),
-    function("build", "the packaged programs, which the next steps measure", || dist::build_programs().map(drop)),
+    scoped("build", "the packaged program, which the next steps measure", |scope| {
+        dist::build_programs(scope).map(drop)
+    }),
     function("defaults", "writes, resyncs and recovery with nothing tuned (SHIMAI_BENCH_MIB)", defaults::defaults),
     function("sparse", "a nearly unwritten volume of 1 TiB", defaults::sparse),
     function("checksums", "the cost of block checksums (SHIMAI_BENCH_MIB)", checksums::checksums),
@@ -550,10 +560,10 @@ pub(crate) const BENCH: &[Step] = &[
 
 /// The steps of `cargo xtask dist`, which build the release files.
 pub(crate) const DIST: &[Step] = &[
-    function("deb", "target/dist/shimai.deb", || dist::package("deb")),
-    function("rpm", "target/dist/shimai.rpm", || dist::package("rpm")),
-    function("static", "target/dist/shimai, which needs no library", dist::static_program),
-    function("kubernetes", "target/dist/shimai-kubernetes.tar and shimai-chart.tgz", csi::dist),
+    scoped("deb", "target/dist/shimai.deb", |scope| dist::package(scope, "deb")),
+    scoped("rpm", "target/dist/shimai.rpm", |scope| dist::package(scope, "rpm")),
+    scoped("static", "target/dist/shimai, which needs no library", dist::static_program),
+    scoped("kubernetes", "target/dist/shimai-kubernetes.tar and shimai-chart.tgz", csi::dist),
 ];
 
 /// Each command with its steps.

@@ -12,6 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use super::servers::{Store, cpu_seconds, memory_mib, program};
@@ -82,7 +84,7 @@ impl Cluster {
     /// Starts the daemons with the configuration in `HOST.conf` or else `shimai.conf`, and joins them at these addresses.
     pub(super) fn form(&mut self, addresses: &[SocketAddr]) -> Result<()> {
         for node in 0..addresses.len() {
-            self.daemons.push(self.spawn(node)?);
+            self.daemons.push(self.spawn(node, &[])?);
             self.wait_for(node, "check liveness", "")?;
         }
         self.run_cli(0, &format!("cluster init bench --address {}", addresses[0]))?;
@@ -97,17 +99,29 @@ impl Cluster {
         Ok(())
     }
 
-    fn spawn(&self, node: usize) -> Result<Child> {
+    fn spawn(&self, node: usize, arguments: &[&str]) -> Result<Child> {
         let mut daemon = self.command("shimaid", node)?;
-        daemon.arg("--state-dir").arg(self.path(&format!("{}-state", host(node)))?);
+        daemon.args(arguments).arg("--state-dir").arg(self.path(&format!("{}-state", host(node)))?);
         daemon.env("SHIMAI_LOG", "warn,openraft=off").args(self.is_arbiter(node).then_some("--arbiter"));
         Ok(daemon.stdin(Stdio::null()).spawn()?)
     }
 
-    /// Starts a daemon again after `kill`.
+    /// Starts a daemon again after `kill` or `stop`.
     pub(super) fn restart(&mut self, node: usize) -> Result<()> {
+        self.restart_with(node, &[])
+    }
+
+    pub(super) fn restart_with(&mut self, node: usize, arguments: &[&str]) -> Result<()> {
         self.daemons[node].wait()?;
-        self.daemons[node] = self.spawn(node)?;
+        self.daemons[node] = self.spawn(node, arguments)?;
+        Ok(())
+    }
+
+    /// Sends SIGTERM to a daemon, and waits until it has exited.
+    pub(super) fn stop(&mut self, node: usize) -> Result<()> {
+        kill(Pid::from_raw(self.process_id(node).try_into()?), Signal::SIGTERM)?;
+        let status = self.daemons[node].wait()?;
+        ensure!(status.success(), "the daemon of {} ended with {status}", host(node));
         Ok(())
     }
 
@@ -124,7 +138,7 @@ impl Cluster {
         Ok(std::path::absolute(self.directory.path().join(name))?)
     }
 
-    fn command(&self, name: &str, node: usize) -> Result<Command> {
+    pub(super) fn command(&self, name: &str, node: usize) -> Result<Command> {
         let mut command = program(name);
         if name == "shimai" || !self.is_arbiter(node) {
             let own = self.path(&format!("{}.conf", host(node)))?;

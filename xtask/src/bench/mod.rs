@@ -23,6 +23,7 @@ mod network;
 pub(crate) mod postgres;
 pub(crate) mod scaling;
 mod servers;
+pub(crate) mod training;
 pub(crate) mod volumes;
 
 use std::path::PathBuf;

@@ -39,7 +39,10 @@ impl Store {
     }
 
     pub(super) fn temporary_directory(self) -> Result<TempDir> {
-        Ok(tempfile::tempdir_in(if self == Self::Memory { "/dev/shm" } else { "target" })?)
+        let parent = if self == Self::Memory { "/dev/shm" } else { "target" };
+        // Cargo may build elsewhere.
+        fs::create_dir_all(parent)?;
+        Ok(tempfile::tempdir_in(parent)?)
     }
 }
 
