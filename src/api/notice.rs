@@ -280,6 +280,10 @@ pub enum Warning {
     SnapshotsAreCopies { volume: String, nodes: Vec<String> },
     #[error("WARNING: each snapshot of {volume} is a full copy on {}; `shimai volume replace-disk {volume} NODE --pool POOL` moves it to a pool that needs none: {}", .nodes.join(", "), .pools.join(", "))]
     SnapshotsAreAvoidableCopies { volume: String, nodes: Vec<String>, pools: Vec<String> },
+    #[error("WARNING: the next snapshot of {volume} may not fit on {node}, where pool {pool} has {} free; add space, or delete the newest snapshots", format_size(*.free))]
+    SnapshotMayNotFit { volume: String, node: String, pool: String, free: u64 },
+    #[error("WARNING: the snapshot keeps its space on {node} for now, because merging it into the next one needs {} and pool {pool} has {} free; add space, or delete the newest snapshots", format_size(*.needed), format_size(*.free))]
+    SnapshotKeepsSpace { node: String, pool: String, free: u64, needed: u64 },
     #[error("WARNING: {volume}: {fact}; {rule}")]
     Votes { volume: String, fact: String, rule: String },
     #[error("WARNING: the snapshot {volume}@{snapshot} was only on {node}, and is deleted")]

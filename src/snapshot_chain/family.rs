@@ -103,6 +103,10 @@ impl Survey {
         found.into_iter().map(need).max().unwrap_or(Need::Discarded)
     }
 
+    fn wanted_children(&self, id: u64, need: &dyn Fn(u64) -> Need) -> Vec<u64> {
+        self.children(id).filter(|child| self.need(*child, need) == Need::Wanted).collect()
+    }
+
     fn has_child(&self, id: u64, with: Need, need: &dyn Fn(u64) -> Need) -> bool {
         self.children(id).any(|child| self.need(child, need) == with)
     }
@@ -262,7 +266,7 @@ impl Family {
         {
             return Err(error);
         }
-        let wanted = Vec::from_iter(survey.children(id).filter(|child| survey.need(*child, need) == Need::Wanted));
+        let wanted = survey.wanted_children(id, need);
         let is_layer = names.iter().any(|name| name.id == id && name.form.is_layer());
         // A fold would change what a discarded sibling reads, which an import could bring back.
         let has_sibling = !is_layer && !wanted.is_empty() && survey.has_child(id, Need::Discarded, need);
@@ -271,20 +275,33 @@ impl Family {
         }
         for (index, child) in wanted.iter().enumerate() {
             let is_wanted = || survey.need(*child, need) == Need::Wanted;
-            let header = self.header(*child)?.ok_or(ChainError::Cancelled)?;
-            let merge = Merge { family: self, child: self.open(*child, header.bytes)?, header, is_wanted: &is_wanted };
-            let merged = match self.header(id)? {
-                Some(parent) => merge.unite(&parent),
-                None if (index + 1 == wanted.len() || Mutant::FoldIgnoresSiblings.active()) && merge.can_fold()? => {
-                    merge.fold()
-                }
-                None => merge.flatten(),
-            };
+            let merge = self.open_merge(*child, &is_wanted)?;
+            let merged = merge.run(&merge.way(index + 1 == wanted.len())?);
             drop(merge);
             // After a failure, this frees the partial file.
             merged.and(self.settle())?;
         }
         Ok(Release::Free)
+    }
+
+    fn open_merge<'a>(&'a self, child: u64, is_wanted: &'a dyn Fn() -> bool) -> io::Result<Merge<'a>> {
+        let header = self.header(child)?.ok_or(ChainError::Cancelled)?;
+        Ok(Merge { family: self, child: self.open(child, header.bytes)?, header, is_wanted })
+    }
+
+    /// Fails if the pool has no room for one of the merges that [`Self::release`] would make. It changes nothing.
+    pub fn check_room_to_release(&self, id: u64, need: &dyn Fn(u64) -> Need) -> io::Result<()> {
+        let survey = self.survey(&self.store.names()?);
+        let wanted = survey.wanted_children(id, need);
+        let version = *self.state.read();
+        let checked = wanted.iter().enumerate().try_for_each(|(index, child)| {
+            let merge = self.open_merge(*child, &|| true)?;
+            merge.check_room(&merge.way(index + 1 == wanted.len())?)
+        });
+        // A merge that has begun has taken a part of its room.
+        let is_new_file = |name: &Name| matches!(name.form, Form::Partial | Form::Merged) && wanted.contains(&name.id);
+        let has_begun = self.store.names()?.iter().any(is_new_file) || version != *self.state.read();
+        if has_begun { Ok(()) } else { checked }
     }
 
     /// Ends the folds that no deletion would repeat, because the catalog has changed since: after an import or a rebuild.

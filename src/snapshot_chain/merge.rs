@@ -40,22 +40,60 @@ pub(crate) struct Merge<'a> {
     pub(crate) is_wanted: &'a dyn Fn() -> bool,
 }
 
+/// How a child gets the blocks of its parent.
+pub(crate) enum Way {
+    /// It has the header of the parent.
+    Unite(Header),
+    Fold,
+    Flatten,
+}
+
 impl Merge<'_> {
+    /// Chooses the way. Only the last child that needs an image may change it.
+    pub(crate) fn way(&self, is_last_child: bool) -> io::Result<Way> {
+        Ok(match self.family.header(self.header.parent)? {
+            Some(parent) => Way::Unite(parent),
+            None if (is_last_child || Mutant::FoldIgnoresSiblings.active()) && self.can_fold()? => Way::Fold,
+            None => Way::Flatten,
+        })
+    }
+
+    pub(crate) fn run(&self, way: &Way) -> io::Result<()> {
+        match way {
+            Way::Unite(parent) => self.unite(parent),
+            Way::Fold => self.fold(),
+            Way::Flatten => self.flatten(),
+        }
+    }
+
+    /// Fails as [`Self::run`] would for a lack of room, and changes nothing.
+    pub(crate) fn check_room(&self, way: &Way) -> io::Result<()> {
+        match way {
+            Way::Unite(_) => self.check_room_for_union(),
+            Way::Fold => self.check_room_for_fold().map(drop),
+            Way::Flatten => self.check_room_for_image().map(drop),
+        }
+    }
+
+    fn check_room_for_union(&self) -> io::Result<()> {
+        let mut data_blocks = 0;
+        self.for_each_run(2, &mut |run| {
+            data_blocks += run.offset.map_or(0, |_| run.count());
+            Ok(())
+        })?;
+        self.family.store.check_room(data_blocks * BLOCK_BYTES, 0)
+    }
+
     /// Writes the union of the child and its parent as the child's new layer.
-    pub(crate) fn unite(&self, parent: &Header) -> io::Result<()> {
+    fn unite(&self, parent: &Header) -> io::Result<()> {
         let inherited_blocks = match Mutant::UnionForgetsShrink.active() {
             true => Header::common_blocks(self.header.bytes, parent.parent_bytes),
             false => self.header.inherited_blocks.min(parent.inherited_blocks),
         };
         let header =
             Header { parent: parent.parent, parent_bytes: parent.parent_bytes, inherited_blocks, ..self.header };
-        let mut data_blocks = 0;
-        self.for_each_run(2, &mut |run| {
-            data_blocks += run.offset.map_or(0, |_| run.count());
-            Ok(())
-        })?;
+        self.check_room_for_union()?;
         let store = &self.family.store;
-        store.check_room(data_blocks * BLOCK_BYTES, 0)?;
         let mut writer = LayerWriter::new(Box::new(ReadBack::new(store.create_layer(header.id)?)?), header);
         self.for_each_run(2, &mut |run| {
             writer.complete_below(run.blocks.start)?;
@@ -85,7 +123,7 @@ impl Merge<'_> {
     }
 
     /// Whether the parent's image has the size and the table that the child needs.
-    pub(crate) fn can_fold(&self) -> io::Result<bool> {
+    fn can_fold(&self) -> io::Result<bool> {
         let has_table = self.child.with_view(|view| Ok(view.image.table.is_some()))?;
         let Header { bytes, parent_bytes, inherited_blocks, has_checksums, .. } = self.header;
         Ok(bytes == parent_bytes && inherited_blocks == self.header.blocks() && has_checksums == has_table)
@@ -94,7 +132,7 @@ impl Merge<'_> {
     /// Writes the child's blocks and entries into the parent's image, which then becomes the child's.
     ///
     /// This is the only change in place. The layer covers each changed block until the end, so a crash only repeats the work.
-    pub(crate) fn fold(&self) -> io::Result<()> {
+    fn fold(&self) -> io::Result<()> {
         let regions = self.check_room_for_fold()?;
         let (store, folding) = (&*self.family.store, Form::Folding.of(self.header.parent));
         let name = self.child.with_view(|view| Ok(view.image.name))?;
@@ -194,12 +232,17 @@ impl Merge<'_> {
         disk.flush()
     }
 
+    /// Returns the holes of the child, which a new image leaves out.
+    fn check_room_for_image(&self) -> io::Result<Vec<Range<u64>>> {
+        let holes = self.child.holes(0..self.header.bytes, usize::MAX)?;
+        let data_bytes = self.header.bytes - holes.iter().map(|hole| hole.end - hole.start).sum::<u64>();
+        self.family.store.check_room(data_bytes, 0).map(|()| holes)
+    }
+
     /// Writes all of the child's snapshot as a new image.
-    pub(crate) fn flatten(&self) -> io::Result<()> {
+    fn flatten(&self) -> io::Result<()> {
         let Header { id, bytes, has_checksums, .. } = self.header;
-        let holes = self.child.holes(0..bytes, usize::MAX)?;
-        let store = &self.family.store;
-        store.check_room(bytes - holes.iter().map(|hole| hole.end - hole.start).sum::<u64>(), 0)?;
+        let (holes, store) = (self.check_room_for_image()?, &self.family.store);
         let geometry = self.child.with_view(|view| Ok(view.image.geometry()))?;
         let disk_bytes = if has_checksums { geometry.usable_bytes_for(bytes) + BLOCK_BYTES } else { bytes };
         let mut disk = ReadBack::new(store.create_image(id, disk_bytes)?)?;

@@ -156,12 +156,15 @@ fn snapshot_schedule_in_a_small_pool_continues_and_leaves_room_for_a_rollback(ru
     let output = lab.ok(0, "schedule create data snapshot --every 1s --json");
     assert!(output.contains("the next snapshot of data will store its changes since mine"), "{output}");
     let (mut errors, mut bytes) = (BTreeSet::new(), (10..=u8::MAX).cycle());
-    wait_for_volume(&lab, "three runs have replaced an older snapshot", |volume| {
+    wait_for_volume(&lab, "three runs have made room", |volume| {
         // A snapshot takes only as much room as has changed.
         lab.open(lab.primary("data"), "data").write(0, &vec![bytes.next().unwrap(); 8 << 20]).unwrap();
         let error = schedule(volume, "snapshot")["last-error"].as_str();
         errors.extend(error.filter(|it| it.contains("early, because a rollback needs")).map(str::to_owned));
         errors.len() >= 3
+    });
+    wait_for_volume(&lab, "the snapshots of the unchanged volume fit", |volume| {
+        items(&volume["snapshots"]).filter(|it| it["is-ready"] == true).count() > 3
     });
     lab.ok(0, "schedule create data snapshot --every 1d");
     lab.ok(0, "snapshot rollback data mine --yes");

@@ -322,8 +322,13 @@ fn full_pool_fails_only_the_new_snapshot_and_delays_only_merges_that_need_room()
         |name: &str| drop(tool("dd").arg("if=/dev/zero").arg(format!("of={}", pool.join(name).display())).output());
     fill("filler");
     write(&lab, 0..600, 9);
+    let warnings = |command: &str| lab.ok(0, &format!("snapshot {command} --dry-run --json"));
+    assert!(warnings("create data five").contains("may not fit on alpha, where pool files has 0"));
     let refusal = lab.refused(0, "snapshot create data five");
-    assert!(refusal.contains("pool files has 0"), "{refusal}");
+    assert!(refusal.contains("pool files has 0") && refusal.contains("the snapshot's changes need more"), "{refusal}");
+    assert!(warnings("delete data two").contains("keeps its space on alpha for now"));
+    // The newest snapshot needs no merge, and the image has no hole.
+    assert!(["delete data four", "delete data one"].iter().all(|it| !warnings(it).contains("keeps its space")));
     snapshots.delete(&lab, "two");
     lab.wait_for_output(
         0,

@@ -113,6 +113,8 @@ pub struct PoolChange {
     pub before: PoolUsage,
     /// The present usage.
     pub after: PoolUsage,
+    /// Whether a deleted snapshot keeps its space, because the pool has no room to merge it into the next one.
+    pub is_merge_blocked: bool,
 }
 
 /// The deletions that follow one run of a snapshot schedule.
@@ -223,13 +225,15 @@ impl SnapshotRetention {
 
     /// The snapshot to delete because the run has left too little room in a pool, and the message.
     fn beyond_room(&self, catalog: &Catalog, record: &Volume, change: &PoolChange) -> Option<(String, String)> {
-        let (PoolChange { node, pool, before, after }, volume) = (change, &self.volume);
+        let (PoolChange { node, pool, before, after, is_merge_blocked }, volume) = (change, &self.volume);
         let mut stored = in_order(record, &self.series, Some(&self.newest));
         let count = stored.len();
         stored.retain(|(_, it)| it.parts.get(node).is_some_and(|part| part.disk.pool.as_ref() == Some(pool)));
         // Without a new snapshot in the pool, nothing would take the place of the deleted one.
         stored.last().filter(|(name, _)| **name == self.newest)?;
-        let (name, has_older) = (self.first_to_go(catalog, &stored)?, stored.len() > 1);
+        // Only the newest snapshot can go without a merge.
+        let candidates = &stored[if *is_merge_blocked { stored.len() - 1 } else { 0 }..];
+        let (name, has_older) = (self.first_to_go(catalog, candidates)?, stored.len() > 1);
         if after.is_thin {
             let percent = after.used_percent;
             let is_due = percent >= THIN_PERCENT_HIGH && count > self.count_before
@@ -247,7 +251,9 @@ impl SnapshotRetention {
         // Two snapshots of the same data differ slightly in the space that they take.
         let has_taken_room = before.free.saturating_sub(after.free) > record.size / 100;
         let is_due = match has_older {
-            true => has_taken_room || count > self.count_before,
+            _ if *is_merge_blocked => before.free >= needed,
+            // Layers can take the room in steps that are too small for the first condition.
+            true => has_taken_room || count > self.count_before || before.free >= needed,
             false => before.free >= needed && count > self.count_before,
         };
         let message = format!(

@@ -37,7 +37,7 @@ fn names(edit: &Edit<'_>) -> String {
 }
 
 fn change(before: PoolUsage, after: PoolUsage) -> [PoolChange; 1] {
-    [PoolChange { node: "a".into(), pool: "files".into(), before, after }]
+    [PoolChange { node: "a".into(), pool: "files".into(), before, after, is_merge_blocked: false }]
 }
 
 fn usage(total_mib: u64, free_mib: u64) -> PoolUsage {
@@ -108,6 +108,29 @@ fn run_frees_the_room_of_a_rollback_but_only_as_much_as_it_took() {
         }
         assert_eq!(names(&edit), left, "{what}");
     }
+}
+
+#[test]
+fn run_deletes_its_own_snapshot_if_that_took_the_room_and_a_merge_has_none() {
+    for (before, left) in [(150, "mine s1 s2"), (60, "mine new s1 s2")] {
+        let state = ClusterState::default();
+        let (mut edit, retention) = after_run(&state, 2, 24);
+        let mut pools = change(usage(1000, before), usage(1000, 50));
+        pools[0].is_merge_blocked = true;
+        while retention.make_room(&mut edit, &pools).is_some() {}
+        assert_eq!(names(&edit), left);
+    }
+}
+
+#[test]
+fn small_layer_that_takes_the_room_of_a_rollback_deletes_the_oldest_snapshot() {
+    let state = ClusterState::default();
+    let (mut edit, retention) = after_run(&state, 3, 3);
+    retention.delete_expired(&mut edit);
+    let with_free = |free| PoolUsage { free, ..usage(1000, 0) };
+    let needed = room_for_disk(edit.catalog.volumes["data"].stored_bytes(100 * MIB));
+    assert!(retention.make_room(&mut edit, &change(with_free(needed), with_free(needed - 4096))).is_some());
+    assert_eq!(names(&edit), "mine new s3");
 }
 
 #[test]

@@ -11,12 +11,10 @@ use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_io::date;
 use shimai_manager::SupportedLevel;
-use shimai_watch::storage_view;
 
 use super::context::Context;
 use super::snapshot_costs::Forecast;
 use super::warnings::of_snapshot_cost;
-use crate::service::views::add_usage;
 use crate::storage::schedules::trial;
 
 /// Creates a schedule or changes the given settings. With `if-not-exists`, an existing one stays as it is.
@@ -80,10 +78,9 @@ async fn forecast_snapshots(
     volumes: impl Iterator<Item = &String> + Send,
 ) -> Result<SupportedLevel, CatalogError> {
     let manager = context.manager().await?;
-    let Forecast { level, notes, copying } = Forecast::of(&manager, volumes).await;
-    notes.into_iter().for_each(|note| context.note(note));
-    let mut pools = storage_view::of(state).pools;
-    add_usage(&manager, &mut pools).await;
+    let forecast = Forecast::of(&manager, volumes).await;
+    forecast.tell(context);
+    let Forecast { level, copying, pools, .. } = forecast;
     for (name, nodes) in copying {
         let mut volume = state.catalog().volume(&name)?.clone();
         volume.copies.retain(|node, _| nodes.contains(node));

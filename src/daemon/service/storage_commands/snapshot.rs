@@ -5,7 +5,7 @@ use shimai_api::action::{CreateSnapshot, DeleteSnapshot};
 use shimai_cluster::catalog::{self, CatalogError, Edit, Goal};
 
 use super::context::Context;
-use super::snapshot_costs::{Forecast, note_stored};
+use super::snapshot_costs::{Forecast, note_stored, warn_of_kept_space};
 use crate::storage::snapshots::{are_layers_allowed, update_exports, wait_until_finished};
 
 /// Takes a snapshot, and returns when each node that has it exports it.
@@ -17,7 +17,9 @@ pub(super) async fn create(context: &Context, request: &CreateSnapshot) -> Resul
         false => Forecast::default(),
     };
     drop(manager);
-    forecast.notes.into_iter().filter(|_| context.options.dry_run).for_each(|note| context.note(note));
+    if context.options.dry_run {
+        forecast.tell(context);
+    }
     let plan = |edit: &mut Edit<'_>| {
         forecast.level.require(edit);
         let ids = catalog::request_snapshots(edit, volume, with, name, None)?;
@@ -54,6 +56,7 @@ async fn wait_for_exports(context: &Context, volume: &str, name: &str, id: u64) 
 /// Deletes a snapshot, and ends its exports. Its nodes free the disks afterwards.
 pub(super) async fn delete(context: &Context, request: &DeleteSnapshot) -> Result<(), CatalogError> {
     let (manager, volume) = (context.manager().await?, &request.volume);
+    warn_of_kept_space(context, &manager, volume, &request.snapshot).await;
     let snapshot =
         context.commit(Goal::Saved, |edit| catalog::delete_snapshot(edit, volume, &request.snapshot)).await?;
     let state = manager.consensus().latest();

@@ -3,21 +3,27 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use shimai_api::Note;
-use shimai_cluster::catalog::{self, DiskId, Snapshot};
+use shimai_api::view::PoolView;
+use shimai_api::{Note, Warning};
+use shimai_cluster::catalog::{self, DiskId, Snapshot, Volume};
 use shimai_io::task::boxed;
 use shimai_manager::{Manager, SupportedLevel};
+use shimai_watch::storage_view;
 use tokio::task::JoinSet;
 
 use super::context::Context;
-use crate::storage::snapshots::Cost;
+use crate::service::views::add_usage;
+use crate::storage::snapshots::{Cost, Shortage, are_layers_allowed};
 
 /// What the next snapshots of some volumes will store.
 #[derive(Default)]
 pub(super) struct Forecast {
     /// The level that the change must require.
     pub(super) level: SupportedLevel,
-    pub(super) notes: Vec<Note>,
+    notes: Vec<Note>,
+    warnings: Vec<Warning>,
+    /// The pools, with their usage.
+    pub(super) pools: Vec<PoolView>,
     /// By volume, the nodes that will store no layers, as far as they have replied.
     pub(super) copying: BTreeMap<String, Vec<String>>,
 }
@@ -26,7 +32,8 @@ impl Forecast {
     pub(super) async fn of(manager: &Arc<Manager>, volumes: impl Iterator<Item = &String>) -> Self {
         let state = manager.consensus().latest();
         let level = manager.supported_level().await;
-        let mut forecast = Self::default();
+        let mut forecast = Self { pools: storage_view::of(&state).pools, ..Self::default() };
+        add_usage(manager, &mut forecast.pools).await;
         for (name, volume) in volumes.filter_map(|name| state.catalog().volumes.get_key_value(name)) {
             let mut copying = Vec::from_iter(volume.copies.keys().cloned());
             let asked = copying.iter().filter(|node| level.has_layers() && catalog::is_online(&state, node));
@@ -35,6 +42,9 @@ impl Forecast {
                 Some(cost) => matches!(cost, Cost::Copy { begins_chain: false, .. }),
                 None => !level.has_layers(),
             });
+            let shortages =
+                costs.iter().filter_map(|(node, cost)| may_not_fit(&forecast.pools, (name, volume), node, cost));
+            forecast.warnings.extend(shortages);
             costs.retain(|node, _| !copying.contains(node));
             for (since, (nodes, bytes)) in group(costs) {
                 let volume = name.clone();
@@ -47,6 +57,39 @@ impl Forecast {
             forecast.copying.insert(name.clone(), copying);
         }
         forecast
+    }
+
+    pub(super) fn tell(&self, context: &Context) {
+        self.notes.iter().for_each(|note| context.note(note.clone()));
+        self.warnings.iter().for_each(|warning| context.warn(warning.clone()));
+    }
+}
+
+/// The warning for a node whose pool has less room than the most that its next snapshot can take.
+fn may_not_fit(pools: &[PoolView], (name, volume): (&str, &Volume), node: &str, cost: &Cost) -> Option<Warning> {
+    let (Cost::Copy { bytes, .. } | Cost::Changes { bytes, .. }) = cost else { return None };
+    let pool = volume.copies.get(node)?.disk.pool.as_ref().unwrap_or(&volume.pool);
+    let free = pools.iter().find(|it| it.name == *pool && it.node == node)?.usage.as_ref()?.free;
+    (*bytes > free).then(|| Warning::SnapshotMayNotFit {
+        volume: name.into(),
+        node: node.into(),
+        pool: pool.clone(),
+        free,
+    })
+}
+
+/// Warns of each node that cannot free a snapshot's space after its deletion, because the merge has no room.
+pub(super) async fn warn_of_kept_space(context: &Context, manager: &Arc<Manager>, volume: &str, name: &str) {
+    let state = manager.consensus().latest();
+    let snapshot = state.catalog().volumes.get(volume).and_then(|volume| volume.snapshots.get(name));
+    let Some(snapshot) = snapshot.filter(|_| are_layers_allowed(&state)) else { return };
+    let mut calls = JoinSet::new();
+    for (node, part) in snapshot.parts.iter().filter(|(node, _)| catalog::is_online(&state, node)) {
+        let (manager, node, disk) = (Arc::clone(manager), node.clone(), part.disk.clone());
+        calls.spawn(boxed(async move { Shortage::ask(&manager, &node, disk).await.map(|it| (node, it)) }));
+    }
+    for (node, Shortage { pool, free, needed }) in BTreeMap::from_iter(calls.join_all().await.into_iter().flatten()) {
+        context.warn(Warning::SnapshotKeepsSpace { node, pool, free, needed });
     }
 }
 

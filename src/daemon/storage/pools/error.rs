@@ -55,6 +55,8 @@ pub(crate) enum PoolError {
         "a deleted snapshot of {volume} keeps its space, because merging it into the next one needs {} and pool {pool} has {} free; add space, or delete the newest snapshots", size(*.needed), size(*.free)
     )]
     NoRoomToMerge { volume: String, pool: String, free: u64, needed: u64 },
+    #[error("pool {pool} has {} free, and the snapshot's changes need more; add space, or delete the newest snapshots", size(*.room))]
+    NoRoomForLayer { pool: String, room: u64 },
     #[error(
         "a deleted snapshot of {volume} keeps its space, because it cannot be merged into the next one: {source}; run `shimai verify --wait {volume}`, or delete the later snapshots"
     )]
@@ -112,6 +114,7 @@ impl PoolError {
             | Self::ThinPoolFull { .. }
             | Self::NoRoomBesideOldDisk { .. }
             | Self::NoRoomToMerge { .. }
+            | Self::NoRoomForLayer { .. }
             | Self::WouldFill { .. } => ErrorKind::NoSpace,
             Self::Replicated(_) | Self::NoDirectory(_) | Self::DaemonDirectory { .. } | Self::NotThinPool { .. } => {
                 ErrorKind::Invalid

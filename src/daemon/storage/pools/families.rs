@@ -11,7 +11,7 @@ use shimai_cluster::catalog::{Disk, DiskId, PoolUsage};
 use shimai_io::block_file::{BlockFile, Mode};
 use shimai_io::buffer::BufferPool;
 use shimai_model::destruction::Permit;
-use shimai_snapshot_chain::{self as chain, Access, Chain, Family, FamilyState, Form, Name, PlainFile, Store};
+use shimai_snapshot_chain::{self as chain, Access, Chain, Family, FamilyState, Form, Name, Need, PlainFile, Store};
 
 use super::{Backend, MIB, PoolError, PoolStorage, check_room, failed, on_backend};
 
@@ -105,6 +105,15 @@ impl PoolStorage {
         let is_whole = family.is_whole(disk.id.0, bytes, layers).map_err(from_chain("read", &path))?;
         // A pool that is no longer mounted has lost nothing.
         Ok(is_whole || self.exists(disk).map(|_| false)?)
+    }
+
+    /// Fails with [`PoolError::NoRoomToMerge`] if the removal of a part would have to wait for room.
+    pub(crate) fn check_room_to_remove(&self, disk: &Disk, need: &dyn Fn(DiskId) -> Need) -> Result<(), PoolError> {
+        if !self.may_have_layers() {
+            return Ok(());
+        }
+        let checked = self.family_for(disk, Purpose::Merge)?.check_room_to_release(disk.id.0, &|id| need(DiskId(id)));
+        checked.map_err(|error| PoolError::of_merge(disk, error))
     }
 
     /// The space that the own file of a finished part takes.
@@ -230,7 +239,13 @@ impl GrowingLayer {
             return Ok(());
         }
         let (needed, (_, free)) = (end - self.room, self.files.room()?);
-        check_room(&self.files.pool.name, free, needed)?;
+        check_room(&self.files.pool.name, free, needed).map_err(|error| match self.files.purpose {
+            // Nobody knows how much the rest needs, and the failure frees what was written.
+            Purpose::Snapshot => {
+                PoolError::NoRoomForLayer { pool: self.files.pool.name.clone(), room: self.room + free }
+            }
+            Purpose::Merge => error,
+        })?;
         match self.files.backend() {
             // Other writers share the free space.
             Backend::Directory(_) => self.room += needed.max(DIRECTORY_STEP_MAX.min(free / 4)),

@@ -3,23 +3,31 @@
 //! The space that a snapshot takes or frees depends on the pool and on the data, so the run measures the pools instead
 //! of predicting it. `catalog::SnapshotRetention` has the decisions.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shimai_cluster::catalog::{self, CatalogError, PoolChange, Schedule, ScheduleId, SnapshotRetention, Volume};
+use shimai_cluster::catalog::{
+    self, CatalogError, PoolChange, Schedule, ScheduleId, SnapshotRetention, Tombstone, Volume,
+};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_io::date;
 use shimai_manager::Manager;
+use tokio::time::Instant;
 
 use super::last_intact;
 use crate::host::error::RequestError;
 use crate::host::membership;
 use crate::storage::node::Node;
+use crate::storage::snapshots::Shortage;
 use crate::storage::{pools, snapshots};
 
 /// How long the nodes may take to free the disks of deleted snapshots.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How often a run asks the nodes meanwhile whether a merge has no room.
+const SHORTAGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Performs the claimed run of a schedule of `owner`, and returns the name of its snapshot.
 pub(super) async fn run(
@@ -135,9 +143,9 @@ async fn delete_old_snapshots(
     drop(manager);
     let mut result = Ok(());
     loop {
-        wait_for_removals(node, volumes).await?;
+        let blocked = wait_for_removals(node, volumes).await?;
         let manager = membership::manager(node).await?;
-        let pools = measure_after(&manager, volumes, pools).await;
+        let pools = measure_after(&manager, volumes, pools, &blocked).await;
         match manager.update_catalog(|edit| Ok(retention.make_room(edit, &pools))).await? {
             Some(reason) => result = Err(reason.into()),
             None => return result,
@@ -161,35 +169,55 @@ async fn measure_before(manager: &Manager, record: &Volume) -> Vec<PoolChange> {
     all
 }
 
-/// Measures the pools again. A node that still has a disk to free is left out, because its pool would seem too full.
-async fn measure_after(manager: &Manager, volumes: &[&str], earlier: &[PoolChange]) -> Vec<PoolChange> {
+/// Measures the pools again. A node that is still freeing a disk is left out, because its pool would seem too full.
+async fn measure_after(
+    manager: &Manager,
+    volumes: &[&str],
+    earlier: &[PoolChange],
+    blocked: &BTreeSet<String>,
+) -> Vec<PoolChange> {
     let (state, mut all) = (manager.consensus().latest(), Vec::new());
     for change in earlier {
-        if !is_removing(&state, volumes, &change.node)
+        let is_merge_blocked = blocked.contains(&change.node);
+        if (is_merge_blocked || removals(&state, volumes).all(|it| it.node != change.node))
             && let Ok(usage) = pools::usage_on(manager, &change.node, &change.pool).await
         {
             let mut change = change.clone();
-            change.after = usage;
+            (change.after, change.is_merge_blocked) = (usage, is_merge_blocked);
             all.push(change);
         }
     }
     all
 }
 
-fn is_removing(state: &ClusterState, volumes: &[&str], node: &str) -> bool {
-    let mut due =
-        state.catalog().tombstones.values().filter(|it| catalog::volume_of_former_copy(state, &it.disk).is_none());
-    due.any(|it| it.node == node && volumes.contains(&it.disk.volume.as_str()))
+/// The deleted disks of the volumes that online nodes have yet to free.
+fn removals<'a>(state: &'a ClusterState, volumes: &'a [&str]) -> impl Iterator<Item = &'a Tombstone> {
+    state.catalog().tombstones.values().filter(move |it| {
+        volumes.contains(&it.disk.volume.as_str())
+            && catalog::is_online(state, &it.node)
+            && catalog::volume_of_former_copy(state, &it.disk).is_none()
+    })
 }
 
-/// Waits until the online nodes have freed the deleted disks of the volumes, or until the timeout.
-async fn wait_for_removals(node: &Node, volumes: &[&str]) -> Result<(), RequestError> {
+/// Waits until each online node has freed the deleted disks of the volumes or lacks the room for a merge, or until the timeout.
+/// Returns the nodes that lack it.
+async fn wait_for_removals(node: &Node, volumes: &[&str]) -> Result<BTreeSet<String>, RequestError> {
     let mut states = membership::manager(node).await?.consensus().state();
-    let is_done = |state: &Arc<ClusterState>| {
-        !state.members.keys().any(|node| catalog::is_online(state, node) && is_removing(state, volumes, node))
-    };
-    let _ = tokio::time::timeout(REMOVAL_TIMEOUT, async { states.wait_for(is_done).await.is_ok() }).await;
-    Ok(())
+    let (deadline, mut blocked) = (Instant::now() + REMOVAL_TIMEOUT, BTreeSet::new());
+    while Instant::now() < deadline {
+        let is_done = |state: &Arc<ClusterState>| removals(state, volumes).all(|it| blocked.contains(&it.node));
+        if tokio::time::timeout(SHORTAGE_INTERVAL, async { states.wait_for(is_done).await.is_ok() }).await.is_ok() {
+            break;
+        }
+        let manager = membership::manager(node).await?;
+        let state = manager.consensus().latest();
+        for Tombstone { node, disk, .. } in Vec::from_iter(removals(&state, volumes)) {
+            if Shortage::ask(&manager, node, disk.clone()).await.is_some() {
+                blocked.insert(node.clone());
+            }
+        }
+    }
+    Ok(blocked)
 }
 
 #[cfg(test)]

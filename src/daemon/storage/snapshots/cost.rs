@@ -1,4 +1,4 @@
-//! Measures what a snapshot stores on this node, or estimates what the next one will.
+//! Measures what a snapshot stores on this node, what the next one will, and what a deletion needs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,6 +41,39 @@ impl Cost {
             Question::Cost { volume: volume.into(), part, version: manager.consensus().latest().catalog().version };
         member_calls::ask(manager, node, TOPIC, &question, REPLY_TIMEOUT).await.ok()
     }
+}
+
+/// The room that a node lacks to merge a deleted snapshot into the next one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Shortage {
+    pub(crate) pool: String,
+    pub(crate) free: u64,
+    pub(crate) needed: u64,
+}
+
+impl Shortage {
+    /// Asks a node about the removal of its `part`. `None` if it has room, or does not reply.
+    pub(crate) async fn ask(manager: &Manager, node: &str, part: Disk) -> Option<Self> {
+        let question = Question::Shortage { part, version: manager.consensus().latest().catalog().version };
+        member_calls::ask(manager, node, TOPIC, &question, REPLY_TIMEOUT).await.ok().flatten()
+    }
+}
+
+/// The reply to `Shortage`.
+pub(super) async fn find_shortage(
+    node: Arc<Node>,
+    part: Disk,
+    version: u64,
+) -> Result<Option<Shortage>, SnapshotError> {
+    let (_, state) = caught_up(&node, version).await?;
+    let Some(name) = part.pool.clone() else { return Ok(None) };
+    let pool = pool_of(&node, &state, &part)?;
+    let check = move || pool.check_room_to_remove(&part, &|id| parents::need_of(&state, &part, id));
+    blocking(move || match node.volumes.pool_calls.run(&name, clock::now(), check)? {
+        Err(PoolError::NoRoomToMerge { pool, free, needed, .. }) => Ok(Some(Shortage { pool, free, needed })),
+        checked => checked.map(|()| None),
+    })
+    .await
 }
 
 /// The reply to `Cost`. It assumes that the catalog level allows layers.

@@ -58,7 +58,7 @@ use tokio::time::Instant;
 pub(crate) use self::checksums::{FilledDisk, SnapshotChecksums, require_no_placeholders};
 pub(crate) use self::condition::Condition;
 pub(crate) use self::coordinator::take_requested;
-pub(crate) use self::cost::Cost;
+pub(crate) use self::cost::{Cost, Shortage};
 pub(crate) use self::error::SnapshotError;
 pub(crate) use self::exports::Exported;
 pub(crate) use self::fetch::Download;
@@ -153,6 +153,8 @@ pub(crate) enum Question {
     Condition { volume: String, disk: DiskId, version: u64, scrubs: bool },
     /// The reply is the [`Cost`] of a ready part, or of the next snapshot. Members up to 0.4.0 refuse it.
     Cost { volume: String, part: Option<DiskId>, version: u64 },
+    /// The reply is the [`Shortage`] that delays the removal of a part, if any. Members up to 0.4.0 refuse it.
+    Shortage { part: catalog::Disk, version: u64 },
 }
 
 /// Why a snapshot of a volume cannot be copied to this node, if so.
@@ -201,6 +203,10 @@ pub(crate) fn serve_call(node: Arc<Node>, question: Question, call: MemberCall) 
         Question::Cost { volume, part, version } => {
             let cost = cost::measure(node, volume, part, version);
             spawn(async move { member_calls::reply(call, cost.await.map_err(|error| (&error).into())) });
+        }
+        Question::Shortage { part, version } => {
+            let shortage = cost::find_shortage(node, part, version);
+            spawn(async move { member_calls::reply(call, shortage.await.map_err(|error| (&error).into())) });
         }
         Question::Export { volume, version } => {
             spawn(async move {
