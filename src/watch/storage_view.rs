@@ -124,7 +124,7 @@ pub fn volume_view(state: &ClusterState, name: &str, volume: &Volume) -> VolumeV
         .filter(|(set, serving)| set.site != *serving)
         .and_then(|(set, _)| set.copies().find(|(_, host)| host.site == set.site).map(|(node, _)| node.to_owned()));
     let mut snapshots: Vec<_> = volume.snapshots.iter().collect();
-    snapshots.sort_by_key(|(_, snapshot)| snapshot.at);
+    snapshots.sort_by_key(|(_, snapshot)| snapshot.order());
     build!(VolumeView {
         name: name.to_owned(),
         id: Some(Id(volume.id)),

@@ -2,7 +2,7 @@
 
 use crate::checksums::{BLOCK, assert_only_unreadable, create, damage, wait_until_healed};
 use crate::harness::disks::write_at;
-use crate::harness::network::address;
+use crate::harness::network::{address, inside};
 use crate::harness::tools::{run, tool};
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
@@ -179,6 +179,35 @@ fn later_snapshot_writes_and_keeps_little_more_than_its_changes_and_slows_no_com
     assert_eq!(lab.open(0, "data@three").read(4 * BLOCK + 4095, 2).unwrap(), vec![1, 2]);
 }
 
+/// The TCP segments with data that a node has sent on its replication links.
+fn segments_sent(lab: &VolumeLab, side: usize) -> u64 {
+    let filter =
+        "-Htin state established ( sport ge :17000 and sport le :17999 ) or ( dport ge :17000 and dport le :17999 )";
+    let sockets = run(inside(&lab.network.namespaces[side], "ss").args(filter.split(' ')));
+    sockets.split_whitespace().filter_map(|word| word.strip_prefix("data_segs_out:")?.parse::<u64>().ok()).sum()
+}
+
+fn commit_takes_one_round_trip_while_changes_are_tracked(rules: Rules) {
+    const COMMITS: u64 = 10;
+    let lab = VolumeLab::under(rules);
+    create(&lab, "--size 4M barrier-delay=100");
+    Snapshots::three(&lab);
+    let primary = lab.primary("data");
+    let mut client = lab.open(primary, "data");
+    let mut replies = (0..100).map(|round| {
+        let before = segments_sent(&lab, 1 - primary);
+        for block in round * COMMITS..(round + 1) * COMMITS {
+            client.write(block * BLOCK, &[3; 4096]).and_then(|()| client.flush()).unwrap();
+        }
+        segments_sent(&lab, 1 - primary) - before
+    });
+    // Each round trip needs one reply. Pings and the ends of epochs add some, by the clock, so one round with fewer suffices.
+    let fewest = replies.find(|replies| *replies < 2 * COMMITS);
+    assert!(fewest.is_some_and(|replies| replies >= COMMITS), "{fewest:?}");
+}
+
+under_both_rules!(commit_takes_one_round_trip_while_changes_are_tracked);
+
 fn each_snapshot_outlasts_the_deletion_of_any_other_beside_an_open_client(rules: Rules) {
     let mut lab = VolumeLab::under(rules);
     create(&lab, "--size 4M");
@@ -255,6 +284,9 @@ fn shared_block_heals_for_all_snapshots_and_stays_unreadable_through_a_fold() {
     let lab = VolumeLab::new();
     create(&lab, "--size 4M");
     let mut snapshots = Snapshots::three(&lab);
+    let volume: Value = serde_json::from_str(&lab.ok(0, "volume show data --json")).unwrap();
+    // They are often taken within one second.
+    assert!(items(&volume["snapshots"]).map(|it| &it["name"]).eq(["one", "two", "three"]), "{volume}");
     lab.fill("data", 8);
     let files = |name| [0, 1].map(|side| file_of(&lab, &lab.pool_directory(side), name));
     let (images, layers) = (files("one"), files("two"));

@@ -15,7 +15,7 @@ const THIN_PERCENT_HIGH: u8 = 80;
 /// From this usage, the number falls by one with each run. Rollbacks are refused at 95 %.
 const THIN_PERCENT_CRITICAL: u8 = 90;
 
-/// The sequence number for a new scheduled snapshot of a volume.
+/// The sequence number for a new snapshot of a volume.
 pub(super) fn next_sequence(volume: &Volume) -> u64 {
     volume.snapshots.values().map(|snapshot| snapshot.sequence).max().unwrap_or(0) + 1
 }
@@ -92,8 +92,7 @@ pub fn cancel_scheduled_snapshot(edit: &mut Edit<'_>, volume: &str) -> bool {
 #[doc(hidden)]
 pub fn keep_missed_snapshot(edit: &mut Edit<'_>, volume: &str, node: &str) -> Option<String> {
     let finished = edit.catalog.volumes.get_mut(volume)?.snapshots.iter_mut().filter(|(_, it)| is_finished(it));
-    let (name, newest) =
-        finished.filter(|(_, it)| !it.parts.contains_key(node)).max_by_key(|(_, it)| (it.at, it.sequence))?;
+    let (name, newest) = finished.filter(|(_, it)| !it.parts.contains_key(node)).max_by_key(|(_, it)| it.order())?;
     if !newest.is_scheduled || super::is_in_sync(edit.state, volume, node) {
         return None;
     }

@@ -88,7 +88,7 @@ pub fn request_snapshot(
     let is_near = |node: &str| copy_set(state, volume).is_none_or(|set| set.site_of(node) == set.site_of(primary));
     let mut snapshot =
         Snapshot { id: edit.random(), at: edit.now, size: record.size, is_scheduled, ..Snapshot::default() };
-    if is_scheduled && edit.has_safety_level() {
+    if edit.has_safety_level() {
         snapshot.sequence = super::snapshot_retention::next_sequence(&record);
     }
     for (node, copy) in record

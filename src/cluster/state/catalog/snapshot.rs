@@ -39,7 +39,7 @@ pub struct Snapshot {
     /// The volumes that were captured together with this one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<SnapshotGroup>,
-    /// The order in which scheduled snapshots were taken, whatever the clock showed. 0 below catalog level 3.
+    /// The order in which snapshots were taken, whatever the clock showed. 0 below catalog level 3, and up to 0.4.0 without a schedule.
     #[serde(skip_serializing_if = "is_default")]
     pub sequence: u64,
     /// Whether a mounted file system was frozen for the snapshot.
@@ -126,6 +126,12 @@ pub struct SnapshotPart {
 }
 
 impl Snapshot {
+    /// The key that sorts snapshots from the oldest to the newest, also within one second.
+    #[must_use]
+    pub fn order(&self) -> (Timestamp, u64) {
+        (self.at, self.sequence)
+    }
+
     /// Every disk with its node: the parts, and the incoming and missing ones.
     pub fn disks(&self) -> impl Iterator<Item = (&str, &Disk)> {
         let parts = self.parts.iter().map(|(node, part)| (node, &part.disk));

@@ -61,7 +61,7 @@ pub(super) fn choose(node: &Arc<Node>, pool: &PoolStorage, disk: &Disk, has_chec
     let state = latest()?;
     let mut parts = Vec::from_iter(ready_parts(&state, &disk.volume, node.name()));
     parts.retain(|(.., part)| (&part.pool, &part.volume) == (&disk.pool, &disk.volume));
-    parts.sort_by_key(|(_, snapshot, _)| std::cmp::Reverse((snapshot.at, snapshot.sequence)));
+    parts.sort_by_key(|(_, snapshot, _)| std::cmp::Reverse(snapshot.order()));
     let family = pool.family(disk).ok().filter(|_| !parts.is_empty())?;
     let ancestors = ancestors_of(&family.parents().ok()?, parts.iter().map(|(.., part)| part.id.0));
     let mut known = BTreeMap::new();

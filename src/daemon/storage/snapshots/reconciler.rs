@@ -145,7 +145,7 @@ impl PartsTask {
 /// The disks that a node has to fill, with the names of their snapshots, oldest first.
 fn incoming_disks<'a>(volume: &'a Volume, node: &str) -> Vec<(&'a String, &'a Disk)> {
     let mut snapshots: Vec<(&String, &Snapshot)> = volume.snapshots.iter().collect();
-    snapshots.sort_by_key(|(_, snapshot)| snapshot.at);
+    snapshots.sort_by_key(|(_, snapshot)| snapshot.order());
     snapshots.into_iter().filter_map(|(name, snapshot)| Some((name, snapshot.incoming.get(node)?))).collect()
 }
 

@@ -103,7 +103,7 @@ impl Scrubber {
         for (name, volume) in state.catalog().volumes.iter().filter(|(_, it)| !it.snapshots.is_empty()) {
             let options = checksum_options(volume);
             let mut own = Vec::from_iter(ready_parts(state, name, node.name()));
-            own.sort_by_key(|(_, snapshot, _)| (snapshot.at, snapshot.sequence));
+            own.sort_by_key(|(_, snapshot, _)| snapshot.order());
             let mut has_had_turn = false;
             for (_, snapshot, disk) in own {
                 parts.insert(disk.id.to_string());

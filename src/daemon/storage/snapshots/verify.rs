@@ -57,7 +57,7 @@ pub(crate) async fn verify_snapshots(node: &Node, volume: &str, out: &ReplySink)
     let (Some(record), mut failed) = (state.catalog().volumes.get(volume), Vec::new()) else { return Ok(()) };
     // A layer skips the blocks of an ancestor that has just been verified.
     let mut snapshots = Vec::from_iter(&record.snapshots);
-    snapshots.sort_by_key(|(_, snapshot)| (snapshot.at, snapshot.sequence));
+    snapshots.sort_by_key(|(_, snapshot)| snapshot.order());
     for (name, snapshot) in snapshots {
         let (target, mut checks) = (format!("{volume}@{name}"), JoinSet::new());
         for (host, part) in snapshot.parts.iter().filter(|(_, part)| part.is_ready) {
