@@ -260,6 +260,8 @@ fn last_intact_snapshot_outlives_keep_until_a_newer_one_is_intact() {
     wait_for_volume(&lab, "a snapshot is taken", |volume| schedule(volume, "snapshot")["last-success"].is_u64());
     lab.ok(2, "schedule create data snapshot --every 1d");
     wait_for_volume(&lab, "the last run has ended", |volume| schedule(volume, "snapshot")["running-on"].is_null());
+    // A layer reads only what was written since the snapshot before it.
+    lab.fill("data", 7);
     disks.iter().for_each(|disk| crate::checksums::damage(disk, 9));
     lab.ok(2, "schedule create data snapshot --every 1s");
     let mut kept = String::new();
