@@ -34,8 +34,10 @@ fn rpm_has_the_files_of_the_deb_and_requires_the_glibc_of_its_programs() {
         let is_shared = |line: &&str| {
             !["/lintian/", "/licenses/", "/copyright", "/changelog.gz"].iter().any(|it| line.contains(it))
         };
-        let lines = listing.lines().filter(|line| line.starts_with('-')).filter(is_shared);
-        lines.map(|line| format!("{} {}", &line[..10], line.rsplit('/').next().unwrap())).collect()
+        // dpkg-deb shows the second name of a file as `h… NAME link to FIRST`.
+        let lines = listing.lines().filter(|line| line.starts_with(['-', 'h'])).filter(is_shared);
+        let names = lines.map(|line| line.split(" link to ").next().unwrap());
+        names.map(|line| format!("{} {}", &line[1..10], line.rsplit('/').next().unwrap())).collect()
     };
     assert_eq!(files(query("-lv")), files(run(tool("dpkg-deb").arg("--contents").arg(&*PACKAGE))));
     assert!(query("--list").contains("/usr/lib/udev/rules.d/"));
