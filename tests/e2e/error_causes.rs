@@ -29,9 +29,13 @@ fn attach_that_the_handshake_refuses_fails_with_the_reason() {
         .set_generations("1234567890ABCDEE:0000000000000000:1111111111111110:2222222222222220:1:1:0:0:0:0:0");
     let refused = cluster.b.refused(&["attach", RESOURCE], 10);
     assert!(refused.contains("nrelated") && refused.contains("disk0.img"), "{refused}");
-    let why = wait_for_why(&cluster.b, "nrelated");
-    assert!(why.contains("create-md destroys"), "{why}");
+    let why = cluster.b.ok(&["why", RESOURCE]);
+    assert!(why.contains("nrelated") && why.contains("create-md destroys"), "{why}");
     assert!(wait_for_why(&cluster.a, "bravo tried to attach a disk for volume 0").contains("nrelated"));
+
+    // The disk is closed when the refusal arrives, so the advised command can follow at once.
+    cluster.b.refused(&["attach", RESOURCE], 10);
+    cluster.b.ok(&["create-md", "--force", RESOURCE]);
 }
 
 #[test]

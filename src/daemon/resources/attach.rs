@@ -4,7 +4,7 @@
 //! where the machine finds no metadata, the disk may only have grown.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
@@ -21,8 +21,14 @@ use crate::host::error::RequestError;
 /// How often the status is read while the nodes compare their disks. That normally takes one round trip.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Waits until a disk that was attached while connected has been accepted or refused.
+/// How long the answer waits for a refused disk to close. A disk that hangs never closes.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Waits until a disk that was attached while connected has been accepted, or has been refused and closed.
+///
+/// The user's next command, such as `create-md`, needs the disk closed.
 pub(crate) async fn wait_for_handshake(running: &RunningResource, volume: usize) -> Result<(), RequestError> {
+    let mut closing_since = None;
     loop {
         let status = running.status().await?;
         let Some(own) = status.volumes.get(volume) else { return Ok(()) };
@@ -31,6 +37,9 @@ pub(crate) async fn wait_for_handshake(running: &RunningResource, volume: usize)
         let is_comparing = peer_link.any(|peer_link| peer_link.replication == ConnectionState::Connected);
         match own.disk {
             DiskState::Negotiating if is_comparing => tokio::time::sleep(POLL_INTERVAL).await,
+            DiskState::Failed if closing_since.get_or_insert_with(Instant::now).elapsed() < CLOSE_TIMEOUT => {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
             DiskState::Diskless | DiskState::Failed => {
                 let path = running.resource().volumes[volume].disk.clone().unwrap_or_default();
                 let reason =

@@ -52,10 +52,10 @@ pub(super) fn disk(
         )),
         DiskState::Failed => Some(explanation(
             format!(
-                "the disk of volume {number} failed and is being detached{}; its pending I/O must complete first",
+                "the disk of volume {number} is being detached{}; its pending I/O must complete first",
                 volume.reason.as_ref().map_or_else(String::new, |reason| format!(" ({reason})"))
             ),
-            "on-io-error detach: a failed disk is detached, and the peer's disk serves the I/O",
+            "a disk is detached after a command, a refusal or an I/O error (on-io-error detach), and the peer's disk serves the I/O",
             with_notes(format!("detach {target} --force"), &["applications then no longer wait for it"]),
         )),
         DiskState::Negotiating => Some(explanation(

@@ -78,7 +78,7 @@ fn each_disconnect_reason_suggests_its_own_command() {
 #[test]
 fn every_disk_state_except_uptodate_is_explained() {
     case(&[(DISK, json!("Diskless"))], "has no disk here", Some("attach data/0"));
-    case(&[(DISK, json!("Failed"))], "failed", Some("detach data/0 --force"));
+    case(&[(DISK, json!("Failed"))], "being detached", Some("detach data/0 --force"));
     case(&[(DISK, json!("Outdated")), (LINK, json!("StandAlone"))], "older", Some("connect data"));
     case(&[(DISK, json!("Consistent")), (LINK, json!("WFConnection"))], "newer data", Some("wait-connect data"));
     case(&[(PEER_DISK, json!("Inconsistent"))], "on bravo is Inconsistent", Some("disconnect data"));
