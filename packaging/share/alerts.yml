@@ -103,6 +103,14 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The thin pool {{ $labels.pool }} on {{ $labels.instance }} is {{ $value | humanizePercentage }} full; extend it with lvextend"
+      - alert: ShimaiFileSystemFull
+        expr: >-
+          shimai_file_system_available_bytes < shimai_file_system_used_bytes / 9
+          or shimai_file_system_available_inodes < shimai_file_system_used_inodes / 9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The file system of {{ $labels.name }} has used nine tenths of its bytes or inodes: shimai why {{ $labels.name }}"
       - alert: ShimaiPoolUnavailable
         expr: shimai_pool_up == 0 and shimai_pool_disks > 0
         for: 5m

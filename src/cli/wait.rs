@@ -110,6 +110,8 @@ fn judge(NodeView { report, findings, catalog_volumes, .. }: &NodeView, name: Op
         // Waiting changes neither the number of voters nor that of copies. A copy that is not in sync has its own finding.
         Code::NoSpareVote => !cluster.members.iter().all(|it| it.is_heard && it.is_voter),
         Code::NoFailover => volume(subject).is_none_or(|it| it.current_on.len() > 1),
+        // The volume is served, and waiting frees no space.
+        Code::FileSystemFull => false,
         _ => true,
     };
     if let Some(position) = findings.iter().position(counts) {

@@ -18,7 +18,7 @@ pub(crate) const EXTENTS_PER_CALL: usize = 256;
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Extent {
     pub(crate) logical: u64,
-    physical: u64,
+    pub(crate) physical: u64,
     pub(crate) length: u64,
     reserved: [u64; 2],
     pub(crate) flags: u32,

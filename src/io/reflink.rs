@@ -48,14 +48,25 @@ pub fn is_supported(directory: &Path) -> bool {
 /// # Errors
 /// The file system cannot list extents.
 pub fn shared_bytes(file: &File) -> io::Result<u64> {
-    let (mut shared, mut start) = (0, 0);
+    let mut shared = 0;
+    visit_shared(file, |range| shared += range.end - range.start).map(|()| shared)
+}
+
+/// Calls `visit` with each range of the file system's device that `file` shares with other files.
+///
+/// # Errors
+/// The file system cannot list extents.
+#[doc(hidden)]
+pub fn visit_shared(file: &File, mut visit: impl FnMut(Range<u64>)) -> io::Result<()> {
+    let mut start = 0;
     loop {
         let map = map_extents(file.as_fd(), &(start..u64::MAX), 0)?;
         let extents = map.extents();
-        shared += extents.iter().filter(|it| it.flags & EXTENT_SHARED != 0).map(|it| it.length).sum::<u64>();
+        let shared = extents.iter().filter(|it| it.flags & EXTENT_SHARED != 0);
+        shared.for_each(|it| visit(it.physical..it.physical + it.length));
         match extents.last() {
             Some(last) if last.flags & EXTENT_LAST == 0 && last.length > 0 => start = last.logical + last.length,
-            _ => return Ok(shared),
+            _ => return Ok(()),
         }
     }
 }

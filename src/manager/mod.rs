@@ -47,6 +47,7 @@ mod store;
 mod timeouts;
 mod tools;
 mod transport;
+mod versions;
 mod volumes;
 mod voting;
 mod waiting;
@@ -80,6 +81,8 @@ use shimai_cluster::state::ClusterState;
 use shimai_io::priority_thread::PriorityThread;
 use shimai_io::task::boxed;
 use shimai_model::copies::{CopyReport, GrantView};
+#[doc(hidden)]
+pub use versions::VERSION_REQUEST;
 pub use volumes::DEFINITION_REQUEST;
 #[doc(hidden)]
 pub use volumes::DRBD_SETUP_REQUEST;

@@ -1,5 +1,7 @@
 //! Answers the queries that need this member's view of the cluster, as text or as JSON.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
 use super::admin::AdminError;
@@ -96,8 +98,11 @@ impl Manager {
         form: Form,
     ) -> Result<Option<Value>, AdminFailure> {
         Ok(Some(match operation {
+            AdminOperation::Status { words } if *words == [commands::NODE_LIST] => {
+                let versions = self.versions().await;
+                form.render(|| self.node_list(&versions), || self.node_list_json(state, &versions))
+            }
             AdminOperation::Status { words } if form == Form::Json => self.selected_status(state, words.clone()),
-            AdminOperation::Status { words } if *words == [commands::NODE_LIST] => self.node_list().into(),
             AdminOperation::Status { words } if words.iter().all(|word| word == "--full") => {
                 self.status_report(!words.is_empty(), Vec::new()).await.into()
             }
@@ -170,16 +175,25 @@ impl Manager {
     }
 
     /// Returns the output of `node list`.
-    fn node_list(&self) -> String {
+    fn node_list(&self, versions: &BTreeMap<String, String>) -> String {
         if self.isolation().is_some() {
             return self.status(&["nodes".to_owned()]);
         }
         let ((state, configuration, plan), missing) = (self.plan(), self.missing());
-        let table = commands::node_list(&state, &configuration, &plan, |name| missing.iter().all(|it| it != name));
+        let is_reachable = |name: &str| missing.iter().all(|it| it != name);
+        let table = commands::node_list_with(&state, &configuration, &plan, &is_reachable, versions);
         match self.consensus.has_quorum().current() {
             true => table,
             false => format!("warning: this node has no quorum, so this is the last known state\n{table}"),
         }
+    }
+
+    fn node_list_json(&self, state: &ClusterState, versions: &BTreeMap<String, String>) -> Value {
+        let mut nodes = nodes(state, &self.glance());
+        for node in nodes.as_array_mut().into_iter().flatten() {
+            node["version"] = json!(node["name"].as_str().and_then(|name| versions.get(name)));
+        }
+        json!({ "nodes": nodes })
     }
 
     fn selected_status(&self, state: &ClusterState, mut selectors: Vec<String>) -> Value {

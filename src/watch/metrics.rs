@@ -9,7 +9,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use shimai_api::view::StorageView;
+use shimai_api::view::{PoolSpace, StorageView, VolumeView};
 use shimai_cluster::report::isolation::UNKNOWN;
 use shimai_cluster::report::overview::Overview;
 use shimai_control::copies::CopyStatus;
@@ -112,6 +112,15 @@ pub const FAMILIES: &[(&str, &str)] = &[
     ("shimai_pool_size_bytes", "Capacity of a pool on this node."),
     ("shimai_pool_free_bytes", "Bytes that new disks can take in a pool on this node."),
     ("shimai_pool_used_ratio", "Used share of a pool, from 0 to 1; for a thin pool, the larger of data and metadata."),
+    ("shimai_pool_disks_bytes", "Bytes that this node's copies and snapshots take in a pool."),
+    ("shimai_pool_reserved_bytes", "Bytes of a pool that preallocated volumes can still take."),
+    ("shimai_pool_other_bytes", "Bytes of a pool that other files or logical volumes take."),
+    ("shimai_volume_used_bytes", "Bytes that this node's copy of a volume takes in its pool."),
+    ("shimai_snapshot_used_bytes", "Bytes that a snapshot takes in its pool on this node."),
+    ("shimai_file_system_used_bytes", "Bytes in use in a volume's file system, on the node that has mounted it."),
+    ("shimai_file_system_available_bytes", "Bytes that a user other than root can still write to that file system."),
+    ("shimai_file_system_used_inodes", "Inodes in use in that file system."),
+    ("shimai_file_system_available_inodes", "Inodes that new files can take in that file system."),
     ("shimai_volume_snapshots", "Complete snapshots of a volume; absent without quorum, like the schedule metrics."),
     ("shimai_schedule_interval_seconds", "Interval of a schedule."),
     ("shimai_schedule_created_timestamp_seconds", "Time when a schedule was created."),
@@ -312,7 +321,15 @@ fn add_storage_samples(samples: &mut Samples<'_>, storage: &StorageView) {
         samples.put("shimai_pool_thin", &labels, usage.is_thin);
         samples.all(&labels, &[("shimai_pool_size_bytes", usage.total), ("shimai_pool_free_bytes", usage.free)]);
         samples.fraction("shimai_pool_used_ratio", &labels, f64::from(usage.used_percent) / 100.0);
+        let Some(PoolSpace { disks, reserved, other, .. }) = pool.space else { continue };
+        let rows = [
+            ("shimai_pool_disks_bytes", disks),
+            ("shimai_pool_reserved_bytes", reserved),
+            ("shimai_pool_other_bytes", other),
+        ];
+        samples.all(&labels, &rows);
     }
+    storage.volumes.iter().for_each(|volume| add_space_samples(samples, volume));
     for volume in storage.volumes.iter().filter(|_| !storage.is_stale) {
         let name = ("name", volume.name.as_str());
         samples.put(
@@ -331,6 +348,22 @@ fn add_storage_samples(samples: &mut Samples<'_>, storage: &StorageView) {
             samples.all(&[name, ("schedule", schedule.label().as_str())], &rows);
         }
     }
+}
+
+fn add_space_samples(samples: &mut Samples<'_>, volume: &VolumeView) {
+    let name = ("name", volume.name.as_str());
+    volume.used.into_iter().for_each(|used| samples.put("shimai_volume_used_bytes", &[name], used));
+    for (snapshot, used) in volume.snapshots.iter().filter_map(|it| Some((it.name.as_str(), it.used?))) {
+        samples.put("shimai_snapshot_used_bytes", &[name, ("snapshot", snapshot)], used);
+    }
+    let Some(file_system) = &volume.file_system else { return };
+    let rows = [
+        ("shimai_file_system_used_bytes", file_system.used),
+        ("shimai_file_system_available_bytes", file_system.available),
+        ("shimai_file_system_used_inodes", file_system.used_inodes),
+        ("shimai_file_system_available_inodes", file_system.available_inodes),
+    ];
+    samples.all(&[name], &rows);
 }
 
 fn add_resource_samples(samples: &mut Samples<'_>, labels: Labels<'_>, view: &NodeView, resource: &ResourceReport) {

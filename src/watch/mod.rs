@@ -20,6 +20,8 @@ pub mod runbook;
 pub mod screen;
 pub mod snmp;
 #[doc(hidden)]
+pub mod space;
+#[doc(hidden)]
 pub mod storage_query;
 #[doc(hidden)]
 pub mod storage_text;

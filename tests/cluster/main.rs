@@ -107,6 +107,7 @@ mod snapshot_layers;
 mod snapshot_mounts;
 mod snapshot_transfers;
 mod snapshots;
+mod space;
 mod stall_times;
 mod start_retries;
 mod storage_api;

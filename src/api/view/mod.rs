@@ -5,6 +5,7 @@ mod checksums;
 mod cluster;
 mod export;
 mod pool;
+mod space;
 mod summary;
 mod volume;
 
@@ -19,6 +20,7 @@ pub use self::cluster::{
 };
 pub use self::export::ExportView;
 pub use self::pool::{PoolKind, PoolUsage, PoolView};
+pub use self::space::{FileSystemView, PoolSpace};
 pub use self::summary::{
     CauseView, ConsequenceView, CopyState, EventView, NodeSummary, ServiceSummary, SummaryView, VolumeSummary,
 };

@@ -18,6 +18,9 @@ pub struct PoolView {
     pub disks: usize,
     /// What the node has measured.
     pub usage: Option<PoolUsage>,
+    /// What takes the space. Only a list of pools asks for that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub space: Option<super::PoolSpace>,
     /// Why the usage is unknown.
     pub error: Option<String>,
     /// The paths of up to 50 disks in the pool that belong to no volume. It is absent if the node has reported none.

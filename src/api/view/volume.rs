@@ -25,6 +25,15 @@ pub struct VolumeView {
     pub labels: BTreeMap<String, String>,
     /// The size in bytes.
     pub size: u64,
+    /// The bytes that a copy takes in its pool, on the node where that is most. Absent if no node has measured it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub used: Option<u64>,
+    /// The same for all snapshots together.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshots_used: Option<u64>,
+    /// The file system, while a node has it mounted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file_system: Option<super::FileSystemView>,
     /// The pool for new disks.
     pub pool: String,
     /// What the volume is doing.
@@ -150,6 +159,9 @@ pub struct CopyView {
     pub node: String,
     /// The path of the disk. It is empty on a diskless host.
     pub path: String,
+    /// The bytes that the disk takes in its pool, if its node has measured them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub used: Option<u64>,
     /// Whether the disk is outside the pools.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_adopted: bool,
@@ -201,6 +213,9 @@ pub struct SnapshotView {
     pub at: u64,
     /// The size of the volume at that time.
     pub size: u64,
+    /// The bytes that it takes in its pool, on the node where that is most. Absent if no node has measured it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub used: Option<u64>,
     /// The nodes that have a complete copy of it.
     pub nodes: Vec<String>,
     /// Whether it can be read, cloned and rolled back to.

@@ -109,9 +109,12 @@ fn pools(pools: &[PoolView]) -> String {
             || [NONE; 3].map(str::to_owned),
             |usage| [format_size(usage.total), format_size(usage.free), format!("{}%", usage.used_percent)],
         );
-        [pool.name.clone(), pool.node.clone(), storage, size, free, used, or_none(&pool.error)]
+        let [disks, reserved, other] =
+            pool.space.map_or([None; 3], |it| [it.disks, it.reserved, it.other].map(Some)).map(bytes);
+        [pool.name.clone(), pool.node.clone(), storage, size, free, used, disks, reserved, other, or_none(&pool.error)]
     };
-    let rows = table(["POOL", "NODE", "STORAGE", "SIZE", "FREE", "USED", "ERROR"], pools.iter().map(row));
+    let header = ["POOL", "NODE", "STORAGE", "SIZE", "FREE", "USED", "DISKS", "RESERVED", "OTHER", "ERROR"];
+    let rows = table(header, pools.iter().map(row));
     let notes = pools.iter().filter_map(shimai_watch::storage_text::unlisted_disks);
     Vec::from_iter(std::iter::once(rows).chain(notes.map(|note| translated(&note)))).join("\n")
 }
@@ -127,9 +130,13 @@ fn volumes(volumes: &[VolumeView]) -> String {
             or_none(&volume.primary),
             nodes.join(","),
             or_none(&volume.mount),
+            or_none(&volume.file_system.as_ref().map(|it| format!("{}%", it.used_percent()))),
+            bytes(volume.used),
+            bytes(volume.snapshots_used),
         ]
     };
-    table(["VOLUME", "SIZE", "POOL", "STATE", "PRIMARY", "NODES", "MOUNT"], volumes.iter().map(row))
+    let header = ["VOLUME", "SIZE", "POOL", "STATE", "PRIMARY", "NODES", "MOUNT", "FULL", "USED", "SNAPSHOTS"];
+    table(header, volumes.iter().map(row))
 }
 
 fn volume(volume: &VolumeView) -> String {
@@ -144,6 +151,14 @@ fn volume(volume: &VolumeView) -> String {
     let mut rows =
         vec![("size", format_size(volume.size)), ("pool", volume.pool.clone()), ("state", volume.state.to_string())];
     rows.extend(optional.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))));
+    rows.extend(volume.used.map(|used| ("used", format_size(used))));
+    rows.extend(volume.snapshots_used.map(|used| ("snapshots-used", format_size(used))));
+    if let Some(it) = &volume.file_system {
+        let (used, size) = (format_size(it.used), format_size(it.used + it.available));
+        rows.push(("file-system", format!("{used} / {size} ({}%)", it.used_percent())));
+        let (used, all) = (it.used_inodes, it.used_inodes + it.available_inodes);
+        rows.push(("inodes", format!("{used} / {all} ({}%)", it.used_inodes_percent())));
+    }
     rows.extend(volume.network_uris.iter().map(|uri| ("network-uri", uri.clone())));
     if let Some(attachment) = &volume.attachment {
         rows.extend([("attached", attachment.node.clone()), ("device", or_none(&attachment.device))]);
@@ -255,9 +270,10 @@ fn snapshots(snapshots: &[SnapshotView]) -> String {
             format_size(snapshot.size),
             snapshot.state().to_owned(),
             snapshot.nodes.join(","),
+            bytes(snapshot.used),
         ]
     };
-    table(["VOLUME", "SNAPSHOT", "TAKEN", "SIZE", "STATE", "NODES"], snapshots.iter().map(row))
+    table(["VOLUME", "SNAPSHOT", "TAKEN", "SIZE", "STATE", "NODES", "USED"], snapshots.iter().map(row))
 }
 
 fn schedules(schedules: &[ScheduleView]) -> String {
@@ -274,6 +290,10 @@ fn schedules(schedules: &[ScheduleView]) -> String {
         ]
     };
     table(["VOLUME", "JOB", "EVERY", "KEEP", "DIRECTORY", "LAST-SUCCESS", "ERROR"], schedules.iter().map(row))
+}
+
+fn bytes(value: Option<u64>) -> String {
+    or_none(&value.map(format_size))
 }
 
 pub(super) fn or_none(value: &Option<impl ToString>) -> String {

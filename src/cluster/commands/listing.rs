@@ -1,5 +1,7 @@
 //! `node list`, `stonith status` and `stonith config`.
 
+use std::collections::BTreeMap;
+
 use super::admin_operation::AdminOperation;
 use super::arguments::ArgumentCursor;
 use super::draft::Draft;
@@ -75,7 +77,20 @@ pub fn node_list(
     plan: &Plan,
     is_reachable: impl Fn(&str) -> bool,
 ) -> String {
-    let mut rows = vec![["NODE", "STATE", "STORAGE", "RESOURCES", "ATTRIBUTES"].map(str::to_owned)];
+    node_list_with(state, configuration, plan, &is_reachable, &BTreeMap::new())
+}
+
+/// Like [`node_list`], with the versions of the members' daemons.
+#[doc(hidden)]
+#[must_use]
+pub fn node_list_with(
+    state: &ClusterState,
+    configuration: &Configuration,
+    plan: &Plan,
+    is_reachable: &dyn Fn(&str) -> bool,
+    versions: &BTreeMap<String, String>,
+) -> String {
+    let mut rows = vec![["NODE", "STATE", "STORAGE", "VERSION", "RESOURCES", "ATTRIBUTES"].map(str::to_owned)];
     let mut notes = Vec::new();
     let listed = |items: Vec<String>, separator| if items.is_empty() { "-".to_owned() } else { items.join(separator) };
     for (name, member) in &state.members {
@@ -95,6 +110,7 @@ pub fn node_list(
             name.clone(),
             node_state.into(),
             member_state(state, name).map_or("-", MemberState::name).into(),
+            versions.get(name).map_or_else(|| "-".into(), |version| version.escape_debug().to_string()),
             listed(resources.collect(), ", "),
             listed(attributes.collect(), " "),
         ]);
@@ -106,7 +122,7 @@ pub fn node_list(
             .flat_map(|it| volume_definitions::undefined_resources(&it.attributes));
         notes.extend(undefined.map(|resource| format!("the volume {resource} is not defined for {name}")));
     }
-    let widths = [0, 1, 2, 3].map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
+    let widths = [0, 1, 2, 3, 4].map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
     let lines = rows.iter().map(|[padded @ .., attributes]| {
         let cells = padded.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}"));
         cells.chain([attributes.clone()]).collect::<Vec<_>>().join("  ")
@@ -134,10 +150,11 @@ mod tests {
             plan.fates.push(Placement { service: service.into(), before: place.clone(), after: place, reason: None });
         }
         let expected = "\
-NODE  STATE    STORAGE  RESOURCES             ATTRIBUTES
-a     online   storing  data (Promoted), web  rack=7
-b     standby  storing  -                     standby=on";
-        assert_eq!(node_list(&state, &configuration, &plan, |_| true), expected);
+NODE  STATE    STORAGE  VERSION  RESOURCES             ATTRIBUTES
+a     online   storing  0.5.0    data (Promoted), web  rack=7
+b     standby  storing  -        -                     standby=on";
+        let versions = BTreeMap::from([("a".to_owned(), "0.5.0".to_owned())]);
+        assert_eq!(node_list_with(&state, &configuration, &plan, &|_| true, &versions), expected);
     }
 
     #[test]

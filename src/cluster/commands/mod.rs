@@ -64,7 +64,7 @@ pub(crate) use hazard::ADDRESS_AGENTS;
 pub use hazard::{Hazard, hazards};
 pub use import::{ImportError, TEXT_PREFIX, import, maintenance_warnings};
 pub use json::query_json;
-pub use listing::{NODE_LIST, node_list};
+pub use listing::{NODE_LIST, node_list, node_list_with};
 pub use membership::{MembershipCommand, stops_cluster, voting_change};
 pub use recovery::{AcceptStore, RecoveryCommand, recovery_command};
 pub use render::{mask_secret_arguments, render, without_secrets};

@@ -260,6 +260,8 @@ codes! {
     Schedule: Warning, Independent;
     /// A pool is full, or a thin pool is filling.
     PoolFull: Warning, Independent;
+    /// The mounted file system of a volume is nearly out of bytes or inodes.
+    FileSystemFull: Warning, Independent;
     /// A node cannot check a pool.
     PoolUnusable: Warning, Independent;
     /// A certificate expires, or a reload has failed.

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use shimai_cluster::catalog::{CATALOG_LEVEL, CatalogError};
 use shimai_io::task::{spawn, spawn_blocking};
 use shimai_manager::consensus::MemberCall;
-use shimai_manager::{CATALOG_LEVEL_REQUEST, DEFINITION_REQUEST, DRBD_SETUP_REQUEST};
+use shimai_manager::{CATALOG_LEVEL_REQUEST, DEFINITION_REQUEST, DRBD_SETUP_REQUEST, VERSION_REQUEST};
 use tokio::sync::mpsc;
 
 use super::node::Node;
@@ -21,15 +21,17 @@ use crate::storage::forward::ForwardedJobs;
 use crate::storage::schedules::trial;
 use crate::storage::volumes::copy_reads;
 use crate::storage::{adopt, backup_targets, export_port, forward, probe, users};
-use crate::storage::{pools, snapshots};
+use crate::storage::{pools, snapshots, space};
 
 /// What another member asks for. A `String` is the name of the resource or pool.
 enum Request {
     NbdPorts,
     CatalogLevel,
+    Version,
     Definition(String),
     DrbdSetup,
     PoolUsage(String),
+    PoolSpace,
     UnlistedDisks(String),
     PoolSetup(pools::SetupRequest),
     Snapshot(snapshots::Question),
@@ -59,6 +61,8 @@ impl Request {
         let (topic, json) = text.split_once(' ').unwrap_or((text, ""));
         let request = match topic {
             CATALOG_LEVEL_REQUEST => Ok(Self::CatalogLevel),
+            VERSION_REQUEST => Ok(Self::Version),
+            space::TOPIC => Ok(Self::PoolSpace),
             DRBD_SETUP_REQUEST => Ok(Self::DrbdSetup),
             pools::USAGE_TOPIC => from_str(json).map(Self::PoolUsage),
             pools::unlisted::TOPIC => from_str(json).map(Self::UnlistedDisks),
@@ -107,6 +111,8 @@ fn dispatch(
     use Request as R;
     match request {
         R::CatalogLevel => reply(call, Ok(CATALOG_LEVEL)),
+        R::Version => reply(call, Ok(env!("CARGO_PKG_VERSION"))),
+        R::PoolSpace => in_task(async move { reply(call, Ok(space::local_reply(&node).await)) }),
         R::Snapshot(question) => snapshots::serve_call(Arc::clone(&node), question, call),
         R::Rollout(phase) => rollouts.serve_call(Arc::clone(&node), phase, call),
         R::OnPrimary(question) => jobs.serve_call(Arc::clone(&node), question, call),

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use shimai_api::view::{PoolView, StorageView};
+use shimai_api::view::{PoolSpace, PoolView, StorageView};
 use shimai_cluster::catalog::{self, Catalog};
 use shimai_cluster::report::finding::Finding;
 use shimai_io::task::boxed;
@@ -18,7 +18,9 @@ use tokio::time::timeout;
 
 use super::node::Node;
 use super::{health, volume_probes};
+use crate::host::member_calls;
 use crate::storage::pools;
+use crate::storage::space::{self, LocalSpace};
 
 /// How long `status` and `why` wait for the usage of a pool. A node that has just failed still counts as online.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -118,6 +120,21 @@ pub(crate) async fn local_view(node: &Node) -> StorageView {
     view
 }
 
+/// Like [`local_view`], with the space that each disk and file system has in use on this node.
+pub(crate) async fn local_view_with_space(node: &Node) -> StorageView {
+    let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else {
+        return StorageView::default();
+    };
+    let (mut view, measured) = tokio::join!(local_view(node), LocalSpace::measure(node, state.catalog()));
+    view.pools.iter_mut().for_each(|pool| pool.space = measured.of_pool(&pool.name));
+    for volume in &mut view.volumes {
+        if let Some(record) = state.catalog().volumes.get(&volume.name) {
+            measured.of_volume(node.name(), &volume.name, record).add_to(volume, node.name());
+        }
+    }
+    view
+}
+
 /// Returns the view without asking any node.
 pub(crate) fn from_log(manager: &Manager) -> StorageView {
     let mut view = storage_view::of(&manager.consensus().latest());
@@ -146,6 +163,22 @@ pub(crate) async fn add_unlisted_disks(manager: &Arc<Manager>, pools: &mut [Pool
         // The node may run an older release. No decision depends on the list.
         pools[index].unlisted_disks = reply.unwrap_or_default();
     }
+}
+
+/// Asks the nodes of the measured `pools` what takes their space, all at once.
+pub(crate) async fn add_space(manager: &Arc<Manager>, pools: &mut [PoolView]) {
+    let nodes = BTreeSet::from_iter(pools.iter().filter(|pool| pool.usage.is_some()).map(|pool| pool.node.clone()));
+    let calls = nodes.into_iter().map(|node| {
+        let manager = Arc::clone(manager);
+        boxed(async move {
+            let reply = member_calls::ask(&manager, &node, space::TOPIC, &(), LIST_TIMEOUT).await;
+            // The node may run an older release.
+            (node, reply.unwrap_or_default())
+        })
+    });
+    let replies: BTreeMap<String, BTreeMap<String, PoolSpace>> =
+        JoinSet::from_iter(calls).join_all().await.into_iter().collect();
+    pools.iter_mut().for_each(|pool| pool.space = replies.get(&pool.node).and_then(|it| it.get(&pool.name)).copied());
 }
 
 async fn with_usage(manager: Arc<Manager>, mut pool: PoolView, limit: Duration) -> PoolView {

@@ -6,17 +6,19 @@ use std::time::Duration;
 
 use shimai_io::task::boxed;
 use shimai_manager::Manager;
+use shimai_watch::space::VolumeSpace;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::node::Node;
 use crate::host::member_calls::{self, AskError};
 use crate::storage::probe::{VolumeProbe, local_status, probe};
+use crate::storage::space::LocalSpace;
 
 /// The topic of the member call. The question is a list of volumes.
 pub(crate) const TOPIC: &str = "volume-statuses";
 
-/// The volumes in one call. A usual reply then has about 30 KiB.
+/// The volumes in one call. A usual reply then has about 50 KiB.
 const BATCH_MAX: usize = 100;
 
 /// The wait for the threads of a batch. It ends before the call does, so that a hung volume hides no other one.
@@ -60,10 +62,26 @@ async fn ask_node(manager: &Arc<Manager>, node: &str, volumes: Vec<String>) -> P
 }
 
 /// This node's reply to [`TOPIC`].
-pub(crate) async fn local_reply(node: &Arc<Node>, volumes: Vec<String>) -> Probes {
-    let calls = volumes.into_iter().take(BATCH_MAX).map(|volume| {
+pub(crate) async fn local_reply(node: &Arc<Node>, mut volumes: Vec<String>) -> Probes {
+    volumes.truncate(BATCH_MAX);
+    let calls = JoinSet::from_iter(volumes.iter().cloned().map(|volume| {
         let node = Arc::clone(node);
         boxed(async move { timeout(THREAD_TIMEOUT, local_status(&node, &volume)).await.ok().map(|it| (volume, it)) })
-    });
-    JoinSet::from_iter(calls).join_all().await.into_iter().flatten().collect()
+    }));
+    let spaces = local_spaces(node, volumes).await;
+    let mut probes: Probes = calls.join_all().await.into_iter().flatten().collect();
+    for (volume, space) in spaces {
+        probes.entry(volume).or_default().space = Some(space);
+    }
+    probes
+}
+
+async fn local_spaces(node: &Node, volumes: Vec<String>) -> Vec<(String, VolumeSpace)> {
+    let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return Vec::new() };
+    let measured = LocalSpace::measure(node, state.catalog()).await;
+    let of_volume = |name: String| {
+        let space = measured.of_volume(node.name(), &name, state.catalog().volumes.get(&name)?);
+        Some((name, space))
+    };
+    volumes.into_iter().filter_map(of_volume).collect()
 }

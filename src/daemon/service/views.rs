@@ -22,7 +22,7 @@ use super::cluster_watch;
 use super::storage_commands::wait_for_request;
 use crate::host::membership;
 use crate::host::reply_sink::ReplySink;
-use crate::monitoring::storage_status::{add_unlisted_disks, from_log, measure_pools};
+use crate::monitoring::storage_status::{add_space, add_unlisted_disks, from_log, measure_pools};
 use crate::monitoring::{health, summary, volume_probes};
 use crate::node::Node;
 use crate::resources::multi_copy;
@@ -55,12 +55,14 @@ pub(super) async fn answer(node: &Arc<Node>, request: &Request, out: &ReplySink)
     }
     let manager = membership::manager(node).await.map_err(|error| api_error(error.into()))?;
     // The state is not older than the version in the reply, so a watch from that version misses nothing.
-    let (view, state) = (from_log(&manager), manager.consensus().latest());
+    let (mut view, state) = (from_log(&manager), manager.consensus().latest());
     let mut reply = match request {
         Request::Definition(name) => Reply::Definition(dump(&state, name).map_err(api_error)?),
         Request::Nodes(selection) => {
             let missing = |node: &str| not_found(format!("there is no node {node:?} in this cluster"), "node list");
-            let members = cluster_view::members(&state, &cluster_watch::member_facts(&manager).await);
+            let (facts, mut versions) = tokio::join!(cluster_watch::member_facts(&manager), manager.versions());
+            let mut members = cluster_view::members(&state, &facts);
+            members.iter_mut().for_each(|member| member.version = versions.remove(&member.name));
             Reply::Nodes(view.list(named(&members, &selection.name, |it| &it.name, missing)?))
         }
         Request::Operations(selection) => {
@@ -73,11 +75,21 @@ pub(super) async fn answer(node: &Arc<Node>, request: &Request, out: &ReplySink)
             all.sort_by_key(|operation| operation.started);
             Reply::Operations(view.list(all))
         }
+        Request::Snapshots(selection) => {
+            let is_listed = |it: &mut VolumeView| {
+                !it.snapshots.is_empty() && selection.volume.as_ref().is_none_or(|name| *name == it.name)
+            };
+            let mut listed = Vec::from_iter(view.volumes.extract_if(.., is_listed));
+            add_status(&manager, &mut listed).await;
+            view.volumes.extend(listed);
+            storage_query::answer(&view, request)?
+        }
         _ => storage_query::answer(&view, request)?,
     };
     match (request, &mut reply) {
         (_, Reply::Pools(list)) => {
             add_usage(&manager, &mut list.items).await;
+            add_space(&manager, &mut list.items).await;
             add_unlisted_disks(&manager, &mut list.items).await;
         }
         (Request::Volumes(selection), Reply::Volumes(list)) => {
@@ -152,7 +164,7 @@ pub(super) async fn add_usage(manager: &Arc<Manager>, pools: &mut Vec<PoolView>)
     *pools = measure_pools(manager, take(pools), LIST_TIMEOUT).await;
 }
 
-/// Adds the URIs, the lags, the findings of the checksums, and the errors of steps that are being retried.
+/// Adds the URIs, the space, the lags, the findings of the checksums, and the errors of steps that are being retried.
 pub(super) async fn add_status(manager: &Arc<Manager>, volumes: &mut Vec<VolumeView>) {
     let mut asked = BTreeMap::<String, Vec<String>>::new();
     for volume in &*volumes {
@@ -169,8 +181,10 @@ pub(super) async fn add_status(manager: &Arc<Manager>, volumes: &mut Vec<VolumeV
 }
 
 fn add_probes(volume: &mut VolumeView, probes: &mut BTreeMap<(String, String), VolumeProbe>) {
+    let mut spaces = Vec::new();
     for copy in volume.copies.iter_mut().chain(&mut volume.diskless_hosts) {
         let Some(status) = probes.remove(&(volume.name.clone(), copy.node.clone())) else { continue };
+        spaces.extend(status.space.map(|space| (copy.node.clone(), space)));
         copy.checksums = status.checksums;
         if status.is_serving {
             volume.network_uris = status.uris.iter().filter(|uri| !uri.starts_with("nbd+unix:")).cloned().collect();
@@ -180,6 +194,7 @@ fn add_probes(volume: &mut VolumeView, probes: &mut BTreeMap<(String, String), V
             volume.problem = Some(format!("{}: {problem}", copy.node));
         }
     }
+    spaces.into_iter().for_each(|(node, space)| space.add_to(volume, &node));
 }
 
 async fn with_lags(manager: Arc<Manager>, mut volume: VolumeView) -> VolumeView {

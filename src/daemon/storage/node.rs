@@ -17,6 +17,7 @@ pub(crate) struct Node {
     pub(super) forwarding: super::forwarded_attachments::Forwarding,
     pub(crate) snapshots: super::snapshots::Snapshots,
     pub(crate) pool_usage: super::pools::UsageCache,
+    pub(super) space: super::space::SpaceCache,
     pub(crate) blocked_rebuilds: super::relocation::BlockedRebuilds,
     pub(crate) volumes: LocalVolumes,
 }
@@ -40,6 +41,7 @@ impl Node {
             forwarding: super::forwarded_attachments::Forwarding::default(),
             snapshots: super::snapshots::Snapshots::default(),
             pool_usage: super::pools::UsageCache::default(),
+            space: super::space::SpaceCache::default(),
             blocked_rebuilds: super::relocation::BlockedRebuilds::default(),
             volumes: LocalVolumes::default(),
         }

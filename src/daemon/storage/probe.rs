@@ -68,6 +68,9 @@ pub(crate) struct VolumeProbe {
     /// What the checksums have found on that disk, if it has a table.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) checksums: Option<ChecksumView>,
+    /// What the volume takes there. Only the reply about many volumes has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) space: Option<shimai_watch::space::VolumeSpace>,
 }
 
 /// Asks a node, which may be this one, for the state of a volume there.

@@ -74,6 +74,18 @@ tests:
       - { series: 'shimai_pool_free_bytes{pool="thin"}', values: 21+0x20 }
       - { series: 'shimai_pool_used_ratio{pool="thin"}', values: 0.79+0x20 }
       - { series: 'shimai_pool_disks{pool="thin"}', values: 2+0x20 }
+      - { series: 'shimai_file_system_used_bytes{name="bytes"}', values: 95+0x20 }
+      - { series: 'shimai_file_system_available_bytes{name="bytes"}', values: 5+0x20 }
+      - { series: 'shimai_file_system_used_inodes{name="bytes"}', values: 50+0x20 }
+      - { series: 'shimai_file_system_available_inodes{name="bytes"}', values: 50+0x20 }
+      - { series: 'shimai_file_system_used_bytes{name="inodes"}', values: 50+0x20 }
+      - { series: 'shimai_file_system_available_bytes{name="inodes"}', values: 50+0x20 }
+      - { series: 'shimai_file_system_used_inodes{name="inodes"}', values: 95+0x20 }
+      - { series: 'shimai_file_system_available_inodes{name="inodes"}', values: 5+0x20 }
+      - { series: 'shimai_file_system_used_bytes{name="roomy"}', values: 89+0x20 }
+      - { series: 'shimai_file_system_available_bytes{name="roomy"}', values: 11+0x20 }
+      - { series: 'shimai_file_system_used_inodes{name="roomy"}', values: 89+0x20 }
+      - { series: 'shimai_file_system_available_inodes{name="roomy"}', values: 11+0x20 }
       - { series: 'shimai_pool_up{pool="gone"}', values: 0+0x20 }
       - { series: 'shimai_pool_disks{pool="gone"}', values: 1+0x20 }
       - { series: 'shimai_schedule_interval_seconds{name="late",schedule="backup"}', values: 120+0x20 }
@@ -96,6 +108,8 @@ tests:
         exp_samples:
           - { labels: '{alertname="ShimaiPoolLow",pool="low"}', value: 1 }
           - { labels: '{alertname="ShimaiThinPoolFilling",pool="filling"}', value: 1 }
+          - { labels: '{alertname="ShimaiFileSystemFull",name="bytes"}', value: 1 }
+          - { labels: '{alertname="ShimaiFileSystemFull",name="inodes"}', value: 1 }
           - { labels: '{alertname="ShimaiPoolUnavailable",pool="gone"}', value: 1 }
           - { labels: '{alertname="ShimaiScheduleOverdue",name="late",schedule="backup"}', value: 1 }
           - { labels: '{alertname="ShimaiScheduleOverdue",name="never",schedule="backup"}', value: 1 }

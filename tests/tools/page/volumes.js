@@ -29,6 +29,8 @@ async function act(title, values, command) {
 for (const text of ['4 MiB', 'ready', 'note=<i>text</i>']) await shows('Volumes', text);
 await shows('Total nodes', '3 online');
 await shows('Total capacity', /iB free/);
+await shows('Total capacity', /MiB volumes and snapshots/);
+await shows('Volumes', /iB in snapshots/);
 await shows('Nodes', /iB of .*iB free/);
 await inspect('cluster');
 

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::monitoring::node::Node;
 use crate::monitoring::storage_status;
-use crate::storage::{export_port, restores, snapshots, volumes};
+use crate::storage::{export_port, restores, snapshots, space, volumes};
 
 /// The time without any completed request after which a volume counts as not serving.
 const STALL_LIMIT: Duration = Duration::from_secs(5);
@@ -44,7 +44,7 @@ fn repeated_step(node: &str, failure: Failure) -> Finding {
     )
 }
 
-/// Finds stalled requests, damaged blocks, failing steps, certificate problems and, with `includes_pools`, full pools.
+/// Finds stalled requests, damaged blocks, failing steps, certificate problems, full file systems and, with `includes_pools`, full pools.
 pub(crate) async fn warnings(node: &Node, includes_pools: bool) -> Vec<Finding> {
     let mut found: Vec<Finding> = node.names().iter().filter_map(|name| stall(node, name)).collect();
     found.extend(node.storage_reports.checksum_warnings(node.name()));
@@ -60,6 +60,7 @@ pub(crate) async fn warnings(node: &Node, includes_pools: bool) -> Vec<Finding> 
         snapshots::damaged_snapshots(node, &state).iter().filter_map(|it| checksums::snapshot_warning(node.name(), it)),
     );
     found.extend(node.blocked_rebuilds.warnings());
+    found.extend(space::warnings(node, state.catalog()).await);
     for name in state.catalog().volumes.keys() {
         let problem = volumes::problem(node, name).or_else(|| snapshots::transfer_problem(node, name));
         found.extend(problem.map(|problem| storage_text::failing_step(name, node.name(), &problem)));

@@ -183,7 +183,11 @@ pub(crate) async fn whole_view(node: &Arc<Node>) -> NodeView {
     if let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) {
         view.damaged_snapshots = crate::storage::snapshots::damaged_snapshots(node, &state);
     }
-    NodeView { storage: storage_status::local_view(node).await, certificates: node.certificates.expiries.all(), ..view }
+    NodeView {
+        storage: storage_status::local_view_with_space(node).await,
+        certificates: node.certificates.expiries.all(),
+        ..view
+    }
 }
 
 /// Sends a current report to an admin client. One for `shimai check` does not wait for the cluster's warnings.

@@ -131,7 +131,7 @@ impl DirectoryPool<'_> {
         self.path.ancestors().skip(1).take(depth).try_for_each(sync)
     }
 
-    fn check_reachable(&self) -> Result<(), PoolError> {
+    pub(super) fn check_reachable(&self) -> Result<(), PoolError> {
         let marker = self.path.join(MARKER);
         // A shut-down ext4 still finds cached names, and reports its free space.
         if let Some(error) = fs::read(&marker).err().filter(|error| error.raw_os_error() == Some(Errno::EIO as i32)) {
@@ -191,7 +191,7 @@ impl DirectoryPool<'_> {
     }
 
     /// The total and the available bytes of the file system of `path`, without the reserves.
-    fn space(&self, path: &Path) -> io::Result<(u64, u64)> {
+    pub(super) fn space(&self, path: &Path) -> io::Result<(u64, u64)> {
         let found = statvfs(path)?;
         let total = found.blocks().saturating_mul(found.fragment_size());
         let available = found.blocks_available().saturating_mul(found.fragment_size());
@@ -458,7 +458,7 @@ impl DirectoryPool<'_> {
     }
 }
 
-fn parse(entry: &Path) -> Option<(&str, Name)> {
+pub(super) fn parse(entry: &Path) -> Option<(&str, Name)> {
     parse_file_name(entry.file_name()?.to_str()?)
 }
 

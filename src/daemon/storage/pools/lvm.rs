@@ -83,6 +83,13 @@ impl LvmPool<'_> {
         lvm_report::logical_volumes(&report("lvs", lvm_report::VOLUME_COLUMNS, &[self.group]).ok()?).ok()
     }
 
+    /// Lists the logical volumes of the group. For a thin pool, these are the pool and its thin volumes.
+    pub(super) fn own_volumes(&self) -> Result<Vec<LogicalVolume>, PoolError> {
+        let selection = self.thin_pool.map(|pool| format!("pool_lv=\"{pool}\" || lv_name=\"{pool}\""));
+        let arguments = selection.iter().flat_map(|it| ["--select", it]).chain([self.group]);
+        Ok(lvm_report::logical_volumes(&report("lvs", lvm_report::VOLUME_COLUMNS, &Vec::from_iter(arguments))?)?)
+    }
+
     pub(super) fn qualified(&self, volume: &str) -> String {
         format!("{}/{volume}", self.group)
     }

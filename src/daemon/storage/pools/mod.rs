@@ -22,6 +22,7 @@ mod resync_room;
 mod risks;
 mod room;
 mod setup;
+mod space;
 #[cfg(test)]
 mod tests;
 pub(crate) mod unlisted;
@@ -54,7 +55,8 @@ pub(crate) use self::resync_room::{limit_resyncs, resync_problem};
 pub(crate) use self::risks::hazards;
 use self::room::WriteBudget;
 pub(crate) use self::setup::{SetupAction, SetupRequest, SetupState, TOPIC as SETUP_TOPIC};
-pub(crate) use self::usage::{TOPIC as USAGE_TOPIC, UsageCache, local_usage, measure, usage_on};
+pub(crate) use self::space::DiskSpace;
+pub(crate) use self::usage::{TOPIC as USAGE_TOPIC, UsageCache, local_pools, local_usage, measure, usage_on};
 
 const MIB: u64 = 1 << 20;
 

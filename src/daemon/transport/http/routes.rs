@@ -92,7 +92,7 @@ async fn route(server: &HttpServer, client: Client, head: &Parts) -> Result<Resp
             let text = metrics::render_with(&health::whole_view(&server.node).await);
             Ok(full_response(Code::OK, "text/plain; version=0.0.4", text))
         }
-        "/storage" => Ok(json(&storage_status::local_view(&server.node).await)),
+        "/storage" => Ok(json(&storage_status::local_view_with_space(&server.node).await)),
         "/copies" => Ok(json(&report(&server.node, REPORT_CACHE_TIME).await.copies)),
         "/report" => Ok(json(&health::report(&server.node).await)),
         "/actions" => {

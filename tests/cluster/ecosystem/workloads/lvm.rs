@@ -158,6 +158,9 @@ fn lvm_and_thin_pools_serve_snapshot_grow_roll_back_and_remove_only_their_own_vo
     cluster.sh("lvchange --activate y vg0/foreign");
     cluster.fill_thin_pool(0, 85);
     cluster.guest.wait("shimai status | grep 'thin.*% full'");
+    // The foreign volume has most of the 64 MiB.
+    cluster.guest.wait("shimai pool list | grep '^thin .* [345][0-9][0-9.]* MiB  *-$'");
+    cluster.guest.wait("shimai volume show tdata | grep '^used .*iB'");
     cluster.fill_thin_pool(900, 96);
     cluster.assert_refused("volume create more --size 8M --pool thin", "% full");
     cluster.assert_refused("snapshot create tdata second", "full");
@@ -197,6 +200,7 @@ fn layers_in_a_volume_group_grow_merge_and_are_activated_after_a_boot() {
         cluster.sh(&format!("shimai snapshot create plain {name}"));
     }
     wait_for_sizes("16.00m 16.00m layer=4.00m layer=4.00m layer=8.00m");
+    cluster.guest.wait("shimai snapshot list plain | grep ' three .* 4 MiB$'");
     let reads = "-c 'read -P 2 0 5M' -c 'read -P 3 5M 64k' -c 'read -P 1 6M 2M' -c 'read -P 4 8M 64k'";
 
     cluster.sh("shimai node standby alpha --wait --force");

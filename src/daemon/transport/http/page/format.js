@@ -18,6 +18,14 @@ export function size(bytes) {
   return `${Number((bytes / 1024 ** power).toFixed(power ? 1 : 0))} ${UNITS[power]}`;
 }
 
+/** @param {import('./types.js').FileSystem} fileSystem The result names the inodes if they are nearer to their limit. */
+export function fullness(fileSystem) {
+  /** @type {(used: number, available: number) => number} */
+  const percent = (used, available) => Math.ceil(100 * used / (used + available || 1));
+  const [bytes, inodes] = [percent(fileSystem.used, fileSystem.available), percent(fileSystem['used-inodes'], fileSystem['available-inodes'])];
+  return `${bytes} % full${inodes > bytes ? `, ${inodes} % of inodes` : ''}`;
+}
+
 /** @param {number} bytesPerSecond */
 export const speed = bytesPerSecond => `${size(bytesPerSecond)}/s`;
 

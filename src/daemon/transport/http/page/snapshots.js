@@ -3,7 +3,7 @@
 import { createSnapshot, deleteSnapshot, rollBack } from './actions.js';
 import { button } from './dialog.js';
 import { h } from './dom.js';
-import { age, commandLine, date, duration } from './format.js';
+import { age, commandLine, date, duration, size } from './format.js';
 import { badge, card, note, table } from './widgets.js';
 
 /** @import { Schedule, Snapshot, Volume } from './types.js' */
@@ -23,12 +23,13 @@ export function snapshots(volume) {
       h('b', {}, snapshot.name),
       badge(stateOf(snapshot)),
       date(snapshot.at),
+      snapshot.used === undefined ? '–' : size(snapshot.used),
       snapshot.nodes.join(', '),
       [snapshot['is-ready'] && button(rollBack(volume, snapshot)), ' ', button(deleteSnapshot(volume, snapshot), 'danger')],
     ],
   }));
   return card('Snapshots', [button(createSnapshot(volume))],
-    rows.length ? table(['Snapshot', 'State', 'Taken', 'Nodes', ''], rows.reverse()) : note('There are no snapshots.'));
+    rows.length ? table(['Snapshot', 'State', 'Taken', 'In its pool', 'Nodes', ''], rows.reverse()) : note('There are no snapshots.'));
 }
 
 /** @param {Schedule} schedule */

@@ -11,13 +11,19 @@ import { card, feedState, severity } from './widgets.js';
 
 /** @type {(summary: Summary, pools: Feed<{items: Pool[]}>) => View} */
 export function totals({ nodes, volumes }, pools) {
-  const usages = poolsInUse(pools.value?.items ?? []).flatMap(pool => pool.usage ?? []);
+  const inUse = poolsInUse(pools.value?.items ?? []);
+  const usages = inUse.flatMap(pool => pool.usage ?? []);
   const capacity = sum(usages.map(usage => usage.total));
   const free = sum(usages.map(usage => usage.free));
+  const ours = sum(inUse.map(pool => pool.space?.disks ?? 0));
+  const reserved = Math.min(sum(inUse.map(pool => pool.space?.reserved ?? 0)), Math.max(capacity - free - ours, 0));
+  const other = Math.max(capacity - free - ours - reserved, 0);
   const space = [
-    { amount: capacity - free, text: `${size(capacity - free)} used`, style: 'accent' },
-    { amount: free, text: `${size(free)} free`, style: 'faint' },
-  ];
+    { amount: ours, text: `${size(ours)} volumes and snapshots`, style: 'accent' },
+    { amount: reserved, text: `${size(reserved)} reserved`, style: 'warn' },
+    { amount: other, text: `${size(other)} other files`, style: 'faint' },
+    { amount: free, text: `${size(free)} free`, style: 'good' },
+  ].filter(share => share.amount > 0 || share.style === 'good');
   return h('div', { class: 'totals' },
     total('Total nodes', `${nodes.length}`, '', byState(nodes)),
     total('Total capacity', capacity ? size(capacity) : '–', 'reachable', capacity ? space : [], feedState(pools)),

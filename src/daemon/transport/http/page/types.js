@@ -20,7 +20,9 @@
  * @typedef {{problems: Finding[], placement: string | null}} Why
  * @typedef {{number: number, cause: number | null, at: number, message: string}} TimelineEvent
  * @typedef {{name: string, state: string, 'is-arbiter': boolean, 'is-leader': boolean, 'failed-addresses': string[]}} Member
- * @typedef {{name: string, node: string, disks: number, usage: {total: number, free: number} | null, error: string | null}} Pool
+ * @typedef {{disks: number, reserved: number, other: number}} PoolSpace
+ * @typedef {{name: string, node: string, disks: number, usage: {total: number, free: number} | null, space?: PoolSpace, error: string | null}} Pool
+ * @typedef {{used: number, available: number, 'used-inodes': number, 'available-inodes': number}} FileSystem
  * @typedef {{notes: {message: string}[], warnings: {message: string}[]}} Change
  */
 
@@ -41,6 +43,9 @@
  * @property {string} name
  * @property {string} id
  * @property {number} size
+ * @property {number} [used]
+ * @property {number} [snapshots-used]
+ * @property {FileSystem} [file-system]
  * @property {string} pool
  * @property {string | null} mount
  * @property {string | null} vip
@@ -62,7 +67,7 @@
  * @property {number | null} last-scrub
  */
 
-/** @typedef {{name: string, id: string, at: number, nodes: string[], 'is-ready': boolean, 'missing-on': string[]}} Snapshot */
+/** @typedef {{name: string, id: string, at: number, used?: number, nodes: string[], 'is-ready': boolean, 'missing-on': string[]}} Snapshot */
 
 /**
  * @typedef {object} Schedule

@@ -6,7 +6,7 @@ import { copies } from './copies.js';
 import { button } from './dialog.js';
 import { h } from './dom.js';
 import { follow } from './feeds.js';
-import { labels, size } from './format.js';
+import { fullness, labels, size } from './format.js';
 import { POINTS, graphs } from './graphs.js';
 import { backups, snapshots } from './snapshots.js';
 import { advice, badge, card, feedState, note, table, timeline } from './widgets.js';
@@ -46,8 +46,9 @@ function heading(row, volume) {
   const facts = [
     row.size && size(row.size),
     !row['is-in-catalog'] && 'defined in a .res file',
-    volume && `pool ${volume.pool}`,
+    volume && `${volume.used === undefined ? '' : `${size(volume.used)} in `}pool ${volume.pool}`,
     volume?.mount && `mounted at ${volume.mount}`,
+    volume?.['file-system'] && fullness(volume['file-system']),
     volume?.vip && `virtual IP ${volume.vip}`,
     ...labels(row.labels),
   ];

@@ -1,0 +1,43 @@
+//! Asks the members which release their daemons run.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use shimai_io::task::boxed;
+use tokio::task::JoinSet;
+
+use super::Manager;
+use super::consensus::CallError;
+use super::member::message::ROLLOUT;
+use crate::Boxed;
+
+/// The body of a [`ROLLOUT`] call that a daemon answers with its version, as a string in JSON.
+#[doc(hidden)]
+pub const VERSION_REQUEST: &str = "version";
+
+/// What stands for the version of a member that refuses the call.
+const EARLIER_RELEASES: &str = "<=0.4.0";
+
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Manager {
+    /// The version of each member that replies.
+    #[doc(hidden)]
+    pub fn versions(&self) -> Boxed<'_, BTreeMap<String, String>> {
+        Box::pin(async move {
+            let (state, missing, mut calls) = (self.consensus.latest(), self.missing(), JoinSet::new());
+            for member in state.members.keys().filter(|member| !missing.contains(member)) {
+                let (consensus, member) = (self.consensus.clone(), member.clone());
+                calls.spawn(boxed(async move {
+                    let version = match consensus.call(&member, ROLLOUT, VERSION_REQUEST.into(), TIMEOUT).await {
+                        Ok(reply) => serde_json::from_slice(&reply).ok()?,
+                        Err(CallError::Failed { .. }) if member != consensus.node() => EARLIER_RELEASES.to_owned(),
+                        Err(_) => return None,
+                    };
+                    Some((member, version))
+                }));
+            }
+            calls.join_all().await.into_iter().flatten().collect()
+        })
+    }
+}
