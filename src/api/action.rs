@@ -47,6 +47,10 @@ pub enum Action {
     RemoveCopy(RemoveCopy),
     /// The command `volume move-site`.
     MoveSite(MoveSite),
+    /// The command `volume move-pool`.
+    MovePool(MovePool),
+    /// The command `volume rebalance`.
+    RebalanceCopies(RebalanceCopies),
     /// The command `volume move`.
     MoveVolume(MoveVolume),
     /// The command `volume attach`.
@@ -113,6 +117,8 @@ impl Action {
             Self::AddCopy(it) => ("volume add-copy", Some(&it.volume), Some(&it.node)),
             Self::RemoveCopy(it) => ("volume remove-copy", Some(&it.volume), Some(&it.node)),
             Self::MoveSite(it) => ("volume move-site", Some(&it.volume), Some(&it.node)),
+            Self::MovePool(it) => ("volume move-pool", Some(&it.volume), Some(&it.pool)),
+            Self::RebalanceCopies(_) => ("volume rebalance", None, None),
             Self::MoveVolume(it) => ("volume move", Some(&it.volume), Some(&it.node)),
             Self::AttachVolume(it) => ("volume attach", Some(&it.volume), it.node.as_deref()),
             Self::DetachVolume(it) => ("volume detach", Some(&it.volume), it.node.as_deref()),
@@ -441,6 +447,23 @@ pub struct MoveSite {
     /// A host of the site that is to serve.
     pub node: String,
 }
+
+/// Moves all copies and snapshots of a volume to another pool, while it is served.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct MovePool {
+    /// The volume's name.
+    pub volume: String,
+    /// The new pool, which the nodes of all copies must have.
+    pub pool: String,
+}
+
+/// Moves copies from the nodes with the most to those with the fewest, one at a time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct RebalanceCopies {}
 
 /// Makes another host the Primary of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,5 +1,6 @@
 //! The notes and warnings of a change. Handlers return the facts, and only this file has the sentences.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use schemars::JsonSchema;
@@ -151,6 +152,14 @@ pub enum Note {
     Copies { volume: String, nodes: Vec<String> },
     #[error("the site of {node} serves {volume}, and the other copies are asynchronous")]
     SiteMoved { node: String, volume: String },
+    #[error("moved {volume} to the pool {pool}")]
+    PoolMoved { volume: String, pool: String },
+    #[error("the copy of {volume} would move from {old} to {node}")]
+    CopyWillMove { volume: String, old: String, node: String },
+    #[error("the Primary of {volume} would move away from {node}, which restarts its services")]
+    PrimaryWillMove { volume: String, node: String },
+    #[error("copies on each node: {}", Vec::from_iter(.copies.iter().map(|(node, count)| format!("{node}={count}"))).join(", "))]
+    CopiesByNode { copies: BTreeMap<String, usize> },
     #[error("{volume} follows the two-copy rules again")]
     ConvertedToPair { volume: String },
     #[error("{volume} follows the multi-copy rules now")]
@@ -284,6 +293,8 @@ pub enum Warning {
     SnapshotMayNotFit { volume: String, node: String, pool: String, free: u64 },
     #[error("WARNING: the snapshot keeps its space on {node} for now, because merging it into the next one needs {} and pool {pool} has {} free; add space, or delete the newest snapshots", format_size(*.needed), format_size(*.free))]
     SnapshotKeepsSpace { node: String, pool: String, free: u64, needed: u64 },
+    #[error("WARNING: a copy cannot move to a node with fewer: {reason}")]
+    CopyStays { reason: String },
     #[error("WARNING: {volume}: {fact}; {rule}")]
     Votes { volume: String, fact: String, rule: String },
     #[error("WARNING: the snapshot {volume}@{snapshot} was only on {node}, and is deleted")]

@@ -15,11 +15,11 @@ _shimai_with_names() {
     case $place in
         '3 volume show' | '3 volume '*export | '3 volume set' | '3 volume grow' | '3 volume delete' | '3 volume replace-disk' | \
             '3 volume attach' | '3 volume detach' | '3 volume move' | \
-            '3 volume '*-copy | '3 volume move-site' | '3 volume convert' | '3 snapshot '* | '3 schedule '*)
+            '3 volume '*-copy | '3 volume move-'* | '3 volume convert' | '3 snapshot '* | '3 schedule '*)
             names=$(_shimai_column 1 volume list)
             ;;
         '4 snapshot delete' | '4 snapshot rollback') names=$(_shimai_column 2 snapshot list "${COMP_WORDS[3]}") ;;
-        '3 pool delete' | pool) names=$(_shimai_column 1 pool list | uniq) ;;
+        '3 pool delete' | '4 volume move-pool' | pool) names=$(_shimai_column 1 pool list | uniq) ;;
     esac
     if [[ -n $names ]]; then
         mapfile -t COMPREPLY < <(compgen -W "$names" -- "$word")

@@ -27,7 +27,7 @@ impl VolumeLab {
     }
 
     /// Stops the writer, and asserts that all copies become equal and have every acknowledged write.
-    fn finish(&self, writer: Writer) {
+    pub(crate) fn finish(&self, writer: Writer) {
         writer.wait_for(50, WAIT_TIMEOUT);
         let (ledger, copies) = (writer.stop(), self.copies("data"));
         until("the copies are equal", WAIT_TIMEOUT, || {
@@ -37,7 +37,7 @@ impl VolumeLab {
     }
 
     #[track_caller]
-    fn assert_refused(&self, side: usize, line: &str, expected: &str) {
+    pub(crate) fn assert_refused(&self, side: usize, line: &str, expected: &str) {
         let error = self.refused(side, line);
         assert!(error.contains(expected), "{line}: {error}");
     }

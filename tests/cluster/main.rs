@@ -85,6 +85,7 @@ mod policies;
 mod pools;
 mod probes;
 mod random;
+mod rearrangements;
 mod recipes;
 mod recovery;
 mod released_mount;

@@ -6,7 +6,7 @@
     volume NAME size=N mount=DIRECTORY vip=IP minimum=N        primary VOLUME NODE        attachment VOLUME NODE
     copy VOLUME NODE in-sync|behind|diskless                   option VOLUME KEY=VALUE    snapshot VOLUME@NAME NODES
     schedule VOLUME JOB          export VOLUME CLIENT          reader VOLUME NODE         config COMMAND
-    device works|fails|differs
+    device works|fails|differs   volume-pool VOLUME POOL
 
 The service, the mounts, the addresses and the device are read from the machines, and not from the daemons.
 """
@@ -241,6 +241,7 @@ def daemon_facts(node: str, report: Json) -> Iterator[str]:
 def volume_facts(volume: Json) -> Iterator[str]:
     name = volume["name"]
     yield f"volume {name} size={volume['size']} mount={volume['mount']} vip={volume['vip']} minimum={volume.get('minimum')}"
+    yield f"volume-pool {name} {volume['pool']}"
     if volume["primary"]:
         yield f"primary {name} {volume['primary']}"
     if volume.get("attachment"):

@@ -204,6 +204,38 @@ class ReplaceDisk(Operation):
         return self.volume("data").disks != self.before.disks
 
 
+class MovePool(OnNewVolume):
+    line = "volume move-pool new other --json"
+    resumes_when_repeated = True
+
+    def prepare(self) -> None:
+        self.create_new("--size 16M --mount /srv/new --fs ext4")
+        self.cluster.need(self.primary, "snapshot create new first")
+        self.cluster.need(self.primary, "pool create other --dir /var/lib/other")
+
+    def has_effect(self) -> bool:
+        return all(path.is_relative_to("/var/lib/other") for path in self.volume("new").disks.values())
+
+    def reverse(self) -> list[str]:
+        return [*super().reverse(), "pool delete other"]
+
+
+class Rebalance(OnNewVolume):
+    line = "volume rebalance --json"
+    resumes_when_repeated = True
+
+    def prepare(self) -> None:
+        self.create_new("--size 16M --mount /srv/new --fs ext4")
+        # A preference keeps the copies of `data` where the other operations expect them.
+        self.cluster.need(self.primary, self.expand(f"constraint location data prefers {self.primary}=1 {{peer}}=1"))
+
+    def has_effect(self) -> bool:
+        return THIRD in self.volume("new").disks
+
+    def reverse(self) -> list[str]:
+        return [*super().reverse(), f"constraint remove location-data-{self.primary}-1 location-data-{self.peer}-1"]
+
+
 class AddCopy(OnNewVolume):
     line = f"volume add-copy new {THIRD} --json"
 
@@ -525,6 +557,8 @@ OPERATIONS: dict[str, type[Operation]] = {
     "restore": Restore,
     "restore-in-place": RestoreInPlace,
     "replace-disk": ReplaceDisk,
+    "move-pool": MovePool,
+    "rebalance": Rebalance,
     "add-copy": AddCopy,
     "delete": Delete,
     "join": Join,

@@ -416,6 +416,20 @@ pub enum VolumeArguments {
         #[command(flatten)]
         flags: VolumeFlags,
     },
+    /// Move a volume and its snapshots to another pool, one disk at a time; the Primary moves once
+    MovePool {
+        /// Name of the volume
+        name: String,
+        /// The new pool
+        pool: String,
+        #[command(flatten)]
+        flags: VolumeFlags,
+    },
+    /// Even out the copies after a node was added, one at a time and without a loss of redundancy
+    Rebalance {
+        #[command(flatten)]
+        flags: ChangeFlags,
+    },
     /// Change the replication rules of a volume with two copies; its I/O pauses meanwhile
     Convert {
         /// Name of the volume

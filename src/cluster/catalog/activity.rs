@@ -3,8 +3,8 @@
 use super::copy_health::has_failed_copy;
 use super::forwarding_gate::is_only_snapshot_source;
 use super::{
-    Goal, MountState, Operation, OperationKind, RequestRecord, SnapshotState, Source, Stage, Volume, enabled_services,
-    has_reached, holder, is_leaving, is_online, mount_service,
+    Goal, HostMove, MountState, Operation, OperationKind, RequestRecord, SnapshotState, Source, Stage, Volume,
+    enabled_services, has_reached, holder, is_leaving, is_online, mount_service,
 };
 use crate::state::ClusterState;
 
@@ -34,6 +34,9 @@ impl Activity {
     /// What a request that has no result yet waits for.
     #[must_use]
     pub fn of_request(state: &ClusterState, record: &RequestRecord) -> Self {
+        if matches!(record.goal, Goal::InPool | Goal::Balanced) {
+            return Self::of_rearrangement(state, record);
+        }
         let object = record.object.as_deref().unwrap_or_default();
         let Some((name, volume)) = record.volume.as_ref().and_then(|it| state.catalog().volumes.get_key_value(it))
         else {
@@ -70,6 +73,15 @@ impl Activity {
             Goal::NodeServes => on_primary(format!("moving {name} to {node}")),
             Goal::ServicesChanged => on_primary(format!("changing the services of {name}")),
             _ => Self::of_start(state, name, volume, true).unwrap_or_else(|| on_primary(format!("starting {name}"))),
+        }
+    }
+
+    fn of_rearrangement(state: &ClusterState, record: &RequestRecord) -> Self {
+        match super::next_rearrangement(state, record) {
+            Some(HostMove::Running(activity)) => {
+                Self { volume: record.volume.clone().or_else(|| record.object.clone()), ..activity }
+            }
+            _ => Self::new(record.obstacle.clone().unwrap_or_else(|| "planning the next move".into()), [], true),
         }
     }
 
@@ -128,6 +140,12 @@ impl Activity {
         let nodes = Some(super::nodes_moving_snapshots(state, name, old)).filter(|nodes| !nodes.is_empty())?;
         let text = format!("moving the snapshots of {name} away from {old}");
         Some(Self { is_transfer: true, ..Self::new(text, &nodes, false) })
+    }
+
+    /// The transfer of snapshots to the copies that lack them, or have them in another pool.
+    pub(super) fn of_awaited_snapshots(state: &ClusterState, name: &str) -> Option<Self> {
+        let nodes = Some(super::snapshot_parts::nodes_awaiting_snapshots(state, name)).filter(|it| !it.is_empty())?;
+        Some(Self { is_transfer: true, ..Self::new(format!("moving the snapshots of {name}"), &nodes, false) })
     }
 
     /// What an enabled volume lacks of a Primary, its file system, its mount and its address. With `awaits_growth`, a mounted

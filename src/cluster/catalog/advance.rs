@@ -341,6 +341,10 @@ fn advance_replace(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operatio
         edit.retire_copy(name, &volume, &old_node, &old);
     }
     volume.copies.extend(copies);
+    let pool = progress.new_disk.as_ref().and_then(|disk| disk.pool.as_ref());
+    if let Some(pool) = pool.filter(|pool| volume.copies.values().all(|copy| copy.disk.pool.as_ref() == Some(pool))) {
+        volume.pool.clone_from(pool);
+    }
     edit.event(StorageKind::DiskReplaced, name, node, "");
     edit.catalog.volumes.insert(name.into(), volume);
 }

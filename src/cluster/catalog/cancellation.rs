@@ -20,6 +20,11 @@ pub fn cancel_request(edit: &mut Edit<'_>, record: &RequestRecord) -> Result<(),
     if request_outcome(state, record).is_some() {
         return Ok(());
     }
+    if matches!(record.goal, Goal::InPool | Goal::Balanced) {
+        // The step that has begun is completed, which keeps the volume's copies.
+        end_request(edit, record.id, Err(CatalogError::of(ErrorKind::Failed, REASON)));
+        return Ok(());
+    }
     let Some(name) = &record.volume else {
         cancel_evacuation(edit, object);
         return Ok(());

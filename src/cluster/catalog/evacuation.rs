@@ -153,7 +153,7 @@ fn check_colocation_allows_move(
 }
 
 /// The first resync of the copy on `node`, or why there is none.
-fn filling(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> Result<Activity, CatalogError> {
+pub(super) fn filling(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> Result<Activity, CatalogError> {
     check_node(state, node).map_err(transient)?;
     state.configuration().map_or(Ok(()), |configuration| check_schedulable(state, configuration, node))?;
     check_not_banned(state, name, node)?;

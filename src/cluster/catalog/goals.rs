@@ -6,8 +6,8 @@
 use super::create::is_finished;
 use super::moves::is_moving;
 use super::{
-    Activity, CatalogError, Edit, Goal, Operation, OperationKind, RequestRecord, Volume, address_service, holder,
-    is_asynchronous, is_filled, is_in_sync, is_running, mount_service, volume_service,
+    Activity, CatalogError, Edit, Goal, HostMove, Operation, OperationKind, RequestRecord, Volume, address_service,
+    holder, is_asynchronous, is_filled, is_in_sync, is_running, mount_service, volume_service,
 };
 use crate::scheduler::effective;
 use crate::state::ClusterState;
@@ -67,15 +67,28 @@ pub fn request_outcome(state: &ClusterState, record: &RequestRecord) -> Option<R
         Goal::Attached | Goal::ForwarderAttached { .. } => return attach_outcome(name, volume, record),
         Goal::Detached | Goal::ForwarderDetached { .. } => return detach_outcome(name, volume, record),
         Goal::ServicesChanged => return services_outcome(state, name, volume, record),
-        Goal::Evacuated { .. } => false,
+        Goal::InPool => next_rearrangement(state, record).is_none(),
+        Goal::Evacuated { .. } | Goal::Balanced => false,
     };
     is_reached.then_some(Ok(()))
+}
+
+/// How far a running request with the goal [`Goal::InPool`] or [`Goal::Balanced`] is. `None` if nothing is left to do.
+#[doc(hidden)]
+#[must_use]
+pub fn next_rearrangement(state: &ClusterState, record: &RequestRecord) -> Option<HostMove> {
+    if record.goal == Goal::Balanced {
+        // Only the leader learns that no node can take another copy.
+        return Some(super::balance::balancing_move(state, record).unwrap_or(HostMove::Due));
+    }
+    let (name, volume) = state.catalog().volumes.get_key_value(record.volume.as_ref()?)?;
+    super::pool_moves::pool_move(state, name, volume, record.object.as_deref()?)
 }
 
 /// The id of what a request that has just been planned waits for.
 pub(super) fn awaited_work(goal: &Goal, volume: &Volume) -> Option<u64> {
     match goal {
-        Goal::Committed | Goal::Served => Some(volume.operation.as_ref()?.id),
+        Goal::Committed | Goal::Served | Goal::InPool => Some(volume.operation.as_ref()?.id),
         // A request that joins a replacement can meet the operation of another command.
         Goal::HostReady { .. } => {
             let adds_host = |it: &&Operation| it.nodes.keys().any(|node| volume.host(node).is_none());

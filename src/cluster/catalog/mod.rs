@@ -23,6 +23,7 @@ pub mod advice;
 mod attachments;
 mod awaited_request;
 mod backup_checks;
+mod balance;
 mod cancellation;
 mod change;
 mod change_copies;
@@ -58,6 +59,7 @@ mod member_states;
 mod moves;
 mod node_choice;
 mod placement;
+mod pool_moves;
 mod pools;
 #[doc(hidden)]
 pub mod promises;
@@ -95,6 +97,7 @@ pub use attachments::{
 };
 pub use awaited_request::AwaitedRequest;
 pub use backup_checks::{format_age, is_check_due, last_good_backup, record_check};
+pub use balance::Balance;
 pub use cancellation::cancel_request;
 pub use change::{plan_delete, plan_grow, plan_replace, plan_rollback, record_adoption};
 pub use change_copies::{
@@ -130,7 +133,8 @@ pub use file_systems::{
     record_kept_file_system, unexamined_copy,
 };
 pub use goals::{
-    enabled_services, end_request, end_requests, has_reached, has_requests_to_end, request_outcome, undone,
+    enabled_services, end_request, end_requests, has_reached, has_requests_to_end, next_rearrangement, request_outcome,
+    undone,
 };
 pub use holding::needed_copies;
 pub(crate) use holding::{Holding, Survival};
@@ -143,6 +147,7 @@ pub use member_states::{rebuild_delay, set_member_state};
 pub use moves::{check_copies_agree, plan_move};
 pub use node_choice::crowded_zone;
 pub use placement::check_site_is_allowed;
+pub use pool_moves::{copies_outside, plan_pool_move, plan_pool_step, running_pool_move};
 pub use pools::{PoolPlan, create_pool, delete_pool, plan_pool, pool_nodes};
 pub use promises::{check_configuration, check_departure, check_volumes_are_kept, move_objection};
 pub use removal::{RemovalCheck, RemovalFindings, is_proof_current};

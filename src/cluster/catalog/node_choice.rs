@@ -189,6 +189,47 @@ pub(super) fn best_replacement(
     (best.filter(|node| is_online(edit.state, node)), candidates.objections)
 }
 
+/// The node among `targets` with the fewest copies that can take the one on `old`, and does not make its zone more crowded.
+pub(super) fn best_for_balance(
+    edit: &Edit<'_>,
+    (name, volume): (&str, &Volume),
+    old: &str,
+    targets: &BTreeMap<&str, usize>,
+    offers: &NodeOffers,
+) -> Result<String, CatalogError> {
+    let (configuration, banned) = (edit.configuration(), demands(edit.state, name, edit.now).banned);
+    let neighbours = |node: &str| {
+        let zone = zone_of(&configuration, node);
+        volume.copies.keys().filter(|other| *other != old && zone_of(&configuration, other) == zone).count()
+    };
+    let check = |node: &str| {
+        free_space(
+            edit,
+            &configuration,
+            (copy_pool(volume, Some(old)), node),
+            volume.stored_bytes(volume.size),
+            offers,
+        )?;
+        check_new_copy_may_run(edit.state, name, node, edit.now)?;
+        let message = if volume.diskless_hosts.contains_key(node) {
+            return Err(diskless_objection(edit.state, name, node));
+        } else if banned.contains(node) {
+            format!("a constraint keeps {name} or one of its services away from {node}")
+        } else if neighbours(node) > neighbours(old) {
+            format!("the zone of {node} has another copy of {name}")
+        } else {
+            return Ok(node.to_owned());
+        };
+        Err(CatalogError::new(message).next(format!("volume show {name}")))
+    };
+    let mut nodes = Vec::from_iter(targets.keys().copied());
+    nodes.sort_by_key(|node| (targets[node], neighbours(node)));
+    let best = nodes.into_iter().map(check).reduce(|first, next| first.or_else(|error| next.map_err(|_| error)));
+    best.unwrap_or_else(|| {
+        Err(CatalogError::of(ErrorKind::Busy, format!("the copies of {name} have changed in the meantime")))
+    })
+}
+
 /// The nodes for the copies of a new volume. The online ones reach its minimum.
 pub(super) fn choose_nodes(
     edit: &Edit<'_>,

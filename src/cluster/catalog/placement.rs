@@ -86,6 +86,8 @@ pub(super) fn check_no_obstacle(
 pub(super) struct Demands {
     /// The nodes on which the volume, or a service that needs it, must not run or be promoted.
     pub(super) banned: BTreeSet<String>,
+    /// The nodes that a location constraint prefers for one of those.
+    pub(super) preferred: BTreeSet<String>,
     /// The other volumes that must be served on the same node.
     pub(super) colocated: Vec<String>,
 }
@@ -100,7 +102,10 @@ pub(super) fn demands(state: &ClusterState, name: &str, now: Timestamp) -> Deman
     bound.retain(|_, services| services.iter().any(|it| own.contains(it)));
     let scheduler = Scheduler::new(&configuration, &[], &status, now);
     let is_banned = |node: &&String| own.iter().any(|service| scheduler.promotion_ban(service, node).is_some());
+    let is_own = |id: &str| effective::primitives(&configuration, id).iter().any(|it| own.contains(it));
+    let preferences = configuration.locations.iter().filter(|it| it.score > Score::ZERO && is_own(&it.service));
     Demands {
+        preferred: preferences.map(|it| it.node.clone()).collect(),
         banned: state.members.keys().filter(is_banned).cloned().collect(),
         colocated: bound.into_keys().collect(),
     }

@@ -230,6 +230,12 @@ pub fn nodes_moving_snapshots(state: &ClusterState, volume: &str, old: &str) -> 
     nodes
 }
 
+/// The online nodes that have yet to get a snapshot of a volume which an online node has.
+pub(super) fn nodes_awaiting_snapshots(state: &ClusterState, volume: &str) -> BTreeSet<String> {
+    let readable = placements(state, volume).filter(|it| it.snapshot.parts.keys().any(|node| is_online(state, node)));
+    readable.flat_map(|it| it.receivers()).filter(|node| is_online(state, node)).map(str::to_owned).collect()
+}
+
 /// The snapshots that no other member than `node` has, as `VOLUME@SNAPSHOT`.
 #[must_use]
 pub fn snapshots_only_on(state: &ClusterState, node: &str) -> Vec<String> {

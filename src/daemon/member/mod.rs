@@ -324,7 +324,7 @@ pub(super) fn store_hazards(node: &Node) -> Vec<Hazard> {
             node.state_dir().display(),
             shared.name
         );
-        let cure = "pool create --help    (then, for each copy: shimai volume replace-disk VOLUME NODE --pool POOL)";
+        let cure = "pool create --help    (then, for each volume: shimai volume move-pool VOLUME POOL)";
         Some(Hazard { id: "LOG-BESIDE-DATA", sentence: message, cure: cure.into(), property: None })
     };
     Vec::from_iter(node.names().into_iter().find_map(hazard))

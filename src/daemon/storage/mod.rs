@@ -16,6 +16,7 @@ pub(super) mod node;
 pub(super) mod operations;
 pub(super) mod pools;
 pub(super) mod probe;
+pub(super) mod rearrangement;
 pub(super) mod reconciler;
 pub(super) mod relocation;
 pub(super) mod requirements;

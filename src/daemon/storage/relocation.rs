@@ -18,6 +18,7 @@ use shimai_model::error_kind::ErrorKind;
 use tokio::time::{Instant, sleep};
 
 use super::probe::replacement_offers;
+use super::rearrangement::{self, Rearranger};
 use super::volumes::definition;
 
 /// How often the leader looks at the time while a copy waits.
@@ -34,7 +35,7 @@ const UNDO_DELAY: Duration = Duration::from_secs(30);
 const DOUBLINGS_MAX: u32 = 5;
 
 /// How long an obstacle that usually passes by itself is not reported.
-const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long such an obstacle to a new move holds back the next one. A copy that is starting can look like one that has failed.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,17 +58,21 @@ impl BlockedRebuilds {
 pub(crate) async fn run(manager: &Weak<Manager>, blocked: &BlockedRebuilds) {
     let watch = |manager: Arc<Manager>| (manager.consensus().state(), manager.consensus().leadership());
     let Some((mut states, mut leadership)) = manager.upgrade().map(watch) else { return };
-    let mut relocator = Relocator::default();
+    let (mut relocator, mut rearranger) = (Relocator::default(), Rearranger::default());
     loop {
         let (state, is_leader) = (states.current_and_update(), leadership.current_and_update().reign.is_some());
         match manager.upgrade().filter(|_| is_leader) {
-            Some(manager) => relocator.run_pass(&manager, &state).await,
-            None => relocator = Relocator::default(),
+            Some(manager) => {
+                relocator.run_pass(&manager, &state).await;
+                rearranger.run_pass(&manager, &state).await;
+            }
+            None => (relocator, rearranger) = Default::default(),
         }
         blocked.set(std::mem::take(&mut relocator.blocked_rebuilds));
         let has_timers = !relocator.lost_since.is_empty()
             || !relocator.attempts.is_empty()
-            || catalog::running_evacuations(&state).next().is_some();
+            || catalog::running_evacuations(&state).next().is_some()
+            || rearrangement::requests(&state).next().is_some();
         drop(state);
         sleep(PASS_INTERVAL).await;
         tokio::select! {
@@ -262,12 +267,14 @@ async fn commit_move(
         if !is_due(edit.state) {
             return Ok(false);
         }
-        plan_move(edit, name, node, &offers).map(|()| true).map_err(|mut error| {
-            // Waiting for one volume would delay all others.
-            if std::mem::take(&mut error.is_transient) { error.with_kind(ErrorKind::Busy) } else { error }
-        })
+        plan_move(edit, name, node, &offers).map(|()| true).map_err(without_wait)
     };
     manager.commit(&ReviewOptions::default(), plan).await.map(|(is_moved, _)| is_moved)
+}
+
+/// Keeps a commit from waiting until a transient error has passed. Waiting for one volume would delay all others.
+pub(super) fn without_wait(mut error: CatalogError) -> CatalogError {
+    if std::mem::take(&mut error.is_transient) { error.with_kind(ErrorKind::Busy) } else { error }
 }
 
 /// Asks the nodes what [`plan_move`] needs to know.

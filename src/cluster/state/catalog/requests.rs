@@ -42,7 +42,7 @@ pub struct RequestRecord {
     pub started: Timestamp,
     /// When its end was recorded.
     pub ended: Option<Timestamp>,
-    /// What delays a running evacuation.
+    /// What delays a running request whose steps the leader begins.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<String>,
     /// Why it has failed.
@@ -92,6 +92,10 @@ pub enum Goal {
     },
     /// The volume's mount and address run if it has them, and have stopped otherwise.
     ServicesChanged,
+    /// All copies and snapshots of the volume are in the pool that is the request's object. It needs catalog level 5.
+    InPool,
+    /// The leader finds no more copy to move to a node with fewer. The object is the volume of the last move. It needs level 5 too.
+    Balanced,
     /// The node is no host of any volume, and its snapshots are on other nodes.
     Evacuated {
         /// The member of release 0.3.0 that moves the copies. If it is empty or lost, a leader of any release does.

@@ -191,8 +191,16 @@ impl Context {
         if self.options.dry_run {
             let verdict = &self.lock().verdict;
             let lines = verdict.dry_run_lines(change.changed).into_iter();
-            let is_forecast =
-                |note: &Note| matches!(note, Note::NextSnapshotIsCopy { .. } | Note::NextSnapshotIsLayer { .. });
+            let is_forecast = |note: &Note| {
+                use Note as N;
+                matches!(
+                    note,
+                    N::NextSnapshotIsCopy { .. }
+                        | N::NextSnapshotIsLayer { .. }
+                        | N::CopyWillMove { .. }
+                        | N::PrimaryWillMove { .. }
+                )
+            };
             change.notes.retain(|note| is_forecast(&note.fact));
             change.notes.extend(lines.map(|line| Note::DryRun { line }.into()));
             change.effects = effect_views(&verdict.effects);

@@ -18,6 +18,7 @@ mod evacuation;
 mod export;
 mod import;
 mod pool;
+mod rearrangement;
 mod repetition;
 mod schedule;
 mod services;
@@ -109,6 +110,7 @@ async fn dispatch(context: &Arc<Context>, state: Arc<ClusterState>, action: &Act
         Action::SetSchedule(request) => schedule::set(context, &state, request).await,
         Action::DeleteSchedule(request) => schedule::delete(context, request).await,
         Action::EvacuateNode(request) => evacuation::evacuate(context, state, &request.node).await,
+        Action::RebalanceCopies(_) => rearrangement::rebalance(context, state).await,
         Action::SetNodeState(request) => evacuation::set_state(context, state, request).await,
         Action::CancelOperation(request) => cancel(context, request.id).await,
         _ => volume::perform(context, state, action).await,
@@ -120,7 +122,8 @@ async fn cancel(context: &Context, id: Id) -> Result<(), CatalogError> {
     let plan = |edit: &mut Edit<'_>| {
         let record = request_record(edit.state, id.0)?;
         catalog::cancel_request(edit, record)?;
-        Ok(if record.volume.is_some() { Note::Undone { id } } else { Note::Cancelled { id } })
+        let is_undone = record.volume.is_some() && record.goal != Goal::InPool;
+        Ok(if is_undone { Note::Undone { id } } else { Note::Cancelled { id } })
     };
     let note = context.commit(Goal::Saved, plan).await?;
     context.note(if context.has_changed() { note } else { Note::Unchanged });

@@ -44,6 +44,7 @@ pub(super) async fn perform(context: &Context, state: Arc<ClusterState>, action:
         Action::AddCopy(request) => run.add_copy(&api_conversion::new_copy(request)).await?,
         Action::RemoveCopy(request) => run.remove_copy(&request.node).await?,
         Action::MoveSite(request) => run.move_site(&request.node).await?,
+        Action::MovePool(request) => run.move_pool(&request.pool).await?,
         Action::MoveVolume(request) => run.move_primary(request).await?,
         Action::AttachVolume(request) => run.attach(request).await?,
         Action::DetachVolume(request) => run.detach(request).await?,

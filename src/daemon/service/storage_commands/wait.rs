@@ -76,6 +76,7 @@ fn pending<'a>(activity: String, nodes: impl IntoIterator<Item = &'a String>, is
 pub(super) struct Waiter<'a> {
     pub(super) node: &'a Arc<Node>,
     pub(super) out: &'a ReplySink,
+    /// The volume or node. It is empty if the command is about the whole cluster.
     pub(super) name: &'a str,
     /// The state before the command. Failures that it has already are not the command's.
     pub(super) before: Arc<ClusterState>,
@@ -102,14 +103,28 @@ impl Waiter<'_> {
 
     /// Waits for the result of an evacuation, or until the leader reports that no volume can move.
     pub(super) async fn until_evacuated(&self, id: u64) -> Result<Arc<ClusterState>, CatalogError> {
+        self.until_done_by_leader(id, |why| {
+            format!("the evacuation is delayed, and continues without this command: {why}")
+        })
+        .await
+    }
+
+    /// Waits for the result of `volume move-pool` or `volume rebalance`, or until the leader reports an obstacle.
+    pub(super) async fn until_rearranged(&self, id: u64) -> Result<Arc<ClusterState>, CatalogError> {
+        self.until_done_by_leader(id, |why| format!("the move is delayed, and continues without this command: {why}"))
+            .await
+    }
+
+    async fn until_done_by_leader(
+        &self,
+        id: u64,
+        delayed: fn(&str) -> String,
+    ) -> Result<Arc<ClusterState>, CatalogError> {
         let check = |state: &ClusterState| {
             let record = request_record(state, id)?;
             match (catalog::request_outcome(state, record), &record.obstacle) {
                 (Some(result), _) => result.map(|()| None),
-                (None, Some(error)) => Err(CatalogError::of(
-                    ErrorKind::Unfinished,
-                    format!("the evacuation is delayed, and continues without this command: {error}"),
-                )),
+                (None, Some(error)) => Err(CatalogError::of(ErrorKind::Unfinished, delayed(error))),
                 (None, None) => self.progress(state, record),
             }
         };
@@ -329,6 +344,10 @@ impl Waiter<'_> {
 
     fn unfinished(&self, why: &str) -> CatalogError {
         let name = self.name;
+        if name.is_empty() {
+            let message = format!("the change is saved and continues, but has not finished: {why}");
+            return CatalogError::of(ErrorKind::Unfinished, message).next("operation list");
+        }
         CatalogError::of(
             ErrorKind::Unfinished,
             format!("the change of {name} is saved and continues, but has not finished: {why}"),

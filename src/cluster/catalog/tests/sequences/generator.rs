@@ -171,6 +171,8 @@ const ACTIONS: &[(&str, &[Pattern])] = &[
     ),
     ("RemoveCopy", &[(8, "volume remove-copy {volume} {host}")]),
     ("MoveSite", &[(1, "volume move-site {volume} {host}")]),
+    ("MovePool", &[(2, "volume move-pool {volume} fast")]),
+    ("RebalanceCopies", &[(2, "volume rebalance")]),
     ("MoveVolume", &[(6, "volume move {volume} {host}"), (1, "volume move {volume} {node}")]),
     (
         "AttachVolume",

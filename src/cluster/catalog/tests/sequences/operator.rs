@@ -219,6 +219,11 @@ fn plan_action(edit: &mut Edit<'_>, line: &Line, offers: &NodeOffers) -> Result<
             plan_new_volume(edit, line, name, Origin::Snapshot { volume, snapshot }, offers)
         }
         ["volume", "forget-client", client, ..] => forget_client(edit, client),
+        ["volume", "rebalance", ..] => {
+            let mut balance = Balance::of(edit.state);
+            let first = balance.surplus_copies(edit.state).first().copied();
+            first.map_or(Ok(()), |copy| balance.plan_move(edit, copy, offers).map(drop))
+        }
         ["volume", verb, name, ref rest @ ..] => plan_volume_action(edit, line, (verb, name, rest), offers),
         ["node", "evacuate", node, ..] => check_evacuation(edit.state, node, offers),
         ["node", "state", node, wanted, ..] => {
@@ -305,6 +310,7 @@ fn plan_volume_action(
         }
         ("remove-copy", [node, ..]) => plan_remove_copy(edit, name, node),
         ("move-site", [node, ..]) => plan_move_site(edit, name, node).map(drop),
+        ("move-pool", [pool, ..]) => plan_pool_move(edit, name, pool, offers),
         ("move", [node, ..]) => plan_move(edit, name, node, line.has("--force")),
         ("attach", _) => plan_attachment(edit, line, name, offers),
         ("detach", _) => plan_detachment(edit, line, name),
