@@ -6,10 +6,12 @@ use nix::sys::signal::Signal;
 
 use crate::harness::clients::{nbdcopy, qemu_io};
 use crate::harness::cluster::{is_connected, is_in_sync, peer};
-use crate::harness::configuration::RESOURCE;
+use crate::harness::configuration::{PORT, RESOURCE};
 use crate::harness::load::{Ledger, Load, Rng};
 use crate::harness::nbd::Nbd;
+use crate::harness::network::{address, inside};
 use crate::harness::node::Node;
+use crate::harness::tools::output;
 use crate::harness::wait::until;
 use crate::harness::{Cluster, LONG, Options};
 use crate::nbd_clients::sample_file;
@@ -83,6 +85,28 @@ fn a_peer_with_anothers_name_an_expired_or_forged_certificate_or_without_tls_is_
     cluster.b.daemon_arguments.clear();
     cluster.b.start();
     assert!(cluster.b.refused(&["up", RESOURCE], 20).contains("--link-tls-certificates"));
+}
+
+#[test]
+fn peer_that_hangs_up_during_the_tls_handshake_causes_no_warning() {
+    let cluster = with_tls(&Authority::new());
+    cluster.b.ok(&["disconnect", RESOURCE]);
+    let dial = |then: &str| {
+        let script = format!("exec 3<>/dev/tcp/{}/{PORT} && {then}", address(0));
+        until("alpha accepts a connection", LONG, || {
+            let result = output(inside(&cluster.b.namespace, "bash").args(["-c", &script]));
+            result.status.success().then_some(()).ok_or("it is refused")
+        });
+    };
+    dial("true");
+    cluster.a.wait("alpha has noticed the hang-up", LONG, |status| {
+        peer(status).reason.as_ref().is_some_and(|reason| reason.contains("an incoming connection failed"))
+    });
+    // The log keeps its order, so a warning about the first connection would precede this one.
+    wait_for_log_after(&cluster.a, "corrupt message", || dial("echo plain text >&3 && cat <&3"));
+    let log = fs::read_to_string(cluster.a.log()).unwrap();
+    let warnings = Vec::from_iter(log.lines().filter(|line| line.contains("`tls yes`")));
+    assert!(!warnings.is_empty() && warnings.iter().all(|line| line.contains("corrupt message")), "{warnings:#?}");
 }
 
 #[test]

@@ -370,8 +370,13 @@ impl PeerLinks {
 
     /// Gives up a socket that the replica does not know.
     fn reject(&mut self, origin: Origin, reason: &ConnectError, ring: &mut Ring, events: &mut VecDeque<Event>) {
+        let is_hang_up = matches!(reason, ConnectError::Handshake(failed) if failed.is_hang_up);
         let reason = reason.to_string();
         match origin {
+            // A healthy peer drops its dial when it stops. One without TLS, or that refuses a certificate, causes an error of TLS.
+            Origin::Accepted(_) if is_hang_up => {
+                tracing::debug!("the peer has closed a connection during its handshake")
+            }
             Origin::Dialled(dial) => self.on_path_failed(dial, reason, ring, events),
             Origin::Accepted(_) => tracing::warn!(reason, "a connection from the peer's address was closed"),
         }
@@ -465,7 +470,9 @@ impl PeerLinks {
     ) -> Option<FailedSocket> {
         let (mut state, socket) = (self.sockets.get_mut(&id)?, SocketId(id));
         state.received_at = now;
-        let mut result = take(&mut state.stream, &mut self.pieces).map_err(|error| error.to_string());
+        let received = take(&mut state.stream, &mut self.pieces);
+        let is_hang_up = matches!(received, Err(ReceiveEnd::Closed | ReceiveEnd::Socket(_)));
+        let mut result = received.map_err(|error| error.to_string());
         if let (Ok(()), Some(UnverifiedPeer { name, .. }), Some(tunnel)) =
             (&result, &state.unverified, state.stream.tls_session())
         {
@@ -487,7 +494,7 @@ impl PeerLinks {
         }
         let pieces = self.pieces.drain(..).filter(|bytes| state.is_known && !bytes.is_empty());
         events.extend(pieces.map(|bytes| Event::Received { socket, bytes }));
-        result.err().map(|reason| FailedSocket { socket, reason })
+        result.err().map(|reason| FailedSocket { socket, reason, is_hang_up })
     }
 
     pub(crate) fn on_sent(
@@ -500,7 +507,7 @@ impl PeerLinks {
         let socket = SocketId(id);
         match stream.on_sent(completion) {
             Ok(total) => events.extend(is_known.then_some(Event::Sent { socket, total })),
-            Err(reason) => return Some(FailedSocket { socket, reason: reason.to_string() }),
+            Err(reason) => return Some(FailedSocket { socket, reason: reason.to_string(), is_hang_up: true }),
         }
         None
     }
@@ -534,7 +541,7 @@ impl PeerLinks {
         let is_former = |session: &TlsSession| is_former_member(self.members.as_deref(), session);
         let former = self.sockets.iter().filter(|(_, socket)| socket.stream.tls_session().is_some_and(is_former));
         for socket in former.map(|(id, _)| SocketId(*id)).collect::<Vec<_>>() {
-            self.on_failed(FailedSocket { socket, reason: FORMER_MEMBER.to_owned() }, now, ring, events);
+            self.on_failed(FailedSocket::new(socket, FORMER_MEMBER.to_owned()), now, ring, events);
         }
     }
 
@@ -572,9 +579,9 @@ impl PeerLinks {
             socket.stream.is_awaited = is_awaited;
             let tags = (Tag::PeerReceive(*id), Tag::PeerSend(*id));
             if let Err(reason) = socket.stream.pump(now, !socket.is_throttled, tags, ring) {
-                broken.push(FailedSocket { socket: SocketId(*id), reason: reason.to_string() });
+                broken.push(FailedSocket::new(SocketId(*id), reason.to_string()));
             } else if socket.unverified.as_ref().is_some_and(|unverified| unverified.until <= now) {
-                broken.push(FailedSocket { socket: SocketId(*id), reason: "TLS: no handshake in time".into() });
+                broken.push(FailedSocket::new(SocketId(*id), "TLS: no handshake in time".into()));
             }
         }
         for failed in broken {
@@ -608,6 +615,14 @@ impl PeerLinks {
 pub(crate) struct FailedSocket {
     socket: SocketId,
     reason: String,
+    /// Whether the other end has closed or reset the connection, without an error of TLS.
+    is_hang_up: bool,
+}
+
+impl FailedSocket {
+    const fn new(socket: SocketId, reason: String) -> Self {
+        Self { socket, reason, is_hang_up: false }
+    }
 }
 
 /// Whether the other end has presented a certificate that the member list lacks.

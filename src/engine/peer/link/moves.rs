@@ -147,12 +147,7 @@ impl PeerLinks {
     ) {
         let address = to.peer;
         for socket in self.known_sockets(peer).map(|(id, _)| SocketId(*id)).collect::<Vec<_>>() {
-            self.on_failed(
-                FailedSocket { socket, reason: format!("the connection moves to {address}") },
-                now,
-                ring,
-                events,
-            );
+            self.on_failed(FailedSocket::new(socket, format!("the connection moves to {address}")), now, ring, events);
         }
     }
 
