@@ -77,6 +77,27 @@ fn renamed_members_with_moved_stores_return_after_one_command() {
 }
 
 #[test]
+fn host_name_that_is_an_address_is_refused_with_a_remedy_that_works() {
+    let mut lab = VolumeLab::unjoined(2, None);
+    lab.ok(1, "cluster init other --address 10.77.0.2");
+    lab.kill(0);
+    // The daemon runs without `--node`, in a UTS namespace of its own.
+    let (command, mut unshare) = (lab.node(0).daemon_command(), tool("unshare"));
+    let arguments = command.get_args().filter(|it| *it != "--node" && *it != "alpha");
+    unshare.args(["--uts", "sh", "-c", "hostname 10.77.0.1 && exec \"$@\"", "sh"]).arg(command.get_program());
+    let daemon = BackgroundProcess(unshare.args(arguments).stderr(Stdio::null()).spawn().unwrap());
+    let init = "cluster init lab --address 10.77.0.1";
+    lab.wait_for_output(0, init, "invalid node name \"10.77.0.1\"");
+    let join = spawn_with_input(lab.node(0), &["cluster", "join"], &lab.ok(1, "cluster token"));
+    for refusal in [lab.refused(0, init), String::from_utf8(join.wait_with_output().unwrap().stderr).unwrap()] {
+        ["IP address", "host name", "--node NAME", "restart shimaid"].iter().for_each(|it| assert_has(&refusal, it));
+    }
+    drop(daemon);
+    lab.start(0, None);
+    assert_has(&lab.ok(0, init), "alpha is the first member");
+}
+
+#[test]
 fn join_checks_its_address_and_replicates_through_nat() {
     let mut lab = VolumeLab::unjoined(3, None);
     // Each node translates between its address 10.77.0.N and a public one in 192.0.2.0/24, which no machine has.

@@ -40,3 +40,14 @@ pub(super) fn require(node: &Node, name: Option<&str>) -> Result<(), RequestErro
         "this node is now named {name}, but its daemon has started as {current}; restart shimaid"
     )))
 }
+
+/// Fails if a member cannot have the name with which the daemon has started. A later change of the host name has no effect on it.
+pub(super) fn check_valid(node: &Node) -> Result<(), RequestError> {
+    let Err(error) = shimai_manager::joining::check_node_name(node.name()) else { return Ok(()) };
+    Err(cluster_error(match node.arguments().node {
+        Some(_) => format!("{error}; change the option --node or SHIMAI_NODE of shimaid, and restart it"),
+        None => format!(
+            "{error}; shimaid has read it as the host name at its start, so change the host name, or set SHIMAI_NODE=NAME in /etc/default/shimai (shimaid --node NAME), and restart shimaid"
+        ),
+    }))
+}

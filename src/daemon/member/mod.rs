@@ -80,6 +80,7 @@ pub(super) fn prepare(
     // After `cluster destroy`, a cloned machine must not join under the name of its original.
     if member_name::stored(node.state_dir()).is_none() {
         member_name::require(node, node.unused_name.as_deref())?;
+        member_name::check_valid(node)?;
     }
     node.recovery.next_supervisor_id(&node.store_error);
     for name in [member_backup::FILE, "log-end"] {

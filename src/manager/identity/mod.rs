@@ -52,7 +52,9 @@ pub enum IdentityError {
     #[error("a certificate is missing")]
     Text,
     /// The node name is not valid in a certificate.
-    #[error("invalid node name {0:?}: use letters, digits, `-`, `_` and `.` as in a domain name, and not only digits")]
+    #[error(
+        "invalid node name {0:?}: use letters, digits, `-`, `_` and `.` as in a domain name, and no number or IP address"
+    )]
     Name(String),
     /// A signing request is invalid, or a key or certificate cannot be generated.
     #[error("cannot sign the certificate request: {0}")]

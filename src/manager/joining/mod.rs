@@ -256,6 +256,15 @@ fn rejoin_boxed<'a>(
     })
 }
 
+/// Checks that a member may have this name.
+///
+/// # Errors
+/// A certificate cannot have it.
+#[doc(hidden)]
+pub fn check_node_name(name: &str) -> Result<(), IdentityError> {
+    identity::check_name(name)
+}
+
 fn check(dir: &Path, newcomer: &NewMember) -> Result<(), JoinError> {
     identity::check_name(&newcomer.node)?;
     let is_callable = |address: &SocketAddr| !address.ip().is_unspecified() && address.port() != 0;
