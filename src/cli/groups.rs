@@ -35,7 +35,7 @@ pub enum Group {
     /// Fence a node, confirm that it is off, or test the fence devices
     #[command(disable_help_flag = true)]
     Fence(GroupArguments),
-    /// Run programs when cluster events occur
+    /// Report problems by mail or to a webhook, or run programs on cluster events
     #[command(disable_help_flag = true)]
     Alert(GroupArguments),
     /// Show the events of all nodes in order

@@ -107,6 +107,8 @@ fn judge(NodeView { report, findings, catalog_volumes, .. }: &NodeView, name: Op
         Code::NotUp | Code::ThreadFailed => volume(subject).is_none_or(|it| it.granted_to.is_some()),
         // A service that runs elsewhere stays banned from the node of its failure until an operator cleans up.
         Code::ServiceFailed => name.is_none(),
+        // Waiting repairs no alert, and a mail server must not hold up a rolling restart.
+        Code::AlertFailing => false,
         // Waiting changes neither the number of voters nor that of copies. A copy that is not in sync has its own finding.
         Code::NoSpareVote => !cluster.members.iter().all(|it| it.is_heard && it.is_voter),
         Code::NoFailover => volume(subject).is_none_or(|it| it.current_on.len() > 1),

@@ -11,7 +11,8 @@ pub mod address;
 mod admin;
 mod advice;
 pub mod agents;
-mod alerts;
+#[doc(hidden)]
+pub mod alerts;
 mod catalog_levels;
 mod cluster_stop;
 mod commit;
@@ -140,6 +141,7 @@ pub struct Manager {
     local_results: watch::Receiver<LocalResults>,
     grant_views: watch::Receiver<BTreeMap<String, GrantView>>,
     view_readers: member::ViewReaders,
+    alert_failures: alerts::AlertFailures,
     copy_reports: mpsc::UnboundedSender<(String, CopyReport)>,
     controller_thread: ControllerThread,
     /// Held during a change of the catalog, because concurrent changes from one member would only void each other.
@@ -192,6 +194,7 @@ impl Manager {
             let (view_sender, grant_views) = watch::channel(BTreeMap::new());
             let view_readers = member::ViewReaders::default();
             let (copy_reports, report_receiver) = mpsc::unbounded_channel();
+            let alert_failures = alerts::AlertFailures::default();
             let context = MemberContext {
                 timing,
                 host: host.clone(),
@@ -201,6 +204,7 @@ impl Manager {
                 requests: request_receiver,
                 readiness: readiness_sender,
                 results,
+                alert_failures: alert_failures.clone(),
                 resumption,
                 grant_views: view_sender,
                 view_readers: view_readers.clone(),
@@ -226,6 +230,7 @@ impl Manager {
                 local_results,
                 grant_views,
                 view_readers,
+                alert_failures,
                 copy_reports,
                 controller_thread: work,
                 catalog_turn: tokio::sync::Mutex::default(),
@@ -241,6 +246,13 @@ impl Manager {
     #[must_use]
     pub fn consensus(&self) -> &Consensus {
         &self.consensus
+    }
+
+    /// The alerts whose last delivery from this member has failed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn alert_failures(&self) -> &alerts::AlertFailures {
+        &self.alert_failures
     }
 
     /// The latest view of each multi-copy resource that is up on this node, by resource. Each replica must get its own.

@@ -86,6 +86,16 @@ impl Manager {
         }
     }
 
+    /// Waits for a limited time until this member has the leader's configuration. Without quorum, it returns at once.
+    #[doc(hidden)]
+    pub fn catch_up_with_configuration(&self) -> crate::Boxed<'_, ()> {
+        Box::pin(async move {
+            if let Some(state) = self.current_state() {
+                let _ = timeout(CATCH_UP_TIMEOUT, self.confirm_revision(state.revision())).await;
+            }
+        })
+    }
+
     /// Waits for a limited time until this member has applied a revision after `from`.
     async fn catch_up(&self, from: u64) {
         let mut states = self.consensus.state();

@@ -50,6 +50,7 @@ mod guests;
 #[path = "../harness/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the other tests with real daemons use the rest")]
 mod harness;
+mod health_alerts;
 #[path = "../sim/cluster/history.rs"]
 mod history;
 mod hung_disks;

@@ -143,6 +143,25 @@ class Join(Operation):
         return [f"cluster leave {JOINER} --force"]
 
 
+class Alert(Operation):
+    """Creates a mail alert, and tests it from every member."""
+
+    line = "alert create mail=root id=new options sendmail=/bin/true --if-not-exists --json"
+
+    def act(self) -> Output:
+        output = super().act()
+        # A failed test is a finding until a test succeeds.
+        if not output.code:
+            self.cluster.until(lambda: self.cluster.shimai(self.primary, "alert test").code == 0, COMMAND_SECONDS, 0.5)
+        return output
+
+    def has_effect(self) -> bool:
+        return "id=new" in self.cluster.shimai(self.cluster.witness(), "alert list").text
+
+    def reverse(self) -> list[str]:
+        return ["alert remove new"]
+
+
 # Volumes
 
 
@@ -562,5 +581,6 @@ OPERATIONS: dict[str, type[Operation]] = {
     "add-copy": AddCopy,
     "delete": Delete,
     "join": Join,
+    "alert": Alert,
     "take-over": TakeOver,
 }

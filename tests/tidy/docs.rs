@@ -94,7 +94,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/kubernetes-backups.md", 4),
     ("docs/guide/kubernetes-nodes.md", 2),
     ("docs/guide/kubernetes.md", 3),
-    ("docs/guide/monitoring.md", 5),
+    ("docs/guide/monitoring.md", 6),
     ("docs/guide/networks.md", 1),
     ("docs/guide/operations.md", 11),
     ("docs/guide/pools.md", 4),

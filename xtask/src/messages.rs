@@ -41,9 +41,11 @@ const EXCLUDED_MODULES: &[&str] = &[
     "watch/runbook",
     // These write to the log or the network.
     "api/http",
+    "cluster/report/notification/message",
     "daemon/host/arguments",
     "daemon/host/otlp",
     "daemon/transport/http",
+    "daemon/monitoring/alerts/mail",
     "daemon/monitoring/telemetry",
     "io/ring",
     "nbd/negotiation",

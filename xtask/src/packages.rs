@@ -156,6 +156,8 @@ const GROUPS: &[Group] = &[
             ("lvm2", &["/usr/sbin/lvm", "/sbin/lvm"]),
             ("cryptsetup-bin", &["/usr/sbin/cryptsetup", "/sbin/cryptsetup"]),
             ("btrfs-progs", &["/usr/sbin/mkfs.btrfs", "/sbin/mkfs.btrfs"]),
+            ("msmtp", &["/usr/bin/msmtp"]),
+            ("python3-aiosmtpd", &["/usr/lib/python3/dist-packages/aiosmtpd/smtp.py"]),
             ("snmp", &["/usr/bin/snmptrap"]),
             ("snmptrapd", &["/usr/sbin/snmptrapd"]),
             ("nginx-light", &["/usr/sbin/nginx"]),

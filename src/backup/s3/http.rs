@@ -9,49 +9,45 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use anyhow::anyhow;
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
-use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::client::conn::http1::SendRequest;
 use hyper::{Request, Response};
-use hyper_util::rt::TokioIo;
-use rustls::pki_types::ServerName;
-use shimai_io::task::spawn;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use shimai_client::http::{NoTrustedCertificate, Server};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 use url::Url;
 
-use super::tls;
 use crate::activity;
 
 /// A request fails if no data moves for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const FRAME_BYTES: usize = 64 << 10;
 pub(super) const REPLY_BYTES_MAX: usize = 8 << 20;
 
-trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
-
 pub(super) struct HttpClient {
-    host: String,
-    port: u16,
-    tls: Option<TlsConnector>,
+    server: Server,
     idle: Mutex<Vec<SendRequest<Payload>>>,
     runtime: Runtime,
 }
 
 impl HttpClient {
     /// Trusts the certificates in `ca_bundle`, or else those of the system.
-    pub(super) fn new(server: &Url, ca_bundle: Option<&Path>) -> anyhow::Result<Self> {
+    pub(super) fn new(url: &Url, ca_bundle: Option<&Path>) -> anyhow::Result<Self> {
+        let mut server =
+            Server::new(url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default());
+        if url.scheme() == "https" {
+            server = server.with_tls(ca_bundle).map_err(|error| match error.is::<NoTrustedCertificate>() {
+                true => anyhow!(
+                    "there is no CA certificate for the S3 endpoint; install ca-certificates, or set AWS_CA_BUNDLE"
+                ),
+                false => error,
+            })?;
+        }
         Ok(Self {
-            host: server.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned(),
-            port: server.port_or_known_default().unwrap_or_default(),
-            tls: (server.scheme() == "https").then(|| tls::connector(ca_bundle)).transpose()?,
+            server,
             idle: Mutex::default(),
             runtime: Builder::new_multi_thread().worker_threads(1).enable_all().build()?,
         })
@@ -98,19 +94,7 @@ impl HttpClient {
         {
             return Ok(connection);
         }
-        let tcp = timeout(CONNECT_TIMEOUT, TcpStream::connect((self.host.as_str(), self.port))).await??;
-        tcp.set_nodelay(true)?;
-        let socket: Box<dyn Socket> = match &self.tls {
-            Some(tls) => {
-                let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
-                Box::new(tls.connect(name, tcp).await.map_err(tls::add_advice)?)
-            }
-            None => Box::new(tcp),
-        };
-        let (connection, driver) = handshake(TokioIo::new(socket)).await.map_err(io::Error::other)?;
-        // The request gets the error.
-        spawn(async move { drop(driver.await) });
-        Ok(connection)
+        self.server.connect().await
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<SendRequest<Payload>>> {

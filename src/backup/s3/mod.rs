@@ -12,7 +12,6 @@ mod new_backup;
 pub(super) mod settings;
 mod signature;
 mod spool;
-mod tls;
 mod trial;
 mod upload;
 pub(super) mod xml;

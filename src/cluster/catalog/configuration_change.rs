@@ -4,7 +4,7 @@ use super::promises::Consent;
 use super::users::may_run;
 use super::{CatalogError, Edit, keep_hosts_running};
 use crate::commands::{self, ConfigurationChange, limits};
-use crate::configuration::{Configuration, Role};
+use crate::configuration::{Configuration, Role, health_alert};
 use crate::scheduler::effective;
 use crate::state::ClusterState;
 use shimai_model::error_kind::ErrorKind;
@@ -35,9 +35,19 @@ pub fn plan_configuration(
         // A member of release 0.4.0 changes the configuration without the records.
         super::record_changed_services(edit);
     } else {
+        prepare_health_alerts(edit, &before, &change.configuration);
         edit.replace_configuration(change.configuration.clone(), by, description);
     }
     Ok(())
+}
+
+/// Forgets what removed recipients were sent. Raises the level now, because that is impossible once a member is lost.
+fn prepare_health_alerts(edit: &mut Edit<'_>, before: &Configuration, after: &Configuration) {
+    let [before, after] = [before, after].map(|it| Vec::from_iter(health_alert::recipients(it).map(|(_, it)| it)));
+    edit.catalog.reported.retain(|id, _| after.iter().any(|it| it.id == *id && before.contains(it)));
+    if !after.is_empty() {
+        edit.require_review_level();
+    }
 }
 
 /// `autostart=false` concerns the next start of the cluster, so a service that runs now is marked as `service enable` marks it.

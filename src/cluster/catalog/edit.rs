@@ -258,8 +258,8 @@ impl<'a> Edit<'a> {
             super::departure::remove_references(&mut self, &node);
         }
         // The log of a cluster without a catalog stays readable for release 0.1.0. With a catalog, an operator's configuration is a
-        // transaction too, so that it conflicts with the changes of volumes.
-        if self.author.is_some() && self.state.catalog().version == 0 {
+        // transaction too, so that it conflicts with the changes of volumes. Only a transaction can raise the level.
+        if self.author.is_some() && self.state.catalog().version == 0 && self.level < REVIEW_LEVEL {
             return self.take_revision(node).map(|(from, revision)| Entry::Configure { from, revision });
         }
         self.level = self.level();
@@ -308,6 +308,7 @@ impl<'a> Edit<'a> {
                 .collect(),
             members: changes(&before.members, &after.members),
             export_clients: changes(&before.export_clients, &after.export_clients),
+            reported: changes(&before.reported, &after.reported),
             kept_services,
             reviewed,
             leaving: self.leaving,

@@ -1,35 +1,113 @@
-//! The `alert` commands, which configure programs to run on cluster events.
+//! The `alert` commands, which configure health alerts, and programs to run on cluster events.
 
 use std::collections::BTreeSet;
 
-use super::HandlerOutcome;
 use super::arguments::{Argument, ArgumentCursor, Pair};
 use super::draft::Draft;
 use super::error::CommandError;
-use super::repeats::{add_once, exists};
+use super::repeats::{Listed, add_once, exists};
+use super::{HandlerOutcome, SECRET_MASK, without_secrets};
+use crate::configuration::health_alert::{
+    CA_BUNDLE_OPTION, Channel, FROM_OPTION, SENDMAIL_OPTION, is_mail_address, is_webhook_url,
+};
 use crate::configuration::option_value::ALERT_KINDS;
 use crate::configuration::{Alert, Configuration, Recipient};
 
-/// Handles the command `alert create path=PATH [id=ID] [options NAME=VALUE...] [meta NAME=VALUE...]`.
+/// Handles the command `alert create mail=ADDRESS|webhook=URL|path=PATH [id=ID] [options NAME=VALUE...] [meta NAME=VALUE...]`.
 pub(super) fn create(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let mut alert = Alert::default();
+    let mut values = Vec::new();
     for pair in cursor.pairs() {
-        match pair.name {
-            "id" => alert.id = draft.new_name(Argument { index: pair.index, text: pair.value })?,
-            "path" => alert.path = path(pair)?,
-            _ => return Err(pair.unknown("option here", ["path", "id"])),
+        let path = match pair.name {
+            "id" => {
+                alert.id = draft.new_name(Argument { index: pair.index, text: pair.value })?;
+                continue;
+            }
+            "path" => path(pair)?,
+            "mail" => {
+                for value in pair.value.split(',') {
+                    values.push(recipient_value(Some(Channel::Mail), Pair { value, ..pair })?);
+                }
+                Channel::Mail.path().to_owned()
+            }
+            "webhook" => {
+                values.push(recipient_value(Some(Channel::Webhook), pair)?);
+                Channel::Webhook.path().to_owned()
+            }
+            _ => return Err(pair.unknown("option here", ["mail", "webhook", "path", "id"])),
+        };
+        if !alert.path.is_empty() && Channel::of(&alert) != Channel::of_path(&path) {
+            return Err(cursor.surplus(Argument { index: pair.index, text: pair.name }));
         }
+        alert.path = path;
     }
     if alert.path.is_empty() {
-        return Err(cursor.missing("path=PATH"));
+        return Err(cursor.missing("mail=ADDRESS, webhook=URL or path=PATH"));
     }
     parse_details(&mut alert, cursor)?;
+    if let Some(channel) = Channel::of(&alert) {
+        return Ok(add_health_alert(draft, alert, channel, values));
+    }
     let path = alert.path.clone();
     Ok(add_once(draft, alert, "alert", |id| format!("{path} will be run for cluster events, as alert {id}")))
 }
 
+/// Adds a health alert with its recipients, unless the command has no id and repeats an earlier one.
+fn add_health_alert(draft: &mut Draft, mut alert: Alert, channel: Channel, values: Vec<String>) -> HandlerOutcome {
+    if alert.id.is_empty() {
+        let has_values =
+            |stored: &Alert| values.iter().all(|value| stored.recipients.iter().any(|it| it.value == *value));
+        if let Some(stored) = draft.configuration.alerts.iter().find(|it| alert.repeats(it) && has_values(it)) {
+            return exists(&stored.id);
+        }
+        alert.id = draft.unused(if channel == Channel::Mail { "mail-alert" } else { "webhook-alert" });
+    }
+    let (id, position) = (alert.id.clone(), draft.configuration.alerts.len());
+    draft.configuration.alerts.push(alert);
+    for value in values {
+        let recipient = Recipient { id: draft.unused(&format!("{id}-recipient")), value };
+        let recipients = &mut draft.configuration.alerts[position].recipients;
+        if recipients.iter().all(|it| it.value != recipient.value) {
+            recipients.push(recipient);
+        }
+    }
+    HandlerOutcome::Changed(format!(
+        "alert {id} will send the changes of the health; try it with `shimai alert test {id}`"
+    ))
+}
+
 fn path(pair: Pair<'_>) -> Result<String, CommandError> {
+    if Channel::of_path(pair.value).is_some() { Ok(pair.value.to_owned()) } else { absolute_path(pair) }
+}
+
+fn absolute_path(pair: Pair<'_>) -> Result<String, CommandError> {
     pair.read(pair.value.starts_with('/').then(|| pair.value.to_owned()), "an absolute path")
+}
+
+/// Checks a recipient of an alert that has this channel. A program takes any text.
+fn recipient_value(channel: Option<Channel>, pair: Pair<'_>) -> Result<String, CommandError> {
+    match channel {
+        Some(Channel::Mail) if !is_mail_address(pair.value) => {
+            pair.read(None, "a mail address such as ops@example.org, or a local user")
+        }
+        // The error does not repeat the URL, because scripts log their errors.
+        Some(Channel::Webhook) if pair.value != SECRET_MASK && !is_webhook_url(pair.value) => {
+            Pair { value: SECRET_MASK, ..pair }
+                .read(None, "a URL such as https://HOST/PATH, in ASCII and without spaces")
+        }
+        _ => Ok(pair.value.to_owned()),
+    }
+}
+
+/// Checks an option of an alert that has this channel. A program takes any option.
+fn option_value(channel: Option<Channel>, pair: Pair<'_>) -> Result<String, CommandError> {
+    match (channel, pair.name) {
+        (None, _) => Ok(pair.value.to_owned()),
+        (Some(Channel::Mail), FROM_OPTION) => recipient_value(channel, pair),
+        (Some(Channel::Mail), SENDMAIL_OPTION) | (Some(Channel::Webhook), CA_BUNDLE_OPTION) => absolute_path(pair),
+        (Some(Channel::Mail), _) => Err(pair.unknown("option here", [FROM_OPTION, SENDMAIL_OPTION])),
+        (Some(Channel::Webhook), _) => Err(pair.unknown("option here", [CA_BUNDLE_OPTION])),
+    }
 }
 
 fn alert<'a>(draft: &'a mut Draft, argument: Argument<'_>) -> Result<&'a mut Alert, CommandError> {
@@ -43,7 +121,12 @@ pub(super) fn update(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resu
     let alert = alert(draft, argument)?;
     for pair in cursor.pairs() {
         match pair.name {
-            "path" => alert.path = path(pair)?,
+            "path" if Channel::of(alert).is_none() => alert.path = absolute_path(pair)?,
+            // The recipients of one channel are invalid in another, and a program would show a webhook's secret.
+            "path" if pair.value != alert.path => {
+                return pair.read(None, "the present path; create another alert to replace a mail or a webhook");
+            }
+            "path" => {}
             _ => return Err(pair.unknown("option here", ["path"])),
         }
     }
@@ -57,7 +140,7 @@ fn parse_details(alert: &mut Alert, cursor: &mut ArgumentCursor<'_>) -> Result<(
             for pair in cursor.pairs() {
                 match pair.value {
                     "" => alert.variables.remove(pair.name),
-                    value => alert.variables.insert(pair.name.to_owned(), value.to_owned()),
+                    _ => alert.variables.insert(pair.name.to_owned(), option_value(Channel::of(alert), pair)?),
                 };
             }
         } else if cursor.take_if("meta") {
@@ -72,6 +155,7 @@ fn set(alert: &mut Alert, pair: Pair<'_>) -> Result<(), CommandError> {
     match pair.name {
         "timeout" => alert.timeout = pair.parse()?,
         "enabled" => alert.is_enabled = pair.parse()?,
+        _ if Channel::of(alert).is_some() => return Err(pair.unknown("alert option", ["timeout", "enabled"])),
         "timestamp-format" => alert.timestamp_format = pair.value.to_owned(),
         "kinds" => {
             let kind = |name: &str| ALERT_KINDS.iter().find(|(known, _)| *known == name).map(|(_, kind)| *kind);
@@ -99,12 +183,12 @@ pub(super) fn recipient_add(
     cursor: &mut ArgumentCursor<'_>,
 ) -> Result<HandlerOutcome, CommandError> {
     let argument = cursor.next("an alert")?;
-    alert(draft, argument)?;
+    let channel = Channel::of(alert(draft, argument)?);
     let (mut id, mut value) = (None, None);
     for pair in cursor.pairs() {
         match pair.name {
             "id" => id = Some(draft.new_name(Argument { index: pair.index, text: pair.value })?),
-            "value" => value = Some(pair.value.to_owned()),
+            "value" => value = Some(recipient_value(channel, pair)?),
             _ => return Err(pair.unknown("option here", ["value", "id"])),
         }
     }
@@ -113,7 +197,10 @@ pub(super) fn recipient_add(
         return Ok(exists(&stored.id));
     }
     let id = id.unwrap_or_else(|| draft.unused(&format!("{}-recipient", argument.text)));
-    let message = format!("{} will be run for {value}, as recipient {id}", argument.text);
+    let message = match channel {
+        Some(_) => format!("alert {} will also send to recipient {id}", argument.text),
+        None => format!("{} will be run for {value}, as recipient {id}", argument.text),
+    };
     alert(draft, argument)?.recipients.push(Recipient { id, value });
     Ok(HandlerOutcome::Changed(message))
 }
@@ -140,5 +227,8 @@ pub(super) fn recipient_remove(
 /// Handles the command `alert list`.
 pub(super) fn list(draft: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let alerts = Configuration { alerts: draft.configuration.alerts.clone(), ..Configuration::default() };
-    Ok(HandlerOutcome::Text(super::render(&alerts).join("\n")))
+    Ok(HandlerOutcome::Text(super::render(&without_secrets(&alerts)).join("\n")))
 }
+
+#[cfg(test)]
+mod tests;

@@ -201,9 +201,12 @@ impl<'a> ArgumentCursor<'a> {
     pub(super) fn expect_end(&self) -> Result<(), CommandError> {
         match self.peek() {
             None => Ok(()),
-            Some(Argument { index: at, text }) => {
-                Err(CommandError::Surplus { at, word: text.to_owned(), usage: self.usage.clone() })
-            }
+            Some(argument) => Err(self.surplus(argument)),
         }
+    }
+
+    /// The error for an argument that the command does not take.
+    pub(super) fn surplus(&self, Argument { index: at, text }: Argument<'_>) -> CommandError {
+        CommandError::Surplus { at, word: text.to_owned(), usage: self.usage.clone() }
     }
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
 
 use super::{SECRET_MASK, fencing_level};
+use crate::configuration::health_alert::Channel;
 use crate::configuration::option_value::duration;
 use crate::configuration::tree::{all, children, find, names, root};
 use crate::configuration::{
@@ -326,6 +327,7 @@ pub(super) fn restore_secrets(
             },
         }
     }
+    restore_webhooks(configuration, before)?;
     for template in &mut configuration.templates {
         restore_in_primitive(
             &template.id,
@@ -334,6 +336,18 @@ pub(super) fn restore_secrets(
         )?;
     }
     configuration.services.iter_mut().try_for_each(|service| restore_in_service(service, before))
+}
+
+fn restore_webhooks(configuration: &mut Configuration, before: &Configuration) -> Result<(), ConfigurationError> {
+    for alert in configuration.alerts.iter_mut().filter(|alert| Channel::of(alert) == Some(Channel::Webhook)) {
+        let earlier = before.alerts.iter().find(|it| it.id == alert.id && it.path == alert.path);
+        for recipient in alert.recipients.iter_mut().filter(|it| it.value == SECRET_MASK) {
+            let known = earlier.and_then(|earlier| earlier.recipients.iter().find(|it| it.id == recipient.id));
+            let hidden = || ConfigurationError::Hidden { service: recipient.id.clone(), name: "value".into() };
+            recipient.value = known.filter(|it| it.value != SECRET_MASK).ok_or_else(hidden)?.value.clone();
+        }
+    }
+    Ok(())
 }
 
 fn restore_in_primitive(

@@ -34,7 +34,8 @@ const QUERY_WORDS: [&str; 17] = [
 ];
 
 /// The beginnings of the other commands that do not change the cluster's log through the review.
-const LOCAL_COMMANDS: [&str; 13] = [
+const LOCAL_COMMANDS: [&str; 14] = [
+    "alert test",
     "cluster accept-store",
     "cluster rebuild",
     "property defaults",

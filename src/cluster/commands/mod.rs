@@ -12,6 +12,7 @@
 mod action;
 mod admin_operation;
 mod alert;
+mod alert_test;
 mod arguments;
 pub mod catalogue;
 mod check;
@@ -55,6 +56,7 @@ pub use crate::configuration::options::{META, OptionRow, PROPERTIES};
 pub use crate::scheduler::storage_in_use::StopObstacle;
 pub use action::ClusterAction;
 pub use admin_operation::{AdminOperation, Since, TimelineOptions};
+pub use alert_test::{alerts_to_test, is_alert_test};
 pub use check::{ConfigurationError, check};
 pub use conditional::{IF_EXISTS, IF_NOT_EXISTS};
 pub use diff::{difference, is_same_configuration};

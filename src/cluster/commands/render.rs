@@ -10,6 +10,7 @@ use super::resource::operation_default_assignments;
 use super::service::recovery_name;
 use super::{SECRET_MASK, resource_set};
 use crate::configuration::domain::{Branch, Domain, FailurePolicy, PRIORITY_DEFAULT, Policy, RecoveryPolicy};
+use crate::configuration::health_alert::Channel;
 use crate::configuration::option_value::{ALERT_KINDS, OptionValue, action, on_fail, quoted};
 use crate::configuration::options::{META, PROPERTIES, assignments};
 use crate::configuration::rule::Rule;
@@ -516,14 +517,20 @@ pub fn without_secrets(configuration: &Configuration) -> Configuration {
     shown.templates.iter_mut().for_each(|template| mask_secrets(&mut template.primitive));
     let with_rules = shown.parameter_rules.iter_mut().flat_map(|rule| rule.parameters.iter_mut());
     with_rules.filter(|(name, _)| is_secret(name)).for_each(|(_, value)| SECRET_MASK.clone_into(value));
+    let webhooks = shown.alerts.iter_mut().filter(|alert| Channel::of(alert) == Some(Channel::Webhook));
+    webhooks.flat_map(|alert| &mut alert.recipients).for_each(|url| SECRET_MASK.clone_into(&mut url.value));
     shown
 }
 
 /// A command's arguments for display, with secrets masked and file contents omitted.
 #[must_use]
 pub fn mask_secret_arguments(arguments: &[String]) -> Vec<String> {
+    let is_alert = arguments.iter().take(3).any(|word| word == "alert");
+    let is_webhook = |text: &str| is_alert && text.contains("://");
     let shown = |argument: &String| match argument.split_once('=') {
-        Some((name, _)) if is_secret(name) => format!("{name}={SECRET_MASK}"),
+        // The syntax of pcs and crm has recipients without `value=`.
+        _ if is_webhook(argument.split('=').next().unwrap_or_default()) => SECRET_MASK.to_owned(),
+        Some((name, value)) if is_secret(name) || is_webhook(value) => format!("{name}={SECRET_MASK}"),
         _ => argument.clone(),
     };
     arguments.iter().filter(|argument| !argument.starts_with(super::TEXT_PREFIX)).map(shown).collect()

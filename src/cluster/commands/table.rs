@@ -280,8 +280,10 @@ pub const COMMANDS: &[CommandSpec] = commands! {
     "property defaults" "" property::defaults,
         "Shows the default value of each cluster property." "";
 
-    "alert create" "path=PATH [id=NAME] [options NAME=VALUE...] [meta timeout=TIME enabled=true|false timestamp-format=FORMAT kinds=KIND,...]" alert::create,
-        "Runs a program on node, fencing, resource and attribute events." "path=/usr/local/bin/page id=page options channel=ops meta timeout=10s kinds=nodes,fencing";
+    "alert create" "mail=ADDRESS|webhook=URL|path=PATH [id=NAME] [options NAME=VALUE...] [meta timeout=TIME enabled=true|false timestamp-format=FORMAT kinds=KIND,...]" alert::create,
+        "Sends the changes of the cluster's health by mail or to a webhook, or runs a program on each event.\nMail goes through sendmail, and has the options from=ADDRESS and sendmail=PATH. A webhook has the option ca_bundle=PATH. A program gets its options as variables, and kinds selects its events." "mail=ops@example.org id=ops";
+    "alert test" "[ID]..." super::alert_test::handle,
+        "Sends a test message from every member to each recipient of these alerts, or of all enabled ones." "mail";
     "alert list" "" alert::list,
         "Shows alerts and their recipients as the commands that create them." "";
     "alert update" "ID [path=PATH] [options ...] [meta ...]" alert::update,

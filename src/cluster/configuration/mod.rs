@@ -9,6 +9,8 @@ pub(crate) mod dependencies;
 pub mod digest;
 pub(crate) mod dollar_quote;
 pub(crate) mod domain;
+#[doc(hidden)]
+pub mod health_alert;
 pub(crate) mod option_value;
 pub(crate) mod options;
 pub mod pattern;

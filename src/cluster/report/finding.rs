@@ -294,6 +294,8 @@ codes! {
     OldDisk: Notice, Independent;
     /// An action of an agent has been running for long.
     SlowAction: Warning, Independent;
+    /// A member lacks the program of an alert, or its last attempt to deliver the alert has failed.
+    AlertFailing: Warning, Independent;
     /// The finding comes from another release, and has no known code.
     #[serde(other)]
     Other: Warning, Independent;

@@ -7,6 +7,8 @@ pub mod forecast;
 pub mod health;
 pub mod isolation;
 pub mod json;
+#[doc(hidden)]
+pub mod notification;
 pub mod overview;
 pub(crate) mod placement;
 pub(super) mod remedy;

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use super::node::Node;
 use super::volume_definitions;
 use crate::host::member_calls::{TYPED_PREFIX, reply};
+use crate::monitoring::alerts::delivery::{self, Delivery};
 use crate::monitoring::{health, summary, volume_probes};
 use crate::resources::rollout::{ActiveRollouts, PhaseRequest};
 use crate::resources::{multi_copy, nbd_ports};
@@ -25,6 +26,7 @@ use crate::storage::{pools, snapshots, space};
 
 /// What another member asks for. A `String` is the name of the resource or pool.
 enum Request {
+    Alert(Box<Delivery>),
     NbdPorts,
     CatalogLevel,
     Version,
@@ -64,6 +66,7 @@ impl Request {
             VERSION_REQUEST => Ok(Self::Version),
             space::TOPIC => Ok(Self::PoolSpace),
             DRBD_SETUP_REQUEST => Ok(Self::DrbdSetup),
+            delivery::TOPIC => from_str(json).map(Self::Alert),
             pools::USAGE_TOPIC => from_str(json).map(Self::PoolUsage),
             pools::unlisted::TOPIC => from_str(json).map(Self::UnlistedDisks),
             pools::SETUP_TOPIC => from_str(json).map(Self::PoolSetup),
@@ -110,6 +113,7 @@ fn dispatch(
 ) {
     use Request as R;
     match request {
+        R::Alert(delivery) => in_task(async move { reply(call, delivery.serve(&node).await) }),
         R::CatalogLevel => reply(call, Ok(CATALOG_LEVEL)),
         R::Version => reply(call, Ok(env!("CARGO_PKG_VERSION"))),
         R::PoolSpace => in_task(async move { reply(call, Ok(space::local_reply(&node).await)) }),

@@ -208,6 +208,7 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
     spawn(crate::storage::forwarded_attachments::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::storage::pools::limit_resyncs(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::storage::snapshots::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::monitoring::alerts::run(Arc::downgrade(&manager)));
     spawn(crate::storage::schedules::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::storage::operations::advance_operations(Arc::downgrade(&manager), node.blocked_rebuilds.clone()));
     spawn(crate::resources::nbd_ports::share(Arc::downgrade(node), Arc::downgrade(&manager)));

@@ -1,5 +1,6 @@
 //! Collects the status, health and events that commands and the monitoring interfaces report.
 
+pub(super) mod alerts;
 pub(super) mod cluster_advice;
 pub(super) mod collector;
 pub(super) mod events;

@@ -90,6 +90,9 @@ pub(crate) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Reply
     {
         return crate::storage::backup_requests::perform(node, json, out).await;
     }
+    if commands::is_alert_test(arguments) {
+        return super::alert_test::perform(node, arguments, out).await;
+    }
     if arguments.iter().any(|it| it == "--json") && arguments[0] != "timeline" {
         return cluster_json::perform(node, arguments, out).await;
     }

@@ -1,5 +1,6 @@
 //! Handles management requests, whichever transport has delivered them.
 
+mod alert_test;
 mod call;
 pub(super) mod cluster;
 mod cluster_json;

@@ -6,14 +6,12 @@
 use tokio::sync::watch;
 
 use super::MemberTask;
-use crate::alerts::Alerts;
-use shimai_cluster::alert::timestamp::LocalTime;
+use crate::alerts::{AlertFailures, Alerts, local_time};
 use shimai_cluster::alert::{AlertEvent, new_events};
 use shimai_cluster::history::Report;
 use shimai_cluster::log_command::is_reserved_attribute;
 use shimai_cluster::report::isolation::LocalResults;
 use shimai_cluster::state::{ClusterState, MemberKind};
-use shimai_io::{clock, date};
 
 /// Tracks which events this node has raised alerts for.
 pub(super) struct Alerting {
@@ -29,8 +27,9 @@ pub(super) struct Alerting {
 
 impl Alerting {
     /// Starts alerting. Events that are already in `state` count as processed.
-    pub(super) fn start(state: &ClusterState, results: watch::Sender<LocalResults>) -> Self {
-        Self { alerts: Alerts::start(), sequence: 0, last_event: state.timeline.last(), has_caught_up: false, results }
+    pub(super) fn start(state: &ClusterState, results: watch::Sender<LocalResults>, failures: AlertFailures) -> Self {
+        let alerts = Alerts::start(failures);
+        Self { alerts, sequence: 0, last_event: state.timeline.last(), has_caught_up: false, results }
     }
 }
 
@@ -87,13 +86,10 @@ impl MemberTask {
     fn raise_alerts(&mut self, alert_event: &AlertEvent) {
         let Some(configuration) = self.state.configuration() else { return };
         self.alerting.sequence += 1;
-        let now = clock::time_of_day();
-        let time = LocalTime {
-            seconds: now.as_secs(),
-            microseconds: now.subsec_micros(),
-            ahead: date::utc_offset_seconds(now.as_secs()),
-        };
-        let calls = alert_event.calls(&configuration.alerts, self.alerting.sequence, time);
-        calls.into_iter().for_each(|call| self.alerting.alerts.run(call));
+        let time = local_time();
+        for alert in &configuration.alerts {
+            let calls = alert_event.calls(std::slice::from_ref(alert), self.alerting.sequence, time);
+            calls.into_iter().for_each(|call| self.alerting.alerts.run(alert, call));
+        }
     }
 }

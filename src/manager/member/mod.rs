@@ -145,6 +145,8 @@ pub(super) struct MemberContext {
     pub(super) readiness: watch::Sender<TiebreakerState>,
     /// Where they read what runs on this node while it has no quorum.
     pub(super) results: watch::Sender<shimai_cluster::report::isolation::LocalResults>,
+    /// Where the runs of alert programs record their failures.
+    pub(super) alert_failures: crate::alerts::AlertFailures,
     /// What this daemon continues of the previous one.
     pub(super) resumption: Option<controller::Resumption>,
     /// Publishes the view of each multi-copy resource.
@@ -217,6 +219,7 @@ impl MemberTask {
             mut requests,
             readiness,
             results,
+            alert_failures,
             resumption,
             grant_views,
             view_readers,
@@ -227,7 +230,7 @@ impl MemberTask {
         let (mut states, mut leaders, mut quorum) = (consensus.state(), consensus.leadership(), consensus.has_quorum());
         let (node, incarnation) = (consensus.node().to_owned(), consensus.incarnation());
         let is_untouched = !shimai_io::files::may_exist(&host.run.join(agent_runner::CALLED_MARKER));
-        let alerting = alerting::Alerting::start(&states.current(), results);
+        let alerting = alerting::Alerting::start(&states.current(), results, alert_failures);
         let own = Grantee { node: node.clone(), incarnation };
         let controller = Controller::new(node.clone(), incarnation, timing, is_untouched).with_background_planning();
         let mut member = Self {

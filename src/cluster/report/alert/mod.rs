@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::agents::result;
+use crate::configuration::health_alert::Channel;
 use crate::configuration::{Alert, AlertKind};
 use crate::state::timeline::{EventKind, StorageKind, TimelineEvent, format_event};
 use crate::state::{ClusterState, Incarnation};
@@ -149,12 +150,30 @@ impl AlertEvent {
         Self { kind: AlertKind::Attributes, variables }
     }
 
+    /// The run of an alert agent for `alert test`. It is the successful operation `test` of a resource with the alert's name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn test_call(alert: &Alert, recipient: &str, node: &str, time: LocalTime) -> AlertCall {
+        let variables = vec![
+            ("node", node.to_owned()),
+            ("rsc", alert.id.clone()),
+            ("task", "test".to_owned()),
+            ("interval", "0".to_owned()),
+            ("rc", code::OK.to_string()),
+            ("target_rc", code::OK.to_string()),
+            ("status", STATUS_DONE.to_string()),
+            ("desc", result::describe_code(code::OK).to_owned()),
+            ("exec_time", "0".to_owned()),
+        ];
+        Self { kind: AlertKind::Resources, variables }.call(alert, recipient, 0, time)
+    }
+
     /// The agent runs for this event: one per matching, enabled alert and recipient. `sequence` increases with each
     /// event that this node reports.
     #[must_use]
     pub fn calls(&self, alerts: &[Alert], sequence: u64, time: LocalTime) -> Vec<AlertCall> {
         let wanted = alerts.iter().filter(|alert| alert.is_enabled && alert.kinds.contains(&self.kind));
-        let calls = wanted.flat_map(|alert| {
+        let calls = wanted.filter(|alert| Channel::of(alert).is_none()).flat_map(|alert| {
             let named = alert.recipients.iter().map(|recipient| recipient.value.as_str());
             let no_recipient = alert.recipients.is_empty().then_some("");
             named.chain(no_recipient).map(move |recipient| self.call(alert, recipient, sequence, time))

@@ -8,6 +8,7 @@ mod identity;
 pub(crate) mod kept_services;
 pub(crate) mod members;
 mod operation;
+pub(crate) mod reported;
 mod requests;
 mod restore;
 mod schedule;

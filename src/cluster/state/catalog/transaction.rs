@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::kept_services::KeptServices;
 use super::members::MemberRecord;
+use super::reported::ReportedProblem;
 use super::{Catalog, DiskId, Pool, RequestRecord, Tombstone, Volume};
 use crate::state::changes::ChangedKey;
 use crate::state::log_command::LogCommand;
@@ -111,6 +112,9 @@ pub(crate) struct Transaction {
     /// The changed fingerprints of the clients of exports. `None` removes one.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) export_clients: BTreeMap<String, Option<String>>,
+    /// The changed problems that health alerts have sent, by recipient. `None` removes a recipient.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) reported: BTreeMap<String, Option<Vec<ReportedProblem>>>,
     /// The new value of [`Catalog::stopped_daemons`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) stopped_daemons: Option<BTreeMap<String, Incarnation>>,
@@ -203,6 +207,7 @@ impl Transaction {
         }
         update(&mut catalog.members, self.members);
         update(&mut catalog.export_clients, self.export_clients);
+        update(&mut catalog.reported, self.reported);
         update(&mut catalog.pools, self.pools);
         update(&mut catalog.volumes, self.volumes);
         catalog.tombstones.retain(|id, _| !self.removed_tombstones.contains(id));

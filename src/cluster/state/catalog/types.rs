@@ -71,6 +71,9 @@ pub struct Catalog {
     /// The certificate fingerprints of the clients of exports, by name. A client stays after its last export.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) export_clients: BTreeMap<String, String>,
+    /// The open problems that health alerts have sent, by the id of the recipient.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) reported: BTreeMap<String, Vec<super::reported::ReportedProblem>>,
 }
 
 /// A place where nodes allocate disks.

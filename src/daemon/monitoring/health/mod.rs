@@ -1,6 +1,6 @@
 //! Computes the cluster's health from the log and from what each member reports about itself.
 //!
-//! Invariants: nothing is computed without a request. Network clients cause at most one round of questions to the other
+//! Invariants: nothing is computed without a request or a health alert. Network clients cause at most one round of questions to the other
 //! members per [`CACHE_TIME`]. The checks of load balancers cause none, and never wait for one.
 
 mod controllers;
@@ -99,6 +99,11 @@ pub(crate) async fn current(manager: &Arc<Manager>) -> Health {
     with_pools(manager, storage_status::pool_warnings(manager), None).await
 }
 
+/// The health with the pools as each member has last measured its own.
+pub(super) async fn as_members_report(manager: &Arc<Manager>) -> Health {
+    compute(manager, ask_members(manager, true).await, None).await
+}
+
 async fn compute(manager: &Arc<Manager>, reported: Vec<Finding>, focus: Option<&str>) -> Health {
     let (shared, focus) = (Arc::clone(manager), focus.map(str::to_owned));
     let computed = spawn_blocking(move || shared.health_with(reported, focus.as_deref())).await;
@@ -155,7 +160,7 @@ async fn cluster_warnings(node: &Arc<Node>, age_max: Duration) -> Option<Vec<Fin
         if let Some((_, known)) = cache.as_ref().filter(|(at, _)| at.elapsed() < age_max) {
             return known.clone();
         }
-        let found = compute(&manager, ask_members(&manager, true).await, None).await.warnings;
+        let found = as_members_report(&manager).await.warnings;
         *cache = Some((Instant::now(), found.clone()));
         found
     });

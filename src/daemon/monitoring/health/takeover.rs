@@ -1,4 +1,5 @@
 //! Checks that this node has what a failover to it would need: privileges, programs, drivers, links and a writable store.
+//! It also checks the programs of alerts.
 //!
 //! One check runs at a time, on a thread that may block, because a mount point or systemd can hang.
 
@@ -59,6 +60,7 @@ impl Checker {
         let Some(state) = node.try_manager().and_then(|manager| manager.current_state()) else { return Vec::new() };
         let (own, links) = (node.name(), LazyCell::new(Links::read));
         let mut found = Vec::from_iter(read_only_store(node));
+        found.extend(monitoring::alerts::findings::warnings(node, &state));
         let services = self.services.on_standby(&state, own, Timestamp(clock::time_of_day().as_secs()));
         let mut unread_links = None;
         for service in &services {

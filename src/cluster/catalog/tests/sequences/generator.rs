@@ -100,6 +100,7 @@ const CLUSTER_COMMANDS: &[Pattern] = &[
     (1, "property set placement-strategy=utilization"),
     (3, "property unset maintenance-mode"),
     (1, "alert create path=/bin/true id=page"),
+    (1, "alert create mail=root id=page"),
     (1, "alert update page meta enabled=false"),
     (1, "alert remove page"),
     (1, "alert recipient add page value=ops id=ops"),
@@ -231,7 +232,7 @@ pub(super) const QUERIES: &str = "status, why, simulate, timeline, help, cluster
     resource debug-monitor, constraint list, constraint location list, constraint colocation list, constraint order list, \
     constraint ref, node list, stonith level list, stonith history, stonith check, stonith status, stonith config, \
     stonith list, stonith describe, stonith agents, property show, property defaults, alert list, domain list, \
-    service leftovers, config show, config save, config lint, config history, config diff";
+    alert test, service leftovers, config show, config save, config lint, config history, config diff";
 
 /// The commands that act on one member's store, agents or disks, beside the log. `resource restart` is a task of the manager
 /// that commits a stop and a start. The model has no leases, which `cluster timeouts` is about.

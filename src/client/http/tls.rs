@@ -1,4 +1,4 @@
-//! Decides which certificates of an S3 endpoint are trusted.
+//! Decides which certificates of an HTTPS server are trusted.
 
 use std::io;
 use std::path::Path;
@@ -13,6 +13,11 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use tokio_rustls::TlsConnector;
 
+/// Neither the named file nor the system has a certificate.
+#[derive(Debug, thiserror::Error)]
+#[error("there is no CA certificate; install ca-certificates, or name a file with one in ca_bundle")]
+pub struct NoTrustedCertificate;
+
 /// Trusts the certificates in `ca_bundle`, or else those of the system.
 pub(super) fn connector(ca_bundle: Option<&Path>) -> anyhow::Result<TlsConnector> {
     let trusted: Vec<_> = match ca_bundle {
@@ -23,10 +28,7 @@ pub(super) fn connector(ca_bundle: Option<&Path>) -> anyhow::Result<TlsConnector
     };
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(trusted.iter().cloned());
-    ensure!(
-        !roots.is_empty(),
-        "there is no CA certificate for the S3 endpoint; install ca-certificates, or set AWS_CA_BUNDLE"
-    );
+    ensure!(!roots.is_empty(), NoTrustedCertificate);
     #[expect(deprecated, reason = "no post-quantum key exchange; `--encrypt-to` takes post-quantum keys")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider)).build()?;

@@ -1,0 +1,59 @@
+//! Handles `alert test`.
+
+use std::sync::Arc;
+
+use serde_json::json;
+use shimai_api::ErrorKind;
+use shimai_cluster::{commands, effective};
+use shimai_control::Response;
+use shimai_manager::AdminError;
+
+use super::cluster::running_manager;
+use super::cluster_json::Failure;
+use crate::host::error::RequestError;
+use crate::host::reply_sink::{ReplySink, send_json};
+use crate::monitoring::alerts::trial::{self, Attempt};
+use crate::node::Node;
+
+/// Prints one result for each recipient and member, and fails if any of them is a failure.
+pub(super) async fn perform(node: &Arc<Node>, arguments: &[String], out: &ReplySink) -> Result<(), RequestError> {
+    let is_json = arguments.iter().any(|it| it == "--json");
+    let arguments = Vec::from_iter(arguments.iter().filter(|it| *it != "--json").cloned());
+    out.set_waiting_for("the recipients of the alerts");
+    let attempts = match attempt_all(node, &arguments).await {
+        Ok(attempts) => attempts,
+        Err(failure) if is_json => return Err(failure.send(out).await),
+        Err(failure) => return Err(failure.error),
+    };
+    let (failed, total) = (attempts.iter().filter(|it| it.error.is_some()).count(), attempts.len());
+    let message = format!("{failed} of {total} test messages were not sent; fix the cause, and repeat the test");
+    let error = RequestError::Cluster { message, is_usage: false, next: None };
+    let failure = (failed > 0).then_some(Failure { kind: ErrorKind::Failed, error });
+    if is_json {
+        let mut output = json!({ "attempts": attempts });
+        if let Some(failure) = &failure {
+            output["error"] = json!(failure.api_error());
+        }
+        send_json(&output, out).await;
+    } else {
+        for attempt in &attempts {
+            out.send(Response::Text(attempt.line())).await;
+        }
+    }
+    failure.map_or(Ok(()), |failure| Err(failure.error))
+}
+
+async fn attempt_all(node: &Node, arguments: &[String]) -> Result<Vec<Attempt>, Failure> {
+    let manager = running_manager(node).await?;
+    // An alert that another member has just created must be known here. Without quorum, the local configuration is tested.
+    manager.catch_up_with_configuration().await;
+    let alerts = commands::alerts_to_test(&effective::written(&manager.consensus().latest()), arguments)
+        .map_err(|error| Failure::of(AdminError::from(error), arguments))?;
+    let attempts = trial::run(&manager, &alerts).await;
+    if attempts.is_empty() {
+        let message = "there is no enabled alert with a recipient".into();
+        let error = RequestError::Cluster { message, is_usage: false, next: Some("alert create mail=ADDRESS".into()) };
+        return Err(Failure { kind: ErrorKind::NotFound, error });
+    }
+    Ok(attempts)
+}
