@@ -103,7 +103,9 @@ impl Origin {
 
     /// Whether the client of this export serves a local block device: the daemon for the kernel's NBD driver, or nbdfuse.
     pub(super) fn is_device(self, export: &str) -> bool {
-        matches!(self, Self::Local(process) if process == Some(std::process::id()) || is_device_name(export))
+        // The daemon also connects for a restore on another member, and for the undo of one.
+        let is_own = |process| process == Some(std::process::id()) && !export.ends_with(EXCLUSIVE);
+        matches!(self, Self::Local(process) if is_own(process) || is_device_name(export))
     }
 }
 
