@@ -161,6 +161,9 @@ pub struct PrepareRestore {
 pub struct ForwardBackup {
     /// The volume's name.
     pub volume: String,
+    /// The snapshot to back up instead of the volume. A node that has it takes the backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<String>,
     /// The absolute path of an existing directory on that node, or an `s3://` URL.
     pub directory: String,
     /// The public age keys to encrypt the backup to.

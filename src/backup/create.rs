@@ -123,6 +123,7 @@ fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report:
         keep: job.keep,
         may_delete,
         registrations,
+        restored_from: daemon.query(&job.resource, &DaemonRequest::Source)?.flatten(),
         register,
         shared_room: SharedRoom::find(daemon, &job.resource, &location.join(name), report)?,
         report,

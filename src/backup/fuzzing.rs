@@ -1,6 +1,6 @@
 //! The entry point of the fuzzer to the private parsers of this module.
 
-use super::header::{Header, decode_description, encode_description};
+use super::header::{Header, StoredDescription, decode_description, encode_description};
 use super::names::parse_file_name;
 use super::{Location, manifest};
 
@@ -13,7 +13,8 @@ pub fn fuzz_parsers(bytes: &[u8]) {
         assert_eq!(Location::parse(location.to_string().as_ref()), Ok(location));
     }
     let header = serde_json::from_slice::<Header>(bytes).ok();
-    if let Some(description) = decode_description(bytes).or_else(|| header?.description) {
+    let of_header = || Some(StoredDescription { description: header?.description?, restored_from: None });
+    if let Some(description) = decode_description(bytes).or_else(of_header) {
         assert_eq!(decode_description(&encode_description(&description)), Some(description));
     }
     let _ = (manifest::read_headers(&mut &*bytes), manifest::read_index(&mut &*bytes));

@@ -7,6 +7,7 @@ use shimai_control::identity::Description;
 
 use super::origin::Origin;
 use super::qcow2::ImageLabel;
+use super::requests::RestoredFrom;
 
 const DESCRIPTION_MAGIC: &[u8] = b"shmd";
 
@@ -37,7 +38,17 @@ impl Header {
     }
 }
 
-pub(super) fn encode_description(description: &Description) -> Vec<u8> {
+/// The description in an image.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) struct StoredDescription {
+    #[serde(flatten)]
+    pub(super) description: Description,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) restored_from: Option<RestoredFrom>,
+}
+
+pub(super) fn encode_description(description: &StoredDescription) -> Vec<u8> {
     let json = serde_json::to_vec(description).expect("a description has only string keys");
     let mut bytes = DESCRIPTION_MAGIC.to_vec();
     bytes.put_u32(json.len() as u32);
@@ -45,7 +56,7 @@ pub(super) fn encode_description(description: &Description) -> Vec<u8> {
     [bytes, json].concat()
 }
 
-pub(super) fn decode_description(bytes: &[u8]) -> Option<Description> {
+pub(super) fn decode_description(bytes: &[u8]) -> Option<StoredDescription> {
     let mut rest = bytes.strip_prefix(DESCRIPTION_MAGIC)?;
     let (length, sum) = (rest.try_get_u32().ok()?, rest.try_get_u32().ok()?);
     serde_json::from_slice(rest.get(..length as usize).filter(|json| crc32c(json) == sum)?).ok()

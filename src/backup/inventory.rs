@@ -5,6 +5,8 @@
 //! chain of an earlier release is a series of its own. A series ends with a `cluster rebuild`, a forced promotion or a revert of
 //! all members, because its backups may have writes that the resource has lost.
 //!
+//! A volume that was restored from the last backup of a deleted one *inherits* the backups of that volume.
+//!
 //! Invariant: a name or a date is never proof. A backup without proof is treated as another resource's.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -135,7 +137,7 @@ impl Inventory {
         number
     }
 
-    /// The backups of a resource: those of its present history, and those that may have writes which it has lost.
+    /// The backups of a resource: those of its present history with the inherited ones, and those that may have writes which it has lost.
     pub(super) fn by_history(
         &self,
         identity: &DataIdentity,
@@ -143,7 +145,36 @@ impl Inventory {
     ) -> (Vec<ListedBackup>, Vec<ListedBackup>) {
         let last = self.last_of_cluster_history(identity, checkpoints);
         let current = last.map_or_else(|| identity.description.history.clone(), |it| it.history);
-        self.split_by_history(identity, checkpoints, current.as_deref())
+        let (mut own, earlier) = self.split_by_history(identity, checkpoints, current.as_deref());
+        let inherited = own.last().map(|newest| self.inherited(&newest.origin)).unwrap_or_default();
+        own.extend(self.readable.iter().filter(|it| inherited.contains(&it.id)).cloned());
+        own.sort_by_key(|it| it.id);
+        (own, earlier)
+    }
+
+    /// The backups of the volume that the one with the origin `heir` was restored from, and those that this volume has inherited.
+    ///
+    /// A backup after the restored one has writes that the heir lacks, or shows that its volume still exists. Nothing is inherited then.
+    fn inherited(&self, heir: &Origin) -> BTreeSet<BackupId> {
+        let (mut inherited, mut volumes) = (BTreeSet::new(), BTreeSet::from_iter(heir.volume_id));
+        let mut source = heir.restored_from.as_ref();
+        while let Some(restored) = source.filter(|it| volumes.insert(it.volume_id)) {
+            let is_of_source = |it: &&ListedBackup| {
+                it.origin.volume_id == Some(restored.volume_id) && it.origin.cluster == heir.cluster
+            };
+            let all = Vec::from_iter(self.readable.iter().filter(is_of_source));
+            let Some((last, before)) = all.split_last() else { break };
+            // The numbers show the order even if a clock was wrong. The dates also show it in another location.
+            if last.label.checkpoint > restored.checkpoint
+                || before.iter().any(|it| it.label.checkpoint >= restored.checkpoint)
+                || self.unread.range(last.id..).next().is_some()
+            {
+                break;
+            }
+            inherited.extend(all.iter().filter(|it| it.history == restored.history).map(|it| it.id));
+            source = last.origin.restored_from.as_ref();
+        }
+        inherited
     }
 
     /// The history of a resource's next backup. It is a new one if the cluster log lacks a checkpoint that a backup has registered there.
@@ -233,13 +264,15 @@ impl Inventory {
 /// Fails if "the latest backup" is ambiguous, because the directory has backups of two volumes, clusters or histories, or ends
 /// with that of an old snapshot.
 pub(super) fn check_latest_is_unambiguous(backup_dir: &BackupDirectory) -> Result<()> {
-    let Inventory { readable: all, mut unread, .. } = Inventory::read(backup_dir)?;
-    if let Some((_, cause)) = unread.pop_last() {
+    let mut inventory = Inventory::read(backup_dir)?;
+    if let Some((_, cause)) = inventory.unread.pop_last() {
         return Err(
             cause.context("cannot check that all backups here are of one volume; give the path of the one to restore")
         );
     }
-    let Some(latest) = all.last() else { return Ok(()) };
+    let Some(latest) = inventory.readable.last() else { return Ok(()) };
+    let inherited = inventory.inherited(&latest.origin);
+    let all = Vec::from_iter(inventory.readable.iter().filter(|it| !inherited.contains(&it.id)).cloned());
     if let Some(newer) = newer_than_last_snapshot(backup_dir, &all)? {
         let [last, newer] = [latest.id, newer].map(|id| backup_dir.backup_dir(id));
         bail!(

@@ -10,6 +10,7 @@
 #![allow(missing_docs, reason = "only the other packages of shimai use these items")]
 
 pub(crate) mod activity;
+pub mod block_reader;
 mod chain;
 pub mod check;
 mod cluster_sums;

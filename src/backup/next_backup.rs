@@ -19,7 +19,7 @@ use super::inventory::{Inventory, ListedBackup, format_ranges};
 use super::names::{BackupId, ENCRYPTED, FileKind, PLAIN, Tag};
 use super::origin::Origin;
 use super::qcow2::ImageLabel;
-use super::requests::Registrations;
+use super::requests::{Registrations, RestoredFrom};
 use super::room::SharedRoom;
 use super::store::{Attempt, ChainLimits, Expiry};
 use super::{Output, manifest};
@@ -41,6 +41,7 @@ pub(super) struct Destination<'a> {
     pub(super) may_delete: &'a dyn Fn() -> bool,
     /// `None` unless the cluster log registers the checkpoints by series.
     pub(super) registrations: Option<Registrations>,
+    pub(super) restored_from: Option<RestoredFrom>,
     /// Records the series and the checkpoint of a backup in the cluster log, and returns whether that is confirmed.
     pub(super) register: &'a dyn Fn(u64, CheckpointId) -> bool,
     /// The thin pools that are on the file system of the directory.
@@ -184,7 +185,8 @@ impl<'a> NextBackup<'a> {
         let tag = Tag { checkpoint: checkpoint.0, random: random_u64()? as u32 };
         let id = BackupId { number: self.number, tag: directory.is_bucket().then_some(tag) };
         let (place, parent) = (directory.backup_dir(id), self.previous.as_ref().filter(|_| self.is_incremental));
-        let origin = &Origin::new(self.previous.as_ref().map_or(checkpoint.0, |it| it.origin.series), identity);
+        let series = self.previous.as_ref().map_or(checkpoint.0, |it| it.origin.series);
+        let origin = &Origin { restored_from: self.to.restored_from.clone(), ..Origin::new(series, identity) };
         // In a log without series, the first backup after a revert would hide that from the next one if it registered and then failed.
         let may_register = !self.begins_history || self.to.registrations.is_some();
         let is_registered = may_register && (self.to.register)(origin.series, checkpoint);

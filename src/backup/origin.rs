@@ -5,6 +5,8 @@ use crc32c::crc32c;
 use serde::{Deserialize, Serialize};
 use shimai_control::identity::DataIdentity;
 
+use super::requests::RestoredFrom;
+
 /// The longest stored cluster name. The extension must end before the name of the backing file.
 const CLUSTER_NAME_BYTES_MAX: usize = 255;
 
@@ -19,12 +21,21 @@ pub(super) struct Origin {
     pub(super) generation: Option<u64>,
     /// The name of the cluster. It is empty outside a cluster.
     pub(super) cluster: Vec<u8>,
+    /// The backup of a deleted volume that this one was filled from. The extension has no room for it, so the description has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) restored_from: Option<RestoredFrom>,
 }
 
 impl Origin {
     pub(super) fn new(series: u64, identity: &DataIdentity) -> Self {
         let cluster = identity.cluster.iter().flat_map(|name| name.bytes()).take(CLUSTER_NAME_BYTES_MAX).collect();
-        Self { series, volume_id: identity.volume_id, generation: identity.generations.first().copied(), cluster }
+        Self {
+            series,
+            volume_id: identity.volume_id,
+            generation: identity.generations.first().copied(),
+            cluster,
+            restored_from: None,
+        }
     }
 
     /// Whether the two name different volumes or different clusters.
@@ -53,7 +64,7 @@ impl Origin {
         let series = rest.try_get_u64().ok()?;
         let volume_id = Some(rest.try_get_u64().ok()?).filter(|id| *id != 0);
         let generation = Some(rest.try_get_u64().ok()?).filter(|id| *id != 0);
-        Some(Self { series, volume_id, generation, cluster: rest.to_vec() })
+        Some(Self { series, volume_id, generation, cluster: rest.to_vec(), restored_from: None })
     }
 }
 
@@ -64,7 +75,13 @@ mod tests {
     #[test]
     fn stored_origin_decodes_and_a_damaged_one_does_not() {
         let stored = include_bytes!("../../tests/compat/fixtures/backup-origin.bin");
-        let origin = Origin { series: 1, volume_id: Some(2), generation: Some(0x30), cluster: b"lab".to_vec() };
+        let origin = Origin {
+            series: 1,
+            volume_id: Some(2),
+            generation: Some(0x30),
+            cluster: b"lab".to_vec(),
+            restored_from: None,
+        };
         assert_eq!((origin.encode(), Origin::decode(stored)), (stored.to_vec(), Some(origin)));
         for at in 0..stored.len() {
             let mut damaged = *stored;

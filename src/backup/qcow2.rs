@@ -15,7 +15,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 
 use bytes::{Buf, BufMut};
-use crc32c::{crc32c, crc32c_append, crc32c_combine};
+use crc32c::{crc32c, crc32c_append};
 use serde::{Deserialize, Serialize};
 use shimai_control::identity::Description;
 
@@ -23,7 +23,7 @@ use shimai_control::identity::Description;
 #[doc(hidden)]
 pub use self::ImageLabel as Label;
 use super::cluster_sums;
-use super::header::{Header, decode_description, encode_description};
+use super::header::{Header, StoredDescription, decode_description, encode_description};
 use super::origin::Origin;
 
 /// The size of a qcow2 cluster, the image's allocation unit.
@@ -86,6 +86,13 @@ pub enum Cluster {
     Zero,
     /// The cluster's data is at this file offset.
     At(u64),
+}
+
+/// A cluster of an image, with its number in the volume and the checksum of its data.
+pub(super) struct SummedCluster {
+    pub(super) number: u64,
+    pub(super) cluster: Cluster,
+    pub(super) sum: u32,
 }
 
 fn update_checksum(sum: u32, number: u64, data: &[u8]) -> u32 {
@@ -206,9 +213,10 @@ impl<F: Write + Seek> Writer<F> {
             header.resize(BACKING_NAME_OFFSET as usize, 0);
             header.put_slice(backing.as_bytes());
         }
-        if let Some(description) = &self.description {
+        if let Some(description) = self.description.take() {
+            let restored_from = self.origin.take().and_then(|it| it.restored_from);
             header.resize(DESCRIPTION.start, 0);
-            header.extend(encode_description(description));
+            header.extend(encode_description(&StoredDescription { description, restored_from }));
         }
         header.resize(CLUSTER_BYTES as usize, 0);
         self.file.rewind()?;
@@ -313,12 +321,7 @@ impl<F: Read + Seek> Reader<F> {
         }
         let Some(&table_offset) = self.l1.get(table as usize).filter(|offset| **offset != 0) else { return Ok(()) };
         let clusters = self.clusters(table)?;
-        let count = clusters.iter().filter(|(_, it)| *it != Cluster::Zero).count();
-        let stored = match read_at(&mut self.file, table_offset + CLUSTER_BYTES, cluster_sums::encoded_bytes(count)) {
-            Err(error) if is_local(&error) => None,
-            bytes => cluster_sums::decode(self.label.table_seed(table), &bytes?),
-        };
-        let mut sums = stored.into_iter().flatten();
+        let mut sums = self.stored_sums(table, &clusters)?.into_iter().flatten();
         for (number, cluster) in clusters {
             let expected = match cluster {
                 Cluster::At(offset) => self.advance_scan(offset).map(|()| sums.next())?,
@@ -327,6 +330,49 @@ impl<F: Read + Seek> Reader<F> {
             visit(number, self.scan_cluster(number, cluster, expected)?)?;
         }
         Ok(self.advance_scan(table_offset)?)
+    }
+
+    /// The checksums of the data among the `clusters` of a table that exists. `None` if they are absent or damaged.
+    fn stored_sums(&mut self, table: u64, clusters: &[(u64, Cluster)]) -> io::Result<Option<Vec<u32>>> {
+        let count = clusters.iter().filter(|(_, it)| *it != Cluster::Zero).count();
+        match read_at(&mut self.file, self.l1[table as usize] + CLUSTER_BYTES, cluster_sums::encoded_bytes(count)) {
+            Err(error) if is_local(&error) => Ok(None),
+            bytes => Ok(cluster_sums::decode(self.label.table_seed(table), &bytes?)),
+        }
+    }
+
+    /// Passes the index of each table to `visit`, with its clusters and the checksums of their data. They are known to be right only
+    /// when this has succeeded.
+    ///
+    /// Only the checksum of the file covers the tables. It is computed from the stored checksums of the clusters, so data is read only
+    /// where those are absent or damaged. Returns whether any was.
+    pub(super) fn scan_tables(&mut self, visit: &mut dyn FnMut(u64, &[SummedCluster])) -> io::Result<bool> {
+        let mut has_read_data = false;
+        self.scanned = (self.label.checksum(), 0);
+        for table in 0..self.label.tables() {
+            let table_offset = self.l1[table as usize];
+            if table_offset == 0 {
+                continue;
+            }
+            let clusters = self.clusters(table)?;
+            let mut sums = self.stored_sums(table, &clusters)?.into_iter().flatten();
+            let mut summed = Vec::with_capacity(clusters.len());
+            for (number, cluster) in clusters {
+                self.scanned.0 = update_checksum(self.scanned.0, number, &[]);
+                let mut sum = 0;
+                if let Cluster::At(offset) = cluster {
+                    self.advance_scan(offset)?;
+                    let stored = sums.next();
+                    has_read_data |= stored.is_none();
+                    sum = stored.map_or_else(|| self.read(number, cluster).map(|data| crc32c(&data)), Ok)?;
+                    self.scanned.0 = cluster_sums::combine(self.scanned.0, sum, self.label.cluster_bytes(number));
+                }
+                summed.push(SummedCluster { number, cluster, sum });
+            }
+            self.advance_scan(table_offset)?;
+            visit(table, &summed);
+        }
+        self.end_scan().map(|()| has_read_data)
     }
 
     /// Reads a cluster, and adds it to the checksum of the scan. For a bad one, its `expected` checksum is added instead.
@@ -342,7 +388,7 @@ impl<F: Read + Seek> Reader<F> {
             }
         };
         let before = update_checksum(self.scanned.0, number, &[]);
-        self.scanned.0 = crc32c_combine(before, expected, self.label.cluster_bytes(number) as usize);
+        self.scanned.0 = cluster_sums::combine(before, expected, self.label.cluster_bytes(number));
         Ok(Err(bad))
     }
 
@@ -383,7 +429,9 @@ pub(super) fn read_header(file: &mut (impl Read + Seek)) -> io::Result<(Header, 
     }
     let (sum, extension, length) = (ours.get_u64(), ours.get_u32(), ours.get_u32() as usize);
     let origin = ours.get(..length).filter(|_| extension == ORIGIN_EXTENSION).and_then(Origin::decode);
-    let description = decode_description(&header[DESCRIPTION]);
+    let (description, restored_from) =
+        decode_description(&header[DESCRIPTION]).map(|it| (it.description, it.restored_from)).unzip();
+    let origin = origin.map(|origin| Origin { restored_from: restored_from.flatten(), ..origin });
     Ok((Header { label, origin, description, file_bytes, encryption: None }, (&header[40..]).get_u64(), sum))
 }
 

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use shimai_client::admin::{ResponseStream, manager_request, run_manager_command, send_request};
 use shimai_control::Response;
-use shimai_control::backup_record::COMMAND;
+use shimai_control::backup_record::{COMMAND, Step};
 
 use super::{Daemon, Output};
 
@@ -29,6 +29,49 @@ pub enum DaemonRequest {
     Allowance { pool: String },
     /// Keeps its schedule from deleting a snapshot until the client disconnects. Replies at once, with the obstacle if there is one.
     HoldSnapshot { snapshot: String },
+    /// Records the backup that the volume was filled from.
+    RecordSource(RestoredFrom),
+    /// Replies with that record, if the cluster no longer has the volume of that backup.
+    Source,
+    /// Passes the connections to a new socket on to the NBD server of the Primary, until the client disconnects. Replies at once, with
+    /// a [`RelayReply`].
+    OpenRelay,
+    /// Forwards a request to the Primary `node`, and returns its reply.
+    OnPrimary { node: String, request: PrimaryRequest },
+}
+
+/// The backup of another volume, from which a volume has got its data.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct RestoredFrom {
+    pub volume_id: u64,
+    pub checkpoint: u64,
+    pub history: Option<String>,
+}
+
+/// What a restore on another member needs from the Primary.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum PrimaryRequest {
+    /// Replies with the `ResourceStatus`.
+    Status,
+    /// Replies with a `StepReply`.
+    Step(Step),
+    /// Adds the end of the restore to the timeline.
+    Report { is_done: bool, detail: String },
+}
+
+/// The reply to [`DaemonRequest::OpenRelay`]. A refusal would look like an older daemon.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum RelayReply {
+    Open {
+        primary: String,
+        socket: PathBuf,
+    },
+    /// The catalog lacks the resource, or this node is its Primary.
+    NotNeeded,
+    Impossible {
+        why: String,
+    },
 }
 
 /// What the cluster log has about the restore of a volume.
@@ -43,8 +86,6 @@ pub struct RestoreProgress {
     pub is_busy: bool,
     /// Whether the volume has the record of a restore, and is therefore not served.
     pub is_unfinished: bool,
-    /// Whether that restore has no writer on another node.
-    pub is_abandoned: bool,
     pub command: Option<RestoreCommand>,
 }
 
@@ -98,10 +139,25 @@ impl Daemon {
 
     fn exchange<T: DeserializeOwned>(&self, resource: &str, request: &DaemonRequest) -> Result<Result<T, Response>> {
         let json = serde_json::to_string(request)?;
-        match run_manager_command(&self.socket, [COMMAND, resource, &json], Some(self.timeout))? {
+        // A snapshot takes as long as there is data to copy.
+        let saves =
+            matches!(request, DaemonRequest::OnPrimary { request: PrimaryRequest::Step(Step::Save { .. }), .. });
+        match run_manager_command(&self.socket, [COMMAND, resource, &json], Some(self.timeout).filter(|_| !saves))? {
             Ok(reply) => serde_json::from_str(&reply).map(Ok).context("cannot decode shimaid's reply"),
             Err(refusal) => Ok(Err(refusal)),
         }
+    }
+
+    /// Sends a request that lasts until the returned connection is dropped. An older daemon refuses it, and has no reply.
+    pub fn hold<T: DeserializeOwned>(
+        &self,
+        resource: &str,
+        request: &DaemonRequest,
+    ) -> Result<(Option<T>, ResponseStream)> {
+        let json = serde_json::to_string(request)?;
+        let mut connection = send_request(&self.socket, manager_request([COMMAND, resource, &json]), None)?;
+        let Some(Response::Text(reply)) = connection.next_response()? else { return Ok((None, connection)) };
+        Ok((Some(serde_json::from_str(&reply).context("cannot decode shimaid's reply")?), connection))
     }
 
     /// Keeps its schedule from deleting a snapshot until the returned connection is dropped.
@@ -111,13 +167,9 @@ impl Daemon {
         snapshot: &str,
         report: &dyn Fn(Output),
     ) -> Result<ResponseStream> {
-        let json = serde_json::to_string(&DaemonRequest::HoldSnapshot { snapshot: snapshot.to_owned() })?;
-        let mut connection = send_request(&self.socket, manager_request([COMMAND, resource, &json]), None)?;
-        // An older daemon refuses the request.
-        if let Some(Response::Text(reply)) = connection.next_response()?
-            && let Some(why) =
-                serde_json::from_str::<Option<String>>(&reply).context("cannot decode shimaid's reply")?
-        {
+        let request = DaemonRequest::HoldSnapshot { snapshot: snapshot.to_owned() };
+        let (obstacle, connection) = self.hold::<Option<String>>(resource, &request)?;
+        if let Some(why) = obstacle.flatten() {
             report(Output::Note(format!(
                 "WARNING: the backup fails if the schedule of {resource}@{snapshot} deletes that snapshot meanwhile: {why}"
             )));

@@ -28,6 +28,7 @@ use super::inventory::check_latest_is_unambiguous;
 use super::names::{BackupId, RestoreMarker};
 use super::pipeline::Pipeline;
 use super::qcow2::CLUSTER_BYTES;
+use super::requests::RestoredFrom;
 use super::restore_lease::{RENEWAL_INTERVAL, RestoreLease};
 use super::watchdog::{STALL_SECONDS_DEFAULT, run_watched};
 use super::{Location, Output, activity};
@@ -66,7 +67,14 @@ impl OpenBackup {
     /// Opens the latest backup in `location/resource` or in `location`, or else the backup that `location` is.
     pub fn find(location: &Path, resource: &str, identity: Option<&Path>) -> Result<Self> {
         let identities = Identities::read(identity)?;
-        let (directory, id, is_latest) = locate(location, resource)?;
+        let (directory, id, is_latest) = locate(location, Some(resource))?;
+        Self::open(directory, id, is_latest, identities)
+    }
+
+    /// Opens the latest backup in the directory of one resource, or else the backup that `location` is.
+    pub fn find_at(location: &Path, identity: Option<&Path>) -> Result<Self> {
+        let identities = Identities::read(identity)?;
+        let (directory, id, is_latest) = locate(location, None)?;
         Self::open(directory, id, is_latest, identities)
     }
 
@@ -102,6 +110,17 @@ impl OpenBackup {
         }
         // The backups of the other volume may have another key, so this reads the headers without one.
         check_latest_is_unambiguous(&BackupDirectory::open(self.directory.location.clone())?)
+    }
+
+    /// The time of the backup's data, in Unix seconds.
+    pub fn taken_at(&self) -> u64 {
+        CheckpointId(self.summary.checkpoint).made()
+    }
+
+    /// What a volume records when it was filled from this backup. `None` unless the backup is of a volume of a cluster.
+    pub fn as_source(&self) -> Option<RestoredFrom> {
+        let BackupSummary { volume_id, checkpoint, .. } = self.summary;
+        Some(RestoredFrom { volume_id: volume_id?, checkpoint, history: self.description.history.clone() })
     }
 
     /// Keeps `--keep` from deleting the backup until this value is dropped. A read-only location causes only a warning.
@@ -155,7 +174,7 @@ impl OpenBackup {
 
 impl fmt::Display for OpenBackup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} of {}", self.summary.location, date(CheckpointId(self.summary.checkpoint).made()))
+        write!(f, "{} of {}", self.summary.location, date(self.taken_at()))
     }
 }
 
@@ -171,7 +190,7 @@ fn summary(place: Location, header: &Header, is_latest: bool) -> BackupSummary {
 }
 
 /// The directory and the id of a backup, and whether it was chosen as the latest.
-fn locate(location: &Path, resource: &str) -> Result<(BackupDirectory, BackupId, bool)> {
+fn locate(location: &Path, resource: Option<&str>) -> Result<(BackupDirectory, BackupId, bool)> {
     let location = Location::parse(location)?;
     // `NUMBER.TAG` is no directory.
     if let Some((parent, name)) = location.clone().absolute().split_last()
@@ -185,7 +204,7 @@ fn locate(location: &Path, resource: &str) -> Result<(BackupDirectory, BackupId,
         }
         url @ Location::S3 { .. } => url,
     };
-    let inner = Some(location.join(resource)).filter(Location::may_have_backups);
+    let inner = resource.map(|it| location.join(it)).filter(Location::may_have_backups);
     for candidate in inner.into_iter().chain([location.clone()]) {
         let directory = BackupDirectory::open(candidate)?;
         if let Some(last) = directory.latest()? {
@@ -193,11 +212,14 @@ fn locate(location: &Path, resource: &str) -> Result<(BackupDirectory, BackupId,
         }
     }
     let named = location.split_last().and_then(|(parent, name)| Some((parent, BackupId::parse(name)?)));
-    let (parent, id) = named.with_context(|| {
-        format!(
+    let (parent, id) = named.with_context(|| match resource {
+        Some(resource) => format!(
             "{} has no backup of {}; give the DIRECTORY of `backup`, DIRECTORY/RESOURCE or DIRECTORY/RESOURCE/NUMBER",
             location, resource
-        )
+        ),
+        None => format!(
+            "{location} is no backup; give DIRECTORY/VOLUME for the latest, or a path that `shimai backups DIRECTORY` lists"
+        ),
     })?;
     locate_named(parent, id)
 }

@@ -261,7 +261,7 @@ fn restore_continues_by_itself_after_its_daemon_has_restarted() {
 }
 
 #[test]
-fn repeated_restore_takes_the_volume_back_from_the_primary_that_has_undone_it() {
+fn repeated_restore_writes_through_the_primary_that_has_undone_it() {
     let mut lab = VolumeLab::new();
     let restore = format!("restore --yes data {}", prepare(&lab, "--nodes alpha,bravo"));
     let first = lab.primary("data");
@@ -273,7 +273,79 @@ fn repeated_restore_takes_the_volume_back_from_the_primary_that_has_undone_it() 
     assert_ne!(lab.primary("data"), first);
     lab.wait_for_output(first, &restore, "data was restored");
     io(&lab, "data", "read -P 1 0 32M");
-    assert!(lab.refused(1 - first, &restore).contains("restore it on the Primary"));
+}
+
+fn restore_works_from_each_member_and_is_undone_if_the_relaying_node_dies(rules: Rules) {
+    let mut lab = VolumeLab::under(rules);
+    let location = prepare(&lab, "--nodes alpha,bravo");
+    let (restore, primary) = (format!("restore --yes data {location}"), lab.primary("data"));
+    let client = lab.open(primary, "data");
+    assert!(lab.refused(2, &restore).contains("in use"));
+    drop(client);
+    for (number, side) in [(1, 1 - primary), (2, 2)] {
+        lab.wait_for_output(side, &restore, &format!("before-restore-{number}"));
+        assert_eq!(lab.primary("data"), primary);
+        io(&lab, "data", "read -P 1 0 32M");
+        io(&lab, "data", "write -P 2 0 32M");
+    }
+    lab.wait_for_output(2, "timeline -1", &format!("{location}/data/000001"));
+    interrupt(lab.node(2), &restore);
+    lab.kill(2);
+    lab.wait_for_output(primary, "timeline -1", "it was interrupted");
+    io(&lab, "data", "read -P 2 0 32M");
+    // Now the other copy is down.
+    lab.start(2, None);
+    lab.wait_for_members();
+    lab.wait_until_idle();
+    lab.kill(1 - primary);
+    lab.wait_for_output(2, &restore, "data was restored");
+    io(&lab, "data", "read -P 1 0 32M");
+}
+
+under_both_rules!(restore_works_from_each_member_and_is_undone_if_the_relaying_node_dies);
+
+#[test]
+fn member_without_a_copy_backs_up_a_snapshot_and_skips_a_preferred_backup() {
+    let lab = VolumeLab::new();
+    let location = lab.scratch().display().to_string();
+    lab.ok(2, "volume create data --size 2M --nodes alpha,bravo");
+    lab.fill("data", 1);
+    lab.ok(2, "snapshot create data first");
+    lab.fill("data", 2);
+    assert!(lab.ok(2, &format!("backup data@first {location}")).contains("another node takes the backup"));
+    lab.ok(0, &format!("volume create restored --from-backup {location}/data"));
+    assert_eq!(lab.size_and_fill("restored").1, 1);
+    assert!(lab.refused(2, &format!("backup data@absent {location}")).contains("snapshot list data"));
+    assert!(lab.ok(2, &format!("backup --if-preferred data {location}")).contains("skipping the backup"));
+}
+
+#[test]
+fn volume_that_is_created_from_the_last_backup_of_a_deleted_one_inherits_its_backups() {
+    let lab = VolumeLab::new();
+    let location = lab.scratch().display().to_string();
+    let back_up = |keep: u8| lab.ok(lab.primary("data"), &format!("backup data {location} --keep {keep}"));
+    let recreate = |backup: &str| {
+        lab.ok(0, "volume delete data --yes");
+        lab.ok(0, &format!("volume create data --from-backup {location}/{backup}"));
+        lab.wait_until_idle();
+    };
+    let exists = |number: u8| lab.scratch().join(format!("data/{number:06}")).exists();
+    lab.ok(0, "volume create data --size 2M");
+    for byte in [1, 2, 3] {
+        lab.fill("data", byte);
+        back_up(9);
+        recreate("");
+        assert_eq!(lab.size_and_fill("data").1, byte);
+    }
+    back_up(2);
+    assert_eq!([1, 2, 3, 4].map(exists), [false, false, true, true]);
+
+    // The later backup has writes that this volume lacks.
+    lab.fill("data", 5);
+    back_up(9);
+    recreate("data/000004");
+    assert!(back_up(1).contains("may be of another volume: 000003-000005"));
+    assert!(lab.refused(0, &format!("restore --dry-run data {location}")).contains("two different volumes"));
 }
 
 #[test]

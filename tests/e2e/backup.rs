@@ -236,7 +236,7 @@ fn restore_is_refused_without_yes_while_in_use_or_from_a_damaged_chain() {
         let output = node.refused(&["restore", "--yes", RESOURCE, &last], 20);
         assert!(output.contains(why), "{output}");
     };
-    refused(&cluster.b, "restore it on the Primary");
+    refused(&cluster.b, &format!("restore it on the Primary, which is {}", cluster.a.name));
     refused(&cluster.a, "is in use");
     drop(client);
     cluster.a.wait("the volume is closed", LONG, |status| !status.volumes[0].open);

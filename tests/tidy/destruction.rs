@@ -76,6 +76,7 @@ const EXEMPT: &[(&str, &str, &str, &str)] = &[
     ("resources/timeouts.rs", "mark", "fs::write", "a marker"),
     ("resources/timeouts.rs", "mark", "remove_file", "a marker"),
     ("restores/marker.rs", "set", "remove_file", "a marker"),
+    ("restores/remote.rs", "drop", "remove_file", "a socket"),
     ("snapshot_chain/file.rs", "zero", "FALLOC_FL_PUNCH_HOLE", "blocks of a deleted snapshot or a partial file"),
     ("snapshot_store/file.rs", "create", "remove_file", "a partial header"),
     ("snapshot_store/file.rs", "open", "set_len", "a torn record"),

@@ -14,7 +14,7 @@ use crate::inventory::{Inventory, check_latest_is_unambiguous};
 use crate::names::{FileKind, PLAIN, RestoreMarker, directory_name};
 use crate::origin::Origin;
 use crate::qcow2::{CLUSTER_BYTES, ImageLabel, Writer};
-use crate::requests::Registrations;
+use crate::requests::{Registrations, RestoredFrom};
 
 fn file_path(number: u32, volume: u16, ending: &'static str) -> String {
     BackupId::untagged(number).path(FileKind::Volume(volume, ending))
@@ -279,4 +279,26 @@ fn stored_description_of_a_registered_backup_is_read() {
         serde_json::from_str(include_str!("../../../tests/compat/fixtures/registered-backup.json")).unwrap();
     let description: Description = serde_json::from_value(stored["description"].clone()).unwrap();
     assert_eq!((description.history.as_deref(), description.is_registered), (Some("1f+9"), true));
+}
+
+#[test]
+fn backups_are_inherited_only_from_the_last_one_of_the_same_cluster_and_history() {
+    let earlier = identity("lab", Some(1), &[]);
+    for (cluster, volume_id, checkpoint, history, expected) in [
+        ("lab", 1, 3, "b", vec![1, 4]),
+        // It was restored from another location, with a later backup.
+        ("lab", 1, 9, "b", vec![1, 4]),
+        ("lab", 1, 2, "b", vec![1, 2, 3, 4]),
+        ("lab", 7, 3, "b", vec![1, 2, 3, 4]),
+        ("lab", 1, 3, "c", vec![1, 2, 3, 4]),
+        ("other", 1, 3, "b", vec![1, 2, 3, 4]),
+    ] {
+        let mut heir = identity(cluster, Some(2), &[]);
+        heir.description.history = Some("b".into());
+        let restored_from = Some(RestoredFrom { volume_id, checkpoint, history: Some(history.into()) });
+        let own = Origin { restored_from, ..Origin::new(4, &heir) };
+        let chains = [(1, Some(Origin::new(1, &earlier))), (2, Some(Origin::new(2, &earlier))), (1, Some(own.clone()))];
+        let backups = Backups::with_histories(&chains, &["a", "b", "b", "b"].map(Some));
+        assert_eq!(backups.keep(1, &heir, &[]), expected, "{own:?}");
+    }
 }

@@ -2,6 +2,7 @@
 //! (`docs/guide/backup.md`).
 
 pub(super) mod continuation;
+mod primary;
 mod restore;
 mod room;
 mod take;
@@ -29,7 +30,7 @@ pub enum BackupCommand {
     #[command(arg = super::added_options::keep_backups(), arg = super::added_options::encrypt_to())]
     #[command(arg = super::added_options::stall_timeout())]
     Backup(Backup),
-    /// Overwrite the volumes with a backup; run it on the Primary
+    /// Overwrite the volumes with a backup
     #[command(arg = super::added_options::force_restore())]
     #[command(arg = super::added_options::identity(), arg = super::added_options::no_snapshot())]
     Restore(Restore),

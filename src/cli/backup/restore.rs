@@ -1,23 +1,20 @@
-//! The `restore` command. It writes a backup through the Primary's export, which updates all copies. No other client can open the
+//! The `restore` command. It writes a backup through the Primary's export, which updates all copies, from any member. No other client can open the
 //! volume meanwhile, and the daemon has a record of the restore from before its first write until after its last.
 
 use std::cell::Cell;
 
 use anyhow::{Context, Result, bail, ensure};
-use shimai_api::action::MoveVolume;
-use shimai_api::{self as api, Action, ChangeOptions, PrepareRestore, Reply, build};
-use shimai_backup::requests::{DaemonRequest, RestoreProgress};
+use shimai_api::{self as api, PrepareRestore, Reply, build};
+use shimai_backup::requests::DaemonRequest;
 use shimai_backup::restore::{OpenBackup, RestorePermit, Target};
-use shimai_cluster::storage::RESTORE_NOTE;
 use shimai_control::backup_record::Step;
 use shimai_control::{Request, Response, Verb};
-use shimai_model::state::Role;
 
 use super::continuation::{outlast_restarts, progress_when_idle};
+use super::primary::Primary;
 use super::take::Printer;
-use super::{Restore, daemon, room, status};
+use super::{Restore, daemon, room};
 use crate::arguments::Common;
-use crate::client::manager_request;
 use crate::device::without_automatic_devices;
 use crate::dispatch::exit_with_error;
 use crate::{confirmation, storage};
@@ -39,7 +36,7 @@ fn overwrite(common: &Common, options: &Restore, mut backup: OpenBackup) -> Resu
     let name = &options.resource;
     let run = Restoration::new(common, name)?;
     let progress = progress_when_idle(&daemon(common), name)?.unwrap_or_default();
-    let warnings = if run.must_move(&progress, &backup)? { run.check_users()? } else { run.exports(&backup)?.1 };
+    let warnings = run.exports(&Primary::find(daemon(common), name)?, &backup)?.1;
     warnings.iter().for_each(|warning| remark!("{warning}"));
     let takes_snapshot = run.check_with_cluster(&backup)? && !common.added.no_snapshot;
     // A schedule may run while the prompt waits.
@@ -53,7 +50,8 @@ fn overwrite(common: &Common, options: &Restore, mut backup: OpenBackup) -> Resu
     let permit = backup.download_and_verify(&|warning| remark!("{warning}"))?;
     // A resource outside the catalog does not start again with its daemon.
     let snapshot = outlast_restarts(&daemon(common), &Cell::new(progress.volume_id.is_some()), &mut || {
-        run.prepare_attempt(progress.volume_id, &backup)?;
+        let current = progress_when_idle(&daemon(common), name)?.unwrap_or_default();
+        ensure!(current.volume_id == progress.volume_id, "{name} was restored or replaced in the meantime");
         run.write(&permit, &mut backup, takes_snapshot)
     })?;
     // This restore has taken the place of a `volume create --from-backup`.
@@ -72,7 +70,8 @@ fn overwrite(common: &Common, options: &Restore, mut backup: OpenBackup) -> Resu
 fn report_unused_space(common: &Common, name: &str, backup: &OpenBackup) {
     // A volume of the cluster is a resource with one volume.
     if backup.description.mount.is_some()
-        && let Some(bytes) = status(common, name).ok().and_then(|it| Some(it.volumes.first()?.size_sectors * 512))
+        && let Some(bytes) =
+            Primary::find(daemon(common), name).ok().and_then(|it| Some(it.status.volumes.first()?.size_sectors * 512))
         && bytes > backup.volumes[0].bytes
     {
         let size = format!("{}K", bytes >> 10);
@@ -93,7 +92,7 @@ fn warn_of_newer_backup(common: &Common, name: &str, backup: &OpenBackup) {
     }
 }
 
-/// The restore of one resource on this node.
+/// The restore of one resource.
 pub(crate) struct Restoration<'a> {
     common: &'a Common,
     name: &'a str,
@@ -107,28 +106,6 @@ impl<'a> Restoration<'a> {
         let is_old = |version: &str| version.split(' ').any(|it| it.starts_with("0.1.") || it.starts_with("0.2."));
         let has_old_daemon = replies.iter().any(|reply| matches!(reply, Response::Text(version) if is_old(version)));
         Ok(Self { common, name, has_old_daemon })
-    }
-
-    /// Whether this command repeats an interrupted restore, after which another node has become the Primary.
-    fn must_move(&self, progress: &RestoreProgress, backup: &OpenBackup) -> Result<bool> {
-        let command = progress.command.as_ref();
-        let is_same = command.is_some_and(|it| it.node == progress.node && it.backup == backup.summary.location);
-        let is_repetition = if progress.is_unfinished { progress.is_abandoned } else { is_same };
-        Ok(is_repetition && status(self.common, self.name)?.role != Role::Primary)
-    }
-
-    /// Makes this node the Primary again if an earlier attempt has lost that role. `volume_id` is that of the confirmed volume.
-    fn prepare_attempt(&self, volume_id: Option<u64>, backup: &OpenBackup) -> Result<()> {
-        let Self { common, name, .. } = *self;
-        let progress = progress_when_idle(&daemon(common), name)?.unwrap_or_default();
-        ensure!(progress.volume_id == volume_id, "{name} was restored or replaced in the meantime");
-        if self.must_move(&progress, backup)? {
-            self.check_users()?;
-            let action = Action::MoveVolume(build!(MoveVolume { volume: name.into(), node: progress.node }));
-            let request = api::Request::change(action, ChangeOptions::default());
-            storage::call(&common.socket(), &request, common.deadline(true), &mut drop)?;
-        }
-        Ok(())
     }
 
     /// Fails if the volume is in use. Returns the warnings of `--force`.
@@ -153,16 +130,10 @@ impl<'a> Restoration<'a> {
             .is_none())
     }
 
-    /// Returns the URI of each volume, and the warnings of `--force`. Fails unless this node is Primary and the volumes match the
-    /// backup, are unused and are large enough.
-    fn exports(&self, backup: &OpenBackup) -> Result<(Vec<String>, Vec<String>)> {
-        let Self { common, name, .. } = *self;
-        let status = status(common, name)?;
-        ensure!(
-            status.role == Role::Primary,
-            "{name} is {} on this node; restore it on the Primary, which `shimai status` shows",
-            status.role
-        );
+    /// Returns the URI of each volume, and the warnings of `--force`. Fails unless the volumes match the backup,
+    /// are unused and are large enough.
+    fn exports(&self, primary: &Primary<'_>, backup: &OpenBackup) -> Result<(Vec<String>, Vec<String>)> {
+        let (name, status) = (self.name, primary.status.clone());
         let (ours, theirs): (Vec<_>, Vec<_>) =
             (status.volumes.iter().map(|it| it.number).collect(), backup.volumes.iter().map(|it| it.number).collect());
         ensure!(ours == theirs, "{name} has the volumes {ours:?}, but the backup has {theirs:?}");
@@ -194,11 +165,12 @@ impl<'a> Restoration<'a> {
     ) -> Result<Option<String>> {
         let (name, daemon, printer) = (self.name, daemon(self.common), Printer::new("restore"));
         // The last check may be hours old.
-        let (uris, report) = (self.exports(backup)?.0, |output| printer.print(output));
+        let primary = Primary::find(daemon.clone(), name)?;
+        let (uris, report) = (self.exports(&primary, backup)?.0, |output| printer.print(output));
         // A resource in a pool has one volume.
         let only_overwrites = room::check_start(&daemon, name, &uris[0], &mut backup.volumes[0], takes_snapshot)?;
         let allowance = || room::allowance(&daemon, name, only_overwrites);
-        let id = if self.has_old_daemon { None } else { daemon.step(name, &Step::Begin(backup.summary.clone()))?.id };
+        let id = if self.has_old_daemon { None } else { primary.step(Step::Begin(backup.summary.clone()))?.id };
         let (mut snapshot, mut open) = (None, None);
         for (uri, volume) in uris.iter().zip(&mut backup.volumes) {
             open.take().into_iter().for_each(Target::close);
@@ -209,7 +181,7 @@ impl<'a> Restoration<'a> {
             };
             // The connection has ended those of other clients, so the snapshot has their last writes.
             if let Some(id) = id.filter(|_| target.is_ok()) {
-                let saved = daemon.step(name, &Step::Save { id, takes_snapshot });
+                let saved = primary.step(Step::Save { id, takes_snapshot });
                 snapshot = saved
                     .context("nothing was restored; to restore without keeping the replaced data, add --no-snapshot")?
                     .snapshot;
@@ -224,24 +196,23 @@ impl<'a> Restoration<'a> {
             let written = target.and_then(|target| {
                 open.insert(target).write_backup_unless_stalled(permit, volume, &allowance, &on_stall)
             });
-            written.map_err(|error| self.failure(error, volume.number, id, snapshot.as_deref()))?;
+            if let (Err(error), None) = (&written, id) {
+                primary.report_to_timeline(false, format!("volume {}: {error:#}", volume.number));
+            }
+            written.context(outcome)?;
         }
         // The daemon would undo a restore without a connection.
         if !self.has_old_daemon {
-            let finished = daemon.step(name, &Step::Finish { id, backup: backup.summary.clone() });
+            let finished = primary.step(Step::Finish { id, backup: backup.summary.clone() });
             finished.with_context(|| format!("the end of the restore was not confirmed; see `shimai why {name}`"))?;
         }
         open.into_iter().for_each(Target::close);
-        self.report_to_timeline("done", &backup.to_string());
-        Ok(snapshot)
-    }
-
-    /// Adds to the error of a write what becomes of the volume.
-    fn failure(&self, error: anyhow::Error, volume: u16, id: Option<u64>, snapshot: Option<&str>) -> anyhow::Error {
-        if id.is_none() {
-            self.report_to_timeline("failed", &format!("volume {volume}: {error:#}"));
+        if let Some(source) = backup.as_source() {
+            // Without this record, the earlier backups only stay, and `--keep` says so.
+            let _ = daemon.require::<()>(name, &DaemonRequest::RecordSource(source));
         }
-        error.context(self.outcome(volume, id, snapshot))
+        primary.report_to_timeline(true, backup.to_string());
+        Ok(snapshot)
     }
 
     /// What becomes of the volume after a failed write.
@@ -254,10 +225,5 @@ impl<'a> Restoration<'a> {
             (Some(_), None) => format!("the restore has failed, and {name} is not served until you repeat the command"),
             (None, None) => format!("{name} is only partly restored, so repeat the restore: volume {volume}"),
         }
-    }
-
-    fn report_to_timeline(&self, outcome: &str, detail: &str) {
-        // The outcome of the restore does not depend on it, and an older daemon refuses the request.
-        let _ = super::send_request(self.common, manager_request([RESTORE_NOTE, self.name, outcome, detail]));
     }
 }

@@ -3,12 +3,13 @@
 use std::cell::RefCell;
 use std::io::Stderr;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use shimai_api::{ErrorKind, ForwardBackup, Reply, Request, build};
 use shimai_backup::encryption::read_recipients;
 use shimai_backup::{CopyIsBehind, Job, Location, Output, take};
 use shimai_model::state::DiskState;
 
+use super::continuation::progress;
 use super::{Backup, daemon};
 use crate::arguments::Common;
 use crate::progress::{Progress, ProgressLine};
@@ -29,10 +30,15 @@ pub(crate) fn backup(common: &Common, options: &Backup) -> Result<u8> {
         ..Job::default()
     };
     let (daemon, printer) = (daemon(common), Printer::new("backup"));
-    let has_data =
-        daemon.status(&job.resource).is_ok_and(|status| status.volumes.iter().all(|it| it.disk == DiskState::UpToDate));
-    let may_forward = !job.if_preferred && job.snapshot.is_none();
-    if !has_data && may_forward && on_primary(common, &job, &printer)? {
+    let status = daemon.status(&job.resource);
+    if job.if_preferred && status.is_err() && is_only_on_other_nodes(common, &job.resource) {
+        tell!("{}: skipping the backup on this node: it has no copy", job.resource);
+        return Ok(0);
+    }
+    let has_data = status.is_ok_and(|status| status.volumes.iter().all(|it| it.disk == DiskState::UpToDate));
+    let may_forward = !job.if_preferred;
+    // Only the daemon knows which nodes have a snapshot.
+    if (!has_data || job.snapshot.is_some()) && may_forward && on_primary(common, &job, &printer)? {
         return Ok(0);
     }
     match take(&daemon, &job, |_| Ok(()), &|output| printer.print(output)) {
@@ -41,7 +47,14 @@ pub(crate) fn backup(common: &Common, options: &Backup) -> Result<u8> {
     }
 }
 
-/// Has the Primary take the backup. Returns false if the daemon does not forward it.
+/// Whether the cluster has this volume, and this node has no copy of it.
+fn is_only_on_other_nodes(common: &Common, name: &str) -> bool {
+    let Ok(Some(progress)) = progress(&daemon(common), name) else { return false };
+    let view = storage::fetch_view(&common.socket(), common.deadline(false)).unwrap_or_default();
+    view.volumes.iter().any(|it| it.name == name && it.copies.iter().all(|copy| copy.node != progress.node))
+}
+
+/// Has the Primary or a node with the snapshot take the backup. Returns false if the daemon does not forward it.
 fn on_primary(common: &Common, job: &Job, printer: &Printer) -> Result<bool> {
     let (volume, directory) = (job.resource.clone(), Location::parse(&job.directory)?.absolute().to_string());
     // JSON cannot carry another path.
@@ -50,6 +63,7 @@ fn on_primary(common: &Common, job: &Job, printer: &Printer) -> Result<bool> {
     }
     let request = Request::ForwardBackup(build!(ForwardBackup {
         volume,
+        snapshot: job.snapshot.clone(),
         directory,
         full: job.is_full,
         keep: job.keep,
@@ -64,7 +78,12 @@ fn on_primary(common: &Common, job: &Job, printer: &Printer) -> Result<bool> {
             change.lines().for_each(|line| printer.print(Output::Summary(line.to_owned())));
             Ok(change.changed)
         }
-        Err(error) if error.kind != ErrorKind::Unsupported => Err(error.into()),
+        // A daemon before 0.5.0 does not know the field.
+        Err(error) if error.kind == ErrorKind::Invalid && job.snapshot.is_some() => Ok(false),
+        Err(error) if error.kind != ErrorKind::Unsupported => match &error.next {
+            Some(next) => bail!("{error}; see `shimai {next}`"),
+            None => Err(error.into()),
+        },
         _ => Ok(false),
     }
 }

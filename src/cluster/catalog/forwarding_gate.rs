@@ -81,6 +81,13 @@ pub(super) fn snapshot_routes(state: &ClusterState, name: &str, snapshot: &str, 
     sources.into_iter().filter_map(route).collect()
 }
 
+/// The node that reads a snapshot for `reader`, which is `reader` itself if it can.
+#[doc(hidden)]
+#[must_use]
+pub fn snapshot_server(state: &ClusterState, name: &str, snapshot: &str, reader: &str) -> Option<String> {
+    snapshot_routes(state, name, snapshot, reader).into_iter().next().map(|route| route.node)
+}
+
 /// The online nodes that have a snapshot and run its volume. `None` if the snapshot or the volume's resource does not exist.
 pub(super) fn snapshot_sources<'a>(state: &'a ClusterState, name: &str, snapshot: &str) -> Option<Vec<&'a str>> {
     let (name, volume) = state.catalog().volumes.get_key_value(name)?;

@@ -14,8 +14,8 @@ use super::resync_snapshots::check_snapshots_are_finished;
 use super::users::replace_contents;
 use super::{
     BackupSeries, Catalog, CatalogError, Edit, MEMBERS_LEVEL, NewestBackup, NodeOffers, REVIEW_LEVEL, Restore,
-    RestoreIntent, RestoreStage, SNAPSHOTS_MAX, Volume, cancel_scheduled_snapshot, delete_snapshot, holder,
-    request_snapshot,
+    RestoreIntent, RestoreStage, SNAPSHOTS_MAX, SourceBackup, Volume, cancel_scheduled_snapshot, delete_snapshot,
+    holder, request_snapshot,
 };
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
@@ -109,6 +109,25 @@ pub fn newer_backup<'a>(
     let volume =
         catalog.volumes.values().find(|volume| Some(volume.id) == source).or_else(|| catalog.volumes.get(target))?;
     volume.newest_backup.as_ref().filter(|newest| newest.checkpoint > checkpoint)
+}
+
+/// Records that a volume was filled from the backup of another one, so that its own backups can take the place of those.
+///
+/// A volume that has backups gets no record, because they have other data and would count for `--keep`.
+#[doc(hidden)]
+pub fn record_source_backup(edit: &mut Edit<'_>, name: &str, backup: SourceBackup) {
+    let can_record = edit.has_review_level();
+    let volume = edit.catalog.volumes.get_mut(name).filter(|it| it.id != backup.volume_id);
+    if let Some(volume) = volume.filter(|it| can_record && it.newest_backup.is_none()) {
+        volume.source_backup = Some(backup);
+    }
+}
+
+/// The record of [`record_source_backup`], unless the cluster still has the volume of that backup.
+#[doc(hidden)]
+#[must_use]
+pub fn source_backup<'a>(catalog: &Catalog, volume: &'a Volume) -> Option<&'a SourceBackup> {
+    volume.source_backup.as_ref().filter(|source| catalog.volumes.values().all(|it| it.id != source.volume_id))
 }
 
 /// Makes a new volume wait for its backup. It gets its mount afterwards, so that no node formats it.

@@ -206,6 +206,7 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
     spawn(crate::storage::mount_points::create_ahead(Arc::downgrade(&manager)));
     spawn(crate::storage::attachments::end_abandoned(Arc::downgrade(&manager)));
     spawn(crate::storage::forwarded_attachments::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::storage::restores::remote::accept_streams(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::storage::pools::limit_resyncs(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::storage::snapshots::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::monitoring::alerts::run(Arc::downgrade(&manager)));

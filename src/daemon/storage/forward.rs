@@ -1,4 +1,4 @@
-//! Runs a verify, a repair or a backup of a catalog volume on its Primary, for a member that cannot do it itself.
+//! Runs a verify, a repair, a backup or a step of a restore of a catalog volume on its Primary, for a member that cannot do it itself.
 //!
 //! ```text
 //!   client ──▶ member ── Start ──▶ the Primary starts a task
@@ -15,6 +15,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use shimai_api::{Change, ForwardBackup, Note, build};
 use shimai_backup as backup;
+use shimai_backup::requests::PrimaryRequest;
+use shimai_cluster::catalog::forwarding_gate::snapshot_server;
 use shimai_cluster::catalog::{self, CatalogError};
 use shimai_control::{Request, Response, Verb};
 use shimai_io::random::random_u64;
@@ -46,6 +48,10 @@ pub(crate) enum Job {
     /// `verify`, `differences` or `repair`.
     Verify(Box<Request>),
     Backup(backup::Job),
+    Restore {
+        volume: String,
+        request: PrimaryRequest,
+    },
 }
 
 /// A call about the job with a random `id`. The reply is an optional [`Response`].
@@ -69,12 +75,13 @@ pub(crate) async fn to_primary(
 
 /// Has another node take a backup. The result is unchanged if none can.
 pub(crate) async fn take_backup(node: &Node, request: ForwardBackup, out: &ReplySink) -> Result<Change, CatalogError> {
-    let ForwardBackup { volume, directory, full, keep, recipients, stall_seconds, .. } = request;
+    let ForwardBackup { volume, snapshot, directory, full, keep, recipients, stall_seconds, .. } = request;
     if !directory.starts_with('/') && !directory.starts_with("s3://") || keep == Some(0) {
         return Err(CatalogError::usage("a backup needs an absolute directory, and must keep at least one backup"));
     }
     let job = Job::Backup(backup::Job {
         resource: volume.clone(),
+        snapshot: snapshot.clone(),
         directory: directory.into(),
         is_full: full,
         keep,
@@ -82,7 +89,11 @@ pub(crate) async fn take_backup(node: &Node, request: ForwardBackup, out: &Reply
         stall_seconds,
         ..backup::Job::default()
     });
-    let Some(primary) = other_primary(node, &volume, &job) else { return Ok(Change::default()) };
+    let runner = match &snapshot {
+        Some(snapshot) => other_node_with_snapshot(node, &volume, snapshot)?,
+        None => other_primary(node, &volume, &job),
+    };
+    let Some(primary) = runner else { return check_runs_here(node, &volume).map(|()| Change::default()) };
     let mut lines = Vec::new();
     let Some(last) = relay(node, &volume, &primary, job, out, Some(&mut lines)).await? else {
         return Ok(Change::default());
@@ -97,6 +108,34 @@ pub(crate) async fn take_backup(node: &Node, request: ForwardBackup, out: &Reply
         .into_iter()
         .chain(lines.into_iter().map(|line| Note::BackupOutput { line }));
     Ok(build!(Change { changed: true, notes: notes.map(Into::into).collect() }))
+}
+
+/// A node that can read a snapshot, unless this one can.
+fn other_node_with_snapshot(node: &Node, name: &str, snapshot: &str) -> Result<Option<String>, CatalogError> {
+    let Some(state) = node.try_manager().and_then(|it| it.current_state()) else { return Ok(None) };
+    let Some(volume) = state.catalog().volumes.get(name) else { return Ok(None) };
+    let record = volume.snapshots.get(snapshot).ok_or_else(|| CatalogError::no_snapshot(name, snapshot))?;
+    match snapshot_server(&state, name, snapshot, node.name()) {
+        Some(server) => Ok(Some(server).filter(|it| it != node.name())),
+        None if record.parts.contains_key(node.name()) => Ok(None),
+        None => {
+            let message = format!("cannot back up {name}@{snapshot}: no online node that runs the volume has it");
+            Err(CatalogError::of(ErrorKind::Unavailable, message).next(format!("snapshot list {name}")))
+        }
+    }
+}
+
+/// Explains why a backup is not forwarded, if this node cannot take it either.
+fn check_runs_here(node: &Node, name: &str) -> Result<(), CatalogError> {
+    let Some(state) = node.try_manager().map(|it| it.consensus().latest()) else { return Ok(()) };
+    let Some(volume) = state.catalog().volumes.get(name).filter(|it| it.host(node.name()).is_none()) else {
+        return Ok(());
+    };
+    let nodes = Vec::from_iter(volume.copies.keys().map(String::as_str)).join(", ");
+    let message = format!(
+        "this node has no copy of {name}, and cannot forward the backup without quorum and a Primary; run it on one of these nodes: {nodes}"
+    );
+    Err(CatalogError::of(ErrorKind::Unavailable, message).next(format!("why {name}")))
 }
 
 /// The Primary of a catalog volume, unless this node can do the work. Either node of a pair can, but a backup needs a copy
@@ -114,7 +153,7 @@ fn other_primary(node: &Node, name: &str, job: &Job) -> Option<String> {
 }
 
 /// Runs a job on `primary`. Its text goes to `lines` if that is given, and all other output to `out`.
-async fn relay(
+pub(super) async fn relay(
     node: &Node,
     name: &str,
     primary: &str,
@@ -190,7 +229,7 @@ async fn serve(node: Arc<Node>, job: Job, mut calls: mpsc::Receiver<MemberCall>)
     work.abort();
 }
 
-async fn perform(node: &Node, job: Job, out: &Arc<ReplySink>) -> Result<(), RequestError> {
+async fn perform(node: &Arc<Node>, job: Job, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     match job {
         Job::Verify(mut request) => {
             request.verb = Verb::Verify;
@@ -203,5 +242,6 @@ async fn perform(node: &Node, job: Job, out: &Arc<ReplySink>) -> Result<(), Requ
             backups::take(node, &job, out).await?;
             Ok(())
         }
+        Job::Restore { volume, request } => super::restores::remote::perform(node, &volume, request, out).await,
     }
 }

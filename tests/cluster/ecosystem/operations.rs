@@ -61,7 +61,8 @@ fn created_volume_keeps_its_files_through_growth_replacements_and_a_restore() {
     testbed.sh(ALPHA, "mkdir /mnt/backups && shimai backup data /mnt/backups");
     testbed.sh(BRAVO, "rm /srv/data/file");
     testbed.run_all_blocks(BACKUP, "Restore");
-    testbed.sh(ALPHA, "shimai volume move restored alpha && grep kept /srv/restored/file && grep kept /srv/data/file");
+    testbed.sh(ALPHA, "shimai volume move restored alpha && grep kept /srv/restored/file");
+    testbed.sh(BRAVO, "grep kept /srv/data/file");
 }
 
 #[test]

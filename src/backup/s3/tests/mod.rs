@@ -121,6 +121,7 @@ impl Lab {
             keep: self.keep,
             may_delete: &|| true,
             registrations: None,
+            restored_from: None,
             register: &|_, _| false,
             shared_room: None,
             report,

@@ -130,11 +130,36 @@ fn intent_of_a_restore_in_place_outlasts_its_undo_and_ends_with_its_repetition()
 }
 
 #[test]
+fn source_backup_counts_only_for_a_volume_without_backups_and_of_one_that_is_gone() {
+    let record = |cluster: &mut Cluster, volume_id| {
+        let change = |edit: &mut Edit<'_>, _: &_| {
+            record_source_backup(edit, "data", SourceBackup { volume_id, ..SourceBackup::default() });
+            Ok(())
+        };
+        cluster.edit(change).unwrap();
+        source_backup(cluster.state.catalog(), cluster.volume("data")).map(|it| it.volume_id)
+    };
+    assert_eq!(record(&mut writing().0, 1), None, "level 3 has no such key");
+    let mut cluster = writing().0.at_review_level();
+    let own = cluster.volume("data").id;
+    assert_eq!([own, 1].map(|id| record(&mut cluster, id)), [None, Some(1)]);
+    let mut with_source = cluster.state.catalog().clone();
+    with_source.volumes.insert("source".into(), Volume { id: 1, ..Volume::default() });
+    assert_eq!(source_backup(&with_source, cluster.volume("data")), None);
+    let back_up = |edit: &mut Edit<'_>, _: &_| {
+        record_backup(edit, own, 1, "a", "/b");
+        Ok(())
+    };
+    cluster.edit(back_up).unwrap();
+    assert_eq!(record(&mut cluster, 2), Some(1));
+}
+
+#[test]
 fn stored_intent_series_and_hold_are_written_as_they_were_read() {
     let stored: serde_json::Value =
         serde_json::from_str(include_str!("../../../../tests/compat/fixtures/backup-intents.json")).unwrap();
     let written = serde_json::to_value(serde_json::from_value::<Volume>(stored.clone()).unwrap()).unwrap();
-    for key in ["/restore_intent", "/backup_series", "/snapshots/auto/holds"] {
+    for key in ["/restore_intent", "/backup_series", "/source_backup", "/snapshots/auto/holds"] {
         assert_eq!(written.pointer(key).unwrap(), stored.pointer(key).unwrap());
     }
 }

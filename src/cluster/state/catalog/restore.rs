@@ -83,3 +83,16 @@ pub struct BackupSeries {
     /// The id and the highest checkpoint of each series. The one that was used last comes last.
     pub highest: Vec<(u64, u64)>,
 }
+
+/// The backup of another volume that a volume was filled from, before it had a backup of its own. It needs catalog level 5.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+#[doc(hidden)]
+pub struct SourceBackup {
+    /// The id of the other volume.
+    pub volume_id: u64,
+    pub checkpoint: u64,
+    /// The history in the backup's description.
+    pub history: Option<String>,
+}

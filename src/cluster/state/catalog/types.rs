@@ -256,6 +256,9 @@ pub struct Volume {
     /// The same by series. `None` until a backup has named its series.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) backup_series: Option<super::BackupSeries>,
+    /// The backup of another volume that this one was filled from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) source_backup: Option<super::SourceBackup>,
     /// Why the last operation or snapshot was undone.
     pub failure: Option<Failure>,
     /// The snapshots by name.

@@ -5,6 +5,7 @@
 mod description;
 mod freshness;
 pub(crate) mod marker;
+pub(crate) mod remote;
 mod requests;
 mod room;
 pub(crate) mod undo;
@@ -32,8 +33,13 @@ pub(crate) async fn perform(node: &Arc<Node>, name: &str, json: &str, out: &Repl
     if let Ok(request) = serde_json::from_str(json) {
         return requests::perform(node, name, request, out).await;
     }
+    let step = serde_json::from_str(json).map_err(|error| CatalogError::usage(error.to_string()))?;
+    perform_step(node, name, step, out).await
+}
+
+async fn perform_step(node: &Arc<Node>, name: &str, step: Step, out: &ReplySink) -> Result<(), RequestError> {
     let mut reply = StepReply { node: node.name().into(), ..StepReply::default() };
-    match serde_json::from_str(json).map_err(|error| CatalogError::usage(error.to_string()))? {
+    match step {
         Step::Register { checkpoint } => register_backup(node, name, None, checkpoint).await?,
         Step::Taken(backup) => record_backup(node, &backup).await?,
         Step::ConfirmKeep { location, keep } => confirm_keep(node, name, &location, keep).await?,

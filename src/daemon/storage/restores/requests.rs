@@ -3,17 +3,20 @@
 use std::sync::{Arc, Weak};
 
 use serde::Serialize;
-use shimai_backup::requests::{DaemonRequest, Registrations, RestoreCommand, RestoreProgress, ThinDirectory};
-use shimai_cluster::catalog::{self, CatalogError, Edit, PoolKind, RestoreStage};
+use shimai_backup::requests::{
+    DaemonRequest, Registrations, RestoreCommand, RestoreProgress, RestoredFrom, ThinDirectory,
+};
+use shimai_cluster::catalog::{self, CatalogError, Edit, PoolKind, RestoreStage, SourceBackup};
 use shimai_control::Response;
 use shimai_io::random::random_u64;
 use shimai_io::retry::{Importance, Retry};
 use shimai_io::task::{spawn, spawn_blocking};
+use shimai_model::build;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::freshness::CATCH_UP_TIMEOUT;
-use super::manager_of;
+use super::{manager_of, remote};
 use crate::host::error::RequestError;
 use crate::host::membership;
 use crate::host::reply_sink::ReplySink;
@@ -36,12 +39,18 @@ pub(super) async fn perform(
         DaemonRequest::ThinDirectories => encode(&thin_directories(node)),
         DaemonRequest::Allowance { pool } => encode(&allowance(node, pool).await?),
         DaemonRequest::HoldSnapshot { snapshot } => return hold_snapshot(node, name, snapshot, out).await,
+        DaemonRequest::RecordSource(source) => encode(&record_source(node, name, source).await?),
+        DaemonRequest::Source => encode(&source(node, name)),
+        DaemonRequest::OpenRelay => return remote::open_relay(node, name, out).await,
+        DaemonRequest::OnPrimary { node: primary, request } => {
+            return remote::forward(node, name, &primary, request, out).await;
+        }
     };
     out.send(reply).await;
     Ok(())
 }
 
-fn encode(reply: &impl Serialize) -> Response {
+pub(super) fn encode(reply: &impl Serialize) -> Response {
     Response::Text(serde_json::to_string(reply).expect("all keys are text or numbers"))
 }
 
@@ -59,7 +68,6 @@ async fn restore_progress(node: &Node, name: &str) -> RestoreProgress {
         let is_being_undone = restore.stage == RestoreStage::Undoing && has_primary;
         progress.is_busy = is_current && (is_being_undone || restore.is_new_volume && volume.operation.is_some());
         progress.is_unfinished = true;
-        progress.is_abandoned = restore.stage == RestoreStage::Incomplete || restore.node == node.name();
     }
     progress.command = catalog::restore_intent(volume).cloned().map(|intent| RestoreCommand {
         node: intent.node,
@@ -78,6 +86,26 @@ async fn end_restore(node: &Node, name: &str) -> Result<(), CatalogError> {
         Ok(())
     };
     membership::manager(node).await?.update_catalog(end).await
+}
+
+async fn record_source(node: &Node, name: &str, source: RestoredFrom) -> Result<(), CatalogError> {
+    let Some(manager) = manager_of(node, name) else { return Ok(()) };
+    let RestoredFrom { volume_id, checkpoint, history } = source;
+    let record = |edit: &mut Edit<'_>| {
+        catalog::record_source_backup(
+            edit,
+            name,
+            build!(SourceBackup { volume_id, checkpoint, history: history.clone() }),
+        );
+        Ok(())
+    };
+    manager.update_catalog(record).await
+}
+
+fn source(node: &Node, name: &str) -> Option<RestoredFrom> {
+    let state = node.try_manager()?.consensus().latest();
+    let found = catalog::source_backup(state.catalog(), state.catalog().volumes.get(name)?)?;
+    Some(RestoredFrom { volume_id: found.volume_id, checkpoint: found.checkpoint, history: found.history.clone() })
 }
 
 fn registrations(node: &Node, name: &str) -> Option<Registrations> {
