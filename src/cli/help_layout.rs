@@ -11,7 +11,7 @@ use super::language::{translate, translate_help};
 
 /// The commands of the default help, which fits one screen.
 const EVERYDAY: &[&str] = &[
-    "status", "why", "wait", "volume", "snapshot", "backup", "restore", "schedule", "pool", "cluster", "node",
+    "status", "why", "wait", "volume", "snapshot", "backup", "restore", "mount", "schedule", "pool", "cluster", "node",
     "resource", "timeline", "demo",
 ];
 
@@ -27,7 +27,18 @@ const GROUPS: &[(&str, &str, &[&str])] = &[
     (
         ALL,
         "Backups and block devices",
-        &["backup", "backups", "restore", "checkpoint", "map", "attach-device", "detach-device", "check-device"],
+        &[
+            "backup",
+            "backups",
+            "restore",
+            "mount",
+            "umount",
+            "checkpoint",
+            "map",
+            "attach-device",
+            "detach-device",
+            "check-device",
+        ],
     ),
     (
         ALL,

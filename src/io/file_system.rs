@@ -76,6 +76,17 @@ pub fn unmount(path: &Path) -> io::Result<()> {
     checked(unsafe { libc::umount2(path.as_ptr(), libc::UMOUNT_NOFOLLOW) }).map(drop)
 }
 
+/// Removes the topmost mount at `path` from the mount table. Its file system ends when its last file is closed.
+///
+/// # Errors
+/// `path` is not a mount point.
+#[doc(hidden)]
+pub fn unmount_lazily(path: &Path) -> io::Result<()> {
+    let path = c_string(path)?;
+    // SAFETY: the kernel reads the terminated string, which lives until the call returns.
+    checked(unsafe { libc::umount2(path.as_ptr(), libc::UMOUNT_NOFOLLOW | libc::MNT_DETACH) }).map(drop)
+}
+
 /// Makes a file or directory read-only, by a bind mount on itself.
 ///
 /// # Errors

@@ -103,6 +103,7 @@ mod schedules;
 mod scripts;
 mod self_fencing;
 mod services;
+mod single_files;
 mod slow_actions;
 mod snapshot_checksums;
 mod snapshot_layers;

@@ -10,7 +10,7 @@ OPTION = "--dry-run"
 # The commands that change the cluster's log.
 WITH_DRY_RUN = re.compile(
     r"(volume|snapshot|pool|schedule|operation|quorum|node|constraint|property|alert|domain|service|config"
-    r"|cluster (leave|stop|start)|resource(?! debug-)|stonith(?! prepare))( |$)"
+    r"|cluster (leave|stop|start)|resource(?! debug-)|stonith(?! prepare)|mount)( |$)"
 )
 # A node has failed a step or has not replied, or the wait has timed out.
 LATE_KINDS = UNFINISHED_KINDS | {"unavailable"}

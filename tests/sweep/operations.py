@@ -558,6 +558,48 @@ class RestoreInPlace(Overwrite, OnNewVolume):
         return self.cluster.shimai(self.volume("new").primary, self.expand(self.line), has_shim=self.command_has_shim)
 
 
+class RelayedRestore(RestoreInPlace):
+    """The command runs on the member without a copy."""
+
+    def act(self) -> Output:
+        return self.cluster.shimai(THIRD, self.expand(self.line), has_shim=self.command_has_shim)
+
+
+class MountSnapshot(Operation):
+    """The member without a copy mounts a snapshot, copies its file and unmounts it."""
+
+    source = "data@base"
+
+    def prepare(self) -> None:
+        self.copy = self.cluster.work / "copied"
+        self.is_done = False
+
+    def act(self) -> Output:
+        # An earlier attempt may have left its mount.
+        self.cluster.shimai(THIRD, "umount /srv/old")
+        line = self.expand(f"mount {self.source} /srv/old")
+        output = self.cluster.shimai(THIRD, line, has_shim=self.command_has_shim)
+        if output.code == 0:
+            output = self.cluster.run(THIRD, ["cp", "/srv/old/file", str(self.copy)], COMMAND_SECONDS)
+        if output.code == 0:
+            output = self.cluster.shimai(THIRD, "umount /srv/old", has_shim=self.command_has_shim)
+        self.is_done = output.code == 0
+        return output
+
+    def has_effect(self) -> bool:
+        return self.is_done
+
+    def expect(self) -> None:
+        if self.copy.read_bytes() != self.data.expected["data@base"].blocks:
+            raise Finding(Check.DATA, f"the mount of {self.source} has other data")
+
+
+class MountBackup(MountSnapshot):
+    source = "{backups}/data/000001"
+    roles = (Role.THIRD,)
+    command_has_shim = True
+
+
 OPERATIONS: dict[str, type[Operation]] = {
     "idle": Idle,
     "failover": Failover,
@@ -575,6 +617,9 @@ OPERATIONS: dict[str, type[Operation]] = {
     "s3-backup": S3Backup,
     "restore": Restore,
     "restore-in-place": RestoreInPlace,
+    "relayed-restore": RelayedRestore,
+    "mount-snapshot": MountSnapshot,
+    "mount-backup": MountBackup,
     "replace-disk": ReplaceDisk,
     "move-pool": MovePool,
     "rebalance": Rebalance,

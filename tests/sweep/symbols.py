@@ -46,7 +46,7 @@ class Symbols:
 
 def program_of(site: str) -> str:
     """The program that has this site. A helper such as shimai-fs is the daemon under another name."""
-    return "shimai" if site.startswith("shimai:") else "shimaid"
+    return "shimai" if site.startswith(("shimai:", "shimai-mount:")) else "shimaid"
 
 
 def symbols_for(site: str) -> Symbols:

@@ -100,6 +100,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/pools.md", 4),
     ("docs/guide/services.md", 2),
     ("docs/guide/shared-storage.md", 5),
+    ("docs/guide/single-files.md", 2),
     ("docs/guide/snapshots.md", 6),
     ("docs/guide/stopping.md", 2),
     ("docs/guide/troubleshooting.md", 3),

@@ -29,6 +29,7 @@ const PARTS: &[(&str, &str, &[&str])] = &[
             "agents::disable_scheduler",
             "agents::guard_devices",
             "agents::local_devices",
+            "agents::mount_users",
             "agents::selinux_breaks_nbd",
             "export_tls::ClientCredentials",
         ],

@@ -28,6 +28,9 @@ pub enum StorageArguments {
     /// List the running and recent changes, or wait for one
     #[command(subcommand)]
     Operation(OperationArguments),
+    /// Read-only mounts of snapshots and backups
+    #[command(flatten)]
+    Mounts(super::mount::MountCommand),
     /// List the backups at a location; this needs no daemon
     Backups {
         /// A directory or `s3://BUCKET/PREFIX`

@@ -71,8 +71,12 @@ fn row(entry: &Entry) -> [String; 7] {
 }
 
 pub(super) fn fail(error: &anyhow::Error, format: Format) -> u8 {
+    print_error(&to_api_error(error), format)
+}
+
+pub(super) fn to_api_error(error: &anyhow::Error) -> ApiError {
     let known = error.downcast_ref::<ApiError>().cloned();
     let mut reported = known.unwrap_or_else(|| ApiError::new(crate::json::kind_of(error), ""));
     reported.message = format!("{error:#}");
-    print_error(&reported, format)
+    reported
 }

@@ -5,6 +5,7 @@ mod backups;
 mod export;
 mod flags;
 mod from_backup;
+mod mount;
 mod output;
 mod released;
 mod request;
@@ -59,6 +60,9 @@ pub(super) fn perform(arguments: &Arguments, command: &StorageArguments) -> u8 {
     }
     if let StorageArguments::Backups { location, check, format } = command {
         return if *check { backups::check(common, location, *format) } else { backups::list(location, *format) };
+    }
+    if let StorageArguments::Mounts(command) = command {
+        return mount::perform(common, command);
     }
     let mut resolved = command.clone();
     if let StorageArguments::Schedule(arguments::ScheduleArguments::Create { recipients, .. }) = &mut resolved {

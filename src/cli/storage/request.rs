@@ -22,6 +22,7 @@ pub(super) fn invocation(command: StorageArguments, force: bool) -> Invocation {
         StorageArguments::Pool(command) => pool(command),
         StorageArguments::Schedule(command) => schedule(command),
         StorageArguments::Operation(command) => operation(command),
+        StorageArguments::Mounts(_) => unreachable!("these commands send their own requests"),
         StorageArguments::Backups { .. } => unreachable!("this command needs no daemon"),
     }
 }

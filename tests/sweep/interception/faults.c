@@ -218,7 +218,8 @@ static bool decide(struct state *state, const char *call, int fd, const char *pa
         state->began_ns = now();
     }
     count_call(state, site);
-    if (mode == KILL) kill(strcmp(process, "shimai") ? state->daemons[node] : getpid(), SIGKILL);
+    int is_command = !strcmp(process, "shimai") || !strcmp(process, "shimai-mount");
+    if (mode == KILL) kill(is_command ? getpid() : state->daemons[node], SIGKILL);
     if (mode == HANG) sleep(state->length_ns / SECOND_NS);
     return mode != KILL && mode != HANG;
 }
