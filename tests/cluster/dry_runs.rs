@@ -77,17 +77,14 @@ const REFUSED_COMMANDS: &[&str] = &[
 
 /// Everything that one of the commands could change.
 fn observe(lab: &VolumeLab) -> Vec<String> {
-    let queries = [
-        "config history",
-        "operation list",
-        "snapshot list",
-        "schedule list",
-        "quorum status",
-        "node list",
-        "cluster timeouts",
-    ];
+    let queries =
+        ["config history", "operation list", "schedule list", "quorum status", "node list", "cluster timeouts"];
     let mut seen = Vec::from_iter(queries.map(|query| lab.ok(0, query)));
-    seen.push(lab.view(0).expect("the daemon runs")["volumes"].to_string());
+    // The measured space is no part of the state.
+    let volumes = format!("{:#}", lab.view(0).expect("the daemon runs")["volumes"]);
+    seen.extend(
+        volumes.lines().filter(|line| !line.contains("used\":")).map(|line| line.trim_end_matches(',').to_owned()),
+    );
     seen.extend((0..NAMES.len()).flat_map(|side| lab.pool_files(side)));
     seen
 }

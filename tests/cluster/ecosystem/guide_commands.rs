@@ -245,6 +245,7 @@ fn manual_example_mounts_the_newer_copy_of_a_resource_that_is_down() {
     wait_until_in_sync(&testbed);
     let primary = usize::from(testbed.try_sh(0, "shimai check primary").is_err());
     testbed.wait(primary, "grep newer /var/www/html/index.html");
-    testbed.sh(primary, "crm node standby");
+    // The manual makes its links only on the first node.
+    testbed.sh(primary, "ln -sf /usr/bin/shimai /usr/sbin/crm && crm node standby");
     testbed.wait(1 - primary, "grep newer /var/www/html/index.html");
 }
