@@ -115,13 +115,13 @@ fn rebalance_fills_an_empty_node_with_one_move_at_a_time_and_keeps_two_filled_co
 
     let output = std::thread::scope(|scope| {
         let command = scope.spawn(|| lab.ok(2, &documented(COPIES, "Even out the copies")));
-        while !command.is_finished() {
+        until("the copies have moved", 3 * WAIT_TIMEOUT, || {
             let view = lab.view(0).unwrap();
             let copies = || items(&view["volumes"]).map(|volume| Vec::from_iter(items(&volume["copies"])));
             assert!(copies().all(|all| all.iter().filter(|it| it["is-filling"] != true).count() >= 2), "{view}");
             assert!(copies().filter(|all| all.len() > 2).count() <= 1, "{view}");
-            std::thread::sleep(std::time::Duration::from_millis(100));
-        }
+            command.is_finished().then_some(()).ok_or("the command is running")
+        });
         command.join().unwrap()
     });
     assert!(
@@ -147,7 +147,7 @@ fn rebalance_leaves_the_copies_that_a_constraint_or_a_zone_keeps_and_says_why() 
     ["alpha one", "bravo two", "charlie one"].iter().filter_map(|it| it.split_once(' ')).for_each(|(node, zone)| {
         lab.ok(0, &format!("node attribute {node} zone={zone}"));
     });
-    let output = lab.ok(2, "volume rebalance");
+    let output = lab.refused(2, "volume rebalance");
     assert!(
         output.contains("prefers alpha for data") && output.contains("the zone of charlie has another copy"),
         "{output}"

@@ -225,15 +225,14 @@ class ReplaceDisk(Operation):
 
 class MovePool(OnNewVolume):
     line = "volume move-pool new other --json"
-    resumes_when_repeated = True
 
     def prepare(self) -> None:
         self.create_new("--size 16M --mount /srv/new --fs ext4")
         self.cluster.need(self.primary, "snapshot create new first")
-        self.cluster.need(self.primary, "pool create other --dir /var/lib/other")
+        self.cluster.need(self.primary, f"pool create other --dir {self.cluster.work}/other")
 
     def has_effect(self) -> bool:
-        return all(path.is_relative_to("/var/lib/other") for path in self.volume("new").disks.values())
+        return all(path.is_relative_to(self.cluster.work / "other") for path in self.volume("new").disks.values())
 
     def reverse(self) -> list[str]:
         return [*super().reverse(), "pool delete other"]
@@ -241,7 +240,6 @@ class MovePool(OnNewVolume):
 
 class Rebalance(OnNewVolume):
     line = "volume rebalance --json"
-    resumes_when_repeated = True
 
     def prepare(self) -> None:
         self.create_new("--size 16M --mount /srv/new --fs ext4")
@@ -252,7 +250,8 @@ class Rebalance(OnNewVolume):
         return THIRD in self.volume("new").disks
 
     def reverse(self) -> list[str]:
-        return [*super().reverse(), f"constraint remove location-data-{self.primary}-1 location-data-{self.peer}-1"]
+        preferences = " ".join(f"location-data-clone-{node}-1" for node in (self.primary, self.peer))
+        return [*super().reverse(), f"constraint remove {preferences}"]
 
 
 class AddCopy(OnNewVolume):

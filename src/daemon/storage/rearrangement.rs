@@ -107,9 +107,10 @@ async fn balance_once(
     let found = match find_move(manager, state, &Balance::of(state), &BTreeSet::new()).await {
         Ok(found) => found,
         Err(objections) => {
-            return match objections.into_iter().find(|it| can_pass(it) && !has_waited) {
-                Some(objection) => Err(objection),
-                None => end(manager, record.id, Ok(())).await,
+            let has_moved = record.object.is_some();
+            return match objections.iter().find(|it| !has_waited && (can_pass(it) || !has_moved)) {
+                Some(objection) => Err(transient(objection.clone())),
+                None => end(manager, record.id, refusal(&objections).filter(|_| !has_moved).map_or(Ok(()), Err)).await,
             };
         }
     };
@@ -203,4 +204,19 @@ pub(crate) async fn find_move(
         }
     }
     Err(objections)
+}
+
+/// The most objections in a reply. They usually have one cause.
+const OBJECTIONS_MAX: usize = 5;
+
+/// The different messages among the objections of [`find_move`], each in one line.
+pub(crate) fn reasons(objections: &[CatalogError]) -> impl Iterator<Item = String> + use<> {
+    BTreeSet::from_iter(objections.iter().map(|it| it.message.replace('\n', "; "))).into_iter().take(OBJECTIONS_MAX)
+}
+
+/// The error of a request that moves no copy because of these objections. Without any, the copies are even.
+pub(crate) fn refusal(objections: &[CatalogError]) -> Option<CatalogError> {
+    let next = objections.first()?.next.clone().unwrap_or_else(|| "volume list".into());
+    let lines = std::iter::once("no copy can move to a node with fewer".to_owned()).chain(reasons(objections));
+    Some(CatalogError::new(Vec::from_iter(lines).join("\n")).next(next))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shimai_api::{Note, Warning};
-use shimai_cluster::catalog::{self, Balance, Edit, Goal};
+use shimai_cluster::catalog::{self, Balance, CatalogError, Edit, Goal};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_manager::Manager;
@@ -14,7 +14,7 @@ use super::repetition;
 use super::volume::{Outcome, Run};
 use super::wait::Waiter;
 use crate::host::crash_point::crash_point;
-use crate::storage::rearrangement::{find_move, offers_for_pool};
+use crate::storage::rearrangement::{find_move, offers_for_pool, reasons, refusal};
 
 impl Run<'_> {
     /// Runs `volume move-pool`, or waits for the same move if that is running.
@@ -64,7 +64,7 @@ pub(super) async fn rebalance(context: &Context, before: Arc<ClusterState>) -> O
     if let Some(earlier) = before.catalog().requests.iter().find(|it| it.ended.is_none() && it.goal == Goal::Balanced) {
         return repetition::join(context, &before, Some(earlier.id)).await;
     }
-    let has_work = forecast_moves(context, &context.manager().await?, &before).await;
+    let has_work = forecast_moves(context, &context.manager().await?, &before).await?;
     context.set_changed(has_work);
     let begin = |edit: &mut Edit<'_>| {
         if has_work {
@@ -88,22 +88,23 @@ pub(super) async fn rebalance(context: &Context, before: Arc<ClusterState>) -> O
     let state = manager.consensus().latest();
     let balance = Balance::of(&state);
     if has_work && let Err(objections) = find_move(&manager, &state, &balance, &BTreeSet::new()).await {
-        warn_of_objections(context, objections);
+        warn_of_objections(context, &objections);
     }
     context.note(Note::CopiesByNode { copies: balance.0 });
     Ok(())
 }
 
-/// Returns whether a copy can move. A dry run gets a note for each move, as far as one for each volume reaches.
-async fn forecast_moves(context: &Context, manager: &Arc<Manager>, state: &ClusterState) -> bool {
+/// Returns whether the copies are uneven, and fails if none of them can move. A dry run gets a note for each move, as far as one for each volume reaches.
+async fn forecast_moves(context: &Context, manager: &Arc<Manager>, state: &ClusterState) -> Result<bool, CatalogError> {
     let (mut balance, mut moved) = (Balance::of(state), BTreeSet::new());
     loop {
         let found = match find_move(manager, state, &balance, &moved).await {
-            Ok(_) if !context.options.dry_run => return true,
+            Ok(_) if !context.options.dry_run => return Ok(true),
             Ok(found) => found,
+            Err(objections) if moved.is_empty() => return refusal(&objections).map_or(Ok(false), Err),
             Err(objections) => {
-                warn_of_objections(context, objections);
-                return !moved.is_empty();
+                warn_of_objections(context, &objections);
+                return Ok(true);
             }
         };
         if let Ok(new) = found.plan(&mut Edit::new(state, Timestamp::default(), 0), &mut balance) {
@@ -117,10 +118,6 @@ async fn forecast_moves(context: &Context, manager: &Arc<Manager>, state: &Clust
     }
 }
 
-/// The most objections in a reply. They usually have one cause.
-const OBJECTIONS_MAX: usize = 5;
-
-fn warn_of_objections(context: &Context, objections: Vec<catalog::CatalogError>) {
-    let reasons = BTreeSet::from_iter(objections.into_iter().map(|it| it.message.replace('\n', "; ")));
-    reasons.into_iter().take(OBJECTIONS_MAX).for_each(|reason| context.warn(Warning::CopyStays { reason }));
+fn warn_of_objections(context: &Context, objections: &[CatalogError]) {
+    reasons(objections).for_each(|reason| context.warn(Warning::CopyStays { reason }));
 }
