@@ -171,9 +171,11 @@ mod tests {
     #[test]
     fn chain_with_a_wrong_bit_anywhere_returns_the_newest_data_or_an_error() {
         let mut random = fastrand::Rng::with_seed(1);
-        let (mut refused_chains, mut refused_reads) = (0, 0);
+        let mut refused_chains = 0;
+        let mut refused_reads = 0;
         for round in 0..400 {
-            let (mut expected, mut files) = (Fills::new(), Vec::new());
+            let mut expected = Fills::new();
+            let mut files = Vec::new();
             for checkpoint in 1..=random.u64(1..4) {
                 let fills =
                     Fills::from_iter(NUMBERS.into_iter().filter_map(|it| Some((it, random.u8(..5).checked_sub(2)?))));
@@ -219,7 +221,8 @@ mod tests {
         }
 
         // The header and the L1 table, the data, and the L2 table come before the checksums.
-        let (mut without_sums, warnings) = (file, Cell::new(0));
+        let mut without_sums = file;
+        let warnings = Cell::new(0);
         without_sums[67 * CLUSTER_BYTES as usize] = 0;
         let mut reader = open(vec![without_sums.clone()], &bytes_read, &|_| warnings.set(warnings.get() + 1)).unwrap();
         let mut data = [0];

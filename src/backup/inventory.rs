@@ -156,7 +156,8 @@ impl Inventory {
     ///
     /// A backup after the restored one has writes that the heir lacks, or shows that its volume still exists. Nothing is inherited then.
     fn inherited(&self, heir: &Origin) -> BTreeSet<BackupId> {
-        let (mut inherited, mut volumes) = (BTreeSet::new(), BTreeSet::from_iter(heir.volume_id));
+        let mut inherited = BTreeSet::new();
+        let mut volumes = BTreeSet::from_iter(heir.volume_id);
         let mut source = heir.restored_from.as_ref();
         while let Some(restored) = source.filter(|it| volumes.insert(it.volume_id)) {
             let is_of_source = |it: &&ListedBackup| {

@@ -228,7 +228,8 @@ mod tests {
 
     #[test]
     fn failure_lasts_until_its_recipient_is_reached_or_its_alert_changes() {
-        let (failures, alert) = (AlertFailures::default(), Alert::default());
+        let failures = AlertFailures::default();
+        let alert = Alert::default();
         failures.record(&alert, "first", "refused".into());
         failures.clear(&alert, "second");
         failures.retain_configured(std::slice::from_ref(&alert));

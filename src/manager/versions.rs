@@ -25,9 +25,12 @@ impl Manager {
     #[doc(hidden)]
     pub fn versions(&self) -> Boxed<'_, BTreeMap<String, String>> {
         Box::pin(async move {
-            let (state, missing, mut calls) = (self.consensus.latest(), self.missing(), JoinSet::new());
+            let state = self.consensus.latest();
+            let missing = self.missing();
+            let mut calls = JoinSet::new();
             for member in state.members.keys().filter(|member| !missing.contains(member)) {
-                let (consensus, member) = (self.consensus.clone(), member.clone());
+                let consensus = self.consensus.clone();
+                let member = member.clone();
                 calls.spawn(boxed(async move {
                     let version = match consensus.call(&member, ROLLOUT, VERSION_REQUEST.into(), TIMEOUT).await {
                         Ok(reply) => serde_json::from_slice(&reply).ok()?,

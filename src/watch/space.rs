@@ -38,8 +38,9 @@ impl VolumeSpace {
 
 /// The warning about the file system of a volume of `size` bytes, if that is nearly out of bytes or inodes.
 pub fn file_system_warning(name: &str, size: u64, file_system: &FileSystemView) -> Option<Finding> {
-    let (directory, bytes, inodes) =
-        (&file_system.directory, file_system.used_percent(), file_system.used_inodes_percent());
+    let directory = &file_system.directory;
+    let bytes = file_system.used_percent();
+    let inodes = file_system.used_inodes_percent();
     let fact = match (bytes, inodes) {
         _ if file_system.is_read_only => return None,
         (WARNING_PERCENT.., _) => format!("the file system on {directory} is {bytes}% full"),
@@ -72,7 +73,8 @@ mod tests {
     #[test]
     fn health_warns_from_nine_tenths_of_the_bytes_or_inodes() {
         let warning = |used: u64, used_inodes: u64, is_read_only| {
-            let (available, available_inodes) = (100 - used, 100 - used_inodes);
+            let available = 100 - used;
+            let available_inodes = 100 - used_inodes;
             let found = build!(FileSystemView { used, available, used_inodes, available_inodes, is_read_only });
             file_system_warning("data", 10 * GIB, &found)
         };

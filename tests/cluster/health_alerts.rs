@@ -126,7 +126,8 @@ fn loss_of_the_leader_is_one_message_and_its_return_another() {
     lab.ok(0, "wait");
     let receivers = Receivers::start(&lab);
     let lost = leader(&lab, 0);
-    let (name, other) = (NAMES[lost], (lost + 1) % 3);
+    let name = NAMES[lost];
+    let other = (lost + 1) % 3;
     lab.kill(lost);
 
     let problem = format!("Problem: {name}: it is unreachable");

@@ -82,7 +82,8 @@ fn host_name_that_is_an_address_is_refused_with_a_remedy_that_works() {
     lab.ok(1, "cluster init other --address 10.77.0.2");
     lab.kill(0);
     // The daemon runs without `--node`, in a UTS namespace of its own.
-    let (command, mut unshare) = (lab.node(0).daemon_command(), tool("unshare"));
+    let command = lab.node(0).daemon_command();
+    let mut unshare = tool("unshare");
     let arguments = command.get_args().filter(|it| *it != "--node" && *it != "alpha");
     unshare.args(["--uts", "sh", "-c", "hostname 10.77.0.1 && exec \"$@\"", "sh"]).arg(command.get_program());
     let daemon = BackgroundProcess(unshare.args(arguments).stderr(Stdio::null()).spawn().unwrap());

@@ -36,7 +36,9 @@ fn move_under_load(copies: usize) {
     lab.ok(0, "snapshot create data one");
     lab.fill("data", 0);
     create_pool(&lab);
-    let (primary, before, writer) = (lab.primary("data"), lab.copies("data"), lab.writer("data"));
+    let primary = lab.primary("data");
+    let before = lab.copies("data");
+    let writer = lab.writer("data");
     let forecast = lab.ok(2, "volume move-pool data files --dry-run");
     assert!(forecast.contains(&format!("would move away from {}", ALL_NAMES[primary])), "{forecast}");
     assert_eq!(lab.copies("data"), before);
@@ -160,7 +162,8 @@ fn node_list_shows_the_version_of_each_member_that_is_online() {
     let mut lab = VolumeLab::new();
     lab.kill(1);
     lab.wait_for_members();
-    let (list, version) = (lab.ok(0, "node list"), env!("CARGO_PKG_VERSION"));
+    let list = lab.ok(0, "node list");
+    let version = env!("CARGO_PKG_VERSION");
     assert_eq!(Vec::from_iter(list.lines().map(|line| line.contains(version))), [false, true, false, true], "{list}");
     let list: Value = serde_json::from_str(&lab.ok(2, "node list --json")).unwrap();
     let versions = Vec::from_iter(items(&list["nodes"]).map(|node| node["version"].as_str()));

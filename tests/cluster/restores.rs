@@ -278,7 +278,8 @@ fn repeated_restore_writes_through_the_primary_that_has_undone_it() {
 fn restore_works_from_each_member_and_is_undone_if_the_relaying_node_dies(rules: Rules) {
     let mut lab = VolumeLab::under(rules);
     let location = prepare(&lab, "--nodes alpha,bravo");
-    let (restore, primary) = (format!("restore --yes data {location}"), lab.primary("data"));
+    let restore = format!("restore --yes data {location}");
+    let primary = lab.primary("data");
     let client = lab.open(primary, "data");
     assert!(lab.refused(2, &restore).contains("in use"));
     drop(client);

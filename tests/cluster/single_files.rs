@@ -192,12 +192,14 @@ impl Drop for MountPoint {
 #[test]
 fn bucket_sends_only_the_blocks_of_a_file_and_an_expired_backup_is_an_io_error() {
     let cluster = Cluster::with_primary(Options { volumes: 2, disk_mib: 64, ..Options::default() });
-    let (node, mut s3) = (&cluster.a, S3Server::start(&cluster.a));
+    let node = &cluster.a;
+    let mut s3 = S3Server::start(&cluster.a);
     let script = r#"mkdir files; head -c 40M /dev/urandom >files/large; head -c 100k /dev/urandom >files/small
         mkfs.ext4 -q -d files image 60M; nbdcopy --flush image "$0""#;
     run(tool("sh").args(["-ec", script, &node.nbd_uri(1)]).current_dir(&s3.dir));
     run(&mut s3.shimai(node, &format!("backup {RESOURCE} s3://vault")));
-    let (old, mount) = (MountPoint(s3.dir.join("old")), format!("mount s3://vault/{RESOURCE} old"));
+    let old = MountPoint(s3.dir.join("old"));
+    let mount = format!("mount s3://vault/{RESOURCE} old");
     let refusal = output(&mut s3.shimai(node, &mount));
     assert!(String::from_utf8_lossy(&refusal.stderr).contains("choose one with --volume"), "{refusal:?}");
 

@@ -92,7 +92,8 @@ fn pool_on_xfs_counts_shared_blocks_once_and_reserves_their_overwrite() {
     let lab = lab_with_snapshots(&file_system, "");
     wait_for_mib([3, 2], || snapshot_sizes(&lab));
     wait_for_mib([6], || [pool_space(&lab)["reserved"].clone()]);
-    let (volume, space) = (json(&lab, "volume show data"), pool_space(&lab));
+    let volume = json(&lab, "volume show data");
+    let space = pool_space(&lab);
     assert!(volume["used"].as_u64() >= Some(32 * MIB), "{volume}");
     assert!(space["disks"].as_u64() < Some(42 * MIB), "{space}");
 }

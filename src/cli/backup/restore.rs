@@ -133,7 +133,8 @@ impl<'a> Restoration<'a> {
     /// Returns the URI of each volume, and the warnings of `--force`. Fails unless the volumes match the backup,
     /// are unused and are large enough.
     fn exports(&self, primary: &Primary<'_>, backup: &OpenBackup) -> Result<(Vec<String>, Vec<String>)> {
-        let (name, status) = (self.name, primary.status.clone());
+        let name = self.name;
+        let status = primary.status.clone();
         let (ours, theirs): (Vec<_>, Vec<_>) =
             (status.volumes.iter().map(|it| it.number).collect(), backup.volumes.iter().map(|it| it.number).collect());
         ensure!(ours == theirs, "{name} has the volumes {ours:?}, but the backup has {theirs:?}");
@@ -166,7 +167,8 @@ impl<'a> Restoration<'a> {
         let (name, daemon, printer) = (self.name, daemon(self.common), Printer::new("restore"));
         // The last check may be hours old.
         let primary = Primary::find(daemon.clone(), name)?;
-        let (uris, report) = (self.exports(&primary, backup)?.0, |output| printer.print(output));
+        let uris = self.exports(&primary, backup)?.0;
+        let report = |output| printer.print(output);
         // A resource in a pool has one volume.
         let only_overwrites = room::check_start(&daemon, name, &uris[0], &mut backup.volumes[0], takes_snapshot)?;
         let allowance = || room::allowance(&daemon, name, only_overwrites);

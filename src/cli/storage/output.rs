@@ -154,9 +154,11 @@ fn volume(volume: &VolumeView) -> String {
     rows.extend(volume.used.map(|used| ("used", format_size(used))));
     rows.extend(volume.snapshots_used.map(|used| ("snapshots-used", format_size(used))));
     if let Some(it) = &volume.file_system {
-        let (used, size) = (format_size(it.used), format_size(it.used + it.available));
+        let used = format_size(it.used);
+        let size = format_size(it.used + it.available);
         rows.push(("file-system", format!("{used} / {size} ({}%)", it.used_percent())));
-        let (used, all) = (it.used_inodes, it.used_inodes + it.available_inodes);
+        let used = it.used_inodes;
+        let all = it.used_inodes + it.available_inodes;
         rows.push(("inodes", format!("{used} / {all} ({}%)", it.used_inodes_percent())));
     }
     rows.extend(volume.network_uris.iter().map(|uri| ("network-uri", uri.clone())));

@@ -197,7 +197,8 @@ pub(super) fn best_for_balance(
     targets: &BTreeMap<&str, usize>,
     offers: &NodeOffers,
 ) -> Result<String, CatalogError> {
-    let (configuration, banned) = (edit.configuration(), demands(edit.state, name, edit.now).banned);
+    let configuration = edit.configuration();
+    let banned = demands(edit.state, name, edit.now).banned;
     let neighbours = |node: &str| {
         let zone = zone_of(&configuration, node);
         volume.copies.keys().filter(|other| *other != old && zone_of(&configuration, other) == zone).count()

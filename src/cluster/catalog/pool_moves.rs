@@ -48,10 +48,12 @@ pub(super) fn incomplete_copy<'a>(state: &ClusterState, name: &str, volume: &'a 
 /// A node lacks the pool or the room, a copy is not in sync, or an attachment keeps the Primary on its node.
 #[doc(hidden)]
 pub fn plan_pool_move(edit: &mut Edit<'_>, name: &str, pool: &str, offers: &NodeOffers) -> Result<(), CatalogError> {
-    let (state, volume) = (edit.state, edit.state.catalog().volume(name)?);
+    let state = edit.state;
+    let volume = edit.state.catalog().volume(name)?;
     check_pool(&edit.catalog, pool)?;
     if let Some(other) = running_pool_move(state, name) {
-        let (id, pool) = (other.id, other.object.as_deref().unwrap_or_default());
+        let id = other.id;
+        let pool = other.object.as_deref().unwrap_or_default();
         let message = format!("{name} is being moved to the pool {pool}; wait for that, or cancel it");
         return Err(CatalogError::of(ErrorKind::Busy, message).next(format!("operation wait {id:016x}")));
     }

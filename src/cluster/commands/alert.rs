@@ -62,7 +62,8 @@ fn add_health_alert(draft: &mut Draft, mut alert: Alert, channel: Channel, value
         }
         alert.id = draft.unused(if channel == Channel::Mail { "mail-alert" } else { "webhook-alert" });
     }
-    let (id, position) = (alert.id.clone(), draft.configuration.alerts.len());
+    let id = alert.id.clone();
+    let position = draft.configuration.alerts.len();
     draft.configuration.alerts.push(alert);
     for value in values {
         let recipient = Recipient { id: draft.unused(&format!("{id}-recipient")), value };

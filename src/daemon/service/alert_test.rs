@@ -25,7 +25,8 @@ pub(super) async fn perform(node: &Arc<Node>, arguments: &[String], out: &ReplyS
         Err(failure) if is_json => return Err(failure.send(out).await),
         Err(failure) => return Err(failure.error),
     };
-    let (failed, total) = (attempts.iter().filter(|it| it.error.is_some()).count(), attempts.len());
+    let failed = attempts.iter().filter(|it| it.error.is_some()).count();
+    let total = attempts.len();
     let message = format!("{failed} of {total} test messages were not sent; fix the cause, and repeat the test");
     let error = RequestError::Cluster { message, is_usage: false, next: None };
     let failure = (failed > 0).then_some(Failure { kind: ErrorKind::Failed, error });

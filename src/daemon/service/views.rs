@@ -55,7 +55,8 @@ pub(super) async fn answer(node: &Arc<Node>, request: &Request, out: &ReplySink)
     }
     let manager = membership::manager(node).await.map_err(|error| api_error(error.into()))?;
     // The state is not older than the version in the reply, so a watch from that version misses nothing.
-    let (mut view, state) = (from_log(&manager), manager.consensus().latest());
+    let mut view = from_log(&manager);
+    let state = manager.consensus().latest();
     let mut reply = match request {
         Request::Definition(name) => Reply::Definition(dump(&state, name).map_err(api_error)?),
         Request::Nodes(selection) => {

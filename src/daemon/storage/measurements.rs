@@ -76,7 +76,8 @@ impl<T: Clone + Send + Sync + 'static> Measurements<T> {
         names: &[&str],
         prepare: impl Fn(&str) -> W,
     ) -> BTreeMap<String, Entry<T>> {
-        let (mut entries, now) = (self.entries.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
         let mut known = std::mem::take(&mut *entries);
         for &name in names {
             let entry = match known.remove(name) {
@@ -89,7 +90,9 @@ impl<T: Clone + Send + Sync + 'static> Measurements<T> {
     }
 
     fn start(&self, work: impl FnOnce() -> T + Send + 'static, previous: Option<T>) -> Entry<T> {
-        let ((sender, result), started, age_min) = (watch::channel(None), Instant::now(), self.age_min);
+        let (sender, result) = watch::channel(None);
+        let started = Instant::now();
+        let age_min = self.age_min;
         spawn_blocking(move || {
             let value = work();
             let age = (started.elapsed() * REUSE_FACTOR).min(AGE_MAX).max(age_min);
@@ -117,9 +120,11 @@ mod tests {
     #[tokio::test]
     async fn hung_measurement_is_not_repeated_and_hides_no_other() {
         let measurements = Measurements::new(Duration::ZERO, Duration::from_millis(10));
-        let (starts, release) = (Arc::new(AtomicU32::new(0)), Arc::new(Barrier::new(2)));
+        let starts = Arc::new(AtomicU32::new(0));
+        let release = Arc::new(Barrier::new(2));
         let prepare = |name: &str| {
-            let (is_hung, release) = (name == "hung", Arc::clone(&release));
+            let is_hung = name == "hung";
+            let release = Arc::clone(&release);
             let number = if is_hung { starts.fetch_add(1, Ordering::Relaxed) + 1 } else { 0 };
             move || {
                 if number == 2 {

@@ -75,7 +75,8 @@ async fn continue_request(
     record: &RequestRecord,
     has_waited: bool,
 ) -> Result<(), CatalogError> {
-    let (name, pool) = (record.volume.as_deref().unwrap_or_default(), record.object.as_deref().unwrap_or_default());
+    let name = record.volume.as_deref().unwrap_or_default();
+    let pool = record.object.as_deref().unwrap_or_default();
     let result = match catalog::next_rearrangement(state, record) {
         Some(HostMove::Blocked(obstacle)) => return Err(obstacle),
         Some(HostMove::Running(_)) | None => return Ok(()),

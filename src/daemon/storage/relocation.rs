@@ -58,7 +58,8 @@ impl BlockedRebuilds {
 pub(crate) async fn run(manager: &Weak<Manager>, blocked: &BlockedRebuilds) {
     let watch = |manager: Arc<Manager>| (manager.consensus().state(), manager.consensus().leadership());
     let Some((mut states, mut leadership)) = manager.upgrade().map(watch) else { return };
-    let (mut relocator, mut rearranger) = (Relocator::default(), Rearranger::default());
+    let mut relocator = Relocator::default();
+    let mut rearranger = Rearranger::default();
     loop {
         let (state, is_leader) = (states.current_and_update(), leadership.current_and_update().reign.is_some());
         match manager.upgrade().filter(|_| is_leader) {

@@ -97,8 +97,8 @@ pub(crate) async fn warnings(node: &Node, catalog: &Catalog) -> Vec<Finding> {
 
 async fn measure_pools(node: &Node, catalog: &Catalog) -> BTreeMap<String, Arc<DiskSpace>> {
     let prepare = |pool: &str| {
-        let (storage, disks) =
-            (PoolStorage::open(node.state_dir(), catalog, pool), disks_in(catalog, pool, node.name()));
+        let storage = PoolStorage::open(node.state_dir(), catalog, pool);
+        let disks = disks_in(catalog, pool, node.name());
         move || storage.and_then(|storage| storage.space(&disks)).ok().map(Arc::new)
     };
     let measured = node.space.pools.get(&pools::local_pools(node, catalog), prepare).await;
@@ -135,7 +135,8 @@ async fn measure_file_systems(node: &Node, catalog: &Catalog) -> BTreeMap<String
     };
     let mounts: BTreeMap<String, MountEntry> = mounted.into_iter().flatten().filter_map(of_volume).collect();
     let prepare = |name: &str| {
-        let (mount, own) = (mounts[name].clone(), node.name().to_owned());
+        let mount = mounts[name].clone();
+        let own = node.name().to_owned();
         move || measure_mount(own, &mount)
     };
     let measured = node.space.file_systems.get(&Vec::from_iter(mounts.keys().map(String::as_str)), prepare).await;
@@ -144,7 +145,8 @@ async fn measure_file_systems(node: &Node, catalog: &Catalog) -> BTreeMap<String
 
 /// The first mount of each local block device, with the device's resource. It reads only the kernel's tables.
 fn mounted_devices(run_dir: &Path) -> Result<Vec<(String, MountEntry)>, ReadError> {
-    let (devices, mounts) = (try_local_devices(run_dir)?, mount_table::read()?);
+    let devices = try_local_devices(run_dir)?;
+    let mounts = mount_table::read()?;
     let mount_of = |device: &Path| {
         let number = cached_status(device).ok()?.block_device;
         mounts.iter().find(|mount| Some(mount.device) == number || Path::new(&mount.source) == device).cloned()

@@ -58,7 +58,8 @@ pub(super) fn find_nbdfuse() -> Result<PathBuf> {
 
 /// Returns the export of `connection` as a file without a path. nbdfuse ends when the last user has closed that file.
 pub(super) fn open_image(nbdfuse: &Path, connection: UnixStream, state: &StateDirectory) -> Result<File> {
-    let (image, log) = (state.image(), state.nbdfuse_log());
+    let image = state.image();
+    let log = state.nbdfuse_log();
     File::create_new(&image).with_context(|| image.display().to_string())?;
     let errors = File::options().create(true).append(true).open(&log).with_context(|| log.display().to_string())?;
     let spawned = Command::new(nbdfuse)
@@ -168,7 +169,8 @@ pub(super) fn find_file_system(
 }
 
 fn choose_partition(image: &File, bytes: u64, source: &str, wanted: Option<u32>) -> Result<(Range<u64>, Signature)> {
-    let (mut all, mut listed) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut listed = Vec::new();
     for (number, range) in partitions(image, bytes)? {
         let signature = probe(image, &range)?;
         let kind = if let Signature::FileSystem(kind) | Signature::Other(kind) = &signature { kind } else { "-" };
@@ -188,7 +190,8 @@ fn choose_partition(image: &File, bytes: u64, source: &str, wanted: Option<u32>)
 
 /// Mounts a file system read-only. The device is writable, so the kernel replays the journal.
 pub(super) fn mount(device: &Path, found: &FileSystem, record: &Record) -> Result<()> {
-    let (device, directory) = (device.to_string_lossy(), record.directory.to_string_lossy());
+    let device = device.to_string_lossy();
+    let directory = record.directory.to_string_lossy();
     let mut first_error = None;
     for kind in found.kind.as_deref().map_or(USUAL_KINDS.to_vec(), |kind| vec![kind]) {
         let options = match kind {

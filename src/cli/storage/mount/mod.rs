@@ -164,7 +164,8 @@ fn mount(common: &Common, source: &Path, directory: &Path, arguments: &MountArgu
     if arguments.format.json {
         print_json(&MountView::of(&state, &record)?);
     } else {
-        let (source, directory) = (printable(&record.source), record.directory.display());
+        let source = printable(&record.source);
+        let directory = record.directory.display();
         tell!("{source} is mounted read-only on {directory}; to end that, run `shimai umount {directory}`");
     }
     Ok(())

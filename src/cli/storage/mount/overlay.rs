@@ -29,7 +29,8 @@ impl Overlay {
         let mut done = offset;
         for (number, block) in self.blocks.range(offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES)) {
             let first = number * BLOCK_BYTES;
-            let (from, to) = (first.max(offset), end.min(first + BLOCK_BYTES));
+            let from = first.max(offset);
+            let to = end.min(first + BLOCK_BYTES);
             if done < from {
                 self.source.read(done, &mut buffer[index(done)..index(from)])?;
             }

@@ -62,7 +62,8 @@ pub(super) fn start(state: &StateDirectory) -> Result<(Opened, UnixStream)> {
         .spawn();
     // It outlives this process, and its lock shows its end.
     drop(spawned.context("cannot start the process that serves the mount")?);
-    let (mut line, mut byte) = (Vec::new(), [0]);
+    let mut line = Vec::new();
+    let mut byte = [0];
     while byte != *b"\n" {
         connection.read_exact(&mut byte).context("the process that serves the mount has ended unexpectedly")?;
         line.extend(byte);
@@ -150,7 +151,8 @@ impl<'a> Server<'a> {
     /// Performs one command after the other, until the client disconnects.
     fn serve(mut self, mut connection: UnixStream) -> io::Result<()> {
         connection.set_read_timeout(Some(IDLE_INTERVAL))?;
-        let (mut session, mut outputs) = (Session::new(Limits::default()), Vec::new());
+        let mut session = Session::new(Limits::default());
+        let mut outputs = Vec::new();
         let mut input = vec![0; RECEIVE_BYTES];
         session.greeting(&mut outputs);
         loop {

@@ -134,7 +134,9 @@ fn warn_of_newer_backup(common: &Common, backup: &OpenBackup, warn: &dyn Fn(&str
     let volumes = fetch_view(&common.socket(), Some(VIEW_TIMEOUT)).unwrap_or_default().volumes;
     let newest = volumes.into_iter().find(|it| it.name == backup.description.name).and_then(|it| it.newest_backup);
     if let Some(newer) = newest.filter(|it| it.at > backup.taken_at()) {
-        let (writer, when, location) = (newer.node, date(newer.at), newer.location);
+        let writer = newer.node;
+        let when = date(newer.at);
+        let location = newer.location;
         warn(&format!("WARNING: {writer} wrote a newer backup on {when} to {location}"));
     }
 }

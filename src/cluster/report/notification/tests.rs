@@ -24,7 +24,8 @@ struct Sender {
 
 impl Sender {
     fn new() -> Self {
-        let (state, notifier) = (Sample::new("").state, Notifier::default());
+        let state = Sample::new("").state;
+        let notifier = Notifier::default();
         let mut sender = Self { state, notifier, now: Instant::default(), is_receiver_up: true, attempts: 0 };
         sender.configure("alert create mail=root id=ops");
         sender

@@ -22,7 +22,8 @@ pub(super) fn is_used_on(state: &ClusterState, alert: &Alert, member: &str) -> b
 /// One finding for each enabled alert whose program is missing here, or whose last delivery has failed. It may block.
 pub(crate) fn warnings(node: &Node, state: &ClusterState) -> Vec<Finding> {
     let Some((manager, configuration)) = node.try_manager().zip(state.configuration()) else { return Vec::new() };
-    let (own, failures) = (node.name(), manager.alert_failures());
+    let own = node.name();
+    let failures = manager.alert_failures();
     failures.retain_configured(&configuration.alerts);
     let used = configuration.alerts.iter().filter(|alert| alert.is_enabled && is_used_on(state, alert, own));
     let warning = |alert: &Alert| {

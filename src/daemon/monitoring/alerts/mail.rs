@@ -37,7 +37,8 @@ impl Mail<'_> {
 
     fn text(&self) -> String {
         let from = self.from.map(|from| format!("From: {from}\n")).unwrap_or_default();
-        let (to, subject) = (self.to, header_value(self.subject));
+        let to = self.to;
+        let subject = header_value(self.subject);
         let (encoding, body) = match self.body.split('\n').all(is_plain) {
             true => ("7bit", self.body.to_owned()),
             false => ("base64", encoded_body(self.body)),

@@ -39,7 +39,8 @@ pub(crate) async fn run(manager: Weak<Manager>) {
 
 async fn watch_health(manager: &Weak<Manager>) {
     let Some(mut states) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
-    let (mut notifier, mut deliveries) = (Notifier::default(), JoinSet::new());
+    let mut notifier = Notifier::default();
+    let mut deliveries = JoinSet::new();
     loop {
         states.mark_unchanged();
         let Some(current) = manager.upgrade() else { return };

@@ -53,7 +53,8 @@ pub(crate) async fn run(manager: &Arc<Manager>, alerts: &[Alert]) -> Vec<Attempt
                     node: member.clone(),
                     error: None,
                 };
-                let (manager, member) = (Arc::clone(manager), member.clone());
+                let manager = Arc::clone(manager);
+                let member = member.clone();
                 running.push((attempt, spawn(async move { delivery.ask(&manager, &member).await })));
             }
         }

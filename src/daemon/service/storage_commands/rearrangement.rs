@@ -19,14 +19,17 @@ use crate::storage::rearrangement::{find_move, offers_for_pool, reasons, refusal
 impl Run<'_> {
     /// Runs `volume move-pool`, or waits for the same move if that is running.
     pub(super) async fn move_pool(&self, pool: &str) -> Outcome {
-        let (context, name, before) = (self.context, self.waiter.name, &self.waiter.before);
+        let context = self.context;
+        let name = self.waiter.name;
+        let before = &self.waiter.before;
         if let Some(earlier) = catalog::running_pool_move(before, name).filter(|it| it.object.as_deref() == Some(pool))
         {
             return repetition::join(context, before, Some(earlier.id)).await;
         }
         let offers = offers_for_pool(&self.manager, before, name, pool).await;
         let plan = |edit: &mut Edit<'_>| catalog::plan_pool_move(edit, name, pool, &offers);
-        let (moved, primary) = (catalog::copies_outside(before, name, pool), catalog::holder(before, name));
+        let moved = catalog::copies_outside(before, name, pool);
+        let primary = catalog::holder(before, name);
         if let Some(primary) = primary.filter(|node| moved.contains(node)) {
             // The last step is the only one that concerns the volume's users, so it must not be refused after the others.
             let last = |edit: &mut Edit<'_>| catalog::plan_replace(edit, name, primary, pool, &offers).map(drop);
@@ -96,7 +99,8 @@ pub(super) async fn rebalance(context: &Context, before: Arc<ClusterState>) -> O
 
 /// Returns whether the copies are uneven, and fails if none of them can move. A dry run gets a note for each move, as far as one for each volume reaches.
 async fn forecast_moves(context: &Context, manager: &Arc<Manager>, state: &ClusterState) -> Result<bool, CatalogError> {
-    let (mut balance, mut moved) = (Balance::of(state), BTreeSet::new());
+    let mut balance = Balance::of(state);
+    let mut moved = BTreeSet::new();
     loop {
         let found = match find_move(manager, state, &balance, &moved).await {
             Ok(_) if !context.options.dry_run => return Ok(true),
@@ -108,7 +112,8 @@ async fn forecast_moves(context: &Context, manager: &Arc<Manager>, state: &Clust
             }
         };
         if let Ok(new) = found.plan(&mut Edit::new(state, Timestamp::default(), 0), &mut balance) {
-            let (volume, old) = (found.volume.clone(), found.old.clone());
+            let volume = found.volume.clone();
+            let old = found.old.clone();
             context.note(Note::CopyWillMove { volume: volume.clone(), old: old.clone(), node: new.node });
             if catalog::holder(state, &volume) == Some(&old) {
                 context.note(Note::PrimaryWillMove { volume, node: old });

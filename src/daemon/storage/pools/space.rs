@@ -35,7 +35,8 @@ impl PoolStorage {
 
     fn of_group(&self, pool: &LvmPool<'_>, disks: &[DiskId]) -> Result<DiskSpace, PoolError> {
         let usage = pool.measure(false)?;
-        let (mut space, mut used) = (DiskSpace::default(), usage.total - usage.free);
+        let mut space = DiskSpace::default();
+        let mut used = usage.total - usage.free;
         let mapped = |volume: &LogicalVolume| Some((volume.bytes as f64 * volume.data_percent? / 100.0) as u64);
         for volume in pool.own_volumes()? {
             let id = parse_volume_name(&volume.name).map(|(_, name)| DiskId(name.id));
@@ -68,7 +69,8 @@ fn of_directory(pool: &DirectoryPool<'_>, disks: &[DiskId]) -> Result<DiskSpace,
             paths.entry(id).or_default().push(entry);
         }
     }
-    let (mut space, mut counted) = (DiskSpace::default(), CountedRanges::default());
+    let mut space = DiskSpace::default();
+    let mut counted = CountedRanges::default();
     let has_reflinks = reflink::is_supported(existing);
     for id in disks {
         for path in paths.remove(id).unwrap_or_default() {
@@ -97,7 +99,9 @@ struct FileSpace {
 
 fn measure_file(path: &Path, has_reflinks: bool, counted: &mut CountedRanges) -> std::io::Result<FileSpace> {
     let found = fs::symlink_metadata(path)?;
-    let (allocated, mut shared, mut repeated) = (found.blocks().saturating_mul(512), 0, 0);
+    let allocated = found.blocks().saturating_mul(512);
+    let mut shared = 0;
+    let mut repeated = 0;
     if has_reflinks && found.is_file() {
         reflink::visit_shared(&File::open(path)?, |range| {
             shared += range.end - range.start;
@@ -115,7 +119,8 @@ struct CountedRanges(BTreeMap<u64, u64>);
 impl CountedRanges {
     /// Adds a range, and returns how many of its bytes were counted before.
     fn add(&mut self, range: Range<u64>) -> u64 {
-        let (mut merged, mut repeated) = (range.clone(), 0);
+        let mut merged = range.clone();
+        let mut repeated = 0;
         while let Some((&start, &end)) = self.0.range(..=merged.end).next_back().filter(|it| *it.1 >= merged.start) {
             self.0.remove(&start);
             repeated += end.min(range.end).saturating_sub(start.max(range.start));

@@ -84,7 +84,9 @@ pub(super) async fn open_relay(node: &Arc<Node>, name: &str, out: &ReplySink) ->
     loop {
         let accepted = socket.listener.accept().await;
         let (client, _) = accepted.map_err(|source| RequestError::System { action: "accept".into(), source })?;
-        let (node, name, primary) = (Arc::clone(node), name.to_owned(), primary.clone());
+        let node = Arc::clone(node);
+        let name = name.to_owned();
+        let primary = primary.clone();
         connections.spawn(boxed(async move {
             if let Err(error) = relay(&node, &name, &primary, client).await {
                 tracing::warn!(resource = name, "the connection of a restore to {primary} has ended: {error}");
