@@ -18,7 +18,9 @@ use crate::nbd_clients::sample_file;
 use crate::tls::{Authority, VALID_UNTIL_YEAR};
 
 fn with_tls(authority: &Authority) -> Cluster {
-    let mut cluster = Cluster::new(Options { net: vec!["tls yes"], ..Options::default() });
+    // With DRBD's default `c-min-rate`, a resync beside a busy client would take a minute.
+    let options = Options { net: vec!["tls yes"], disk: vec!["c-min-rate 4M"], ..Options::default() };
+    let mut cluster = Cluster::new(options);
     let scratch = cluster.scratch().to_owned();
     for node in [&mut cluster.a, &mut cluster.b] {
         let dir = scratch.join("tls").join(node.name);

@@ -77,7 +77,7 @@ pub(crate) const QUICK: &[Step] = &[
 
 /// The README's test command. It makes one development build, and runs the same tests every time.
 ///
-/// The tests of real daemons mostly wait, so the simulations run beside them.
+/// The tests of real daemons and many unit tests mostly wait, so the simulations run beside them.
 pub(crate) const TEST: &[Step] = &[
     PACKAGES,
     Step {
@@ -92,7 +92,7 @@ pub(crate) const TEST: &[Step] = &[
     Step { name: "demo", heading: "the README's demo: a failover under load", work: Work::Scoped(demo) },
     suite("basic-e2e", "a pair of real daemons, with fio, QEMU's tools and libnbd", &suites::BASIC_E2E),
     suite("basic-cluster", "clusters of real daemons through failovers", &suites::BASIC_CLUSTER),
-    background("sim", "short simulations, with and without the cluster manager", "compat", sim),
+    background("sim", "short simulations, with and without the cluster manager", "unit", sim),
 ];
 
 /// What CI runs after [`TEST`]. `full system` runs the same steps without a [`Scope::rotation`].
