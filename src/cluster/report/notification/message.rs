@@ -78,7 +78,7 @@ impl Message {
         lines.extend(ends.iter().take(LISTED_MAX).map(|end| format!("Ended: {end}")));
         lines.extend(rest(ends.len(), "ended problems"));
         lines.push(String::new());
-        lines.push(match health.warnings.len() {
+        lines.push(match health.causes.len() {
             0 => format!("Health: {}", health.status),
             count => format!("Health: {}. `shimai status` lists all warnings ({count}).", health.status),
         });

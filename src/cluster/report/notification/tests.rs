@@ -106,7 +106,7 @@ fn message_has_the_problem_its_meaning_its_effects_and_the_command() {
     let mut sender = Sender::new();
     let [message] = &sender.run(600, &[lost(), link_down("data"), link_down("logs")])[..] else { panic!() };
     let expected = "Problem: b: it is unreachable\n  Meaning: its vote is missing\n  Effect: data, logs: the link is down\n  \
-                    Next: systemctl start shimaid\n\nHealth: DEGRADED. `shimai status` lists all warnings (3).\n\
+                    Next: systemctl start shimaid\n\nHealth: DEGRADED. `shimai status` lists all warnings (1).\n\
                     Reported by a of cluster lab at noon.\n";
     assert_eq!((message.summary.as_str(), message.text.as_str()), (LOST, expected));
     let [end] = &sender.run(600, &[])[..] else { panic!() };
