@@ -182,7 +182,7 @@ pub enum Note {
     ConvertedToPair { volume: String },
     #[error("{volume} follows the multi-copy rules now")]
     ConvertedToMultiCopy { volume: String },
-    #[error("no volume of the cluster's log has {node} as a host")]
+    #[error("no volume has a copy on {node}")]
     Evacuated { node: String },
     #[error("{node} now has the state {state}")]
     NodeStateSet { node: String, state: String },
