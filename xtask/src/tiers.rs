@@ -40,12 +40,7 @@ const FMT: Step = cargo("fmt", "rustfmt", &["fmt", "--all", "--check"]);
 const MESSAGES: Step = function("messages", "po/ja.po has every message of the source, translated", messages::check);
 const TIDY: Step = cargo("tidy", "pure modules, file sizes, links", &["test", "--locked", "--test=tidy"]);
 const GOLDEN: Step = cargo("golden", "exact bytes and text", &["test", "--locked", "--test=golden"]);
-const UNIT: Step = Step {
-    name: "unit",
-    heading: "unit tests",
-    // Many distributions keep `/tmp` in memory, and the tests of direct I/O need a disk.
-    work: Work::Cargo { arguments: &["test", "--locked", "--lib"], environment: &[("TMPDIR", "/var/tmp")] },
-};
+const UNIT: Step = Step { name: "unit", heading: "unit tests", work: Work::Tests(unit) };
 
 const PACKAGES: Step = Step {
     name: "packages",
@@ -228,6 +223,16 @@ fn build(scope: &Scope, targets: &[&str]) -> Command {
 /// Builds `shimai` and `shimaid`. A test target of the root package brings them with it, and both tiers build this one.
 pub(crate) fn build_programs(scope: &Scope) -> Result<()> {
     run(&mut build(scope, &["compat"]))
+}
+
+/// Many unit tests wait for timers, so a small machine runs more tests at once than it has CPUs.
+fn unit(_: &Scope, run_tests: RunTests<'_>) -> Result<()> {
+    const MIN_THREADS: usize = 4;
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).max(MIN_THREADS).to_string();
+    let mut command = cargo_with(&["test", "--locked", "--lib"]);
+    // Many distributions keep `/tmp` in memory, and the tests of direct I/O need a disk.
+    with_defaults(&mut command, &[("TMPDIR", "/var/tmp"), ("RUST_TEST_THREADS", &threads)]);
+    run_tests(command)
 }
 
 fn demo(scope: &Scope) -> Result<()> {
