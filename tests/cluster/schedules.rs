@@ -84,7 +84,7 @@ fn backup_schedule_runs_on_one_copy_and_moves_when_that_fails(rules: Rules) {
     // `schedule create` checks the directory on every node that still counts as online.
     lab.wait_for_members();
     lab.wait_for_output(2, "timeline -1", &finished_on(1 - runner));
-    let output = lab.ok(2, &(create.replace("1s", "1d") + " --json"));
+    let output = lab.ok(2, &(create.replace("--every 1s", "--every 1d") + " --json"));
     assert!(output.contains("backup-location-untried"), "{output}");
     wait_for_volume(&lab, "the last run has ended", |volume| schedule(volume, "backup")["running-on"].is_null());
     lab.fill("data", 9);

@@ -52,7 +52,7 @@ fn script_of_the_guide_builds_a_cluster_and_changes_nothing_the_second_time() {
     let lab = VolumeLab::unjoined(3, None);
     let page = include_str!("../../docs/guide/automation.md");
     let block = page.split("```").find_map(|block| block.strip_prefix("sh\n")).unwrap();
-    let mut script = block.replace("/srv", lab.scratch().to_str().unwrap()).replace("0G", "0M");
+    let mut script = block.replace("0G", "0M").replace("/srv", lab.scratch().to_str().unwrap());
     for (side, node) in lab.nodes.iter().enumerate() {
         script = script.replace(&format!("192.0.2.{}", side + 1), &address(side));
         symlink(node.run_dir(), lab.scratch().join(format!("{}.run", node.name))).unwrap();
