@@ -98,9 +98,15 @@ pub(crate) fn run() -> Result<()> {
     execute(cargo().args(shared_bucket).env(PROGRAMS_VARIABLE, programs))
 }
 
-/// Builds the image and the chart of the first release that has them, with that release's own script.
-pub(crate) fn build_kubernetes_release() -> Result<()> {
-    let [_, _, release, ..] = &RELEASES;
+/// The versions of the releases that have an image and a chart.
+pub(crate) fn kubernetes_releases() -> impl Iterator<Item = &'static str> {
+    let [_, _, with_chart @ ..] = &RELEASES;
+    with_chart.iter().map(|release| release.version)
+}
+
+/// Builds the image and the chart of a release, with that release's own script.
+pub(crate) fn build_kubernetes_release(version: &str) -> Result<()> {
+    let release = RELEASES.iter().find(|it| it.version == version).with_context(|| format!("no release {version}"))?;
     let programs = provide_programs(release)?;
     let (source, built) = compile(release, "csi/Cargo.toml")?;
     let shared = std::path::absolute("target/kubernetes")?;

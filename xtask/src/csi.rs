@@ -16,9 +16,6 @@ const CLUSTER: &str = "csi/tests/kubernetes/tools/cluster";
 /// The tests that restart the daemon under ublk and NBD devices. The nodes of [`CLUSTER`] have neither.
 const DEVICE_TESTS: &str = "survive_a_pod_restart";
 
-/// The scenario that needs the image of a release, whose build takes as long as that of the current one.
-const UPGRADE_TEST: &str = "released_chart::upgrade_from_the_release_keeps_its_claims";
-
 /// Cargo on the driver. It uses the workspace's target directory, where some dependencies are already built.
 fn cargo(command: &str, arguments: &[&str]) -> Command {
     cargo_with(&[&[command, "--locked", "--manifest-path", MANIFEST, "--target-dir", "target"], arguments].concat())
@@ -56,10 +53,14 @@ pub(crate) fn dist(scope: &Scope) -> Result<()> {
 
 /// Runs the scenarios on Kubernetes and, unless some are named, the device tests in the emulated machine.
 pub(crate) fn full(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
-    let mut names = scope.filter.iter().filter(|word| !word.starts_with('-')).peekable();
-    if names.peek().is_none() || names.any(|name| UPGRADE_TEST.contains(name.as_str())) {
-        packages::install_image_builder()?;
-        compat::build_kubernetes_release()?;
+    let names: Vec<&String> = scope.filter.iter().filter(|word| !word.starts_with('-')).collect();
+    // The image of a release takes as long to build as the current one, so only its own scenario builds it.
+    for version in compat::kubernetes_releases() {
+        let scenario = format!("released_chart::upgrade_from_{}_keeps_its_claims", version.replace('.', "_"));
+        if names.is_empty() || names.iter().any(|name| scenario.contains(name.as_str())) {
+            packages::install_image_builder()?;
+            compat::build_kubernetes_release(version)?;
+        }
     }
     let scenarios = on_kubernetes(scope, &["--skip=benchmarks::"], run_tests);
     if scope.filter.is_empty() {
