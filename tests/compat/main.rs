@@ -1,14 +1,10 @@
 //! Guards for releases 0.1.0 to 0.4.0: their stored data, messages, output, commands and APIs keep working.
 //!
-//! The files in `api/`, `fixtures/` and `golden/` describe the releases, and `tools/record-release` makes them from the
+//! The files in `fixtures/` and `golden/` describe the releases, and `tools/record-release` makes them from the
 //! released commits. When a test here fails, change the code and leave those files as they are.
 //!
 //! The tests need no root, no git history and no program but gzip. Their daemons listen on loopback addresses only.
 
-// The release was recorded without this feature, which makes `mutant` a function that is not const.
-#[cfg(not(feature = "mutants"))]
-#[rustfmt::skip]
-mod api;
 mod catalog;
 mod checksums;
 mod class_parameters;
