@@ -11,7 +11,9 @@ use super::commit::RETRY_DELAY;
 use super::consensus::CallError;
 use super::member::message::ROLLOUT;
 use crate::Boxed;
-use shimai_cluster::catalog::{COPIES_LEVEL, CatalogError, Edit, MEMBERS_LEVEL, REVIEW_LEVEL, SAFETY_LEVEL, is_online};
+use shimai_cluster::catalog::{
+    COPIES_LEVEL, CatalogError, Edit, MEMBERS_LEVEL, REVIEW_LEVEL, SAFE_DEFAULTS_LEVEL, SAFETY_LEVEL, is_online,
+};
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_model::error_kind::ErrorKind;
 
@@ -36,7 +38,8 @@ impl SupportedLevel {
     /// Raises the cluster to this level with `edit`. Levels below [`SAFETY_LEVEL`] are required only by the changes that use them.
     pub fn require(self, edit: &mut Edit<'_>) {
         match self.0 {
-            REVIEW_LEVEL.. => edit.require_review_level(),
+            SAFE_DEFAULTS_LEVEL.. => edit.require_safe_defaults_level(),
+            REVIEW_LEVEL => edit.require_review_level(),
             MEMBERS_LEVEL => edit.require_members_level(),
             SAFETY_LEVEL => edit.require_safety_level(),
             _ => {}
@@ -158,7 +161,8 @@ fn check_levels(needed: u32, replies: Vec<(&str, Result<Vec<u8>, CallError>)>) -
         }
     }
     let release = match needed {
-        REVIEW_LEVEL.. => "0.5.0",
+        SAFE_DEFAULTS_LEVEL.. => "0.6.0",
+        REVIEW_LEVEL => "0.5.0",
         MEMBERS_LEVEL => "0.4.0",
         _ => "0.3.0",
     };

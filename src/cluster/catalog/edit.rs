@@ -9,7 +9,8 @@ use crate::configuration::Configuration;
 use crate::scheduler::{bans, effective};
 use crate::state::catalog::kept_services::KeptServices;
 use crate::state::catalog::transaction::{
-    COPIES_LEVEL, MEMBERS_LEVEL, REVIEW_LEVEL, ReviewedState, SAFETY_LEVEL, Transaction, grant_version,
+    COPIES_LEVEL, MEMBERS_LEVEL, REVIEW_LEVEL, ReviewedState, SAFE_DEFAULTS_LEVEL, SAFETY_LEVEL, Transaction,
+    grant_version,
 };
 use crate::state::log_command::LogCommand;
 use crate::state::storage::StorageEvent;
@@ -119,6 +120,17 @@ impl<'a> Edit<'a> {
     /// Like [`require_safety_level`](Self::require_safety_level), for [`REVIEW_LEVEL`].
     pub fn require_review_level(&mut self) {
         self.level = self.level.max(REVIEW_LEVEL);
+    }
+
+    /// Like [`require_safety_level`](Self::require_safety_level), for [`SAFE_DEFAULTS_LEVEL`].
+    pub fn require_safe_defaults_level(&mut self) {
+        self.level = self.level.max(SAFE_DEFAULTS_LEVEL);
+    }
+
+    /// Whether the cluster or this change already requires [`SAFE_DEFAULTS_LEVEL`], so that the change may use its fields.
+    #[must_use]
+    pub fn has_safe_defaults_level(&self) -> bool {
+        self.level.max(self.state.required_level()) >= SAFE_DEFAULTS_LEVEL
     }
 
     /// Whether the cluster or this change already requires [`REVIEW_LEVEL`], so that the change may use its fields.

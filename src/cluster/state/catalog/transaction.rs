@@ -23,7 +23,7 @@ use shimai_model::copies::CopySet;
 pub const CATALOG_ATTRIBUTE: &str = "#catalog";
 
 /// The version of the catalog's format that this program applies. Release 0.1.0 has level 0.
-pub const CATALOG_LEVEL: u32 = 5;
+pub const CATALOG_LEVEL: u32 = 6;
 
 /// The level that every member needs once the cluster has a multi-copy resource. Any other catalog needs level 1.
 pub const COPIES_LEVEL: u32 = 2;
@@ -37,6 +37,9 @@ pub const MEMBERS_LEVEL: u32 = 4;
 /// The level from which a transaction names the state that it was reviewed against, and can remove a member. Snapshot parts,
 /// tombstones and attachments then have member numbers, and the timeouts can be changed. Release 0.5.0 added it.
 pub const REVIEW_LEVEL: u32 = 5;
+
+/// The level of all fields and operations that release 0.6.0 added.
+pub const SAFE_DEFAULTS_LEVEL: u32 = 6;
 
 /// The number of transaction ids that are kept. A proposer reads the state long before that many others have committed.
 const RECENT_MAX: usize = 256;
