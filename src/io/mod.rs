@@ -70,6 +70,8 @@ pub mod ring;
 #[doc(hidden)]
 pub mod shortage;
 pub mod store_identity;
+#[doc(hidden)]
+pub mod sync_witness;
 pub mod task;
 pub mod tcp;
 pub mod terminal;

@@ -59,6 +59,7 @@ const EXEMPT: &[(&str, &str, &str, &str)] = &[
     ("backup/trial.rs", "write_and_read", "fs::rename", "nothing: the directory is new"),
     ("devices/requests.rs", "drop", "remove_file", "a socket"),
     ("devices/resume.rs", "give_up", "remove_file", "the record of a promotion in the run directory"),
+    ("devices/resume.rs", "prepare", "remove_dir_all", "the markers of the previous daemon's sync witnesses"),
     ("devices/resume.rs", "remove", "remove_file", "the handover file"),
     ("devices/resume.rs", "write", "fs::write", "the handover file"),
     ("forwarded_attachments/lifecycle.rs", "end", "remove_file", "a socket and a marker"),

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
+use shimai::io::sync_witness::{SYNC_WITNESS, run_sync_witness};
 use shimai::{cli, daemon};
 
 /// Runs a helper of the daemon, or emulates a tool such as `drbdadm`, if the first argument names one.
@@ -22,6 +23,9 @@ pub(crate) fn run_as_helper() -> Option<ExitCode> {
     }
     if program == daemon::DEVICE_TIMEOUT {
         return Some(daemon::run_device_timeout(arguments));
+    }
+    if program == SYNC_WITNESS {
+        return Some(run_sync_witness(arguments));
     }
     if program == daemon::RESTORE_WORKER {
         return Some(cli::backup::run_restore_for_daemon(arguments));

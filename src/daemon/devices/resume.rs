@@ -15,10 +15,10 @@ use shimai_cluster::controller::{CRASH_RESUME_TIMEOUT, REPLACEMENT_TIMEOUT, Resu
 use shimai_control::Verb;
 use shimai_control::replacement::HANDOVER_FILE;
 use shimai_engine::{Predecessor, ResumeFile};
-use shimai_io::clock;
 use shimai_io::files::retry_or_skip;
 use shimai_io::task::boxed;
 use shimai_io::watched::Watched;
+use shimai_io::{clock, sync_witness};
 use shimai_manager::agents::{ForwardedName, KernelDevice, fail_devices, try_local_devices};
 use shimai_model::time::Instant;
 use shimai_replica::ResumeRefusal;
@@ -33,6 +33,10 @@ use crate::resources::{managed, operate};
 
 /// How much longer than its deadline a resource's thread may take to report why it has given up.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
+
+/// How long the witnesses of the previous daemon's buffered disks may take to sync them. The daemon's start waits for that.
+const WITNESS_TIMEOUT: Duration = Duration::from_secs(5);
+const WITNESS_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What a daemon leaves for its successor in a planned replacement.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,8 +172,15 @@ pub(crate) async fn prepare(node: &Node) -> Takeover {
     for name in names {
         let was_primary = handed.get(name).is_some_and(|handed| handed.is_primary);
         let is_wanted = |file: &ResumeFile| was_primary || devices.contains(&(name.clone(), file.record.promotion));
-        let file = ResumeFile::read(&ResumeFile::path(run_dir, name))
-            .filter(|file| file.record.is_complete && is_wanted(file));
+        let path = ResumeFile::path(run_dir, name);
+        let mut file = ResumeFile::read(&path).filter(|file| file.record.is_complete && is_wanted(file));
+        if file.is_some() && !are_buffered_disks_synced(&path, now + WITNESS_TIMEOUT).await {
+            tracing::warn!(
+                resource = name,
+                "a buffered disk was not synced after the crash, so it may have lost writes"
+            );
+            file = None;
+        }
         fail_devices(run_dir, name, file.as_ref().map(|file| file.record.promotion)).await;
         let configuration = handed.get(name).and_then(|handed| handed.configuration.clone());
         let mut resource =
@@ -193,12 +204,25 @@ pub(crate) async fn prepare(node: &Node) -> Takeover {
         results.insert(name.clone(), result);
         resources.push(resource);
     }
+    // A marker that stays only keeps devices from continuing after the next crash.
+    let _ = std::fs::remove_dir_all(ResumeFile::path(run_dir, sync_witness::MARKERS));
     let is_planned = planned_deadline.is_some();
     if is_planned || !grants.is_empty() {
         *node.resumptions.for_manager() = Some(Resumption::new(is_planned, deadline_for(true), grants));
     }
     node.resumptions.progress.send_replace(Progress { is_running: is_planned || !results.is_empty(), results });
     Takeover { is_planned, resources }
+}
+
+/// Waits for the witnesses of a resource's buffered disks. Returns false if one has not synced its disk by the deadline.
+async fn are_buffered_disks_synced(resume_file: &Path, deadline: Instant) -> bool {
+    while !sync_witness::have_all_synced(resume_file) {
+        if clock::now() >= deadline {
+            return false;
+        }
+        tokio::time::sleep(WITNESS_POLL_INTERVAL).await;
+    }
+    true
 }
 
 /// Performs the takeover. Call it after the cluster manager has started, if there is one.

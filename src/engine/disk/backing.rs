@@ -11,6 +11,7 @@ use shimai_checksums::starts_with_map;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_io::block_file::{BlockFile, BlockFileError, Claim, Mode, Punted};
 use shimai_io::buffer::BufferPool;
+use shimai_io::sync_witness::SyncWitness;
 use shimai_metadata::METADATA_BLOCK_BYTES;
 use shimai_metadata::layout::INDEXED_AREA_BYTES;
 use shimai_model::units::SECTOR_BYTES;
@@ -47,6 +48,8 @@ pub(crate) struct OpenStores {
     pub(crate) inspected: Option<Box<OpenedStore>>,
     pub(crate) location: StoreLocation,
     pub(crate) watch: Option<StoreWatch>,
+    /// The process that syncs a buffered data store if the daemon dies.
+    pub(crate) witness: Option<SyncWitness>,
 }
 
 impl OpenStores {
@@ -78,6 +81,7 @@ impl OpenStores {
             zeroes_ahead,
             inspected: None,
             watch: None,
+            witness: None,
         })
     }
 

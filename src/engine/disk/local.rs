@@ -275,6 +275,9 @@ impl LocalDisks {
     pub(crate) fn release(&mut self, volume: usize, ring: &mut Ring) -> Vec<Event> {
         if let Some(opened) = self.disks.get_mut(volume).and_then(Option::take) {
             self.released_descriptors.extend(opened.files().map(|file| file.descriptor().clone()));
+            if let Some(witness) = opened.witness {
+                witness.dismiss();
+            }
         }
         self.unregister_released(ring);
         let (gone, kept) = std::mem::take(&mut self.waiting).into_iter().partition(|waiting| waiting.volume == volume);
@@ -301,6 +304,8 @@ impl LocalDisks {
 
     /// Closes all disks. A descriptor that is used by operations in flight closes when the last of them completes.
     pub(crate) fn release_all(&mut self, ring: &mut Ring) {
+        // The replica will not learn the result of a sync in flight, so the witnesses must sync.
+        self.disks.iter_mut().flatten().for_each(|disk| disk.witness = None);
         for volume in 0..self.disks.len() {
             // The replica is stopping, so the failure events have no recipient.
             let _ = self.release(volume, ring);

@@ -1,8 +1,11 @@
 //! Attaches a disk: a helper thread opens and locks its stores, and then the replica gets the command.
 
+use std::path::Path;
+
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_io::block_file::{BlockFile, Punted};
 use shimai_io::files::ReadError;
+use shimai_io::sync_witness::SyncWitness;
 use shimai_model::ids::CommandId;
 use shimai_model::state::DiskState;
 use shimai_model::units::SECTOR_BYTES;
@@ -53,6 +56,7 @@ impl ResourceLoop {
         let checksum_disk = self.checksums.own_disk(volume);
         let inspect = self.store_inspector(volume, force);
         let check_memory = self.memory_check(volume);
+        let resume_file = self.resume.as_ref().map(|resume| resume.path.clone());
         let helper = std::thread::Builder::new().name("attach".to_owned()).spawn(move || {
             let opened = OpenStores::open(&paths, direct, timeout).and_then(|opened| {
                 check_memory(&opened)?;
@@ -65,6 +69,7 @@ impl ResourceLoop {
                     recorded_sizes: remembered.map_err(unreadable_record)?,
                     inspected: Some(Box::new(inspect(&opened).map_err(unreadable_record)?)),
                     checkpoints: checkpoints.as_deref().and_then(checkpoints::take_saved),
+                    witness: resume_file.and_then(|file| start_witness(&opened.data, &file)),
                     ..opened
                 }))
             });
@@ -153,6 +158,14 @@ impl ResourceLoop {
             }
         }
     }
+}
+
+/// Starts the witness of a buffered disk. A run directory in which its marker cannot be created takes no resume record either.
+fn start_witness(disk: &BlockFile, resume_file: &Path) -> Option<SyncWitness> {
+    SyncWitness::start(disk, resume_file).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot write {}", shimai_io::sync_witness::markers(resume_file).display());
+        None
+    })
 }
 
 /// Records the shortage, and returns the refusal for it.
