@@ -1,26 +1,58 @@
 //! Keeps each volume's [`KnownGenerations`] in the state directory, as `drbd-minor-N.generations`.
 //!
-//! A restarted node that cannot attach its disk still knows from this file that the peer's disk is stale. The file is written by a
-//! thread of its own, and nothing waits for it. Without the file, the peer's disk is Consistent until this node's disk is attached.
+//! A restarted node that cannot attach its disk still knows from this file that the peer's disk is stale. Without the file, the
+//! peer's disk is Consistent until this node's disk is attached.
+//!
+//! The file is written by a thread of its own, and only a promotion waits for it. A Primary can begin a generation at any moment, so
+//! a file that still named the one that it shares with its peer would make the peer's stale disk look current.
 
-use std::io::ErrorKind;
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{self, Sender};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use shimai_io::files;
+use shimai_io::wake::Waker;
+use shimai_model::ids::CommandId;
 use shimai_replica::{KnownGenerations, Resource};
 
 use crate::specification::ResourceSpec;
 
-type Update = (PathBuf, KnownGenerations);
+/// How long a promotion waits for one file. A busy disk can take many seconds for a flush.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// Why a file may still name the generation of this node's disk.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RecordError {
+    #[error("cannot write or remove {}: {source}", .path.display())]
+    Unwritable { path: PathBuf, source: io::Error },
+    #[error("the state directory does not respond")]
+    Hung,
+}
+
+type Recorded = Result<(), RecordError>;
+
+/// New contents for a file.
+struct Update {
+    path: PathBuf,
+    known: KnownGenerations,
+    /// Receives the result, if a promotion waits for it.
+    result: Option<Sender<Recorded>>,
+}
 
 /// The files of one resource.
 pub(crate) struct GenerationsFiles {
     /// By volume: the file, and what was last read from it or queued for it.
-    files: Vec<Update>,
+    files: Vec<(PathBuf, KnownGenerations)>,
     /// Started with the first update.
     writer: Option<(Sender<Update>, JoinHandle<()>)>,
+    /// The promotions in progress. Meanwhile the files do not name this node's generation.
+    promotions: BTreeSet<CommandId>,
+    prepared_sender: Sender<(CommandId, Recorded)>,
+    prepared: Receiver<(CommandId, Recorded)>,
 }
 
 impl GenerationsFiles {
@@ -34,25 +66,63 @@ impl GenerationsFiles {
             resource.restore_known_generations(volume, known);
             files.push((path, known));
         }
-        Ok(Self { files, writer: None })
+        let (prepared_sender, prepared) = mpsc::channel();
+        Ok(Self { files, writer: None, promotions: BTreeSet::new(), prepared_sender, prepared })
     }
 
     /// Queues what has changed since the last call.
     pub(crate) fn update(&mut self, resource: &Resource) {
-        for (volume, (path, stored)) in self.files.iter_mut().enumerate() {
+        for volume in 0..self.files.len() {
             let known = resource.known_generations(volume);
-            if *stored == known {
-                continue;
+            let known = if self.promotions.is_empty() { known } else { known.without_own() };
+            if self.files[volume].1 != known {
+                self.queue(volume, known, None);
             }
-            *stored = known;
-            if self.writer.is_none() {
-                self.writer = start_writer();
-            }
-            match &self.writer {
-                // The thread ends only when the queue is dropped.
-                Some((queue, _)) => _ = queue.send((path.clone(), known)),
-                None => write(path, known),
-            }
+        }
+    }
+
+    /// Removes this node's generation from the files, until [`Self::end_promotion`]. It wakes `waker` when [`Self::take_prepared`]
+    /// has the result.
+    pub(crate) fn prepare_promotion(&mut self, id: CommandId, resource: &Resource, waker: Waker) {
+        self.promotions.insert(id);
+        let (sender, results) = mpsc::channel();
+        for volume in 0..self.files.len() {
+            self.queue(volume, resource.known_generations(volume).without_own(), Some(sender.clone()));
+        }
+        drop(sender);
+        let results = Arc::new(Mutex::new(results));
+        let prepared = self.prepared_sender.clone();
+        let wait = move || {
+            let result = wait_for_all(&results.lock().unwrap_or_else(PoisonError::into_inner));
+            // The resource may have stopped meanwhile.
+            let _ = prepared.send((id, result));
+            waker.wake();
+        };
+        if std::thread::Builder::new().name("promotion".to_owned()).spawn(wait.clone()).is_err() {
+            wait();
+        }
+    }
+
+    pub(crate) fn take_prepared(&self) -> Option<(CommandId, Recorded)> {
+        self.prepared.try_recv().ok()
+    }
+
+    /// Notes that a command has ended. Any other than a prepared promotion is ignored.
+    pub(crate) fn end_promotion(&mut self, id: CommandId) {
+        self.promotions.remove(&id);
+    }
+
+    fn queue(&mut self, volume: usize, known: KnownGenerations, result: Option<Sender<Recorded>>) {
+        let (path, stored) = &mut self.files[volume];
+        *stored = known;
+        let update = Update { path: path.clone(), known, result };
+        if self.writer.is_none() {
+            self.writer = start_writer();
+        }
+        match &self.writer {
+            // The thread ends only when the queue is dropped.
+            Some((queue, _)) => _ = queue.send(update),
+            None => update.perform(),
         }
     }
 }
@@ -79,20 +149,45 @@ fn read(path: &Path) -> Result<KnownGenerations, files::ReadError> {
 /// Returns `None` if the node has no thread to spare. The loop then writes the file itself.
 fn start_writer() -> Option<(Sender<Update>, JoinHandle<()>)> {
     let (queue, updates) = mpsc::channel::<Update>();
-    let write_all = move || updates.into_iter().for_each(|(path, known)| write(&path, known));
+    let write_all = move || updates.into_iter().for_each(Update::perform);
     let thread = std::thread::Builder::new().name("generations".to_owned()).spawn(write_all);
     thread.ok().map(|thread| (queue, thread))
 }
 
-fn write(path: &Path, known: KnownGenerations) {
-    let Err(error) = files::replace(path, known.to_string().as_bytes()) else { return };
+fn wait_for_all(results: &Receiver<Recorded>) -> Recorded {
+    loop {
+        match results.recv_timeout(PROMOTION_TIMEOUT) {
+            Ok(result) => result?,
+            Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            Err(RecvTimeoutError::Timeout) => return Err(RecordError::Hung),
+        }
+    }
+}
+
+impl Update {
+    fn perform(self) {
+        let result = write(&self.path, self.known);
+        if let Err(error) = &result {
+            tracing::error!("{error}; after a restart, attach this disk before you promote the peer");
+        }
+        if let Some(waiter) = self.result {
+            // The promotion may have stopped waiting.
+            let _ = waiter.send(result);
+        }
+    }
+}
+
+/// Replaces the file. It succeeds if the file then has either the new contents, or no generation of this node's disk.
+fn write(path: &Path, known: KnownGenerations) -> Recorded {
+    let Err(error) = files::replace(path, known.to_string().as_bytes()) else { return Ok(()) };
     tracing::warn!(%error, "cannot write {}", path.display());
     // The old contents would make a stale peer look current. Removing a file also works on a full file system.
-    let sync = |()| std::fs::File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all();
-    if let Err(error) = std::fs::remove_file(path).and_then(sync)
-        && error.kind() != ErrorKind::NotFound
-    {
-        let path = path.display();
-        tracing::error!(%error, "cannot remove {path}; after a restart, attach this disk before you promote the peer");
-    }
+    let result = match std::fs::remove_file(path) {
+        Ok(()) => std::fs::File::open(path.parent().unwrap_or(Path::new("."))).and_then(|it| it.sync_all()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        // A read-only file system refuses even to remove a file that does not exist.
+        Err(_) if read(path).is_ok_and(|old| old == old.without_own()) => Ok(()),
+        Err(error) => Err(error),
+    };
+    result.map_err(|source| RecordError::Unwritable { path: path.to_owned(), source })
 }

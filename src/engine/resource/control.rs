@@ -7,10 +7,10 @@ use shimai_control::status::{PathStatus, ResourceStatus};
 use shimai_control::vitals::Vitals;
 use shimai_io::ring::Operation;
 use shimai_model::ids::CommandId;
-use shimai_model::state::DiskState;
+use shimai_model::state::{DiskState, Role};
 use shimai_replica::event::{Command, Event};
 use shimai_replica::refusal::Refusal;
-use shimai_replica::settings::Settings;
+use shimai_replica::settings::{Fencing, Settings};
 use shimai_replica::store::StoreEvent;
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -44,6 +44,39 @@ impl ResourceLoop {
         }
         self.resync_turns.apply(&self.spec, &mut self.events);
         self.apply_access_change();
+        self.continue_promotions();
+    }
+
+    /// True if only the records in the state directory would keep the peer from being promoted with stale data, after this node
+    /// has been Primary and has restarted without its disk.
+    fn promotion_needs_record(&self) -> bool {
+        let settings = &self.spec.settings;
+        let lacks_fencing = settings.peers.iter().any(|peer| peer.fencing == Fencing::DontCare);
+        lacks_fencing && !settings.is_managed && self.spec.state_dir.is_some() && self.resource.role() != Role::Primary
+    }
+
+    /// Passes on or refuses the promotions that have waited for the state directory.
+    fn continue_promotions(&mut self) {
+        while let Some((id, result)) = self.generations.take_prepared() {
+            let name = &self.spec.settings.name;
+            let refusal = match result {
+                Ok(()) if self.callbacks.contains_key(&id) && self.shutdown.accepts_commands() => {
+                    self.events.push_back(Event::Command { id, command: Command::Primary { force: false } });
+                    continue;
+                }
+                // A caller that has given up gets no reply.
+                Ok(()) => stopping_refusal(),
+                Err(error) => {
+                    let message = format!(
+                        "this node cannot record its promotion, so the peer could later be promoted with old data: {error}"
+                    );
+                    Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, message).next(format!(
+                        "primary {name}    (after making the state directory writable; to accept that risk: shimai primary --force {name})"
+                    ))
+                }
+            };
+            self.on_command_result(id, Err(refusal));
+        }
     }
 
     pub(super) fn set_peer_addresses(&mut self, peers: Vec<PeerAddresses>) -> Result<(), Refusal> {
@@ -178,6 +211,9 @@ impl ResourceLoop {
             return callback(Ok(()));
         }
         self.callbacks.insert(id, callback);
+        if matches!(command, Command::Primary { force: false }) && self.promotion_needs_record() {
+            return self.generations.prepare_promotion(id, &self.resource, self.mailbox.mailbox.waker().clone());
+        }
         if let Command::Adjust { peers, volumes, handlers, suspend_without_data } = command.clone() {
             let settings = Settings { peers, volumes, handlers, suspend_without_data, ..self.spec.settings.clone() };
             self.adjusting.insert(id, settings);
@@ -202,6 +238,7 @@ impl ResourceLoop {
 
     pub(super) fn on_command_result(&mut self, id: CommandId, result: Result<(), Refusal>) {
         self.report_delayed_loss();
+        self.generations.end_promotion(id);
         let result = result.map_err(|refusal| self.reasons.with_cause(id, refusal, &self.spec.backing));
         self.reasons.complete(id, &result);
         self.record_attaches();

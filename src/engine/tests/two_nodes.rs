@@ -401,3 +401,26 @@ fn both_nodes_stop_gracefully() {
     nodes[0].stop().unwrap();
     nodes[1].stop().unwrap();
 }
+
+#[test]
+fn promotion_is_refused_while_the_state_directory_may_name_the_shared_generation() {
+    let nodes = promote_and_sync(connected_with_spec(|spec| {
+        spec.state_dir = spec.backing[0].as_ref().and_then(|paths| Some(paths.data.parent()?.to_owned()));
+    }));
+    demote(&nodes[0]);
+    let record = nodes[1].disk().with_file_name("drbd-minor-0.generations");
+    let names_own = || std::fs::read_to_string(&record).is_ok_and(|text| text.starts_with("own"));
+    nodes[1].wait("its generation is recorded", |_| names_own());
+
+    // Even root can neither replace nor unlink a directory. A late update may create the file again.
+    while std::fs::create_dir(&record).is_err() {
+        std::fs::remove_file(&record).unwrap();
+    }
+    let refusal = nodes[1].command(Command::Primary { force: false }).unwrap_err();
+    assert!(refusal.sentence.contains("cannot record its promotion"), "{refusal}");
+    assert_eq!(nodes[1].status().role, Role::Secondary);
+
+    std::fs::remove_dir(&record).unwrap();
+    nodes[1].command(Command::Primary { force: false }).unwrap();
+    assert!(!names_own());
+}

@@ -44,6 +44,12 @@ impl KnownGenerations {
         }
         Ok(known)
     }
+
+    /// The same without this node's own disk, which is what a node must have stored before it is promoted.
+    #[must_use]
+    pub fn without_own(self) -> Self {
+        Self { own: None, ..self }
+    }
 }
 
 fn parse_tuple(text: &str) -> Option<Tuple> {
