@@ -25,6 +25,7 @@
 //! Other modules decide when flags and generations change. [`Superblock::check_node`] checks the configured node id.
 
 mod copy;
+mod idle_bitmap;
 mod unverified;
 
 use std::ops::RangeInclusive;
@@ -32,6 +33,7 @@ use std::ops::RangeInclusive;
 use bytes::BufMut;
 #[doc(hidden)]
 pub use copy::{BitmapChecksum, SuperblockCopy};
+pub use idle_bitmap::{BitmapRegions, IdleBitmapChecksum};
 use shimai_model::generation_id::{GenerationId, GenerationSet};
 use shimai_model::ids::NodeId;
 use shimai_model::units::BLOCK_BYTES;

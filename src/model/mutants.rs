@@ -88,6 +88,12 @@ pub enum Mutant {
     DisklessPrimaryRefusesGeneration = 39,
     /// An invalidated copy is Inconsistent while it is in the in-sync set.
     InvalidateInSyncCopy = 40,
+    /// Acknowledged writes are retransmitted to a kernel peer, which may have been Primary meanwhile.
+    RetransmitToKernelPeer = 41,
+    /// A read from another machine is answered before the in-sync copies have confirmed the grant.
+    ReadWithoutConfirmation = 42,
+    /// The checksum of the bitmap's idle regions is not checked after a crash.
+    IgnoreIdleBitmapChecksum = 43,
     /// An activity log record that only retires extents has no preflush.
     RetireExtentsWithoutFlush = 55,
     /// An idle extent is retired before its bitmap page is written.

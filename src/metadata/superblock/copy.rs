@@ -18,6 +18,7 @@ use crate::METADATA_BLOCK_BYTES;
 const MAGIC: &[u8; 4] = b"SMSC";
 const FIELD_BYTES: usize = 0x570;
 const HEADER: Range<usize> = 0x600..0x608;
+pub(super) const COPY_CRC: Range<usize> = HEADER.start + MAGIC.len()..HEADER.end;
 const FIELDS: Range<usize> = 0x610..0x610 + FIELD_BYTES;
 const CHECKED: Range<usize> = HEADER.end..FIELDS.end;
 /// The activity log's striping in v08. Versions of DRBD without these fields zero them, and may write only the first sector.

@@ -33,7 +33,7 @@ use shimai_model::time::Instant;
 use shimai_model::units::{BlockIndex, EXTENT_BLOCKS};
 
 use super::attached::Disk;
-use super::bitmap_check::BitmapCheck;
+use super::bitmap_check::{BitmapCheck, Sealable};
 use super::context::Context;
 pub(crate) use super::continuation::Then;
 use super::io::{LocalDisk, Pending};
@@ -168,7 +168,7 @@ impl LocalDisk<'_> {
         while let Some(disk) = self.attached.as_mut() {
             // Skip pages beyond the end of a device that has shrunk.
             disk.writer.forget_pages_from(disk.bitmap.page_count());
-            if disk.writer.bitmap_check.holds_pages() {
+            if disk.writer.bitmap_check.holds_any(disk.writer.pages_queued.iter().copied()) {
                 return self.unseal_bitmap(out);
             }
             let Some(run) = disk.writer.start_page_write() else { return };
@@ -179,13 +179,15 @@ impl LocalDisk<'_> {
         }
     }
 
-    /// Removes the bitmap's checksum from the superblock of a closing disk, if pages were queued after it was written.
+    /// Writes the last superblock again, with a checksum of the bitmap that leaves out the queued pages.
     fn unseal_bitmap(&mut self, out: &mut Output) {
         let flushes = self.store.flushes_metadata(self.settings);
         let Some(Disk { writer, layout, .. }) = self.attached.as_mut() else { return };
-        let is_due = writer.writing.is_none() && !writer.pages_queued.is_empty();
-        let Some(mut block) = writer.bitmap_check.unsealed_superblock().filter(|_| is_due).copied() else { return };
-        writer.bitmap_check.on_superblock_write(&mut block, None);
+        writer.bitmap_check.exclude(writer.pages_queued.iter().copied());
+        if writer.writing.is_some() || writer.is_held() {
+            return;
+        }
+        let Some(block) = writer.bitmap_check.unseal() else { return };
         writer.writing = Some(writer.durable);
         let offset = layout.superblock;
         self.write_metadata(out, Pending::Superblock(self.volume), offset, Bytes::copy_from_slice(&block), flushes);
@@ -314,12 +316,34 @@ impl Disk {
         !(self.restores_pages() || self.writer.waits_for(Then::BitsBeforeSuperblock))
     }
 
-    /// The number of bitmap pages, if a clean close has written them all and they have bits that damage could clear.
-    fn final_pages(&self) -> Option<usize> {
+    /// The part of the bitmap whose checksum the next superblock may have.
+    fn sealable_pages(&self) -> Sealable {
         let is_written =
             self.writer.page_writes == 0 && self.writer.pages_queued.is_empty() && self.bitmap.dirty_count() == 0;
-        let has_bits = (0..self.bitmap.slots()).any(|slot| self.bitmap.count(slot) > 0);
-        (self.is_closing() && self.superblock.is_clean() && is_written && has_bits).then(|| self.bitmap.page_count())
+        if !self.has_marks() {
+            Sealable::Nothing
+        } else if self.is_closing() && self.superblock.is_clean() && is_written {
+            Sealable::Pages(self.bitmap.page_count())
+        } else {
+            Sealable::IdleRegions
+        }
+    }
+
+    /// True if the bitmap has bits that damage could clear.
+    fn has_marks(&self) -> bool {
+        (0..self.bitmap.slots()).any(|slot| self.bitmap.count(slot) > 0)
+    }
+
+    /// Schedules a superblock write if regions of the bitmap have become idle, so that their checksum outlasts a crash.
+    fn seal_idle_regions(&mut self, now: Instant) {
+        if !self.has_marks() {
+            return;
+        }
+        let writer = &mut self.writer;
+        let busy = writer.pages_queued.iter().chain(writer.pages_in_flight.keys()).copied();
+        if writer.bitmap_check.review(now, self.bitmap.page_count(), busy) {
+            writer.record_changed();
+        }
     }
 }
 
@@ -328,8 +352,8 @@ impl Context<'_> {
     pub(crate) fn write_superblock(&mut self) {
         let flushes = self.disk.store.flushes_metadata(self.disk.settings);
         let (Some(mut block), Some(disk)) = (self.encode_superblock(), self.disk.attached.as_mut()) else { return };
-        let final_pages = disk.final_pages();
-        disk.writer.bitmap_check.on_superblock_write(&mut block, final_pages);
+        let sealable = disk.sealable_pages();
+        disk.writer.bitmap_check.on_superblock_write(&mut block, sealable);
         disk.writer.writing = Some(disk.writer.version);
         let (pending, offset) = (Pending::Superblock(self.disk.volume), disk.layout.superblock);
         self.disk.write_metadata(self.out, pending, offset, Bytes::copy_from_slice(&block), flushes);
@@ -349,7 +373,7 @@ impl MetadataWriter {
         self.version
     }
 
-    /// As `superblock_changed`, for a change of the disk record alone. No handshake and no report to the manager waits for that.
+    /// As `superblock_changed`, for a change of the disk record or the bitmap's checksum alone. No handshake and no report to the manager waits for that.
     pub(crate) fn record_changed(&mut self) -> u64 {
         self.version += 1;
         self.version
@@ -384,6 +408,7 @@ impl MetadataWriter {
     /// Records that superblock `version` was written by a metadata move rather than by this writer.
     pub(super) fn superblock_was_written(&mut self, version: u64) {
         self.durable = self.durable.max(version);
+        self.bitmap_check.on_moved();
     }
 
     pub(crate) fn is_durable(&self, version: u64) -> bool {
@@ -489,8 +514,13 @@ impl Backing {
             return;
         }
         self.write_back_at = Some(now + WRITE_BACK_INTERVAL);
+        // Without flushes a power loss can undo a page write and keep a later superblock.
+        let flushes = disk.store.flushes_metadata(disk.settings);
         if let Some(disk) = disk.usable() {
             disk.write_back_pages();
+            if flushes {
+                disk.seal_idle_regions(now);
+            }
         }
     }
 }

@@ -7,7 +7,7 @@
 //! | `io` | activity log pins; submission and completion of disk operations |
 //! | `metadata_writer`, `continuation` | the order of metadata writes, and the work that waits for them |
 //! | `superblock` | the flags and the bytes of the next superblock |
-//! | `bitmap_check` | the checksum of the bitmap of a detached disk |
+//! | `bitmap_check` | the checksum of the bitmap on the disk |
 //! | `marks`, `slots` | out-of-sync bits, and the owners of the slots of a multi-copy volume |
 //! | `attach`, `detach` | reading and recovering the metadata; closing and releasing the disk |
 //! | `owner`, `node_ids`, `contents` | checks that refuse a wrong disk, or a size that would cut off data |

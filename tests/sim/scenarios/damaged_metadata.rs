@@ -1,4 +1,4 @@
-//! The metadata of a detached disk rots, or gets a bad sector.
+//! The metadata of a disk rots, or gets a bad sector.
 
 use bytes::Bytes;
 use shimai_model::state::DiskState;
@@ -6,8 +6,11 @@ use shimai_replica::event::Command;
 
 use super::Scenario;
 use crate::contents::SECTOR;
-use crate::profile::Profile;
+use crate::profile::{Profile, SECOND};
 use crate::runner::{Outcome, catch_panic};
+
+/// A seed with which [`run`] cuts the power instead of detaching, and damages the bitmap.
+pub(crate) const AFTER_POWER_LOSS: u64 = 6;
 
 /// Detaches the only disk that has block 1. Its generation then changes, or with every other pair of seeds it loses that block's bit.
 pub(crate) fn run(seed: u64, _verbose: bool) -> Outcome {
@@ -16,8 +19,15 @@ pub(crate) fn run(seed: u64, _verbose: bool) -> Outcome {
         scenario.sim.demote(0);
         scenario.until_commands_done();
         let generation = scenario.facts(0).current;
-        scenario.command(0, Command::Detach { volume: 0, force: false });
-        scenario.until_disk(0, DiskState::Diskless);
+        if seed == AFTER_POWER_LOSS {
+            scenario.run_for(70 * SECOND);
+            scenario.lose_power(0);
+            scenario.sim.start(0);
+            scenario.until_device_free(0);
+        } else {
+            scenario.command(0, Command::Detach { volume: 0, force: false });
+            scenario.until_disk(0, DiskState::Diskless);
+        }
 
         let (layout, hits_bitmap) = (scenario.sim.layouts[0], seed & 2 != 0);
         let (offset, at) = if hits_bitmap { (layout.bitmap, 0) } else { (layout.superblock, 8) };
@@ -31,6 +41,9 @@ pub(crate) fn run(seed: u64, _verbose: bool) -> Outcome {
         scenario.sim.attach(0, 0);
         scenario.until_commands_done();
         assert_eq!(scenario.facts(0).current, generation);
+        if seed == AFTER_POWER_LOSS {
+            scenario.sim.connect(0);
+        }
         scenario.start(1);
         scenario.until_in_sync();
     });
@@ -39,7 +52,7 @@ pub(crate) fn run(seed: u64, _verbose: bool) -> Outcome {
 
 #[test]
 fn rot_in_the_superblock_or_bitmap_loses_no_write() {
-    for seed in 0..4 {
+    for seed in (0..4).chain([AFTER_POWER_LOSS]) {
         let failure = run(seed, false).failure;
         assert!(failure.is_none(), "seed {seed}: {failure:?}");
     }

@@ -3,18 +3,19 @@
 use shimai_checksums::Anchor;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_metadata::layout::{Layout, Placement, superblock_offset};
-use shimai_metadata::superblock::{BitmapChecksum, Superblock, SuperblockError};
+use shimai_metadata::superblock::{Superblock, SuperblockError};
 
 use crate::admin::refusal::Refusal;
+use crate::disk::bitmap_check::BitmapCheck;
 use crate::event::DeviceFacts;
 
 /// A decoded superblock with its layout and its additions, or why it is not valid for this disk.
 pub(super) type Candidate = Result<(Superblock, Layout, Additions), SuperblockError>;
 
 /// What a superblock holds besides DRBD's fields.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Additions {
-    pub(super) bitmap: Option<BitmapChecksum>,
+    pub(super) bitmap: Box<BitmapCheck>,
     pub(super) anchor: Option<Anchor>,
 }
 

@@ -249,8 +249,7 @@ impl Backing {
             );
             cx.out.log(LogLevel::Info, message);
         }
-        let bitmap = SuperblockCopy::decode(block).and_then(|copy| copy.bitmap);
-        Ok((superblock, layout, Additions { bitmap, anchor: Anchor::decode(block) }))
+        Ok((superblock, layout, Additions { bitmap: Box::new(BitmapCheck::of(block)), anchor: Anchor::decode(block) }))
     }
 
     /// Creates the attached disk, and returns what its activity log says.
@@ -297,7 +296,7 @@ impl Backing {
             layout,
             superblock,
         });
-        disk.writer.bitmap_check = BitmapCheck::new(additions.bitmap);
+        disk.writer.bitmap_check = *additions.bitmap;
         disk.adopt_anchor(additions.anchor, self.checksums.options());
         cx.disk.checkpoints.restore(disk);
         Ok(replay)
