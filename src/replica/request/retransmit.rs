@@ -5,7 +5,8 @@
 //! a network failure. Such a write *awaits retransmission*: it is kept with its data, and resent before
 //! anything else goes to the peer. A write that cannot be resent is *missing*, and flushes fail to report that. Nothing
 //! is resent to a peer that was Primary too or returns with another generation, since it may have overwritten the
-//! range. A Primary peer's crash is detectable, though, and without one it has every write.
+//! range. A Primary peer's crash is detectable, though, and without one it has every write. Kernel DRBD can be promoted
+//! without another generation, so it is refused until this node is demoted.
 //!
 //! Invariants: these writes are kept in the order in which they were sent, and none is in an epoch of the current link.
 //!

@@ -14,7 +14,7 @@ mod resolution;
 mod resync;
 mod resync_end;
 mod split_brain;
-mod stale;
+pub(crate) mod stale;
 mod timeouts;
 mod two_primaries;
 mod verify;

@@ -1,13 +1,16 @@
 //! A stale disk does not become UpToDate, and the current one comes back, in every order of events.
 
+use bytes::Bytes;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use shimai_replica::event::Command;
 use shimai_replica::handler::Handler;
 use shimai_replica::settings::{Fencing, OnIoError};
+use shimai_wire::framing::Features;
 
 use super::Scenario;
+use crate::oracle::{SectorValue, decode_sector};
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};
-use crate::runner::sample;
+use crate::runner::{Outcome, catch_panic, sample};
 
 const POLICIES: [Fencing; 3] = [Fencing::DontCare, Fencing::ResourceOnly, Fencing::ResourceAndStonith];
 const FOREVER: u64 = u64::MAX / 8;
@@ -228,6 +231,54 @@ fn a_diskless_primary_refuses_a_peer_that_was_promoted_meanwhile() {
         scenario.facts(0).connection == ConnectionState::StandAlone,
         "the node is StandAlone, since its applications saw other data",
     );
+}
+
+/// A diskless Primary loses its link with an unconfirmed write. The peer is promoted and overwrites that block, but keeps its
+/// generation, as kernel DRBD does.
+pub(crate) fn run_with_promoted_kernel_peer(seed: u64, _verbose: bool) -> Outcome {
+    let mut scenario = Scenario::serving(Profile { features: Features::WSAME.0, ..Profile::plain(seed, 16) });
+    let panic = catch_panic(|| {
+        scenario.force_detach(0);
+        scenario.write_and_flush(0, 0);
+        scenario.sim.filter.hold_rules.push((1, shimai_wire::command::Command::BarrierAck));
+        scenario.write(0, 64, 8);
+        scenario.until_requests_done();
+        scenario.break_link();
+        scenario.sim.filter.hold_rules.clear();
+        let generations = scenario.sim.stable_superblock(1, 0).expect("the disk is attached").generations.clone();
+
+        scenario.promote(1, false);
+        let newer = scenario.sim.oracle.next_id();
+        scenario.write_and_flush(1, 64);
+        scenario.demote_and_wait(1);
+        scenario.command(1, Command::Detach { volume: 0, force: false });
+        scenario.until_disk(1, DiskState::Diskless);
+        let mut superblock = (*scenario.sim.stable_superblock(1, 0).expect("the disk was detached cleanly")).clone();
+        superblock.generations = generations;
+        let offset = scenario.sim.layouts[0].superblock;
+        scenario.sim.nodes[1].disks[0].prepare(offset, &Bytes::copy_from_slice(&superblock.encode()));
+        scenario.attach_and_wait(1);
+
+        scenario.sim.network.blocked = [false; 2];
+        while scenario.facts(0).connection != ConnectionState::StandAlone && !scenario.facts(0).is_connected() {
+            scenario.run_for(SECOND);
+        }
+        scenario.run_for(SECOND);
+        let found = decode_sector(64, scenario.sim.nodes[1].disks[0].view.sector(64));
+        assert_eq!(found, SectorValue::Write(newer), "the peer's own write was overwritten");
+
+        scenario.demote_and_wait(0);
+        (0..2).for_each(|node| scenario.sim.connect(node));
+        scenario.attach_and_wait(0);
+        scenario.until_in_sync();
+    });
+    Outcome::of(scenario.sim, panic)
+}
+
+#[test]
+fn diskless_primary_with_unconfirmed_writes_refuses_a_kernel_peer_until_it_is_demoted() {
+    let failure = run_with_promoted_kernel_peer(746, false).failure;
+    assert!(failure.is_none(), "{failure:?}");
 }
 
 #[test]

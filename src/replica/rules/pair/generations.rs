@@ -13,7 +13,7 @@ use shimai_metadata::layout::Format;
 use shimai_model::mutants::Mutant;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use shimai_model::time::Instant;
-use shimai_wire::framing::Stream;
+use shimai_wire::framing::{Features, Stream};
 use shimai_wire::packet::{Packet, UuidFlags, Uuids};
 
 use crate::Resource;
@@ -500,6 +500,12 @@ impl Resource {
             // The peer may have been Primary meanwhile, so writes awaiting retransmission may be older than its data.
             self.fail_retransmissions(volume);
         }
+        if view.conn < ConnectionState::Connected && self.could_overwrite_kernel_peer(volume, peer) {
+            let message = "this Primary has no good disk and must retransmit writes, but kernel DRBD does not show \
+                           whether it has been Primary meanwhile";
+            return self
+                .refuse_incompatible_state(peer, DisconnectReason::new(DisconnectCause::OtherGeneration, message));
+        }
         // No application reads an Inconsistent disk. With its generation exposed, a Primary would refuse its own good disk.
         let is_unread = self.role == Role::Primary
             && (is_inconsistent || (view.disk, view.pdsk) == (DiskState::Negotiating, DiskState::Inconsistent));
@@ -514,6 +520,16 @@ impl Resource {
         if skip && fresh && view.conn == ConnectionState::Connected && self.peers[peer].version() >= 90 {
             self.adopt_skipped_sync(volume, peer, current);
         }
+    }
+
+    /// True if writes would be retransmitted to kernel DRBD. A promotion there keeps the generation that began when this node's disk
+    /// failed, so the peer may have newer data in the same blocks. shimai changes it (`change_generation_after_diskless_primary`).
+    fn could_overwrite_kernel_peer(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+        let local = &self.volumes[volume];
+        let will_retransmit = !local.requests.to_retransmit.is_empty()
+            && local.disk_state != DiskState::UpToDate
+            && !self.peers[peer].volumes[volume].requests.peer_was_primary;
+        will_retransmit && !self.peers[peer].has_feature(Features::WORDS) && !Mutant::RetransmitToKernelPeer.active()
     }
 
     /// True if this node is a diskless Primary and the peer brings a disk of a generation other than the one
