@@ -18,6 +18,9 @@ use super::undo::snapshot::FoundSnapshot;
 pub enum Event {
     /// An I/O request from an application.
     Request(Request),
+    /// These reads, which follow, may succeed only once every other in-sync copy has shown that it still accepts this node as
+    /// Primary. That protects them from a lease that seems valid because the clock has stopped.
+    ConfirmReads(Vec<RequestId>),
     /// An admin command. It gets exactly one `Action::Answer`.
     Command {
         /// Returned in the answer.

@@ -234,6 +234,7 @@ impl Resource {
         }
         match event {
             Event::Request(request) => self.on_request(request),
+            Event::ConfirmReads(reads) => self.lease.require_confirmation(reads),
             Event::Command { id, command } => self.on_command(id, command),
             Event::CommandGivenUp(id) => self.on_command_given_up(id),
             Event::Disk { ticket, result } => self.on_disk_event(ticket, result),

@@ -17,13 +17,18 @@ use crate::cluster::{self, faults::Profile as Cluster};
 use crate::multi_copy;
 use crate::profile::{DiskLatency, FIRST_WITH_EXTENSIONS, Fault, MILLISECOND, Profile, SECOND};
 use crate::runner::{Outcome, env_number, run, run_each};
-use crate::scenarios::damaged_metadata;
+use crate::scenarios::{damaged_metadata, stale};
 
 /// A mutant, its seed budget and the profile generator that finds it.
 pub(crate) type MutantCase<P> = (Mutant, u64, fn(u64) -> P);
 
-const METADATA_MUTANTS: &[MutantCase<u64>] =
-    &[(Mutant::IgnoreSuperblockCopy, 4, |seed| seed), (Mutant::IgnoreBitmapChecksum, 4, |seed| seed)];
+const METADATA_MUTANTS: &[MutantCase<u64>] = &[
+    (Mutant::IgnoreSuperblockCopy, 4, |seed| seed),
+    (Mutant::IgnoreBitmapChecksum, 4, |seed| seed),
+    (Mutant::IgnoreIdleBitmapChecksum, 1, |_| damaged_metadata::AFTER_POWER_LOSS),
+];
+
+const KERNEL_PEER_MUTANTS: &[MutantCase<u64>] = &[(Mutant::RetransmitToKernelPeer, 1, |seed| seed)];
 
 const FORWARDING_MUTANTS: &[MutantCase<u64>] = &[
     (Mutant::GateAdmitsReplacedAttachment, 300, |seed| seed),
@@ -112,6 +117,7 @@ const CLUSTER_MUTANTS: &[MutantCase<Cluster>] = &[
     (Mutant::NewLeaderSkipsLeaseWait, 500, takeovers),
     (Mutant::TrustOtherLeadersClock, 2000, takeovers),
     (Mutant::LoneReplicaIgnoresLease, 200, |seed| with_faults(seed, "CutData:300,Isolate:900")),
+    (Mutant::ReadWithoutConfirmation, 200, Cluster::stopped_clocks),
     (Mutant::FailedLocalDiskStaysInSync, 500, Cluster::generate),
     (Mutant::ReattachedDiskTakesOver, 20, Cluster::secondary_losing_its_cache),
     (Mutant::DisklessPrimaryRefusesInterim, 20, Cluster::primary_losing_disk_and_link),
@@ -340,6 +346,7 @@ fn every_mutant_is_found() {
     let missed = [
         missed(REPLICA_MUTANTS, run),
         missed(METADATA_MUTANTS, damaged_metadata::run),
+        missed(KERNEL_PEER_MUTANTS, stale::run_with_promoted_kernel_peer),
         missed(&checksums::cases(), run),
         missed(&checksums::cases(), multi_copy::runner::run),
         missed(checksums::PAIR_CASES, run),
@@ -370,6 +377,7 @@ fn search_seeds<P>(cases: &[MutantCase<P>], run: fn(P, bool) -> Outcome) {
 fn search_for_one_mutant() {
     search_seeds(REPLICA_MUTANTS, run);
     search_seeds(METADATA_MUTANTS, damaged_metadata::run);
+    search_seeds(KERNEL_PEER_MUTANTS, stale::run_with_promoted_kernel_peer);
     search_seeds(&checksums::cases(), run);
     search_seeds(&checksums::cases(), multi_copy::runner::run);
     search_seeds(checksums::PAIR_CASES, run);

@@ -54,7 +54,8 @@ impl Resource {
 /// True if the event is routine, provided that its packets or its disk operation are.
 #[inline]
 pub(crate) fn is_routine_event(event: &Event) -> bool {
-    matches!(event, Event::Request(_) | Event::Disk { result: Ok(_), .. } | Event::Received { .. } | Event::Sent { .. })
+    use Event::{ConfirmReads, Disk, Received, Request, Sent};
+    matches!(event, Request(_) | ConfirmReads(_) | Disk { result: Ok(_), .. } | Received { .. } | Sent { .. })
 }
 
 #[inline]

@@ -40,6 +40,14 @@ pub(super) struct Keepalive {
     /// The number of the ping that measures the round trip, and when it was sent.
     timed_ping: Option<(u64, Instant)>,
     pub(super) round_trip: Peak,
+    /// The latest ping that confirms the grant for reads.
+    confirmation: Option<ConfirmingPing>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ConfirmingPing {
+    round: u64,
+    number: u64,
 }
 
 impl Keepalive {
@@ -53,6 +61,7 @@ impl Keepalive {
             automatic_timeout: None,
             timed_ping: None,
             round_trip: Peak::default(),
+            confirmation: None,
         }
     }
 }
@@ -74,6 +83,17 @@ impl Link {
         self.keepalive.ping_sent = Some(out.now);
         let number = self.numbered_ping(out);
         self.keepalive.timed_ping.get_or_insert((number, out.now));
+    }
+
+    /// Sends the ping for a round of `lease::read_confirmation`, once. Returns true if the peer has acknowledged it.
+    pub(crate) fn confirm_round(&mut self, out: &mut Output, round: u64) -> bool {
+        if let Some(ping) = self.keepalive.confirmation.filter(|ping| ping.round == round) {
+            return ping.number <= self.keepalive.pings_acked;
+        }
+        // With a timeout, so that the reads do not wait for `ping-int` if the link has failed.
+        self.ping(out);
+        self.keepalive.confirmation = Some(ConfirmingPing { round, number: self.keepalive.pings });
+        false
     }
 
     /// Sends a ping that measures the round trip, unless one is on its way.

@@ -42,6 +42,25 @@ impl Resource {
         self.out.needs_another_pass = true;
     }
 
+    /// Pings the in-sync copies for the reads that wait for a confirmation of the grant, and replies to the confirmed ones. A copy
+    /// without a connection holds them up until it returns or leaves the in-sync set.
+    pub(crate) fn confirm_reads(&mut self) {
+        while self.lease.has_unconfirmed_reads() {
+            let round = self.lease.confirmation_round();
+            let mut is_confirmed = true;
+            for peer in self.peers.indices() {
+                if self.may_take_over(peer) {
+                    let link = self.peers[peer].link_mut().filter(|link| link.is_up());
+                    is_confirmed &= link.is_some_and(|link| link.confirm_round(&mut self.out, round));
+                }
+            }
+            if !is_confirmed {
+                return;
+            }
+            self.lease.on_grant_confirmed(&mut self.out, self.role);
+        }
+    }
+
     /// Checks the peer's cluster handshake (`None` if it sends none), and disconnects if it is refused. Returns true if
     /// the connection continues.
     pub(super) fn on_cluster_handshake(&mut self, peer: PeerIndex, found: Option<&Introduction>) -> bool {

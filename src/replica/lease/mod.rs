@@ -12,8 +12,8 @@
 //! resynced when it returns.
 //!
 //! Invariants: a loss is reported once, and stays reported until the replica has left the in-sync set, the peer has
-//! caught up, or the tenure has ended. Successful replies are held only while the lease is expired, or while a
-//! multi-copy Primary lacks copies.
+//! caught up, or the tenure has ended. Successful replies are held only while the lease is expired, while a
+//! multi-copy Primary lacks copies, or until the grant is confirmed for a read (`read_confirmation`).
 //!
 //! `state` holds the state, and `reply_gate` decides whether a reply may be sent. `tenure` applies grants and holds
 //! replies, `in_sync_set` reports losses and restricts the direction of a resync, and `cluster_handshake` checks the
@@ -24,6 +24,7 @@
 
 pub(super) mod cluster_handshake;
 pub(super) mod in_sync_set;
+mod read_confirmation;
 pub(super) mod reply_gate;
 pub(super) mod state;
 pub(super) mod tenure;

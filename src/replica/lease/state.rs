@@ -3,6 +3,7 @@
 use shimai_model::time::Instant;
 
 use super::cluster_handshake::Expectation;
+use super::read_confirmation::UnconfirmedReads;
 use super::reply_gate::ReplyGate;
 use super::tenure::Reply;
 use crate::index::{IndexVec, PeerIndex};
@@ -25,6 +26,7 @@ pub(crate) struct LeaseState {
     pub(super) is_in_sync_set: Option<bool>,
     /// Replies that wait for the lease to be renewed, or for the copies of a multi-copy resource.
     pub(super) held_replies: Vec<Reply>,
+    pub(super) unconfirmed_reads: UnconfirmedReads,
 }
 
 impl LeaseState {
@@ -37,6 +39,7 @@ impl LeaseState {
             expected: Vec::new(),
             is_in_sync_set: None,
             held_replies: Vec::new(),
+            unconfirmed_reads: UnconfirmedReads::default(),
         }
     }
 

@@ -33,6 +33,9 @@ impl LeaseState {
         id: RequestId,
         result: Result<Vec<Bytes>, RequestError>,
     ) {
+        let reply = (id, result);
+        let reply = if self.has_unconfirmed_reads() { self.unconfirmed_reads.hold(reply) } else { Some(reply) };
+        let Some((id, result)) = reply else { return };
         let is_lapsed = self.gate.is_lapsed(out.now);
         // A Secondary's lease is never renewed, so I/O that was in flight at the demotion would wait forever.
         let is_over = self.gate.is_over() || (is_lapsed && role != Role::Primary);
@@ -69,6 +72,13 @@ impl LeaseState {
     /// Fails the requests whose replies are held.
     pub(crate) fn fail_held_replies(&mut self, out: &mut Output, error: RequestError) {
         out.actions.extend(self.held_replies.drain(..).map(|(id, _)| Action::Reply { id, result: Err(error) }));
+        self.fail_unconfirmed_reads(out, error);
+    }
+
+    /// Fails the reads that wait only for a confirmation of the grant.
+    pub(crate) fn fail_unconfirmed_reads(&mut self, out: &mut Output, error: RequestError) {
+        let held = self.unconfirmed_reads.take_held();
+        out.actions.extend(held.into_iter().map(|id| Action::Reply { id, result: Err(error) }));
     }
 
     /// Closes the reply gate until a lost peer is fenced. Returns false if it was frozen already.

@@ -28,6 +28,9 @@ impl Resource {
             Rules::Pair(_) => self.settle_pair(),
             Rules::MultiCopy(_) => self.settle_multi_copy(),
         }
+        if self.lease.has_unconfirmed_reads() {
+            self.confirm_reads();
+        }
     }
 
     /// Passes a handler's exit code to the fencing or resync that waits for it. Other results are ignored.
@@ -278,5 +281,15 @@ impl Resource {
         }
         self.settle();
         std::mem::swap(&mut self.out.actions, actions);
+    }
+}
+
+impl Resource {
+    /// True if the peer's copy is in the in-sync set or joining it, so that a successor could serve from it.
+    pub(crate) fn may_take_over(&self, peer: PeerIndex) -> bool {
+        match &self.rules {
+            Rules::Pair(_) => self.lease.gate().counts(peer),
+            Rules::MultiCopy(copies) => copies.is_required(peer),
+        }
     }
 }

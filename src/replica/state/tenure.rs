@@ -166,6 +166,7 @@ impl Resource {
     /// Fails all reads, held replies and blocked requests of a tenure that has ended.
     fn fail_waiting_requests(&mut self) {
         self.fail_reads();
+        self.lease.fail_unconfirmed_reads(&mut self.out, RequestError::NotPrimary);
         self.lease.release_replies(&mut self.out, self.role);
         let blocked: Vec<_> =
             self.volumes.iter_mut().flat_map(|volume| std::mem::take(&mut volume.requests.blocked)).collect();

@@ -78,6 +78,43 @@ fn a_read_that_ends_after_the_lease_waits_too() {
     assert_eq!(replied(&fixture, read), Some(true));
 }
 
+/// A read from another machine, which needs a confirmation of the grant.
+fn remote_read(fixture: &mut Fixture) -> u64 {
+    fixture.event(Event::ConfirmReads(vec![RequestId(fixture.last_id + 1)]));
+    fixture.read(3, 1)
+}
+
+#[test]
+fn remote_read_waits_for_a_ping_that_was_sent_after_it_arrived() {
+    let mut fixture = primary();
+    let pings = fixture.all_sent(ping_of).len();
+    (0..pings).for_each(|_| fixture.peer_sends(Stream::Meta, &Packet::PingAck));
+    let reads = [remote_read(&mut fixture), remote_read(&mut fixture), remote_read(&mut fixture), fixture.read(3, 1)];
+    assert_eq!(reads.map(|id| replied(&fixture, id)), [None, None, None, Some(true)]);
+    fixture.peer_sends(Stream::Meta, &Packet::PingAck);
+    assert_eq!(reads.map(|id| replied(&fixture, id)), [Some(true), None, None, Some(true)]);
+    fixture.peer_sends(Stream::Meta, &Packet::PingAck);
+    assert_eq!(reads.map(|id| replied(&fixture, id)), [Some(true); 4]);
+    assert_eq!(fixture.all_sent(ping_of).len(), pings + 2, "one ping serves all waiting reads");
+}
+
+#[test]
+fn remote_read_without_the_peer_succeeds_only_if_that_leaves_the_in_sync_set() {
+    for is_dropped in [false, true] {
+        let mut fixture = primary();
+        let read = remote_read(&mut fixture);
+        lose(&mut fixture);
+        assert_eq!(replied(&fixture, read), None);
+        if is_dropped {
+            fixture.event(Event::Advance(vec![NEXT]));
+            grant(&mut fixture, true, false);
+        } else {
+            fixture.run_command(Command::Abdicate);
+        }
+        assert_eq!(replied(&fixture, read), Some(is_dropped));
+    }
+}
+
 /// Otherwise its client would wait forever, and the resource could not go down.
 #[test]
 fn a_read_that_ends_after_the_tenure_fails() {

@@ -1,11 +1,16 @@
 //! Linearizability clients, in addition to the pair's applications. Each writes its own blocks with FUA and reads all
 //! blocks, one request at a time, on any node that claims to be Primary. After a timeout a client moves on, and the
 //! outcome of its write is unknown.
+//!
+//! In runs in which a clock can stop, one client is on another machine. Its reads need a confirmation of the grant, and must be
+//! linearizable on a node that has just resumed too. The other client stands for a program that was paused with its node.
 
 use bytes::Bytes;
 use shimai_model::ids::RequestId;
 use shimai_model::state::Role;
+use shimai_replica::event::Event;
 
+use super::faults::Fault;
 use super::history::Kind;
 use super::simulation::{ClusterSimulation, DATA, HostId, NAMES, ScheduledEvent};
 use crate::contents::{BLOCK, CLIENT_BLOCKS};
@@ -14,6 +19,8 @@ use crate::oracle::{SectorValue, decode_sector};
 use crate::profile::MILLISECOND;
 
 const CLIENTS: usize = 2;
+
+pub(super) const REMOTE_READS: &str = "remote reads answered after a stopped clock";
 
 #[derive(Clone, Copy, Debug)]
 struct Pending {
@@ -58,6 +65,9 @@ pub(crate) fn act(sim: &mut ClusterSimulation, client: usize) {
     let block = if is_read { any } else { any / CLIENTS * CLIENTS + client };
     let sector = block as u64 * BLOCK;
     let (operation, kind) = if is_read {
+        if is_remote(sim, client) {
+            sim.pair.deliver(host, Event::ConfirmReads(vec![request]));
+        }
         sim.pair.read(host, 0, (sector, sector + 1));
         (!request.0, Kind::Read)
     } else {
@@ -66,6 +76,10 @@ pub(crate) fn act(sim: &mut ClusterSimulation, client: usize) {
     };
     sim.history.begin(operation, kind, block, sim.order);
     sim.clients[client].pending = Some(Pending { request, operation, sector, since: sim.now, tenure });
+}
+
+fn is_remote(sim: &ClusterSimulation, client: usize) -> bool {
+    client == 1 && sim.profile.faults.iter().any(|(fault, _)| *fault == Fault::Suspend)
 }
 
 /// Handles any reply from a replica. `parts` holds the data read, or is `None` for an error.
@@ -89,5 +103,10 @@ pub(crate) fn on_reply(sim: &mut ClusterSimulation, host: HostId, request: Reque
     };
     let has_failed = sim.pair.oracle.record(value).is_some_and(|write| write.ended.is_some() && !write.acked);
     let may_vanish = has_failed && sim.pair.operator.faulty_node == Some(host) && !sim.pair.nodes.iter().any(is_stable);
-    sim.history.end(pending.operation, value, sim.order, sim.is_reliable(host) && !may_vanish);
+    // A forced grant needs no in-sync copy, so no connection of the paused node need end.
+    let is_confirmed = is_remote(sim, client) && sim.history.forced.is_empty();
+    if is_confirmed && !parts.is_empty() && !sim.is_reliable(host) {
+        sim.pair.count(REMOTE_READS);
+    }
+    sim.history.end(pending.operation, value, sim.order, (sim.is_reliable(host) || is_confirmed) && !may_vanish);
 }

@@ -243,6 +243,12 @@ impl Profile {
         }
     }
 
+    /// Machines are paused with their clocks for long enough to be replaced, and may be cut off when they resume.
+    pub(crate) fn stopped_clocks(seed: u64) -> Self {
+        let profile = Self::generate(seed).with_faults("Suspend:3000,Isolate:5000,CutData:3000");
+        Self { duration: 8 * SECOND, gap: 100 * MILLISECOND, timeout: 200 * MILLISECOND, ..profile }
+    }
+
     /// Copies are invalidated while disks fail.
     pub(crate) fn invalidating(seed: u64) -> Self {
         Self { triggered_faults: 16, ..Self::generate(seed).with_faults("Invalidate:1500,Pair(Detach):3000") }

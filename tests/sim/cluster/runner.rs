@@ -170,6 +170,11 @@ fn invariants_hold_when_copies_are_invalidated_while_disks_fail() {
 }
 
 #[test]
+fn remote_reads_are_linearizable_when_clocks_stop() {
+    run_seeds_or(SEEDS.div_ceil(25), "clocks_stop", Profile::stopped_clocks, super::clients::REMOTE_READS);
+}
+
+#[test]
 fn invariants_hold_when_daemons_are_replaced() {
     run_seeds("are_replaced", Profile::replacing, crate::device::TAKEOVERS);
 }

@@ -21,6 +21,11 @@ impl MultiCopyState {
         self.peers[peer].is_member && self.members.others.contains(self.node_of(peer)) && self.is_awaited(peer)
     }
 
+    /// True if the peer's copy is in the in-sync set, or is joining it.
+    pub(crate) fn is_required(&self, peer: PeerIndex) -> bool {
+        self.peers[peer].is_member && self.members.required.contains(self.node_of(peer))
+    }
+
     /// True if writes wait for the peer's copy, and it is in the in-sync set.
     pub(crate) fn is_counted_copy(&self, peer: PeerIndex) -> bool {
         self.is_awaited_copy(peer) && self.members.counted.contains(self.node_of(peer))

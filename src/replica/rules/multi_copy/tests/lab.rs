@@ -413,6 +413,12 @@ impl Lab {
         self.request(RequestKind::Read(SectorRange { start: BlockIndex(block).sector(), sectors: BLOCK_SECTORS }))
     }
 
+    /// Begins a read that needs a confirmation of the grant.
+    pub(super) fn begin_remote_read(&mut self, block: u64) -> u64 {
+        self.handle(self.holder(), Event::ConfirmReads(vec![RequestId(self.last_id + 2)]));
+        self.begin_read(block)
+    }
+
     /// The first byte of a block, as a client reads it.
     pub(super) fn read(&mut self, block: u64) -> u8 {
         let id = self.begin_read(block);

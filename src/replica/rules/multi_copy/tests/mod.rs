@@ -414,3 +414,21 @@ fn random_faults_lose_no_acknowledged_write_and_leave_no_difference_unmarked() {
         (0..4).for_each(|seed| run_with_faults(hosts, seed));
     }
 }
+
+/// A copy that has closed its connections may serve a successor, although this node's lease seems valid.
+#[test]
+fn remote_read_waits_for_every_in_sync_copy() {
+    for mut lab in labs("ccc") {
+        lab.write(5, 1);
+        let read = lab.begin_remote_read(5);
+        assert_eq!(lab.await_reply(read).unwrap()[0], 1);
+
+        lab.await_synchronized();
+        let read = lab.begin_remote_read(5);
+        lab.isolate(2);
+        lab.run_for(SECOND);
+        assert!(!lab.replies.contains_key(&read));
+        lab.drop_copy(2);
+        assert_eq!(lab.await_reply(read).unwrap()[0], 1);
+    }
+}
