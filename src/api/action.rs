@@ -102,6 +102,45 @@ impl Action {
         self.parts().2
     }
 
+    /// Whether the request has `force`, and so consents to each [`Harm`](crate::Harm) of its warnings.
+    #[must_use]
+    pub const fn is_forced(&self) -> bool {
+        match self {
+            Self::CreatePool(it) => it.force,
+            Self::CreateVolume(it) => it.force,
+            Self::SetVolume(it) => it.force,
+            Self::DeleteVolume(it) => it.force,
+            Self::ImportVolume(it) => it.force,
+            Self::ReplaceDisk(it) => it.force,
+            Self::AddCopy(it) => it.force,
+            Self::RemoveCopy(it) => it.force,
+            Self::MoveSite(it) => it.force,
+            Self::RenameVolume(it) => it.force,
+            Self::MovePool(it) => it.force,
+            Self::RebalanceCopies(it) => it.force,
+            Self::MoveVolume(it) => it.force,
+            Self::AttachVolume(it) => it.force,
+            Self::DetachVolume(it) => it.force,
+            Self::ConvertVolume(it) => it.force,
+            Self::EvacuateNode(it) => it.force,
+            Self::SetNodeState(it) => it.force,
+            Self::Rollback(it) => it.force,
+            Self::DeletePool(_)
+            | Self::GrowVolume(_)
+            | Self::ExportVolume(_)
+            | Self::UnexportVolume(_)
+            | Self::ForgetClient(_)
+            | Self::AdoptVolume(_)
+            | Self::CreateSnapshot(_)
+            | Self::DeleteSnapshot(_)
+            | Self::SetSchedule(_)
+            | Self::DeleteSchedule(_)
+            | Self::CancelOperation(_)
+            | Self::StartBackup(_)
+            | Self::StartRestore(_) => false,
+        }
+    }
+
     fn parts(&self) -> (&'static str, Option<&str>, Option<&str>) {
         match self {
             Self::CreatePool(it) => ("pool create", None, Some(&it.name)),
@@ -167,6 +206,9 @@ pub struct CreatePool {
     /// The nodes that have the storage. The default is all nodes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<String>,
+    /// Continue although the storage is in memory, shared between nodes, or shows old data.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// Removes the definition of an empty pool.
@@ -231,7 +273,8 @@ pub struct CreateVolume {
     /// Record that the caller has yet to create a file system. A clone ignores this, and has the record of its source.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub awaits_format: bool,
-    /// Clone a snapshot although it has damaged blocks that an absent node may have intact. They are unreadable in the clone.
+    /// Continue although the mount hides files, the pool is unsafe, or the snapshot has damaged blocks that an absent node may have
+    /// intact. Those are unreadable in the clone.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
     /// The directory at which the Primary mounts the volume's file system.
@@ -279,7 +322,7 @@ pub struct SetVolume {
     /// A virtual IP that follows the Primary. An empty value removes it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vip: Option<String>,
-    /// Add or remove the mount although the volume is in use.
+    /// Add or remove the mount although the volume is in use, or the mount hides files.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
 }
@@ -411,6 +454,9 @@ pub struct ReplaceDisk {
     /// Take the old disk back, and give up the writes since it was replaced. Send this to the node with the disk.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub undo: bool,
+    /// Continue although that ends programs, hides files below the mount point, or uses an unsafe pool.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// Adds a copy or a diskless host, or moves a copy.
@@ -440,6 +486,9 @@ pub struct AddCopy {
     /// The node whose copy is removed when the new one has been filled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaces: Option<String>,
+    /// Continue although that ends programs, hides files below the mount point, or uses an unsafe pool.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// Removes a copy with its disk, or a diskless host.
@@ -451,6 +500,9 @@ pub struct RemoveCopy {
     pub volume: String,
     /// The host to remove.
     pub node: String,
+    /// Continue although that ends programs, or cuts off NBD clients that cannot follow the Primary.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// Serves a volume from another site.
@@ -462,6 +514,9 @@ pub struct MoveSite {
     pub volume: String,
     /// A host of the site that is to serve.
     pub node: String,
+    /// Continue although that ends programs, or cuts off NBD clients that cannot follow the Primary.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// Gives a volume that nothing uses another name. Its snapshots, schedules and backups follow.
@@ -511,7 +566,7 @@ pub struct MoveVolume {
     pub volume: String,
     /// The new Primary.
     pub node: String,
-    /// Continue although a verify has found that the copies differ.
+    /// Continue although the move ends programs or cuts off NBD clients, or a verify has found that the copies differ.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
 }
@@ -577,6 +632,9 @@ pub struct ConvertVolume {
     /// Convert to the multi-copy rules. The default is the two-copy rules.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub multi_copy: bool,
+    /// Continue although that restarts a mount, and ends programs that are no services of the cluster.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// Moves all copies away from a node.
@@ -586,6 +644,9 @@ pub struct ConvertVolume {
 pub struct EvacuateNode {
     /// The node that gives up its copies.
     pub node: String,
+    /// Continue although that ends programs, hides files below the mount point, or uses an unsafe pool.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// Sets what the cluster does with the storage of a node.
@@ -597,6 +658,9 @@ pub struct SetNodeState {
     pub node: String,
     /// The new state, which is required. With `leaving` or `gone`, the operation ends when the node has no volumes.
     pub state: Option<NodeState>,
+    /// Continue although that ends programs, hides files below the mount point, or uses an unsafe pool.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// Takes a snapshot on every copy at the same instant.

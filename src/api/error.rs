@@ -3,7 +3,7 @@
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
-use crate::{ErrorKind, Id};
+use crate::{Described, ErrorKind, Id, Warning};
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
@@ -23,13 +23,23 @@ pub struct ApiError {
     /// The operation that the request had started or joined.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operation: Option<Id>,
+    /// The losses, leaks and ended programs for which the request was refused. The same request with `force` accepts them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub harms: Vec<Described<Warning>>,
 }
 
 impl ApiError {
     /// An error with the exit code of its kind.
     #[must_use]
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), next: None, exit_code: kind.exit_code(), operation: None }
+        Self {
+            kind,
+            message: message.into(),
+            next: None,
+            exit_code: kind.exit_code(),
+            operation: None,
+            harms: Vec::new(),
+        }
     }
 
     /// Adds the command to suggest, without the program's name.

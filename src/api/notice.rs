@@ -224,7 +224,7 @@ pub enum Note {
     Unknown,
 }
 
-/// Something that needs an operator's attention, although the change has succeeded.
+/// Something that needs an operator's attention. One that means a loss, a leak or an ended program refuses a change without `force`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
 #[serde(tag = "kind", rename_all = "kebab-case", rename_all_fields = "kebab-case")]
 #[non_exhaustive]
@@ -236,6 +236,8 @@ pub enum Warning {
     UserOverridden { user: String },
     #[error("WARNING: the restart of the mount ends this user, and nothing starts it again: {user}")]
     ProgramEnded { user: String },
+    #[error("WARNING: this user cannot follow the Primary to another node, and loses the volume: {user}")]
+    UserCutOff { user: String },
     #[error(
         "WARNING: {volume}@{snapshot} has damaged blocks that no node could heal, and they stay unreadable in a clone or after a rollback: {blocks}"
     )]
@@ -296,6 +298,8 @@ pub enum Warning {
     SeveralWriters { volume: String, count: usize },
     #[error("WARNING: {description}")]
     PoolHazard { description: String, hazard: String },
+    #[error("WARNING: {description}")]
+    PoolUnsafe { description: String, hazard: String },
     #[error(
         "WARNING: {node} shares the directory of pool {pool} with another node, so one failure can destroy both copies; give each node its own disk"
     )]

@@ -114,6 +114,8 @@ fn judge(NodeView { report, findings, catalog_volumes, .. }: &NodeView, name: Op
         Code::NoFailover => volume(subject).is_none_or(|it| it.current_on.len() > 1),
         // The volume is served, and waiting frees no space.
         Code::FileSystemFull => false,
+        // Only an operator moves a volume to another pool.
+        Code::PoolUnsafe => false,
         _ => true,
     };
     if let Some(position) = findings.iter().position(counts) {

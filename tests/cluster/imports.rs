@@ -410,19 +410,19 @@ fn failed_import_of_a_directory_leaves_no_device_and_is_mounted_only_after_its_r
 }
 
 #[test]
-fn mount_over_files_warns_first_and_asks_on_a_terminal() {
+fn mount_over_files_is_refused_unless_they_are_the_source() {
     let cluster = Machines::new();
     cluster
         .sh(0, "mkdir /srv/data; echo rows >/srv/data/table; shimai volume create bare --size 16M --nodes alpha,bravo");
+    cluster.sh(1, "mkdir /srv/data; echo other >/srv/data/table");
     let create = "shimai volume create data --size 16M --nodes alpha,bravo --mount /srv/data";
-    let is_warning = |text: &str| text.contains("/srv/data on alpha is not empty") && text.contains("--from DIR");
-    assert!(is_warning(&cluster.sh(2, &format!("{create} --dry-run"))));
-    cluster.sh(2, "mkdir /dev/pts; mount -t devpts devpts /dev/pts; ln -s pts/ptmx /dev/ptmx");
-    for line in [create, "shimai volume set bare --mount /srv/data --mkfs"] {
-        let text = cluster.sh(2, &format!("echo no | script -qec '{line}' /dev/null || test $? = 1"));
-        assert!(is_warning(&text) && text.contains("nothing was done"), "{text}");
+    for line in [create, &format!("{create} --dry-run"), "shimai volume set bare --mount /srv/data --mkfs"] {
+        let text = cluster.sh(2, &format!("! {line} 2>&1"));
+        assert!(text.contains("/srv/data on alpha is not empty") && text.contains("add --force"), "{text}");
     }
-    cluster.sh(0, "! shimai volume list | grep data; grep rows /srv/data/table");
-    let text = cluster.sh(2, &format!("{create} 2>&1"));
-    assert!(is_warning(text.split("created the volume").next().unwrap()), "{text}");
+    let text = cluster.sh(0, &format!("! {create} --from /srv/data 2>&1"));
+    assert!(text.contains("on bravo is not empty") && !text.contains("on alpha is not empty"), "{text}");
+    assert!(!cluster.sh(0, "grep rows /srv/data/table; shimai volume list").contains("data"));
+    cluster.sh(0, &format!("{create} --from /srv/data --force"));
+    cluster.sh(cluster.mounted(), "grep rows /srv/data/table");
 }

@@ -117,6 +117,27 @@ fn service_stays_mounted_and_running_until_its_move_can_finish() {
 }
 
 #[test]
+fn command_that_takes_the_primary_from_a_program_needs_force_and_standby_does_not() {
+    let (cluster, primary) = mounted_volume("--nodes alpha,bravo");
+    let own = NAMES[primary];
+    let other = NAMES[1 - primary];
+    start_sleeper(&cluster, primary, "user", "env -C /srv/data");
+    for command in [
+        format!("volume move data {other}"),
+        format!("volume replace-disk data {own}"),
+        format!("volume replace-copy data {own} charlie"),
+        format!("node evacuate {own}"),
+    ] {
+        let refusal = cluster.sh(2, &format!("! shimai {command} 2>&1"));
+        assert!(refusal.contains("by user") && refusal.contains("add --force"), "{command}: {refusal}");
+    }
+    cluster.sh(primary, &format!("shimai volume move data {own}; pgrep -r S -x user"));
+    assert!(cluster.sh(2, &format!("shimai volume move data {other} --force")).contains("by user"));
+    start_sleeper(&cluster, 1 - primary, "user", "env -C /srv/data");
+    standby(&cluster, 1 - primary).unwrap();
+}
+
+#[test]
 fn volume_stays_under_a_group_that_cannot_stop_and_the_commands_say_why() {
     let (cluster, primary) = mounted_volume("--nodes alpha,bravo");
     for (name, with) in [("one", "--with data-mount"), ("two", "")] {

@@ -280,32 +280,55 @@ fn copy_on_write_disk_on_btrfs_is_reported_and_has_snapshots_until_it_is_replace
 }
 
 #[test]
-fn pool_in_memory_or_shared_between_nodes_is_reported() {
-    let (memory, lab) = (TempDir::with_prefix_in("shimai-cluster-", "/dev/shm").unwrap(), VolumeLab::new());
+fn pool_in_memory_or_shared_between_nodes_needs_force_and_is_reported() {
+    let memory = TempDir::with_prefix_in("shimai-cluster-", "/dev/shm").unwrap();
+    let mut lab = VolumeLab::new();
+    lab.kill(0);
+    lab.nodes[0].environment.push(("SHIMAI_ALLOW_UNSAFE_POOLS", "false".into()));
+    lab.start(0, None);
+    lab.wait_for_members();
     let link = lab.scratch().join("pool");
     std::os::unix::fs::symlink(memory.path(), &link).unwrap();
-    let created = lab.ok(0, &format!("pool create files --dir {}", link.display()));
+    let create_pool = format!("pool create files --dir {}", link.display());
+    assert!(lab.refused(0, &create_pool).contains("on alpha is on tmpfs"));
+    let shared = lab.scratch().join("shared");
+    assert!(lab.refused(0, &format!("pool create disk --dir {}", shared.display())).contains("shares the directory"));
+    for directory in [&link, &shared] {
+        assert_eq!(std::fs::read_dir(directory).unwrap().count(), 0, "a refused pool leaves no marker");
+    }
+
+    let created = lab.ok(0, &format!("{create_pool} --force"));
     assert!(created.contains("bravo shares the directory") && created.contains("on alpha is on tmpfs"), "{created}");
-    for line in ["volume create data --size 4M --pool files --nodes alpha,bravo", "config lint"] {
-        let text = lab.ok(2, line);
+    let create = "volume create data --size 4M --pool files --nodes alpha,bravo";
+    assert!(lab.refused(0, create).contains("pool files on bravo is on tmpfs"));
+    for line in [format!("{create} --force").as_str(), "config lint"] {
+        let text = lab.ok(0, line);
         assert_eq!(text.matches("alpha and bravo share the storage of pool files").count(), 1, "{text}");
         assert!(text.contains("pool files on bravo is on tmpfs"), "{text}");
     }
-    assert!(!lab.ok(2, "volume create apart --size 4M").contains("share"));
+    lab.wait_for_output(2, "status", "pool files on alpha is on tmpfs");
+    lab.ok(0, "wait --timeout 60");
+    assert!(!lab.ok(0, "volume create apart --size 4M").contains("share"));
+    assert!(lab.refused(0, "volume move-pool apart files").contains("is on tmpfs"));
 }
 
 #[test]
-fn mount_that_hides_files_is_reported_for_each_new_host() {
+fn mount_that_hides_files_needs_force_for_each_new_host() {
     let cluster = Machines::new();
     cluster.sh(0, "mkdir -p /srv/data/lost+found");
     (1..3).for_each(|side| drop(cluster.sh(side, "mkdir /srv/data && echo rows >/srv/data/table")));
-    for (line, expected) in [
-        ("shimai volume create data --size 16M --nodes alpha,bravo --mount /srv/data", [false, true, false]),
-        ("shimai volume add-copy data charlie", [false, false, true]),
-    ] {
-        let text = cluster.sh(0, line);
-        assert_eq!(NAMES.map(|node| text.contains(&format!("/srv/data on {node} is not empty"))), expected, "{text}");
+    let named = |text: &str| NAMES.map(|node| text.contains(&format!("/srv/data on {node} is not empty")));
+    let create = "shimai volume create data --size 16M --nodes alpha,bravo --mount /srv/data";
+    let refusal = cluster.sh(0, &format!("! {create} --json 2>/dev/null"));
+    let error = &serde_json::from_str::<serde_json::Value>(&refusal).unwrap()["error"];
+    assert_eq!((&error["kind"], &error["harms"][0]["kind"]), (&"refused".into(), &"files-hidden".into()));
+    assert_eq!(named(&refusal), [false, true, false], "{refusal}");
+    assert_eq!(named(&cluster.sh(0, &format!("{create} --force"))), [false, true, false]);
+    for command in ["node evacuate bravo", "node state bravo leaving", "volume add-copy data charlie"] {
+        let refusal = cluster.sh(0, &format!("! shimai {command} 2>&1"));
+        assert_eq!(named(&refusal), [false, false, true], "{command}: {refusal}");
     }
+    assert_eq!(named(&cluster.sh(0, "shimai volume add-copy data charlie --force")), [false, false, true]);
 }
 
 #[test]

@@ -39,11 +39,14 @@ fn move_under_load(copies: usize) {
     let primary = lab.primary("data");
     let before = lab.copies("data");
     let writer = lab.writer("data");
-    let forecast = lab.ok(2, "volume move-pool data files --dry-run");
+    // The writer uses the Primary's unix socket.
+    let command = documented(POOLS, "Move a volume to another pool");
+    assert!(lab.refused(2, &command).contains("cannot follow the Primary"));
+    let forecast = lab.ok(2, "volume move-pool data files --dry-run --force");
     assert!(forecast.contains(&format!("would move away from {}", ALL_NAMES[primary])), "{forecast}");
     assert_eq!(lab.copies("data"), before);
 
-    assert!(lab.ok(2, &documented(POOLS, "Move a volume to another pool")).contains("moved data to the pool files"));
+    assert!(lab.ok(2, &format!("{command} --force")).contains("moved data to the pool files"));
     let volume = lab.volume("data").unwrap();
     assert_eq!((&volume["pool"], &volume["state"]), (&"files".into(), &"ready".into()));
     assert!(lab.copies("data").iter().all(|disk| disk.starts_with(lab.scratch().join("files"))));
@@ -111,12 +114,12 @@ fn rebalance_fills_an_empty_node_with_one_move_at_a_time_and_keeps_two_filled_co
         lab.ok(0, &format!("snapshot create {name} one"));
     }
     let writer = lab.writer("data");
-    let forecast = lab.ok(2, "volume rebalance --dry-run");
+    let forecast = lab.ok(2, "volume rebalance --dry-run --force");
     assert_eq!(forecast.matches(" to charlie").count(), 2, "{forecast}");
     assert_eq!(copies_by_node(&lab), [3, 3, 0]);
 
     let output = std::thread::scope(|scope| {
-        let command = scope.spawn(|| lab.ok(2, &documented(COPIES, "Even out the copies")));
+        let command = scope.spawn(|| lab.ok(2, &(documented(COPIES, "Even out the copies") + " --force")));
         until("the copies have moved", 3 * WAIT_TIMEOUT, || {
             let view = lab.view(0).unwrap();
             let copies = || items(&view["volumes"]).map(|volume| Vec::from_iter(items(&volume["copies"])));

@@ -106,6 +106,8 @@ impl Node {
         command.arg("--run-dir").arg(self.run_dir()).arg("--state-dir").arg(self.dir.join("state"));
         // Make the daemon exit with the test process, however that ends.
         command.args(["--parent", &std::process::id().to_string()]);
+        // All nodes see the same directories, so they share each pool.
+        command.env("SHIMAI_ALLOW_UNSAFE_POOLS", "true");
         command.args(&self.daemon_arguments).env("NO_COLOR", "1").envs(self.environment.iter().cloned());
         command
     }

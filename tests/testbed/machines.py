@@ -113,7 +113,8 @@ class Machines:
         # The node of each loop device, by its name and its sequence number.
         self.loop_owners: dict[tuple[str, str], str] = {}
         # The variables of each program on a machine, beside those that name its directories.
-        self.environment = {"SHIMAI_CONFIG": f"{work}/empty.conf"}
+        # The pools are in memory, and those in `work` are shared.
+        self.environment = {"SHIMAI_CONFIG": f"{work}/empty.conf", "SHIMAI_ALLOW_UNSAFE_POOLS": "true"}
         shutil.copytree(TEST_PROGRAMS, work)
         (work / "loops").mkdir()
         (work / "empty.conf").touch()

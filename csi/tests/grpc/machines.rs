@@ -148,7 +148,7 @@ impl Machine {
     }
 
     pub(crate) async fn start_daemon(&self) {
-        self.start("daemon", "shimaid --device-front-end fuse", "run/control.sock").await;
+        self.start("daemon", "shimaid --device-front-end fuse --allow-unsafe-pools", "run/control.sock").await;
     }
 
     pub(crate) async fn start_driver(&self, crash_point: &str, options: &str) {

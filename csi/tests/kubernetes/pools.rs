@@ -23,7 +23,8 @@ fn pools_fill_neither_the_kubelets_file_system_nor_the_mount_point_of_an_absent_
             { "name": "shared", "directory": SHARED, "dedicated": true },
             { "name": "absent", "directory": ABSENT, "dedicated": true },
         ]);
-        lab::upgrade(&format!("--set-json=pools={pools}"));
+        // The kubelet's directory is on tmpfs.
+        lab::upgrade(&format!("--set-json=pools={pools} --set=daemon.extraArgs={{--allow-unsafe-pools}}"));
         wait_for_event("shimai-cluster", "PoolFailed", "pool absent needs a dedicated disk");
         let usage = wait_for("the pool is measured", || pool("shared")?.usage);
         let whole = nix::sys::statvfs::statvfs(&directory().join("memory")).unwrap();

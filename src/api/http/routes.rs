@@ -27,8 +27,8 @@ fn cluster() -> Vec<Route> {
         query::<_, StorageView>("/v1/watch", R::Watch).optional(&["after", "wait-seconds"]),
         list::<MemberView>("/v1/nodes", R::Nodes).named("ListNodes", "Lists the members."),
         item::<MemberView>("/v1/nodes/{node}", R::Nodes).named("GetNode", "Returns one member."),
-        change("POST", "/v1/nodes/{node}/evacuate", A::EvacuateNode),
-        change("POST", "/v1/nodes/{node}/state", A::SetNodeState).required(&["state"]),
+        change("POST", "/v1/nodes/{node}/evacuate", A::EvacuateNode).optional(&["force"]),
+        change("POST", "/v1/nodes/{node}/state", A::SetNodeState).required(&["state"]).optional(&["force"]),
         list::<OperationView>("/v1/operations", R::Operations)
             .named("ListOperations", "Lists the running and the recent operations.")
             .optional(&["volume"]),
@@ -45,7 +45,7 @@ fn pools() -> Vec<Route> {
         list::<PoolView>("/v1/pools/{name}", R::Pools).named("GetPool", "Returns one pool on each of its nodes."),
         change("POST", "/v1/pools", A::CreatePool)
             .required(&["name", "kind"])
-            .optional(&["nodes"])
+            .optional(&["nodes", "force"])
             .options(&["if-not-exists"]),
         change("DELETE", "/v1/pools/{name}", A::DeletePool),
     ]
@@ -115,7 +115,7 @@ fn volumes() -> Vec<Route> {
         change("POST", "/v1/volumes/{volume}/import", A::ImportVolume)
             .optional(&["pool", "disk", "nodes", "bare", "force"])
             .options(&["if-not-exists"]),
-        change("POST", "/v1/volumes/{volume}/convert", A::ConvertVolume).required(&["multi-copy"]),
+        change("POST", "/v1/volumes/{volume}/convert", A::ConvertVolume).required(&["multi-copy"]).optional(&["force"]),
     ]
 }
 
@@ -123,13 +123,14 @@ fn copies() -> Vec<Route> {
     vec![
         change("POST", "/v1/volumes/{volume}/copies", A::AddCopy)
             .required(&["node"])
-            .optional(&["pool", "asynchronous", "diskless", "site-of", "replaces"])
+            .optional(&["pool", "asynchronous", "diskless", "site-of", "replaces", "force"])
             // The other copies would send the volume's data to this address.
             .local(&["address"])
             .options(&["if-not-exists"]),
-        change("DELETE", "/v1/volumes/{volume}/copies/{node}", A::RemoveCopy),
-        change("POST", "/v1/volumes/{volume}/copies/{node}/replace-disk", A::ReplaceDisk).optional(&["pool", "undo"]),
-        change("POST", "/v1/volumes/{volume}/move-site", A::MoveSite).required(&["node"]),
+        change("DELETE", "/v1/volumes/{volume}/copies/{node}", A::RemoveCopy).optional(&["force"]),
+        change("POST", "/v1/volumes/{volume}/copies/{node}/replace-disk", A::ReplaceDisk)
+            .optional(&["pool", "undo", "force"]),
+        change("POST", "/v1/volumes/{volume}/move-site", A::MoveSite).required(&["node"]).optional(&["force"]),
         change("POST", "/v1/volumes/{volume}/move-pool", A::MovePool).required(&["pool"]).optional(&["force"]),
         change("POST", "/v1/volumes/{volume}/rename", A::RenameVolume).required(&["new-name"]).optional(&["force"]),
         change("POST", "/v1/rebalance", A::RebalanceCopies).optional(&["force"]),

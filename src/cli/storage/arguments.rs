@@ -112,7 +112,7 @@ pub struct ServiceArguments {
     /// Remove the virtual IP
     #[arg(long, conflicts_with = "vip")]
     pub(super) no_vip: bool,
-    /// Add or remove the mount although the volume is in use
+    /// Add or remove the mount although the volume is in use, or the mount hides files
     #[arg(long)]
     pub(super) force: bool,
 }
@@ -139,6 +139,9 @@ pub enum VolumeArguments {
         /// Succeed without a change if it exists already
         #[arg(long)]
         if_not_exists: bool,
+        /// Continue although the mount hides files, or the pool is unsafe
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         flags: ChangeFlags,
     },
@@ -223,7 +226,7 @@ pub enum VolumeArguments {
         name: String,
         /// The new Primary
         node: String,
-        /// Continue although a verify has found that the copies differ
+        /// Continue although the move ends programs or cuts off NBD clients, or a verify has found that the copies differ
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -367,6 +370,9 @@ pub enum VolumeArguments {
         /// Do not ask for confirmation
         #[arg(long, short = 'y')]
         yes: bool,
+        /// Continue although that ends programs, hides files below the mount point, or uses an unsafe pool
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         flags: VolumeFlags,
     },
@@ -390,6 +396,9 @@ pub enum VolumeArguments {
         /// Succeed without a change if it exists already
         #[arg(long)]
         if_not_exists: bool,
+        /// Continue although that ends programs, hides files below the mount point, or uses an unsafe pool
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         flags: VolumeFlags,
     },
@@ -402,6 +411,9 @@ pub enum VolumeArguments {
         /// Succeed without a change if it does not exist
         #[arg(long)]
         if_exists: bool,
+        /// Continue although that ends programs, or cuts off NBD clients that cannot follow the Primary
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         flags: VolumeFlags,
     },
@@ -419,6 +431,9 @@ pub enum VolumeArguments {
         /// Succeed without a change if it exists already
         #[arg(long)]
         if_not_exists: bool,
+        /// Continue although that ends programs, hides files below the mount point, or uses an unsafe pool
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         flags: VolumeFlags,
     },
@@ -428,6 +443,9 @@ pub enum VolumeArguments {
         name: String,
         /// A host of the site that is to serve
         node: String,
+        /// Continue although that ends programs, or cuts off NBD clients that cannot follow the Primary
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         flags: VolumeFlags,
     },
@@ -457,6 +475,9 @@ pub enum VolumeArguments {
         /// Convert to the multi-copy rules
         #[arg(long, conflicts_with = "two_copy")]
         multi_copy: bool,
+        /// Continue although that restarts a mount, and ends programs that are no services of the cluster
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         flags: VolumeFlags,
     },
@@ -549,6 +570,9 @@ pub enum PoolArguments {
         /// Succeed without a change if it exists already
         #[arg(long)]
         if_not_exists: bool,
+        /// Continue although the storage is in memory, shared between nodes, or shows old data
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         flags: ChangeFlags,
     },

@@ -90,9 +90,6 @@ pub(super) fn perform(arguments: &Arguments, command: &StorageArguments) -> u8 {
     if invocation.is_dry_run() {
         return run(common, &invocation);
     }
-    if !confirm_early_warnings(common, &invocation) {
-        return ErrorKind::Invalid.exit_code();
-    }
     match confirm(common, command) {
         Ok(true) => run(common, &invocation),
         Ok(false) if !invocation.format.json => ErrorKind::Invalid.exit_code(),
@@ -109,15 +106,14 @@ pub(super) fn perform_group_command(arguments: &Arguments, words: &[String]) -> 
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let usage = match words[..] {
         ["node", "evacuate", ..] => {
-            "this command takes one node; usage: node evacuate NODE [--dry-run] [--no-wait] [--key TEXT] [--json]"
+            "this command takes one node; usage: node evacuate NODE [--force] [--dry-run] [--no-wait] [--key TEXT] [--json]"
         }
         ["node", "state", ..] => {
-            "this command takes a node and a state; usage: node state NODE storing|attach-only|restarting|leaving|gone [--dry-run] [--no-wait] [--key TEXT] [--json]"
+            "this command takes a node and a state; usage: node state NODE storing|attach-only|restarting|leaving|gone [--force] [--dry-run] [--no-wait] [--key TEXT] [--json]"
         }
         _ => return None,
     };
     Some(match node_invocation(&words) {
-        Some(invocation) if !confirm_early_warnings(&arguments.common, &invocation) => ErrorKind::Invalid.exit_code(),
         Some(invocation) => run(&arguments.common, &invocation),
         None => {
             output::print_error(&ApiError::new(ErrorKind::Invalid, usage), Format { json: words.contains(&"--json") })
@@ -127,23 +123,21 @@ pub(super) fn perform_group_command(arguments: &Arguments, words: &[String]) -> 
 
 fn node_invocation(words: &[&str]) -> Option<Invocation> {
     let grammar = clap::Command::new("node").args(["verb", "node", "state"].map(clap::Arg::new));
+    let grammar = grammar.arg(clap::Arg::new("force").long("force").action(clap::ArgAction::SetTrue));
     let matches = ChangeFlags::augment_args(grammar).try_get_matches_from(words).ok()?;
     let word = |name: &str| matches.get_one::<String>(name).map(String::as_str);
     let node = word("node")?.to_owned();
+    let force = matches.get_flag("force");
     let action = match (word("verb")?, word("state")) {
-        ("evacuate", None) => Action::EvacuateNode(build!(EvacuateNode { node })),
-        ("state", Some(state)) => {
-            Action::SetNodeState(build!(SetNodeState { node, state: serde_json::from_value(state.into()).ok()? }))
-        }
+        ("evacuate", None) => Action::EvacuateNode(build!(EvacuateNode { node, force })),
+        ("state", Some(state)) => Action::SetNodeState(build!(SetNodeState {
+            node,
+            force,
+            state: serde_json::from_value(state.into()).ok()?
+        })),
         _ => return None,
     };
     Some(ChangeFlags::from_arg_matches(&matches).ok()?.invoke(action))
-}
-
-/// Returns false if the user has cancelled the command after its warnings.
-fn confirm_early_warnings(common: &Common, invocation: &Invocation) -> bool {
-    let Request::Change { action, .. } = &invocation.request else { return true };
-    invocation.is_dry_run() || early_warnings::confirm(common, action, invocation.format, &|_| false)
 }
 
 /// Sends the request, shows its progress, prints the result and returns the exit code.

@@ -30,8 +30,8 @@ pub(super) fn invocation(command: StorageArguments, force: bool) -> Invocation {
 fn volume(command: VolumeArguments, force: bool) -> Invocation {
     use VolumeArguments as V;
     match command {
-        V::Create { name, size, new, options, if_not_exists, flags, .. } => {
-            flags.invoke(new_volume(name, size, None, new, options, false)).if_not_exists(if_not_exists)
+        V::Create { name, size, new, options, if_not_exists, force, flags, .. } => {
+            flags.invoke(new_volume(name, size, None, new, options, force)).if_not_exists(if_not_exists)
         }
         V::Clone { source: (volume, snapshot), name, size, new, options, if_not_exists, flags } => {
             let source = Some(build!(action::SnapshotName { volume, snapshot }));
@@ -72,25 +72,37 @@ fn volume(command: VolumeArguments, force: bool) -> Invocation {
         V::Import { name, pool, disk, nodes, bare, force, if_not_exists, flags } => flags
             .invoke(act!(ImportVolume { volume: name, pool, disk, nodes, bare, force }))
             .if_not_exists(if_not_exists),
-        V::ReplaceDisk { name, node, pool, undo, flags, .. } => {
-            flags.invoke(act!(ReplaceDisk { volume: name, node, pool, undo }))
+        V::ReplaceDisk { name, node, pool, undo, force, flags, .. } => {
+            flags.invoke(act!(ReplaceDisk { volume: name, node, pool, undo, force }))
         }
-        V::AddCopy { name, node, is_asynchronous: asynchronous, diskless, site_of, new, if_not_exists, flags } => {
+        V::AddCopy {
+            name,
+            node,
+            is_asynchronous: asynchronous,
+            diskless,
+            site_of,
+            new,
+            if_not_exists,
+            force,
+            flags,
+        } => {
             let NewCopyArguments { pool, address } = new;
-            let action = act!(AddCopy { volume: name, node, pool, asynchronous, diskless, site_of, address });
+            let action = act!(AddCopy { volume: name, node, pool, asynchronous, diskless, site_of, address, force });
             flags.invoke(action).if_not_exists(if_not_exists)
         }
-        V::ReplaceCopy { name, old, node, new: NewCopyArguments { pool, address }, if_not_exists, flags } => {
-            let action = act!(AddCopy { volume: name, node, pool, address, replaces: Some(old) });
+        V::ReplaceCopy { name, old, node, new: NewCopyArguments { pool, address }, if_not_exists, force, flags } => {
+            let action = act!(AddCopy { volume: name, node, pool, address, replaces: Some(old), force });
             flags.invoke(action).if_not_exists(if_not_exists)
         }
-        V::RemoveCopy { name, node, if_exists, flags } => {
-            flags.invoke(act!(RemoveCopy { volume: name, node })).if_exists(if_exists)
+        V::RemoveCopy { name, node, if_exists, force, flags } => {
+            flags.invoke(act!(RemoveCopy { volume: name, node, force })).if_exists(if_exists)
         }
-        V::MoveSite { name, node, flags } => flags.invoke(act!(MoveSite { volume: name, node })),
+        V::MoveSite { name, node, force, flags } => flags.invoke(act!(MoveSite { volume: name, node, force })),
         V::MovePool { name, pool, flags } => flags.invoke(act!(MovePool { volume: name, pool, force })),
         V::Rebalance { flags } => flags.invoke(act!(RebalanceCopies { force })),
-        V::Convert { name, multi_copy, flags, .. } => flags.invoke(act!(ConvertVolume { volume: name, multi_copy })),
+        V::Convert { name, multi_copy, force, flags, .. } => {
+            flags.invoke(act!(ConvertVolume { volume: name, multi_copy, force }))
+        }
         V::ResyncSnapshot { .. } => unreachable!("this command has only its released form"),
     }
 }
@@ -130,13 +142,13 @@ fn snapshot(command: SnapshotArguments, force: bool) -> Invocation {
 
 fn pool(command: PoolArguments) -> Invocation {
     match command {
-        PoolArguments::Create { name, dir, thin, lvm, lvm_thin, nodes, if_not_exists, flags } => {
+        PoolArguments::Create { name, dir, thin, lvm, lvm_thin, nodes, if_not_exists, force, flags } => {
             let kind = (dir
                 .map(|path| if thin { PoolKind::ThinDirectory { path } } else { PoolKind::Directory { path } }))
             .or(lvm.map(|group| PoolKind::Lvm { group }))
             .or(lvm_thin.map(|(group, pool)| PoolKind::LvmThin { group, pool }))
             .expect("clap requires one");
-            flags.invoke(act!(CreatePool { name, kind, nodes })).if_not_exists(if_not_exists)
+            flags.invoke(act!(CreatePool { name, kind, nodes, force })).if_not_exists(if_not_exists)
         }
         PoolArguments::List(format) => Invocation::query(Request::Pools(Selection::default()), format),
         PoolArguments::Scan { .. } | PoolArguments::Extract { .. } => unreachable!("this command sends no request"),

@@ -214,9 +214,9 @@ pub const COMMANDS: &[CommandSpec] = commands! {
         "Moves all resources off a node. The node keeps its vote." "a";
     "node unstandby" "NODE...|--all" node::unstandby,
         "Allows resources to run on a node again." "a";
-    "node evacuate" "NODE" node::evacuate,
+    "node evacuate" "NODE [--force]" node::evacuate,
         "Moves the copies of all volumes from `volume create` to other nodes, one volume after the other. Each new copy is filled before the old one is removed." "a";
-    "node state" "NODE storing|attach-only|restarting|leaving|gone" node::state,
+    "node state" "NODE storing|attach-only|restarting|leaving|gone [--force]" node::state,
         "Sets whether a node gets copies of volumes, keeps them through a restart, or gives them up." "a attach-only";
     "node maintenance" "NODE...|--all" node::maintenance,
         "Stops managing and monitoring the resources on a node." "a";

@@ -264,6 +264,8 @@ codes! {
     FileSystemFull: Warning, Independent;
     /// A node cannot check a pool.
     PoolUnusable: Warning, Independent;
+    /// A pool with copies is in memory, shared between nodes, or shows old data.
+    PoolUnsafe: Warning, Independent;
     /// A certificate expires, or a reload has failed.
     Certificate: Warning, Independent;
     /// A port, its users or certificates, or the export of metrics does not work.

@@ -145,6 +145,9 @@ pub struct Invocation {
     /// Refuse to set up this directory pool on the file system of / or /var, as when its disk is not mounted; can be repeated
     #[arg(long, value_name = "POOL")]
     pub(crate) dedicated_pool: Vec<String>,
+    /// Use pools in memory or on shared storage without --force, and without a health warning; for tests with disposable data
+    #[arg(long, env = "SHIMAI_ALLOW_UNSAFE_POOLS", value_parser = clap::builder::BoolishValueParser::new())]
+    pub(crate) allow_unsafe_pools: bool,
     /// Only check the options, and exit; `shimai replace-daemon` asks the installed program this way
     #[arg(long, hide = true)]
     pub check_replacement: bool,
@@ -160,6 +163,7 @@ impl From<Arguments> for Invocation {
             no_programs: false,
             keep_free: Vec::new(),
             dedicated_pool: Vec::new(),
+            allow_unsafe_pools: false,
             check_replacement: false,
             device_front_end: FrontEnd::Auto,
             pod_mode: false,

@@ -103,6 +103,8 @@ impl Cluster {
         let mut daemon = self.command("shimaid", node)?;
         daemon.args(arguments).arg("--state-dir").arg(self.path(&format!("{}-state", host(node)))?);
         daemon.env("SHIMAI_LOG", "warn,openraft=off").args(self.is_arbiter(node).then_some("--arbiter"));
+        // The members share their pools, which may be on tmpfs.
+        daemon.env("SHIMAI_ALLOW_UNSAFE_POOLS", "true");
         Ok(daemon.stdin(Stdio::null()).spawn()?)
     }
 

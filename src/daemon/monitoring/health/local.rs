@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::monitoring::node::Node;
 use crate::monitoring::storage_status;
-use crate::storage::{export_port, restores, snapshots, space, volumes};
+use crate::storage::{export_port, pools, restores, snapshots, space, volumes};
 
 /// The time without any completed request after which a volume counts as not serving.
 const STALL_LIMIT: Duration = Duration::from_secs(5);
@@ -44,7 +44,8 @@ fn repeated_step(node: &str, failure: Failure) -> Finding {
     )
 }
 
-/// Finds stalled requests, damaged blocks, failing steps, certificate problems, full file systems and, with `includes_pools`, full pools.
+/// Finds stalled requests, damaged blocks, failing steps, certificate problems, full file systems, unsafe pools and,
+/// with `includes_pools`, full pools.
 pub(crate) async fn warnings(node: &Node, includes_pools: bool) -> Vec<Finding> {
     let mut found: Vec<Finding> = node.names().iter().filter_map(|name| stall(node, name)).collect();
     found.extend(node.storage_reports.checksum_warnings(node.name()));
@@ -62,6 +63,7 @@ pub(crate) async fn warnings(node: &Node, includes_pools: bool) -> Vec<Finding> 
     found.extend(snapshots::healing_warnings(node, &state));
     found.extend(node.blocked_rebuilds.warnings());
     found.extend(space::warnings(node, state.catalog()).await);
+    found.extend(pools::findings(node).await);
     for name in state.catalog().volumes.keys() {
         let problem = volumes::problem(node, name).or_else(|| snapshots::transfer_problem(node, name));
         found.extend(problem.map(|problem| storage_text::failing_step(name, node.name(), &problem)));

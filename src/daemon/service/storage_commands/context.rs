@@ -1,10 +1,11 @@
 //! One request for a change while its handler runs: commits it, and collects the reply.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use shimai_api::{Action, ApiError, Change, ChangeOptions, ErrorKind, Id, Note, Warning};
 use shimai_cluster::catalog::{CATALOG_LEVEL, CatalogError, Edit, Goal, SAFETY_LEVEL, Submission, request_outcome};
-use shimai_cluster::promises::{Consent, ReviewOptions, Verdict};
+use shimai_cluster::promises::{ReviewOptions, Verdict};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_manager::{Manager, SupportedLevel, export_tls};
@@ -12,6 +13,8 @@ use shimai_watch::storage_view::{self, api_error, operation_view, volume_view};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::consent::{self, Agreement};
+use super::places::{self, Inspections};
 use crate::host::membership;
 use crate::host::reply_sink::ReplySink;
 use crate::node::Node;
@@ -24,8 +27,7 @@ pub(super) struct Context {
     pub(super) out: Arc<ReplySink>,
     pub(super) submission: Submission,
     pub(super) options: ChangeOptions,
-    /// Whether the change may end programs that use a mount, and that the cluster does not start again.
-    pub(super) may_end_programs: bool,
+    agreement: Agreement,
     review: ReviewOptions,
     result: Mutex<Collected>,
     detached: Notify,
@@ -34,6 +36,10 @@ pub(super) struct Context {
 #[derive(Default)]
 struct Collected {
     change: Change,
+    /// The warnings so far that the request's agreement does not cover.
+    harms: Vec<Warning>,
+    /// Whether the request was refused for `harms`.
+    lacks_consent: bool,
     is_admitted: bool,
     /// The id of the request's record in the catalog.
     record: Option<u64>,
@@ -47,18 +53,17 @@ impl Context {
         out: &Arc<ReplySink>,
         submission: Submission,
         options: ChangeOptions,
-        consent: Consent,
-        may_end_programs: bool,
+        agreement: Agreement,
     ) -> Arc<Self> {
         let (node, out) = (Arc::clone(node), Arc::clone(out));
-        let mut review = ReviewOptions::with(consent);
+        let mut review = ReviewOptions::with(agreement.breaches);
         review.is_dry_run = options.dry_run;
         Arc::new(Self {
             node,
             out,
             submission,
             options,
-            may_end_programs,
+            agreement,
             review,
             result: Mutex::default(),
             detached: Notify::new(),
@@ -92,7 +97,7 @@ impl Context {
         }
     }
 
-    /// Commits what `plan` changes. The first commit of a request also checks its key and its ids, and records it as an
+    /// Commits what `plan` changes. The first commit of a request also checks its key, its ids and its consent, and records it as an
     /// operation that ends at `goal`. A caller that does not wait gets its reply then, and the handler is dropped.
     ///
     /// In a dry run, it never returns success: the handler is dropped after the review. A handler therefore has to skip only what it
@@ -119,12 +124,14 @@ impl Context {
             level.require(edit);
             plan(edit)
         };
-        let change = |edit: &mut Edit<'_>| match is_admitted {
-            true => plan(edit).map(|()| (edit.has_changes(), None)),
-            false => self.submission.plan(edit, &goal, &mut plan).map(|it| (it.has_changes, it.record)),
+        let ((has_changes, record), verdict) = match is_admitted {
+            true => {
+                let change = |edit: &mut Edit<'_>| plan(edit).map(|()| (edit.has_changes(), None));
+                manager.commit(&self.review, change).await?
+            }
+            false => self.admit(&manager, &goal, &mut plan).await?,
         };
-        let ((has_changes, record), verdict) = manager.commit(&self.review, change).await?;
-        verdict.warnings.iter().for_each(|breach| self.warn(Warning::BrokenPromise { breach: breach.clone() }));
+        verdict.warnings.iter().for_each(|breach| self.report(Warning::BrokenPromise { breach: breach.clone() }));
         self.lock().change.changed |= has_changes;
         if self.options.dry_run {
             self.lock().verdict = verdict;
@@ -137,6 +144,67 @@ impl Context {
             self.detached.notify_one();
         }
         Ok(())
+    }
+
+    /// Makes the first commit of a request, unless that would do harm without consent. Returns whether it has changed anything, and
+    /// the id of the request's record.
+    async fn admit(
+        &self,
+        manager: &Arc<Manager>,
+        goal: &Goal,
+        mut plan: Plan<'_>,
+    ) -> Result<((bool, Option<u64>), Verdict), CatalogError> {
+        let mut inspections = Inspections::default();
+        loop {
+            // The places of a plan that was held back.
+            let mut held_back = None;
+            let mut accepted = Vec::new();
+            let change = |edit: &mut Edit<'_>| {
+                let planned = self.submission.plan(edit, goal, &mut plan)?;
+                let places = places::added_by(edit);
+                let is_covered = |harms: &Vec<Warning>| harms.iter().all(|it| self.agreement.covers(it));
+                let harms =
+                    inspections.harms(&places).filter(|harms| is_covered(harms) && self.lock().harms.is_empty());
+                let Some(harms) = harms else {
+                    held_back = Some(places);
+                    // The loop replaces this error.
+                    return Err(consent::refusal(&[]));
+                };
+                accepted = harms;
+                Ok((planned.has_changes, planned.record))
+            };
+            let result = manager.commit(&self.review, change).await;
+            let Some(places) = held_back else {
+                accepted.into_iter().for_each(|warning| self.warn(warning));
+                return result;
+            };
+            let Some(harms) = inspections.harms(&places) else {
+                // The next plan may choose other nodes, so the loop ends when it has inspected those that a plan chooses.
+                inspections.inspect(manager, &places).await;
+                continue;
+            };
+            harms.into_iter().for_each(|warning| self.warn(warning));
+            // A refusal of the review comes first. `--force` would not lift it, or would lift it without the operator's knowledge.
+            let review = self.rehearse(&manager.consensus().latest(), &mut plan);
+            review.err().filter(|error| !error.is_transient).map_or(Ok(()), Err)?;
+            self.check_consent()?;
+        }
+    }
+
+    /// Warns of the harms in places that the leader will use later for this request. They come from a plan on trial.
+    pub(super) async fn inspect_places(&self, places: &BTreeSet<places::Place>) -> Result<(), CatalogError> {
+        let mut inspections = Inspections::default();
+        inspections.inspect(&self.manager().await?, places).await;
+        inspections.harms(places).into_iter().flatten().for_each(|warning| self.warn(warning));
+        Ok(())
+    }
+
+    /// Refuses the request for the warnings so far that it does not cover. The first commit does that, so a handler calls this only
+    /// before it changes something outside the catalog.
+    pub(super) fn check_consent(&self) -> Result<(), CatalogError> {
+        let mut result = self.lock();
+        result.lacks_consent = !result.harms.is_empty();
+        if result.lacks_consent { Err(consent::refusal(&result.harms)) } else { Ok(()) }
     }
 
     /// Makes this request a part of an operation that has a record already.
@@ -188,7 +256,16 @@ impl Context {
         self.lock().change.notes.push(note.into());
     }
 
+    /// Adds a warning to the reply. One with a harm refuses the request's first commit, unless the request agrees to it.
     pub(super) fn warn(&self, warning: Warning) {
+        if !self.agreement.covers(&warning) && !self.lock().harms.contains(&warning) {
+            self.lock().harms.push(warning.clone());
+        }
+        self.report(warning);
+    }
+
+    /// Adds a warning whose harm the review or an earlier request has accepted.
+    pub(super) fn report(&self, warning: Warning) {
         let warnings = &mut self.lock().change.warnings;
         if warnings.iter().all(|earlier| earlier.fact != warning) {
             warnings.push(warning.into());
@@ -200,6 +277,10 @@ impl Context {
         let record = self.record();
         if let Err(mut error) = result.map_err(api_error) {
             error.operation = record.map(Id);
+            let collected = self.lock();
+            if collected.lacks_consent {
+                error.harms = collected.harms.iter().cloned().map(Into::into).collect();
+            }
             return Err(error);
         }
         let mut change = self.lock().change.clone();

@@ -1,5 +1,6 @@
 //! The commands `node state` and `node evacuate`. They commit the node's state and wait, while the leader moves the copies.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shimai_api::action::SetNodeState;
@@ -14,6 +15,7 @@ use shimai_manager::Manager;
 use tokio::time::{Instant, sleep};
 
 use super::context::Context;
+use super::places::{self, Place};
 use super::volume::{Outcome, Run};
 use super::wait::Waiter;
 use super::{repetition, to_the_end};
@@ -35,6 +37,11 @@ pub(super) async fn set_state(context: &Context, before: Arc<ClusterState>, requ
         }
     };
     let (node, earlier) = (&request.node, running_request(&before, &request.node).filter(|_| wanted.is_departing()));
+    if wanted == MemberState::Leaving && earlier.is_none() {
+        // The state is accepted even while a volume cannot move yet.
+        let places = plan_on_trial(&context.manager().await?, node).await.unwrap_or_default();
+        review_moves(context, &before, node, &places).await?;
+    }
     let goal = if wanted.is_departing() && earlier.is_none() { evacuation_goal() } else { Goal::Saved };
     context.commit(goal, |edit| catalog::set_member_state(edit, node, wanted)).await?;
     context.note(match context.has_changed() {
@@ -56,13 +63,15 @@ pub(super) async fn evacuate(context: &Arc<Context>, before: Arc<ClusterState>, 
             .next("node list"));
     }
     let (manager, since) = (context.manager().await?, Instant::now());
-    while let Err(mut error) = plan_on_trial(&manager, old).await {
+    let places = loop {
+        let mut error = match plan_on_trial(&manager, old).await {
+            Ok(places) => break places,
+            Err(error) => error,
+        };
         error.message = format!("cannot evacuate {old}, and nothing was changed: {}", error.message);
         context.wait_if_transient(error, since).await?;
-    }
-    for (name, _) in before.catalog().volumes.iter().filter(|(_, volume)| volume.copies.contains_key(old)) {
-        context.review_new_host(&before, name, Some(old)).await?;
-    }
+    };
+    review_moves(context, &before, old, &places).await?;
     let is_recorded = has_work && manager.supports_safety_level().await;
     drop(manager);
     let begin = |edit: &mut Edit<'_>| {
@@ -79,6 +88,14 @@ pub(super) async fn evacuate(context: &Arc<Context>, before: Arc<ClusterState>, 
     finish(context, before, old).await
 }
 
+/// Warns of what the moves of the copies on `old` to `places` would do to programs and files.
+async fn review_moves(context: &Context, before: &ClusterState, old: &str, places: &BTreeSet<Place>) -> Outcome {
+    for (name, _) in before.catalog().volumes.iter().filter(|(_, volume)| volume.copies.contains_key(old)) {
+        context.review_new_host(before, name, Some(old)).await?;
+    }
+    context.inspect_places(places).await
+}
+
 fn running_request(state: &ClusterState, node: &str) -> Option<u64> {
     catalog::running_evacuations(state).find(|(evacuated, _)| *evacuated == node).map(|(_, request)| request.id)
 }
@@ -88,8 +105,8 @@ fn evacuation_goal() -> Goal {
     Goal::Evacuated { runner: String::new(), incarnation: Incarnation::default() }
 }
 
-/// Plans all moves in one edit, so that the disks of earlier volumes count against the free space.
-async fn plan_on_trial(manager: &Arc<Manager>, old: &str) -> Outcome {
+/// Plans all moves in one edit, so that the disks of earlier volumes count against the free space. Returns the new places.
+async fn plan_on_trial(manager: &Arc<Manager>, old: &str) -> Result<BTreeSet<Place>, CatalogError> {
     let state = manager.writable_state().await?;
     let mut trial = Edit::new(&state, Timestamp::default(), 0);
     for (name, found) in Vec::from_iter(catalog::host_moves(&state, old)) {
@@ -102,7 +119,7 @@ async fn plan_on_trial(manager: &Arc<Manager>, old: &str) -> Outcome {
             HostMove::Running(_) => {}
         }
     }
-    Ok(())
+    Ok(places::added_by(&trial))
 }
 
 /// Does the leader's part while a member is too old for the records of requests.

@@ -9,6 +9,7 @@ use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, Import, NodeOffers
 use shimai_io::task::spawn_blocking;
 use shimai_pool_disks::Condition;
 
+use super::places::added_by;
 use super::volume::{Outcome, Run};
 use crate::host::error::RequestError;
 use crate::storage::import;
@@ -36,8 +37,11 @@ impl Run<'_> {
         let pool_on = |_: &str| Some(found.settings.pool.clone());
         let offers = probe::offers(&self.manager, before, Some(&Needs::of(name, &found.settings)), pool_on).await;
         // A refused import leaves the disk unchanged.
-        let rehearsed = self.context.rehearse(before, |edit| plan(edit, name, &found, &offers));
-        rehearsed.map_err(|error| advise_bare(error, name, &found))?;
+        let rehearsed =
+            self.context.rehearse(before, |edit| plan(edit, name, &found, &offers).map(|()| added_by(edit)));
+        let places = rehearsed.map_err(|error| advise_bare(error, name, &found))?;
+        self.context.inspect_places(&places).await?;
+        self.context.check_consent()?;
         self.manager.check_safety_level().await?;
         // The removal of a former copy may be due.
         let guard = lock_disk(&self.context.node, disk.id).await;

@@ -4,8 +4,8 @@
 //!   check the request ──► probe the nodes ──► commit an operation ──► wait
 //! ```
 //!
-//! Bad input is refused before anything is committed. After that, the command only waits, so the client or this daemon may die without
-//! affecting the operation.
+//! Bad input, and a harm without `consent`, are refused before anything is committed. After that, the command only waits, so the
+//! client or this daemon may die without affecting the operation.
 //!
 //! Not here: the decisions (`cluster::catalog`), and the work on the nodes (`volumes`, `pools`, `snapshots`).
 
@@ -13,11 +13,13 @@ mod attachment;
 mod backup;
 mod checksums;
 mod clone;
+mod consent;
 mod context;
 mod copies;
 mod evacuation;
 mod export;
 mod import;
+mod places;
 mod pool;
 mod rearrangement;
 mod rename;
@@ -35,14 +37,13 @@ mod warnings;
 use std::sync::Arc;
 
 use shimai_api::action::{CreateVolume, SetVolume};
-use shimai_api::view::NodeState;
 use shimai_api::{Action, ApiError, Change, ChangeOptions, Id, Note, PrepareRestore, build};
 use shimai_cluster::catalog::{self, CatalogError, Edit, Goal};
-use shimai_cluster::promises::Consent;
 use shimai_cluster::state::ClusterState;
 use shimai_io::task::spawn;
 use shimai_watch::storage_view::api_error;
 
+use self::consent::Agreement;
 use self::context::Context;
 pub(super) use self::wait::wait_for_request;
 use super::Caller;
@@ -50,8 +51,8 @@ use super::views::request_record;
 use crate::host::error::RequestError;
 use crate::host::reply_sink::ReplySink;
 use crate::node::Node;
-use crate::storage::users;
 use crate::storage::volumes::definition;
+use crate::storage::{pools, users};
 
 /// Performs a change, and returns the objects as they are afterwards.
 pub(super) async fn perform(
@@ -63,7 +64,8 @@ pub(super) async fn perform(
 ) -> Result<Change, ApiError> {
     let action = &with_plain_option_names(action.clone()).map_err(api_error)?;
     let submission = repetition::submission(node, caller, action, &options).map_err(api_error)?;
-    let context = Context::new(node, out, submission, options, consent(action), restarts::may_end_programs(action));
+    let agreement = Agreement::of(action, pools::PoolLimits::allow_unsafe_pools());
+    let context = Context::new(node, out, submission, options, agreement);
     let result = tokio::select! {
         biased;
         id = context.until_detached() => {
@@ -73,17 +75,6 @@ pub(super) async fn perform(
         result = repetition::run_once(&context, action) => result,
     };
     context.reply(action, result)
-}
-
-/// The breaches to which a request agrees. The `force` of the other actions concerns only the users on the nodes.
-fn consent(action: &Action) -> Consent {
-    match action {
-        Action::MoveVolume(request) if request.force => Consent::Forced,
-        Action::SetNodeState(request) if request.state == Some(NodeState::Gone) => Consent::Unconditional,
-        // It is accepted only when every copy with the later writes is out of reach, and gives those up.
-        Action::ReplaceDisk(request) if request.undo => Consent::Unconditional,
-        _ => Consent::Plain,
-    }
 }
 
 fn with_plain_option_names(mut action: Action) -> Result<Action, CatalogError> {
@@ -97,6 +88,7 @@ fn with_plain_option_names(mut action: Action) -> Result<Action, CatalogError> {
 
 /// Runs the handler of an action. `state` is the state before the change.
 async fn dispatch(context: &Arc<Context>, state: Arc<ClusterState>, action: &Action) -> Result<(), CatalogError> {
+    context.review_departures(&state, action).await?;
     match action {
         Action::CreatePool(request) => to_the_end(context, pool::create(Arc::clone(context), request.clone())).await,
         Action::DeletePool(request) => {

@@ -1,6 +1,6 @@
 //! The commands `pool create` and `pool delete`.
 //!
-//! `pool create` checks the pool on every node before it sets up any, and removes the markers again if one node fails.
+//! `pool create` checks the pool on every node before it sets up any, and removes the markers again if one node fails, or two share a directory.
 
 use std::sync::Arc;
 
@@ -10,7 +10,6 @@ use shimai_api_conversion as api_conversion;
 use shimai_cluster::catalog::{self, CatalogError, Goal};
 
 use super::context::Context;
-use super::warnings::warn_of_hazards;
 use crate::storage::pools::{self, SetupAction, SetupRequest, SetupState};
 
 pub(super) async fn create(context: Arc<Context>, request: CreatePool) -> Result<(), CatalogError> {
@@ -39,6 +38,10 @@ pub(super) async fn create(context: Arc<Context>, request: CreatePool) -> Result
             .with_kind(ErrorKind::Exists)
             .next("pool list"));
     }
+    for node in &plan.nodes {
+        pools::harms(&manager, name, plan.kind.clone(), node).await.into_iter().for_each(|it| context.warn(it));
+    }
+    context.check_consent()?;
     if context.options.dry_run {
         context.set_changed(!unprepared.is_empty());
         unprepared.clear();
@@ -54,10 +57,14 @@ pub(super) async fn create(context: Arc<Context>, request: CreatePool) -> Result
             }
         }
     }
+    if let Err(refusal) = context.check_consent() {
+        setup.release(&manager, &unprepared).await;
+        return Err(refusal);
+    }
     // If the outcome is unknown, the markers must stay, because the pool may exist.
     context.commit(Goal::Saved, |edit| catalog::create_pool(edit, name, &kind, &nodes)).await?;
     context.note(Note::PoolReady { pool: name.clone(), nodes: plan.nodes });
-    warn_of_hazards(&context, pools::hazards(&manager, |pool, _| pool == name).await);
+    pools::warnings(&manager, |pool, _| pool == name).await.into_iter().for_each(|warning| context.warn(warning));
     Ok(())
 }
 

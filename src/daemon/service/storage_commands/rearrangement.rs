@@ -10,6 +10,7 @@ use shimai_cluster::status::Timestamp;
 use shimai_manager::Manager;
 
 use super::context::Context;
+use super::places::{self, Place};
 use super::repetition;
 use super::volume::{Outcome, Run};
 use super::wait::Waiter;
@@ -37,6 +38,8 @@ impl Run<'_> {
             trial.err().filter(|error| !error.is_transient).map_or(Ok(()), Err)?;
             context.review_move_of_primary(name, primary).await?;
         }
+        let places = moved.iter().map(|node| Place::Pool { pool: pool.into(), node: (*node).into() }).collect();
+        context.inspect_places(&places).await?;
         let volume = before.catalog().volume(name)?;
         let has_work = volume.pool != pool || !moved.is_empty();
         self.begin(if moved.is_empty() { Goal::Saved } else { Goal::InPool }, Some(pool), plan).await?;
@@ -111,7 +114,9 @@ async fn forecast_moves(context: &Context, manager: &Arc<Manager>, state: &Clust
                 return Ok(true);
             }
         };
-        if let Ok(new) = found.plan(&mut Edit::new(state, Timestamp::default(), 0), &mut balance) {
+        let mut trial = Edit::new(state, Timestamp::default(), 0);
+        if let Ok(new) = found.plan(&mut trial, &mut balance) {
+            context.inspect_places(&places::added_by(&trial)).await?;
             let volume = &found.volume;
             let old = &found.old;
             if context.options.dry_run {

@@ -1,28 +1,54 @@
-//! Finds out before a change whether it restarts the mount of a volume, and which programs that would end.
+//! Finds out before a change whether it restarts the mount of a volume or moves its Primary, and which users that would end.
 //!
 //! The stop of a mount ends every process that uses it, and the cluster starts only its own services again.
 
-use shimai_api::{Action, ErrorKind, Note, Warning};
-use shimai_cluster::catalog::{self, CatalogError};
+use shimai_api::view::NodeState;
+use shimai_api::{Action, Note, Warning};
+use shimai_cluster::catalog;
 use shimai_cluster::state::ClusterState;
 
 use super::context::Context;
 use super::volume::Outcome;
 use crate::storage::{probe, users};
 
-/// Whether a request agrees to end such programs. The commands of earlier releases do that without `force`, and only warn.
-pub(super) fn may_end_programs(action: &Action) -> bool {
+/// Whether an action takes the Primary's role of `volume` from the node `primary`.
+fn displaces(state: &ClusterState, action: &Action, volume: &str, primary: &str) -> bool {
     match action {
-        Action::MovePool(request) => request.force,
-        Action::RebalanceCopies(request) => request.force,
-        _ => true,
+        Action::EvacuateNode(request) => request.node == primary,
+        Action::SetNodeState(request) => request.node == primary && request.state == Some(NodeState::Leaving),
+        _ if action.volume() != Some(volume) => false,
+        Action::MoveVolume(request) => request.node != primary,
+        Action::MoveSite(request) => catalog::is_asynchronous(state, volume, &request.node),
+        Action::RemoveCopy(request) => request.node == primary,
+        Action::ReplaceDisk(request) => request.node == primary,
+        Action::AddCopy(request) => request.replaces.as_deref() == Some(primary),
+        _ => false,
     }
 }
 
 impl Context {
-    /// Call this before a change that takes the Primary's role from `node`.
+    /// Warns of the users of each Primary that must leave its node for `action`.
+    pub(super) async fn review_departures(&self, state: &ClusterState, action: &Action) -> Outcome {
+        for volume in state.catalog().volumes.keys() {
+            if catalog::holder(state, volume).is_some_and(|primary| displaces(state, action, volume, primary)) {
+                self.warn_of_users_left_behind(volume).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Call this before a change whose plan, and not its request, takes the Primary's role from `node`.
     pub(super) async fn review_move_of_primary(&self, volume: &str, node: &str) -> Outcome {
-        self.review_restart(volume, Note::PrimaryWillMove { volume: volume.into(), node: node.into() }).await
+        if self.options.dry_run {
+            self.note(Note::PrimaryWillMove { volume: volume.into(), node: node.into() });
+        }
+        self.warn_of_users_left_behind(volume).await
+    }
+
+    async fn warn_of_users_left_behind(&self, volume: &str) -> Outcome {
+        let manager = self.manager().await?;
+        users::left_behind(&manager, volume).await.into_iter().for_each(|warning| self.warn(warning));
+        Ok(())
     }
 
     /// Call this before a change of the rules of a volume. Only its Primary knows whether that restarts its services.
@@ -52,16 +78,7 @@ impl Context {
             self.note(forecast);
         }
         let programs = users::ended_by_restart(&self.node, volume).await;
-        if !programs.is_empty() && !self.may_end_programs {
-            return Err(refusal(volume, &programs));
-        }
         programs.into_iter().for_each(|user| self.warn(Warning::ProgramEnded { user }));
         Ok(())
     }
-}
-
-fn refusal(volume: &str, programs: &[String]) -> CatalogError {
-    let cause = format!("this would restart the mount of {volume}");
-    let clauses = [cause.as_str(), &programs.join("; "), "stop these users first, or add --force"];
-    CatalogError::of(ErrorKind::InUse, clauses.join("; "))
 }

@@ -1,5 +1,7 @@
 //! The part of `volume set` that adds or removes the mount and the virtual IP.
 
+use std::path::Path;
+
 use shimai_api::action::SetVolume;
 use shimai_api::{Note, Warning};
 use shimai_cluster::catalog::{self, CatalogError, Edit};
@@ -60,7 +62,11 @@ impl Run<'_> {
             if let Some(directory) = added.mount.as_ref().map(|mount| mount.directory.clone())
                 && probe::has_files_in(&self.manager, node, &directory).await
             {
-                self.context.warn(Warning::FilesHidden { directory, node: node.clone(), volume: name.into() });
+                // A restore or an import adds the mount last. Its first request has had the consent.
+                let intended = catalog::restore_intent(old).and_then(|intent| intent.mount.as_ref());
+                let is_accepted = intended.is_some_and(|it| Path::new(it) == Path::new(&directory));
+                let warning = Warning::FilesHidden { directory, node: node.clone(), volume: name.into() };
+                if is_accepted { self.context.report(warning) } else { self.context.warn(warning) }
             }
         }
         Ok(())

@@ -32,7 +32,7 @@ pub(super) async fn perform(context: &Context, state: Arc<ClusterState>, action:
     let manager = &run.manager;
     check_is_not_in_files(manager, &state, name, action)?;
     check_needs_no_forbidden_program(action)?;
-    let placement = PlacementCheck::begin(manager, &state, action).await;
+    let placement = PlacementCheck::of(&state, action);
     match action {
         Action::CreateVolume(request) => run.create(request).await?,
         Action::SetVolume(request) => run.set(request).await?,
@@ -190,17 +190,6 @@ impl<'a> Run<'a> {
             catalog::change_labels(edit, name, None, &wanted.labels)?;
             Ok(resync_targets(edit.volume(name)?))
         };
-        if let Some(mount) = volume.mount.as_ref().filter(|_| self.context.options.dry_run) {
-            // A dry run ends at its commit, before `PlacementCheck` warns.
-            let chosen = |edit: &mut Edit<'_>| plan(edit).and_then(|_| Ok(edit.volume(name)?.operation.clone()));
-            let operation = self.context.rehearse(before, chosen).ok().flatten();
-            for node in operation.into_iter().flat_map(|it| it.nodes.into_keys()) {
-                if probe::has_files_in(&self.manager, &node, &mount.directory).await {
-                    let directory = mount.directory.clone();
-                    self.context.warn(Warning::FilesHidden { directory, node, volume: name.into() });
-                }
-            }
-        }
         let (targets, awaited) = self.begin(Goal::Served, None, plan).await?;
         self.finish(&awaited).await?;
         let state = self.waiter.until_ended(&awaited).await?;

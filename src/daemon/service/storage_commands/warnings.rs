@@ -6,48 +6,29 @@ use std::sync::Arc;
 use shimai_api::view::PoolView;
 use shimai_api::{Action, Warning};
 use shimai_cluster::catalog::{self, Disk, Volume};
-use shimai_cluster::commands::Hazard;
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_manager::Manager;
 
 use super::context::Context;
 use crate::storage::pools;
-use crate::storage::probe;
 use crate::storage::volumes::definition::ignored_options;
 
-/// What was found before a command that gives a volume new disks or hosts.
+/// A command that gives a volume new disks.
 pub(super) struct PlacementCheck<'a> {
     before: &'a ClusterState,
     name: &'a str,
     is_rollback: bool,
-    /// The possible new hosts whose mount point has files.
-    nodes_with_files: Vec<&'a String>,
 }
 
 impl<'a> PlacementCheck<'a> {
-    /// Inspects the mount points while they are still visible. Returns `None` for a command that places nothing.
-    pub(super) async fn begin(manager: &Manager, before: &'a ClusterState, action: &'a Action) -> Option<Self> {
-        let mount_of = |name: &str| Some(&before.catalog().volumes.get(name)?.mount.as_ref()?.directory);
-        let name = action.volume()?;
-        let directory = match action {
-            Action::CreateVolume(request) => request.mount.as_ref(),
-            Action::AddCopy(_) | Action::ReplaceDisk(_) => mount_of(name),
-            Action::Rollback(_) => None,
-            _ => return None,
-        };
-        let (volume, mut nodes_with_files) = (before.catalog().volumes.get(name), Vec::new());
-        for (node, member) in &before.members {
-            let is_candidate = member.kind == MemberKind::Node && volume.is_none_or(|it| it.host(node).is_none());
-            if let Some(directory) = directory.filter(|_| is_candidate && catalog::is_online(before, node))
-                && probe::has_files_in(manager, node, directory).await
-            {
-                nodes_with_files.push(node);
-            }
-        }
-        Some(Self { before, name, is_rollback: matches!(action, Action::Rollback(_)), nodes_with_files })
+    /// Returns `None` for a command that places nothing.
+    pub(super) fn of(before: &'a ClusterState, action: &'a Action) -> Option<Self> {
+        let is_rollback = matches!(action, Action::Rollback(_));
+        let places = matches!(action, Action::CreateVolume(_) | Action::AddCopy(_) | Action::ReplaceDisk(_));
+        Some(Self { before, name: action.volume().filter(|_| places || is_rollback)?, is_rollback })
     }
 
-    /// Adds the warnings once the command has succeeded.
+    /// Adds the warnings once the command has succeeded. Shared storage shows only when it has a disk of each node.
     pub(super) async fn warn(self, context: &Context, manager: &Arc<Manager>) {
         let (name, state) = (self.name, manager.consensus().latest());
         let Some(volume) = state.catalog().volumes.get(name) else { return };
@@ -55,12 +36,8 @@ impl<'a> PlacementCheck<'a> {
             let disk = volume.copies.get(node).map(|copy| &copy.disk);
             disk.is_some_and(|disk| disk.pool.as_deref() == Some(pool)) && disk != self.old_disk(node)
         };
-        warn_of_hazards(context, pools::hazards(manager, has_new_disk).await);
+        pools::warnings(manager, has_new_disk).await.into_iter().for_each(|warning| context.warn(warning));
         for (node, copy) in volume.hosts() {
-            if let Some(mount) = volume.mount.as_ref().filter(|_| self.nodes_with_files.contains(&node)) {
-                let directory = mount.directory.clone();
-                context.warn(Warning::FilesHidden { directory, node: node.clone(), volume: name.into() });
-            }
             let adopted = self.old_disk(node).filter(|disk| self.is_rollback && disk.pool.is_none());
             if let (Some(Disk { path: old, .. }), Disk { pool: Some(pool), path: new, .. }) =
                 (adopted.cloned(), copy.disk.clone())
@@ -72,12 +49,6 @@ impl<'a> PlacementCheck<'a> {
 
     fn old_disk(&self, node: &str) -> Option<&Disk> {
         Some(&self.before.catalog().volumes.get(self.name)?.copies.get(node)?.disk)
-    }
-}
-
-pub(super) fn warn_of_hazards(context: &Context, hazards: Vec<Hazard>) {
-    for hazard in hazards {
-        context.warn(Warning::PoolHazard { hazard: hazard.id.into(), description: hazard.sentence });
     }
 }
 

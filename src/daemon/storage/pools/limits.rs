@@ -17,11 +17,16 @@ static OF_DAEMON: OnceLock<PoolLimits> = OnceLock::new();
 pub(crate) struct PoolLimits {
     keep_free: Vec<KeepFree>,
     dedicated: Vec<String>,
+    allows_unsafe: bool,
 }
 
 impl PoolLimits {
     pub(crate) fn new(options: &Invocation) -> Self {
-        Self { keep_free: options.keep_free.clone(), dedicated: options.dedicated_pool.clone() }
+        Self {
+            keep_free: options.keep_free.clone(),
+            dedicated: options.dedicated_pool.clone(),
+            allows_unsafe: options.allow_unsafe_pools,
+        }
     }
 
     /// Makes these the limits of all pools of this process.
@@ -34,6 +39,11 @@ impl PoolLimits {
 
     pub(super) fn installed() -> Self {
         OF_DAEMON.get().cloned().unwrap_or_default()
+    }
+
+    /// Whether this daemon has `--allow-unsafe-pools`.
+    pub(crate) fn allow_unsafe_pools() -> bool {
+        OF_DAEMON.get().is_some_and(|limits| limits.allows_unsafe)
     }
 
     /// The bytes that must stay free on the file system of `path`, which has `total` bytes.

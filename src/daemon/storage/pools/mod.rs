@@ -52,7 +52,7 @@ pub(crate) use self::limits::PoolLimits;
 use self::lvm::LvmPool;
 pub(crate) use self::responsiveness::{HungPool, PoolCalls, RESPONSE_TIMEOUT};
 pub(crate) use self::resync_room::{limit_resyncs, resync_problem};
-pub(crate) use self::risks::hazards;
+pub(crate) use self::risks::{RiskCache, findings, harms, hazards, warnings};
 use self::room::WriteBudget;
 pub(crate) use self::setup::{SetupAction, SetupRequest, SetupState, TOPIC as SETUP_TOPIC};
 pub(crate) use self::space::DiskSpace;

@@ -3,17 +3,26 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use shimai_cluster::catalog::{self, Catalog, DEFAULT_POOL, Disk};
+use shimai_api::Warning;
+use shimai_cluster::catalog::{self, Catalog, DEFAULT_POOL, Disk, PoolKind};
 use shimai_cluster::commands::Hazard;
+use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::MemberKind;
 use shimai_io::file_system_kind;
 use shimai_io::task::boxed;
 use shimai_manager::Manager;
 use tokio::task::JoinSet;
 
-use super::{Backend, PoolStorage, lvm, setup};
+use super::{Backend, PoolLimits, PoolStorage, lvm, setup};
+use crate::storage::measurements::Measurements;
+use crate::storage::node::Node;
+
+/// How long the health reuses an inspection of a pool, and how long it waits for one.
+const CACHE_AGE_MAX: Duration = Duration::from_secs(30);
+const INSPECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A property of a pool on one node that the operator should change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +45,23 @@ pub(crate) enum Risk {
 }
 
 impl Risk {
-    pub(super) fn hazard(&self, pool: &str, node: &str) -> Hazard {
+    /// Whether the pool can lose all copies of a volume at once, or show another volume's data. The other risks fail writes.
+    const fn is_unsafe(&self) -> bool {
+        match self {
+            Self::InMemory | Self::SharedWith { .. } | Self::SkipsZeroing { .. } => true,
+            Self::CopyOnWrite { .. } | Self::ThinBesideLog => false,
+        }
+    }
+
+    fn warning(&self, pool: &str, node: &str) -> Warning {
+        let Hazard { id, sentence: description, .. } = self.hazard(pool, node);
+        match self.is_unsafe() {
+            true => Warning::PoolUnsafe { hazard: id.into(), description },
+            false => Warning::PoolHazard { hazard: id.into(), description },
+        }
+    }
+
+    fn hazard(&self, pool: &str, node: &str) -> Hazard {
         let (id, sentence) = match self {
             Self::InMemory => (
                 "POOL-IN-MEMORY",
@@ -98,8 +123,10 @@ impl PoolStorage {
         let mut risks = Vec::new();
         match self.backend() {
             Ok(Backend::Directory(pool)) => {
-                risks
-                    .extend(File::open(&pool.path).is_ok_and(file_system_kind::is_in_memory).then_some(Risk::InMemory));
+                // The directory of a new pool does not exist yet.
+                let nearest = shimai_io::files::nearest_existing(&pool.path).ok().flatten();
+                let is_in_memory = nearest.is_some_and(|it| File::open(it).is_ok_and(file_system_kind::is_in_memory));
+                risks.extend(is_in_memory.then_some(Risk::InMemory));
                 risks.extend((pool.is_thin && pool.is_beside_log(&pool.path)).then_some(Risk::ThinBesideLog));
                 risks.extend(shared(&|disk| matches!(shimai_io::files::exists(&pool.file(disk)), Ok(true))));
                 for (_, disk) in local {
@@ -122,20 +149,82 @@ impl PoolStorage {
     }
 }
 
-/// Asks the online nodes for the hazards of the pools for which `is_selected(pool, node)` holds. A node that does not
-/// reply, or runs release 0.2.0, adds none.
+/// The hazards of the selected pools, for `config lint`.
 pub(crate) async fn hazards(manager: &Arc<Manager>, is_selected: impl Fn(&str, &str) -> bool) -> Vec<Hazard> {
+    inspect_all(manager, is_selected).await.iter().map(|(risk, pool, node)| risk.hazard(pool, node)).collect()
+}
+
+/// The same as the warnings of a command.
+pub(crate) async fn warnings(manager: &Arc<Manager>, is_selected: impl Fn(&str, &str) -> bool) -> Vec<Warning> {
+    inspect_all(manager, is_selected).await.iter().map(|(risk, pool, node)| risk.warning(pool, node)).collect()
+}
+
+/// Asks one node for the warnings that need consent before a pool is used there. The pool need not be in the catalog.
+pub(crate) async fn harms(manager: &Manager, pool: &str, kind: PoolKind, node: &str) -> Vec<Warning> {
+    let risks = setup::inspect(manager, pool, kind, node).await;
+    risks.iter().filter(|risk| risk.is_unsafe()).map(|risk| risk.warning(pool, node)).collect()
+}
+
+/// Asks the online nodes about the pools for which `is_selected(pool, node)` holds. Returns each risk with its pool and its node.
+/// A node that does not reply, or runs release 0.2.0, adds none.
+async fn inspect_all(manager: &Arc<Manager>, is_selected: impl Fn(&str, &str) -> bool) -> Vec<(Risk, String, String)> {
     let (state, mut calls) = (manager.consensus().latest(), JoinSet::new());
     for pool in state.catalog().pools.keys().map(String::as_str).chain([DEFAULT_POOL]) {
         let Some(kind) = state.catalog().pool_kind(pool) else { continue };
         for (node, _) in state.members.iter().filter(|(_, member)| member.kind == MemberKind::Node) {
             if catalog::is_online(&state, node) && state.catalog().has_pool_on(pool, node) && is_selected(pool, node) {
-                calls.spawn(boxed(setup::inspect(Arc::clone(manager), pool.to_owned(), kind.clone(), node.clone())));
+                let manager = Arc::clone(manager);
+                let kind = kind.clone();
+                let pool = pool.to_owned();
+                let node = node.clone();
+                calls.spawn(boxed(async move {
+                    let risks = setup::inspect(&manager, &pool, kind, &node).await;
+                    Vec::from_iter(risks.into_iter().map(|risk| (risk, pool.clone(), node.clone())))
+                }));
             }
         }
     }
     let mut found = calls.join_all().await.concat();
-    found.sort_by(|one, other| one.sentence.cmp(&other.sentence));
-    found.dedup_by(|one, other| one.sentence == other.sentence);
+    // Both nodes that share their storage report that.
+    let sentence = |(risk, pool, node): &(Risk, String, String)| risk.hazard(pool, node).sentence;
+    found.sort_by_cached_key(sentence);
+    found.dedup_by_key(|it| sentence(it));
+    found
+}
+
+/// The latest inspection of each local pool that has a copy.
+#[derive(Debug)]
+pub(crate) struct RiskCache(Measurements<Vec<Risk>>);
+
+impl Default for RiskCache {
+    fn default() -> Self {
+        Self(Measurements::new(CACHE_AGE_MAX, INSPECT_TIMEOUT))
+    }
+}
+
+/// The findings about the unsafe pools in which this node has copies.
+pub(crate) async fn findings(node: &Node) -> Vec<Finding> {
+    let Some(manager) = node.try_manager().filter(|_| !PoolLimits::allow_unsafe_pools()) else { return Vec::new() };
+    let state = manager.consensus().latest();
+    drop(manager);
+    let copies = state.catalog().volumes.values().filter_map(|volume| volume.copies.get(node.name()));
+    let used = BTreeSet::from_iter(copies.filter_map(|copy| copy.disk.pool.as_deref()));
+    let prepare = |pool: &str| {
+        let storage = PoolStorage::open(node.state_dir(), state.catalog(), pool);
+        let state = Arc::clone(&state);
+        let own = node.name().to_owned();
+        move || storage.map(|it| it.risks(state.catalog(), &own)).unwrap_or_default()
+    };
+    let mut found = Vec::new();
+    for (pool, risks) in node.pool_risks.0.get(&Vec::from_iter(used), prepare).await {
+        found.extend(risks.latest().into_iter().flatten().filter(Risk::is_unsafe).map(|risk| {
+            Code::PoolUnsafe.finding(
+                &pool,
+                risk.hazard(&pool, node.name()).sentence,
+                "replication does not protect the volumes in this pool",
+                "shimai pool list    (then move its volumes to another pool)",
+            )
+        }));
+    }
     found
 }

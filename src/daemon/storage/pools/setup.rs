@@ -1,12 +1,10 @@
 //! Checks a pool on a node, and writes or removes its marker there.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use shimai_cluster::catalog::{self, CatalogError, PoolKind};
-use shimai_cluster::commands::Hazard;
 use shimai_io::device_stack;
 use shimai_manager::Manager;
 
@@ -91,11 +89,11 @@ impl SetupRequest {
     }
 }
 
-/// Asks a node for the hazards of a pool there.
-pub(super) async fn inspect(manager: Arc<Manager>, pool: String, kind: PoolKind, node: String) -> Vec<Hazard> {
-    let request = SetupRequest { pool, kind, action: SetupAction::Inspect };
-    match member_calls::ask(&manager, &node, TOPIC, &request, INSPECT_TIMEOUT).await {
-        Ok(SetupState::Inspected(risks)) => risks.iter().map(|risk| risk.hazard(&request.pool, &node)).collect(),
+/// Asks a node for the risks of a pool there.
+pub(super) async fn inspect(manager: &Manager, pool: &str, kind: PoolKind, node: &str) -> Vec<Risk> {
+    let request = SetupRequest { pool: pool.into(), kind, action: SetupAction::Inspect };
+    match member_calls::ask(manager, node, TOPIC, &request, INSPECT_TIMEOUT).await {
+        Ok(SetupState::Inspected(risks)) => risks,
         _ => Vec::new(),
     }
 }

@@ -30,6 +30,8 @@ impl Cluster {
         // The guest's clock runs while it waits for the host's disk. So the logs are in memory, and programs are read early.
         guest.sh("cat /usr/bin/shimai /usr/sbin/shimaid $(command -v lvm) >/dev/null");
         guest.sh("mkdir -p /etc/drbd.d /var/lib/shimai");
+        // The nodes also share the guest's volume groups.
+        guest.sh("systemctl set-environment SHIMAI_ALLOW_UNSAFE_POOLS=true");
         guest.sh("mount -t tmpfs state /var/lib/shimai && systemctl start shimaid && shimai cluster init lab --address 10.77.0.1");
         for (name, number, option) in [("bravo", 2, ""), ("charlie", 3, "--arbiter")] {
             let (address, options) = (format!("10.77.0.{number}"), format!("--node {name} --run-dir /run/{name}"));

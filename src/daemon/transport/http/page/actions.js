@@ -28,7 +28,7 @@ export const createVolume = (pools, nodeCount) => ({
     { name: 'pool', label: 'Pool', choices: pools },
   ],
   command: ({ name, size, copies, pool }) => ['volume', 'create', name || 'NAME', '--size', size || 'SIZE', '--copies', copies, '--pool', pool],
-  run: ({ name, size, copies, pool }) => change('POST', volumePath(), { name, size: parseSize(size), copies: Number(copies), pool }),
+  run: ({ name, size, copies, pool }, force) => change('POST', volumePath(), { name, size: parseSize(size), copies: Number(copies), pool, force }),
 });
 
 /** @type {(volume: Volume) => Action} */
@@ -48,7 +48,7 @@ export const moveVolume = (volume, nodes) => ({
   effect: 'Its services stop, and start on the new Primary.',
   fields: [{ name: 'node', label: 'New Primary', choices: nodes }],
   command: ({ node }) => ['volume', 'move', volume.name, node],
-  run: ({ node }) => change('POST', path(volume, 'move'), { node }),
+  run: ({ node }, force) => change('POST', path(volume, 'move'), { node, force }),
 });
 
 /** @type {(volume: Volume, old: string, nodes: string[]) => Action} */
@@ -58,7 +58,7 @@ export const replaceCopy = (volume, old, nodes) => ({
   effect: `The new node gets a full resync, and the volume stays in use. The copy on ${old} is removed.`,
   fields: [{ name: 'node', label: 'New node', choices: nodes }],
   command: ({ node }) => ['volume', 'replace-copy', volume.name, old, node],
-  run: ({ node }) => change('POST', path(volume, 'copies'), { node, replaces: old }),
+  run: ({ node }, force) => change('POST', path(volume, 'copies'), { node, replaces: old, force }),
 });
 
 /** @type {(volume: Volume, node: string) => Action} */
@@ -68,7 +68,7 @@ export const replaceDisk = (volume, node) => ({
   effect: `This discards the volume's disk on ${node}, and fills a new one from the other copies.`,
   confirmation: node,
   command: () => ['volume', 'replace-disk', volume.name, node],
-  run: () => change('POST', path(volume, 'copies', node, 'replace-disk'), {}),
+  run: (_, force) => change('POST', path(volume, 'copies', node, 'replace-disk'), { force }),
 });
 
 /** @type {(volume: Volume) => Action} */

@@ -6,7 +6,10 @@
 const QUERY_TIMEOUT_MS = 15_000;
 
 /** An error that the daemon has sent. After any other error, the outcome of a change is unknown. */
-export class ApiError extends Error {}
+export class ApiError extends Error {
+  /** Whether the same change with `force` would be accepted, with the harm that the message names. */
+  needsForce = false;
+}
 
 /** @type {(path: string, options: RequestInit) => Promise<Response>} */
 async function send(path, options) {
@@ -14,8 +17,10 @@ async function send(path, options) {
   const response = await fetch(new URL(path, location.origin + location.pathname), options);
   if (response.ok) return response;
   if (response.headers.get('Content-Type') !== 'application/json') throw new ApiError(await response.text());
-  const { message, next } = (await response.json()).error;
-  throw new ApiError(next ? `${message}\nNext: shimai ${next}` : message);
+  const { message, next, harms } = (await response.json()).error;
+  const error = new ApiError(next ? `${message}\nNext: shimai ${next}` : message);
+  error.needsForce = Boolean(harms);
+  throw error;
 }
 
 /** @type {(...segments: string[]) => string} */

@@ -21,7 +21,7 @@ import { commandLine } from './format.js';
  * @property {Field[]} [fields]
  * @property {string} [confirmation] The name that the operator must type.
  * @property {(values: Values) => string[]} command
- * @property {(values: Values) => Promise<string>} run
+ * @property {(values: Values, force: boolean) => Promise<string>} run `force` is set once the operator has seen the harm.
  */
 
 /** @type {{text: string, hasFailed: boolean}[]} */
@@ -64,6 +64,7 @@ function open({ verb, title, effect, fields = [], confirmation, command, run }) 
   const values = () => /** @type {Values} */ (Object.fromEntries(new FormData(form)));
   let isRunning = false;
   let failure = '';
+  let force = false;
   const mayRun = () => !isRunning && values().confirmation === confirmation;
 
   const draw = () => render(form, [
@@ -71,24 +72,29 @@ function open({ verb, title, effect, fields = [], confirmation, command, run }) 
     effect ? h('p', {}, effect) : '',
     ...fields.map(input),
     confirmation ? input({ name: 'confirmation', label: `To confirm, type ${confirmation}` }) : '',
-    h('figure', {}, h('figcaption', {}, 'The same on the command line'), h('pre', {}, commandLine(command(values())))),
+    h('figure', {}, h('figcaption', {}, 'The same on the command line'), h('pre', {}, commandLine([...command(values()), ...force ? ['--force'] : []]))),
     h('p', { role: 'alert', class: isRunning ? 'faint' : 'bad' }, isRunning ? 'Running. It continues if you close this dialog.' : failure),
     h('div', { class: 'buttons' },
       h('button', { type: 'button', onclick: () => dialog.close() }, isRunning ? 'Close' : 'Cancel'),
-      h('button', { class: confirmation ? 'main danger' : 'main', disabled: !mayRun() }, verb)),
+      h('button', { class: confirmation || force ? 'main danger' : 'main', disabled: !mayRun() }, force ? `${verb} anyway` : verb)),
   ]);
 
-  form.oninput = draw;
+  form.oninput = () => {
+    // The operator has seen the harm of the earlier values only.
+    force = false;
+    draw();
+  };
   form.onsubmit = async event => {
     event.preventDefault();
     if (!mayRun()) return;
     isRunning = true;
     draw();
     try {
-      report(`${title}: ${await run(values()) || 'done'}`, false);
+      report(`${title}: ${await run(values(), force) || 'done'}`, false);
       dialog.close();
     } catch (error) {
       failure = error instanceof ApiError ? error.message : 'The node did not reply, so the outcome is unknown.\nNext: shimai operation list';
+      force = error instanceof ApiError && error.needsForce;
       if (!dialog.open) report(`${title}: ${failure}`, true);
     }
     isRunning = false;

@@ -31,7 +31,7 @@ export const evacuate = node => ({
   effect: 'Its copies move to other nodes, each with a full resync. The volumes stay in use.',
   confirmation: node,
   command: () => ['node', 'evacuate', node],
-  run: () => startMoves(nodePath(node, 'evacuate'), {}),
+  run: (_, force) => startMoves(nodePath(node, 'evacuate'), { force }),
 });
 
 /** @type {(node: string) => Action} */
