@@ -368,12 +368,12 @@ pub struct ExportVolume {
     /// The client's certificate as PEM, from any issuer. The default is that of the client's existing exports.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate: Option<String>,
-    /// Let the client only read.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub read_only: bool,
-    /// Let several connections write at once.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub shared: bool,
+    /// Let the client only read. By default an export keeps its access, and a new one can write.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub read_only: Option<bool>,
+    /// Let several connections write at once. By default an export keeps its access, and a new one has one writer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shared: Option<bool>,
     /// An IP address or DNS name that leads to the Primary. The default is chosen as for the port. Empty means the virtual IP.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,

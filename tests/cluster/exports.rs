@@ -299,7 +299,9 @@ fn export_has_one_writer_unless_shared(rules: Rules) {
     assert!(lab.refused(2, &export_line(&lab, "target", "data")).contains("exported to source for writing"));
     assert!(!lab.scratch().join("target").exists(), "a refused command leaves no credentials");
 
-    let reader = Printed::export(&lab, "target", "data --read-only");
+    Printed::export(&lab, "target", "data --read-only");
+    let reader = Printed::export(&lab, "target", "data");
+    assert!(lab.refused(2, &export_line(&lab, "target", "data --read-write")).contains("exported to source"));
     run_client(&mut reader.libnbd("assert h.is_read_only() and h.pread(1, 0)[0] == 1"));
     for change in ["h.pwrite(bytes(512), 0)", "h.zero(512, 0)", "h.trim(4096, 0)"] {
         assert_fails(&mut reader.libnbd(change), "command failed");

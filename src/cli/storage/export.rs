@@ -31,12 +31,18 @@ pub struct ExportArguments {
     /// The directory with the client's credentials, which are created for a new client; by default ./CLIENT
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     credentials: Option<PathBuf>,
-    /// Let the client only read
+    /// Let the client only read; without an option, an export keeps its access
     #[arg(long)]
     read_only: bool,
+    /// Let the client of a read-only export write
+    #[arg(long, conflicts_with = "read_only")]
+    read_write: bool,
     /// Let several connections write at once, as a live migration needs
     #[arg(long, conflicts_with = "read_only")]
     shared: bool,
+    /// Let only one connection of a shared export write, as after a live migration
+    #[arg(long, conflicts_with = "shared")]
+    exclusive: bool,
     /// An IP address or DNS name that leads to any node, such as another volume's virtual IP; by default the volume's own
     #[arg(long, value_name = "HOST")]
     address: Option<String>,
@@ -83,7 +89,8 @@ pub(super) fn perform(common: &Common, arguments: ExportArguments) -> u8 {
 
 /// Opens or creates the credentials, and builds the request with their certificate.
 fn prepare(common: &Common, arguments: ExportArguments) -> Result<(Invocation, Credentials), ApiError> {
-    let ExportArguments { name, client, credentials, read_only, shared, address, port, flags } = arguments;
+    let ExportArguments { name, client, credentials, read_only, read_write, shared, exclusive, address, port, flags } =
+        arguments;
     check_name("client", &client).map_err(api_error)?;
     let view = fetch_view(&common.socket(), common.deadline(false))?;
     // A daemon of release 0.3.0 lists its clients only in the exports.
@@ -95,6 +102,11 @@ fn prepare(common: &Common, arguments: ExportArguments) -> Result<(Invocation, C
         false => Credentials::open(&directory, &client, !is_known)?,
     };
     let certificate = credentials.certificate();
+    // A daemon of release 0.5.0 makes an export writable unless the request says otherwise.
+    let mut exports = view.volumes.iter().filter(|volume| volume.name == name).flat_map(|volume| &volume.exports);
+    let stays_read_only = !read_write && !shared && exports.any(|it| it.client == client && it.is_read_only);
+    let read_only = (read_only || stays_read_only).then_some(true).or(read_write.then_some(false));
+    let shared = shared.then_some(true).or(exclusive.then_some(false));
     let action = build!(ExportVolume { volume: name, client, certificate, read_only, shared, address, port });
     Ok((flags.invoke(Action::ExportVolume(action)), credentials))
 }

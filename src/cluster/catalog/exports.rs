@@ -22,10 +22,10 @@ pub struct NewExport {
     pub client: String,
     /// The fingerprint of the client's certificate. `None` means the one that the cluster knows.
     pub fingerprint: Option<String>,
-    /// Whether the client may only read.
-    pub is_read_only: bool,
-    /// Whether several connections may write at once.
-    pub is_shared: bool,
+    /// Whether the client may only read. `None` keeps that, so that a repeated command never widens the access.
+    pub is_read_only: Option<bool>,
+    /// Whether several connections may write at once. `None` keeps that.
+    pub is_shared: Option<bool>,
     /// The address that leads to a member. `None` is as for `port`, and an empty one means the volume's virtual IP.
     pub address: Option<String>,
     /// The TCP port. `None` keeps the previous one. A new shared export gets that of the volume's other shared export.
@@ -40,13 +40,16 @@ pub fn export_volume(edit: &mut Edit<'_>, name: &str, request: &NewExport) -> Re
     let (client, volume) = (&request.client, edit.catalog.volume(name)?);
     check_arguments(request)?;
     let old = volume.exports.get(client);
+    let was_read_only = old.is_some_and(|it| it.is_read_only);
+    let is_read_only = request.is_read_only.unwrap_or(was_read_only && request.is_shared != Some(true));
+    let is_shared = request.is_shared.unwrap_or(!is_read_only && old.is_some_and(|it| it.is_shared));
     // A migrating guest takes the source's address and port to the target. They must stay open after the source's export is removed.
-    let source = volume.exports.values().find(|it| it.is_shared && request.is_shared);
+    let source = volume.exports.values().find(|it| it.is_shared && is_shared);
     let defaults = old.or(source);
     let mut export = VolumeExport {
         fingerprint: checked_fingerprint(&edit.catalog, request)?,
-        is_read_only: request.is_read_only,
-        is_shared: request.is_shared,
+        is_read_only,
+        is_shared,
         address: request.address.clone().or_else(|| defaults?.address.clone()).filter(|address| !address.is_empty()),
         port: request.port.or(defaults.map(|it| it.port)).unwrap_or(EXPORT_PORT),
         sessions: old.map(|old| old.sessions.clone()).unwrap_or_default(),
@@ -64,7 +67,7 @@ pub fn export_volume(edit: &mut Edit<'_>, name: &str, request: &NewExport) -> Re
     }
     if !export.is_read_only {
         record_writer(edit, name)?;
-        check_other_exports(name, edit.catalog.volume(name)?, request)?;
+        check_other_exports(name, edit.catalog.volume(name)?, client, is_shared)?;
     } else {
         fence_writer(edit, name, client)?;
         export.sessions.retain(|session| !session.is_writer);
@@ -153,7 +156,7 @@ fn has_address_of(export: &VolumeExport, owner: &Volume) -> bool {
 
 fn check_arguments(request: &NewExport) -> Result<(), CatalogError> {
     check_name("client", &request.client)?;
-    if request.is_read_only && request.is_shared {
+    if request.is_read_only == Some(true) && request.is_shared == Some(true) {
         return Err(CatalogError::usage("--shared permits several writers, so it cannot be combined with --read-only"));
     }
     if request.port.is_some_and(|port| port == 0 || (17_000..18_000).contains(&port)) {
@@ -204,9 +207,9 @@ fn checked_fingerprint(catalog: &Catalog, request: &NewExport) -> Result<String,
     Ok(fingerprint.clone())
 }
 
-fn check_other_exports(name: &str, volume: &Volume, request: &NewExport) -> Result<(), CatalogError> {
-    let mut others = volume.writable_exports().filter(|(client, _)| **client != request.client);
-    let Some((other, _)) = others.find(|(_, export)| !(export.is_shared && request.is_shared)) else { return Ok(()) };
+fn check_other_exports(name: &str, volume: &Volume, client: &str, is_shared: bool) -> Result<(), CatalogError> {
+    let mut others = volume.writable_exports().filter(|(other, _)| *other != client);
+    let Some((other, _)) = others.find(|(_, export)| !(export.is_shared && is_shared)) else { return Ok(()) };
     let message = format!(
         "{name} is exported to {other} for writing; remove that export, add --read-only, or export it to both with --shared"
     );

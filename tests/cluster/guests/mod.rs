@@ -70,7 +70,7 @@ impl Access {
         match self {
             Self::Export(options) => {
                 cluster.sh(host, &format!("shimai volume unexport vm1 --client {other}"));
-                Self::export(cluster, host, options);
+                Self::export(cluster, host, &format!("{options} --exclusive"));
             }
             Self::Attachment => drop(cluster.sh(host, &format!("shimai volume detach vm1 --from {other}"))),
         }

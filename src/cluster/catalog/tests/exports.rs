@@ -4,6 +4,10 @@ use super::*;
 use shimai_model::error_kind::ErrorKind;
 
 fn writer(client: &str) -> NewExport {
+    NewExport { is_read_only: Some(false), is_shared: Some(false), ..without_options(client) }
+}
+
+fn without_options(client: &str) -> NewExport {
     NewExport { client: client.into(), fingerprint: Some(format!("of {client}")), ..NewExport::default() }
 }
 
@@ -14,13 +18,13 @@ fn export(cluster: &mut Cluster, request: &NewExport) -> Result<bool, ErrorKind>
 #[test]
 fn second_writable_export_needs_both_to_be_shared() {
     let mut cluster = Cluster::with_volume(NewVolume::default());
-    let shared = |client| NewExport { is_shared: true, ..writer(client) };
+    let shared = |client| NewExport { is_shared: Some(true), ..writer(client) };
     for (request, expected) in [
         (writer("one"), Ok(true)),
         (writer("one"), Ok(false)),
         (writer("two"), Err(ErrorKind::InUse)),
         (shared("two"), Err(ErrorKind::InUse)),
-        (NewExport { is_read_only: true, ..writer("two") }, Ok(true)),
+        (NewExport { is_read_only: Some(true), ..writer("two") }, Ok(true)),
         (shared("one"), Ok(true)),
         (writer("two"), Err(ErrorKind::InUse)),
         (shared("two"), Ok(true)),
@@ -34,6 +38,27 @@ fn second_writable_export_needs_both_to_be_shared() {
 }
 
 #[test]
+fn export_keeps_its_access_unless_the_request_names_another() {
+    let mut cluster = Cluster::with_volume(NewVolume::default());
+    for (is_read_only, is_shared, expected) in [
+        (Some(true), None, (true, false)),
+        (None, None, (true, false)),
+        (None, Some(false), (true, false)),
+        (Some(false), None, (false, false)),
+        (None, Some(true), (false, true)),
+        (None, None, (false, true)),
+        (Some(true), None, (true, false)),
+        (None, Some(true), (false, true)),
+        (None, Some(false), (false, false)),
+    ] {
+        let request = NewExport { is_read_only, is_shared, ..without_options("one") };
+        export(&mut cluster, &request).unwrap();
+        let saved = &cluster.state.catalog().volumes["data"].exports["one"];
+        assert_eq!((saved.is_read_only, saved.is_shared), expected, "{request:?}");
+    }
+}
+
+#[test]
 fn client_keeps_its_certificate_address_and_port() {
     let mut cluster = Cluster::with_volume(NewVolume::default());
     let known = NewExport { fingerprint: None, ..writer("one") };
@@ -42,7 +67,7 @@ fn client_keeps_its_certificate_address_and_port() {
         (NewExport { address: Some("disks.example.org".into()), port: Some(7), ..writer("one") }, Ok(true)),
         (known, Ok(false)),
         (NewExport { client: "one".into(), ..writer("two") }, Err(ErrorKind::Conflict)),
-        (NewExport { client: "two".into(), is_read_only: true, ..writer("one") }, Err(ErrorKind::Conflict)),
+        (NewExport { client: "two".into(), is_read_only: Some(true), ..writer("one") }, Err(ErrorKind::Conflict)),
     ] {
         assert_eq!(export(&mut cluster, &request), expected, "{request:?}");
     }
@@ -51,14 +76,14 @@ fn client_keeps_its_certificate_address_and_port() {
 #[test]
 fn new_shared_export_gets_the_address_and_port_of_the_migration_source() {
     let mut cluster = Cluster::with_volume(NewVolume::default());
-    let shared = |client| NewExport { is_shared: true, ..writer(client) };
+    let shared = |client| NewExport { is_shared: Some(true), ..writer(client) };
     let source = NewExport { address: Some("disks.example.org".into()), port: Some(7), ..shared("source") };
     for (request, address, port) in [
         (source, Some("disks.example.org"), 7),
         (shared("target"), Some("disks.example.org"), 7),
         (NewExport { address: Some(String::new()), port: Some(8), ..shared("third") }, None, 8),
         (shared("third"), None, 8),
-        (NewExport { is_read_only: true, ..writer("backup") }, None, EXPORT_PORT),
+        (NewExport { is_read_only: Some(true), ..writer("backup") }, None, EXPORT_PORT),
     ] {
         export(&mut cluster, &request).unwrap();
         let saved = &cluster.state.catalog().volumes["data"].exports[&request.client];
@@ -181,7 +206,7 @@ fn connect_guests(cluster: &mut Cluster, ids: std::ops::Range<u64>, is_writer: b
 fn connections_of_many_guests_stay_recorded_while_they_reconnect_and_older_ones_give_way() {
     for is_writer in [false, true] {
         let mut cluster = exporting_cluster();
-        let shared = NewExport { is_shared: true, ..writer("one") };
+        let shared = NewExport { is_shared: Some(true), ..writer("one") };
         cluster.commit_edit(|edit| {
             edit.require_review_level();
             export_volume(edit, "data", &shared).unwrap();
@@ -203,7 +228,7 @@ fn export_keeps_the_usual_room_while_a_member_may_run_an_earlier_release() {
 #[test]
 fn export_name_becomes_invalid_only_for_a_client_that_is_revoked_without_a_disconnect() {
     let make_read_only: fn(&mut Cluster) =
-        |cluster| assert_eq!(export(cluster, &NewExport { is_read_only: true, ..writer("one") }), Ok(true));
+        |cluster| assert_eq!(export(cluster, &NewExport { is_read_only: Some(true), ..writer("one") }), Ok(true));
     for (revoke, has_left) in [(make_read_only, false), (unexport, false), (unexport, true)] {
         let mut cluster = exporting_cluster();
         connect(&mut cluster, "one", 1, 1, 0).unwrap();
@@ -212,7 +237,7 @@ fn export_name_becomes_invalid_only_for_a_client_that_is_revoked_without_a_disco
         }
         revoke(&mut cluster);
         for client in ["one", "two"] {
-            export(&mut cluster, &NewExport { is_shared: true, ..writer(client) }).unwrap();
+            export(&mut cluster, &NewExport { is_shared: Some(true), ..writer(client) }).unwrap();
         }
         let admitted = [0, 1, 2].map(|serial| connect(&mut cluster, "one", 2, 1, serial).is_ok());
         assert_eq!(admitted, [has_left, !has_left, false]);

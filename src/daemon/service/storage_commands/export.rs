@@ -8,7 +8,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::server::ParsedCertificate;
 use shimai_api::action::{ExportVolume, UnexportVolume};
 use shimai_api::{ErrorKind, Note, Warning, build};
-use shimai_cluster::catalog::{self, CatalogError, Goal, NewExport};
+use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, NewExport};
 use shimai_cluster::state::ClusterState;
 use shimai_engine::fingerprint;
 use shimai_manager::Manager;
@@ -31,15 +31,20 @@ pub(super) async fn export(
     let ExportVolume { volume: name, client, certificate, read_only, shared, address, port, .. } = request.clone();
     let fingerprint = certificate.as_deref().map(fingerprint_of).transpose()?;
     let new = build!(NewExport { client, fingerprint, is_read_only: read_only, is_shared: shared, address, port });
+    let plan = |edit: &mut Edit<'_>| {
+        let is_changed = catalog::export_volume(edit, &name, &new)?;
+        Ok((is_changed, edit.volume(&name)?.exports[&new.client].clone()))
+    };
     // A writer that the catalog knows is a better explanation than its connections.
-    context.rehearse(state, |edit| catalog::export_volume(edit, &name, &new))?;
+    let (_, planned) = context.rehearse(state, plan)?;
     let before = state.catalog().volume(&name)?;
-    if !read_only && !before.allows_network_writes && before.writable_exports().next().is_none() {
+    if !planned.is_read_only && !before.allows_network_writes && before.writable_exports().next().is_none() {
         users::check_only_export_clients(&context.node, &name, before).await?;
     }
-    context.note(match context.commit(Goal::Saved, |edit| catalog::export_volume(edit, &name, &new)).await? {
-        true if read_only => Note::ExportedReadOnly { volume: name.clone(), client: new.client.clone() },
-        true if shared => Note::ExportedShared { volume: name.clone(), client: new.client.clone() },
+    let (is_changed, saved) = context.commit(Goal::Saved, plan).await?;
+    context.note(match is_changed {
+        true if saved.is_read_only => Note::ExportedReadOnly { volume: name.clone(), client: new.client.clone() },
+        true if saved.is_shared => Note::ExportedShared { volume: name.clone(), client: new.client.clone() },
         true => Note::Exported { volume: name.clone(), client: new.client.clone() },
         false => Note::Unchanged,
     });
@@ -49,7 +54,7 @@ pub(super) async fn export(
     for (host, _) in volume.hosts().filter(|(host, _)| !context.options.no_wait && catalog::is_online(&state, host)) {
         let ExportState { problem, writers, .. } = ask(&manager, host, &name, state.catalog().version).await;
         problem.into_iter().for_each(|problem| context.warn(Warning::ExportPortClosed { problem }));
-        if writers > 1 && !shared && !read_only {
+        if writers > 1 && !saved.is_shared && !saved.is_read_only {
             context.warn(Warning::SeveralWriters { volume: name.clone(), count: writers });
         }
     }

@@ -278,8 +278,8 @@ fn plan_volume_action(
             let export = NewExport {
                 client: (*client).into(),
                 fingerprint: Some(format!("of {client}")),
-                is_read_only: line.has("--read-only"),
-                is_shared: line.has("--shared"),
+                is_read_only: Some(line.has("--read-only")),
+                is_shared: Some(line.has("--shared")),
                 address: line.value("--address").map(str::to_owned),
                 port: None,
             };
