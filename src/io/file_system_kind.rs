@@ -94,15 +94,21 @@ pub fn set_copy_on_write(file: &File, is_wanted: bool) -> io::Result<()> {
     }
     let plain = flags(file)? & !(COMPRESSION_FLAGS | FLAG_NO_COPY_ON_WRITE);
     for flags in std::iter::once(plain).chain((!is_wanted).then_some(plain | FLAG_NO_COPY_ON_WRITE)) {
-        // SAFETY: the kernel reads one int during the call.
-        unsafe { calls::set_flags(file.as_raw_fd(), &raw const flags) }?;
+        set_flags(file, flags)?;
     }
     Ok(())
 }
 
-fn flags(file: impl AsFd) -> io::Result<libc::c_int> {
+pub(crate) fn set_flags(file: &File, flags: libc::c_int) -> io::Result<()> {
+    // SAFETY: the kernel reads one int during the call.
+    unsafe { calls::set_flags(file.as_raw_fd(), &raw const flags) }?;
+    Ok(())
+}
+
+/// The attributes that `lsattr` shows, of a regular file or a directory.
+pub(crate) fn flags(file: impl AsFd) -> io::Result<libc::c_int> {
     let mut flags = 0;
-    // SAFETY: the callers have checked for Btrfs, for which the kernel writes one int during the call.
+    // SAFETY: the file is on Btrfs or a directory, so no driver gets the request, and the kernel writes one int during the call.
     unsafe { calls::get_flags(file.as_fd().as_raw_fd(), &raw mut flags) }?;
     Ok(flags)
 }

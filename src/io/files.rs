@@ -2,6 +2,7 @@
 
 mod background_write;
 mod lookup;
+pub mod mount_point;
 
 use std::fs;
 use std::io::{self, Read, Write};

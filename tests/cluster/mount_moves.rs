@@ -138,6 +138,20 @@ fn command_that_takes_the_primary_from_a_program_needs_force_and_standby_does_no
 }
 
 #[test]
+fn idle_mount_point_refuses_files_until_the_mount_is_removed() {
+    const REFUSES: &str = "test -d /srv/data; touch /srv/data/file 2>&1 | grep 'not permitted'";
+    let (cluster, primary) = mounted_volume("--nodes alpha,bravo");
+    cluster.wait(1 - primary, "lsattr -d /srv/data | cut -d ' ' -f 1 | grep i");
+    cluster
+        .sh(1 - primary, &format!("{REFUSES}; shimai volume move data {}; touch /srv/data/kept", NAMES[1 - primary]));
+    cluster.sh(primary, &format!("{REFUSES}; shimai volume set data --no-mount"));
+    (0..2).for_each(|side| cluster.wait(side, "rmdir /srv/data"));
+    cluster.sh(2, "shimai volume set data --mount /srv/data");
+    cluster.sh(cluster.mounted(), "rm /srv/data/kept; shimai volume delete data --yes");
+    (0..2).for_each(|side| cluster.wait(side, "mkdir -p /srv/data; touch /srv/data/file"));
+}
+
+#[test]
 fn volume_stays_under_a_group_that_cannot_stop_and_the_commands_say_why() {
     let (cluster, primary) = mounted_volume("--nodes alpha,bravo");
     for (name, with) in [("one", "--with data-mount"), ("two", "")] {

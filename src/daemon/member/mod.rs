@@ -203,7 +203,7 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
     spawn(crate::resources::network_paths::keep_current(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::resources::timeouts::keep_current(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::storage::export_port::run(Arc::downgrade(node), Arc::downgrade(&manager)));
-    spawn(crate::storage::mount_points::create_ahead(Arc::downgrade(&manager)));
+    spawn(crate::storage::mount_points::maintain(Arc::downgrade(&manager)));
     spawn(crate::storage::attachments::end_abandoned(Arc::downgrade(&manager)));
     spawn(crate::storage::forwarded_attachments::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::storage::restores::remote::accept_streams(Arc::downgrade(node), Arc::downgrade(&manager)));

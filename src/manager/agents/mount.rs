@@ -26,8 +26,9 @@ use super::volume_device::device_contents;
 use shimai_cluster::agent::{AgentCall, AgentResult};
 use shimai_cluster::catalog::VolumeContents;
 use shimai_cluster::status::code;
-use shimai_io::files;
+use shimai_io::files::{self, mount_point};
 use shimai_io::mount_table::MountEntry;
+use shimai_io::task::spawn_blocking;
 
 /// The monitor depth from which the probe also writes, as in `ocf:heartbeat:Filesystem`.
 const WRITE_DEPTH: u32 = 20;
@@ -154,6 +155,9 @@ impl MountParameters<'_> {
         if let Err(error) = fs::create_dir_all(&self.directory) {
             return AgentResult::because(code::NOT_INSTALLED, format!("{}: {error}", self.directory.display()));
         }
+        if self.disk.is_some() {
+            self.protect_directory().await;
+        }
         if let Err(error) = write_marker(self.marker) {
             return AgentResult::because(code::FAILED, format!("{}: {error}", self.marker.display()));
         }
@@ -171,6 +175,16 @@ impl MountParameters<'_> {
             }
             (Ok(_), _) => AgentResult::of(code::OK),
             (Err(why), _) => why,
+        }
+    }
+
+    /// Makes the directory refuse files from now on, so that no crash or stop leaves it writable. A failure must not prevent a failover.
+    async fn protect_directory(&self) {
+        let directory = self.directory.clone();
+        let protected =
+            self.timer.wait(&self.directory, spawn_blocking(move || mount_point::protect(&directory))).await;
+        if let Some(Ok(Err(error))) = protected {
+            tracing::warn!("cannot make the mount point {} immutable: {error}", self.directory.display());
         }
     }
 

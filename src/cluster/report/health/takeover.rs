@@ -55,6 +55,22 @@ impl VolumeServices {
         needed.into_iter().filter(|id| !runs(id) && is_allowed(id)).filter_map(describe).collect()
     }
 
+    /// The services that need a volume, with their parameters on `node`, whether or not they may run there.
+    pub fn all(&mut self, state: &ClusterState, node: &str, now: Timestamp) -> Vec<StandbyService> {
+        self.update(state);
+        let configuration = &self.compiled;
+        let attributes = effective::node_attributes(state, node);
+        let needed = BTreeSet::from_iter(self.dependents.values().flatten());
+        let mut found = Vec::new();
+        for service in tree::all(&configuration.services).into_iter().filter(|it| needed.contains(&it.id)) {
+            let ServiceKind::Primitive(primitive) = &service.kind else { continue };
+            let Ok(agent) = primitive.agent.parse() else { continue };
+            let parameters = configuration.parameters(&service.id, &configuration.whole(primitive), &attributes, now);
+            found.push(StandbyService { id: service.id.clone(), agent, parameters });
+        }
+        found
+    }
+
     fn update(&mut self, state: &ClusterState) {
         let (revision, (known, members)) = (state.revisions.last(), &self.source);
         if revision.map(Arc::as_ptr) == known.as_ref().map(Arc::as_ptr) && state.members.keys().eq(members) {
