@@ -12,13 +12,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use shimai_cluster::catalog::CatalogError;
-use shimai_control::PREVIEW_COMMAND;
 use shimai_io::descriptor_limit;
 use shimai_io::random::random_u64;
 use shimai_nbd::client::ClientEvent;
+use shimai_nbd::terms::UNPROTECTED;
 
 use super::arguments::{Bench, Common, Target};
-use super::client::{ClientError, run_manager_command};
 use super::histogram::Histogram;
 use super::language::translated;
 use super::nbd::{Connection, ExportAddress, ServerAddress};
@@ -27,8 +26,6 @@ use super::nbd::{Connection, ExportAddress, ServerAddress};
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 /// The timeout for outstanding replies after the measurement ends.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the daemon may take to say whether the volume has another writer.
-const REVIEW_TIMEOUT: Duration = Duration::from_secs(30);
 /// The alignment of request offsets.
 const ALIGNMENT: u64 = 4096;
 
@@ -99,15 +96,21 @@ impl Random {
 
 /// Runs `bench`, which measures a volume's I/O performance.
 pub(super) fn bench(common: &Common, options: &Bench) -> anyhow::Result<u8> {
-    let address = address(common, &options.volume)?;
+    let mut address = address(common, &options.volume)?;
     check(options)?;
     if reads_percent(options) < 100
-        && !common.added.force
         && let Some(refusal) = write_refusal(common, &address)?
     {
-        remark!("shimai: {}", translated(&refusal.message));
-        refusal.next.iter().for_each(|next| remark!("next: shimai {next}"));
-        return Ok(refusal.kind().exit_code());
+        if !common.added.force {
+            remark!("shimai: {}", translated(&refusal.message));
+            refusal.next.iter().for_each(|next| remark!("next: shimai {next}"));
+            return Ok(refusal.kind().exit_code());
+        }
+        // A daemon of release 0.5.0 lacks this name, and accepts writes under the plain one.
+        let unprotected = ExportAddress { export: format!("{}{UNPROTECTED}", address.export), ..address.clone() };
+        if Connection::open(&unprotected).is_ok() {
+            address = unprotected;
+        }
     }
     let seed = random_u64().context("cannot get random bytes")?;
     let connections = connections(&address, options.connections)?;
@@ -152,14 +155,7 @@ fn write_refusal(common: &Common, address: &ExportAddress) -> anyhow::Result<Opt
     let Some(resource) = resource.filter(|_| socket.parent().is_some_and(is_own)) else { return Ok(None) };
     let volume = address.export.split('@').next().unwrap_or_default();
     let number = volume.split_once('/').map_or("0", |(_, number)| number);
-    match run_manager_command(&common.socket(), [PREVIEW_COMMAND, "bench", resource, number], Some(REVIEW_TIMEOUT)) {
-        Ok(Ok(text)) if !text.is_empty() => {
-            Ok(Some(serde_json::from_str(&text).context("cannot decode shimaid's reply")?))
-        }
-        // An older daemon refuses the question, and the NBD connection reports one that does not run.
-        Ok(_) | Err(ClientError::Unreachable { .. }) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
+    super::second_writer::refusal(common, &["bench", resource, number])
 }
 
 fn reads_percent(options: &Bench) -> u8 {

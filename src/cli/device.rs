@@ -27,6 +27,9 @@ pub enum DeviceCommand {
         #[arg(long, value_name = "KIND", default_value_t)]
         #[arg(value_parser = PossibleValuesParser::new(FrontEnd::NAMES).try_map(|name| name.parse::<FrontEnd>()))]
         front_end: FrontEnd,
+        /// Continue although the volume is exported for writing, or attached on another node
+        #[arg(long)]
+        force: bool,
     },
     /// Remove the block devices; this needs neither the daemon nor the configuration
     #[command(name = "detach-device")]
@@ -37,6 +40,13 @@ pub enum DeviceCommand {
 }
 
 pub(super) fn perform(common: &Common, command: &DeviceCommand) -> anyhow::Result<u8> {
+    if let DeviceCommand::Attach { target: Target { resource: Some(name), .. }, force: false, .. } = command
+        && let Some(refusal) = super::second_writer::refusal(common, &["attach-device", name])?
+    {
+        remark!("{}", refusal.message);
+        refusal.next.iter().for_each(|next| remark!("next: shimai {next}"));
+        return Ok(code::FAILED);
+    }
     let done = block_on(operate(common, &std::path::absolute(&common.run_dir)?, command))?;
     let Err(AgentResult { code, reason, .. }) = done else { return Ok(code::OK) };
     remark!("{}", if reason.is_empty() { "there is no device" } else { &reason });

@@ -66,6 +66,7 @@ mod poll;
 pub mod progress;
 mod replacement;
 mod run_as_root;
+mod second_writer;
 mod simulate;
 mod status_summary;
 mod status_watch;

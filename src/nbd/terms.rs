@@ -16,6 +16,10 @@ const CLIENT: &str = "/client=";
 #[doc(hidden)]
 pub const EXCLUSIVE: &str = "/exclusive";
 
+/// The suffix of a volume's name with which a client on the unix socket can write beside the volume's writer.
+#[doc(hidden)]
+pub const UNPROTECTED: &str = "/unprotected";
+
 /// Options that a reconnecting client appends to the export name: `NAME[/writethrough|/writeback][/client=WHO]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Suffix {

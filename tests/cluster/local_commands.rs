@@ -31,15 +31,17 @@ fn assert_fails(cluster: &DocCluster, command: &str, expected: &str) {
 }
 
 #[test]
-fn bench_writes_to_a_mounted_volume_only_by_force() {
+fn mounted_volume_gets_no_second_writer_unless_that_is_forced() {
     const WRITE: &str = "--load write --seconds 1 --block-bytes 65536";
     let cluster = cluster_with_service();
     cluster.script("seq 100000 >/srv/data/file && sync -f /srv/data");
     for volume in ["data", "data/0", "'nbd+unix:///data?socket=/run/shimai/data.nbd'"] {
         assert_fails(&cluster, &format!("bench {volume} {WRITE}"), "in use by the cluster resource data-mount");
     }
+    assert_fails(&cluster, "attach-device data", "a second device would damage its data");
     cluster.script(&format!(
-        "shimai bench data --load read --seconds 1
+        "nbdinfo --is read-only 'nbd+unix:///data?socket=/run/shimai/data.nbd'
+        shimai bench data --load read --seconds 1
         shimai resource disable data-mount --wait; shimai resource enable data-mount --wait
         seq 100000 | cmp - /srv/data/file
         shimai bench data {WRITE} --force"

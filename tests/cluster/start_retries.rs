@@ -62,7 +62,8 @@ fn failed_mount_waits_for_a_manual_repair_and_returns_after_a_rollback() {
     );
     cluster.try_sh(2, "shimai resource enable data-mount --wait").expect_err("there is no file system");
     let primary = usize::from(cluster.try_sh(0, "shimai role data | grep ^Primary").is_err());
-    cluster.sh(primary, "shimai attach-device data --device /dev/own");
+    // Each retry of the mount has a device of its own for a moment.
+    cluster.wait(primary, "shimai attach-device data --device /dev/own");
     cluster.wait(primary, "shimai status | grep 'data is attached as'");
     cluster.sh(primary, "shimai detach-device data; shimai snapshot rollback data good --yes");
     cluster.sh(cluster.mounted(), "test -e /srv/data/file");

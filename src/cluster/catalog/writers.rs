@@ -14,6 +14,8 @@ pub(crate) enum WriterId {
     Service(String),
     /// A volume has one attachment that may write, although a live migration replaces it.
     Attachment,
+    /// A device of `attach-device`. No state records it.
+    Device,
     Export(String),
     /// `bench` on the volume with this number. No state records it.
     Load(u16),
@@ -24,6 +26,7 @@ impl fmt::Display for WriterId {
         match self {
             Self::Service(name) | Self::Export(name) => f.write_str(name),
             Self::Attachment => f.write_str("attachment"),
+            Self::Device => f.write_str("attach-device"),
             Self::Load(_) => f.write_str("bench"),
         }
     }

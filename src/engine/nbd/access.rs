@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, ServerName};
-use shimai_nbd::terms::EXCLUSIVE;
+use shimai_nbd::terms::{EXCLUSIVE, UNPROTECTED};
 use shimai_nbd::{Export, ExportLookup, Tls};
 use tokio::sync::watch;
 
@@ -99,6 +99,13 @@ impl Origin {
             )),
             _ => None,
         }
+    }
+
+    /// Whether the client of this export is on the unix socket, and must not write beside the volume's writer. A block device is that
+    /// writer, or was reviewed.
+    fn is_second_local_writer(self, export: &str, exports: &Exports<'_>, volume: usize) -> bool {
+        let is_exempt = export.ends_with(EXCLUSIVE) || export.ends_with(UNPROTECTED) || self.is_device(export);
+        matches!(self, Self::Local(_)) && !is_exempt && (exports.is_mounted(volume) || exports.registry.is_reserved())
     }
 
     /// Whether the client of this export serves a local block device: the daemon for the kernel's NBD driver, or nbdfuse.
@@ -209,7 +216,9 @@ impl FilteredExports<'_> {
 
     fn apply_cluster_rules(&self, export: &mut Export, volume: usize) {
         let name = &self.exports.settings.name;
-        if let Some((note, _)) = self.origin.write_protection(self.exports, volume) {
+        let is_second_writer = self.origin.is_second_local_writer(&export.name, self.exports, volume);
+        let local_note = is_second_writer.then_some("read-only because it is mounted, exported or attached");
+        if let Some(note) = self.origin.write_protection(self.exports, volume).map(|(note, _)| note).or(local_note) {
             export.read_only = true;
             export.description = format!("{}, {note}", export.description);
         }

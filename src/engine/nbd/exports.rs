@@ -13,7 +13,7 @@ use shimai_model::ids::CheckpointId;
 use shimai_model::state::Role;
 use shimai_model::time::Instant;
 use shimai_model::units::SECTOR_BYTES;
-use shimai_nbd::terms::EXCLUSIVE;
+use shimai_nbd::terms::{EXCLUSIVE, UNPROTECTED};
 use shimai_nbd::{Context, Export, ExportLookup};
 use shimai_replica::Resource;
 use shimai_replica::settings::Settings;
@@ -263,7 +263,7 @@ pub(crate) fn serial_of(name: &str) -> u64 {
     VolumeName::parse(name).serial.unwrap_or(0)
 }
 
-/// The parts of a volume's export name: `PLAIN[@TENURE][/id=ID][/serial=N][/growable|/exclusive|/resizable]`.
+/// The parts of a volume's export name: `PLAIN[@TENURE][/id=ID][/serial=N][/growable|/exclusive|/resizable|/unprotected]`.
 struct VolumeName<'a> {
     plain: &'a str,
     tenure: Option<u64>,
@@ -279,7 +279,10 @@ impl<'a> VolumeName<'a> {
             let parts = parts.and_then(|(rest, number)| Some((rest, Some(u64::from_str_radix(number, radix).ok()?))));
             parts.unwrap_or((name, None))
         };
-        let name = [GROWABLE, EXCLUSIVE, RESIZABLE].iter().find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(name);
+        let name = [GROWABLE, EXCLUSIVE, RESIZABLE, UNPROTECTED]
+            .iter()
+            .find_map(|suffix| name.strip_suffix(suffix))
+            .unwrap_or(name);
         let (name, serial) = split(name, "/serial=", 10);
         let (name, contents_id) = split(name, "/id=", 16);
         let (plain, tenure) = split(name, "@", 10);

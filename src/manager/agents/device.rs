@@ -162,6 +162,15 @@ impl Device {
             );
             return Err(AgentResult::because(code::FAILED, text));
         }
+        // The kernel would not know that both devices are one disk, and would mount each.
+        if let Some(other) = self.disk.of_services()?.device()? {
+            let resource = &self.disk.resource;
+            let other = other.display();
+            let text = format!(
+                "a cluster resource has {resource} as {other}, and a second device would damage its data; use that device, or stop the resource with `shimai resource disable`"
+            );
+            return Err(AgentResult::because(code::FAILED, text));
+        }
         self.detach().await?;
         create_state_directory(&self.disk.file)
             .map_err(|error| AgentResult::because(code::FAILED, format!("{}: {error}", self.disk.file.display())))?;

@@ -203,6 +203,12 @@ impl VolumeDisk {
         self.attach(link, limit).await
     }
 
+    /// The `VolumeDisk` that the agents `mount` and `disk` have for the same volume.
+    pub(super) fn of_services(&self) -> Result<Self, AgentResult> {
+        let host = AgentHost { run: self.run_dir.join("agents"), daemon: self.run_dir.clone(), ..AgentHost::default() };
+        host.disk(&format!("{}/{}", self.resource, self.volume), None)
+    }
+
     /// The `VolumeDisk` of the command `attach-device`.
     pub(super) fn manual(run_dir: &Path, resource: &str, volume: u16) -> Result<Self, AgentResult> {
         if let Some(name) = super::ForwardedName::parse(resource) {

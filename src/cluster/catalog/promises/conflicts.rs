@@ -35,9 +35,11 @@ pub(super) fn of_writers(planned: &PlannedState<'_>, name: &str, volume: &Volume
     writers.extend(pending_mount.clone().map(WriterId::Service));
     writers.extend(volume.attachment.as_ref().map(|_| WriterId::Attachment));
     writers.extend(volume.writable_exports().map(|(client, _)| WriterId::Export(client.clone())));
-    if let Some(&LocalEffect::WriteLoad(number)) = planned.local_effect(name) {
-        writers.insert(WriterId::Load(number));
-    }
+    writers.extend(match planned.local_effect(name) {
+        Some(&LocalEffect::WriteLoad(number)) => Some(WriterId::Load(number)),
+        Some(LocalEffect::Device) => Some(WriterId::Device),
+        _ => None,
+    });
     if writers.len() < 2 {
         return Vec::new();
     }
@@ -45,7 +47,7 @@ pub(super) fn of_writers(planned: &PlannedState<'_>, name: &str, volume: &Volume
         WriterId::Service(id) => {
             pending_mount.as_ref() == Some(id) || planned.is_enabled(id) || is_running(planned.state, id)
         }
-        WriterId::Attachment | WriterId::Export(_) | WriterId::Load(_) => true,
+        WriterId::Attachment | WriterId::Device | WriterId::Export(_) | WriterId::Load(_) => true,
     });
     // The built-in agents share one device for each volume number, so the stop of one would take it from the other.
     let device_of = |id: &String| {
@@ -61,6 +63,8 @@ pub(super) fn of_writers(planned: &PlannedState<'_>, name: &str, volume: &Volume
             device_of(one).is_some_and(|it| device_of(other) == Some(it))
         }
         (WriterId::Service(id), WriterId::Load(number)) => device_of(id).is_none_or(|it| it.parse() == Ok(*number)),
+        // The node keeps this device and that of a service apart. A service may create it, or have failed and need its repair.
+        (WriterId::Service(_), WriterId::Device) => false,
         (WriterId::Export(_), WriterId::Export(_)) => false,
         _ => true,
     };

@@ -34,6 +34,11 @@ pub enum LocalChange {
         /// The number of its volume.
         number: u16,
     },
+    /// `attach-device` creates a block device.
+    Device {
+        /// The replicated resource.
+        resource: String,
+    },
     /// An agent runs without the scheduler, as for `resource debug-start`.
     AgentAction {
         /// The primitive resource.
@@ -124,6 +129,10 @@ pub fn review_local(
         LocalChange::Verb { resource, verb } => review_verb(&before, node, resource, *verb, consent),
         LocalChange::WriteLoad { resource, number } => {
             let after = before.with(resource, LocalEffect::WriteLoad(*number));
+            decide(&before, &after, introduced(&before, &after, resource), consent)
+        }
+        LocalChange::Device { resource } => {
+            let after = before.with(resource, LocalEffect::Device);
             decide(&before, &after, introduced(&before, &after, resource), consent)
         }
         LocalChange::AgentAction { service, action } => manual_actions::review(&before, node, service, action, consent),

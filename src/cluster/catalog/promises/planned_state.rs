@@ -29,6 +29,8 @@ pub(super) enum LocalEffect {
     ReplicaStopped(String),
     /// A client writes to the volume with this number.
     WriteLoad(u16),
+    /// The node gets a block device that the cluster does not manage.
+    Device,
 }
 
 pub(super) struct PlannedState<'a> {

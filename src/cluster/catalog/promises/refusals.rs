@@ -257,7 +257,7 @@ fn leaving_node<'a>(before: &'a ClusterState, after: &'a ClusterState) -> Option
 fn has_writer(planned: &PlannedState<'_>, name: &str, writer: &WriterId) -> bool {
     let Some(volume) = planned.state.catalog().volumes.get(name) else { return false };
     match writer {
-        WriterId::Load(_) => false,
+        WriterId::Device | WriterId::Load(_) => false,
         // A mount that has no cluster resource yet.
         WriterId::Service(id) if tree::find(&planned.stored().services, id).is_none() => {
             volume.mount.is_some() && *id == mount_service(name)
@@ -279,6 +279,10 @@ fn writer_refusal(state: &ClusterState, name: &str, writer: &WriterId) -> Catalo
         }
         WriterId::Service(id) => Writer::Service(id),
         WriterId::Export(client) => Writer::Export(client),
+        WriterId::Device => {
+            let message = format!("{name} is in use as a block device; unmount and detach it first");
+            return CatalogError::of(ErrorKind::InUse, message).next(format!("detach-device {name}"));
+        }
         // A load ends by itself, so no command is advised.
         WriterId::Load(_) => return CatalogError::of(ErrorKind::InUse, format!("{name} is in use by `shimai bench`")),
         WriterId::Attachment => {

@@ -92,6 +92,17 @@ fn write_load_is_a_writer_of_its_volume() {
 }
 
 #[test]
+fn manual_device_is_a_writer_beside_an_attachment_or_a_writable_export() {
+    let device = LocalChange::Device { resource: "data".into() };
+    Cluster::with_service().assert_accepts("a", &device);
+    Cluster::attached_on_a(2).assert_needs_force("a", &device, "data is attached on a");
+    let mut cluster = Cluster::served_by_a(2);
+    let export = NewExport { client: "vm".into(), fingerprint: Some("of vm".into()), ..NewExport::default() };
+    cluster.edit(|edit, _| export_volume(edit, "data", &export)).unwrap();
+    cluster.assert_needs_force("a", &device, "data is exported to vm");
+}
+
+#[test]
 fn manual_action_neither_doubles_a_service_nor_takes_its_storage() {
     let cluster = Cluster::with_service();
     for (node, action, service, reason) in [

@@ -11,7 +11,7 @@ use crate::monitoring::node::Node;
 
 /// Sends the warnings for `shutdown`, `detach [RESOURCE]` or a cluster command. It changes nothing.
 ///
-/// For `bench RESOURCE NUMBER` it sends the refusal of a write load as JSON, if there is one.
+/// For `bench RESOURCE NUMBER` and `attach-device RESOURCE` it sends the refusal of that writer as JSON, if there is one.
 pub(crate) async fn preview(node: &Node, command: &[String], out: &ReplySink) {
     let command = command.to_vec();
     let found = run_blocking(node, move |manager| {
@@ -19,7 +19,7 @@ pub(crate) async fn preview(node: &Node, command: &[String], out: &ReplySink) {
         match command.first().map(String::as_str) {
             Some("shutdown") => manager.stop_warnings(PlannedChange::Shutdown(node)),
             Some("detach") => manager.stop_warnings(PlannedChange::Detach { node, resource }),
-            Some("bench") => Vec::from_iter(write_load_refusal(manager, &command)),
+            Some("bench" | "attach-device") => Vec::from_iter(writer_refusal(manager, &command)),
             _ => manager.preview(&command),
         }
     });
@@ -28,9 +28,12 @@ pub(crate) async fn preview(node: &Node, command: &[String], out: &ReplySink) {
     }
 }
 
-fn write_load_refusal(manager: &Manager, command: &[String]) -> Option<String> {
-    let [_, resource, number] = command else { return None };
-    let load = LocalChange::WriteLoad { resource: resource.clone(), number: number.parse().ok()? };
-    let refusal = manager.review_local(&load, Consent::Plain).err()?;
+fn writer_refusal(manager: &Manager, command: &[String]) -> Option<String> {
+    let writer = match command {
+        [_, resource, number] => LocalChange::WriteLoad { resource: resource.clone(), number: number.parse().ok()? },
+        [_, resource] => LocalChange::Device { resource: resource.clone() },
+        _ => return None,
+    };
+    let refusal = manager.review_local(&writer, Consent::Plain).err()?;
     Some(serde_json::to_string(&refusal).expect("an error has only string keys"))
 }

@@ -1,0 +1,26 @@
+//! Asks the daemon whether a command on this node would be a second writer of a volume.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use shimai_cluster::catalog::CatalogError;
+use shimai_control::PREVIEW_COMMAND;
+
+use super::arguments::Common;
+use super::client::{ClientError, run_manager_command};
+
+/// How long the daemon may take for the review.
+const REVIEW_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns the refusal of `bench RESOURCE NUMBER` or `attach-device RESOURCE`, if the volume has another writer.
+pub(super) fn refusal(common: &Common, command: &[&str]) -> anyhow::Result<Option<CatalogError>> {
+    let words = std::iter::once(PREVIEW_COMMAND).chain(command.iter().copied());
+    match run_manager_command(&common.socket(), words, Some(REVIEW_TIMEOUT)) {
+        Ok(Ok(text)) if !text.is_empty() => {
+            Ok(Some(serde_json::from_str(&text).context("cannot decode shimaid's reply")?))
+        }
+        // An older daemon refuses the question, and the NBD connection reports one that does not run.
+        Ok(_) | Err(ClientError::Unreachable { .. }) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
