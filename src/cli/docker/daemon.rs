@@ -60,13 +60,24 @@ impl Daemon {
     }
 
     /// The plugin's volumes. They may be out of date while the daemon is down or has no quorum.
-    ///
-    /// Docker takes every error of `Get` for an absent volume, and would give a container a new local volume of that name.
     pub(super) fn known_volumes(&self) -> Result<Arc<[VolumeView]>, ApiError> {
         self.fetch_volumes().map(|(volumes, _)| volumes).or_else(|error| self.last_volumes().ok_or(error))
     }
 
-    pub(super) fn last_volumes(&self) -> Option<Arc<[VolumeView]>> {
+    /// A volume with this name, which may be out of date or have a twin. Only a node with quorum returns `None`.
+    pub(super) fn known_volume(&self, name: &Name) -> Result<Option<VolumeView>, ApiError> {
+        let (volumes, is_stale) = match self.fetch_volumes() {
+            Ok((volumes, is_stale)) => (volumes, Ok(is_stale)),
+            Err(error) => (self.last_volumes().unwrap_or_default(), Err(error)),
+        };
+        match volumes.iter().find(|it| Name::of_volume(it).as_ref() == Some(name)) {
+            Some(volume) => Ok(Some(volume.clone())),
+            None if is_stale? => Err(no_quorum()),
+            None => Ok(None),
+        }
+    }
+
+    fn last_volumes(&self) -> Option<Arc<[VolumeView]>> {
         self.last_volumes.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 

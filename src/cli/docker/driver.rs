@@ -3,6 +3,7 @@
 //! Invariants:
 //! - One thread at a time changes a volume on this node.
 //! - A file system is created only while the catalog has `awaits-format`, and is mounted only after that is cleared.
+//! - An engine deletes only a volume of which it knows every use.
 //! - The directory that an engine gets exists only inside the volume. A container cannot start on the empty mount point.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,7 @@ use shimai_io::mount_table::{self, DeviceNumber};
 
 use super::daemon::Daemon;
 use super::file_system::{Device, FileSystem, path_error};
-use super::names::{FILE_SYSTEM_LABEL, Name};
+use super::names::{FILE_SYSTEM_LABEL, Name, ONLY_NODE_LABEL};
 use super::options::new_volume;
 use super::protocol::{Call, describe_error};
 use super::usage::{Usage, devices_of_containers, read_error};
@@ -96,9 +97,8 @@ impl Driver {
 
     /// Releases the volumes that have been unused for too long, also those from before a restart of the plugin or the node.
     pub(super) fn release_unused(self: &Arc<Self>) {
-        if self.daemon.last_volumes().is_none() {
-            let _ = self.daemon.known_volumes();
-        }
+        // This keeps the volumes of other nodes known, for a `Get` while the daemon is down.
+        let _ = self.daemon.known_volumes();
         // While the daemon is down, a device may be paused, and the next check tries again.
         let Ok(cluster) = self.daemon.cluster() else { return };
         let Ok(mounts) = self.mounts() else { return };
@@ -131,10 +131,8 @@ impl Driver {
     }
 
     fn get(&self, name: &Name) -> Result<Value, ApiError> {
-        let volumes = self.daemon.known_volumes()?;
         // An ambiguous name must exist for the engine, so that `Mount` can refuse it.
-        let volume = volumes.iter().find(|it| Name::of_volume(it).as_ref() == Some(name));
-        let volume = volume.ok_or_else(|| no_volume(name))?;
+        let volume = self.daemon.known_volume(name)?.ok_or_else(|| no_volume(name))?;
         let status = json!({
             "volume": volume.name,
             "size": volume.size,
@@ -154,6 +152,7 @@ impl Driver {
             if self.daemon.volume(name)?.is_some() {
                 return Ok(());
             }
+            request.labels.insert(ONLY_NODE_LABEL.into(), node.clone());
             request.preferred_node = request.nodes.is_empty().then_some(node);
             let created = self.daemon.change(Action::CreateVolume(request.clone()), ChangeOptions::default());
             // The query also puts the new volume among those that are known while the daemon is down.
@@ -171,18 +170,19 @@ impl Driver {
         })
     }
 
-    /// The daemon refuses to delete a volume that another node has attached.
+    /// The daemon also refuses to delete a volume that another node has attached.
     fn remove(&self, name: &Name) -> Result<(), ApiError> {
         let lock = self.lock(name);
         if self.has_container(name)? {
             let message = format!("a container on this node uses the volume {name}; stop that container first");
             return Err(ApiError::new(ErrorKind::InUse, message));
         }
-        let volume = self.daemon.retry(|| {
+        let (node, volume) = self.daemon.retry(|| {
             self.release(&lock)?;
-            self.daemon.volume(name)
+            Ok((self.daemon.cluster()?.node, self.daemon.volume(name)?))
         })?;
         let Some(volume) = volume else { return Ok(()) };
+        check_engine_may_delete(name, &volume, &node)?;
         let action = Action::DeleteVolume(build!(DeleteVolume { volume: volume.name }));
         self.daemon.change(action, build!(ChangeOptions { if_exists: true, volume_id: volume.id }))?;
         // This removes it from the volumes that are known while the daemon is down.
@@ -223,6 +223,12 @@ impl Driver {
             self.unmount(name)?;
         }
 
+        if volume.labels.get(ONLY_NODE_LABEL).is_some_and(|only| *only != node) {
+            // This precedes the attachment, because a container whose start fails still needs the volume.
+            let labels = [(ONLY_NODE_LABEL.into(), String::new())].into();
+            let shared = build!(SetVolume { volume: volume.name.clone(), labels });
+            self.daemon.change(Action::SetVolume(shared), build!(ChangeOptions { volume_id: volume.id }))?;
+        }
         let attach = build!(AttachVolume { volume: volume.name.clone(), owner: Some(name.owner()), will_format: true });
         let options = build!(ChangeOptions { volume_id: volume.id });
         let volume = self.daemon.change(Action::AttachVolume(attach), options)?.ok_or_else(|| no_volume(name))?;
@@ -367,4 +373,45 @@ fn attachments(cluster: &ClusterView) -> impl Iterator<Item = (Name, &str)> {
 
 fn no_volume(name: &Name) -> ApiError {
     ApiError::new(ErrorKind::NotFound, format!("the cluster has no volume {name} for containers")).next("volume list")
+}
+
+/// Refuses the deletion of a volume that has a use which the engine on `node` cannot know. `prune` and `down -v` delete
+/// every volume without a container on their own node.
+fn check_engine_may_delete(name: &Name, volume: &VolumeView, node: &str) -> Result<(), ApiError> {
+    let message = if volume.labels.get(ONLY_NODE_LABEL).is_none_or(|only| only != node) {
+        format!(
+            "the volume {name} is kept, because containers on other nodes may need it; to use it in a Compose file, declare it as external; to lose its data on all nodes, delete it with shimai"
+        )
+    } else if !volume.snapshots.is_empty() || !volume.schedules.is_empty() {
+        format!(
+            "the volume {name} is kept, because it has snapshots or schedules; to lose them and its data, delete it with shimai"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new(ErrorKind::Refused, message).next(format!("volume delete {}", volume.name)))
+}
+
+#[cfg(test)]
+mod tests {
+    use shimai_api::view::{ScheduleView, SnapshotView};
+
+    use super::*;
+
+    #[test]
+    fn engine_deletes_only_its_own_volume_without_snapshots_or_schedules() {
+        let name = Name::parse("db").unwrap();
+        let may_delete = |volume: &VolumeView, node| check_engine_may_delete(&name, volume, node).is_ok();
+        let own = build!(VolumeView { labels: [(ONLY_NODE_LABEL.into(), "alpha".into())].into() });
+        assert!(may_delete(&own, "alpha"));
+        assert!(!may_delete(&own, "bravo"));
+        assert!(!may_delete(&VolumeView::default(), "alpha"));
+
+        let mut with_snapshot = own.clone();
+        with_snapshot.snapshots.push(SnapshotView::default());
+        assert!(!may_delete(&with_snapshot, "alpha"));
+        let mut with_schedule = own;
+        with_schedule.schedules.push(ScheduleView::default());
+        assert!(!may_delete(&with_schedule, "alpha"));
+    }
 }

@@ -14,6 +14,10 @@ pub(super) const NAME_LABEL: &str = "docker.shimai/name";
 /// The label with the file system that the first mount creates.
 pub(super) const FILE_SYSTEM_LABEL: &str = "docker.shimai/fs";
 
+/// The label with the node that has created the volume. The first mount on another node removes it, so only this node's engine
+/// can have containers that need the volume.
+pub(super) const ONLY_NODE_LABEL: &str = "docker.shimai/only-node";
+
 const HASHED_PREFIX: &str = "docker--";
 
 /// The longest file name.

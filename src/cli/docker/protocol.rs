@@ -8,6 +8,9 @@ use shimai_api::{ApiError, ErrorKind};
 use super::names::Name;
 use crate::language::translated;
 
+/// The path of the call that asks whether a volume exists.
+pub(super) const GET_PATH: &str = "/VolumeDriver.Get";
+
 /// A call of a container engine. The `id` is the same in a `Mount` and its `Unmount`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Call {
@@ -47,7 +50,11 @@ impl Call {
             "/VolumeDriver.List" => Self::List,
             "/VolumeDriver.Create" => Self::Create { name: name()?, options: fields()?.options.unwrap_or_default() },
             "/VolumeDriver.Remove" => Self::Remove { name: name()? },
-            "/VolumeDriver.Get" => Self::Get { name: name()? },
+            GET_PATH => {
+                // No volume has an invalid name.
+                let name = Name::parse(&fields()?.name);
+                Self::Get { name: name.map_err(|error| ApiError::new(ErrorKind::NotFound, error.message))? }
+            }
             "/VolumeDriver.Path" => Self::Path { name: name()? },
             "/VolumeDriver.Mount" => Self::Mount { name: name()?, id: id()? },
             "/VolumeDriver.Unmount" => Self::Unmount { name: name()?, id: id()? },

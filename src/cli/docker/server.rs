@@ -1,6 +1,5 @@
 //! The HTTP server on the plugin's socket.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -21,7 +20,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{sleep, timeout};
 
 use super::driver::Driver;
-use super::protocol::{Call, describe_error};
+use super::protocol::{Call, GET_PATH, describe_error};
 
 /// The largest body of a request. A real one has a name and a few options.
 const BODY_BYTES_MAX: usize = 64 << 10;
@@ -53,12 +52,24 @@ pub(super) async fn serve(listener: OwnedFd, driver: Arc<Driver>) -> io::Result<
 }
 
 async fn serve_connection(stream: UnixStream, driver: Arc<Driver>) {
-    let service = service_fn(move |request| {
-        let driver = Arc::clone(&driver);
-        async move { Ok::<_, Infallible>(response(handle(request, driver).await)) }
-    });
+    let service = service_fn(move |request| respond(request, Arc::clone(&driver)));
     // An engine closes the connection when its timeout expires.
     let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
+}
+
+/// An error closes the connection without a reply.
+///
+/// Docker takes every error in a reply to `Get` for an absent volume: it forgets the volume, and gives the container an empty local
+/// one. Only a network error makes it refuse the start. It then repeats the request with an empty body, which gets no reply either.
+async fn respond(request: Request<Incoming>, driver: Arc<Driver>) -> io::Result<Response<String>> {
+    let is_get = request.uri().path() == GET_PATH;
+    match handle(request, driver).await {
+        Err(error) if is_get && error.kind != ErrorKind::NotFound => {
+            remark!("cannot find out whether a volume exists, so the engine gets no reply: {}", describe_error(&error));
+            Err(io::ErrorKind::ConnectionAborted.into())
+        }
+        result => Ok(response(result)),
+    }
 }
 
 /// The work continues if the engine stops waiting, so a repeated call finds it done.

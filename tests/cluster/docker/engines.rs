@@ -38,6 +38,11 @@ const PODMAN_ENGINE: &str = r#"[engine]
 cgroup_manager = "cgroupfs"
 events_logger = "file""#;
 
+/// The command that sends one call to the plugin, and prints the reply.
+pub(super) fn call(method: &str, body: &str) -> String {
+    format!("curl -sS --fail-with-body --unix-socket {SOCKET} -d '{body}' http://plugin/VolumeDriver.{method}")
+}
+
 /// A cluster of machines that run the plugin.
 pub(super) struct Engines {
     pub(super) cluster: Machines,

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 
-use super::engines::{Engines, GUIDE, SOCKET};
+use super::engines::{Engines, GUIDE, SOCKET, call};
 use crate::doc_cluster::{block, section};
 use crate::harness::tools::find;
 use crate::harness::wait::{LONG, until};
@@ -18,11 +18,6 @@ while :; do
     echo "$number" >>/shared/committed
     usleep 50000
 done"#;
-
-/// The command that sends one call to the plugin, and prints the reply.
-fn call(method: &str, body: &str) -> String {
-    format!("curl -sS --fail-with-body --unix-socket {SOCKET} -d '{body}' http://plugin/VolumeDriver.{method}")
-}
 
 #[test]
 fn database_keeps_every_committed_row_through_ten_power_cuts() {
@@ -82,7 +77,7 @@ fn containers_keep_their_volume_through_restarts_of_the_plugin_the_engine_and_th
     engines.sh(0, &append("engine"));
     // This takes twice the time after which an unused volume is released.
     engines.assert_refused(1, &call("Mount", r#"{"Name":"data","ID":"1"}"#), "stop the containers that use it there");
-    engines.assert_refused(1, &call("Remove", r#"{"Name":"data"}"#), "data is attached on alpha");
+    engines.assert_refused(1, &call("Remove", r#"{"Name":"data"}"#), "other nodes may need it");
     engines.assert_refused(0, &call("Remove", r#"{"Name":"data"}"#), "a container on this node uses");
     engines.sh(0, "findmnt /run/shimai-docker/data; docker kill first");
     engines.wait_until_detached(0, "data");
@@ -97,6 +92,24 @@ fn containers_keep_their_volume_through_restarts_of_the_plugin_the_engine_and_th
     engines.sh(0, "docker restart -t 0 first");
     engines.sh(0, &append("daemon"));
     assert_eq!(engines.sh(0, "docker exec first cat /data/file"), "plugin\nengine\ndaemon\n");
+}
+
+#[test]
+fn docker_keeps_its_volume_if_the_plugin_starts_while_the_daemon_is_down() {
+    let engines = Engines::new();
+    let read = "docker run --rm -v data:/data busybox cat /data/file";
+    engines.start_docker(0);
+    engines.sh(0, "docker volume create -d shimai -o size=32M data");
+    engines.sh(0, "docker run --rm -v data:/data busybox sh -c 'echo kept >/data/file'");
+    engines.wait_until_detached(0, "data");
+    engines.sh(0, "shimai shutdown");
+    engines.kill(0, "plugin");
+    engines.start_plugin(0, "");
+    engines.assert_refused(0, read, "error while checking if volume");
+
+    engines.cluster.start_daemon(0);
+    engines.wait(0, r#"shimai quorum status --json | grep '"has-quorum": *true'"#);
+    assert_eq!(engines.sh(0, read), "kept\n");
 }
 
 #[test]
@@ -249,6 +262,9 @@ fn compose_files_names_and_options_work_and_only_root_is_served() {
     );
     assert_eq!(engines.sh(1, &format!("{compose} run --rm -T db cat /var/lib/postgresql/data/file")), "row\n");
     engines.wait_until_detached(1, "shop_db");
+    // Bravo has used the volume, so no engine knows all its containers.
+    engines.assert_refused(0, "docker volume rm shop_db", "other nodes may need it");
+    engines.sh(0, &format!("shimai volume delete shop_db --yes; {compose} run --rm -T db true"));
     engines.sh(0, &format!("{compose} down -v; ! shimai volume show shop_db"));
 
     // Docker copies the files of the image into a new volume.
@@ -284,7 +300,7 @@ fn compose_files_names_and_options_work_and_only_root_is_served() {
     assert_eq!(engines.sh(1, "docker volume ls -q"), "1.example.org\ntwin\n");
     engines.sh(0, &format!("{}; shimai volume show other", call("Remove", r#"{"Name":"other"}"#)));
     engines.wait_until_detached(0, "site");
-    engines.sh(0, "docker volume rm 1.example.org; ! shimai volume show site");
+    engines.assert_refused(0, "docker volume rm 1.example.org", "shimai volume delete site");
 
     // The plugin checks the user also if the modes of the socket and its directories admit everyone.
     assert_eq!(engines.sh(0, &format!("stat -c %U:%a {SOCKET}")), "root:600\n");
