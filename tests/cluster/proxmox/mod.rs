@@ -106,6 +106,29 @@ fn leftover_activations_block_no_rollback_clone_rename_or_deletion() {
 }
 
 #[test]
+fn check_of_a_rollback_refuses_what_the_rollback_would_refuse() {
+    const SMALL_POOL: &str = r#"'{"shimai-pool": "small"}'"#;
+    let cluster = Machines::with_arbiter();
+    let mount =
+        "truncate -s 160M /srv/image; mkfs.ext4 -q /srv/image; mkdir /srv/pool; mount -o loop /srv/image /srv/pool";
+    (0..2).for_each(|side| drop(cluster.sh(side, mount)));
+    let alpha = Host::new(&cluster, 0);
+    alpha.sh("shimai pool create small --dir /srv/pool --nodes alpha,bravo");
+    alpha.allocate(SMALL_POOL, 100, 8192);
+    alpha.call(&format!("volume_snapshot {SMALL_POOL} vms {DISK} first"));
+    let check = format!("volume_rollback_is_possible {SMALL_POOL} vms {DISK} first");
+    alpha.sh(&format!("shimai volume attach vms-{DISK} --owner admin"));
+    alpha.assert_refused(&check, "is attached on alpha for admin");
+    alpha.sh(&format!("shimai volume detach vms-{DISK}"));
+
+    // The guest still runs during the check.
+    alpha.activate(DISK);
+    alpha.call(&check);
+    alpha.sh("fallocate -l $(($(df --output=avail -k /srv/pool | tail -1) - 4096))K /srv/pool/filler");
+    alpha.assert_refused(&check, "are needed");
+}
+
+#[test]
 fn migration_to_a_host_with_a_leftover_activation_survives_the_first_write_of_the_source() {
     let cluster = Machines::with_arbiter();
     let [alpha, bravo] = [0, 1].map(|side| Host::new(&cluster, side));

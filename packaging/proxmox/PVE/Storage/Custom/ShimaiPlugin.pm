@@ -44,6 +44,9 @@ my $LOCKED_WAIT_SECONDS = 40;
 # Guests that start at boot can be earlier than the quorum, or than the cluster's admission of their host.
 my $ACTIVATION_WAIT_SECONDS = 120;
 
+# The guest's previous disk may not have freed the space of its replaced data yet, and a refusal would end between two disks.
+my $ROLLBACK_WAIT_SECONDS = 300;
+
 # udev, or the unmount of a stopped container, can keep a device open for a moment.
 my $CLOSE_WAIT_SECONDS = 3;
 
@@ -510,14 +513,25 @@ sub volume_snapshot {
     return;
 }
 
-# Proxmox VE asks this for all disks before it stops the guest.
+# Proxmox VE asks this for all disks before it stops the guest. It then rolls them back one by one, and cannot undo that.
 sub volume_rollback_is_possible {
     my ($class, $scfg, $storeid, $volname, $snapname) = @_;
 
     my $volume   = _volume($storeid, $volname);
     my $snapshot = _snapshot($snapname);
-    return 1 if any { $_->{name} eq $snapshot && $_->{'is-ready'} } @{ _run('snapshot', 'list', $volume) };
-    die "shimai: the snapshot $volume\@$snapshot is missing or not ready; next: shimai snapshot list $volume\n";
+    die "shimai: the snapshot $volume\@$snapshot is missing or not ready; next: shimai snapshot list $volume\n"
+        if !any { $_->{name} eq $snapshot && $_->{'is-ready'} } @{ _run('snapshot', 'list', $volume) };
+
+    my (undef, $error) = _try('snapshot', 'rollback', $volume, $snapshot, '--dry-run');
+    return 1 if !$error;
+
+    # The guest's own attachment ends before the rollback. shimai checks only the other users after the attachment.
+    my $view        = _run('volume', 'show', $volume);
+    my $is_attached = _has_kind($error, 'in-use') && index($error->{next} // '', 'volume detach ') == 0;
+    die _describe($error) . "\n" if !$is_attached || !_is_from_proxmox($view->{attachment});
+    my ($client) = grep { _has_kind($_, 'client', 'disconnected-client') } @{ $view->{users} // [] };
+    die "shimai: $volume is in use by $client->{description}; stop that client first\n" if $client;
+    return 1;
 }
 
 sub volume_snapshot_rollback {
@@ -525,7 +539,8 @@ sub volume_snapshot_rollback {
 
     my $volume = _volume($storeid, $volname);
     _detach_leftovers($volume);
-    my $reply = _run('snapshot', 'rollback', $volume, _snapshot($snapname), '--yes');
+    my $attempt = sub { _try('snapshot', 'rollback', $volume, _snapshot($snapname), '--yes') };
+    my $reply   = _reply(_repeat($ROLLBACK_WAIT_SECONDS, [qw(no-space busy no-quorum)], $attempt));
 
     # A rollback in Proxmox VE discards the replaced data. Proxmox VE could neither show nor delete that snapshot.
     for my $note (grep { $_->{kind} eq 'replaced-data-saved' } @{ $reply->{notes} }) {
