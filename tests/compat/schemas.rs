@@ -54,6 +54,15 @@ fn chart_accepts_the_released_values_and_keeps_their_defaults() {
     assert_compatible("helm-values.txt", &facts);
 }
 
+/// This default differs from release 0.5.0 on purpose: with `Delete`, the deletion of a namespace also deletes its backups.
+/// Unlike a StorageClass, a VolumeSnapshotClass can change, so `helm upgrade` applies it.
+#[test]
+fn chart_retains_the_backups_of_a_target_by_default() {
+    let template = include_str!("../../packaging/helm/shimai/templates/backup-targets.yaml");
+    let policies = Vec::from_iter(template.lines().filter_map(|line| line.strip_prefix("deletionPolicy: ")));
+    assert_eq!(policies, [r#"{{ .deletionPolicy | default "Retain" }}"#]);
+}
+
 fn assert_compatible(name: &str, current: &Facts) {
     let golden = golden_or_record(name, || current.iter().flat_map(|fact| [fact, "\n"]).collect());
     let breaks = breaking_changes(&golden.lines().map(String::from).collect(), current);

@@ -71,8 +71,8 @@ snapshotClass:
 
 # Buckets for backups. Each gets the VolumeSnapshotClass shimai-NAME, if the cluster has the VolumeSnapshot definitions.
 # The Secret is in the chart's namespace. Its key `credentials` has the S3 settings; `ca.crt` and `identity` are optional.
-# Keep a target in this list while a VolumeSnapshot uses it.
-#   - {name: vault, url: "s3://BUCKET/PREFIX", secretName: vault, encryptTo: [age1...], deletionPolicy: Delete}
+# Keep a target in this list while a VolumeSnapshot uses it. With `deletionPolicy: Delete`, a backup goes with its namespace.
+#   - {name: vault, url: "s3://BUCKET/PREFIX", secretName: vault, encryptTo: [age1...], deletionPolicy: Retain}
 backupTargets: []
 
 # Delete the pods of a lost node, so that their controllers replace them.

@@ -12,7 +12,7 @@ metadata:
   name: shimai-{{ .name }}
   labels: {{ include "shimai.labels" "driver" }}
 driver: csi.shimai
-deletionPolicy: {{ .deletionPolicy | default "Delete" }}
+deletionPolicy: {{ .deletionPolicy | default "Retain" }}
 parameters: {backup-target: {{ quote .name }}}
 {{- end }}
 {{- end }}
