@@ -47,6 +47,15 @@ fn udev_hides_a_physical_volume_only_inside_a_volume_and_still_reports_a_file_sy
     };
     assert_eq!(type_of("/dev/other"), "ID_FS_TYPE=LVM2_member\n");
     assert_eq!(type_of("/dev/drbd0"), "ID_FS_TYPE=shimai_volume\n");
+    // The tests have no device mapper, so a rule stands in for that of LVM.
+    for (name, expected) in [
+        ("shimai-data-00c0ffee00c0ffee", "shimai_volume"),
+        ("shimai-my-data-00c0ffee00c0ffee-partial", "shimai_volume"),
+        ("shimai-my-pool", "LVM2_member"),
+    ] {
+        cluster.script(&format!(r#"echo 'ENV{{DM_LV_NAME}}="{name}"' >/etc/udev/rules.d/56-lvm.rules"#));
+        assert_eq!(type_of("/dev/other"), format!("ID_FS_TYPE={expected}\n"), "{name}");
+    }
     cluster.script("mkfs.ext4 -q -F /dev/drbd0");
     assert_eq!(type_of("/dev/drbd0"), "ID_FS_TYPE=ext4\n");
 }
