@@ -79,6 +79,9 @@ impl AgentCall {
         for (name, value) in &self.parameters {
             set_variable(&format!("OCF_RESKEY_{name}"), value);
         }
+        if self.needs_synchronous_tgt(&kind) {
+            set_variable("OCF_RESKEY_tgt_bsoflags", "sync");
+        }
         set_variable("OCF_RESKEY_crm_feature_set", FEATURE_SET);
         for (name, value) in &self.meta {
             set_variable(&format!("OCF_RESKEY_CRM_meta_{}", name.replace('-', "_")), value);
@@ -93,6 +96,17 @@ impl AgentCall {
             set_variable("OCF_CHECK_LEVEL", level);
         }
         all
+    }
+
+    /// Whether this is an iSCSI LUN whose writes `tgtd` would acknowledge from the page cache, which a failover loses.
+    ///
+    /// Other implementations ignore the flag, and `tgtd` refuses it for some other backing stores and device types.
+    fn needs_synchronous_tgt(&self, kind: &str) -> bool {
+        let value = |name: &str| self.parameters.get(name).filter(|value| !value.is_empty());
+        let defaults = [("implementation", "tgt"), ("tgt_bstype", "rdwr"), ("tgt_device_type", "disk")];
+        kind == "iSCSILogicalUnit"
+            && value("tgt_bsoflags").is_none()
+            && defaults.into_iter().all(|(name, default)| value(name).is_none_or(|it| it == default))
     }
 }
 
@@ -117,6 +131,24 @@ mod tests {
 
     fn text(call: &AgentCall) -> String {
         call.environment().iter().map(|(name, value)| format!("{name}={value}\n")).collect()
+    }
+
+    #[test]
+    fn lun_of_tgt_writes_synchronously_unless_its_parameters_say_otherwise() {
+        for (agent, name, value, expected) in [
+            ("iSCSILogicalUnit", "lun", "1", Some("sync")),
+            ("iSCSILogicalUnit", "implementation", "tgt", Some("sync")),
+            ("iSCSILogicalUnit", "tgt_bsoflags", "", Some("sync")),
+            ("iSCSILogicalUnit", "tgt_bsoflags", "direct", Some("direct")),
+            ("iSCSILogicalUnit", "tgt_bstype", "aio", None),
+            ("iSCSILogicalUnit", "implementation", "lio-t", None),
+            ("iSCSITarget", "implementation", "tgt", None),
+        ] {
+            let mut call = call(&format!("ocf:heartbeat:{agent}"), 0);
+            call.parameters.insert(name.into(), value.into());
+            let environment = call.environment();
+            assert_eq!(environment.get("OCF_RESKEY_tgt_bsoflags").map(String::as_str), expected, "{name}={value}");
+        }
     }
 
     #[test]
