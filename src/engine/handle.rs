@@ -484,7 +484,7 @@ impl ResourceHandle {
     /// How the shared NBD port reaches this resource.
     #[doc(hidden)]
     pub fn export_source(&self) -> ExportSource {
-        ExportSource { resource: self.name.clone(), mailbox: self.mailbox.clone() }
+        ExportSource { resource: self.name.clone(), mailbox: self.mailbox.clone(), is_restarting: false }
     }
 
     /// Sends an event from the cluster manager: a grant, the in-sync set, or the expected peers.

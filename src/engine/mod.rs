@@ -80,6 +80,8 @@ pub use nbd::forwarded::{Admission, ForwardedClient};
 #[doc(hidden)]
 pub use nbd::registry::{ClientChange, ClientIdentity, ClientRegistry, ExportRules, SessionEnd, SessionGuard};
 #[doc(hidden)]
+pub use nbd::server::parking::ParkedClients;
+#[doc(hidden)]
 pub use nbd::snapshot_reader::{SnapshotExport, SnapshotHealer};
 pub use nbd::translation::{errno, request_kind};
 #[doc(hidden)]

@@ -77,6 +77,7 @@ use super::meter::RequestMeter;
 use super::nbd::client::split_request_id;
 use super::nbd::exports::Exports;
 use super::nbd::server::NbdServer;
+use super::nbd::server::parking::ParkedClients;
 use super::peer::link::PeerLinks;
 use super::specification::{Extensions, PeerAddresses, ResourceSpec};
 use super::stream::{QUIET_CHECK_INTERVAL, ReceiveEnd, Stream};
@@ -148,6 +149,10 @@ pub(super) struct ResourceLoop {
     multi_copy: Option<MultiCopySpec>,
     /// Whether the daemon is being replaced.
     is_paused: bool,
+    /// Called when the held clients are ready to be parked.
+    on_clients_held: Option<Box<dyn FnOnce(()) + Send>>,
+    /// The clients of the previous thread, until it is known whether its promotion continues.
+    parked_clients: Option<ParkedClients>,
     registry: std::sync::Arc<super::ClientRegistry>,
     // Dropped last, because dropping it waits for the I/O in flight.
     ring: Ring,
@@ -159,13 +164,23 @@ impl ResourceLoop {
         extensions: Extensions,
         mailbox: ResourceMailbox,
     ) -> Result<Self, EngineError> {
-        let pool = BufferPool::new();
+        let mut parked_clients = extensions.parked_clients;
+        let pool = parked_clients.as_ref().map_or_else(BufferPool::new, |parked| parked.pool.clone());
         let timeout = spec.settings.peers.iter().map(|peer| peer.connect_interval).collect();
         require_certificates(&spec, &spec.peers)?;
         let mut links =
             PeerLinks::new(&spec.peers, spec.link_tls.clone(), timeout, spec.manager.is_some(), pool.clone())
                 .map_err(EngineError::Listen)?;
-        let mut nbd = NbdServer::new(&spec.nbd, &spec.nbd_passed, spec.nbd_limits, spec.nbd_tls.clone(), pool.clone())?;
+        let (addresses, passed) = match parked_clients {
+            Some(_) => (&[][..], &[][..]),
+            None => (&spec.nbd[..], &spec.nbd_passed[..]),
+        };
+        let mut nbd = NbdServer::new(addresses, passed, spec.nbd_limits, spec.nbd_tls.clone(), pool.clone())?;
+        let mut volume_snapshots = volume_snapshots::VolumeSnapshots::default();
+        if let Some(parked) = &mut parked_clients {
+            nbd.inherit(parked);
+            volume_snapshots.exports = std::mem::take(&mut parked.snapshots);
+        }
         nbd.share_sockets(mailbox.liveness.clone());
         nbd.shared_port = extensions.shared_port;
         nbd.registry.clone_from(&extensions.clients);
@@ -220,13 +235,15 @@ impl ResourceLoop {
             snapshots,
             snapshot_expires_at: Some(clock::now()),
             exported_undo: BTreeSet::new(),
-            volume_snapshots: volume_snapshots::VolumeSnapshots::default(),
+            volume_snapshots,
             difference_watcher: None,
             size_watcher: None,
             observer: None,
             resume: extensions.resume,
             multi_copy: extensions.multi_copy,
             is_paused: false,
+            on_clients_held: None,
+            parked_clients,
             registry: extensions.clients,
             ring,
             mailbox,
@@ -241,8 +258,10 @@ impl ResourceLoop {
     /// Runs the event loop until a stop request has completed.
     pub(super) fn run(&mut self) -> Result<(), EngineError> {
         let mut completions = Vec::new();
+        self.unpark_unless_resuming();
         loop {
             self.pump();
+            self.report_held_clients();
             self.advance_stop();
             if self.shutdown.has_ended() {
                 return Ok(());

@@ -58,10 +58,19 @@ const REFUSAL_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const CLIENT_FLAGS_BYTES: usize = 4;
 
 /// A running resource, as the shared port reaches it.
+#[derive(Clone)]
 #[doc(hidden)]
 pub struct ExportSource {
     pub(super) resource: String,
     pub(super) mailbox: ResourceMailbox,
+    /// Whether the daemon restarts the resource. A client that names one of its exports then waits for the next thread.
+    pub is_restarting: bool,
+}
+
+impl std::fmt::Debug for ExportSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ExportSource").field("resource", &self.resource).finish_non_exhaustive()
+    }
 }
 
 /// Lists the running resources that a client with this certificate may ask about.
@@ -313,6 +322,17 @@ impl SharedNegotiation {
         self.cluster.as_ref()?.is_remote(volume, peer).await.then(|| volume.to_owned())
     }
 
+    /// The resource that has an export. If that resource is restarting, it waits for the end of the restart.
+    async fn owner_of(&self, export: &str) -> Option<ExportSource> {
+        loop {
+            let source = owner((self.sources)(self.certificate.as_ref()), export)?;
+            if !source.is_restarting {
+                return Some(source);
+            }
+            sleep(REFUSAL_POLL_INTERVAL).await;
+        }
+    }
+
     /// Only the member to which the client has connected has the sockets of its earlier connections.
     async fn reset_dead_writers(&self, name: Option<&str>) {
         let (Some(cluster), Some(peer)) = (&self.cluster, &self.peer) else { return };
@@ -364,7 +384,7 @@ impl SharedNegotiation {
                     return Ok(NegotiationEnd::Forward(volume, option));
                 }
                 let sources = match name {
-                    Some(name) => owner((self.sources)(self.certificate.as_ref()), name).into_iter().collect(),
+                    Some(name) => self.owner_of(name).await.into_iter().collect(),
                     None if kind == OptionKind::LIST => (self.sources)(self.certificate.as_ref()),
                     None => Vec::new(),
                 };
@@ -382,6 +402,9 @@ impl SharedNegotiation {
             if outputs.iter().any(|output| matches!(output, Output::Opened(_)))
                 && let Some(source) = sources.pop()
             {
+                // A restart may have begun while the client was being admitted.
+                let current = self.owner_of(name.unwrap_or_default()).await;
+                let source = current.filter(|it| it.resource == source.resource).unwrap_or(source);
                 return Ok(NegotiationEnd::Open(source, option));
             }
             let starts_tls = outputs.contains(&Output::StartTls);

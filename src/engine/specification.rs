@@ -74,7 +74,7 @@ pub struct ResourceSpec {
 }
 
 /// What the daemon gives a resource besides its [`ResourceSpec`], which is public and cannot gain fields.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 #[doc(hidden)]
 pub struct Extensions {
     /// One for each peer. If empty, the algorithms of the settings are used.
@@ -87,6 +87,8 @@ pub struct Extensions {
     pub nbd_port_offset: Option<u32>,
     /// Where the resource stores its record for the next daemon.
     pub resume: Option<super::ResumeSpec>,
+    /// The NBD clients and listeners of the resource's previous thread. They replace the listeners of the specification.
+    pub parked_clients: Option<super::ParkedClients>,
     /// Set if the resource follows the multi-copy rules.
     pub multi_copy: Option<super::MultiCopySpec>,
     /// Where the resource registers its NBD clients, and finds the cluster's rules for them.

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use shimai_io::buffer::CHUNK_BYTES;
 use shimai_io::descriptor::Descriptor;
-use shimai_io::ring::{Completion, Operation, Outcome, Ring, RingError, receive_now};
+use shimai_io::ring::{Completion, OpKey, Operation, Outcome, Ring, RingError, receive_now};
 use shimai_io::tcp;
 use shimai_model::time::Instant;
 use shimai_replica::action::Closing;
@@ -89,6 +89,8 @@ pub(super) struct Stream {
     is_handshake_offloaded: bool,
     state: StreamState,
     is_receiving: bool,
+    /// The receive in flight, until its cancellation has been requested.
+    receive: Option<OpKey>,
     is_sending: bool,
     /// Whether the owner needs each send's completion immediately, which rules out quiet sends.
     pub(super) is_awaited: bool,
@@ -109,6 +111,7 @@ impl Stream {
             is_handshake_offloaded: false,
             state,
             is_receiving: false,
+            receive: None,
             is_sending: false,
             is_awaited: false,
             short_send_at: None,
@@ -149,13 +152,27 @@ impl Stream {
         !self.is_sending && self.waiting_bytes() > 0 && !self.send_delay.is_allowed
     }
 
+    pub(super) fn descriptor(&self) -> &Descriptor {
+        &self.descriptor
+    }
+
     pub(super) fn is_open(&self) -> bool {
         self.state == StreamState::Open
     }
 
     /// Whether the stream has ended and has nothing in flight, so it can be dropped.
     pub(super) fn is_finished(&self) -> bool {
-        self.state == StreamState::Ended && !self.is_receiving && !self.is_sending && !self.is_handshake_offloaded
+        self.state == StreamState::Ended && !self.has_operations()
+    }
+
+    /// Whether the ring or the handshake thread works on the stream. If not, another thread can continue it.
+    pub(super) fn has_operations(&self) -> bool {
+        self.is_receiving || self.is_sending || self.is_handshake_offloaded
+    }
+
+    /// Ends the receive in flight without losing data. The next `pump` starts another one.
+    pub(super) fn cancel_receive(&mut self, ring: &mut Ring) {
+        self.receive.take_if(|key| cancel(*key, ring));
     }
 
     /// Returns the time by which `pump` must be called again.
@@ -239,7 +256,7 @@ impl Stream {
             && !ring.is_full()
         {
             let operation = self.inbox.receive(self.descriptor.clone());
-            ring.push_tagged(operation, tags.0.encode()).map_err(|refused| refused.reason)?;
+            self.receive = Some(ring.push_tagged(operation, tags.0.encode()).map_err(|refused| refused.reason)?);
             self.is_receiving = true;
         }
         Ok(())
@@ -262,9 +279,11 @@ impl Stream {
         out: &mut Vec<Bytes>,
     ) -> Result<(), ReceiveEnd> {
         self.is_receiving = false;
+        self.receive = None;
         let result = match completion.result {
             Ok(Outcome::Transferred(0)) => Err(ReceiveEnd::Closed),
-            Ok(_) => Ok(()),
+            // A receive ends with its first bytes, so a cancelled one has taken none.
+            Ok(_) | Err(RingError::Cancelled { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         };
         if !self.is_open() {
@@ -366,15 +385,21 @@ impl Stream {
 }
 
 /// Submits an accept on a listener. With `after_pause`, submits a pause instead, for an error that would recur immediately,
-/// such as running out of descriptors. Either completes with `tag`. Returns false if the ring is full, and the caller
+/// such as running out of descriptors. Either completes with `tag`. Returns `None` if the ring is full, and the caller
 /// must retry.
 #[must_use]
-pub(super) fn accept(listener: &Descriptor, after_pause: bool, tag: Tag, ring: &mut Ring) -> bool {
+pub(super) fn accept(listener: &Descriptor, after_pause: bool, tag: Tag, ring: &mut Ring) -> Option<OpKey> {
     let operation = match after_pause {
         false => Operation::Accept { listener: listener.clone() },
         true => Operation::Timeout { after: ACCEPT_PAUSE },
     };
-    ring.push_tagged(operation, tag.encode()).is_ok()
+    ring.push_tagged(operation, tag.encode()).ok()
+}
+
+/// Requests the cancellation of an operation. Returns false if the ring is full, and the caller must retry.
+#[must_use]
+pub(super) fn cancel(key: OpKey, ring: &mut Ring) -> bool {
+    ring.push_tagged(Operation::Cancel { key }, Tag::Ignored.encode()).is_ok()
 }
 
 #[cfg(test)]

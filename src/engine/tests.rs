@@ -4,5 +4,6 @@
 mod checksum_disk;
 mod client;
 mod node;
+mod parking;
 mod single_node;
 mod two_nodes;

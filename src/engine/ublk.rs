@@ -232,6 +232,11 @@ impl UblkQueues {
         self.queues.values().any(|served| served.fetching > 0)
     }
 
+    /// The number of devices that have a volume open.
+    pub(super) fn opener_count(&self) -> usize {
+        self.queues.values().filter(|served| served.is_opener).count()
+    }
+
     /// Whether no device has a volume open.
     pub(super) fn is_idle(&self) -> bool {
         !self.queues.values().any(|served| served.is_opener)

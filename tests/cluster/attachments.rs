@@ -164,16 +164,16 @@ fn no_device_or_attachment_is_left_after_a_kill_during_attach_or_detach() {
 }
 
 #[test]
-fn conversion_is_undone_for_an_attached_fuse_device_and_restarts_a_mounted_one() {
+fn attached_fuse_device_continues_through_a_conversion_which_a_suspended_volume_refuses() {
     let cluster = with_volume(Rules::Pair);
     cluster.sh(0, "shimai volume attach data");
-    assert_refused(&cluster, 2, "volume convert data --multi-copy", "data is attached on alpha");
-    cluster.sh(0, "mkfs.ext4 -q /dev/shimai/data; shimai volume detach data; shimai volume set data --mount /srv/data");
-    cluster.sh(0, "echo kept >/srv/data/file; shimai volume convert data --multi-copy");
-    cluster.wait(
-        0,
-        "shimai volume move data alpha; grep kept /srv/data/file; echo new >/srv/data/file; sync /srv/data/file",
-    );
+    cluster.sh(0, &write("/dev/shimai/data", "before"));
+    cluster.sh(0, "shimai suspend-io data");
+    assert_refused(&cluster, 2, "volume convert data --multi-copy", "its I/O is suspended");
+    cluster.sh(0, "shimai resume-io data; shimai volume convert data --multi-copy");
+    assert_first_line(&cluster, 0, "before");
+    cluster.sh(0, &write("/dev/shimai/data", "after"));
+    assert_first_line(&cluster, 0, "after");
 }
 
 #[test]

@@ -132,7 +132,11 @@ fn pair_gains_moves_and_loses_a_copy_under_load_and_becomes_a_pair_again() {
     let lab = VolumeLab::with_nodes(4);
     lab.ok(0, &format!("{CREATE} --nodes alpha,bravo"));
     let writer = lab.writer("data");
+    writer.wait_for(50, WAIT_TIMEOUT);
+    let before = (lab.primary("data"), writer.sessions());
     lab.ok(3, "volume add-copy data charlie");
+    writer.wait_for(50, WAIT_TIMEOUT);
+    assert_eq!((lab.primary("data"), writer.sessions()), before, "the client stays connected");
     lab.move_to(0);
     writer.wait_for(50, WAIT_TIMEOUT);
 
@@ -144,7 +148,11 @@ fn pair_gains_moves_and_loses_a_copy_under_load_and_becomes_a_pair_again() {
     assert!(lab.ok(2, "node evacuate alpha").contains("from alpha to bravo"));
     lab.ok(0, "volume remove-copy data bravo");
     assert_eq!(lab.wait_for_copies("charlie delta")["minimum"], 1);
+    writer.wait_for(50, WAIT_TIMEOUT);
+    let sessions = writer.sessions();
     lab.ok(0, "volume convert data --two-copy");
+    writer.wait_for(50, WAIT_TIMEOUT);
+    assert_eq!(writer.sessions(), sessions, "the client stays connected");
     assert!(lab.wait_for_copies("charlie delta")["minimum"].is_null());
     assert!(lab.ok(0, "timeline -1").contains("host bravo removed from volume data"));
     lab.finish(writer);

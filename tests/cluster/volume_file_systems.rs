@@ -251,20 +251,46 @@ fn ext4_grows_by_the_printed_steps_where_it_cannot_grow_while_mounted() {
 }
 
 #[test]
-fn dry_run_announces_the_restart_of_a_mount_exactly_if_the_change_of_rules_restarts_it() {
+fn evacuation_of_a_pairs_secondary_only_pauses_the_mount_and_the_nbd_clients() {
     let cluster = Machines::new();
     cluster.sh(2, "shimai volume create data --size 16M --nodes alpha,bravo --mount /srv/data --fs ext4");
     let side = cluster.mounted();
-    let secondary = NAMES[1 - side];
-    let forecasts =
-        ["volume convert data --multi-copy", "volume add-copy data charlie", &format!("node evacuate {secondary}")]
-            .map(|command| cluster.sh(2, &format!("shimai {command} --dry-run")));
-    cluster.sh(2, "shimai volume convert data --multi-copy");
-    let has_restarted = cluster.sh(2, "shimai timeline -1").contains("data-mount stopped");
-    for forecast in forecasts {
-        assert_eq!(forecast.contains("must restart its mount"), has_restarted, "{forecast}");
-        assert!(!(has_restarted && forecast.contains("no resource would stop")), "{forecast}");
+    let evacuate = format!("node evacuate {}", NAMES[1 - side]);
+    for command in ["volume convert data --multi-copy", "volume add-copy data charlie", &evacuate] {
+        let forecast = cluster.sh(2, &format!("shimai {command} --dry-run 2>&1"));
+        assert!(!forecast.contains("restart") && !forecast.contains("data-mount"), "{forecast}");
     }
+    cluster.sh(side, "shimai snapshot create data first");
+    // Each user repeats its step until `/run/stop` exists, and ends at its first error.
+    let uri = |export: &str| format!("'nbd+unix:///{export}?socket=/run/shimai/data.nbd'");
+    let users = [
+        ("writer", "exec 3>/srv/data/log".to_owned(), "echo line >&3; sync /srv/data/log".to_owned()),
+        ("newcomer", ":".to_owned(), format!("nbdinfo --size {}", uri("data"))),
+        (
+            "reader",
+            format!(
+                "touch /run/image; nbdfuse -r /run/image {} & until test -s /run/image; do sleep 0.1; done",
+                uri("data@first")
+            ),
+            "dd if=/run/image iflag=direct bs=4096 count=1".to_owned(),
+        ),
+    ];
+    for (user, prepare, step) in &users {
+        let repeat = format!("until test -e /run/stop; do {step}; touch /run/{user}.began; sleep 0.05; done");
+        cluster.sh(
+            side,
+            &format!("(set -e; {prepare}; {repeat}; touch /run/{user}.ended) >/dev/null 2>/run/{user}.log &"),
+        );
+        cluster.wait(side, &format!("test -e /run/{user}.began"));
+    }
+    cluster.sh(2, &format!("shimai {evacuate}"));
+    cluster.sh(side, "touch /run/stop");
+    for (user, ..) in &users {
+        cluster.wait(side, &format!("tail -3 /run/{user}.log; test -e /run/{user}.ended"));
+    }
+    cluster.wait(side, "umount /run/image");
+    assert_eq!(cluster.mounted(), side);
+    assert!(!cluster.sh(2, "shimai timeline -1").contains("data-mount stopped"));
 }
 
 #[test]
@@ -286,21 +312,6 @@ fn restart_of_a_mount_is_refused_or_names_the_programs_that_it_ends() {
     cluster.sh(side, "readlink /proc/$(cat /run/program)/cwd");
     let printed = cluster.sh(2, "shimai volume move-pool data other --force 2>&1");
     assert!(printed.contains("nothing starts it again") && printed.contains("by sleep"), "{printed}");
-
-    // The mount has a FUSE device, unless the kernel has a driver that lets it wait.
-    let side = start_program();
-    cluster.sh(2, "mkdir /dev/pts; mount -t devpts devpts /dev/pts; ln -s pts/ptmx /dev/ptmx");
-    let forecast = cluster.sh(2, "shimai volume add-copy data charlie --dry-run 2>&1");
-    if forecast.contains("by sleep") {
-        let asked =
-            cluster.sh(2, "echo no | script -qec 'shimai volume add-copy data charlie' /dev/null || test $? = 1");
-        assert!(asked.contains("by sleep") && asked.contains("nothing was done"), "{asked}");
-        cluster.sh(side, "readlink /proc/$(cat /run/program)/cwd");
-    }
-    let printed = cluster.sh(2, "shimai volume add-copy data charlie 2>&1");
-    assert_eq!(printed.contains("by sleep"), forecast.contains("by sleep"), "{printed}");
-    let has_ended = cluster.try_sh(side, "readlink /proc/$(cat /run/program)/cwd").is_err();
-    assert_eq!(printed.contains("by sleep"), has_ended, "{printed}");
 }
 
 #[test]

@@ -4,8 +4,8 @@
 //! the holder stops its replica ─▶ the other copy stops ─▶ commit, with the same grant ─▶ both start again
 //! ```
 //!
-//! The nodes do that by themselves (`controller`), and the scheduler bans no running instance. If a user of the volume cannot
-//! wait, the holder turns the operation into an ordinary one, for which the scheduler stops the services.
+//! The nodes do that by themselves (`controller`), and the scheduler bans no running instance. A holder that cannot
+//! keep its users waiting undoes the operation. One of release 0.5.0 lets the scheduler stop the services instead.
 
 use super::advance::undo;
 use super::attachments::check_not_pinned;
@@ -38,6 +38,9 @@ pub fn has_dependent_services(state: &ClusterState, name: &str) -> bool {
 
 /// Lets the scheduler stop the volume and its services for the operation `id`. It would not stop an attached volume, or one
 /// whose service has failed to stop, so their operation is undone instead.
+///
+/// This is the edit of a holder of release 0.5.0, whose result every member must handle during an upgrade. Only the simulator and
+/// the tests still make it.
 pub fn stop_services_for(edit: &mut Edit<'_>, name: &str, id: u64, node: &str) {
     let state = edit.state;
     let checked = check_not_pinned(state, name, |attached| attached == node)

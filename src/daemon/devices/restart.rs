@@ -1,4 +1,7 @@
-//! Keeps the block devices of a resource waiting while this daemon restarts it, as they would wait for the next daemon.
+//! Keeps the users of a resource waiting while this daemon restarts it.
+//!
+//! The daemon's own block devices wait as they would for the next daemon. NBD clients keep their connections, and with them
+//! nbdfuse and `nbd-client` keep their devices.
 
 use std::time::Duration;
 
@@ -28,13 +31,15 @@ pub(crate) struct PausedPromotion {
 }
 
 /// Stops a resource without failing a request. Returns its promotion if that can continue, within `limit` from the stop.
+///
+/// The clients that the resource holds wait in `node.restarts` for its next start.
 pub(crate) async fn stop(node: &Node, name: &str, limit: Duration) -> Option<PausedPromotion> {
     let _guard = node.resource_locks.acquire(name, Verb::Down, &ReplySink::discarding()).await;
     let running = node.find(name)?;
     let devices = retry_or_skip(|| KernelDevice::try_all(node.run_dir())).await;
     let devices = devices.into_iter().filter(|device| device.target.resource == name);
     let tasks: Vec<_> = devices.filter_map(|device| node.devices.instruct(device.token, Instruction::Keep)).collect();
-    if !matches!(timeout(STEP_TIMEOUT, pause_and_stop(&running)).await, Ok(Ok(()))) {
+    if !matches!(timeout(STEP_TIMEOUT, pause_and_stop(node, &running)).await, Ok(Ok(()))) {
         tracing::warn!(resource = name, "the resource did not stop in time, and recovers as after a crash");
         running.stop_now().await;
     }
@@ -50,8 +55,8 @@ pub(crate) async fn stop(node: &Node, name: &str, limit: Duration) -> Option<Pau
     Some(PausedPromotion { name: name.to_owned(), outcome, deadline })
 }
 
-async fn pause_and_stop(running: &RunningResource) -> Result<(), RequestError> {
-    running.request_resume(|done| ResumeRequest::Pause("the resource is restarting", done)).await?;
+async fn pause_and_stop(node: &Node, running: &RunningResource) -> Result<(), RequestError> {
+    node.restarts.park(running.name(), running.request_resume(ResumeRequest::ParkClients).await?);
     running.command(Command::StepDown).await?;
     running.stop_gracefully().await
 }
@@ -67,6 +72,7 @@ impl PausedPromotion {
 
     async fn connect_devices(&mut self, node: &Node) -> Result<(), TakeoverError> {
         let outcome = timeout(self.deadline.since(clock::now()), self.outcome.recv()).await;
+        node.restarts.end(&self.name);
         let promotion = outcome.map_err(|_| ResumeRefusal::TimedOut)?.ok_or(ResumeRefusal::Demoted)??;
         super::take_over(node, &node.require(&self.name)?, promotion, true).await
     }

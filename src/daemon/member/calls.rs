@@ -21,7 +21,7 @@ use crate::resources::{multi_copy, nbd_ports};
 use crate::storage::forward::ForwardedJobs;
 use crate::storage::restores::imports;
 use crate::storage::schedules::trial;
-use crate::storage::volumes::{copy_reads, must_restart_services};
+use crate::storage::volumes::copy_reads;
 use crate::storage::{adopt, backup_jobs, backup_targets, export_port, forward, probe, users};
 use crate::storage::{pools, snapshots, space};
 
@@ -49,7 +49,6 @@ enum Request {
     VolumeStatus(String),
     VolumeStatuses(Vec<String>),
     VolumeUsers(String),
-    VolumeRestart(String),
     VolumeHost(probe::Needs),
     VolumeAdopt(String),
     Import(imports::primary::Question),
@@ -86,7 +85,6 @@ impl Request {
             probe::STATUS_TOPIC => from_str(json).map(Self::VolumeStatus),
             volume_probes::TOPIC => from_str(json).map(Self::VolumeStatuses),
             users::TOPIC => from_str(json).map(Self::VolumeUsers),
-            probe::RESTART_TOPIC => from_str(json).map(Self::VolumeRestart),
             probe::HOST_TOPIC => from_str(json).map(Self::VolumeHost),
             forward::TOPIC => from_str(json).map(Self::OnPrimary),
             copy_reads::TOPIC => from_str(json).map(Self::VolumeRead),
@@ -159,7 +157,6 @@ fn dispatch(
             in_task(async move { reply(call, Ok(volume_probes::local_reply(&node, names).await)) })
         }
         R::VolumeUsers(name) => in_task(async move { reply(call, users::local(&node, &name).await) }),
-        R::VolumeRestart(name) => in_task(async move { reply(call, must_restart_services(&node, &name).await) }),
         R::VolumeHost(needs) => in_task(async move {
             reply(
                 call,

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shimai_cluster::controller::volumes::ReplicaEvent;
+use shimai_cluster::controller::volumes::{Order, ReplicaEvent};
 use shimai_control::Verb;
 use shimai_engine::ManagerEvent;
 use shimai_io::shortage::ShortageWatch;
@@ -60,6 +60,10 @@ fn start_request(
     VolumeRequest { resource, order, done }: VolumeRequest,
     events: &UnboundedSender<ManagerEvent>,
 ) {
+    if matches!(order, Order::Stop | Order::StepDown | Order::Abdicate) {
+        // No replica can close the clients of a restart, and a mount cannot stop while its device waits among them.
+        node.restarts.end(&resource);
+    }
     match (indices(node, &resource).action_for(order), node.require(&resource)) {
         (VolumeAction::Up { has_grants }, _) => {
             spawn_and_reply(done, start(Arc::clone(node), resource, ManagerLink { words: events.clone(), has_grants }));

@@ -24,6 +24,7 @@ pub(super) mod operate;
 pub(super) mod options;
 pub(super) mod predecessors;
 pub(super) mod resource_locks;
+pub(super) mod restarts;
 pub(super) mod resync_cycle;
 pub(super) mod rollout;
 pub(super) mod running;

@@ -64,6 +64,7 @@ pub(crate) struct Node {
     pub(super) network_paths: super::network_paths::VolumePaths,
     pub(super) timeout_extension: super::timeouts::TimeoutExtension,
     pub(crate) predecessors: super::predecessors::Predecessors,
+    pub(crate) restarts: super::restarts::Restarts,
     /// Notified when a resource has started, and so exports no snapshot yet.
     pub(crate) resource_started: tokio::sync::Notify,
     /// The port that serves all resources by export name.
@@ -105,6 +106,7 @@ impl Node {
             network_paths: super::network_paths::VolumePaths::default(),
             timeout_extension: super::timeouts::TimeoutExtension::default(),
             predecessors: super::predecessors::Predecessors::default(),
+            restarts: super::restarts::Restarts::default(),
             resource_started: tokio::sync::Notify::default(),
             shared_port,
             starting: tokio::sync::RwLock::default(),
@@ -190,9 +192,13 @@ impl Node {
         self.running().values().cloned().collect()
     }
 
-    /// The resources that are up, for the shared NBD port.
+    /// The resources that are up or restarting, for the shared NBD port.
     pub(crate) fn export_sources(&self) -> Vec<ExportSource> {
-        self.running().values().map(|running| running.export_source()).collect()
+        let mut sources = self.restarts.export_sources();
+        for (name, running) in self.running().iter() {
+            sources.entry(name.clone()).or_insert_with(|| running.export_source());
+        }
+        sources.into_values().collect()
     }
 
     /// Removes a resource whose thread has ended, unless a newer one with the same name has replaced it.
@@ -347,6 +353,7 @@ impl Node {
             multi_copy,
             clients: super::clients::registry_for_start(self, &name),
             checks_members: managed::checks_members(self, &name),
+            parked_clients: self.restarts.take_parked(&name),
         };
         let running = Arc::new(RunningResource::start(spec, extensions, resource).await?);
         running.observe(self.storage_reports.observer(&name));

@@ -198,7 +198,8 @@ fn exported_to(node: &Weak<Node>, certificate: Option<&CertificateDer<'static>>)
     let volumes = state.catalog().volumes.iter().filter(|(_, volume)| {
         volume.host(node.name()).is_some() && volume.exports.values().any(|export| export.fingerprint == fingerprint)
     });
-    Some(volumes.filter_map(|(name, _)| Some(node.find(name)?.export_source())).collect())
+    let source = |name: &str| node.restarts.export_source(name).or_else(|| Some(node.find(name)?.export_source()));
+    Some(volumes.filter_map(|(name, _)| source(name)).collect())
 }
 
 /// Makes the listeners match the latest state, or closes them if there is no manager. Returns the problem, if there is one.

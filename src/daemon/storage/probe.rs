@@ -83,9 +83,10 @@ pub(crate) async fn probe(manager: &Manager, node: &str, volume: &str) -> Result
 }
 
 /// The topic of the call that [`must_restart_services`] makes.
-pub(crate) const RESTART_TOPIC: &str = "volume-restart";
+const RESTART_TOPIC: &str = "volume-restart";
 
-/// Asks the Primary whether it would stop the volume's services for a change of its rules. A release before 0.5.0 does not say.
+/// Asks the Primary whether it would stop the volume's services for a change of its rules. Only release 0.5.0 knows the call:
+/// a later one never stops them.
 pub(crate) async fn must_restart_services(manager: &Manager, primary: &str, volume: &str) -> bool {
     member_calls::ask(manager, primary, RESTART_TOPIC, &volume, CALL_TIMEOUT).await.unwrap_or(false)
 }

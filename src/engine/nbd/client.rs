@@ -96,6 +96,8 @@ pub(crate) struct NbdClient {
     is_stalled: bool,
     /// Whether the client is closing, so no more input is accepted.
     is_closing: bool,
+    /// Whether the client waits for a restart of the resource. Its input is not parsed, and its stream starts no operation.
+    is_held: bool,
     /// Whether the client has sent `DISC` and the server has not closed it since. The protocol then requires its
     /// pending commands to be completed.
     has_sent_disconnect: bool,
@@ -145,6 +147,7 @@ impl NbdClient {
             reply_bytes_max: REPLY_BYTES_MAX,
             is_stalled: false,
             is_closing: false,
+            is_held: false,
             has_sent_disconnect: false,
             is_evicted: false,
             has_sent_command: false,
@@ -432,8 +435,44 @@ impl NbdClient {
         self.stream.end(now, Closing::AtOnce, ring);
     }
 
+    /// Whether the connection is kept through a restart of the resource. The daemon's own block devices and the forwarders of
+    /// attachments reconnect by themselves, and checkpoint images and undo exports end with the resource's thread.
+    pub(super) fn outlasts_restart(&self) -> bool {
+        self.admission.is_none()
+            && self.origin != Origin::Local(Some(std::process::id()))
+            && matches!(self.open, None | Some(OpenExport::Volume(_) | OpenExport::Snapshot(_)))
+    }
+
+    /// Stops taking requests. Those in flight complete, and their replies are sent after [`Self::release`].
+    pub(super) fn hold(&mut self) {
+        self.is_held = self.outlasts_restart();
+    }
+
+    /// Takes requests again. The time of the hold counts against no timeout.
+    pub(super) fn release(&mut self, now: Instant) {
+        self.is_held = false;
+        self.active_at = now;
+        self.holds_memory_since = None;
+        self.negotiation_deadline = now + NEGOTIATION_TIMEOUT;
+    }
+
+    /// Whether the client is held, and nothing in this thread refers to it any more.
+    pub(super) fn can_be_parked(&self) -> bool {
+        self.is_held && !self.is_closing && self.session.in_flight() == 0 && !self.stream.has_operations()
+    }
+
+    /// Whether a stop of the resource's thread would now cost a held client a reply or its connection.
+    pub(super) fn delays_restart(&self) -> bool {
+        let awaits_replies = self.session.in_flight() > 0 || self.stream.waiting_bytes() > 0;
+        self.is_held && !self.can_be_parked() && (awaits_replies || !self.is_closing)
+    }
+
     /// Applies the client's timeouts, and starts any sends and receives that are possible.
     pub(crate) fn pump(&mut self, now: Instant, ring: &mut Ring) {
+        if self.is_held && !self.is_closing {
+            self.holds_memory_since = None;
+            return self.stream.cancel_receive(ring);
+        }
         if std::mem::replace(&mut self.was_busy, self.session.in_flight() > 0) {
             self.active_at = now;
         }
@@ -468,14 +507,14 @@ impl NbdClient {
 
     fn timeout_at(&self) -> Option<Instant> {
         match self.open {
-            _ if self.is_closing || self.was_busy || self.waits_for_memory() => None,
+            _ if self.is_closing || self.is_held || self.was_busy || self.waits_for_memory() => None,
             Some(_) => self.idle_timeout.map(|idle| self.active_at + idle),
             None => Some(self.negotiation_deadline),
         }
     }
 
     fn may_accept_input(&self) -> bool {
-        !self.is_closing && self.stream.waiting_bytes() <= self.reply_bytes_max
+        !self.is_closing && !self.is_held && self.stream.waiting_bytes() <= self.reply_bytes_max
     }
 }
 

@@ -89,6 +89,19 @@ impl NbdClients {
         self.entries.values().map(|entry| &entry.client)
     }
 
+    /// Removes and returns the clients that match `is_selected`. They must have no operation in the ring.
+    pub(crate) fn extract(&mut self, is_selected: impl Fn(&NbdClient) -> bool) -> Vec<NbdClient> {
+        let mut extracted = Vec::new();
+        let ids = Vec::from_iter(self.iter().filter(|client| is_selected(client)).map(|client| client.id));
+        for entry in ids.iter().filter_map(|id| self.entries.remove(id)) {
+            self.memory_use = self.memory_use.changed(entry.bytes_held, 0);
+            self.has_freed = true;
+            extracted.push(entry.client);
+        }
+        self.to_service.retain(|id| self.entries.contains_key(id));
+        extracted
+    }
+
     /// Returns a client, and marks it for service in this pass.
     pub(crate) fn mark_for_service(&mut self, id: u64) -> Option<&mut NbdClient> {
         Some(self.entries.get_mut(&id)?.mark_for_service(&mut self.to_service))

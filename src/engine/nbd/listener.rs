@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use shimai_io::descriptor::Descriptor;
+use shimai_io::ring::{OpKey, Ring};
 use shimai_io::tcp::{self, StreamOptions};
 use shimai_io::{listeners, unix};
 
 use crate::handle::EngineError;
 use crate::specification::NbdListen;
+use crate::stream;
+use crate::tag::Tag;
 
 /// The socket options for TCP clients. A host that vanished would otherwise keep the volume open, and so the node
 /// Primary, forever. Keepalive probes start after 30 s of silence, and the connection is dropped after 60 s. This also
@@ -32,6 +35,8 @@ pub(super) struct NbdListener {
     pub(super) is_inherited: bool,
     /// Whether an accept, or the pause after a failed one, is in flight.
     pub(super) is_waiting: bool,
+    /// That operation, until its cancellation has been requested.
+    operation: Option<OpKey>,
 }
 
 impl NbdListener {
@@ -58,7 +63,7 @@ impl NbdListener {
         };
         // Replace port 0 with the port that the kernel assigned.
         let listen_address = tcp::local_address(&socket).map_or_else(|_| listen_address.clone(), NbdListen::Tcp);
-        Ok(Self { socket: socket.into(), listen_address, is_inherited: false, is_waiting: false })
+        Ok(Self { socket: socket.into(), listen_address, is_inherited: false, is_waiting: false, operation: None })
     }
 
     fn inherited(socket: &Descriptor) -> Result<Self, EngineError> {
@@ -66,7 +71,23 @@ impl NbdListener {
             .map(NbdListen::Unix)
             .or_else(|| listeners::vsock_port(socket).map(NbdListen::Vsock));
         let listen_address = listen_address.map_or_else(|| tcp::local_address(socket).map(NbdListen::Tcp), Ok)?;
-        Ok(Self { socket: socket.clone(), listen_address, is_inherited: true, is_waiting: false })
+        Ok(Self { socket: socket.clone(), listen_address, is_inherited: true, is_waiting: false, operation: None })
+    }
+
+    /// Submits an accept, or with `after_pause` the pause before the next one.
+    pub(super) fn accept(&mut self, number: u64, after_pause: bool, ring: &mut Ring) {
+        self.operation = stream::accept(&self.socket, after_pause, Tag::NbdAccept(number), ring);
+        self.is_waiting = self.operation.is_some();
+    }
+
+    pub(super) fn on_completed(&mut self) {
+        self.operation = None;
+        self.is_waiting = false;
+    }
+
+    /// Ends the accept in flight. New connections then wait in the backlog.
+    pub(super) fn cancel_accept(&mut self, ring: &mut Ring) {
+        self.operation.take_if(|key| stream::cancel(*key, ring));
     }
 }
 

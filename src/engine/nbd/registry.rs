@@ -287,16 +287,6 @@ impl ClientRegistry {
         }
     }
 
-    /// Removes all connections when the resource's thread ends.
-    pub(super) fn on_server_ended(&self) {
-        let mut state = self.state();
-        (state.devices, state.exclusive) = (0, None);
-        state.export_connections = ExportConnections::default();
-        for client in std::mem::take(&mut state.connected).into_values() {
-            self.add_departure(&mut state, client, false);
-        }
-    }
-
     /// A lost connection only cancels the departure of another one with the same identity. It adds no arrival, because a node
     /// that was cut off would record that after the client has left through the next Primary.
     fn add_departure(&self, state: &mut State, client: ClientIdentity, has_left: bool) {
@@ -339,7 +329,7 @@ mod tests {
         assert_eq!(registry.changes(), []);
         registry.on_closed(2, true);
         let departure = registry.changes();
-        registry.on_server_ended();
+        registry.on_closed(3, false);
         registry.on_recorded(&departure);
         assert_eq!(registry.changes(), [ClientChange { client: remote("a"), has_left: false }]);
     }

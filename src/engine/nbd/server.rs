@@ -4,6 +4,8 @@
 //!
 //! `clients` manages the clients' memory. A ublk device (`engine::ublk`) is a client without a socket or a session.
 
+pub(crate) mod parking;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
@@ -13,7 +15,7 @@ use bytes::Bytes;
 use shimai_io::buffer::BufferPool;
 use shimai_io::descriptor::Descriptor;
 use shimai_io::descriptor_limit::percent_in_use;
-use shimai_io::ring::{Completion, Outcome, Ring};
+use shimai_io::ring::{Completion, Outcome, Ring, RingError};
 use shimai_io::tcp::{self, StreamOptions};
 use shimai_io::{listeners, unix};
 use shimai_model::ids::RequestId;
@@ -39,9 +41,7 @@ use crate::handle::EngineError;
 use crate::liveness::Liveness;
 use crate::shared_port::Negotiated;
 use crate::specification::{NbdLimits, NbdListen};
-use crate::stream;
 use crate::stream::{ReceiveEnd, Stream};
-use crate::tag::Tag;
 use crate::ublk::{UblkMessage, UblkQueues, UblkRefusal};
 
 /// The percentage of the process's file descriptors in use at which new clients are rejected. The rest is reserved for
@@ -66,6 +66,8 @@ pub(crate) struct NbdServer {
     liveness: Arc<Liveness>,
     tls: Option<NbdTls>,
     is_accepting: bool,
+    /// Whether the clients wait for a restart of the resource, and new connections stay in the backlog.
+    is_holding: bool,
     next_client: u64,
     clients: NbdClients,
     ublk: UblkQueues,
@@ -86,7 +88,9 @@ pub(crate) struct NbdServer {
 
 impl Drop for NbdServer {
     fn drop(&mut self) {
-        self.registry.on_server_ended();
+        // Parked clients stay registered.
+        self.clients.mark_all_for_service(|_| true).for_each(|client| client.unregister(&self.registry));
+        (0..self.ublk.opener_count()).for_each(|_| self.registry.count_device(-1));
     }
 }
 
@@ -108,6 +112,7 @@ impl NbdServer {
             liveness: Arc::default(),
             tls,
             is_accepting: true,
+            is_holding: false,
             next_client: 0,
             clients: NbdClients::new(limits),
             ublk: UblkQueues::default(),
@@ -135,25 +140,30 @@ impl NbdServer {
     /// connections wait in the backlog. Accepting a burst at once would exhaust the slots, and reject legitimate
     /// clients too.
     fn listen(&mut self, ring: &mut Ring) {
+        if self.is_holding {
+            return self.listeners.iter_mut().for_each(|listener| listener.cancel_accept(ring));
+        }
         if self.listeners.iter().all(|listener| listener.is_waiting)
             || self.clients.iter().any(|client| client.is_evicted)
         {
             return;
         }
         for (number, listener) in self.listeners.iter_mut().enumerate().filter(|(_, listener)| !listener.is_waiting) {
-            listener.is_waiting = stream::accept(&listener.socket, false, Tag::NbdAccept(number as u64), ring);
+            listener.accept(number as u64, false, ring);
         }
     }
 
     pub(crate) fn on_accepted(&mut self, number: u64, completion: Completion, now: Instant, ring: &mut Ring) {
         let listener = usize::try_from(number).ok().and_then(|number| self.listeners.get_mut(number));
         let Some(listener) = listener else { return };
-        let after_pause = completion.result.is_err();
-        listener.is_waiting = after_pause && stream::accept(&listener.socket, true, Tag::NbdAccept(number), ring);
+        listener.on_completed();
         let socket = match completion.result {
             Ok(Outcome::Accepted(socket)) if self.is_accepting => socket,
-            Ok(_) => return,
-            Err(error) => return tracing::warn!(%error, "a client's connection was not accepted"),
+            Ok(_) | Err(RingError::Cancelled { .. }) => return,
+            Err(error) => {
+                listener.accept(number, true, ring);
+                return tracing::warn!(%error, "a client's connection was not accepted");
+            }
         };
         let tls = self.tls.clone().filter(|_| !matches!(listener.listen_address, NbdListen::Unix(_)));
         let host = match listener.listen_address {
@@ -166,7 +176,7 @@ impl NbdServer {
         };
         if let Some(mut client) = self.admit(socket, host, tls, now, ring) {
             client.send_greeting();
-            self.clients.insert(client);
+            self.insert(client);
         }
     }
 
@@ -186,7 +196,7 @@ impl NbdServer {
         let host = Some(negotiated.peer.as_ref().map_or(sender, |peer| peer.client.ip().to_string()));
         if let Some(mut client) = self.admit(socket, host, self.tls.clone(), exports.now, ring) {
             client.resume(negotiated, &self.clients.limits, exports);
-            self.clients.insert(client);
+            self.insert(client);
         }
     }
 
@@ -630,6 +640,7 @@ mod tests {
     use shimai_io::ring::Operation;
 
     use super::*;
+    use crate::tag::Tag;
 
     #[test]
     fn negotiating_clients_are_evicted_when_descriptors_are_scarce() {

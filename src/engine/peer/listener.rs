@@ -134,7 +134,7 @@ impl PeerListener {
             && !self.is_waiting
             && let Some(socket) = &self.socket
         {
-            self.is_waiting = stream::accept(socket, after_pause, self.tag, ring);
+            self.is_waiting = stream::accept(socket, after_pause, self.tag, ring).is_some();
         }
     }
 

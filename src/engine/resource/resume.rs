@@ -1,4 +1,5 @@
-//! Stores the resume record for the next daemon, reports whether a promotion continues, and pauses for a replacement.
+//! Stores the resume record for the next daemon, reports whether a promotion continues, and pauses for a replacement or
+//! a restart.
 //!
 //! The record is in the run directory and is never flushed, because it is void after a reboot. `replica::resume` has the rules.
 
@@ -11,6 +12,7 @@ use shimai_replica::{Resource, ResumeRecord, ResumeRefusal};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::ResourceLoop;
+use crate::ParkedClients;
 
 /// The contents of a resource's file in `RUN-DIR/resume`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,6 +111,12 @@ pub enum ResumeRequest {
     Check(Box<dyn FnOnce(Result<(), ReplaceRefusal>) + Send>),
     /// Ends all client connections for this reason without replies, and keeps the record through the next demotion.
     Pause(&'static str, Box<dyn FnOnce(()) + Send>),
+    /// Stops taking the requests of NBD clients, and replies when those in flight have completed.
+    HoldClients(Box<dyn FnOnce(()) + Send>),
+    /// Ends that hold.
+    ReleaseClients(Box<dyn FnOnce(()) + Send>),
+    /// Like `Pause`, but replies with the held clients, which the next thread of this daemon continues.
+    ParkClients(Box<dyn FnOnce(ParkedClients) + Send>),
 }
 
 impl ResourceLoop {
@@ -127,8 +135,32 @@ impl ResourceLoop {
         if let Some(outcome) = self.resource.take_resume_outcome()
             && let Some(predecessor) = self.resume.as_mut().and_then(|spec| spec.predecessor.take())
         {
+            self.unpark(outcome.is_ok());
             // The daemon may have stopped waiting.
             let _ = predecessor.outcome.send(outcome);
+        }
+    }
+
+    /// Called before the first pass. Without a promotion to continue, the parked clients have nothing to wait for.
+    pub(super) fn unpark_unless_resuming(&mut self) {
+        if self.resume.as_ref().is_none_or(|spec| spec.predecessor.is_none()) {
+            self.unpark(false);
+        }
+    }
+
+    fn unpark(&mut self, continues_promotion: bool) {
+        if let Some(parked) = self.parked_clients.take() {
+            self.nbd.unpark(parked, continues_promotion, self.now, &mut self.ring, &mut self.events);
+            // The clients may have input that no completion will announce.
+            self.handle_events();
+        }
+    }
+
+    /// Called in each pass, before the loop waits.
+    #[inline]
+    pub(super) fn report_held_clients(&mut self) {
+        if let Some(callback) = self.on_clients_held.take_if(|_| self.nbd.is_ready_to_park()) {
+            callback(());
         }
     }
 
@@ -147,6 +179,20 @@ impl ResourceLoop {
             ResumeRequest::Pause(reason, callback) => {
                 self.pause(reason);
                 callback(());
+            }
+            ResumeRequest::HoldClients(callback) => {
+                self.nbd.hold_clients();
+                self.on_clients_held = Some(callback);
+            }
+            ResumeRequest::ReleaseClients(callback) => {
+                self.on_clients_held = None;
+                self.nbd.release_clients(self.now);
+                callback(());
+            }
+            ResumeRequest::ParkClients(callback) => {
+                let parked = self.nbd.park(&self.volume_snapshots.exports, &mut self.events);
+                self.pause("the resource is restarting");
+                callback(parked);
             }
         }
     }

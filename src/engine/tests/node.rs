@@ -18,8 +18,10 @@ use tokio::sync::broadcast;
 
 use super::client::TestClient;
 use crate::offline::{MetadataLocation, NewMetadata, create_md};
+use crate::specification::Extensions;
 use crate::{
-    BackingPaths, NbdLimits, NbdListen, PeerAddresses, ReplyCallback, ResourceHandle, ResourceSpec, ResyncOrder,
+    BackingPaths, NbdLimits, NbdListen, ParkedClients, PeerAddresses, ReplyCallback, ResourceHandle, ResourceSpec,
+    ResumeRequest, ResyncOrder,
 };
 
 /// The NBD connection limit of the test nodes.
@@ -79,6 +81,21 @@ impl TestNode {
 
     pub(super) fn start(&mut self) {
         self.handle = ResourceHandle::spawn(self.spec.clone()).unwrap();
+    }
+
+    /// Starts the stopped thread again, without a promotion to continue.
+    pub(super) fn start_with(&mut self, parked: ParkedClients) {
+        let extensions = Extensions { parked_clients: Some(parked), ..Extensions::default() };
+        self.handle = ResourceHandle::spawn_extended(self.spec.clone(), extensions).unwrap();
+    }
+
+    pub(super) fn request_resume<T: Send + 'static>(
+        &self,
+        request: fn(Box<dyn FnOnce(T) + Send>) -> ResumeRequest,
+    ) -> T {
+        let (sender, receiver) = mpsc::channel();
+        self.handle.request_resume(request(Box::new(move |reply| drop(sender.send(reply))))).unwrap();
+        receiver.recv_timeout(EVENT_TIMEOUT).unwrap()
     }
 
     pub(super) fn disk(&self) -> PathBuf {

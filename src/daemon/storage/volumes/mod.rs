@@ -33,7 +33,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub(crate) use descriptions::Descriptions;
 pub(crate) use file_system::format_for_import;
 pub(crate) use files::mark_promoted_alone;
-pub(crate) use in_place::must_restart_services;
 pub(crate) use reconciler::VolumeTask;
 use shimai_cluster::catalog::DiskId;
 use shimai_control::Verb;
