@@ -15,6 +15,7 @@
 use std::ops::Range;
 
 use bytes::{Buf, BufMut};
+use shimai_model::ids::DiskVersion;
 
 use super::METADATA_BLOCK_BYTES;
 
@@ -23,16 +24,6 @@ const MAGIC: u32 = u32::from_be_bytes(*b"SHDR");
 const CHECKSUM_AT: usize = 0x3C;
 const PEER_WAS_PRIMARY: u8 = 1;
 const HAS_RESYNC_IMAGE: u8 = 2;
-
-/// Identifies one disk at one point in time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
-pub struct DiskVersion {
-    /// Random, chosen when the disk gets its record. Never 0. A clone of the disk has the same id.
-    pub id: u64,
-    /// Grows every few seconds while replicated data is written.
-    pub counter: u64,
-}
 
 /// Whether the bitmap marks blocks that an online verify found to differ.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,6 +2,17 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
+/// Identifies one disk of a pair at one point in time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskVersion {
+    /// Random, chosen when the disk gets its record. Never 0. A clone of the disk has the same id.
+    pub id: u64,
+    /// Grows every few seconds while replicated data is written.
+    pub counter: u64,
+}
+
 /// A volume within a resource (`volume N`), as on the wire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct VolumeNumber(pub u16);

@@ -128,5 +128,7 @@ fn volume(volume: &VolumeTenure) -> VolumeStatus {
         is_connected: volume.is_connected && volume.peer_disk >= DiskState::Inconsistent,
         generation: volume.generation.map(GenerationId::masked),
         ancestors: volume.ancestors.map(GenerationId::masked),
+        version: volume.version,
+        peer_version: volume.peer_version,
     }
 }

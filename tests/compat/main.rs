@@ -12,6 +12,7 @@ mod client;
 mod cluster_store;
 mod commands;
 mod deleted_volumes;
+mod disk_versions;
 mod http_api;
 mod interfaces;
 mod json_output;

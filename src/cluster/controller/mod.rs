@@ -72,7 +72,7 @@ pub use succession::{ReplacementStep, Resumption};
 
 use super::execution::in_flight::InFlight;
 use super::execution::{Executor, management_modes, node, transition};
-use super::grants::{Holder, HolderEvent, HolderSettings, LeaderEvent, LeaseBounds, LeaseTiming};
+use super::grants::{GrantEntry, Holder, HolderEvent, HolderSettings, LeaderEvent, LeaseBounds, LeaseTiming};
 use super::state::{ClusterState, Entry, Incarnation};
 use super::status::Timestamp;
 use crate::agents::call::REPETITION;
@@ -374,6 +374,7 @@ impl Controller {
                 self.on_report(report);
             }
             Entry::Admit { .. } | Entry::Dismiss { .. } => self.on_change("the members"),
+            Entry::Grant { entry: GrantEntry::DisksStored { .. }, .. } => {}
             Entry::Grant { .. } => self.on_record_changed(),
             _ => {}
         }

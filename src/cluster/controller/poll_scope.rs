@@ -33,6 +33,8 @@ const QUIET_VISITS: u8 = 2;
 pub(super) struct PollScope {
     cursor: ChangeCursor,
     voter_epoch: Charter,
+    /// The required catalog level, which decides what a holder may propose.
+    level: u32,
     /// The number of volumes in the catalog, on which the timers of generations depend.
     volume_count: usize,
     /// The due resources, each with its remaining visits.
@@ -91,6 +93,7 @@ impl PollScope {
         resources: &BTreeMap<String, T>,
     ) -> Pass {
         let mut affects_all = std::mem::replace(&mut self.voter_epoch, voter_epoch) != voter_epoch;
+        affects_all |= std::mem::replace(&mut self.level, state.required_level()) != self.level;
         let mut has_new_record = false;
         for key in self.cursor.advance(state) {
             match key {

@@ -29,6 +29,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(12);
 
 mod comparison;
 mod copies;
+mod disk_versions;
 mod failure;
 mod lost_cache;
 mod restart;
@@ -72,6 +73,7 @@ pub(super) struct ResourceState {
     sent_handshake: Option<HandshakeData>,
     /// Since when the disks wait to be compared with the other in-sync copy.
     uncompared_since: Option<Instant>,
+    disk_versions: disk_versions::DiskVersions,
     /// The generations that the grant record requires and that are not yet reported as durable.
     advancing: Option<BTreeMap<u16, u64>>,
     /// The running step, with its ticket and grant epoch.
@@ -165,6 +167,7 @@ impl Controller {
         (resource_state.is_up, resource_state.sent_in_sync, resource_state.sent_handshake) = (true, None, None);
         resource_state.uncompared_since = resource_state.unprotected_service.is_none().then_some(self.now);
         resource_state.lost_cache = None;
+        resource_state.disk_versions.check_again();
         resource_state.multi_copy.on_up(self.now);
         if let Some(permit) = resource_state.permit.clone() {
             self.send_order(resource, Order::Permit(permit));
@@ -322,6 +325,13 @@ impl Controller {
         }
         if self.is_multi_copy(resource) && self.is_up(resource) {
             return self.check_multi_copy_disk(resource);
+        }
+        let has_objection = self.check_disk_versions(resource).is_some();
+        let take_step = |it: &mut ResourceState| it.pending_disk_step.take().is_some();
+        if has_objection && self.resource_states.get_mut(resource).is_some_and(take_step) {
+            // The node is not reported as unfit, because the other copy or a forced promotion can end the objection.
+            self.fail_promotions(Some(resource), "its disk may lack acknowledged writes");
+            return self.drive_holder(HolderEvent::Release { resource: resource.to_owned() });
         }
         let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
         if !resource_state.is_up {
@@ -675,6 +685,7 @@ impl Controller {
         // The holder continues on the peer's disk.
         let has_lost_cache = self.settle_lost_cache(resource) && !is_held && self.is_up(resource);
         let bar = if has_lost_cache && !lacks_data { Some(LOST_CACHE) } else { is_barred.then_some("true") };
+        let bar = self.check_disk_versions(resource).or(bar);
         self.propose_attribute(&diskless_attribute(resource), bar.map(str::to_owned));
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::grants::{Permit, Record};
 use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::DiskVersion;
 use shimai_model::member::{Incarnation, Introduction};
 
 // The names that release 0.1.0 used.
@@ -124,6 +125,10 @@ pub struct VolumeStatus {
     pub generation: Option<u64>,
     /// The ancestors of `generation`, newest first; 0 marks an unused slot.
     pub ancestors: [u64; 3],
+    /// The durable version of the local disk, if it is attached.
+    pub version: Option<DiskVersion>,
+    /// On a Primary, a version that the connected peer's disk has durably reached.
+    pub peer_version: Option<DiskVersion>,
 }
 
 impl ReplicaStatus {

@@ -75,6 +75,12 @@ pub fn diskless_attribute(resource: &str) -> String {
 /// The value of that attribute for a pair's disk that is attached again, and may have lost unflushed writes.
 pub(crate) const LOST_CACHE: &str = "lost-cache";
 
+/// Its value for a pair's disk that is older than the grant record knows it.
+pub(crate) const REVERTED_DISK: &str = "reverted";
+
+/// Its value for a pair's disk that the grant record does not know, until the other copy has been compared with it.
+pub(crate) const UNKNOWN_DISK: &str = "unknown-disk";
+
 /// The compiled configuration that the scheduler uses.
 #[must_use]
 pub fn configuration(state: &ClusterState) -> Configuration {

@@ -158,6 +158,12 @@ impl Scheduler<'_> {
             (_, Some(volume)) if attributes.contains_key(&effective::diskless_attribute(&volume)) => {
                 match attributes[&effective::diskless_attribute(&volume)].as_str() {
                     effective::LOST_CACHE => "its disk was detached, and may lack writes that the other copy has",
+                    effective::REVERTED_DISK => {
+                        "its disk is an older image of itself and lacks acknowledged writes; start the node of the other copy, or accept the loss with `shimai primary --force`"
+                    }
+                    effective::UNKNOWN_DISK => {
+                        "its disk was replaced or has lost its record, and may lack acknowledged writes; start the node of the other copy, or accept that with `shimai primary --force`"
+                    }
                     _ => "the node has no usable disk",
                 }
             }

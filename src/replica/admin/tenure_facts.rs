@@ -2,6 +2,7 @@
 
 use shimai_generation as generation;
 use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::DiskVersion;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 
 use crate::Resource;
@@ -31,6 +32,10 @@ pub struct VolumeTenure {
     pub generation: Option<GenerationId>,
     /// The generations that the current one descends from, newest first.
     pub ancestors: [GenerationId; 3],
+    /// The durable version of the local disk of a pair, if it is attached.
+    pub version: Option<DiskVersion>,
+    /// On the Primary of a pair, a version that the connected peer's disk has durably reached.
+    pub peer_version: Option<DiskVersion>,
 }
 
 impl Resource {
@@ -74,12 +79,17 @@ impl Resource {
             let tuple = generation::tuple_of(&disk.superblock.generations, place);
             [tuple.bitmap, tuple.history[0], tuple.history[1]]
         });
+        let is_connected = view.is_some_and(|view| view.conn >= ConnectionState::Connected);
+        let peer = self.sole_peer().filter(|_| state.has_disk()).map(|peer| &self.peers[peer]);
+        let mirror = peer.filter(|_| is_connected && self.role == Role::Primary);
         VolumeTenure {
             ancestors,
+            version: peer.map(|_| state.record.durable_version()),
+            peer_version: mirror.and_then(|peer| state.durable_peer_version(&peer.volumes[volume].handshake.records)),
             number: state.settings.number.0,
             disk: state.disk_state,
             peer_disk: view.map_or(DiskState::Unknown, |view| view.pdsk),
-            is_connected: view.is_some_and(|view| view.conn >= ConnectionState::Connected),
+            is_connected,
             generation,
         }
     }

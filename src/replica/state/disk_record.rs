@@ -1,7 +1,8 @@
 //! Maintains a volume's disk record and exchanges it with a shimai peer.
 //!
 //! While replicated data is written, each node raises its write counter every few seconds. It reports the counter once it is
-//! durable, and the peer stores it. The handshake compares the records (`stale_disk`).
+//! durable, and the peer stores it. The handshake compares the records (`stale_disk`). Under the cluster manager, the Primary also
+//! reports both counters for the cluster log.
 //!
 //! Invariant: a counter is reported only after it is durable, so a crash never makes a disk look reverted.
 
@@ -9,9 +10,10 @@ use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 use shimai_generation::{Outcome, Strategy, Tuple, Verdict};
-use shimai_metadata::disk_record::{DifferenceState, DiskRecord, DiskVersion};
+use shimai_metadata::disk_record::{DifferenceState, DiskRecord};
 use shimai_metadata::scrub_record::ScrubRecord;
 use shimai_model::generation_id::GenerationId;
+use shimai_model::ids::DiskVersion;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use shimai_model::time::Instant;
 use shimai_wire::extension::{Extension, RecordMessage};
@@ -59,6 +61,11 @@ impl RecordState {
     /// What goes into the next superblock.
     pub(crate) fn record(&self) -> DiskRecord {
         self.record
+    }
+
+    /// The disk's id, and the counter that it keeps through a crash.
+    pub(crate) fn durable_version(&self) -> DiskVersion {
+        DiskVersion { id: self.record.own.id, counter: self.durable_counter }
     }
 
     /// Notes the record of a superblock that the attach may choose.
@@ -291,6 +298,15 @@ impl View {
 }
 
 impl Volume {
+    /// A version that the peer's disk has reached, and that this disk would demand of it in a handshake after a crash.
+    pub(crate) fn durable_peer_version(&self, exchange: &RecordExchange) -> Option<DiskVersion> {
+        let is_durable = self.disk.as_ref()?.writer.is_durable(self.record.version);
+        let stored = self.record.record.peer.filter(|_| is_durable)?;
+        // The stored counter of a replaced disk is ahead until that disk has raised its own.
+        let reported = exchange.received.filter(|theirs| theirs.disk == stored.id)?;
+        Some(DiskVersion { counter: stored.counter.min(reported.counter), ..stored })
+    }
+
     /// Corrects what the generations say if a disk was reverted or replaced. `peer_disk` is the state that the peer reported.
     pub(crate) fn check_disk_records(
         &self,

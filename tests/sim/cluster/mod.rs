@@ -15,6 +15,7 @@
 //! outage                     outages without other faults
 //! timeouts                   changes of the timeouts, and pauses under the long ones
 //! lost_disks                 a disk that is lost together with the Primary or the link
+//! reverted_disks             a disk that returns as an older image while the other node is down
 //! learners                   large clusters, in which few members vote
 //! clients                    applications
 //! ```
@@ -41,6 +42,7 @@ mod outage;
 mod process;
 mod replacement;
 mod replica;
+mod reverted_disks;
 pub(crate) mod runner;
 mod simulation;
 mod timeouts;

@@ -1,8 +1,9 @@
 //! Delays the promotion of a copy that has just started until it has been compared with the other in-sync copy.
 //!
-//! A disk can be reverted to a snapshot while its resource is down. Its generation still matches the grant record, and only the
-//! peer's disk shows that it lacks writes. So while both copies are in the in-sync set, the replica is not notified that its copy is
-//! in the set, and the disk stays Consistent. The handshake makes it UpToDate, or Inconsistent if it was reverted.
+//! A disk can be reverted to a snapshot while its resource is down. Its generation still matches the grant record. The peer's disk
+//! shows that it lacks writes, and so do the record's `disk_versions`, but they lag by some seconds. So while both copies are in the
+//! in-sync set, the replica is not notified that its copy is in the set, and the disk stays Consistent. The handshake makes it
+//! UpToDate, or Inconsistent if it was reverted.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use crate::controller::volumes::ReplicaStatus;
 use crate::controller::{Controller, LogLevel};
 use crate::grants::Record;
 
-/// How long a copy waits for its peer, which may never return. Shorter than the default timeout of a promotion.
+/// How long a copy waits for its peer, which may never return, unless the grant record objects to its disk. Shorter than the default
+/// timeout of a promotion.
 pub(super) const COMPARISON_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Controller {
@@ -27,6 +29,9 @@ impl Controller {
         else {
             return;
         };
+        if self.check_disk_versions(resource).is_some() {
+            return;
+        }
         let status = self.replicas.get(resource);
         let is_inconsistent = |status: &ReplicaStatus| status.volumes.values().any(|volume| volume.is_inconsistent);
         let is_decided = status.is_some_and(|status| status.is_current() || is_inconsistent(status));

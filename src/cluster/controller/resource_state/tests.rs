@@ -3,6 +3,8 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use shimai_model::ids::DiskVersion;
+
 use super::*;
 use crate::controller::volumes::VolumeStatus;
 use crate::controller::{Event, MembershipView, POLL_INTERVAL};
@@ -255,6 +257,47 @@ fn granted_copy_that_was_reverted_releases_the_grant_and_leaves_the_peer_in_sync
         .change_disk(|disk| *disk = VolumeStatus { has_disk: true, is_inconsistent: true, ..VolumeStatus::default() });
     let record = fixture.state.grants.record("data").unwrap();
     assert!(!fixture.status.is_serving && record.holder.is_none() && record.counted.contains_key("b"));
+}
+
+/// The record knows the disk of `a` with the id 7 and the counter 5, and the node has restarted with this one.
+fn restarted_with_disk(is_regranted: bool, version: DiskVersion) -> Fixture {
+    let earlier = Fixture::restarted(is_regranted);
+    let mut state = ClusterState::clone(&earlier.state);
+    let record = state.grants.record("data").unwrap();
+    let incarnation = record.holder.as_ref().unwrap().incarnation;
+    let claim = grants::HolderClaim { epoch: record.epoch, incarnation, version: record.version };
+    let disks = [("a".into(), [(0, DiskVersion { id: 7, counter: 5 })].into())].into();
+    let entry = grants::GrantEntry::DisksStored { claim, disks };
+    state.apply(LEADER, &Entry::Grant { resource: "data".into(), entry }).unwrap();
+    Fixture::started(state, VolumeStatus { version: Some(version), ..earlier.status.volumes[&0] }, None)
+}
+
+#[test]
+fn copy_without_its_peer_serves_only_if_its_disk_has_reached_the_recorded_version() {
+    for (id, counter, may_serve) in [(7, 5, true), (7, 6, true), (7, 4, false), (8, 9, false)] {
+        let [mut granted, mut waiting] = [true, false].map(|it| restarted_with_disk(it, DiskVersion { id, counter }));
+        granted.advance(comparison::COMPARISON_TIMEOUT * 2);
+        waiting.advance(comparison::COMPARISON_TIMEOUT * 2);
+        assert_eq!(granted.status.is_serving, may_serve, "{id} {counter}");
+        assert_eq!(granted.controller.holds_grant("data"), may_serve, "{id} {counter}");
+        assert_eq!(waiting.controller.must_delay_promotion("data"), !may_serve, "{id} {counter}");
+        assert!(granted.state.grants.record("data").unwrap().counted.contains_key("b"));
+    }
+}
+
+#[test]
+fn comparison_with_the_peer_accepts_an_unknown_disk_and_only_a_resync_a_reverted_one() {
+    let objection = |fixture: &mut Fixture| fixture.controller.check_disk_versions("data");
+    let mut unknown = restarted_with_disk(false, DiskVersion { id: 8, counter: 0 });
+    assert!(objection(&mut unknown).is_some());
+    unknown.change_disk(|disk| disk.is_current = true);
+    assert_eq!(objection(&mut unknown), None);
+
+    let mut reverted = restarted_with_disk(false, DiskVersion { id: 7, counter: 4 });
+    reverted.change_disk(|disk| (disk.is_current, disk.version) = (true, Some(DiskVersion { id: 7, counter: 5 })));
+    assert!(objection(&mut reverted).is_some());
+    reverted.change_disk(|disk| disk.is_inconsistent = true);
+    assert_eq!(objection(&mut reverted), None);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use shimai_model::time::{Instant, earlier};
 
 impl ResourceState {
     fn next_deadline(&self) -> Option<Instant> {
-        earlier(self.retry_at, self.multi_copy.next_deadline())
+        earlier(earlier(self.retry_at, self.disk_versions.due_at), self.multi_copy.next_deadline())
     }
 }
 
@@ -57,6 +57,7 @@ impl Controller {
         self.demote_ungranted(resource);
         self.check_disk_generations(resource);
         self.report_peer_state(resource);
+        self.commit_disk_versions(resource);
     }
 
     /// A value that changes whenever a visit does something.

@@ -220,7 +220,9 @@ impl CopyRecord {
                 self.count(record, replica)?;
             }
             GrantEntry::Release { .. } => record.apply_entry(by, entry, latest)?,
-            GrantEntry::Adopt { .. } | GrantEntry::Bumped { .. } => return Err(GrantRefusal::Nothing),
+            GrantEntry::Adopt { .. } | GrantEntry::Bumped { .. } | GrantEntry::DisksStored { .. } => {
+                return Err(GrantRefusal::Nothing);
+            }
         }
         self.end_waiver_at_minimum(record);
         Ok(())

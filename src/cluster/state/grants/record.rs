@@ -3,7 +3,7 @@
 //! Every member validates an entry in the same way when it applies it, without a clock. A refused entry has no effect.
 //! Each proposal names the state that it was based on (`HolderClaim`, `after`), so an entry that commits late is harmless.
 //!
-//! Invariants: the version grows with every change, and the epoch by one with every grant. Once the in-sync set has a
+//! Invariants: the version grows with every change except one of `disks`, and the epoch by one with every grant. Once the in-sync set has a
 //! member it never becomes empty, unless the resource was never served.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +19,7 @@ use crate::state::catalog::{Catalog, GrantChange};
 use crate::state::changes::{ChangeJournal, ChangedKey};
 use crate::state::{Incarnation, LeaderId};
 use shimai_model::copies::CopySet;
+use shimai_model::ids::DiskVersion;
 use shimai_model::mutants::Mutant;
 
 /// The grant record of one resource in the cluster log.
@@ -44,6 +45,10 @@ pub struct Record {
     pub version: u64,
     /// The forced grants, which may have lost data, oldest first. They are kept permanently.
     pub forced: Vec<ForcedGrant>,
+    /// Under the two-copy rules, the versions that the disks of in-sync nodes have reached, by node and volume number. A disk below
+    /// its version was reverted. It needs catalog level 6.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub disks: BTreeMap<String, BTreeMap<u16, DiskVersion>>,
 }
 
 /// A node and one incarnation of its daemon.
@@ -140,6 +145,15 @@ pub enum GrantEntry {
     Bumped {
         /// The proposing holder.
         claim: HolderClaim,
+    },
+    /// Records the versions that the disks of in-sync replicas have durably reached. It needs catalog level 6.
+    ///
+    /// It recurs while a volume is written, so it keeps the record's version, and voids no other proposal.
+    DisksStored {
+        /// The proposing holder.
+        claim: HolderClaim,
+        /// The versions, in the form of [`Record::disks`].
+        disks: BTreeMap<String, BTreeMap<u16, DiskVersion>>,
     },
     /// The holder has stopped serving and gives up the grant.
     Release {
@@ -283,6 +297,8 @@ impl Record {
                 check_latest(replica, latest)?;
                 self.counted.insert(replica.node.clone(), replica.incarnation);
                 self.unfit.remove(&replica.node);
+                // The resync may have filled another disk, or one that was reverted.
+                self.disks.remove(&replica.node);
                 self.clear_parents();
                 Ok(())
             }
@@ -296,6 +312,12 @@ impl Record {
                     return Err(GrantRefusal::Nothing);
                 }
                 self.clear_parents();
+                Ok(())
+            }
+            GrantEntry::DisksStored { claim, disks } => {
+                self.check_holder(claim)?;
+                self.disks.extend(disks.clone());
+                self.disks.retain(|node, _| self.counted.contains_key(node));
                 Ok(())
             }
             GrantEntry::Release { claim, is_unfit } => {
@@ -397,6 +419,7 @@ impl Record {
         };
         self.before_force.get_or_insert(former);
         self.unfit.clear();
+        self.disks.remove(&grantee.node);
         self.set_holder(grantee);
         self.forced.push(ForcedGrant { epoch: self.epoch, node: grantee.node.clone(), lost: lost.clone() });
         Ok(())
@@ -493,7 +516,9 @@ impl GrantLedger {
             }
             None => record.apply_entry(by, entry, &latest)?,
         }
-        record.version = next_version;
+        if !matches!(entry, GrantEntry::DisksStored { .. }) {
+            record.version = next_version;
+        }
         self.records.insert(resource.to_owned(), record);
         self.changes.record(ChangedKey::Grant(resource.to_owned()));
         Ok(())
