@@ -247,7 +247,10 @@ impl Family {
         if names.iter().all(is_plain) {
             return Ok(true);
         }
+        // After a crash at the end of a merge, the former child is an image, and only `settle` removes its layer.
+        let is_replaced = |name: &Name| name.form.is_layer() && names.contains(&Form::Image.of(name.id));
         if !names.contains(&Form::Image.of(id))
+            || names.iter().any(is_replaced)
             || names.iter().any(|it| it.form == Form::Folding || it.id == id && !is_plain(it))
         {
             return Ok(false);

@@ -192,8 +192,11 @@ impl Run {
 
     /// Reads every listed snapshot, and now and then heals one as if from another node.
     fn check(&mut self) {
-        let Node { random, family, listed, tombstones, .. } = &mut self.node;
+        let Node { random, family, listed, tombstones, store, .. } = &mut self.node;
         self.readers.retain(|id, _| listed.contains_key(id) || tombstones.contains(id));
+        let files = Vec::from_iter(store.pool().names.keys().copied());
+        let has_one_file_each = files.iter().map(|name| name.id).eq(listed.keys().copied());
+        assert!(has_one_file_each || !tombstones.is_empty(), "no removal is left to delete one of {files:?}");
         let mut known = BTreeMap::new();
         for (id, contents) in listed {
             let open = || (family.open(*id, contents.bytes()).unwrap(), contents.clone());
