@@ -221,6 +221,26 @@ fn writes_made_alone_after_a_missed_rollback_are_kept_for_the_operator() {
 }
 
 #[test]
+fn writes_made_alone_on_a_removed_copy_are_kept_until_its_disk_is_imported() {
+    let mut lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 4M --nodes alpha,bravo");
+    lab.fill("data", 1);
+    let old = lab.copies("data").remove(1);
+    lose(&mut lab, 1);
+    lab.ok(2, "volume replace-copy data bravo charlie");
+    [0, 2].into_iter().for_each(|side| lab.kill(side));
+    lab.start(1, None);
+    lab.wait_for_output(1, "cluster promote data --alone alpha charlie", "outside the cluster");
+    lab.fill("data", 9);
+    lab.ok(1, "cluster resume");
+    [0, 2].into_iter().for_each(|side| lab.start(side, None));
+    lab.wait_for_output(2, "status", "was promoted outside the cluster, so it may have writes that data lacks");
+    let id = old.file_stem().unwrap().to_str().unwrap().strip_prefix("data-").unwrap();
+    lab.ok(1, &format!("volume import saved --disk {id} --force"));
+    assert_eq!(["data", "saved"].map(|name| lab.size_and_fill(name).1), [1, 9]);
+}
+
+#[test]
 fn pair_is_converted_without_its_crashed_primary_and_back_with_it() {
     let mut lab = VolumeLab::new();
     create_with_snapshot(&lab, "data", "alpha,bravo");

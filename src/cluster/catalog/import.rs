@@ -52,7 +52,7 @@ pub fn record_import(
 ) -> Result<(), CatalogError> {
     edit.require_safety_level();
     let mut volume = place_copies(edit, name, import, offers)?;
-    edit.catalog.tombstones.retain(|id, it| *id != import.disk.id || it.node != import.node || it.copy_of.is_none());
+    edit.catalog.tombstones.retain(|id, it| *id != import.disk.id || it.node != import.node || !it.has_successor());
     check_disks_are_unused(edit, import)?;
     schedules_mut(&mut volume).for_each(|schedule| schedule.created = edit.now);
     if volume.all_schedules().any(|(_, schedule)| schedule.check_every_seconds.is_some()) {

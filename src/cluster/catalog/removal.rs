@@ -17,6 +17,8 @@ use shimai_model::destruction::{Proof, Reading};
 #[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct RemovalFindings {
+    /// Whether the disk was promoted outside the cluster, and has not been in sync since.
+    pub was_written_alone: bool,
     pub exists: Option<bool>,
     pub is_inconsistent: Option<bool>,
     pub has_bad_blocks: Option<bool>,
@@ -70,12 +72,15 @@ impl RemovalFindings {
     #[must_use]
     pub fn next_check<'a>(&self, state: &'a ClusterState, own: &str, disk: &Disk) -> RemovalCheck<'a> {
         let done = |proof| RemovalCheck::Done { proof, damaged: None };
-        match (successor_of(state, disk), self.exists, self.is_inconsistent) {
+        let successor = successor_of(state, disk);
+        let may_be_newer =
+            self.was_written_alone || matches!(successor, Some(Successor::Copies { was_forced: true, .. }));
+        match (successor, self.exists, self.is_inconsistent) {
             (None, ..) => done(Proof::Unwanted),
             (_, None, _) => RemovalCheck::Exists,
             (_, Some(false), _) => done(Proof::Absent),
-            (Some(Successor::Copies { was_forced: true, .. }), _, None) => RemovalCheck::IsInconsistent,
-            (Some(Successor::Copies { was_forced: true, .. }), _, Some(false)) => {
+            (_, _, None) if may_be_newer => RemovalCheck::IsInconsistent,
+            (_, _, Some(false)) if may_be_newer => {
                 done(Proof::Successor { reading: Reading::Unread, is_as_new: false })
             }
             _ if is_removal_deferred(state, disk) => RemovalCheck::after(Reading::Unread),

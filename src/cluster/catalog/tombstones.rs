@@ -89,6 +89,15 @@ impl Edit<'_> {
     }
 }
 
+impl Tombstone {
+    /// Whether copies or snapshots have taken the place of the disk. Its node may keep such a disk, so an operator can import it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_successor(&self) -> bool {
+        self.copy_of.is_some() || !self.snapshots.is_empty()
+    }
+}
+
 /// What takes the place of a disk that has a tombstone.
 #[doc(hidden)]
 #[derive(Debug)]
@@ -104,7 +113,7 @@ pub enum Successor<'a> {
 #[must_use]
 pub fn successor_of<'a>(state: &'a ClusterState, disk: &Disk) -> Option<Successor<'a>> {
     let catalog = state.catalog();
-    let tombstone = catalog.tombstones.get(&disk.id).filter(|it| it.copy_of.is_some() || !it.snapshots.is_empty())?;
+    let tombstone = catalog.tombstones.get(&disk.id).filter(|it| it.has_successor())?;
     // An imported disk can have the name of another volume.
     catalog.volumes.iter().find_map(|(name, volume)| {
         if tombstone.copy_of == Some(volume.id) && !volume.has_only_snapshots {
@@ -119,7 +128,7 @@ fn was_forced_since(state: &ClusterState, name: &str, tombstone: &Tombstone) -> 
     tombstone.epoch.is_some_and(|epoch| last_forced_epoch(state, name) > epoch)
 }
 
-/// Whether a disk has a tombstone because its copy was replaced or removed. An operator may still import it.
+/// Whether a disk has a tombstone because its copy was replaced or removed.
 #[doc(hidden)]
 #[must_use]
 pub fn is_former_copy(catalog: &Catalog, disk: DiskId) -> bool {

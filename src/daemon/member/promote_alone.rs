@@ -81,8 +81,8 @@ pub(crate) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -
         lost.join(", ")
     );
     if let Some(volume) = resolved.volumes.first().filter(|_| volume_files::definition_path(node, resource).is_some()) {
-        // The cluster may have rolled the volume back without this node, and would then delete the disk.
-        let marked = volumes::mark_promoted_alone(node.state_dir(), volume.minor);
+        // The cluster may have rolled the volume back or removed this copy, and would then delete the disk.
+        let marked = volumes::mark_promoted_alone(node.state_dir(), resource, volume.minor);
         marked.map_err(|source| RequestError::System { action: "record the promotion".into(), source })?;
     }
     operate::bring_up(node, &config, resource, None, &out).await?;

@@ -7,7 +7,6 @@ use shimai_api::action::ImportVolume;
 use shimai_api::{ErrorKind, build};
 use shimai_cluster::catalog::{
     Catalog, CatalogError, DEFAULT_POOL, Disk, DiskId, DiskRole, Import, Snapshot, SnapshotState, Volume,
-    is_former_copy,
 };
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
@@ -40,7 +39,7 @@ pub(crate) fn find(
     let disk = records[&chosen.id].clone();
     open(node, catalog, &disk, &mut chosen)?;
     // The description of a former copy is not updated when the volume continues without it.
-    let is_behind = is_former_copy(catalog, disk.id)
+    let is_behind = is_replaced(catalog, disk.id)
         || chosen.description.as_ref().is_some_and(|it| it.is_behind_deleted_volume(state));
     let best = if is_behind { Condition::Behind } else { Condition::InSync };
     let condition = condition(&chosen, &found).min(best);
@@ -106,9 +105,13 @@ fn add_ancestors(
     Ok(())
 }
 
+fn is_replaced(catalog: &Catalog, disk: DiskId) -> bool {
+    catalog.tombstones.get(&disk).is_some_and(|tombstone| tombstone.has_successor())
+}
+
 fn scan(node: &Node, catalog: &Catalog, request: &ImportVolume) -> Result<UnusedDisks, CatalogError> {
     let (only, former) =
-        (request.pool.as_deref(), request.disk.map(|id| DiskId(id.0)).filter(|id| is_former_copy(catalog, *id)));
+        (request.pool.as_deref(), request.disk.map(|id| DiskId(id.0)).filter(|id| is_replaced(catalog, *id)));
     let all = catalog.pools.keys().map(String::as_str).chain([DEFAULT_POOL]);
     let pools = only.map_or_else(|| all.filter(|it| catalog.has_pool_on(it, node.name())).collect(), |it| vec![it]);
     let (mut found, mut records) = (Vec::new(), BTreeMap::new());

@@ -44,6 +44,14 @@ pub(super) enum VolumeError {
     )]
     NewerDiskKept { path: String, name: String, id: DiskId },
     #[error(
+        "the old disk {path} was promoted outside the cluster, so it may have writes that {name} lacks; to read or delete it, run `shimai volume import NAME --disk {id} --force` on its node"
+    )]
+    AloneDiskKept { path: String, name: String, id: DiskId },
+    #[error(
+        "the snapshot {snapshot} has lost checksums on every online node; start another node that has it, or add --force to leave those blocks unreadable until `shimai repair` accepts them"
+    )]
+    SourceWithoutChecksums { snapshot: String },
+    #[error(
         "cannot check the snapshot {snapshot} while a node that has its data is absent: {why}; add --force to continue"
     )]
     SourceUnread { snapshot: String, why: Box<SnapshotError> },

@@ -5,6 +5,7 @@
 //!   NAME.disk       the id of the disk that the `drbd-minor-N.*` records describe
 //!   NAME.stopped    the command for which this node has stopped the volume, until it learns the outcome
 //!   NAME.ID.needed  a discarded disk may have blocks that the copies lack (`former_copies`)
+//!   ID.alone        the disk has writes from a promotion outside the cluster. It outlasts the disk's other records.
 //!   NAME.res.kept   the last definition of a volume that has left the catalog while its disk still exists
 //! ```
 
@@ -12,7 +13,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use shimai_cluster::catalog::{Catalog, VolumeCopy};
+use shimai_cluster::catalog::{Catalog, DiskId, VolumeCopy};
 use shimai_io::files::{self, ReadError};
 
 use super::VolumeError;
@@ -79,7 +80,11 @@ fn alone_marker(state_dir: &Path, minor: u32) -> std::path::PathBuf {
 }
 
 /// Records that a disk is about to get writes that the cluster does not know of.
-pub(crate) fn mark_promoted_alone(state_dir: &Path, minor: u32) -> io::Result<()> {
+pub(crate) fn mark_promoted_alone(state_dir: &Path, name: &str, minor: u32) -> io::Result<()> {
+    // The cluster may have removed the copy, which ends the records of its minor. An adopted disk has no id, and is never deleted.
+    if let Some(id) = files::read_optional_text(&path(state_dir, name, "disk"))? {
+        files::replace(&path(state_dir, id.trim_end(), "alone"), &[])?;
+    }
     files::replace(&alone_marker(state_dir, minor), &[])
 }
 
@@ -87,8 +92,19 @@ pub(super) fn was_promoted_alone(state_dir: &Path, minor: u32) -> Result<bool, R
     files::exists(&alone_marker(state_dir, minor))
 }
 
-pub(super) fn clear_promoted_alone(state_dir: &Path, minor: u32) -> Result<(), VolumeError> {
-    let marker = alone_marker(state_dir, minor);
+pub(super) fn clear_promoted_alone(state_dir: &Path, copy: &VolumeCopy) -> Result<(), VolumeError> {
+    clear_written_alone(state_dir, copy.disk.id)?;
+    let marker = alone_marker(state_dir, copy.minor);
+    remove(&marker).map_err(|error| VolumeError::Remove { path: marker, error })
+}
+
+/// Like [`was_promoted_alone`], for a disk of a pool that may no longer be a copy.
+pub(super) fn was_written_alone(state_dir: &Path, disk: DiskId) -> Result<bool, ReadError> {
+    files::exists(&path(state_dir, &disk.to_string(), "alone"))
+}
+
+pub(super) fn clear_written_alone(state_dir: &Path, disk: DiskId) -> Result<(), VolumeError> {
+    let marker = path(state_dir, &disk.to_string(), "alone");
     remove(&marker).map_err(|error| VolumeError::Remove { path: marker, error })
 }
 
@@ -186,8 +202,6 @@ fn remove(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use shimai_cluster::catalog::DiskId;
-
     use super::*;
 
     fn copy(id: u64, pool: Option<&str>) -> VolumeCopy {
@@ -223,6 +237,17 @@ mod tests {
             forget_former_minor(dir.path(), "a", "data", &copy(disk, Some("default")), &Catalog::default()).unwrap();
             assert_eq!(record.try_exists().unwrap(), stays);
         }
+    }
+
+    #[test]
+    fn promotion_outside_the_cluster_stays_recorded_when_the_copy_gets_another_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        install(dir.path(), "data", &copy(1, Some("default")), "text").unwrap();
+        mark_promoted_alone(dir.path(), "data", 7).unwrap();
+        assert_eq!(fs::read(dir.path().join("volumes/0000000000000001.alone")).unwrap(), b"");
+        install(dir.path(), "data", &copy(2, Some("default")), "text").unwrap();
+        clear_promoted_alone(dir.path(), &copy(2, Some("default"))).unwrap();
+        assert_eq!([1, 2].map(|id| was_written_alone(dir.path(), DiskId(id)).unwrap()), [true, false]);
     }
 
     /// Makes a file unreadable, also for root, while `step` runs.

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 
 use super::reconciler::VolumeTask;
 use super::steps::{Unfinished, in_pool};
-use super::{VolumeError, blocking, former_copies, lock};
+use super::{VolumeError, blocking, files, former_copies, lock};
 use crate::host::node::ShutdownPhase;
 use crate::resources::running::RunningResource;
 use crate::storage::pools::{PoolError, PoolStorage};
@@ -80,7 +80,10 @@ async fn prove_and_delete(task: VolumeTask, state: Arc<ClusterState>, disk: Disk
         {
             snapshots::heal_all_parts(&node, &disk.volume, offset / BLOCK_BYTES);
         }
-        Ok(removed? == Release::Free)
+        if removed? != Release::Free {
+            return Ok(false);
+        }
+        files::clear_written_alone(node.state_dir(), disk.id).map(|()| true)
     };
     if !in_pool(&task.node, &state, disk.clone(), delete).await? {
         return Err(Unfinished::Waiting);
@@ -124,7 +127,9 @@ async fn has_pending_descendant(
 async fn obtain_permit(task: &VolumeTask, state: &Arc<ClusterState>, disk: &Disk) -> Result<Permit<Disk>, Unfinished> {
     let known = lock(&task.node.volumes.needed_spares).get(&disk.id).copied();
     let damaged_snapshot = known.filter(|(_, at)| at.elapsed() < RECHECK_DELAY).map(|(id, _)| id);
-    let (mut found, mut unread) = (RemovalFindings { damaged_snapshot, ..Default::default() }, Unfinished::Waiting);
+    let was_written_alone = files::was_written_alone(task.node.state_dir(), disk.id)?;
+    let mut found = RemovalFindings { damaged_snapshot, was_written_alone, ..Default::default() };
+    let mut unread = Unfinished::Waiting;
     let (proof, damaged) = loop {
         match found.next_check(state, task.node.name(), disk) {
             RemovalCheck::Exists => {
@@ -156,6 +161,7 @@ async fn obtain_permit(task: &VolumeTask, state: &Arc<ClusterState>, disk: &Disk
     let path = disk.path.clone();
     permit(disk.clone(), proof).map_err(|objection| match (objection, damaged) {
         (Objection::Unread, _) => unread,
+        (Objection::Older, _) if was_written_alone => VolumeError::AloneDiskKept { path, name, id: disk.id }.into(),
         (Objection::Older, _) => VolumeError::NewerDiskKept { path, name, id: disk.id }.into(),
         (Objection::Damaged, None) => VolumeError::FormerCopyKept { path, name }.into(),
         (Objection::Damaged, Some((it, _))) => VolumeError::SpareDiskKept { path, name, snapshot: it.into() }.into(),

@@ -117,7 +117,7 @@ async fn write_definition(node: &Node, state: &Arc<ClusterState>, name: &str) ->
                 // The in-sync set can still list the daemon that ran before the promotion.
                 let counted = state.grants.record(&name).and_then(|record| record.counted.get(&own_name).copied());
                 if counted.is_some() && counted == state.start_of(&own_name) {
-                    files::clear_promoted_alone(&state_dir, copy.minor)?;
+                    files::clear_promoted_alone(&state_dir, copy)?;
                 }
                 let text = definition::render(&state, &name, volume);
                 files::forget_former_minor(&state_dir, &own_name, &name, copy, state.catalog())?;

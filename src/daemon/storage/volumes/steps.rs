@@ -271,20 +271,27 @@ async fn build_once(
     };
     let is_replace = |it: &&Volume| it.operation.as_ref().is_some_and(|it| it.kind == OperationKind::Replace);
     let replaced = state.catalog().volumes.get(&name).filter(is_replace).and_then(|it| it.copies.get(node.name()));
+    // Such a copy has reported any writes that it has from outside the cluster, and the operator has chosen to replace it.
+    let given_up = replaced.filter(|copy| copy.backlog.old_data.is_some()).map(|copy| copy.disk.id);
     let replaced = replaced.map(|copy| copy.disk.clone());
     in_pool(&task.node, state, disk, move |pool, disk| {
         replaced.iter().try_for_each(|old| pool.check_room_beside(old))?;
-        let (contents, total) = match &source {
+        given_up.iter().try_for_each(|old| files::clear_written_alone(node.state_dir(), *old))?;
+        let (contents, copied_bytes) = match &source {
             Source::Snapshot { disk, bytes } => (Contents::CopyOf { disk, bytes: *bytes }, *bytes),
             Source::RemoteSnapshot { bytes, .. } => (Contents::Blank, *bytes),
-            _ => (Contents::Blank, size),
+            // Also a disk that a resync will fill is zeroed, because a forced promotion can serve it before that.
+            _ => (Contents::Blank, 0),
         };
-        let progress = |copied: u64| {
-            let percent = (copied.saturating_mul(100) / total.max(1)).min(100);
+        let progress = |written: u64| {
+            let percent = (written.saturating_mul(100) / size.max(1)).min(100);
             lock(&node.volumes.build_percents).insert(name.clone(), u8::try_from(percent).unwrap_or(100));
             let state = states.current();
-            let current = state.catalog().volumes.get(&name).and_then(|volume| volume.operation.as_ref());
-            current.is_some_and(|it| it.id == operation) && node.shutdown_phase.current() == ShutdownPhase::NotRequested
+            let is_wanted = state.catalog().volumes.get(&name).is_some_and(|volume| match operation {
+                Some(id) => volume.operation.as_ref().is_some_and(|it| it.id == id),
+                None => volume.copies.get(node.name()).is_some_and(|copy| copy.disk.id == disk.id),
+            });
+            is_wanted && node.shutdown_phase.current() == ShutdownPhase::NotRequested
         };
         // A disk without a generation is Inconsistent, so a resync fills it.
         let generation = (source != Source::Peer).then_some(generation);
