@@ -78,7 +78,7 @@ pub fn snapshot_warning(node: &str, damage: &SnapshotDamage) -> Option<Finding> 
         return Some(Code::Snapshot.finding(
             volume,
             format!("the snapshot {snapshot} on {node} has lost checksums"),
-            "their blocks are served unchecked unless a node that has those checksums is online",
+            "a read of their blocks fails until a node that has those checksums is online",
             format!("shimai snapshot delete {volume} {snapshot}    (if no such node will return)"),
         ));
     }

@@ -281,8 +281,17 @@ fn lost_checksums_of_a_snapshot_are_reported_and_recovered_from_any_other_part()
     lab.kill(2);
     lab.wait_for_members();
     damage_both();
-    assert_eq!(lab.first_byte(0, "data@one"), 7);
+    assert!(lab.open(0, "data@one").read(9 * 4096, 4096).is_err(), "a damaged block was served unchecked");
     lab.wait_for_output(1, "status", "the snapshot one on alpha has lost checksums");
+    let clone = "volume clone data@one unchecked --nodes alpha,bravo";
+    assert!(lab.refused(0, clone).contains("has lost checksums on every online node"));
+    lab.wait_for_output(0, &format!("{clone} --force"), "unchecked");
+    let primary = lab.primary("unchecked");
+    assert!(lab.open(primary, "unchecked").read(0, 4096).is_err());
+    lab.refused(primary, "verify --wait unchecked");
+    lab.ok(primary, "repair unchecked --from alpha");
+    assert_eq!(lab.first_byte(primary, "unchecked"), 7);
+    lab.wait_for_output(0, "volume delete unchecked --yes", "deleted");
     lab.start(2, None);
     verify_after_healing(&lab);
     assert!(lab.open(0, "data@one").read(0, 1 << 20).unwrap() == vec![7; 1 << 20]);

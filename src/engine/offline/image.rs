@@ -1,7 +1,7 @@
 //! Checked reads of a disk that no replica writes, such as a snapshot. All methods block.
 //!
-//! A `Chain` has the data and the stored entries. Entries that it lacks can come from [`OtherCopies`]. A block without an
-//! entry is unverified.
+//! A `Chain` has the data and the stored entries. Entries that it lacks can come from [`OtherCopies`]. A block that never
+//! had an entry is unverified. One whose entry is lost cannot be read, because what damaged the table may have damaged it too.
 
 #[cfg(test)]
 mod tests;
@@ -32,6 +32,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 pub trait OtherCopies {
     /// Fills in the `entries` of `blocks` as far as it can. `are_lost` says that the disk's table is damaged or missing.
     fn complete(&self, blocks: Range<u64>, entries: &mut [Entry], are_lost: bool);
+
+    /// Whether the disk is known to have had a table of its own.
+    fn has_had_table(&self) -> bool;
 }
 
 /// The result of [`DiskImage::recover_region`].
@@ -70,6 +73,17 @@ impl Entries {
         entries.iter().all(|entry| matches!(entry, Entry::Sure(_) | Entry::Bad(_)))
     }
 
+    /// Makes entries of which some are lost fail every block that they cannot confirm.
+    pub fn distrust(entries: &mut [Entry]) {
+        for entry in entries {
+            *entry = match *entry {
+                Entry::Unknown | Entry::LOST_HINT => Entry::Bad(0),
+                Entry::Hint(crc) => Entry::Sure(crc),
+                decided => decided,
+            };
+        }
+    }
+
     /// Adds what these entries know to those of another copy of the same blocks.
     pub fn merge_into(&self, entries: &mut [Entry]) {
         for (other, own) in self.to_list(entries.len()).into_iter().zip(entries) {
@@ -99,13 +113,30 @@ impl DamagedBlock {
     }
 }
 
+/// Who uses the entries, which decides what a lost one means.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reader {
+    /// Its block is not served.
+    Client,
+    /// Its block is not known to be damaged, and is left as it is.
+    Healer,
+}
+
+/// The entries of one region of a table.
+struct Region {
+    number: u64,
+    entries: Vec<Entry>,
+    /// Whether the disk has lost some of them, and no other copy has supplied those.
+    is_lost: bool,
+}
+
 /// The data at the start of a disk, with its checksums.
 #[doc(hidden)]
 pub struct DiskImage {
     chain: Chain,
     has_table: bool,
     /// The entries of the regions that were loaded last.
-    regions: VecDeque<(u64, Vec<Entry>)>,
+    regions: VecDeque<Region>,
     /// When `regions` are dropped, because one of them has lost entries.
     retry_at: Option<Instant>,
     others: Option<Box<dyn OtherCopies>>,
@@ -161,28 +192,54 @@ impl DiskImage {
     }
 
     pub fn entries(&mut self, blocks: Range<u64>) -> io::Result<Entries> {
+        self.entries_for(blocks, Reader::Healer)
+    }
+
+    fn entries_for(&mut self, blocks: Range<u64>, reader: Reader) -> io::Result<Entries> {
         let are_zeroes = self.has_table && blocks.end <= self.blocks() && self.chain.are_zeroes(blocks.clone())?;
-        if are_zeroes { Ok(Entries::Zeroes) } else { self.list(blocks).map(Entries::Listed) }
+        if are_zeroes { Ok(Entries::Zeroes) } else { self.list(blocks, reader).map(Entries::Listed) }
+    }
+
+    /// Whether entries of the regions with these blocks are lost.
+    pub fn has_lost_entries(&mut self, blocks: Range<u64>) -> io::Result<bool> {
+        let length = self.region_blocks();
+        for number in blocks.start / length..self.blocks().min(blocks.end).div_ceil(length) {
+            if self.is_checked() && self.region(number)?.is_lost {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns one entry for each of `blocks`.
-    fn list(&mut self, blocks: Range<u64>) -> io::Result<Vec<Entry>> {
-        if self.retry_at.take_if(|at| *at <= clock::now()).is_some() {
-            self.regions.clear();
-        }
+    fn list(&mut self, blocks: Range<u64>, reader: Reader) -> io::Result<Vec<Entry>> {
+        // A short last block usually has no checksum in any copy.
+        let whole_blocks = self.chain.bytes() / BLOCK_BYTES;
         let (mut found, mut at, length) = (Vec::new(), blocks.start, self.region_blocks());
         while self.is_checked() && at < blocks.end {
-            let (region, skipped) = (at / length, at % length);
-            let index = match self.regions.iter().position(|(number, _)| *number == region) {
-                Some(index) => index,
-                None => self.load_region(region).map(|()| 0)?,
-            };
+            let skipped = at % length;
             let count = (length - skipped).min(blocks.end - at);
-            found.extend(self.regions[index].1.iter().skip(skipped as usize).take(count as usize));
+            let region = self.region(at / length)?;
+            let start = found.len();
+            found.extend(region.entries.iter().skip(skipped as usize).take(count as usize));
+            if region.is_lost && reader == Reader::Client {
+                Entries::distrust(&mut found[start..][..count.min(whole_blocks.saturating_sub(at)) as usize]);
+            }
             at += count;
         }
         found.resize((blocks.end - blocks.start) as usize, Entry::Unknown);
         Ok(found)
+    }
+
+    fn region(&mut self, number: u64) -> io::Result<&Region> {
+        if self.retry_at.take_if(|at| *at <= clock::now()).is_some() {
+            self.regions.clear();
+        }
+        let index = match self.regions.iter().position(|region| region.number == number) {
+            Some(index) => index,
+            None => self.load_region(number).map(|()| 0)?,
+        };
+        Ok(&self.regions[index])
     }
 
     fn load_region(&mut self, region: u64) -> io::Result<()> {
@@ -192,11 +249,13 @@ impl DiskImage {
             self.reload()?;
             (entries, are_lost) = self.stored_entries(region)?;
         }
-        if !self.complete(region, &mut entries, are_lost) && are_lost {
+        let stay_lost = !self.complete(region, &mut entries, are_lost) && are_lost;
+        if stay_lost {
             self.retry_at.get_or_insert(clock::now() + RETRY_DELAY);
         }
         self.regions.truncate(CACHED_REGIONS_MAX - 1);
-        self.regions.push_front((region, entries));
+        let has_had_table = self.has_table || self.others.as_ref().is_some_and(|it| it.has_had_table());
+        self.regions.push_front(Region { number: region, entries, is_lost: stay_lost && has_had_table });
         Ok(())
     }
 
@@ -243,7 +302,7 @@ impl DiskImage {
             return self.chain.read(range).map(Ok);
         }
         let first = range.start / BLOCK_BYTES;
-        let entries = self.list(first..range.end.div_ceil(BLOCK_BYTES))?;
+        let entries = self.list(first..range.end.div_ceil(BLOCK_BYTES), Reader::Client)?;
         Ok(self.read_blocks(first, &entries)?.map(|mut data| {
             data.truncate((range.end - first * BLOCK_BYTES) as usize);
             data.drain(..(range.start % BLOCK_BYTES) as usize);
@@ -290,7 +349,8 @@ impl DiskImage {
             let (start, end) = (hole.start / BLOCK_BYTES, hole.end.div_ceil(BLOCK_BYTES));
             for region in start / length..end.div_ceil(length) {
                 let first = start.max(region * length);
-                if let Entries::Listed(entries) = self.entries(first..end.min((region + 1) * length))?
+                if let Entries::Listed(entries) =
+                    self.entries_for(first..end.min((region + 1) * length), Reader::Client)?
                     && let Some(index) = entries.iter().position(|it| !it.allows_hole())
                 {
                     hole.end = hole.start.max((first + index as u64) * BLOCK_BYTES);

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use shimai_checksums::{Entry, ZERO_CRC};
+use shimai_checksums::{Entry, ZERO_CRC, block_crc};
 use shimai_cluster::catalog::{Disk, SAFETY_LEVEL};
 use shimai_engine::offline::{DiskImage, Entries, NewTable};
 use shimai_model::units::BLOCK_BYTES;
@@ -26,6 +26,8 @@ pub(crate) struct SnapshotChecksums {
     /// A disk that identifies the snapshot.
     part: Disk,
     parts: PartReader,
+    /// Whether the blocks whose checksums are lost count as bad. Otherwise they fail the build.
+    gives_up_lost: bool,
 }
 
 /// A partial disk that has the data of a snapshot.
@@ -64,14 +66,14 @@ fn mark_placeholders(entries: &mut Entries, blocks: &Range<u64>, placeholders: &
 
 impl SnapshotChecksums {
     /// Returns `None` if the snapshot to which `part` belongs was taken without checksums.
-    pub(crate) fn of(node: &Arc<Node>, part: &Disk) -> Result<Option<Self>, TransferError> {
+    pub(crate) fn of(node: &Arc<Node>, part: &Disk, gives_up_lost: bool) -> Result<Option<Self>, TransferError> {
         // Below that level no volume has checksums, and a member may not know the question.
         if node.try_manager().is_some_and(|it| it.consensus().latest().required_level() < SAFETY_LEVEL) {
             return Ok(None);
         }
         let mut parts = PartReader::new(node, part)?;
-        let has_table = parts.entries(0..1)? != NO_TABLE;
-        Ok(has_table.then(|| Self { node: Arc::clone(node), part: part.clone(), parts }))
+        let has_table = parts.entries(0..1, gives_up_lost)? != NO_TABLE;
+        Ok(has_table.then(|| Self { node: Arc::clone(node), part: part.clone(), parts, gives_up_lost }))
     }
 
     /// Whether a read or a scrub has left bad blocks in this node's part.
@@ -81,12 +83,13 @@ impl SnapshotChecksums {
 
     /// One entry for each of `blocks`, from the first part that has them.
     pub(super) fn entries(&mut self, blocks: Range<u64>) -> Result<Entries, TransferError> {
-        self.parts.entries(blocks)
+        self.parts.entries(blocks, self.gives_up_lost)
     }
 
-    /// The block in this byte range, from any part in which it has the checksum `expected`.
+    /// The block in this byte range, from any part in which it has the checksum `expected`, or else from this node's copy.
     pub(super) fn find_block(&mut self, range: Range<u64>, expected: u32) -> Option<Vec<u8>> {
-        self.parts.find_block(range, expected)
+        let own = || healing::read_own_copy(&self.node, &self.part.volume, range.clone());
+        self.parts.find_block(range.clone(), expected).or_else(|| own().filter(|data| block_crc(data) == expected))
     }
 
     /// Checks the disk, repairs it from any part, and writes its table if it is to have one.
@@ -115,7 +118,7 @@ impl SnapshotChecksums {
         let (copied, used) = (below(image.blocks()), below(disk.size.div_ceil(BLOCK_BYTES)));
         let (mut entries, mut damaged) = (Entries::Zeroes, Vec::new());
         if !copied.is_empty() {
-            entries = self.parts.entries(copied.clone()).map_err(io::Error::other)?;
+            entries = self.entries(copied.clone()).map_err(io::Error::other)?;
             mark_placeholders(&mut entries, &copied, disk.placeholders);
             if !(disk.defers_check && has_table) {
                 damaged = image.compare(copied.clone(), &entries)?;
@@ -124,7 +127,7 @@ impl SnapshotChecksums {
         if !damaged.is_empty() {
             // This node's own part, if it has one, is the likely origin of the damage.
             healing::heal(&self.node, &self.part, &damaged.iter().map(|it| it.block).collect::<Vec<_>>());
-            let left = image.repair(&damaged, &mut |range, expected| self.parts.find_block(range, expected))?;
+            let left = image.repair(&damaged, &mut |range, expected| self.find_block(range, expected))?;
             if let Some(block) = left.first().filter(|_| !has_table) {
                 return Err(io::Error::other(TransferError::BadBlock { offset: block.offset() }));
             }

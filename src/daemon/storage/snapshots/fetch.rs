@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::chunk::{Chunk, ChunkWriter, InitialContents};
 use super::part_reader::local_entries;
+use super::part_table::{self, TableState};
 use super::transfer::{QUEUE_MAX, TransferError, check_room, is_unreadable, read_part, snapshots_of};
 use super::{Question, TOPIC, entries};
 use crate::storage::node::Node;
@@ -151,6 +152,20 @@ impl Fetcher {
         }
         let reply = source.ask(&Question::Checksums { volume, disk, blocks: blocks.clone() }).await?;
         entries::decode(&reply, &blocks).ok_or_else(|| TransferError::Damaged(source.node.clone()))
+    }
+
+    pub(super) async fn table_state(
+        &self,
+        source: &mut Source,
+        blocks: Range<u64>,
+    ) -> Result<TableState, TransferError> {
+        let volume = self.volume.clone();
+        let disk = source.disk;
+        if source.node == self.node.name() {
+            return self.read_locally(move |node| part_table::state(node, &volume, disk, blocks)).await;
+        }
+        let reply = source.ask(&Question::TableState { volume, disk, blocks }).await?;
+        serde_json::from_slice(&reply).map_err(|_| TransferError::Damaged(source.node.clone()))
     }
 
     async fn read_locally<T: Send + 'static>(

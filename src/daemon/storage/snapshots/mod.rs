@@ -147,6 +147,8 @@ pub(crate) enum Question {
     IsUnreadable { volume: String, disk: DiskId, offset: u64 },
     /// The reply has the checksums of these blocks of a ready part, in binary. It also needs catalog level 3.
     Checksums { volume: String, disk: DiskId, blocks: std::ops::Range<u64> },
+    /// The reply says whether a ready part has lost checksums of these blocks. Members up to 0.5.0 refuse it.
+    TableState { volume: String, disk: DiskId, blocks: std::ops::Range<u64> },
     /// Check and heal a ready part for a short time, from this block on. Members up to 0.3.0 refuse it as unsupported.
     Verify { volume: String, disk: DiskId, block: u64 },
     /// The reply is the [`Condition`] of a part. With `scrubs`, an unread one is scrubbed now. Members up to 0.3.0 refuse it.
@@ -194,6 +196,12 @@ pub(crate) fn serve_call(node: Arc<Node>, question: Question, call: MemberCall) 
             spawn_blocking(move || call.answer(vec![u8::from(transfer::is_unreadable(&node, &volume, disk, offset))]));
         }
         Question::Checksums { volume, disk, blocks } => part_reader::serve(node, volume, disk, blocks, call),
+        Question::TableState { volume, disk, blocks } => {
+            spawn_blocking(move || match part_table::state(&node, &volume, disk, blocks) {
+                Ok(state) => call.answer(serde_json::to_vec(&state).expect("it has no maps")),
+                Err(error) => call.refuse(error.to_string()),
+            });
+        }
         Question::Verify { volume, disk, block } => _ = spawn(verify::serve(node, volume, disk, block, call)),
         Question::Condition { volume, disk, version, scrubs } => {
             spawn(

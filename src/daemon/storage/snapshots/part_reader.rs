@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use super::chunk::Chunk;
 use super::entries::{self, ENTRIES_MAX};
 use super::fetch::{Fetcher, READ_ATTEMPTS, READ_RETRY_DELAY, Source};
+use super::part_table::TableState;
 use super::transfer::{TransferError, ready_part};
 use super::{lock, part_table};
 use crate::storage::node::Node;
@@ -79,13 +80,54 @@ impl PartReader {
     }
 
     /// Returns the entries of the first part that replies, completed by the others. They are empty if none has a table.
-    pub(super) fn entries(&mut self, blocks: Range<u64>) -> Result<Entries, TransferError> {
-        let first = self.first_entries(&blocks)?;
+    ///
+    /// It fails if the parts have lost some of them. With `gives_up_lost`, their blocks count as bad instead.
+    pub(super) fn entries(&mut self, blocks: Range<u64>, gives_up_lost: bool) -> Result<Entries, TransferError> {
+        // A short outage must not restart a long transfer.
+        let mut first = self.first_entries(&blocks);
+        for _ in 1..READ_ATTEMPTS {
+            if matches!(first, Ok(_) | Err(TransferError::Cancelled | TransferError::NoSource)) {
+                break;
+            }
+            shimai_io::clock::pause(READ_RETRY_DELAY);
+            first = self.first_entries(&blocks);
+        }
+        let (entries, are_lost) = self.with_other_entries(first?, &blocks);
+        if are_lost && !gives_up_lost {
+            return Err(TransferError::LostChecksums { snapshot: self.snapshot.clone() });
+        }
+        Ok(entries)
+    }
+
+    /// Completes the entries of the `first` part. If some are lost, it returns true, and entries that fail those blocks.
+    fn with_other_entries(&self, first: Entries, blocks: &Range<u64>) -> (Entries, bool) {
         if first == Entries::Zeroes {
-            return Ok(first);
+            return (first, false);
         }
         let mut list = first.to_list(blocks.clone().count());
-        Ok(if self.complete(1, &blocks, &mut list) { Entries::Listed(list) } else { first })
+        let has_received = self.complete(1, blocks, &mut list);
+        // A short last block usually has no checksum in any part.
+        let whole_blocks = (self.size / BLOCK_BYTES).clamp(blocks.start, blocks.end) - blocks.start;
+        let checkable = &mut list[..whole_blocks as usize];
+        let are_lost = !Entries::are_complete(checkable) && self.have_lost_entries(blocks);
+        if are_lost {
+            Entries::distrust(checkable);
+        }
+        (if has_received || are_lost { Entries::Listed(list) } else { first }, are_lost)
+    }
+
+    /// Whether a part has lost entries of `blocks`, and none has an intact table to show that they never existed.
+    fn have_lost_entries(&self, blocks: &Range<u64>) -> bool {
+        let silent = &self.fetcher.node.snapshots.silent_parts;
+        let ask = |part: &Part| {
+            let fetcher = Arc::clone(&self.fetcher);
+            let source = Arc::clone(&part.source);
+            let blocks = blocks.clone();
+            wait(&self.runtime, async move { fetcher.table_state(&mut *source.lock().await, blocks).await }).ok()
+        };
+        let states =
+            Vec::from_iter(self.parts.iter().filter(|it| !lock(silent).contains_key(&it.disk)).filter_map(ask));
+        states.contains(&TableState::Lost) && !states.contains(&TableState::Intact)
     }
 
     /// Asks the parts after the first `skipped` until the `entries` of `blocks` are complete. Returns whether one has
@@ -116,17 +158,18 @@ impl PartReader {
         wait(&self.runtime, async move { fetcher.read_entries(&mut *source.lock().await, blocks).await })
     }
 
-    /// Returns the entries of the first part that replies, and moves that part to the front.
+    /// Asks each part once, until one sends its entries, and moves that part to the front.
     fn first_entries(&mut self, blocks: &Range<u64>) -> Result<Entries, TransferError> {
         let mut failure = TransferError::NoSource;
-        for _ in 0..READ_ATTEMPTS * self.parts.len() {
+        for _ in 0..self.parts.len() {
             match self.entries_of(&self.parts[0], blocks.clone()) {
                 Ok(entries) => return Ok(entries),
                 Err(TransferError::Cancelled) => return Err(TransferError::Cancelled),
+                // A failure that can pass is the one to report.
+                Err(error) if error.is_reply() && !matches!(failure, TransferError::NoSource) => {}
                 Err(error) => failure = error,
             }
             self.parts.rotate_left(1);
-            shimai_io::clock::pause(READ_RETRY_DELAY);
         }
         Err(failure)
     }
@@ -137,7 +180,13 @@ impl PartReader {
         self.parts.sort_by_key(|part| part.disk == failed);
         self.parts.first().filter(|part| part.disk != failed)?;
         let blocks = range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES);
-        let entries = self.entries(blocks.clone()).ok()?.to_list(blocks.clone().count());
+        // A client is waiting, so only a part that has not replied is worth a second attempt.
+        let first = match self.first_entries(&blocks) {
+            Ok(first) => self.with_other_entries(first, &blocks).0,
+            Err(error) if error.is_reply() => return None,
+            Err(_) => self.entries(blocks.clone(), true).ok()?,
+        };
+        let entries = first.to_list(blocks.clone().count());
         self.parts.retain(|part| part.disk != failed);
         let mut data = Vec::new();
         for (block, entry) in blocks.zip(entries) {

@@ -10,6 +10,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
+use serde::{Deserialize, Serialize};
 use shimai_checksums::Entry;
 use shimai_cluster::catalog::{Disk, DiskId};
 use shimai_cluster::report::timeline::StorageKind;
@@ -42,6 +43,36 @@ impl OtherCopies for OtherParts {
             parts.complete(0, &blocks, entries);
         }
     }
+
+    fn has_had_table(&self) -> bool {
+        self.node.upgrade().is_none_or(|node| scrub_records::of(&node, self.disk.id).has_had_table)
+    }
+}
+
+/// What a part knows about the checksums of some blocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum TableState {
+    /// The part was stored without checksums.
+    Absent,
+    /// An entry that the table lacks has never existed.
+    Intact,
+    Lost,
+}
+
+/// The state of the checksums of `blocks` in a ready part on this node.
+pub(super) fn state(
+    node: &Arc<Node>,
+    volume: &str,
+    disk: DiskId,
+    blocks: Range<u64>,
+) -> Result<TableState, TransferError> {
+    let (disk, size) = ready_part(node, volume, disk)?;
+    let found = open_alone(node, &disk, size).and_then(|mut image| {
+        let kept = if image.has_table() { TableState::Intact } else { TableState::Absent };
+        Ok(if image.has_lost_entries(blocks)? { TableState::Lost } else { kept })
+    });
+    found.map_err(|source| TransferError::Read { path: disk.path, source })
 }
 
 /// Opens a part with `size` bytes of data for checked reads. The thread must have entered the runtime.

@@ -122,7 +122,10 @@ impl PartsTask {
         let result = Transfer { node: &self.node, manager: &self.manager, volume, disk }.run().await;
         let delay = match result {
             Err(
-                TransferError::Pool(_) | TransferError::Read { .. } | TransferError::Call(CallError::Failed { .. }),
+                TransferError::Pool(_)
+                | TransferError::Read { .. }
+                | TransferError::LostChecksums { .. }
+                | TransferError::Call(CallError::Failed { .. }),
             ) => (10 * started_at.elapsed()).clamp(RETRY_DELAY, TRANSFER_DELAY_MAX),
             _ => RETRY_DELAY,
         };

@@ -62,6 +62,8 @@ pub(crate) enum TransferError {
         "the snapshot {snapshot} has damaged blocks that may be intact on {nodes}; start shimaid there, or add --force to leave those blocks unreadable"
     )]
     IntactElsewhere { snapshot: String, nodes: String },
+    #[error("the snapshot {snapshot} has lost checksums on every online node, so its data cannot be checked")]
+    LostChecksums { snapshot: String },
     #[error("cannot read {path}: {source}")]
     Read { path: String, source: io::Error },
     #[error("cannot rewrite the checksums in {path}: {source}")]
@@ -250,7 +252,7 @@ impl Target {
             // Nothing is allocated before a source has replied.
             first = Some(chunks.blocking_recv().ok_or(TransferError::Cancelled)?);
             usage = check_room(&self.pool)?;
-            checksums = SnapshotChecksums::of(&self.node, &self.disk)?;
+            checksums = SnapshotChecksums::of(&self.node, &self.disk, false)?;
         }
         if first.is_some()
             && self.may_be_layer

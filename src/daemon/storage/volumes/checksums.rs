@@ -17,8 +17,8 @@ use super::VolumeError;
 use super::reconciler::VolumeTask;
 use super::steps::{self, Unfinished};
 use crate::storage::node::Node;
-use crate::storage::pools::{Contents, PoolError, PoolStorage};
-use crate::storage::snapshots::{FilledDisk, SnapshotChecksums, require_no_placeholders};
+use crate::storage::pools::{PoolError, PoolStorage};
+use crate::storage::snapshots::{FilledDisk, SnapshotChecksums, TransferError, require_no_placeholders};
 
 /// How long the other steps of a volume wait for its resource to reply.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,7 +47,8 @@ impl NewDisk<'_> {
         let failed = |error: io::Error| VolumeError::Write { path: path.to_owned(), error };
         let table = table_end.map(|end| NewTable::plan(path, size, Some(end))).transpose().map_err(failed)?;
         if let Source::Snapshot { disk: part, .. } | Source::RemoteSnapshot { disk: part, .. } = source {
-            let Some(checksums) = SnapshotChecksums::of(node, part)? else {
+            let found = SnapshotChecksums::of(node, part, !is_unforced).map_err(of_source)?;
+            let Some(checksums) = found else {
                 return Ok(require_no_placeholders(placeholders)?);
             };
             let must_read = is_only_copy || checksums.has_known_damage();
@@ -63,19 +64,20 @@ impl NewDisk<'_> {
                 needs_every_part: is_unforced,
                 is_wanted,
             };
-            return Ok(checksums.apply(&disk, table)?);
+            return checksums.apply(&disk, table).map_err(of_source);
         }
         let Some(table) = table else { return Ok(()) };
-        let usage = pool.usage()?;
-        if usage.reads_zeroes {
-            let all = table.anchor().offset;
-            table.write_blank(all).map_err(failed)?;
-        } else if usage.is_thin && *source == Source::Blank {
-            // In a thin pool that skips zeroing, the first write to a chunk changes the other blocks of that chunk.
-            pool.zero_rest(path, Contents::Blank, 0..size, progress)?;
-            table.write_blank(size).map_err(failed)?;
-        }
-        Ok(())
+        // Where the pool does not zero new space, the build has zeroed only the data.
+        let zeroed_bytes = if pool.usage()?.reads_zeroes { table.anchor().offset } else { size };
+        table.write_blank(zeroed_bytes).map_err(failed)
+    }
+}
+
+/// The error of a clone or a rollback, which unlike a transfer has `--force`.
+fn of_source(error: TransferError) -> VolumeError {
+    match error {
+        TransferError::LostChecksums { snapshot } => VolumeError::SourceWithoutChecksums { snapshot },
+        error => error.into(),
     }
 }
 

@@ -122,6 +122,10 @@ impl OtherCopies for OtherDisk {
             DiskImage::open(&self.0, BYTES).unwrap().entries(blocks).unwrap().merge_into(entries);
         }
     }
+
+    fn has_had_table(&self) -> bool {
+        true
+    }
 }
 
 fn with_other(own: &TempPath, known_blocks: u64) -> DiskImage {
@@ -152,6 +156,20 @@ fn lost_anchor_map_or_entries_are_supplied_and_recovered_by_another_copy() {
         }
         assert_eq!(damaged(&own), [BORDER]);
     }
+}
+
+#[test]
+fn block_whose_entry_is_lost_is_neither_read_nor_a_hole_until_another_copy_has_the_entry() {
+    let own = disk(Entry::Sure);
+    erase_stale_anchor(&own, BYTES).unwrap();
+    let block = BORDER * BLOCK_BYTES..(BORDER + 1) * BLOCK_BYTES;
+    let mut alone = with_other(&own, 0);
+    assert!(alone.read(block.clone()).unwrap().is_err() && alone.holes(0..BYTES, 9).unwrap().is_empty());
+    assert!(alone.has_lost_entries(0..1).unwrap() && alone.check(0..BORDER).unwrap().is_empty());
+    assert_eq!(alone.read(block.end..BYTES).unwrap(), Ok(vec![7; 512]), "a short block never had an entry");
+    assert_eq!(with_other(&own, u64::MAX).read(block.clone()).unwrap(), Ok(vec![7; 4096]));
+    let never_checked = disk(|_| Entry::Unknown);
+    assert_eq!(with_other(&never_checked, 0).read(block).unwrap(), Ok(vec![7; 4096]));
 }
 
 #[test]
