@@ -20,7 +20,7 @@ use shimai_io::descriptor::Descriptor;
 use shimai_io::file_system_kind::{self, FileSystemId};
 use shimai_io::files::{self, rename_to_unused};
 use shimai_io::lock_file::is_locked;
-use shimai_io::{clock, holes, reflink};
+use shimai_io::{clock, holes, mount_table, reflink};
 use shimai_model::destruction::{Permit, Proof, Reading, permit};
 use shimai_pool_disks::directory::{description_path, file_name, parse_file_name};
 use shimai_snapshot_chain::{Form, Name};
@@ -55,6 +55,24 @@ pub(crate) fn check_writable(directory: &Path) -> Result<(), PoolError> {
 /// The space that stays free for the cluster log on a file system of `total` bytes.
 pub(super) fn reserve(total: u64) -> u64 {
     (total / 20).clamp(256 * MIB, 2048 * MIB)
+}
+
+impl PoolStorage {
+    /// Sets the pool up without a command, on a machine that has replaced one with disks in it.
+    ///
+    /// A directory qualifies only while a file system is mounted on it. Any other may be the mount point of a file system that
+    /// still has the disks, so the pool stays unreachable until that is mounted, or an operator repeats `pool create`.
+    pub(crate) fn set_up_on_new_machine(&self) -> Result<(), PoolError> {
+        match self.backend()? {
+            Backend::Directory(pool) if pool.name != DEFAULT_POOL && !is_mount_point(&pool.path)? => Ok(()),
+            _ => self.set_up(),
+        }
+    }
+}
+
+fn is_mount_point(path: &Path) -> Result<bool, PoolError> {
+    let Some(resolved) = files::if_present(path, fs::canonicalize(path))? else { return Ok(false) };
+    Ok(mount_table::read()?.iter().any(|mount| mount.directory == resolved))
 }
 
 pub(super) struct DirectoryPool<'a> {

@@ -175,6 +175,18 @@ fn unmounted_pool_is_not_mistaken_for_an_empty_one() {
 }
 
 #[test]
+fn new_machine_takes_no_directory_for_its_pool_unless_a_file_system_is_mounted_there() {
+    let fixture = Fixture::new();
+    fixture.storage.set_up_on_new_machine().unwrap();
+    fixture.storage.usage().unwrap();
+    fs::remove_file(fixture.path(MARKER)).unwrap();
+    for storage in [&fixture.storage, &pool_at(fixture.dir.path(), "absent")] {
+        storage.set_up_on_new_machine().unwrap();
+        assert!(matches!(storage.exists(&disk(1)), Err(PoolError::NoMarker { .. })));
+    }
+}
+
+#[test]
 fn set_up_refuses_the_daemons_directories_and_a_missing_parent() {
     let fixture = Fixture::new();
     fs::create_dir(fixture.dir.path().join("state/cluster")).unwrap();

@@ -22,7 +22,7 @@ pub(super) async fn find(task: &VolumeTask, state: &Arc<ClusterState>, disk: Dis
     let is_new = !files::has_used_pool(task.node.state_dir(), node, pool, catalog)?;
     let scan = move |pool: &PoolStorage, disk: &Disk| {
         if is_new {
-            pool.set_up()?;
+            pool.set_up_on_new_machine()?;
         }
         Ok((pool.exists(disk)?, pool.scan_with(disk)?))
     };
