@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use nix::fcntl::{FallocateFlags, fallocate};
 use shimai_model::zeroes::is_zero;
 use shimai_snapshot_chain::Chain;
 
@@ -46,7 +47,7 @@ pub(super) fn copy(
     writer.sync_data().map_err(failed("write", target))
 }
 
-/// Writes durable zeroes to a range of `target`.
+/// Makes a range of `target` durably read as zeroes. A device that can zero a range itself receives no data.
 pub(super) fn zero(
     target: &Path,
     range: Range<u64>,
@@ -54,14 +55,18 @@ pub(super) fn zero(
     progress: &dyn Fn(u64) -> bool,
 ) -> Result<(), PoolError> {
     let writer = File::options().write(true).open(target).map_err(failed("open", target))?;
-    let zeroes = vec![0; UNFLUSHED_BYTES_MAX as usize];
-    for offset in range.clone().step_by(zeroes.len()) {
+    for offset in range.clone().step_by(UNFLUSHED_BYTES_MAX as usize) {
         if !progress(offset) {
             return Err(PoolError::CopyCancelled(target.to_owned()));
         }
-        let piece = &zeroes[..UNFLUSHED_BYTES_MAX.min(range.end - offset) as usize];
-        budget.take(&writer, target, piece.len() as u64)?;
-        writer.write_all_at(piece, offset).and_then(|()| writer.sync_data()).map_err(failed("write", target))?;
+        let bytes = UNFLUSHED_BYTES_MAX.min(range.end - offset);
+        budget.take(&writer, target, bytes)?;
+        // On a block device this is BLKZEROOUT, which keeps the range allocated. The write reports any real error.
+        if fallocate(&writer, FallocateFlags::FALLOC_FL_ZERO_RANGE, offset.cast_signed(), bytes.cast_signed()).is_err()
+        {
+            writer.write_all_at(&vec![0; bytes as usize], offset).map_err(failed("write", target))?;
+        }
+        writer.sync_data().map_err(failed("write", target))?;
     }
     Ok(())
 }

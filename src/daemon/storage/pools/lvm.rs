@@ -19,9 +19,6 @@ use super::{
     Filling, MIB, PoolError, THIN_PERCENT_MAX, WriteBudget, check_room, copy, extended_bytes, failed, volume_label,
 };
 
-/// The number of bytes zeroed at the start of a new volume, so that no old file system is recognized there.
-const HEAD_BYTES: u64 = 4 * MIB;
-
 pub(super) struct LvmPool<'a> {
     pub(super) name: &'a str,
     pub(super) group: &'a str,
@@ -171,8 +168,8 @@ impl LvmPool<'_> {
                     progress,
                 )?
             }
-            Filling::Blank | Filling::ForCloning(_) if reads_zeroes => {}
-            Filling::Blank | Filling::ForCloning(_) => zero(&device, 0, HEAD_BYTES.min(bytes))?,
+            // The caller writes or zeroes every block that a client can read.
+            Filling::Blank | Filling::ForCloning(_) => {}
         }
         Ok(device)
     }

@@ -273,6 +273,19 @@ fn copy_stops_before_it_fills_a_thin_pool() {
 }
 
 #[test]
+fn zeroing_covers_exactly_its_range_and_can_be_cancelled() {
+    let fixture = Fixture::new();
+    let target = fixture.path("target");
+    fs::write(&target, vec![9; 34 * MIB as usize]).unwrap();
+    let budget = || WriteBudget::new("thick", &|| Ok(PoolUsage::default()));
+    let cancelled = copy::zero(&target, 0..MIB, budget(), &|_| false);
+    assert!(matches!(cancelled, Err(PoolError::CopyCancelled(_))), "{cancelled:?}");
+    copy::zero(&target, 512..33 * MIB, budget(), &|_| true).unwrap();
+    let expected = [vec![9; 512], vec![0; 33 * MIB as usize - 512], vec![9; MIB as usize]].concat();
+    assert!(fs::read(&target).unwrap() == expected);
+}
+
+#[test]
 fn copy_overwrites_old_data_can_be_cancelled_and_refuses_a_short_source() {
     let fixture = Fixture::new();
     let (source, target) = (PathBuf::from(fixture.build(1, 7).path), fixture.path("target"));

@@ -43,7 +43,13 @@ pub(crate) fn measure(node: &Node, pool: &str) -> Result<PoolUsage, PoolError> {
     let manager = node.try_manager().ok_or(PoolError::NoManager)?;
     let storage = PoolStorage::open(node.state_dir(), manager.consensus().latest().catalog(), pool)?;
     drop(manager);
-    node.volumes.pool_calls.run(pool, clock::now(), || storage.usage())?
+    node.volumes.pool_calls.run(pool, clock::now(), || storage.usage().map(as_reported))?
+}
+
+/// The usage as other nodes and clients get it. They see only finished disks, and a build zeroes what the pool does not.
+fn as_reported(mut usage: PoolUsage) -> PoolUsage {
+    usage.reads_zeroes = true;
+    usage
 }
 
 /// The names of this node's pools. An arbiter has none.
@@ -57,7 +63,7 @@ pub(crate) async fn local_usage(node: &Node) -> BTreeMap<String, Result<PoolUsag
     let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return BTreeMap::new() };
     let prepare = |pool: &str| {
         let storage = PoolStorage::open(node.state_dir(), state.catalog(), pool);
-        move || storage.and_then(|it| it.passive_usage()).map_err(Arc::new)
+        move || storage.and_then(|it| it.passive_usage()).map(as_reported).map_err(Arc::new)
     };
     let measured = node.pool_usage.0.get(&local_pools(node, state.catalog()), prepare).await;
     let usage = |(pool, measured): (String, _)| match measured {

@@ -95,10 +95,13 @@ pub(super) async fn perform(
     match step.clone() {
         Step::BuildDisk { operation, disk, source, size, generation } => {
             let is_from_snapshot = matches!(source, Source::Snapshot { .. } | Source::RemoteSnapshot { .. });
-            let path = match build(task, state, disk, NewContents { operation, source, size, generation }).await {
-                Ok(path) => path,
-                Err(error) => return Ok(failed(error)),
-            };
+            let path =
+                match build(task, state, disk, NewContents { operation: Some(operation), source, size, generation })
+                    .await
+                {
+                    Ok(path) => path,
+                    Err(error) => return Ok(failed(error)),
+                };
             if is_from_snapshot && catalog::has_typed_mount(state, &task.name) {
                 match superblock::read(path.clone()).await {
                     Ok(Some(found)) => superblock::record_built(task, operation, found).await?,
@@ -210,7 +213,8 @@ pub(super) async fn require_responsive_pool(
 /// What a new disk is to hold, and the operation that wants it.
 #[derive(Clone)]
 struct NewContents {
-    operation: u64,
+    /// `None` if the catalog has the disk as a copy already.
+    operation: Option<u64>,
     source: Source,
     size: u64,
     generation: u64,
@@ -223,8 +227,7 @@ pub(super) async fn build_empty(
     disk: Disk,
     size: u64,
 ) -> Result<String, VolumeError> {
-    // Nothing is copied, so there is no operation whose end would cancel that.
-    build(task, state, disk, NewContents { operation: 0, source: Source::Peer, size, generation: 0 }).await
+    build(task, state, disk, NewContents { operation: None, source: Source::Peer, size, generation: 0 }).await
 }
 
 async fn build(
@@ -298,7 +301,7 @@ async fn build_once(
         let mut prepare = |path: &Path| -> Result<(), VolumeError> {
             crash_point("build:allocated");
             let placeholders = &download.take().map_or(Ok(Vec::new()), |it| it.write_to(pool, path, &progress))?;
-            pool.zero_rest(path, contents, total..size, &progress)?;
+            pool.zero_rest(path, contents, copied_bytes..size, &progress)?;
             let table_end = Some(create_initial_md(path, size, generation, slots)?).filter(|_| has_table);
             NewDisk { pool, path, size, placeholders, table_end, is_only_copy, is_unforced, progress: &progress }
                 .add_checksums(&node, &source)?;
