@@ -1,5 +1,6 @@
 //! Snapshots that follow a copy to another node or pool, and snapshots whose disks vanish.
 
+use crate::harness::tools::{run, tool};
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
 use crate::snapshots::Xfs;
@@ -79,16 +80,32 @@ fn only_part_outlasts_a_rebuild_and_is_copied_when_its_node_returns() {
     lab.ok(0, "node standby bravo");
     lab.wait_for_output(0, "status", "up to date on [ alpha ]");
     take(&lab, "one", 1);
+    // bravo can resync its disk, but cannot create a file for the snapshot.
+    run(tool("chattr").arg("+i").arg(lab.pool_directory(1)));
     lab.ok(0, "node unstandby bravo");
     lab.wait_until_idle();
+    lab.wait_for_output(1, "status", "the snapshot one would not survive the loss of alpha");
     assert!(lab.refused(1, "cluster leave alpha").contains("only alpha has the snapshots data@one"));
     lab.ok(1, "volume set data rebuild-after=2s");
     lab.kill(0);
+    run(tool("chattr").arg("-i").arg(lab.pool_directory(1)));
     lab.wait_for_output(1, "status", "the snapshot one is only on alpha, which no longer has a copy");
     lab.start(0, None);
     wait_for_empty_pool(&lab, 0);
     wait_for_parts(&lab, "bravo charlie");
     assert_eq!([1, 2].map(|side| lab.first_byte(side, "data@one")), [1, 1]);
+}
+
+#[test]
+fn snapshot_that_a_node_has_missed_is_copied_to_it_and_survives_the_other_node() {
+    let mut lab = VolumeLab::new();
+    lab.ok(0, &format!("{CREATE} --nodes alpha,bravo"));
+    lab.kill_until_lost(1);
+    take(&lab, "one", 1);
+    lab.start(1, None);
+    wait_for_parts(&lab, "alpha bravo");
+    lab.kill(0);
+    assert_eq!(lab.first_byte(1, "data@one"), 1);
 }
 
 #[test]

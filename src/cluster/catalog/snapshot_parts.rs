@@ -5,8 +5,8 @@
 //!                          └── its node has no copy, and no copy waits for the snapshot ──▶ tombstone
 //! ```
 //!
-//! Removing a copy leaves its parts in the catalog. Such a part, or a missing one, is what makes a transfer due. Each node
-//! decides for itself, directly after it has looked for its own disks.
+//! Removing a copy leaves its parts in the catalog. Such a part, a missing one, or the only part of a snapshot makes a transfer
+//! due. Each node decides for itself, directly after it has looked for its own disks.
 //!
 //! Invariant: a part gets a tombstone only from a node that has a copy, and has just seen or built another part of that snapshot.
 
@@ -90,6 +90,11 @@ impl<'a> Placement<'a> {
         set.site_of(node).is_some_and(|site| if sites.is_empty() { site == set.site } else { sites.contains(&site) })
     }
 
+    /// Whether the loss of one node would take a snapshot that is meant to stay.
+    fn has_only_one_part(&self) -> bool {
+        self.snapshot.parts.len() == 1 && self.snapshot.for_clone.is_none() && !self.snapshot.is_for_backup
+    }
+
     /// The nodes that still have to get the snapshot.
     fn receivers(&self) -> Vec<&'a str> {
         let snapshot = self.snapshot;
@@ -97,9 +102,10 @@ impl<'a> Placement<'a> {
             return Vec::new();
         }
         let is_moving = self.holders().any(|node| !self.keeps_copy(node));
+        let is_spreading = is_moving || self.has_only_one_part();
         let lacks_it = |node: &str| match snapshot.parts.get(node) {
             Some(part) => self.is_in_other_pool(node, &part.disk),
-            None => snapshot.disks().any(|(it, _)| it == node) || is_moving && self.is_in_snapshot_site(node),
+            None => snapshot.disks().any(|(it, _)| it == node) || is_spreading && self.is_in_snapshot_site(node),
         };
         self.volume.copies.keys().map(String::as_str).filter(|node| self.keeps_copy(node) && lacks_it(node)).collect()
     }
@@ -136,6 +142,15 @@ impl<'a> Placement<'a> {
         }
         let is_due = receivers.contains(&node) && !snapshot.incoming.contains_key(node) && !snapshot.is_lost();
         is_due.then(|| PartChange::BeginTransfer(node.into()))
+    }
+}
+
+impl Snapshot {
+    /// Whether only one node has this snapshot `name` of a volume, although another copy is to get it.
+    pub(crate) fn awaits_second_part(&self, state: &ClusterState, volume_name: &str, name: &str) -> bool {
+        let Some(volume) = state.catalog().volumes.get(volume_name).filter(|_| is_finished(self)) else { return false };
+        let placement = Placement { state, volume_name, volume, name, snapshot: self };
+        placement.has_only_one_part() && placement.receivers().iter().any(|node| !self.parts.contains_key(*node))
     }
 }
 

@@ -134,6 +134,18 @@ fn cancelled_replacement_leaves_the_snapshot_on_the_old_copy() {
 }
 
 #[test]
+fn only_part_is_sent_to_the_other_copies_and_reported_until_a_second_node_has_it() {
+    let mut cluster = Cluster::with_copies(3);
+    cluster.add_snapshot("data", "s", &["a"]);
+    let is_reported = |it: &Cluster| it.volume("data").snapshots["s"].awaits_second_part(&it.state, "data", "s");
+    cluster.check_parts("b", Some(true));
+    assert_eq!((cluster.places(), is_reported(&cluster)), (["a", "b", ""].map(String::from), true));
+    cluster.receive("b");
+    cluster.check_parts("c", Some(true));
+    assert_eq!((cluster.places(), is_reported(&cluster)), (["ab", "", ""].map(String::from), false));
+}
+
+#[test]
 fn snapshot_is_not_sent_to_another_site() {
     let mut cluster = Cluster::after_replacement(&["a", "b", "c"]);
     cluster.add(&NewCopy { is_asynchronous: true, ..on("e") });

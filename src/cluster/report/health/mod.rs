@@ -317,7 +317,7 @@ pub fn of_storage(state: &ClusterState, configuration: &Configuration, advice: R
         }
     }
     found.extend(lost_volumes::warnings(&state.status, configuration));
-    found.extend(snapshots::warnings(state.catalog()));
+    found.extend(snapshots::warnings(state));
     found
 }
 

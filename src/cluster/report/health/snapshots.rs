@@ -1,15 +1,22 @@
-//! The warnings about snapshots that are lost, have a missing part, or are on none of their volume's copies.
+//! The warnings about snapshots that are lost, have a missing part, are on only one node, or are on none of their volume's copies.
 
 use super::{Code, Finding};
-use crate::catalog::{Catalog, Snapshot, Volume};
+use crate::catalog::{Snapshot, Volume};
+use crate::state::ClusterState;
 
-pub(super) fn warnings(catalog: &Catalog) -> impl Iterator<Item = Finding> {
-    catalog.volumes.iter().flat_map(|(volume, record)| {
-        record.snapshots.iter().filter_map(move |(name, snapshot)| of_snapshot(volume, record, name, snapshot))
+pub(super) fn warnings(state: &ClusterState) -> impl Iterator<Item = Finding> {
+    state.catalog().volumes.iter().flat_map(move |(volume, record)| {
+        record.snapshots.iter().filter_map(move |(name, snapshot)| of_snapshot(state, volume, record, name, snapshot))
     })
 }
 
-fn of_snapshot(volume: &str, record: &Volume, name: &str, snapshot: &Snapshot) -> Option<Finding> {
+fn of_snapshot(
+    state: &ClusterState,
+    volume: &str,
+    record: &Volume,
+    name: &str,
+    snapshot: &Snapshot,
+) -> Option<Finding> {
     let nodes = snapshot.missing.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
     if snapshot.is_lost() {
         return Some(Code::Snapshot.finding(
@@ -20,9 +27,14 @@ fn of_snapshot(volume: &str, record: &Volume, name: &str, snapshot: &Snapshot) -
         ));
     }
     let fact = if nodes.is_empty() {
-        let node =
-            snapshot.parts.keys().next().filter(|_| !snapshot.parts.keys().any(|it| record.copies.contains_key(it)))?;
-        format!("the snapshot {name} is only on {node}, which no longer has a copy of the volume")
+        let node = snapshot.parts.keys().next()?;
+        if !snapshot.parts.keys().any(|it| record.copies.contains_key(it)) {
+            format!("the snapshot {name} is only on {node}, which no longer has a copy of the volume")
+        } else if snapshot.awaits_second_part(state, volume, name) {
+            format!("the snapshot {name} would not survive the loss of {node}")
+        } else {
+            return None;
+        }
     } else {
         format!("the disk of the snapshot {name} is missing on {nodes}")
     };
