@@ -140,7 +140,7 @@ pub fn explain_replaced_disks(state: &ClusterState, name: &str) -> Vec<Finding> 
 /// Explains the changes of a volume's hosts that are in progress or due.
 #[doc(hidden)]
 pub fn explain_hosts(volume: &VolumeView) -> Vec<Finding> {
-    let (name, rebuild_after) = (&volume.name, volume.options.get("rebuild-after"));
+    let (name, rebuild_after) = (&volume.name, volume.options.get("rebuild-after").filter(|time| *time != "off"));
     let is_single_site = volume.copies.iter().all(|copy| !copy.is_asynchronous);
     let explain = |host: &CopyView| {
         let node = &host.node;

@@ -113,8 +113,7 @@ pub fn volume_view(state: &ClusterState, name: &str, volume: &Volume) -> VolumeV
     let copies: Vec<CopyView> = volume.copies.iter().map(host).collect();
     let diskless_hosts: Vec<CopyView> = volume.diskless_hosts.iter().map(host).collect();
     let primary = catalog::holder(state, name).filter(|node| catalog::is_online(state, node));
-    let rebuild_after =
-        volume.rebuild_after_seconds.map(|seconds| ("rebuild-after".to_owned(), catalog::format_interval(seconds)));
+    let rebuild_after = volume.rebuild_after_option().map(|value| ("rebuild-after".to_owned(), value));
     let network_writes = volume.allows_network_writes.then(|| ("allow-network-writes".to_owned(), "yes".to_owned()));
     let masked = |(key, value): (&String, &String)| {
         (key.clone(), if key.ends_with("secret") { SECRET_MASK.to_owned() } else { value.clone() })

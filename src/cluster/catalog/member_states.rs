@@ -6,10 +6,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::advice::StorageAction;
+use super::change_copies::check_site_is_known;
 use super::copy_health::has_failed_copy;
 use super::create::check_node;
 use super::{
-    CatalogError, Edit, MEMBERS_LEVEL, MemberState, Volume, end_request, is_online, member_state, running_evacuations,
+    CatalogError, Edit, MEMBERS_LEVEL, MemberState, Volume, VolumeCopy, end_request, is_online, member_state,
+    running_evacuations,
 };
 use crate::state::ClusterState;
 use crate::state::catalog::members::{Absence, MemberRecord, current_record};
@@ -19,6 +21,9 @@ use shimai_model::error_kind::ErrorKind;
 /// How long a new leader observes a loss itself before it relies on the recorded time. After a power failure the nodes start
 /// minutes apart, and their clocks may be wrong.
 const OBSERVATION_MIN: Duration = Duration::from_secs(300);
+
+/// `rebuild-after` unless an operator has set it. It is longer than a reboot or an upgrade takes.
+const REBUILD_AFTER_DEFAULT: Duration = Duration::from_secs(30 * 60);
 
 /// The node attribute of a member to which the Kubernetes controllers have applied their selector of storage nodes. While any member
 /// has it, the others get no copies: a waiting rebuild would use a new member before its state is set.
@@ -33,7 +38,10 @@ pub(super) fn due_records(state: &ClusterState, now: Timestamp) -> BTreeMap<Stri
         let mut record = current_record(state, node);
         if !is_online(state, node)
             && (matches!(record.absence, Some(Absence::Restarting { .. }))
-                || hosted().any(|it| it.rebuild_after_seconds.is_some()))
+                || catalog
+                    .volumes
+                    .iter()
+                    .any(|(name, it)| it.host(node).is_some() && rebuild_limit(state, name, it).is_some()))
         {
             record.offline_since.get_or_insert(now);
         }
@@ -125,6 +133,40 @@ pub(super) fn check_stores(state: &ClusterState, node: &str) -> Result<(), Catal
     Ok(())
 }
 
+impl Volume {
+    /// How `rebuild-after=off` is stored: as 100 years, which every release understands.
+    #[doc(hidden)]
+    pub const NO_REBUILD_SECONDS: u64 = 36_500 * 24 * 3600;
+
+    /// The value of the option `rebuild-after`, if an operator has set it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rebuild_after_option(&self) -> Option<String> {
+        let seconds = self.rebuild_after_seconds?;
+        Some(if seconds < Self::NO_REBUILD_SECONDS { super::format_interval(seconds) } else { "off".into() })
+    }
+}
+
+/// How long a copy may be lost before the leader replaces it.
+///
+/// The default applies only where the cluster can choose the new place itself, so that it never causes a warning about a missing
+/// node. It leaves out adopted disks, whose successors would be in a pool that no operator has chosen.
+fn rebuild_limit(state: &ClusterState, name: &str, volume: &Volume) -> Option<Duration> {
+    if let Some(seconds) = volume.rebuild_after_seconds {
+        return (seconds < Volume::NO_REBUILD_SECONDS).then(|| Duration::from_secs(seconds));
+    }
+    let can_move = |(old, copy): (&String, &VolumeCopy)| {
+        let is_spare = |node: &String| {
+            volume.host(node).is_none()
+                && copy.disk.pool.as_ref().is_some_and(|pool| state.catalog().has_pool_on(pool, node))
+                && check_node(state, node).is_ok()
+                && check_stores(state, node).is_ok()
+        };
+        state.members.keys().any(is_spare) && check_site_is_known(state, name, old).is_ok()
+    };
+    (volume.copies.len() > 1 && volume.copies.iter().all(can_move)).then_some(REBUILD_AFTER_DEFAULT)
+}
+
 /// How long a leader observes a lost copy before it replaces that copy. `None` unless the copy is lost and `rebuild-after` applies.
 ///
 /// A disk that is still in the in-sync set is not lost: it may be the last good copy.
@@ -136,10 +178,10 @@ pub fn rebuild_delay(
     node: &str,
     now: Timestamp,
 ) -> Option<Duration> {
-    let limit = Duration::from_secs(volume.rebuild_after_seconds?);
     if is_online(state, node) {
-        return has_failed_copy(state, name, node).then_some(limit);
+        return has_failed_copy(state, name, node).then(|| rebuild_limit(state, name, volume))?;
     }
+    let limit = rebuild_limit(state, name, volume)?;
     let has_expired =
         current_record(state, node).offline_since.is_some_and(|since| now.0.saturating_sub(since.0) >= limit.as_secs());
     (member_state(state, node) != Some(MemberState::Restarting))

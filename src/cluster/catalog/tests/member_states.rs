@@ -155,6 +155,23 @@ fn evacuation_of_a_pair_lasts_until_the_new_copy_is_in_sync() {
 }
 
 #[test]
+fn lost_copy_is_rebuilt_by_default_if_a_spare_node_can_take_it() {
+    let mut cluster = Cluster::with_copies(3);
+    let delay = |it: &Cluster| rebuild_delay(&it.state, ("data", it.volume("data")), "c", Timestamp(0));
+    cluster.lose("c");
+    assert_eq!(delay(&cluster), Some(Duration::from_secs(30 * 60)));
+
+    let mut off = cluster.clone();
+    off.commit_edit(|edit| edit.volume("data").unwrap().rebuild_after_seconds = Some(Volume::NO_REBUILD_SECONDS));
+    assert_eq!((delay(&off), off.volume("data").rebuild_after_option()), (None, Some("off".into())));
+
+    ["d", "e", "f"].into_iter().for_each(|node| cluster.lose(node));
+    assert!(delay(&cluster).is_some());
+    cluster.declare("g", AttachOnly).unwrap();
+    assert_eq!(delay(&cluster), None);
+}
+
+#[test]
 fn copy_that_cannot_start_is_rebuilt_once_it_has_left_the_in_sync_set() {
     let mut cluster = Cluster::with_copies(3);
     let delay = |it: &Cluster| rebuild_delay(&it.state, ("data", it.volume("data")), "c", Timestamp(0));

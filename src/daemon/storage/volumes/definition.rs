@@ -203,7 +203,11 @@ pub(crate) fn remove_sections(options: &mut BTreeMap<String, String>) -> Result<
 pub(crate) fn apply_options(volume: &mut Volume, options: &[(String, String)]) -> Result<(), CatalogError> {
     for (name, value) in options {
         if name == REBUILD_AFTER {
-            let seconds = (!value.is_empty() && value != "off").then(|| catalog::parse_interval(value)).transpose();
+            let seconds = match value.as_str() {
+                "" => Ok(None),
+                "off" => Ok(Some(Volume::NO_REBUILD_SECONDS)),
+                interval => catalog::parse_interval(interval).map(Some),
+            };
             volume.rebuild_after_seconds = seconds.map_err(|why| CatalogError::usage([name, why].join(": ")))?;
             continue;
         }
