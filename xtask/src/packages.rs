@@ -112,7 +112,7 @@ const GROUPS: &[Group] = &[
         ],
     },
     Group {
-        steps: &["matrix", "sweep"],
+        steps: &["matrix", "snapshot-faults", "sweep"],
         packages: &[
             ("python3", &["/usr/bin/python3"]),
             IPROUTE,
@@ -122,6 +122,7 @@ const GROUPS: &[Group] = &[
             ("resource-agents", &["/usr/lib/ocf/resource.d/heartbeat/pgsql"]),
         ],
     },
+    Group { steps: &["snapshot-faults"], packages: &[("qemu-utils", &["/usr/bin/qemu-img"])] },
     Group {
         steps: &["sweep"],
         packages: &[

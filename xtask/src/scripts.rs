@@ -21,7 +21,7 @@ const EXEMPT: &[&str] = &[
 ];
 
 /// The test programs that consist of several modules. mypy checks each as a whole, with the package `testbed` that it imports.
-const TYPED_TESTS: [&str; 2] = ["tests/matrix", "tests/sweep"];
+const TYPED_TESTS: [&str; 3] = ["tests/matrix", "tests/snapshot_faults", "tests/sweep"];
 
 /// The directory whose C files are linted.
 const C_DIRECTORY: &str = "tests/sweep/";

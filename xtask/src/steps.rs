@@ -474,6 +474,11 @@ pub(crate) const FULL: &[Step] = &[
         work: Work::Tests(sweep::pairs_and_random_points),
     },
     Step {
+        name: "snapshot-faults",
+        heading: "30 minutes of random snapshots, backups and moves with power cuts, or what is named after `--`",
+        work: Work::Tests(snapshot_faults),
+    },
+    Step {
         name: "interop",
         heading: "pairs with the kernel's DRBD, an hour of random operations (SHIMAI_INTEROP_SECONDS)",
         work: Work::Target { target: "interop", environment: &[("SHIMAI_INTEROP_SECONDS", "3600")] },
@@ -505,6 +510,17 @@ pub(crate) const FULL: &[Step] = &[
         work: Work::Function(advisories),
     },
 ];
+
+/// Checks the rules of `tests/snapshot_faults`, and runs it. Arguments after `--` go to that program.
+fn snapshot_faults(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
+    const DIRECTORY: &str = "tests/snapshot_faults";
+    run(Command::new("/usr/bin/python3").args(["-B", "-m", "unittest"]).current_dir(DIRECTORY))?;
+    tiers::build_programs(scope)?;
+    let seed = scope.rotation.map_or_else(commit_number, Ok)?;
+    let mut command = Command::new(format!("{DIRECTORY}/main.py"));
+    command.arg("--programs").arg(scope.profile.programs()).arg(format!("--seed={seed}")).args(&scope.filter);
+    run_tests(command)
+}
 
 const KERNEL_BENCH: Step = Step {
     name: "kernel-bench",
