@@ -196,6 +196,9 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
         tracing::warn!("nothing can be brought up yet: {problem}");
     }
     runtime.block_on(main_loop(node, listener, is_up_wanted))?;
+    // A step of such a copy takes far less time than this, unless its disk hangs.
+    let extend_timeout = || drop(sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(60_000_000)]));
+    shimai_engine::offline::deleted_files::wait_for_deleted_files(extend_timeout);
     runtime.shutdown_timeout(Duration::from_secs(1));
     Ok(())
 }

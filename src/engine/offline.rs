@@ -13,6 +13,8 @@
 //! `config` supplies a volume's path and placement, and `metadata` defines the formats.
 
 mod check_resize;
+#[doc(hidden)]
+pub mod deleted_files;
 mod device;
 mod image;
 mod import;

@@ -345,6 +345,12 @@ impl BlockFile {
         (!self.is_block_device()).then(|| geometry::cached_size(&self.descriptor))?
     }
 
+    /// Whether it is a regular file that no directory has any more, so that closing it frees its data. It does not block.
+    #[must_use]
+    pub fn is_deleted(&self) -> bool {
+        !self.is_block_device() && geometry::cached_link_count(&self.descriptor) == Some(0)
+    }
+
     /// The smallest unit the store can write, in bytes.
     #[must_use]
     pub fn logical_block(&self) -> u32 {

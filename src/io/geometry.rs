@@ -74,12 +74,21 @@ pub(crate) fn size_of(descriptor: &Descriptor) -> io::Result<u64> {
 }
 
 pub(crate) fn cached_size(descriptor: &Descriptor) -> Option<u64> {
+    cached_status(descriptor, libc::STATX_SIZE).map(|status| status.stx_size)
+}
+
+pub(crate) fn cached_link_count(descriptor: &Descriptor) -> Option<u32> {
+    cached_status(descriptor, libc::STATX_NLINK).map(|status| status.stx_nlink)
+}
+
+/// Returns `None` unless the kernel has the `field`.
+fn cached_status(descriptor: &Descriptor, field: u32) -> Option<libc::statx> {
     // SAFETY: all zeroes is a valid `statx`.
     let mut status: libc::statx = unsafe { std::mem::zeroed() };
     let flags = libc::AT_EMPTY_PATH | libc::AT_STATX_DONT_SYNC;
     // SAFETY: an empty path with AT_EMPTY_PATH means the descriptor; the kernel fills `status` during the call.
-    let result = unsafe { libc::statx(descriptor.as_raw_fd(), c"".as_ptr(), flags, libc::STATX_SIZE, &raw mut status) };
-    (result == 0 && status.stx_mask & libc::STATX_SIZE != 0).then_some(status.stx_size)
+    let result = unsafe { libc::statx(descriptor.as_raw_fd(), c"".as_ptr(), flags, field, &raw mut status) };
+    (result == 0 && status.stx_mask & field != 0).then_some(status)
 }
 
 fn logical_block(descriptor: &Descriptor) -> io::Result<u32> {

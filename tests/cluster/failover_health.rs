@@ -1,7 +1,10 @@
 //! The health names what a failover or an evacuation lacks.
 
+use crate::harness::wait::until;
+use crate::lab::WAIT_TIMEOUT;
 use crate::volume_file_systems::Machines;
 use crate::volume_lab::{NAMES, VolumeLab};
+use nix::sys::signal::Signal;
 
 #[test]
 fn standby_node_without_a_program_or_a_mount_point_is_a_warning_while_that_lasts() {
@@ -119,14 +122,25 @@ fn blocked_rebuild_is_a_warning_that_says_how_to_free_the_spare_node() {
 }
 
 #[test]
-fn removed_disk_file_is_a_warning_on_another_member_until_the_disk_is_replaced() {
-    let lab = VolumeLab::new();
+fn removed_disk_file_is_replaced_on_a_secondary_and_saved_at_the_shutdown_of_a_primary() {
+    let mut lab = VolumeLab::new();
     lab.ok(0, "volume create data --size 8M --nodes alpha,bravo");
     lab.fill("data", 7);
-    std::fs::remove_file(&lab.copies("data")[1]).unwrap();
-    lab.wait_for_output(2, "status", "next: shimai volume replace-disk data bravo");
-    lab.wait_for_output(1, "why data", "move that file back, or replace the disk");
-    lab.ok(2, "volume replace-disk data bravo --yes");
+    let primary = lab.primary("data");
+    let old = lab.copies("data");
+    old.iter().for_each(|disk| std::fs::remove_file(disk).unwrap());
+    lab.wait_for_output(2, "status", &format!("next: shimai volume replace-disk data {}", NAMES[primary]));
+    lab.wait_for_output(primary, "why data", "move that file back, or replace the disk");
+    let is_replaced = || lab.copies("data")[1 - primary] != old[1 - primary];
+    until("the Secondary has a new disk", WAIT_TIMEOUT, || is_replaced().then_some(()).ok_or("it has the old one"));
+    lab.wait_until_idle();
+    assert_eq!(lab.primary("data"), primary);
+
+    lab.node(primary).signal(Signal::SIGTERM);
+    until("the daemon has exited", WAIT_TIMEOUT, || lab.has_died(primary).then_some(()).ok_or("it runs"));
+    lab.kill(primary);
+    assert_eq!(std::fs::read(&old[primary]).unwrap()[..4096], [7; 4096]);
+    lab.start(primary, None);
     lab.wait_for_output(2, "status", "Health: OK");
-    assert_eq!(lab.size_and_fill("data").1, 7);
+    lab.assert_copies_equal("data");
 }

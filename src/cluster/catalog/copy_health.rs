@@ -2,7 +2,9 @@
 //!
 //! Not here: what follows from that for the volume (`holding`).
 
-use super::{CatalogError, Identity, Volume, has_reached, holder, is_in_sync, is_online, volume_service};
+use super::{
+    CatalogError, Identity, Volume, has_reached, holder, is_asynchronous, is_in_sync, is_online, volume_service,
+};
 use crate::state::ClusterState;
 use crate::state::storage::{StorageProblem, StorageReport};
 use shimai_model::state::DiskState;
@@ -49,6 +51,30 @@ pub fn is_replicating(state: &ClusterState, name: &str, node: &str) -> bool {
 pub(super) fn has_lost_file(state: &ClusterState, name: &str, node: &str) -> bool {
     let problems = StorageReport::stored(&state.status, node, name).map(|it| it.condition.problems).unwrap_or_default();
     is_online(state, node) && problems.iter().any(|problem| matches!(problem, StorageProblem::FileLost { .. }))
+}
+
+impl Volume {
+    /// A copy besides the Primary's whose open file in a pool was removed: its node and that pool.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn secondary_without_file<'a>(&'a self, state: &ClusterState, name: &str) -> Option<(&'a str, &'a str)> {
+        let primary = holder(state, name)?;
+        let mut lost = self.copies.iter().filter(|(node, _)| *node != primary && has_lost_file(state, name, node));
+        lost.find_map(|(node, copy)| Some((node.as_str(), copy.disk.pool.as_deref()?)))
+    }
+
+    /// Whether no operation runs and no new disk is being filled, so that one more disk may be replaced.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_lose_a_copy(&self, state: &ClusterState, name: &str) -> bool {
+        let is_filling = |node: &String| {
+            is_online(state, node)
+                && !is_asynchronous(state, name, node)
+                && !is_in_sync(state, name, node)
+                && !has_failed_copy(state, name, node)
+        };
+        self.operation.is_none() && !self.copies.keys().any(is_filling)
+    }
 }
 
 /// Refuses an operation that stops or relies on a copy whose open file was removed.

@@ -10,6 +10,7 @@ pub(super) mod export_port;
 pub(super) mod forward;
 pub(super) mod forwarded_attachments;
 pub(super) mod import;
+mod lost_files;
 mod measurements;
 mod memory;
 pub(super) mod mount_points;

@@ -17,6 +17,7 @@ use shimai_manager::Manager;
 use shimai_model::error_kind::ErrorKind;
 use tokio::time::{Instant, sleep};
 
+use super::lost_files::LostFiles;
 use super::probe::replacement_offers;
 use super::rearrangement::{self, Rearranger};
 use super::volumes::definition;
@@ -60,18 +61,21 @@ pub(crate) async fn run(manager: &Weak<Manager>, blocked: &BlockedRebuilds) {
     let Some((mut states, mut leadership)) = manager.upgrade().map(watch) else { return };
     let mut relocator = Relocator::default();
     let mut rearranger = Rearranger::default();
+    let mut lost_files = LostFiles::default();
     loop {
         let (state, is_leader) = (states.current_and_update(), leadership.current_and_update().reign.is_some());
         match manager.upgrade().filter(|_| is_leader) {
             Some(manager) => {
                 relocator.run_pass(&manager, &state).await;
                 rearranger.run_pass(&manager, &state).await;
+                lost_files.run_pass(&manager, &state).await;
             }
-            None => (relocator, rearranger) = Default::default(),
+            None => (relocator, rearranger, lost_files) = Default::default(),
         }
         blocked.set(std::mem::take(&mut relocator.blocked_rebuilds));
         let has_timers = !relocator.lost_since.is_empty()
             || !relocator.attempts.is_empty()
+            || lost_files.has_timers()
             || catalog::running_evacuations(&state).next().is_some()
             || rearrangement::requests(&state).next().is_some();
         drop(state);

@@ -22,6 +22,11 @@ pub fn id_in_name(name: &str) -> Option<u64> {
     u64::from_str_radix(id, 16).ok().filter(|_| id.len() == 16)
 }
 
+/// Whether the file is named like a disk of a pool.
+pub(crate) fn has_pool_name(path: &Path) -> bool {
+    path.file_name().and_then(|name| id_in_name(name.to_str()?)).is_some()
+}
+
 /// Whether a pool has created this file, and has reserved all its space.
 pub(super) fn is_preallocated(path: &Path) -> bool {
     path.file_name().and_then(|name| id_in_name(name.to_str().filter(|name| !name.contains(THIN_SEPARATOR))?)).is_some()

@@ -28,6 +28,7 @@ use self::shared_thread::Registration;
 use self::stores::Stores;
 use self::watched_disk::WatchedDisk;
 use super::backing::OpenStores;
+use crate::offline::deleted_files;
 
 /// Where a volume's stores are, which decides how they are watched.
 #[derive(Debug)]
@@ -75,6 +76,13 @@ pub(crate) struct StoreWatch {
     damage: Option<Damage>,
     is_damage_taken: bool,
     path_warning: Option<String>,
+}
+
+impl Drop for StoreWatch {
+    /// The replica has released the stores. Closing one that another program has deleted would free its data.
+    fn drop(&mut self) {
+        std::iter::once(&self.stores.data).chain(&self.stores.metadata).for_each(deleted_files::save_if_deleted);
+    }
 }
 
 impl StoreWatch {

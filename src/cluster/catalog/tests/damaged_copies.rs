@@ -150,6 +150,23 @@ fn copy_with_a_removed_file_can_fill_a_disk_but_is_not_converted_or_relied_on() 
 }
 
 #[test]
+fn removed_files_of_secondaries_are_replaced_one_at_a_time() {
+    let mut cluster = Cluster::served_by_a(3);
+    let due = |it: &Cluster| {
+        let volume = it.volume("data");
+        let found =
+            volume.secondary_without_file(&it.state, "data").filter(|_| volume.may_lose_a_copy(&it.state, "data"));
+        found.map(|(node, _)| node.to_owned())
+    };
+    for (node, expected) in [("a", None), ("c", Some("c"))] {
+        cluster.report(node, StorageCondition::up(None, vec![StorageProblem::FileLost { reason: String::new() }]));
+        assert_eq!(due(&cluster).as_deref(), expected);
+    }
+    cluster.drop_copy("b");
+    assert_eq!(due(&cluster), None, "b is still being filled");
+}
+
+#[test]
 fn standby_and_rollback_do_not_close_the_last_removed_files() {
     for nodes in [&["a"][..], &["a", "b"], &["a", "b", "c"]] {
         let mut cluster = Cluster::served_by_a(nodes.len());

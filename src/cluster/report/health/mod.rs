@@ -400,8 +400,8 @@ fn of_problem(state: &ClusterState, resource: &str, node: &str, problem: &Storag
         }
         StorageProblem::FileLost { reason } => Code::NoDisk.finding(
             resource,
-            format!("the copy on {node} will be lost when it stops: {reason}"),
-            "only the daemon's open file has the data; move that file back, or replace one disk at a time before any restart",
+            format!("the copy on {node} would be lost in a crash: {reason}"),
+            "only the daemon's open file has the data; move that file back, or replace the disk, as the cluster does by itself on a Secondary",
             match state.catalog().volumes.get(resource).map(|volume| volume.copies.len()) {
                 Some(1) => Advice::of(StorageAction::AddCopy { volume: resource, node: "NODE", is_asynchronous: false }).into(),
                 Some(_) => Advice::of(StorageAction::ReplaceDisk { volume: resource, node }).into(),

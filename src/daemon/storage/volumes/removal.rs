@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use shimai_cluster::catalog::{self, Disk, DiskId, RemovalCheck, RemovalFindings, Successor};
 use shimai_cluster::state::ClusterState;
-use shimai_engine::offline::read_found_metadata;
+use shimai_engine::offline::{deleted_files, read_found_metadata};
 use shimai_io::task::spawn;
 use shimai_io::watched::Watched;
 use shimai_model::destruction::{Objection, Permit, Reading, permit};
@@ -46,6 +46,9 @@ pub(super) async fn remove(task: &VolumeTask, state: &Arc<ClusterState>, disk: D
     };
     if let Some(user) = task.node.names().into_iter().find(|name| task.node.find(name).is_some_and(uses_it)) {
         return Err(VolumeError::DiskInUse { path: disk.path, user }.into());
+    }
+    if deleted_files::is_being_saved(Path::new(&disk.path)) {
+        return Err(Unfinished::Waiting);
     }
     let id = disk.id;
     let begun = lock(&task.node.volumes.removals).remove(&id);
