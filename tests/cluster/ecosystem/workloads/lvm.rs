@@ -131,7 +131,7 @@ fn lvm_and_thin_pools_serve_snapshot_grow_roll_back_and_remove_only_their_own_vo
     cluster.exercise("tdata", 12);
     cluster.assert_refused("volume create plain --size 1G --pool thick", "free");
     cluster.sh("shimai volume create plain --size 8M --pool thick");
-    cluster.io("plain", "read -P 0 0 4M");
+    cluster.io("plain", "read -P 0 0 8M");
     cluster.assert_copies_equal("plain", 8 << 20);
     cluster.exercise("plain", 12);
 
