@@ -730,6 +730,7 @@ fn write_zeroes_falls_back_when_a_method_is_unsupported() {
 
 #[test]
 fn quiet_send_delivers_all_bytes_without_ending_or_prolonging_a_wait() {
+    const DELAY: Duration = Duration::from_millis(20);
     on_each_backend(|backend| {
         use std::io::{Read, Write};
         // The send fits the socket buffer, fits partly, or finds it full.
@@ -744,13 +745,15 @@ fn quiet_send_delivers_all_bytes_without_ending_or_prolonging_a_wait() {
             let sent: Bytes = (0..bytes).map(|at: usize| (at % 251) as u8).collect();
             expected.extend(&sent);
             fixture.ring.send_quietly(OwnedFd::from(near).into(), sent.into(), 1).unwrap();
-            fixture.ring.push_tagged(Operation::Timeout { after: Duration::from_millis(20) }, 2).unwrap();
+            fixture.ring.push_tagged(Operation::Timeout { after: DELAY }, 2).unwrap();
             let (mut completions, started_at) = (Vec::new(), std::time::Instant::now());
             fixture.ring.submit_and_wait(Some(TIMEOUT)).unwrap();
-            assert!(fixture.ring.has_quiet_sends() && started_at.elapsed() < TIMEOUT);
+            // io_uring can end the wait when the timer expires and post its completion later, so the clock shows what ended it.
+            let waited = started_at.elapsed();
+            assert!(fixture.ring.has_quiet_sends() && (DELAY..TIMEOUT).contains(&waited), "{waited:?}");
             fixture.ring.completions(&mut completions);
             let tags: BTreeSet<_> = completions.drain(..).map(|completion| completion.tag).collect();
-            assert_eq!((tags.contains(&1), tags.contains(&2)), (expected.len() == 10, true));
+            assert_eq!(tags.contains(&1), expected.len() == 10);
             let reader = std::thread::spawn(move || {
                 let mut received = Vec::new();
                 far.read_to_end(&mut received).map(|_| received).unwrap()
