@@ -1,7 +1,7 @@
 //! The project's development commands, run as `cargo xtask COMMAND`.
 //!
-//! Each command is a table of steps (`tiers`, `steps`). `quick`, `test` and `ci` stop at the first step that fails. The long
-//! runs continue, and name the failed steps at the end.
+//! Each command is a table of steps (`tiers`, `steps`). A run continues after a step that fails, and names the failed steps at
+//! the end. It stops only if the remaining steps need the result of that step.
 
 mod bench;
 mod chart;
@@ -91,13 +91,13 @@ enum Invocation {
 
 fn parse_arguments(arguments: &[&str]) -> Result<Invocation> {
     let plan = match arguments {
-        ["quick", names @ ..] => Plan::parse("quick", tiers::QUICK, names, AfterFailure::Stop),
+        ["quick", names @ ..] => Plan::parse("quick", tiers::QUICK, names, AfterFailure::Continue),
         ["test"] => return Ok(Invocation::Test),
-        ["test", names @ ..] => Ok(Plan::parse("test", tiers::named_steps(), names, AfterFailure::Stop)?
+        ["test", names @ ..] => Ok(Plan::parse("test", tiers::named_steps(), names, AfterFailure::Continue)?
             .with_profile(Profile::Development)
             .with_rotation(rotation(names)?)),
         ["ci", names @ ..] => {
-            Ok(Plan::parse("ci", tiers::CI, names, AfterFailure::Stop)?.with_rotation(rotation(names)?))
+            Ok(Plan::parse("ci", tiers::CI, names, AfterFailure::Continue)?.with_rotation(rotation(names)?))
         }
         ["full", names @ ..] => Plan::parse("full", steps::FULL, names, AfterFailure::Continue),
         ["bench", names @ ..] => Plan::parse("bench", steps::BENCH, names, AfterFailure::Continue),

@@ -69,11 +69,14 @@ impl Profile {
 /// What happens after a step has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AfterFailure {
-    /// The run ends.
+    /// The run ends. For steps that each use the result of the one before.
     Stop,
-    /// The remaining steps run, and the run fails at the end. For long steps that do not depend on each other.
+    /// The remaining steps run, unless the step is [`BUILD_STEP`], and the run fails at the end.
     Continue,
 }
+
+/// The step that compiles for all later ones. After its failure, each of them would only print the same errors.
+const BUILD_STEP: &str = "build";
 
 /// What a run covers.
 #[derive(Debug)]
@@ -191,6 +194,9 @@ impl<'a> Plan<'a> {
                 Err(error) => {
                     eprintln!("== {}: {error:#}", step.name);
                     failed.push(step.name);
+                    if step.name == BUILD_STEP {
+                        break;
+                    }
                 }
             }
         }
@@ -308,6 +314,16 @@ mod tests {
         let expected = "2 of 3 steps failed; again: cargo xtask all first third";
         assert_eq!(outcome(&[], AfterFailure::Continue), expected);
         assert_eq!(outcome(&["second"], AfterFailure::Continue), "passed");
+    }
+
+    #[test]
+    fn no_step_runs_after_a_failed_build() {
+        let steps = [
+            Step { name: BUILD_STEP, heading: "fails", work: Work::Function(|| bail!("no")) },
+            Step { name: "later", heading: "needs the build", work: Work::Function(|| bail!("no")) },
+        ];
+        let error = Plan::parse("all", &steps, &[], AfterFailure::Continue).unwrap().run().unwrap_err();
+        assert_eq!(error.to_string(), "1 of 2 steps failed; again: cargo xtask all build");
     }
 
     #[test]

@@ -83,7 +83,7 @@ pub(crate) const TEST: &[Step] = &[
     TIDY,
     GOLDEN,
     UNIT,
-    target("compat", "data, messages and Rust paths of the releases"),
+    target("compat", "data, messages and commands of the releases"),
     Step { name: "demo", heading: "the README's demo: a failover under load", work: Work::Scoped(demo) },
     suite("basic-e2e", "a pair of real daemons, with fio, QEMU's tools and libnbd", &suites::BASIC_E2E),
     suite("basic-cluster", "clusters of real daemons through failovers", &suites::BASIC_CLUSTER),
@@ -106,7 +106,7 @@ pub(crate) const CI: &[Step] = &[
     cargo(
         "system-unit",
         "the unit tests that need root or a package",
-        &["test", "--locked", "--lib", "--", "--ignored"],
+        &["test", "--locked", "--lib", "--no-fail-fast", "--", "--ignored"],
     ),
     background("build", "the programs and test suites, optimized", "packages", |scope| Ok(build(scope, CI_TARGETS))),
     Step {
@@ -200,7 +200,7 @@ const fn simulation(name: &'static str, heading: &'static str, command: fn(&Scop
 
 /// The plan of `cargo xtask test` without step names.
 pub(crate) fn test() -> Result<Plan<'static>> {
-    Ok(Plan::parse("test", TEST, &[], AfterFailure::Stop)?.with_profile(Profile::Development))
+    Ok(Plan::parse("test", TEST, &[], AfterFailure::Continue)?.with_profile(Profile::Development))
 }
 
 /// The steps that `cargo xtask test STEP` can name: its own, and the others of `ci`.
@@ -229,7 +229,7 @@ pub(crate) fn build_programs(scope: &Scope) -> Result<()> {
 fn unit(_: &Scope, run_tests: RunTests<'_>) -> Result<()> {
     const MIN_THREADS: usize = 4;
     let threads = std::thread::available_parallelism().map_or(1, usize::from).max(MIN_THREADS).to_string();
-    let mut command = cargo_with(&["test", "--locked", "--lib"]);
+    let mut command = cargo_with(&["test", "--locked", "--lib", "--no-fail-fast"]);
     // Many distributions keep `/tmp` in memory, and the tests of direct I/O need a disk.
     with_defaults(&mut command, &[("TMPDIR", "/var/tmp"), ("RUST_TEST_THREADS", &threads)]);
     run_tests(command)
