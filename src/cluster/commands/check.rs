@@ -6,10 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use thiserror::Error;
 
-use super::{SECRET_MASK, fencing_level};
-use crate::configuration::health_alert::Channel;
+use super::fencing_level;
 use crate::configuration::option_value::duration;
-use crate::configuration::tree::{all, children, find, names, root};
+use crate::configuration::tree::{all, children, names, root};
 use crate::configuration::{
     Configuration, OrderKind, OrderSet, OrderedAction, OrderedSet, Primitive, Service, ServiceKind,
 };
@@ -306,59 +305,6 @@ fn check_acyclic(after: &BTreeMap<&str, Vec<&str>>) -> Result<(), ConfigurationE
                 }
             }
         }
-    }
-    Ok(())
-}
-
-/// Replaces masked secrets with their values from the previous configuration, `before`.
-pub(super) fn restore_secrets(
-    configuration: &mut Configuration,
-    before: &Configuration,
-) -> Result<(), ConfigurationError> {
-    fn restore_in_service(service: &mut Service, before: &Configuration) -> Result<(), ConfigurationError> {
-        match &mut service.kind {
-            ServiceKind::Group(members) => members.iter_mut().try_for_each(|member| restore_in_service(member, before)),
-            ServiceKind::Clone(inner) => restore_in_service(inner, before),
-            ServiceKind::Primitive(primitive) => match find(&before.services, &service.id).map(|it| &it.kind) {
-                Some(ServiceKind::Primitive(known)) => {
-                    restore_in_primitive(&service.id, primitive, Some(&before.whole(known)))
-                }
-                _ => restore_in_primitive(&service.id, primitive, None),
-            },
-        }
-    }
-    restore_webhooks(configuration, before)?;
-    for template in &mut configuration.templates {
-        restore_in_primitive(
-            &template.id,
-            &mut template.primitive,
-            before.template(&template.id).map(|it| &it.primitive),
-        )?;
-    }
-    configuration.services.iter_mut().try_for_each(|service| restore_in_service(service, before))
-}
-
-fn restore_webhooks(configuration: &mut Configuration, before: &Configuration) -> Result<(), ConfigurationError> {
-    for alert in configuration.alerts.iter_mut().filter(|alert| Channel::of(alert) == Some(Channel::Webhook)) {
-        let earlier = before.alerts.iter().find(|it| it.id == alert.id && it.path == alert.path);
-        for recipient in alert.recipients.iter_mut().filter(|it| it.value == SECRET_MASK) {
-            let known = earlier.and_then(|earlier| earlier.recipients.iter().find(|it| it.id == recipient.id));
-            let hidden = || ConfigurationError::Hidden { service: recipient.id.clone(), name: "value".into() };
-            recipient.value = known.filter(|it| it.value != SECRET_MASK).ok_or_else(hidden)?.value.clone();
-        }
-    }
-    Ok(())
-}
-
-fn restore_in_primitive(
-    id: &str,
-    primitive: &mut Primitive,
-    before: Option<&Primitive>,
-) -> Result<(), ConfigurationError> {
-    for (name, value) in primitive.parameters.iter_mut().filter(|(_, value)| *value == SECRET_MASK) {
-        let known = before.and_then(|before| before.parameters.get(name));
-        let hidden = || ConfigurationError::Hidden { service: id.to_owned(), name: name.clone() };
-        value.clone_from(known.filter(|known| *known != SECRET_MASK).ok_or_else(hidden)?);
     }
     Ok(())
 }

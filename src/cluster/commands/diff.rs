@@ -3,7 +3,7 @@
 //! A list of commands that turns one into the other would hide the old values. Each line of the diff is still a valid
 //! command.
 
-use super::render::{render, without_secrets};
+use super::{render, without_secrets};
 use crate::configuration::Configuration;
 
 /// The commands only in `before`, prefixed with `-`, and those only in `after`, prefixed with `+`. Empty if both are

@@ -60,7 +60,7 @@ pub(super) fn device_configuration(
 ) -> Result<HandlerOutcome, CommandError> {
     cursor.flag("--full");
     let ids = named_devices(draft, cursor)?;
-    let shown = render::without_secrets(&draft.configuration);
+    let shown = super::without_secrets(&draft.configuration);
     let devices: Vec<Service> = ids.iter().filter_map(|id| tree::root(&shown.services, id)).cloned().collect();
     Ok(HandlerOutcome::Text(match devices.is_empty() {
         true => NO_DEVICES.into(),

@@ -43,6 +43,7 @@ mod resource;
 mod resource_set;
 mod rule;
 pub(crate) mod safety;
+mod secrets;
 mod service;
 pub(crate) mod service_control;
 mod set_option;
@@ -70,8 +71,9 @@ pub use json::query_json;
 pub use listing::{NODE_LIST, node_list, node_list_with};
 pub use membership::{MembershipCommand, stops_cluster, voting_change};
 pub use recovery::{AcceptStore, RecoveryCommand, recovery_command};
-pub use render::{mask_secret_arguments, render, without_secrets};
+pub use render::render;
 pub use safety::review;
+pub use secrets::{mask_secret_arguments, without_secrets};
 pub use table::{COMMANDS, CommandSpec, explain, help, is_dry_run, is_unforced_move, manual, matching_commands};
 pub use text::{LineError, LineErrorKind};
 pub use timeouts::{TimeoutsCommand, initial_timeouts};
@@ -205,7 +207,7 @@ fn finish(
     mut draft: Draft,
     message: String,
 ) -> Result<ConfigurationChange, ConfigurationError> {
-    check::restore_secrets(&mut draft.configuration, before)?;
+    secrets::restore_secrets(&mut draft.configuration, before)?;
     check(&draft.configuration)?;
     let Draft { configuration, hints, reports, forced, .. } = draft;
     Ok(ConfigurationChange { configuration, sentence: message, hints, reports, forced })

@@ -78,7 +78,7 @@ pub(super) fn configuration(
     cursor: &mut ArgumentCursor<'_>,
 ) -> Result<HandlerOutcome, CommandError> {
     let (is_xml, has_secrets) = (cursor.flag("--xml"), cursor.flag("--secrets"));
-    let shown = if has_secrets { draft.configuration.clone() } else { render::without_secrets(&draft.configuration) };
+    let shown = if has_secrets { draft.configuration.clone() } else { super::without_secrets(&draft.configuration) };
     Ok(HandlerOutcome::Text(if is_xml { cib::write(&shown) } else { render::render(&shown).join("\n") }))
 }
 
@@ -90,7 +90,7 @@ pub(super) fn lint(draft: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<Hand
 
 /// Handles the command `resource config [ID]`.
 pub(super) fn resources(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
-    let shown = render::without_secrets(&draft.configuration);
+    let shown = super::without_secrets(&draft.configuration);
     let Some(_) = cursor.peek() else {
         return Ok(HandlerOutcome::Text(render::with_inheritance(&shown, &shown.services).join("\n")));
     };

@@ -7,16 +7,15 @@ use super::constraint::{colocation_name, location_name, order_name};
 use super::create::{default_timeout, has_monitor};
 use super::fencing_level::target_argument;
 use super::resource::operation_default_assignments;
+use super::resource_set;
 use super::service::recovery_name;
-use super::{SECRET_MASK, resource_set};
 use crate::configuration::domain::{Branch, Domain, FailurePolicy, PRIORITY_DEFAULT, Policy, RecoveryPolicy};
-use crate::configuration::health_alert::Channel;
 use crate::configuration::option_value::{ALERT_KINDS, OptionValue, action, on_fail, quoted};
 use crate::configuration::options::{META, PROPERTIES, assignments};
 use crate::configuration::rule::Rule;
 use crate::configuration::template::Template;
 use crate::configuration::topology::FencingLevel;
-use crate::configuration::tree::{all, for_each_primitive, parent};
+use crate::configuration::tree::{all, parent};
 use crate::configuration::{
     Alert, Colocation, Configuration, Discovery, Location, LocationRule, Meta, MetaRule, Node, Operation,
     OrderConstraint, OrderedAction, ParameterRule, Primitive, Role, ScoreSource, Service, ServiceKind, ServiceSet,
@@ -503,42 +502,4 @@ fn alert(alert: &Alert) -> Vec<String> {
         lines.push(line.argument(format!("id={}", recipient.id)).end());
     }
     lines
-}
-
-/// A copy of the configuration for display, with secrets masked.
-#[must_use]
-pub fn without_secrets(configuration: &Configuration) -> Configuration {
-    fn mask_secrets(primitive: &mut Primitive) {
-        let secrets = primitive.parameters.iter_mut().filter(|(name, _)| is_secret(name));
-        secrets.for_each(|(_, value)| SECRET_MASK.clone_into(value));
-    }
-    let mut shown = configuration.clone();
-    for_each_primitive(&mut shown.services, &mut mask_secrets);
-    shown.templates.iter_mut().for_each(|template| mask_secrets(&mut template.primitive));
-    let with_rules = shown.parameter_rules.iter_mut().flat_map(|rule| rule.parameters.iter_mut());
-    with_rules.filter(|(name, _)| is_secret(name)).for_each(|(_, value)| SECRET_MASK.clone_into(value));
-    let webhooks = shown.alerts.iter_mut().filter(|alert| Channel::of(alert) == Some(Channel::Webhook));
-    webhooks.flat_map(|alert| &mut alert.recipients).for_each(|url| SECRET_MASK.clone_into(&mut url.value));
-    shown
-}
-
-/// A command's arguments for display, with secrets masked and file contents omitted.
-#[must_use]
-pub fn mask_secret_arguments(arguments: &[String]) -> Vec<String> {
-    let is_alert = arguments.iter().take(3).any(|word| word == "alert");
-    let is_webhook = |text: &str| is_alert && text.contains("://");
-    let shown = |argument: &String| match argument.split_once('=') {
-        // The syntax of pcs and crm has recipients without `value=`.
-        _ if is_webhook(argument.split('=').next().unwrap_or_default()) => SECRET_MASK.to_owned(),
-        Some((name, value)) if is_secret(name) || is_webhook(value) => format!("{name}={SECRET_MASK}"),
-        _ => argument.clone(),
-    };
-    arguments.iter().filter(|argument| !argument.starts_with(super::TEXT_PREFIX)).map(shown).collect()
-}
-
-/// Whether a parameter's name marks it as a secret. The path of a file or script that supplies a secret is not one.
-fn is_secret(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    let is_place = ["_script", "-script", "_file", "-file", "_path"].iter().any(|end| name.ends_with(end));
-    !is_place && (crate::fencing::parameters::is_secret(&name) || name.contains("private_key"))
 }

@@ -80,7 +80,7 @@ pub(super) fn show(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result
         Some(_) => Some(draft.template(cursor.next("a template")?)?.id.clone()),
         None => None,
     };
-    let shown = render::without_secrets(&draft.configuration);
+    let shown = super::without_secrets(&draft.configuration);
     let is_selected = |template: &Template| only.as_ref().is_none_or(|only| *only == template.id);
     Ok(HandlerOutcome::Text(render::templates(&shown, is_selected).join("\n")))
 }

@@ -77,15 +77,6 @@ pub(crate) async fn report(node: &Arc<Node>, age_max: Duration) -> Arc<NodeView>
     collecting.await.unwrap_or_default()
 }
 
-/// A current report for the admin socket, whose timeline has whole commands.
-pub(crate) async fn report_for_admin(node: &Arc<Node>) -> NodeView {
-    let mut view = NodeView::clone(&*report(node, Duration::ZERO).await);
-    if let Some(manager) = node.try_manager() {
-        view.report.timeline = timeline(&manager, TimelineEvent::clone);
-    }
-    view
-}
-
 /// The advice for a copy that is not running. Finding the exact command costs too much for every report.
 fn why_command(resource: &str, _node: &str) -> Option<String> {
     Some(format!("shimai why {resource}"))
@@ -191,10 +182,10 @@ fn describe_cluster(node: &Node, report: &mut Report) {
         return;
     };
     report.cluster = Some(manager.glance());
-    report.timeline = timeline(&manager, without_values);
+    report.timeline = timeline(&manager);
 }
 
-fn timeline(manager: &Manager, filter: EventFilter) -> Vec<TimelineEntry> {
+fn timeline(manager: &Manager) -> Vec<TimelineEntry> {
     let state = manager.consensus().latest();
     let latest = state.timeline.after(state.timeline.last().saturating_sub(TIMELINE_MAX as u64));
     latest
@@ -202,7 +193,7 @@ fn timeline(manager: &Manager, filter: EventFilter) -> Vec<TimelineEntry> {
             number: it.number,
             cause: it.cause,
             at_s: it.at.0,
-            sentence: format_event(&filter(it)),
+            sentence: format_event(&without_values(it)),
         })
         .collect()
 }
@@ -210,7 +201,7 @@ fn timeline(manager: &Manager, filter: EventFilter) -> Vec<TimelineEntry> {
 /// Turns an event into what its reader may see.
 pub(crate) type EventFilter = fn(&TimelineEvent) -> TimelineEvent;
 
-/// The event for the log and for readers over HTTP, who are not administrators.
+/// The event for the log, for reports that monitoring collects, and for readers over HTTP, who are not administrators.
 ///
 /// Any value in a command may contain a password, and spaces. So everything from the first value on is left out.
 pub(crate) fn without_values(event: &TimelineEvent) -> TimelineEvent {

@@ -197,11 +197,11 @@ pub(crate) async fn whole_view(node: &Arc<Node>) -> NodeView {
 
 /// Sends a current report to an admin client. One for `shimai check` does not wait for the cluster's warnings.
 pub(crate) async fn send_report(node: &Arc<Node>, is_for_check: bool, out: &ReplySink) {
+    let current = async { NodeView::clone(&*collector::report(node, Duration::ZERO).await) };
     let report = if is_for_check {
-        collector::report_for_admin(node).await.with_warnings(Vec::new())
+        current.await.with_warnings(Vec::new())
     } else {
-        let (of_cluster, report) =
-            tokio::join!(cluster_warnings(node, Duration::ZERO), collector::report_for_admin(node));
+        let (of_cluster, report) = tokio::join!(cluster_warnings(node, Duration::ZERO), current);
         complete(node, report, of_cluster).await
     };
     // Clients of older releases read only the first response.

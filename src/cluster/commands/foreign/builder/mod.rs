@@ -8,8 +8,9 @@ mod resource;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::check::{self, check};
+use super::super::check::check;
 use super::super::draft::Draft;
+use super::super::secrets;
 use super::super::{AdminOperation, CommandError, HandlerOutcome, table};
 use super::agents::{InstalledAgents, replace_plugin};
 use super::omission::Omission;
@@ -99,7 +100,7 @@ impl<'a> Builder<'a> {
         self.state.draft.hints.clear();
         let configuration = self.configuration_mut();
         let result =
-            check::restore_secrets(configuration, &Configuration::default()).and_then(|()| check(configuration));
+            secrets::restore_secrets(configuration, &Configuration::default()).and_then(|()| check(configuration));
         result.map_err(Omission::from)
     }
 
