@@ -77,6 +77,38 @@ fn renamed_members_with_moved_stores_return_after_one_command() {
 }
 
 #[test]
+fn member_whose_virtual_machine_is_reverted_joins_again_under_a_new_number() {
+    const GENERATION_DIRECTORY: &str = "qemu_fw_cfg/by_name/etc/vmgenid_guid";
+    let mut lab = VolumeLab::new();
+    let firmware = lab.scratch().join("firmware");
+    fs::create_dir_all(firmware.join(GENERATION_DIRECTORY)).unwrap();
+    let set_generation = |byte: u8| {
+        fs::write(firmware.join("new"), [byte; 4096]).unwrap();
+        fs::rename(firmware.join("new"), firmware.join(GENERATION_DIRECTORY).join("raw")).unwrap();
+    };
+    set_generation(0x11);
+    lab.kill(2);
+    let command = lab.node(2).daemon_command();
+    let mut unshare = tool("unshare");
+    unshare.args(["--mount", "sh", "-c", "mount --bind \"$0\" /sys/firmware && exec \"$@\""]).arg(&firmware);
+    unshare.arg(command.get_program()).args(command.get_args()).stderr(Stdio::null());
+    let _daemon = BackgroundProcess(unshare.spawn().unwrap());
+    let header_with = |generation: &str| {
+        until("the log has the generation ID", WAIT_TIMEOUT, || {
+            let log = fs::read(lab.node(2).dir.join("state/cluster/log")).map_err(|error| error.to_string())?;
+            let mut values = serde_json::Deserializer::from_slice(&log[16..]).into_iter::<serde_json::Value>();
+            let header = values.next().unwrap().unwrap();
+            if header["binding"]["vm_generation"] == generation { Ok(header) } else { Err(header.to_string()) }
+        })
+    };
+    let before = header_with(&"11".repeat(16));
+
+    set_generation(0x22);
+    assert_ne!(header_with(&"22".repeat(16))["number"], before["number"]);
+    lab.wait_for_output(2, "quorum status", " of 3 ");
+}
+
+#[test]
 fn host_name_that_is_an_address_is_refused_with_a_remedy_that_works() {
     let mut lab = VolumeLab::unjoined(2, None);
     lab.ok(1, "cluster init other --address 10.77.0.2");

@@ -8,8 +8,12 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+use super::vm_generation;
 use serde::{Deserialize, Serialize};
 use shimai_io::lock_file::Lock;
+
+/// The evidence against a store whose virtual machine has another generation ID.
+pub(super) const REVERTED: &str = "the hypervisor has reverted or cloned this virtual machine";
 
 /// Identifies one file on one machine, so that a copy can be recognized. The creation time stands in for the file system,
 /// whose device number can change at the next boot.
@@ -19,6 +23,9 @@ pub(super) struct FileIdentity {
     inode: u64,
     #[serde(rename = "born")]
     birth_time: Option<(u64, u32)>,
+    /// Only this differs after a virtual machine was reverted with its whole disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) vm_generation: Option<String>,
 }
 
 impl FileIdentity {
@@ -29,6 +36,7 @@ impl FileIdentity {
             machine: machine_id()?,
             inode: metadata.ino(),
             birth_time: birth_time.map(|birth_time| (birth_time.as_secs(), birth_time.subsec_nanos())),
+            vm_generation: vm_generation::current()?,
         })
     }
 
@@ -45,6 +53,9 @@ impl FileIdentity {
                 "it was written on the machine {}, but this machine is {}",
                 self.machine, found.machine
             ));
+        }
+        if self.vm_generation.as_ref().zip(found.vm_generation.as_ref()).is_some_and(|(old, new)| old != new) {
+            return Some(REVERTED.to_owned());
         }
         let is_another =
             self.inode != found.inode || self.birth_time.zip(found.birth_time).is_some_and(|(old, new)| old != new);

@@ -124,5 +124,7 @@ mod tests {
     #[test]
     fn stored_end_marks_keep_every_field() {
         crate::samples::assert_samples_survive::<super::StoredMark>("members/log-end");
+        let with_generation = include_bytes!("../../../tests/compat/fixtures/log-end-of-a-virtual-machine.json");
+        crate::samples::assert_survives::<super::StoredMark>("the mark of a virtual machine", with_generation);
     }
 }

@@ -99,7 +99,25 @@ impl StoreHeader {
     }
 }
 
+/// How the generation ID of the virtual machine compares with the one in a store's header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum VmGeneration {
+    /// They are equal, or the machine's is not known.
+    Unchanged,
+    /// The header has none.
+    Unrecorded,
+    Changed,
+}
+
 impl MemoryLog {
+    pub(super) fn vm_generation(&self, current: Option<&String>) -> VmGeneration {
+        match (self.header.binding.as_ref().and_then(|binding| binding.vm_generation.as_ref()), current) {
+            (None, Some(_)) => VmGeneration::Unrecorded,
+            (Some(recorded), Some(current)) if recorded != current => VmGeneration::Changed,
+            _ => VmGeneration::Unchanged,
+        }
+    }
+
     fn new(header: StoreHeader) -> Self {
         Self { header, vote: None, committed: None, purged: None, entries: BTreeMap::new() }
     }
@@ -326,6 +344,10 @@ impl Journal {
         self.file.write_all_at(&bytes, 0)?;
         self.file.set_len(new.end)?;
         self.file.sync_all()
+    }
+
+    pub(super) fn is_writable(&self) -> bool {
+        !self.is_broken
     }
 
     /// Refuses all further writes.

@@ -15,8 +15,8 @@ use openraft::{
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::journal::{Journal, LogChange, LogEntry};
-use super::{LogShared, Types, create_folder, lock_folder, lock_ignoring_poison};
+use super::journal::{Journal, LogChange, LogEntry, VmGeneration};
+use super::{LogShared, Types, create_folder, directory, lock_folder, lock_ignoring_poison, vm_generation};
 use shimai_cluster::limits::element_count;
 use shimai_cluster::state::Entry;
 use shimai_io::exit_helper::KeepLocks;
@@ -78,7 +78,7 @@ impl LogStore {
     /// Makes changes durable on a blocking thread, and then applies them in memory.
     async fn write(&self, changes: Vec<LogChange>) -> io::Result<()> {
         let shared = Arc::clone(&self.shared);
-        let mut written = spawn_blocking(move || {
+        let written = spawn_blocking(move || {
             let _locks = KeepLocks::begin();
             let is_purge = matches!(changes[..], [LogChange::Purge(_)]);
             let mut journal = lock_ignoring_poison(&shared.journal);
@@ -93,10 +93,16 @@ impl LogStore {
             shared.is_large.store(journal.is_large(), Ordering::Relaxed);
             Ok(())
         });
+        self.report_stall(written).await.unwrap_or_else(|error| Err(io::Error::other(error)))
+    }
+
+    /// Waits for a write, and reports this member as stalled while it is overdue.
+    async fn report_stall<T>(&self, written: impl Future<Output = T>) -> T {
+        let mut written = std::pin::pin!(written);
         // With two timeouts, a pause of this process does not look like a stalled disk.
         for _ in 0..2 {
             if let Ok(result) = timeout(STALL_TIMEOUT / 2, &mut written).await {
-                return result.unwrap_or_else(|error| Err(io::Error::other(error)));
+                return result;
             }
         }
         self.shared.is_stalled.send_replace(true);
@@ -104,7 +110,7 @@ impl LogStore {
         tracing::error!("a write to {dir} has not completed in {STALL_TIMEOUT:?}; this node is offline until it does");
         let result = written.await;
         self.shared.is_stalled.send_replace(false);
-        result.unwrap_or_else(|error| Err(io::Error::other(error)))
+        result
     }
 
     /// Whether a vote is being written. Raft's metrics show it only afterwards.
@@ -131,10 +137,20 @@ impl LogStore {
 impl LogShared {
     fn repair(&self, journal: &mut Journal) -> io::Result<()> {
         let path = self.dir.join("log");
+        // The next write tries again to read the ID.
+        let current = vm_generation::current().unwrap_or_default();
+        let generation = lock_ignoring_poison(&self.log).vm_generation(current.as_ref());
+        if generation == VmGeneration::Changed {
+            // The memory was reverted too, so it lacks the same votes and entries as the file.
+            journal.close();
+            return Err(io::Error::other(directory::REVERTED));
+        }
         if journal.needs_repair() {
             tracing::error!("{} or its end mark was removed or changed; rewriting both from memory", path.display());
         } else if journal.has_machine_changed() {
             tracing::warn!("the machine ID has changed; rewriting {} with the new one", path.display());
+        } else if generation == VmGeneration::Unrecorded && journal.is_writable() {
+            tracing::info!("rewriting {} with the generation ID of this virtual machine", path.display());
         } else {
             return Ok(());
         }
@@ -144,7 +160,9 @@ impl LogShared {
         *lock = None;
         *lock = Some(lock_folder(&self.dir)?);
         let mut copy = lock_ignoring_poison(&self.log).clone();
-        journal.repair(&mut copy)
+        journal.repair(&mut copy)?;
+        lock_ignoring_poison(&self.log).header = copy.header;
+        Ok(())
     }
 }
 
@@ -246,6 +264,10 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn purge(&mut self, upto: LogId<u64>) -> Result<(), StorageError<u64>> {
+        // Raft purges the log while the state machine is still saving a received snapshot. After a crash in between, the
+        // entries would be in neither file.
+        let covered = self.report_stall(self.shared.snapshot.wait_until_covered(upto)).await;
+        covered.map_err(storage_error(ErrorSubject::Logs))?;
         self.write(vec![LogChange::Purge(upto)]).await.map_err(storage_error(ErrorSubject::Logs))
     }
 }

@@ -3,7 +3,8 @@
 //! The directory holds `log` (votes, entries and the commit position), `log-end` (the log's length) and `snapshot` (the
 //! state up to some entry). A store must never go back in time: a member that has forgotten a vote or an entry can undo
 //! what the others have committed. While the daemon runs, files that are removed or changed are rewritten from memory.
-//! At the start, a store that is damaged, cut short or copied is refused, and its member rejoins under a new number.
+//! The log is purged only of entries that the snapshot on disk has, so every crash leaves a store that opens.
+//! At the start, a store that is damaged, cut short, copied or reverted is refused, and its member rejoins under a new number.
 //! An operator can accept a copy, which is then *unverified* until the member has compared it with the other members' logs.
 
 mod directory;
@@ -17,6 +18,7 @@ mod stopped;
 #[cfg(test)]
 mod tests;
 mod trial;
+mod vm_generation;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -38,6 +40,7 @@ pub(crate) use log::LogStore;
 use shimai_cluster::state::{Charter, Entry, Incarnation, Refusal};
 use shimai_io::exit_helper::KeepLocks;
 use shimai_io::random::random_u64;
+use snapshot::SnapshotFile;
 pub use state_machine::AppliedEntry;
 pub(crate) use state_machine::StateMachine;
 pub(crate) use stopped::StoppedStore;
@@ -139,6 +142,7 @@ struct LogShared {
     journal: Mutex<Journal>,
     log: Mutex<MemoryLog>,
     lock: Mutex<Option<DirectoryLock>>,
+    snapshot: Arc<SnapshotFile>,
 }
 
 impl Store {
@@ -194,7 +198,8 @@ impl Store {
         journal.activate(log.header.epoch).map_err(StoreError::at(&path, "write"))?;
         let counter = log.header.starts.last().map_or(0, |start| start.counter) + 1;
         let random = random_u64().map_err(StoreError::at(&path, "get random bytes for"))?;
-        let start = vec![LogChange::Start(Incarnation { counter, random })];
+        let mut start = Vec::from_iter(missed_purge(&log, &machine));
+        start.push(LogChange::Start(Incarnation { counter, random }));
         journal.append(&start).map_err(StoreError::at(&path, "write"))?;
         start.into_iter().for_each(|change| log.apply(change));
         // Force a new election instead of resuming this leader's term. Others may have applied entries that it does not
@@ -224,7 +229,7 @@ impl Store {
         let (mut journal, mut log) = read_log(dir)?;
         journal.activate(log.header.epoch).map_err(StoreError::at(&path, "write"))?;
         if log.header.epoch != epoch {
-            let changes = new_epoch_changes(&log, epoch, vec![Entry::Rewrite { charter: epoch, dead }]);
+            let changes = new_epoch_changes(&log, &machine, epoch, vec![Entry::Rewrite { charter: epoch, dead }]);
             journal.append(&changes).map_err(StoreError::at(&path, "write"))?;
             changes.into_iter().for_each(|change| log.apply(change));
         }
@@ -241,18 +246,30 @@ impl Store {
             journal: Mutex::new(journal),
             log: Mutex::new(log),
             lock: Mutex::new(Some(lock)),
+            snapshot: Arc::clone(&machine.file),
         };
         Self { log: LogStore::new(Arc::new(shared)), machine, header }
     }
 }
 
+/// The purge that a crash has prevented after a received snapshot was saved. Without it, the next entry would follow a gap.
+fn missed_purge(log: &MemoryLog, machine: &StateMachine) -> Option<LogChange> {
+    last_beyond_log(log, machine).map(LogChange::Purge)
+}
+
+/// The last entry of the snapshot, if the log ends before it.
+fn last_beyond_log(log: &MemoryLog, machine: &StateMachine) -> Option<LogId<u64>> {
+    machine.file.last_covered().filter(|covered| log.last().is_none_or(|last| last.index < covered.index))
+}
+
 /// The changes that make the member of `log` the only voter of `epoch`, and append `entries`.
-fn new_epoch_changes(log: &MemoryLog, epoch: Charter, entries: Vec<Entry>) -> Vec<LogChange> {
-    let last = log.last();
+fn new_epoch_changes(log: &MemoryLog, machine: &StateMachine, epoch: Charter, entries: Vec<Entry>) -> Vec<LogChange> {
+    let last = last_beyond_log(log, machine).or(log.last());
     let voted = log.vote.map_or(0, |vote| vote.leader_id().term);
     let term = voted.max(last.map_or(0, |last| last.leader_id.term));
     let next = last.map_or(0, |last| last.index + 1);
-    let mut changes = vec![LogChange::Charter(epoch)];
+    let mut changes = Vec::from_iter(missed_purge(log, machine));
+    changes.push(LogChange::Charter(epoch));
     changes.extend(sole_voter_changes(log.header.number, term, next, entries));
     changes
 }

@@ -7,12 +7,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use openraft::{EmptyNode, SnapshotMeta};
+use openraft::{EmptyNode, LogId, SnapshotMeta};
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 use super::directory;
 use super::directory::FileStamp;
 use super::{lock_ignoring_poison, record};
+use shimai_io::watched::Watched;
 
 /// A serialized state, and the log position that it belongs to.
 pub(super) type SnapshotImage = (SnapshotMeta<u64, EmptyNode>, Vec<u8>);
@@ -33,6 +35,16 @@ pub(super) struct SnapshotFile {
     /// Taken before `latest`, and for as long as a write takes.
     writer: Mutex<Writer>,
     latest: Mutex<Option<Arc<SnapshotImage>>>,
+    coverage: watch::Sender<Coverage>,
+}
+
+/// The part of the log that the file makes unnecessary.
+#[derive(Clone, Copy, Debug, Default)]
+struct Coverage {
+    /// The last entry of the snapshot that is durable.
+    last: Option<LogId<u64>>,
+    /// Whether no further snapshot will arrive, because the state machine has failed or is closed.
+    is_final: bool,
 }
 
 #[derive(Debug, Default)]
@@ -43,7 +55,8 @@ struct Writer {
 
 impl SnapshotFile {
     pub(super) fn new(dir: &Path, number: u64) -> Self {
-        Self { path: dir.join("snapshot"), number, writer: Mutex::default(), latest: Mutex::default() }
+        let path = dir.join("snapshot");
+        Self { path, number, writer: Mutex::default(), latest: Mutex::default(), coverage: watch::Sender::default() }
     }
 
     /// Reads the file. Damage is reported as [`io::ErrorKind::InvalidData`].
@@ -58,8 +71,9 @@ impl SnapshotFile {
         // The file was complete before it was renamed, so a missing record is damage.
         let [header, data] = records.payloads[..] else { return Err(invalid("it is incomplete")) };
         let header: Header = serde_json::from_slice(header)?;
-        *lock_ignoring_poison(&self.latest) =
-            (header.number == self.number).then(|| Arc::new((header.meta, data.to_vec())));
+        if header.number == self.number {
+            self.set_latest(Arc::new((header.meta, data.to_vec())));
+        }
         Ok(self.latest())
     }
 
@@ -74,8 +88,39 @@ impl SnapshotFile {
             return Ok(());
         }
         self.write(&mut writer, image)?;
-        *lock_ignoring_poison(&self.latest) = Some(Arc::clone(image));
+        self.set_latest(Arc::clone(image));
         Ok(())
+    }
+
+    fn set_latest(&self, image: Arc<SnapshotImage>) {
+        let last = image.0.last_log_id;
+        *lock_ignoring_poison(&self.latest) = Some(image);
+        self.mark_covered(last);
+    }
+
+    /// Lets the log be purged up to `last`.
+    pub(super) fn mark_covered(&self, last: Option<LogId<u64>>) {
+        self.coverage.send_modify(|coverage| coverage.last = coverage.last.max(last));
+    }
+
+    /// The last entry of the durable snapshot.
+    pub(super) fn last_covered(&self) -> Option<LogId<u64>> {
+        self.coverage.current().last
+    }
+
+    /// Waits until a durable snapshot includes `entry`. Fails if none will.
+    pub(super) async fn wait_until_covered(&self, entry: LogId<u64>) -> io::Result<()> {
+        let is_covered = |coverage: &Coverage| coverage.last >= Some(entry);
+        let mut coverage = self.coverage.subscribe();
+        match coverage.wait_for(|it| it.is_final || is_covered(it)).await {
+            Ok(coverage) if is_covered(&coverage) => Ok(()),
+            _ => Err(io::Error::other("the snapshot that replaces its entries was not saved")),
+        }
+    }
+
+    /// Ends every wait for a snapshot that is not durable yet.
+    pub(super) fn fail_waits(&self) {
+        self.coverage.send_modify(|coverage| coverage.is_final = true);
     }
 
     /// Rewrites the file if another process has removed or changed it.
@@ -89,6 +134,7 @@ impl SnapshotFile {
     /// Waits for a write in progress and refuses later ones, which could overwrite the snapshot of the next store.
     pub(super) fn close(&self) {
         lock_ignoring_poison(&self.writer).is_closed = true;
+        self.fail_waits();
     }
 
     pub(super) fn is_closed(&self) -> bool {

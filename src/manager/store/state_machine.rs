@@ -79,7 +79,7 @@ pub(crate) struct StateMachine {
     /// Locked after `writer`, and also until the state is published.
     trial: Arc<Mutex<Trial>>,
     subscribers: Subscribers,
-    file: Arc<SnapshotFile>,
+    pub(super) file: Arc<SnapshotFile>,
 }
 
 impl StateMachine {
@@ -151,6 +151,48 @@ impl StateMachine {
     /// Refuses all further writes.
     pub(crate) fn close(&self) {
         self.file.close();
+    }
+
+    #[expect(clippy::result_large_err, reason = "openraft's error")]
+    fn apply_entries(
+        &self,
+        entries: &mut dyn Iterator<Item = LogEntry>,
+    ) -> Result<Vec<Result<(), Refusal>>, StorageError<u64>> {
+        let mut kept_writer = lock_ignoring_poison(&self.writer);
+        let mut trial = lock_ignoring_poison(&self.trial);
+        // After an error, the writer would repeat entries that were never published.
+        let mut writer = std::mem::take(&mut *kept_writer);
+        let (mut position, mut state) = (self.position(), writer.begin(self.state.current()));
+        let (mut replies, mut applied) = (Vec::new(), Vec::new());
+        for entry in entries {
+            position.last = Some(entry.log_id);
+            replies.push(match entry.payload {
+                EntryPayload::Blank => Ok(()),
+                EntryPayload::Normal(change) => {
+                    let leader = entry.log_id.leader_id;
+                    let by = LeaderId { term: leader.term, member: leader.node_id };
+                    let reply = contain(|| writer.apply(&mut state, by, &change))
+                        .map_err(|Panicked(why)| {
+                            apply_error(
+                                entry.log_id,
+                                &format!("cannot apply an entry of the cluster log: {why}; report this bug"),
+                            )
+                        })?
+                        .map_err(|error| apply_error(entry.log_id, &error))?;
+                    trial.on_applied(by, &change);
+                    applied.push(AppliedEntry { entry: change, is_news: reply.is_ok() });
+                    reply
+                }
+                EntryPayload::Membership(membership) => {
+                    position.membership = StoredMembership::new(Some(entry.log_id), membership);
+                    Ok(())
+                }
+            });
+        }
+        *kept_writer = writer;
+        self.publish(position, Arc::new(state));
+        self.subscribers.notify(applied);
+        Ok(replies)
     }
 
     fn position(&self) -> AppliedPosition {
@@ -251,41 +293,8 @@ impl RaftStateMachine<Types> for StateMachine {
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut kept_writer = lock_ignoring_poison(&self.writer);
-        let mut trial = lock_ignoring_poison(&self.trial);
-        // After an error, the writer would repeat entries that were never published.
-        let mut writer = std::mem::take(&mut *kept_writer);
-        let (mut position, mut state) = (self.position(), writer.begin(self.state.current()));
-        let (mut replies, mut applied) = (Vec::new(), Vec::new());
-        for entry in entries {
-            position.last = Some(entry.log_id);
-            replies.push(match entry.payload {
-                EntryPayload::Blank => Ok(()),
-                EntryPayload::Normal(change) => {
-                    let leader = entry.log_id.leader_id;
-                    let by = LeaderId { term: leader.term, member: leader.node_id };
-                    let reply = contain(|| writer.apply(&mut state, by, &change))
-                        .map_err(|Panicked(why)| {
-                            apply_error(
-                                entry.log_id,
-                                &format!("cannot apply an entry of the cluster log: {why}; report this bug"),
-                            )
-                        })?
-                        .map_err(|error| apply_error(entry.log_id, &error))?;
-                    trial.on_applied(by, &change);
-                    applied.push(AppliedEntry { entry: change, is_news: reply.is_ok() });
-                    reply
-                }
-                EntryPayload::Membership(membership) => {
-                    position.membership = StoredMembership::new(Some(entry.log_id), membership);
-                    Ok(())
-                }
-            });
-        }
-        *kept_writer = writer;
-        self.publish(position, Arc::new(state));
-        self.subscribers.notify(applied);
-        Ok(replies)
+        // After an error, Raft no longer installs a snapshot that it has queued.
+        self.apply_entries(&mut entries.into_iter()).inspect_err(|_| self.file.fail_waits())
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
@@ -310,7 +319,8 @@ impl RaftStateMachine<Types> for StateMachine {
             file.save(&image)?;
             Ok(state)
         };
-        let state = run_blocking(work).await.map_err(storage_error(ErrorVerb::Write))?;
+        let saved = run_blocking(work).await.inspect_err(|_| self.file.fail_waits());
+        let state = saved.map_err(storage_error(ErrorVerb::Write))?;
         self.publish_snapshot(meta, state);
         Ok(())
     }

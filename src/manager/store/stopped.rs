@@ -20,6 +20,7 @@ pub(crate) struct StoppedStore {
     path: PathBuf,
     journal: Journal,
     log: MemoryLog,
+    machine: StateMachine,
     _lock: DirectoryLock,
 }
 
@@ -55,7 +56,7 @@ impl StoppedStore {
                 return Err(StoreError::Damaged { path: path.display().to_string(), what: error.to_string() });
             }
         }
-        Ok(Self { state, path, journal, log, _lock: lock })
+        Ok(Self { state, path, journal, log, machine, _lock: lock })
     }
 
     /// This member's record. `None` if it has left, or its log does not reach its own admission.
@@ -65,7 +66,7 @@ impl StoppedStore {
 
     /// Makes this member the only voter of `epoch`, and commits its whole log with `entries`, in one record.
     pub(crate) fn commit_alone(mut self, epoch: Charter, entries: Vec<Entry>) -> Result<(), StoreError> {
-        let mut changes = new_epoch_changes(&self.log, epoch, entries);
+        let mut changes = new_epoch_changes(&self.log, &self.machine, epoch, entries);
         if let Some(LogChange::Append(last)) = changes.last() {
             // The next start then has the new member list before it accepts a connection.
             changes.push(LogChange::Committed(Some(last.log_id)));

@@ -1,5 +1,7 @@
 //! Tests of truncated, damaged and copied stores, and openraft's storage test suite.
 
+mod received_snapshots;
+
 use std::fs;
 use std::path::PathBuf;
 
@@ -21,6 +23,8 @@ impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for Builder {
         let dir = tempfile::tempdir().unwrap();
         Store::create(dir.path(), header(), Vec::new()).unwrap();
         let store = Store::open(dir.path(), "cluster").unwrap();
+        // The suite purges logs without taking snapshots.
+        store.machine.file.mark_covered(Some(log_id(u64::MAX, u64::MAX)));
         Ok((dir, store.log, store.machine))
     }
 }
@@ -92,6 +96,7 @@ fn history() -> (TempDir, PathBuf, Vec<(u64, StoreContents)>) {
     let dir = tempfile::tempdir().unwrap();
     Store::create(dir.path(), header(), Vec::new()).unwrap();
     let mut store = Store::open(dir.path(), "cluster").unwrap();
+    store.machine.file.mark_covered(Some(log_id(1, 0)));
     let path = dir.path().join("log");
     let mut steps = Vec::new();
     let record_step = |steps: &mut Vec<(u64, StoreContents)>| {
