@@ -7,7 +7,7 @@ use std::fs;
 use serde_json::Value;
 
 use crate::cluster_store::member_numbers;
-use crate::relocation::{relocate_store, start_fixture};
+use crate::relocation::{FIXTURE_NET, relocate_store, start_fixture};
 use crate::samples::first_loss;
 use crate::site::{COPY_NODES, NEW_NODE, Site};
 use crate::volumes::{FIRST_WRITE, Write, assert_image, image};
@@ -83,6 +83,7 @@ fn lost_node_is_evacuated_at_the_released_catalog_level() {
 /// Compares the cluster's configuration and volumes with what the release has printed before it stopped.
 pub(crate) fn assert_catalog(site: &Site, released: &[Value]) {
     let configuration = site.text("configuration").replace("@DIR@/mount", site.path("mount").to_str().unwrap());
+    let configuration = configuration.replace(FIXTURE_NET, &site.net);
     assert_eq!(site.retry("alpha", "config save"), configuration);
     for mut volume in released.iter().cloned() {
         // The Primary and its address may change, and the schedule may run again.

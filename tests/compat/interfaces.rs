@@ -201,6 +201,49 @@ fn cluster_of_level_4_keeps_its_json_keys_and_exit_codes() {
     });
 }
 
+/// Queries that the fixture `level-5` has data for, and previews of changes.
+const LEVEL_5_QUERIES: &[&str] = &[
+    "volume list",
+    "volume show pair",
+    "snapshot list",
+    "pool list",
+    "node list",
+    "alert list",
+    "cluster timeouts",
+    "backups backups",
+    "volume delete imported --yes --dry-run",
+    "snapshot create pair next --dry-run",
+];
+
+/// Commands of release 0.5.0 that change nothing.
+const LEVEL_5_COMMANDS: &[&str] = &[
+    "cluster timeouts",
+    "cluster timeouts unknown",
+    "node standby bravo --dry-run",
+    "umount missing",
+    "volume create new --from missing",
+    "volume create new --size 4M --dry-run",
+    "volume move-pool pair missing",
+    "volume rebalance --dry-run",
+    "volume rename missing other",
+    "volume rename pair triple",
+];
+
+/// Asserts that the running cluster of the fixture `level-5` keeps its JSON keys, metrics and exit codes.
+pub(crate) fn assert_interfaces_of_level_5(site: &Site) {
+    for line in LEVEL_5_QUERIES {
+        let words = line.split(' ').filter(|word| !word.starts_with('-'));
+        check(&format!("level-5/{}", Vec::from_iter(words).join("-")), || {
+            site.retry("alpha", &format!("{line} --json"))
+        });
+    }
+    assert_lines_remain("level-5-metrics.txt", || metrics(&COPY_NODES.map(|it| get(site, it, "metrics")).concat()));
+    assert_lines_remain("level-5-exit-codes.txt", || {
+        let outcome = |line: &&str| format!("shimai {line}: {}", site.output("alpha", line, "").status);
+        LEVEL_5_COMMANDS.iter().map(outcome).collect()
+    });
+}
+
 #[test]
 fn findings_keep_their_codes() {
     let codes = shimai::cluster::report::finding::Code::ALL;

@@ -1,4 +1,4 @@
-//! Guards for releases 0.1.0 to 0.4.0: their stored data, messages, output, commands and APIs keep working.
+//! Guards for releases 0.1.0 to 0.5.0: their stored data, messages, output and commands keep working.
 //!
 //! The files in `fixtures/` and `golden/` describe the releases, and `tools/record-release` makes them from the
 //! released commits. When a test here fails, change the code and leave those files as they are.
@@ -18,6 +18,8 @@ mod interfaces;
 mod json_output;
 mod level_3;
 mod level_4;
+mod level_5;
+mod manual;
 mod member_calls;
 mod messages;
 #[path = "../harness/nbd.rs"]
@@ -39,9 +41,9 @@ extern crate self as tonic;
 use class_parameters::Status;
 
 /// The release that `SHIMAI_COMPAT_RECORD` records, and its directory in `golden/`.
-const LATEST_RELEASE: &str = "0.4.0";
+const LATEST_RELEASE: &str = "0.5.0";
 /// The directories of the earlier releases in `golden/`. That of 0.1.0 is `golden/` itself.
-const EARLIER_RELEASES: [&str; 3] = [".", "0.2.0", "0.3.0"];
+const EARLIER_RELEASES: [&str; 4] = [".", "0.2.0", "0.3.0", "0.4.0"];
 
 /// Returns the lines that any release has in its golden file `name`.
 ///

@@ -1,4 +1,4 @@
-//! A daemon understands the calls that members of 0.2.0 to 0.4.0 send, and replies with the keys that they read.
+//! A daemon understands the calls that members of 0.2.0 to 0.5.0 send, and replies with the keys that they read.
 //!
 //! The test takes the place of the arbiter and sends the bytes itself, so it depends on no type of a call.
 //! `upgrade_volumes` covers the other direction, with the release's programs.
@@ -85,6 +85,25 @@ const UNDERSTOOD_AT_LEVEL_4: [&str; 7] = [
     r#"snapshot {"condition":{"volume":"new","disk":7,"version":1,"scrubs":false}}"#,
 ];
 
+/// The calls that release 0.5.0 added.
+fn calls_of_level_5() -> Vec<(&'static str, Value)> {
+    vec![
+        ("typed pool-space", json!({})),
+        (r#"typed pool-unlisted-disks "default""#, json!([])),
+        (r#"typed volume-restart "new""#, json!(false)),
+        ("drbd-setup", json!({})),
+    ]
+}
+
+/// Questions of release 0.5.0 about a job, an import or a snapshot that does not exist.
+const UNDERSTOOD_AT_LEVEL_5: [&str; 5] = [
+    "version",
+    r#"typed backup-job {"Jobs":"new"}"#,
+    r#"typed backup-job {"List":{"volume":"new","location":"/missing"}}"#,
+    r#"typed import {"Finish":{"volume":"new","id":7}}"#,
+    r#"snapshot {"cost":{"volume":"new","part":7,"version":1}}"#,
+];
+
 /// Jobs that release 0.3.0 forwards to the Primary, with ids from 1. They fail, because the volume does not exist.
 const FORWARDED: [&str; 2] = [
     r#"on-primary {"Start":{"id":1,"job":{"Verify":{"id":1,"verb":"verify","resource":"missing"}}}}"#,
@@ -157,7 +176,9 @@ fn daemon_replies_to_every_released_call() {
     // These replies need not be JSON.
     let send = |kind: &str, body: &str| runtime.block_on(member.call("alpha", kind, body.into(), SHORT));
     assert_eq!(send("flush", r#"["new"]"#).unwrap(), b"");
-    for body in UNDERSTOOD_AT_LEVEL_4 {
+    assert!(call("rollout", "catalog-level").unwrap().as_u64() >= Some(5));
+    check("level-5/member-calls", || replies_to(calls_of_level_5()));
+    for body in UNDERSTOOD_AT_LEVEL_4.into_iter().chain(UNDERSTOOD_AT_LEVEL_5) {
         match send("rollout", body) {
             Ok(_) => {}
             Err(CallError::Failed { why, .. }) => assert_ne!(why, unknown, "{body}"),

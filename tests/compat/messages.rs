@@ -9,6 +9,7 @@ use shimai::cluster::report::overview;
 use shimai::cluster::{catalog, controller, execution, grants, state, storage, volume_definitions};
 use shimai::control::{self, checkpoint, split_brain};
 use shimai::manager::{agents, consensus};
+use shimai_backup as backup;
 
 use crate::samples::{assert_samples_survive, first_loss, golden};
 
@@ -148,6 +149,23 @@ fn storage_messages_keep_the_fields_of_level_4() {
     assert_samples_survive::<grants::GrantLedger>("0.4.0/members/grants");
     assert_samples_survive::<storage::StorageReport>("0.4.0/members/storage-report");
     assert_samples_survive::<catalog::StorageCommand>("0.4.0/control/storage-command");
+}
+
+#[test]
+fn messages_keep_the_fields_of_level_5() {
+    assert_samples_survive::<shimai::api::socket::Call>("0.5.0/control/api-call");
+    assert_samples_survive::<shimai::api::socket::Message>("0.5.0/control/api-message");
+    assert_samples_survive::<backup::requests::DaemonRequest>("0.5.0/control/backup-request");
+    assert_samples_survive::<backup::requests::Registrations>("0.5.0/control/backup-registrations");
+    assert_samples_survive::<backup::requests::RelayReply>("0.5.0/control/relay-reply");
+    assert_samples_survive::<backup::requests::RestoreProgress>("0.5.0/control/restore-progress");
+    assert_samples_survive::<backup::import::Destination>("0.5.0/control/import-destination");
+    assert_samples_survive::<agents::DeviceRequest>("0.5.0/control/device-request");
+    assert_samples_survive::<agents::DeviceReply>("0.5.0/control/device-reply");
+    assert_samples_survive::<catalog::CatalogError>("0.5.0/members/catalog-error");
+    assert_samples_survive::<catalog::DiskDescription>("0.5.0/members/disk-description");
+    assert_samples_survive::<grants::GrantLedger>("0.5.0/members/grants");
+    assert_samples_survive::<grants::RenewalReply>("0.5.0/members/renewal-answer");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::site::Site;
 
 /// The first three numbers of the members' addresses in the fixture.
-const FIXTURE_NET: &str = "127.100.100";
+pub(crate) const FIXTURE_NET: &str = "127.100.100";
 
 /// The length of a record's header, and the alignment of records.
 const RECORD_HEADER_BYTES: usize = 16;

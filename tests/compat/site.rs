@@ -142,6 +142,8 @@ impl Site {
         let mut command = self.command(node, "shimaid");
         command.arg("--state-dir").arg(self.path(&format!("{node}/state")));
         command.args(["--buffered", "--parent", &std::process::id().to_string()]);
+        // The members' pools share one file system.
+        command.env("SHIMAI_ALLOW_UNSAFE_POOLS", "true");
         command.args(["--http-listen", &self.http_address(node)]);
         command.args(self.path(HTTP_USERS).exists().then(|| format!("--http-users={HTTP_USERS}")));
         command.args((!COPY_NODES.contains(&node) && node != GONE_NODE).then_some("--arbiter"));

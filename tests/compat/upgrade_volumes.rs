@@ -33,6 +33,12 @@ fn member_states_and_volume_commands_work_throughout_a_rolling_upgrade() {
     upgrade_from("0.4.0", 4);
 }
 
+#[test]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci upgrades` runs it")]
+fn layers_imports_and_volume_commands_work_throughout_a_rolling_upgrade() {
+    upgrade_from("0.5.0", 5);
+}
+
 /// Upgrades a cluster from a release whose highest catalog level is `level`.
 fn upgrade_from(version: &str, level: u32) {
     let run_commands = |site: &Site, author: &str, name: &str, copies: usize| {
@@ -42,6 +48,9 @@ fn upgrade_from(version: &str, level: u32) {
         }
         if level >= 4 {
             run_commands_of_level_4(site, author, name);
+        }
+        if level >= 5 {
+            run_commands_of_level_5(site, author, name);
         }
     };
     let mut site = Site::empty();
@@ -175,6 +184,32 @@ fn run_commands_of_level_4(site: &Site, author: &str, name: &str) {
         let listed = site.json(member, "backups backups --json");
         assert_eq!(listed.as_array().unwrap().last().unwrap()["description"]["is-registered"], true, "{listed}");
     }
+}
+
+/// Imports an image, renames the volume, stores a snapshot of it as a layer, and restores a backup of it.
+fn run_commands_of_level_5(site: &Site, author: &str, name: &str) {
+    let run = |line: String| drop(site.retry(author, &line));
+    let imported = image(2 << 20, &[(1, 0, 4096)]);
+    let volume = format!("{name}-renamed");
+    fs::write(site.path("image.raw"), &imported).unwrap();
+    run(format!("volume create {name}-imported --from image.raw --raw --nodes alpha,bravo"));
+    run(format!("volume rename {name}-imported {volume} --dry-run"));
+    run(format!("volume rename {name}-imported {volume}"));
+    site.wait_for_members();
+    run(format!("snapshot create {volume} base"));
+    run(format!("backup {volume} backups"));
+    let socket = site.nbd_socket(site.primary(&volume), &volume);
+    until("the volume opens", SHORT, || Nbd::open(&socket, &volume)).write(4096, &[2; 4096]).unwrap();
+    run(format!("snapshot create {volume} layer"));
+    run(format!("snapshot delete {volume} base"));
+    for node in NODES {
+        let expected = image(2 << 20, &[(1, 0, 4096), (2, 4096, 4096)]);
+        assert_image(&site.read_export(node, &format!("{volume}@layer")), &expected);
+    }
+    run(format!("restore --yes {volume} backups"));
+    assert_image(&site.read_volume(&volume), &imported);
+    run(format!("volume delete {volume} --yes"));
+    site.wait_for_members();
 }
 
 /// Takes snapshots of the volumes in use, and takes the new volume `name` through the other commands.

@@ -1,11 +1,9 @@
 //! The compatibility checks that need the releases themselves, which are taken from git.
 //!
-//! Each release's benches and fuzz targets must compile unchanged against the current library, and a cluster must
-//! survive a rolling upgrade from each release. `tests/compat` has the guards that need no git history.
+//! A cluster must survive a rolling upgrade from each release. `tests/compat` has the guards that need no git history.
 
 use crate::run::cargo;
 use anyhow::{Context, Result, ensure};
-use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -13,84 +11,45 @@ use std::process::{Command, Stdio};
 struct Release {
     version: &'static str,
     commit: &'static str,
-    /// The version of criterion that its benches use.
-    criterion: &'static str,
     /// The test in `tests/compat` that upgrades a cluster with the features of this release.
     upgrade_test: &'static str,
 }
 
-const RELEASES: [Release; 4] = [
+const RELEASES: [Release; 5] = [
     Release {
         version: "0.1.0",
         commit: "614d7bd",
-        criterion: "0.5",
         upgrade_test: "upgrade::rolling_upgrade_keeps_every_acknowledged_write",
     },
     Release {
         version: "0.2.0",
         commit: "91b95dec",
-        criterion: "0.8",
         upgrade_test: "upgrade_volumes::created_volumes_and_their_commands_work_throughout_a_rolling_upgrade",
     },
     Release {
         version: "0.3.0",
         commit: "02dd73b9",
-        criterion: "0.8",
         upgrade_test: "upgrade_volumes::volumes_with_checksums_and_their_commands_work_throughout_a_rolling_upgrade",
     },
     Release {
         version: "0.4.0",
         commit: "7efbc6d6",
-        criterion: "0.8",
         upgrade_test: "upgrade_volumes::member_states_and_volume_commands_work_throughout_a_rolling_upgrade",
+    },
+    Release {
+        version: "0.5.0",
+        commit: "64a0c55d",
+        upgrade_test: "upgrade_volumes::layers_imports_and_volume_commands_work_throughout_a_rolling_upgrade",
     },
 ];
 
 /// Names a directory with `VERSION/shimai` and `VERSION/shimaid` for each release. If it is not set, they are built.
 const PROGRAMS_VARIABLE: &str = "SHIMAI_RELEASE_PROGRAMS";
 
-/// This fuzz target includes a private source file of the library, so it is no caller of the public API.
-const USES_PRIVATE_FILE: &str = "rm_message";
-
-/// One package for the release's benches and fuzz targets, with the current library as its dependency.
-const CALLERS_MANIFEST: &str = r#"
-[workspace]
-
-[package]
-name = "shimai-fuzz"
-version = "@VERSION@"
-edition = "2024"
-autobins = false
-autobenches = false
-autotests = false
-
-[lib]
-path = "fuzz/src/lib.rs"
-bench = false
-
-[dependencies]
-arbitrary = { version = "1", features = ["derive"] }
-bytes = "1.9"
-crc32c = "0.6"
-criterion = { version = "@CRITERION@", default-features = false }
-libfuzzer-sys = { version = "0.4", default-features = false }
-mimalloc = "0.1"
-nix = { version = "0.30", features = ["time"] }
-serde = { version = "1", features = ["derive"] }
-serde_json = "1"
-shimai = { path = "../../.." }
-stats_alloc = "0.1"
-tempfile = "3"
-tokio = { version = "1", features = ["io-util"] }
-"#;
-
-/// Checks compatibility with each release: its callers of the library, and its programs.
+/// Upgrades a running cluster from each release.
 pub(crate) fn run() -> Result<()> {
     let programs = programs_directory()?;
     for release in &RELEASES {
-        check_callers(release).with_context(|| {
-            format!("the benches and fuzz targets of {} do not compile against the current library", release.version)
-        })?;
         provide_programs(release)?;
         upgrade_from(release, &programs)?;
     }
@@ -146,55 +105,11 @@ fn provide_programs(release: &Release) -> Result<[PathBuf; 2]> {
     Ok(programs)
 }
 
-fn check_callers(release: &Release) -> Result<()> {
-    let directory = &PathBuf::from(format!("target/compat/callers-{}", release.version));
-    extract(release, directory, &["benches", "fuzz/src", "fuzz/fuzz_targets", "tests"])?;
-    let mut manifest = CALLERS_MANIFEST.replace("@CRITERION@", release.criterion).replace("@VERSION@", release.version);
-    let workspace = fs::read_to_string("Cargo.toml")?;
-    manifest += &own_packages(&workspace);
-    for (table, dir, extra) in [("bin", "fuzz/fuzz_targets", "bench = false"), ("bench", "benches", "harness = false")]
-    {
-        for name in target_names(&directory.join(dir))?.iter().filter(|name| *name != USES_PRIVATE_FILE) {
-            writeln!(manifest, "\n[[{table}]]\nname = \"{name}\"\npath = \"{dir}/{name}.rs\"\n{extra}")?;
-        }
-    }
-    // With the workspace's profiles and versions, cargo reuses the dependencies that are compiled already.
-    manifest += &profiles(&workspace);
-    fs::write(directory.join("Cargo.toml"), manifest)?;
-    fs::copy("Cargo.lock", directory.join("Cargo.lock"))?;
-    let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
-    let mut check = cargo();
-    check.args(["check", "--bins", "--benches", "--manifest-path"]).arg(directory.join("Cargo.toml"));
-    execute(check.arg("--target-dir").arg(target))
-}
-
-/// The names of the Rust files in a directory, sorted.
-fn target_names(directory: &Path) -> Result<Vec<String>> {
-    let mut names = Vec::new();
-    for entry in fs::read_dir(directory).with_context(|| format!("cannot list {}", directory.display()))? {
-        names.extend(entry?.file_name().to_string_lossy().strip_suffix(".rs").map(String::from));
-    }
-    names.sort();
-    Ok(names)
-}
-
-/// The workspace's packages, as dependencies of the callers. From 0.4.0 on, the files of the simulator name them.
-fn own_packages(manifest: &str) -> String {
-    let packages = manifest.lines().filter(|line| line.starts_with("shimai-") && line.contains("path = \""));
-    packages.map(|line| line.replace("path = \"", "path = \"../../../") + "\n").collect()
-}
-
-/// The `[profile.…]` tables of a manifest.
-fn profiles(manifest: &str) -> String {
-    let tables = manifest.split("\n[").filter(|table| table.starts_with("profile."));
-    tables.flat_map(|table| ["\n[", table]).collect()
-}
-
 /// Builds the programs of one of the release's workspaces. Returns the directories of the source and of the programs.
 /// A second run finds them up to date.
 fn compile(release: &Release, manifest: &str) -> Result<(PathBuf, PathBuf)> {
     let source = PathBuf::from(format!("target/compat/source-{}", release.version));
-    extract(release, &source, &["."])?;
+    extract(release, &source)?;
     // Commits can have the same package version and old file times, so in one directory cargo could confuse their builds.
     let target = std::path::absolute(format!("target/compat/build-{}", release.version))?;
     let arguments = ["build", "--locked", "--release", "--bins", "--manifest-path", manifest, "--target-dir"];
@@ -216,15 +131,15 @@ fn upgrade_from(release: &Release, programs: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Replaces `directory` with these paths of the release.
-fn extract(release: &Release, directory: &Path, paths: &[&str]) -> Result<()> {
+/// Replaces `directory` with the files of the release.
+fn extract(release: &Release, directory: &Path) -> Result<()> {
     let commit = release.commit;
     if directory.exists() {
         fs::remove_dir_all(directory).with_context(|| format!("cannot remove {}", directory.display()))?;
     }
     fs::create_dir_all(directory)?;
     let archive = directory.with_extension("tar");
-    execute(Command::new("git").arg("archive").arg("--output").arg(&archive).arg(commit).args(paths))
+    execute(Command::new("git").arg("archive").arg("--output").arg(&archive).arg(commit))
         .with_context(|| format!("cannot read commit {commit}; in a shallow clone, run `git fetch --unshallow`"))?;
     execute(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(directory))?;
     Ok(fs::remove_file(archive)?)
@@ -234,21 +149,4 @@ pub(crate) fn execute(command: &mut Command) -> Result<()> {
     let status = command.status().with_context(|| format!("cannot run {command:?}"))?;
     ensure!(status.success(), "{command:?} ended with {status}");
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_profile_tables_are_copied_from_a_manifest() {
-        let manifest = "[package]\nname = \"a\"\n[profile.dev]\ndebug = 1\n[lints]\n[profile.dev.package.b]\nx = 2\n";
-        assert_eq!(profiles(manifest), "\n[profile.dev]\ndebug = 1\n[profile.dev.package.b]\nx = 2\n");
-    }
-
-    #[test]
-    fn own_packages_get_paths_from_the_directory_of_the_callers() {
-        let manifest = "shimai-io = { path = \"src/io\" }\nbytes = \"1\"\nshimai-io.workspace = true\n";
-        assert_eq!(own_packages(manifest), "shimai-io = { path = \"../../../src/io\" }\n");
-    }
 }

@@ -335,7 +335,7 @@ pub(crate) const FULL: &[Step] = &[
         heading: "the ARM64 package on emulated machines with 4 and 16 KiB pages, also beside x86-64 nodes",
         work: Work::Tests(dist::arm64::test),
     },
-    function("compat", "each release's benches and fuzz targets, and a rolling upgrade from it", crate::compat::run),
+    function("compat", "a rolling upgrade from each release", crate::compat::run),
     function("upgrade", "an upgrade from an earlier revision's package, under client load (SHIMAI_EARLIER)", || {
         run(Command::new("tests/tools/build-earlier").arg("target/earlier"))?;
         run(cargo_release(&["--test", "cluster", "an_upgrade_is"])

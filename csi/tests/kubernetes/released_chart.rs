@@ -28,6 +28,11 @@ fn upgrade_from_0_4_0_keeps_its_claims() {
     lab::first_scenario_of_cluster(|| upgrade_from("0.4.0"));
 }
 
+#[test]
+fn upgrade_from_0_5_0_keeps_its_claims() {
+    lab::first_scenario_of_cluster(|| upgrade_from("0.5.0"));
+}
+
 fn upgrade_from(version: &str) {
     let release = format!("target/kubernetes/release-{version}");
     assert!(root().join(&release).exists(), "{release} is missing; run `cargo xtask full kubernetes`");

@@ -351,5 +351,7 @@ mod tests {
             crate::samples::assert_samples_survive::<JoinReply>(&format!("{directory}/welcome"));
             crate::samples::assert_samples_survive::<intent::StepReply>(&format!("{directory}/welcome"));
         }
+        crate::samples::assert_samples_survive::<JoinRequest>("0.5.0/members/application");
+        crate::samples::assert_samples_survive::<intent::StepReply>("0.5.0/members/join-step-reply");
     }
 }

@@ -89,6 +89,31 @@ MESSAGES_0_4 = {
     "members/transaction": ("catalog::transaction", "Transaction"),
     "members/welcome": ("manager::joining", "JoinReply"),
 }
+MESSAGES_0_5 = {
+    "control/api-call": ("shimai_api::socket", "Call"),
+    "control/api-message": ("shimai_api::socket", "Message"),
+    "control/backup-request": ("shimai_backup::requests", "DaemonRequest"),
+    "control/backup-registrations": ("shimai_backup::requests", "Registrations"),
+    "control/relay-reply": ("shimai_backup::requests", "RelayReply"),
+    "control/restore-progress": ("shimai_backup::requests", "RestoreProgress"),
+    "control/import-destination": ("shimai_backup::import", "Destination"),
+    "control/device-request": ("agents::front_end", "DeviceRequest"),
+    "control/device-reply": ("agents::front_end", "DeviceReply"),
+    "members/application": ("manager::joining", "JoinRequest"),
+    "members/catalog-error": ("catalog::error", "CatalogError"),
+    "members/disk-description": ("catalog::description", "DiskDescription"),
+    "members/grants": ("", "GrantLedger"),
+    "members/join-step-reply": ("joining::intent", "StepReply"),
+    "members/renewal-answer": ("grants::lease", "RenewalReply"),
+    "members/transaction": ("catalog::transaction", "Transaction"),
+}
+MESSAGES = {
+    "0.1.0": MESSAGES_0_1,
+    "0.2.0": MESSAGES_0_2,
+    "0.3.0": MESSAGES_0_3,
+    "0.4.0": MESSAGES_0_4,
+    "0.5.0": MESSAGES_0_5,
+}
 
 # openraft's types are not in the release's description.
 VOTE = {"leader_id": {"term": 3, "node_id": 1}, "committed": True}
@@ -280,7 +305,7 @@ def find(crate, module, name):
 
 def main(version: str, documents: pathlib.Path, source: pathlib.Path, directory: pathlib.Path) -> None:
     crate = Crate(documents)
-    types = {"0.1.0": MESSAGES_0_1, "0.2.0": MESSAGES_0_2, "0.3.0": MESSAGES_0_3, "0.4.0": MESSAGES_0_4}[version]
+    types = MESSAGES[version]
     fixed = RAFT_MESSAGES if version == "0.1.0" else {}
     derived = {name: Sampler(crate, source).of_item(find(crate, *place)) for name, place in types.items()}
     for name, samples in {**derived, **fixed}.items():

@@ -1,6 +1,5 @@
 """Reads rustdoc's JSON descriptions of a release, made with --document-private-items and --document-hidden-items."""
 
-import collections
 import gc
 import json
 import pathlib
@@ -15,14 +14,6 @@ def kind_of(tagged):
     return (tagged, None) if isinstance(tagged, str) else next(iter(tagged.items()))
 
 
-def is_public(item):
-    return item["visibility"] == "public"
-
-
-def is_non_exhaustive(item: dict[str, Any]) -> bool:
-    return "non_exhaustive" in item["attrs"]
-
-
 def renumbered(value: Any, crate: str, foreign: dict[int, tuple[str, int]], key: str = "id") -> Any:
     """Replaces each item number, which is valid in one crate only, with (defining crate, number in that crate)."""
     if isinstance(value, dict):
@@ -33,7 +24,7 @@ def renumbered(value: Any, crate: str, foreign: dict[int, tuple[str, int]], key:
 
 
 class Crate:
-    """The items of `shimai` and of the crates that it re-exports, and the paths by which callers can name them."""
+    """The items of all crates of a release."""
 
     def __init__(self, directory: pathlib.Path) -> None:
         # The descriptions have millions of objects and no cycles, so collecting garbage would take most of the time.
@@ -54,24 +45,6 @@ class Crate:
                     foreign[int(number)] = place
             for number, item in document["index"].items():
                 self.items[crate, int(number)] = renumbered(item, crate, foreign)
-        # Every public path of each item, shortest first.
-        self.public_paths = collections.defaultdict(list)
-        self._walk(self.items["shimai", documents["shimai"]["root"]], ["shimai"])
-        for paths in self.public_paths.values():
-            paths.sort(key=lambda path: (len(path), path))
-
-    def _walk(self, module, above):
-        for item in (self.items[number] for number in module["inner"]["module"]["items"]):
-            kind, inner = kind_of(item["inner"])
-            if not is_public(item) or kind == "impl":
-                continue
-            if kind == "use" and inner["is_glob"]:
-                self._walk(self.items[inner["id"]], above)
-                continue
-            number, name = (inner["id"], inner["name"]) if kind == "use" else (item["id"], item["name"])
-            self.public_paths[number].append([*above, name])
-            if number in self.items and "module" in self.items[number]["inner"]:
-                self._walk(self.items[number], [*above, name])
 
     def is_local(self, number):
         return self.definitions[number]["crate_id"] == 0
@@ -87,8 +60,3 @@ class Crate:
             return "unit", []
         numbers = inner if kind == "tuple" else inner["fields"]
         return ("tuple" if kind == "tuple" else "named"), [self.items[number] for number in numbers]
-
-    def impls(self, item):
-        """The impl blocks of a struct or an enum, without blanket and negative ones."""
-        blocks = (self.items[number]["inner"]["impl"] for number in kind_of(item["inner"])[1]["impls"])
-        return [block for block in blocks if not block["blanket_impl"] and not block["is_negative"]]

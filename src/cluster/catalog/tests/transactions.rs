@@ -115,6 +115,8 @@ fn transactions_and_stored_records_of_level_3_keep_every_field() {
 }
 
 #[test]
-fn released_transactions_of_level_4_keep_every_field() {
-    samples::assert_samples_survive::<crate::state::catalog::transaction::Transaction>("0.4.0/members/transaction");
+fn released_transactions_of_levels_4_and_5_keep_every_field() {
+    for name in ["0.4.0/members/transaction", "0.5.0/members/transaction"] {
+        samples::assert_samples_survive::<crate::state::catalog::transaction::Transaction>(name);
+    }
 }
