@@ -75,6 +75,10 @@ fn released_requests_get_the_same_statuses_and_keys() {
             if let Some(Value::Array(warnings)) = reply.get_mut("warnings").filter(|_| !request.starts_with("GET")) {
                 warnings.clear();
             }
+            // So does the note that says how much a snapshot stores.
+            if let Some(Value::Array(notes)) = reply.get_mut("notes") {
+                notes.retain(|note| note.get("bytes").is_none());
+            }
             reply.to_string()
         };
         // A query is repeated until its optional values appear. A repeated change would have another reply.

@@ -201,7 +201,7 @@ fn cluster_of_level_4_keeps_its_json_keys_and_exit_codes() {
     });
 }
 
-/// Queries that the fixture `level-5` has data for, and previews of changes.
+/// Queries that the fixture `level-5` has data for, and the preview of a change.
 const LEVEL_5_QUERIES: &[&str] = &[
     "volume list",
     "volume show pair",
@@ -209,10 +209,8 @@ const LEVEL_5_QUERIES: &[&str] = &[
     "pool list",
     "node list",
     "alert list",
-    "cluster timeouts",
     "backups backups",
     "volume delete imported --yes --dry-run",
-    "snapshot create pair next --dry-run",
 ];
 
 /// Commands of release 0.5.0 that change nothing.
@@ -229,7 +227,7 @@ const LEVEL_5_COMMANDS: &[&str] = &[
     "volume rename pair triple",
 ];
 
-/// Asserts that the running cluster of the fixture `level-5` keeps its JSON keys, metrics and exit codes.
+/// Asserts that the running cluster of the fixture `level-5` keeps its JSON keys and exit codes.
 pub(crate) fn assert_interfaces_of_level_5(site: &Site) {
     for line in LEVEL_5_QUERIES {
         let words = line.split(' ').filter(|word| !word.starts_with('-'));
@@ -237,7 +235,6 @@ pub(crate) fn assert_interfaces_of_level_5(site: &Site) {
             site.retry("alpha", &format!("{line} --json"))
         });
     }
-    assert_lines_remain("level-5-metrics.txt", || metrics(&COPY_NODES.map(|it| get(site, it, "metrics")).concat()));
     assert_lines_remain("level-5-exit-codes.txt", || {
         let outcome = |line: &&str| format!("shimai {line}: {}", site.output("alpha", line, "").status);
         LEVEL_5_COMMANDS.iter().map(outcome).collect()

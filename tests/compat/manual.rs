@@ -5,9 +5,8 @@
 use crate::samples::golden;
 use crate::site::Site;
 
-/// Each command of the manual that prints tables, and the same command for the fixture `level-5`.
-const TABLES: [(&str, &str); 8] = [
-    ("status", "status"),
+/// Each command of the manual that prints tables, and the same command for the fixture `level-5`. `status` has its tables only on a terminal.
+const TABLES: [(&str, &str); 7] = [
     ("node list", "node list"),
     ("pool list", "pool list"),
     ("volume list", "volume list"),
@@ -16,9 +15,6 @@ const TABLES: [(&str, &str); 8] = [
     ("schedule list", "schedule list"),
     ("backups /mnt/backups", "backups backups"),
 ];
-
-/// The fixture has no service, so its status lacks the table with this first column.
-const SERVICE: &str = "SERVICE";
 
 /// Asserts that the running cluster of the fixture `level-5` prints every table of the manual.
 pub(crate) fn assert_tables_remain(site: &Site) {
@@ -29,7 +25,7 @@ pub(crate) fn assert_tables_remain(site: &Site) {
         assert!(!shown.is_empty(), "the manual shows no table for `{shown_command}`");
         let output = String::from_utf8(site.output("alpha", command, "").stdout).unwrap();
         let printed = headings(&output);
-        for columns in shown.iter().filter(|columns| columns[0] != SERVICE) {
+        for columns in &shown {
             assert!(printed.iter().any(|it| it.starts_with(columns)), "`{command}` lacks {columns:?}:\n{output}");
         }
     }
