@@ -57,6 +57,7 @@ impl Server {
                 peer: any_port,
                 stream: StreamOptions::default(),
                 tls_name: None,
+                member_name: None,
             }],
             backing: vec![Some(BackingPaths { data, metadata: None, slot: None })],
             nbd: vec![NbdListen::Unix(dir.path().join("nbd"))],

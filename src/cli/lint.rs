@@ -69,7 +69,7 @@ fn lint(common: &Common, target: &Target, findings: &mut Findings) -> anyhow::Re
     for volume in &volumes {
         volume.lint(None, &supported_limits()).iter().for_each(|lint| findings.add(lint));
         let own = volume.resources().iter().filter_map(|resource| volume.resolve(&resource.name, &node).ok());
-        own.flat_map(|resource| resource.link_warnings()).for_each(|warning| findings.warn(&warning));
+        own.flat_map(|resource| resource.link_warnings(true)).for_each(|warning| findings.warn(&warning));
     }
     // The cluster's definition of a volume takes precedence over the files.
     if target.resource.is_some() && !volumes.is_empty() {
@@ -97,7 +97,8 @@ fn lint(common: &Common, target: &Target, findings: &mut Findings) -> anyhow::Re
     let is_fault = |name: &str| config.resolve(name, &node).is_err_and(|error| error.is_fault());
     let names = config.resources().iter().map(|resource| resource.name.as_str());
     let mut names = names.filter(|name| target.resource.as_deref().is_none_or(|only| only == *name));
-    for warning in names.clone().filter_map(|name| config.resolve(name, &node).ok()).flat_map(|it| it.link_warnings()) {
+    let resources = names.clone().filter_map(|name| config.resolve(name, &node).ok());
+    for warning in resources.flat_map(|it| it.link_warnings(daemon.granted_resources.contains(&it.name))) {
         // Without a daemon no link is open, and standard output has only the remarks about lines of the files.
         if daemon.version.is_empty() { remark!("{warning}") } else { findings.warn(&warning) }
     }

@@ -105,6 +105,7 @@ pub(super) fn net(net: &MergedOptions, disks: &[MergedOptions]) -> NetOptions {
     let fencing = net.explicit("fencing").and_then(Fencing::from_word).max(strictest);
     NetOptions {
         tls: net.is_enabled("tls"),
+        is_tls_set: net.explicit("tls").is_some(),
         protocol: net.choice("protocol", ReplicationProtocol::from_word, ReplicationProtocol::C),
         timeout: net.duration("timeout"),
         connect_int: net.duration("connect-int"),

@@ -3,12 +3,14 @@
 use super::value::{Peer, Resource};
 
 impl Resource {
-    /// A warning with its fix for each peer that is reached with neither a shared secret nor TLS.
+    /// A warning with its fix for each peer that is reached with neither a shared secret nor TLS. If the cluster
+    /// `has_grants` for the resource, a link without the option `tls` uses TLS.
     #[doc(hidden)]
-    pub fn link_warnings(&self) -> Vec<String> {
+    pub fn link_warnings(&self, has_grants: bool) -> Vec<String> {
+        let has_tls = |peer: &Peer| peer.net.tls || has_grants && !peer.net.is_tls_set;
         // A secret without an algorithm is ignored, as in DRBD.
         let is_open =
-            |peer: &&Peer| !peer.net.tls && (peer.net.cram_hmac_alg.is_none() || peer.net.shared_secret.is_none());
+            |peer: &&Peer| !has_tls(peer) && (peer.net.cram_hmac_alg.is_none() || peer.net.shared_secret.is_none());
         let warning = |peer: &Peer| {
             format!(
                 "LINK-NO-AUTH: the replication link of {} to {} has neither a shared secret nor TLS, so a host that takes \
@@ -35,7 +37,8 @@ mod tests {
                  on a {{ address 192.0.2.1:7789; }} on b {{ address 192.0.2.2:7789; }} }}"
             );
             let config = Config::load("t.res", &MemoryFiles::single("t.res", text)).unwrap();
-            assert_eq!(config.resolve("r", "a").unwrap().link_warnings().len(), count, "{net}");
+            assert_eq!(config.resolve("r", "a").unwrap().link_warnings(false).len(), count, "{net}");
+            assert!(config.resolve("r", "a").unwrap().link_warnings(true).is_empty(), "{net}");
         }
     }
 }

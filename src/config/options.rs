@@ -421,7 +421,7 @@ table! {
         "transport" NAME, Some("tcp"), Nine, false, [] "The transport for the connection.";
         "load-balance-paths" Kind::Boolean, NO, Nine, false, [] "Use all paths at once.";
         "tls" Kind::Boolean, NO, Nine, true, []
-            "Use TLS between two shimai nodes (see --link-tls-certificates); applies from the next connection.";
+            "Use TLS between two shimai nodes, from the next connection. Unset: yes if a cluster of both runs the resource.";
         "tls-keyring" number(Unit::One, 0, 4_294_967_295), None, Nine, false, [] "Kernel keyring with the keys.";
         "tls-privkey" number(Unit::One, 0, 4_294_967_295), None, Nine, false, []
             "Kernel key that holds the private key.";

@@ -369,6 +369,8 @@ pub enum MetaDisk {
 #[allow(missing_docs, reason = "each field is the option of the same name; options::TABLE documents it")]
 pub struct NetOptions {
     pub tls: bool,
+    /// Whether the files set `tls`. Otherwise two members of a cluster use TLS.
+    pub is_tls_set: bool,
     pub protocol: ReplicationProtocol,
     pub timeout: Duration,
     pub connect_int: Duration,

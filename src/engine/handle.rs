@@ -149,6 +149,11 @@ pub(super) enum Control {
         checks_members: bool,
         callback: ReplyCallback,
     },
+    /// The option `tls` has changed on all hosts. The fields are those that a start would get.
+    TlsChanged {
+        tls: Option<tokio::sync::watch::Receiver<super::LinkTls>>,
+        checks_members: bool,
+    },
     /// The network paths to the peers.
     Paths(super::NetworkPaths),
     /// The scrub options, by volume.
@@ -455,6 +460,16 @@ impl ResourceHandle {
         callback: ReplyCallback,
     ) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::HandOver { manager, checks_members, callback })
+    }
+
+    /// Replaces the link's certificates, and ends the connections that were opened with another setting of `tls`.
+    #[doc(hidden)]
+    pub fn on_tls_changed(
+        &self,
+        tls: Option<tokio::sync::watch::Receiver<super::LinkTls>>,
+        checks_members: bool,
+    ) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::TlsChanged { tls, checks_members })
     }
 
     /// Sets the network paths that the links may use.

@@ -87,6 +87,8 @@ pub use nbd::translation::{errno, request_kind};
 #[doc(hidden)]
 pub use peer::avoided_paths::avoided_paths;
 #[doc(hidden)]
+pub use peer::link::encryption::{MemberLink, MemberLinks};
+#[doc(hidden)]
 pub use peer::paths::{NetworkPath, NetworkPaths, PathCondition};
 #[doc(hidden)]
 pub use resource::{ChecksumSpec, CopyRequest, MultiCopySpec, PeerSpec};

@@ -186,6 +186,8 @@ impl ResourceLoop {
         nbd.registry.clone_from(&extensions.clients);
         nbd.registry.set_waker(mailbox.mailbox.waker().clone());
         links.members = extensions.checks_members.then(|| extensions.clients.clone());
+        links.member_links.clone_from(&extensions.member_links);
+        links.is_managed = spec.settings.is_managed;
         let mut resource = copies::new_replica(&spec.settings, extensions.multi_copy.as_ref());
         resource.set_digests(extensions.digests);
         resource.set_nbd_port_offset(extensions.nbd_port_offset);

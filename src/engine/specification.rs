@@ -95,6 +95,8 @@ pub struct Extensions {
     pub clients: std::sync::Arc<super::ClientRegistry>,
     /// Whether a peer's certificate must be in the member list of those rules.
     pub checks_members: bool,
+    /// Decides about TLS for the links without the option `tls`.
+    pub member_links: Option<super::MemberLinks>,
     /// By volume. A volume without an entry has no checksums.
     pub checksums: Vec<super::ChecksumSpec>,
 }
@@ -150,6 +152,8 @@ pub struct PeerAddresses {
     pub stream: StreamOptions,
     /// The name for which the peer's certificate must be valid. `None` means no TLS.
     pub tls_name: Option<String>,
+    /// The peer's name, if the link has no option `tls`. A managed resource then uses TLS if that peer is a member.
+    pub member_name: Option<String>,
 }
 
 /// The paths of a volume's backing store.

@@ -141,6 +141,28 @@ impl Manager {
         }
     }
 
+    /// Whether `peer` is a member that uses TLS on a replication link without the option `tls`. Release 0.5.0 does not.
+    ///
+    /// A member whose level is unknown counts as current. It is then called, because some members connect only on demand. That
+    /// needs the context of a runtime.
+    #[doc(hidden)]
+    pub fn has_default_link_tls(self: &Arc<Self>, peer: &str) -> bool {
+        let state = self.consensus.latest();
+        if !state.members.contains_key(peer) {
+            return false;
+        }
+        if state.required_level() >= SAFE_DEFAULTS_LEVEL {
+            return true;
+        }
+        let level = self.consensus.catalog_level_of(peer);
+        if level.is_none() {
+            let manager = Arc::clone(self);
+            let peer = peer.to_owned();
+            drop(shimai_io::task::spawn(async move { drop(manager.ask_catalog_level(&peer, Instant::now()).await) }));
+        }
+        level.is_none_or(|level| level >= SAFE_DEFAULTS_LEVEL)
+    }
+
     /// The TLS configurations with this member's certificate. The server's also accepts a client without a certificate, so the caller must
     /// check the peer's name.
     #[must_use]

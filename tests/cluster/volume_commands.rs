@@ -36,7 +36,7 @@ fn bad_input_is_refused_with_the_cause_and_leaves_nothing(rules: Rules) {
         ("volume grow data --size 4M", "cannot shrink"),
         ("volume grow data --size 1P", "are needed"),
         ("volume grow dta --size 9M", "did you mean data"),
-        ("volume set data ping-int=5 tls=no", "tls can only be chosen"),
+        ("volume set data ping-int=5 tls=maybe", "maybe"),
         ("volume replace-disk data charlie", "has no copy"),
         ("volume adopt new", "no online node defines"),
         ("snapshot rollback data none --yes", "no snapshot"),
@@ -98,7 +98,21 @@ fn concurrent_creates_get_distinct_ports_and_one_name_is_created_once() {
 fn volume_is_adopted_under_load_and_returns_to_a_res_file() {
     let lab = Lab::new();
     let writer = lab.writer(1);
+    let wait_for_tls = |expected: bool| {
+        until("the link has the setting of tls", WAIT_TIMEOUT, || {
+            let status = lab.nodes[0].status();
+            let path = status.peers[0].path.as_ref().filter(|path| path.has_tls == expected);
+            path.map(drop).ok_or_else(|| format!("{status:?}"))
+        });
+        lab.wait_in_sync();
+    };
+    wait_for_tls(true);
+    assert!(!lab.run(0, "lint").contains("LINK-NO-AUTH"));
     lab.run(ARBITER, "volume adopt data");
+    for (value, expected) in [("no", false), ("yes", true)] {
+        lab.run(ARBITER, &format!("volume set data tls={value}"));
+        wait_for_tls(expected);
+    }
     for node in &lab.nodes[..2] {
         until("the node has the definition", WAIT_TIMEOUT, || fs::metadata(node.dir.join("state/volumes/data.res")));
         fs::write(node.config(), "").unwrap();

@@ -18,6 +18,9 @@ pub struct DaemonInfo {
     pub lacks_quorum: bool,
     /// Findings about the daemon's options, for `lint`.
     pub warnings: Vec<String>,
+    /// The resources that are up, and that the cluster promotes by its grants.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub granted_resources: Vec<String>,
     /// For each resource that is up, the volumes whose data or metadata goes through the page cache.
     pub buffered_volumes: BTreeMap<String, Vec<u16>>,
     /// The local block devices, by `RESOURCE/VOLUME`.

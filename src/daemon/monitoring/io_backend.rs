@@ -23,6 +23,7 @@ pub(crate) async fn describe(node: &Node) -> Response {
         buffered.dedup();
         info.buffered_volumes.insert(name.clone(), buffered);
         info.copies.extend(running.copy_status().await.ok().flatten().map(|status| (name.clone(), status)));
+        info.granted_resources.extend((node.has_grants(&name) == Some(true)).then(|| name.clone()));
         info.io_backends.insert(name, running.io_backend().name().to_owned());
     }
     for device in crate::resources::local_devices::list(node).await {

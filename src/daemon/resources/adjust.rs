@@ -215,8 +215,8 @@ fn changed_options(now: &Resource, wanted: &Resource, attached: &[usize]) -> Vec
 }
 
 /// Returns the socket options and the TLS setting of each peer connection.
-fn streams(resource: &Resource) -> Vec<(StreamOptions, bool)> {
-    resource.peers.iter().map(|peer| (stream_options(&peer.net), peer.net.tls)).collect()
+fn streams(resource: &Resource) -> Vec<(StreamOptions, Option<bool>)> {
+    resource.peers.iter().map(|peer| (stream_options(&peer.net), peer.net.is_tls_set.then_some(peer.net.tls))).collect()
 }
 
 /// Handles the `adjust` verb for one resource or for all.

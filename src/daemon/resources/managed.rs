@@ -1,12 +1,16 @@
 //! What differs for a resource that the cluster manages: its link's certificates, and the manual commands that it refuses.
 
+use std::sync::Arc;
+
 use shimai_cluster::promises::{Consent, LocalChange, ReplicaVerb};
+use shimai_config::Resource;
 use shimai_control::Request;
-use shimai_engine::LinkTls;
+use shimai_engine::{ClientRegistry, LinkTls, MemberLink, MemberLinks};
 use shimai_manager::joining::read_member_tls;
 use tokio::sync::watch;
 
 use super::node::Node;
+use super::running::RunningResource;
 use crate::host::error::RequestError;
 use crate::host::{membership, volume_files};
 
@@ -58,4 +62,29 @@ pub(crate) fn link_tls(node: &Node, name: &str) -> Option<watch::Receiver<LinkTl
         // A member's certificate changes only while its volumes are down.
         Some(watch::channel(LinkTls { client, server }).1)
     })
+}
+
+/// Lets a resource ask the manager, also one that starts later, whether a link without the option `tls` uses the members' certificates.
+pub(super) fn member_links(node: &Node, members: Arc<ClientRegistry>) -> MemberLinks {
+    let slot = node.copy_manager.clone();
+    let runtime = tokio::runtime::Handle::current();
+    let find = move |peer: &str| {
+        let _context = runtime.enter();
+        let Some(manager) = slot.get().upgrade() else { return MemberLink::Unknown };
+        if !manager.has_default_link_tls(peer) {
+            return MemberLink::Clear;
+        }
+        let (client, server) = manager.member_tls();
+        MemberLink::Tls(LinkTls { client, server })
+    };
+    MemberLinks { find: Arc::new(find), members }
+}
+
+/// Reconnects a catalog volume whose option `tls` differs from that in `before`. All its hosts get the same change.
+pub(crate) fn apply_tls_change(node: &Node, running: &RunningResource, before: &Resource) -> Result<(), RequestError> {
+    let setting = |resource: &Resource| resource.peers.first().map(|peer| (peer.net.tls, peer.net.is_tls_set));
+    if running.with_resource(setting) == setting(before) {
+        return Ok(());
+    }
+    running.on_tls_changed(link_tls(node, running.name()), checks_members(node, running.name()))
 }

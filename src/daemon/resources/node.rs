@@ -341,8 +341,10 @@ impl Node {
             },
         )?;
         let name = resource.name.clone();
-        resource.link_warnings().iter().for_each(|warning| tracing::warn!(resource = name, "{warning}"));
+        let warnings = resource.link_warnings(self.has_grants(&name) == Some(true));
+        warnings.iter().for_each(|warning| tracing::warn!(resource = name, "{warning}"));
         let checksums = super::automatic_options::defining_config(self, config, &name)?.checksums(&resource);
+        let clients = super::clients::registry_for_start(self, &name);
         let extensions = Extensions {
             checksums: checksums.iter().map(super::checksums::spec).collect(),
             digests: digests(&resource)?,
@@ -351,7 +353,8 @@ impl Node {
             nbd_port_offset,
             resume: Some(resume),
             multi_copy,
-            clients: super::clients::registry_for_start(self, &name),
+            member_links: Some(managed::member_links(self, Arc::clone(&clients))),
+            clients,
             checks_members: managed::checks_members(self, &name),
             parked_clients: self.restarts.take_parked(&name),
         };

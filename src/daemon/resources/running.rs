@@ -240,6 +240,15 @@ impl RunningResource {
         self.reply(outcome).await?.map_err(RequestError::Refused)
     }
 
+    /// Replaces the link's certificates, and ends the connections that were opened with another setting of `tls`.
+    pub(super) fn on_tls_changed(
+        &self,
+        tls: Option<tokio::sync::watch::Receiver<shimai_engine::LinkTls>>,
+        checks_members: bool,
+    ) -> Result<(), RequestError> {
+        self.handle.on_tls_changed(tls, checks_members).map_err(|error| self.unreachable(error))
+    }
+
     /// Sets the addresses and socket options for future peer connections.
     pub(crate) async fn set_peer_addresses(&self, peers: Vec<PeerAddresses>) -> Result<(), RequestError> {
         let (reply, outcome) = channel();

@@ -17,6 +17,7 @@ pub(crate) fn connections(resource: &Resource) -> Result<Vec<PeerAddresses>, Set
             peer: peer_address(resource, peer)?,
             stream: stream_options(&peer.net),
             tls_name: peer.net.tls.then(|| peer.name.clone()),
+            member_name: (!peer.net.is_tls_set).then(|| peer.name.clone()),
         })
     };
     resource.peers.iter().map(addresses).collect()

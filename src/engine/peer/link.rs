@@ -9,6 +9,7 @@
 //! after the other end has presented a certificate for the peer's name. A member's certificate must be in the member list too.
 
 mod dial;
+pub(crate) mod encryption;
 mod moves;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -19,13 +20,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConnection, Connection, ServerConnection};
 use shimai_control::status::PeerStatus;
 use shimai_io::buffer::BufferPool;
 use shimai_io::descriptor::Descriptor;
 use shimai_io::ring::{Completion, Ring, RingError};
 use shimai_io::tcp::{self, SocketError};
-use shimai_io::watched::Watched;
 use shimai_model::ids::SocketId;
 use shimai_model::state::ConnectionState;
 use shimai_model::time::Instant;
@@ -34,6 +33,7 @@ use shimai_replica::event::Event;
 use tokio::sync::watch;
 
 use self::dial::{Connecting, Dial};
+use self::encryption::{MemberLinks, NewSession};
 use self::moves::PeerPaths;
 use super::listener::PeerListener;
 use super::paths::{NetworkPath, NetworkPaths};
@@ -58,9 +58,12 @@ const FORMER_MEMBER: &str = "TLS: its certificate does not belong to a current m
 pub(crate) struct PeerLinks {
     pool: BufferPool,
     peers: Vec<PeerAddresses>,
-    tls: Option<watch::Receiver<LinkTls>>,
+    pub(crate) tls: Option<watch::Receiver<LinkTls>>,
     /// The source of the member list, if the link uses the members' certificates.
     pub(crate) members: Option<Arc<ClientRegistry>>,
+    pub(crate) member_links: Option<MemberLinks>,
+    /// Whether the cluster's grants control the resource, so that its peers run shimai.
+    pub(crate) is_managed: bool,
     /// The connect timeout for each peer.
     connect_timeouts: Vec<Duration>,
     listeners: BTreeMap<u64, PeerListener>,
@@ -116,6 +119,8 @@ struct PeerSocket {
     is_known: bool,
     /// The state of the peer's verification. `None` without TLS, or once the handshake is complete.
     unverified: Option<UnverifiedPeer>,
+    /// The source of the member list, if that must have the peer's certificate.
+    members: Option<Arc<ClientRegistry>>,
 }
 
 #[derive(Debug)]
@@ -177,6 +182,8 @@ impl PeerLinks {
             peers: Vec::new(),
             tls,
             members: None,
+            member_links: None,
+            is_managed: false,
             connect_timeouts,
             listeners,
             listen_addresses: Vec::new(),
@@ -327,7 +334,7 @@ impl PeerLinks {
         events: &mut VecDeque<Event>,
     ) {
         let (id, peer) = (self.take_id(), origin.peer());
-        let tls = match self.peers[peer].tls_name.as_ref().map(|name| self.begin_tls(&origin, name)).transpose() {
+        let tls = match self.begin_tls(&origin) {
             Ok(tls) => tls,
             Err(error) => return self.reject(origin, &ConnectError::Tls { error }, ring, events),
         };
@@ -341,11 +348,13 @@ impl PeerLinks {
             is_throttled: false,
             is_known: false,
             unverified: None,
+            members: None,
         };
-        let Some((connection, name)) = tls else {
+        let Some(NewSession { connection, name, members }) = tls else {
             self.sockets.insert(id, socket);
             return self.admit(id, &origin, now, ring, events);
         };
+        socket.members = members;
         socket.stream.start_tls(connection);
         socket.stream.align_plaintext(Plaintext::new(&self.pool, Framing::Link));
         let until = now + HANDSHAKE_TIMEOUT;
@@ -380,19 +389,6 @@ impl PeerLinks {
             Origin::Dialled(dial) => self.on_path_failed(dial, reason, ring, events),
             Origin::Accepted(_) => tracing::warn!(reason, "a connection from the peer's address was closed"),
         }
-    }
-
-    fn begin_tls(
-        &self,
-        origin: &Origin,
-        name: &str,
-    ) -> Result<(Connection, ServerName<'static>), Box<dyn std::error::Error>> {
-        let LinkTls { client, server } = self.tls.as_ref().ok_or("there are no certificates")?.current();
-        let name = ServerName::try_from(name.to_owned())?;
-        Ok(match origin {
-            Origin::Dialled(_) => (ClientConnection::new(client, name.clone())?.into(), name),
-            Origin::Accepted(_) => (ServerConnection::new(server)?.into(), name),
-        })
     }
 
     /// Adds to the status of an unreachable peer why it cannot connect to this node either, if that is known.
@@ -476,7 +472,7 @@ impl PeerLinks {
         if let (Ok(()), Some(UnverifiedPeer { name, .. }), Some(tunnel)) =
             (&result, &state.unverified, state.stream.tls_session())
         {
-            if is_former_member(self.members.as_deref(), tunnel) {
+            if is_former_member(state.members.as_deref(), tunnel) {
                 result = Err(FORMER_MEMBER.to_owned());
             } else if !state.route.begins_at(&self.listen_addresses) {
                 result = Err(ConnectError::FormerAddress.to_string());
@@ -538,8 +534,10 @@ impl PeerLinks {
 
     /// Closes the sockets whose certificates have left the member list.
     pub(crate) fn close_former_members(&mut self, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
-        let is_former = |session: &TlsSession| is_former_member(self.members.as_deref(), session);
-        let former = self.sockets.iter().filter(|(_, socket)| socket.stream.tls_session().is_some_and(is_former));
+        let is_former = |socket: &PeerSocket| {
+            socket.stream.tls_session().is_some_and(|session| is_former_member(socket.members.as_deref(), session))
+        };
+        let former = self.sockets.iter().filter(|(_, socket)| is_former(socket));
         for socket in former.map(|(id, _)| SocketId(*id)).collect::<Vec<_>>() {
             self.on_failed(FailedSocket::new(socket, FORMER_MEMBER.to_owned()), now, ring, events);
         }

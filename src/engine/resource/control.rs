@@ -13,13 +13,14 @@ use shimai_replica::refusal::Refusal;
 use shimai_replica::settings::{Fencing, Settings};
 use shimai_replica::store::StoreEvent;
 use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::watch;
 
 use super::shutdown::stopping_refusal;
 use super::{ResourceLoop, differences, observer, require_certificates, sizes};
 use crate::disk::diskless_reasons::DiskCommand;
 use crate::handle::{Control, Inspection, ReplyCallback};
 use crate::nbd::exports::export_names;
-use crate::specification::PeerAddresses;
+use crate::specification::{LinkTls, PeerAddresses};
 use crate::tag::Tag;
 use crate::{ManagerEvent, ResyncHook};
 
@@ -94,8 +95,15 @@ impl ResourceLoop {
         self.spec.settings.is_managed = true;
         self.spec.manager = Some(manager);
         self.links.awaits_addresses = true;
+        self.links.is_managed = true;
         self.links.members = checks_members.then(|| self.nbd.registry.clone());
         Ok(())
+    }
+
+    fn on_tls_changed(&mut self, tls: Option<watch::Receiver<LinkTls>>, checks_members: bool) {
+        self.links.tls = tls;
+        self.links.members = checks_members.then(|| self.nbd.registry.clone());
+        self.links.close_with_former_setting(self.now, &mut self.ring, &mut self.events);
     }
 
     fn on_control(&mut self, message: Control) {
@@ -108,6 +116,7 @@ impl ResourceLoop {
             Control::HandOver { manager, checks_members, callback } => {
                 callback(self.hand_over(manager, checks_members))
             }
+            Control::TlsChanged { tls, checks_members } => self.on_tls_changed(tls, checks_members),
             Control::Paths(paths) => self.links.set_paths(paths, self.now),
             Control::Checksums(specs) => self.set_checksums(specs),
             Control::Table { volume, call } => self.on_table_call(volume, call),

@@ -199,7 +199,13 @@ mod tests {
         PeerSpec {
             digests: Digests::of(&settings),
             settings,
-            addresses: PeerAddresses { mine: address, peer: address, stream: StreamOptions::default(), tls_name: None },
+            addresses: PeerAddresses {
+                mine: address,
+                peer: address,
+                stream: StreamOptions::default(),
+                tls_name: None,
+                member_name: None,
+            },
         }
     }
 

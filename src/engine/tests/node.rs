@@ -170,7 +170,7 @@ fn spec(directory: &tempfile::TempDir, number: u8, addresses: [SocketAddr; 2]) -
             handlers: BTreeMap::new(),
             seed: [number; 32],
         },
-        peers: vec![PeerAddresses { mine, peer, stream: StreamOptions::default(), tls_name: None }],
+        peers: vec![PeerAddresses { mine, peer, stream: StreamOptions::default(), tls_name: None, member_name: None }],
         backing: vec![Some(BackingPaths { data, metadata: None, slot: None })],
         nbd: vec![NbdListen::Unix(directory.path().join("nbd"))],
         nbd_tls: None,

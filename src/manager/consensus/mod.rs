@@ -470,6 +470,11 @@ impl Consensus {
         self.inner().transport.measured_paths()
     }
 
+    /// The catalog level of a member's program. `None` until this member has had a connection with it.
+    pub(crate) fn catalog_level_of(&self, node: &str) -> Option<u32> {
+        self.inner().transport.catalog_level_of(node)
+    }
+
     /// Returns a separate connection to another member, for calls that transfer much data.
     #[must_use]
     pub fn data_connection(&self, node: &str) -> DataConnection {

@@ -217,6 +217,8 @@ struct TransportShared {
     directory: watch::Sender<MemberDirectory>,
     /// The latest incarnation seen of each member, by number. A member may connect before the log has its incarnation.
     incarnations: Mutex<BTreeMap<u64, Incarnation>>,
+    /// The catalog level in the latest handshake of each member, by name.
+    catalog_levels: Mutex<BTreeMap<String, u32>>,
     callers: Mutex<callers::Callers>,
     rejected_callers: Mutex<BTreeMap<String, RejectedCaller>>,
     /// Whether the voters have continued in a membership epoch that excludes this member.
@@ -272,6 +274,7 @@ impl Transport {
             heartbeat,
             directory: watch::Sender::new(directory),
             incarnations: Mutex::default(),
+            catalog_levels: Mutex::default(),
             rejected_callers: Mutex::default(),
             is_superseded,
             is_stalled,
@@ -423,6 +426,10 @@ impl Transport {
         status
     }
 
+    pub(super) fn catalog_level_of(&self, node: &str) -> Option<u32> {
+        lock_ignoring_poison(&self.shared.catalog_levels).get(node).copied()
+    }
+
     pub(super) fn measured_paths(&self) -> watch::Receiver<BTreeMap<String, Vec<MeasuredPath>>> {
         self.shared.measured_paths.subscribe()
     }
@@ -566,6 +573,7 @@ impl TransportShared {
             self.supersede(found.number > expected.number);
         }
         verdict?;
+        lock_ignoring_poison(&self.catalog_levels).insert(hello.node.clone(), hello.catalog_level.unwrap_or(0));
         if let Some(latest) = hello.latest() {
             lock_ignoring_poison(&self.incarnations).insert(hello.number, latest);
         }

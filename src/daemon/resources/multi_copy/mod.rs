@@ -31,15 +31,15 @@ use crate::host::volume_files;
 use crate::settings::{connections, digests, extended_settings};
 
 /// The manager that starts this node's resources. Unlike `Node::manager`, it is set before that manager's first order.
-#[derive(Debug, Default)]
-pub(crate) struct ManagerSlot(Mutex<Weak<Manager>>);
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ManagerSlot(Arc<Mutex<Weak<Manager>>>);
 
 impl ManagerSlot {
     pub(crate) fn set(&self, manager: &Arc<Manager>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(manager);
     }
 
-    fn get(&self) -> Weak<Manager> {
+    pub(super) fn get(&self) -> Weak<Manager> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

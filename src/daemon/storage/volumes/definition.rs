@@ -246,10 +246,9 @@ pub(crate) fn apply_options(volume: &mut Volume, options: &[(String, String)]) -
             check_value(spec, value)?;
         }
         if spec.name == "tls" {
-            if !volume.copies.is_empty() {
-                return Err(CatalogError::usage("tls can only be chosen when a volume is created"));
-            }
             volume.uses_member_tls = value != "no";
+            volume.options.remove(&key);
+            volume.options.extend((value == "no").then(|| (key, value.clone())));
         } else if value.is_empty() {
             volume.options.remove(&key);
         } else {
@@ -331,6 +330,9 @@ fn resource(name: &str, volume: &Volume, hosts: &str, set: Option<&CopySet>) -> 
     if volume.uses_member_tls {
         options.insert("net.tls".into(), "yes".into());
         let _ = writeln!(text, "{MEMBER_TLS_LINE}");
+    } else if volume.hosts().all(|(_, copy)| copy.address.is_none()) {
+        // Release 0.5.0 stores no option for `volume create tls=no`. An adopted volume has its own addresses.
+        options.entry("net.tls".into()).or_insert_with(|| "no".into());
     }
     for section in Section::ALL.iter().map(|section| section.keyword()) {
         let mut lines = String::new();
@@ -517,6 +519,23 @@ mod tests {
         assert_eq!((peer.address.host.as_str(), peer.address.port), ("10.0.0.2", 17_000));
         assert_eq!((peer.net.tls, peer.net.ping_int.as_secs()), (true, 7));
         assert!(!resolved(&volume(&[("tls", "no")]).unwrap(), PAIR).peers[0].net.tls);
+    }
+
+    #[test]
+    fn only_an_adopted_volume_without_the_option_leaves_tls_to_the_members() {
+        let setting = |volume: &Volume| {
+            let net = &resolved(volume, PAIR).peers[0].net;
+            net.is_tls_set.then_some(net.tls)
+        };
+        let mut volume = volume(&[]).unwrap();
+        volume.uses_member_tls = false;
+        assert_eq!(setting(&volume), Some(false));
+        volume.copies.values_mut().for_each(|copy| copy.address = Some(([192, 0, 2, 1 + copy.node_id], 7788).into()));
+        assert_eq!(setting(&volume), None);
+        for (value, expected) in [("no", false), ("", true), ("no", false), ("yes", true)] {
+            apply_options(&mut volume, &[("tls".into(), value.into())]).unwrap();
+            assert_eq!(setting(&volume), Some(expected), "{value}");
+        }
     }
 
     #[test]

@@ -20,7 +20,7 @@ use crate::host::error::RequestError;
 use crate::host::membership::cluster_error;
 use crate::host::reply_sink::ReplySink;
 use crate::host::volume_files;
-use crate::resources::{adjust, automatic_options};
+use crate::resources::{adjust, automatic_options, managed};
 use crate::settings;
 use crate::storage::node::Node;
 use crate::storage::pools::{PoolStorage, disk_bytes};
@@ -218,5 +218,6 @@ async fn adjust_running(node: &Node, state: &ClusterState, name: &str, out: &Rep
         adjust::run_plan(node, &config, &adjust::compare(node, wanted.clone()).await?, out).await?;
     }
     let attached = adjust::attached(&running.status().await?, &wanted);
-    adjust::apply_options(&running, &wanted, &settings::extended_settings(&wanted, [0; 32])?, &attached).await
+    adjust::apply_options(&running, &wanted, &settings::extended_settings(&wanted, [0; 32])?, &attached).await?;
+    managed::apply_tls_change(node, &running, &now)
 }

@@ -70,7 +70,7 @@ impl PeerLinks {
     }
 
     fn new_dial(&self, peer: usize, waker: &Waker) -> Dial {
-        let addresses = self.peers.get(peer).filter(|it| it.tls_name.is_some());
+        let addresses = self.peers.get(peer).filter(|_| self.needs_tls(peer));
         let turn = addresses.map(|it| DialTurn::request(it.peer.ip(), waker.clone()));
         Dial { peer, is_move: false, routes: VecDeque::new(), failure: None, turn }
     }
