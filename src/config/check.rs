@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use shimai_model::names::AUTOMATIC_CHECKSUM_DISK;
+
 use super::checksums::disk_options;
 use super::error::{ConfigError, ConfigErrorKind, Place};
 use super::legacy::PLACEHOLDER_DISK;
@@ -187,7 +189,8 @@ impl<'a> Checker<'a> {
             let table = disk_options(self.common, resource, Some(volume)).line("checksum-disk");
             for name in names {
                 self.record_volume_uses(&name, volume, &owner(volume));
-                if let Some(table) = table.filter(|line| !line.value.is_empty()) {
+                if let Some(table) = table.filter(|line| !["", AUTOMATIC_CHECKSUM_DISK].contains(&line.value.as_str()))
+                {
                     self.record_use(&name, format!("disk {}", table.value), &owner(volume), &table.place);
                 }
             }

@@ -466,7 +466,7 @@ table! {
         "checksums" Kind::Choice(&["on", "off"]), Some("off"), Ours, true, []
             "Keep a checksum for each block, check every read, and heal damaged blocks from another copy.";
         "checksum-disk" Kind::Text(255), None, Ours, true, []
-            "File or device for the checksums. Unset: the space that the option size leaves behind the data.";
+            "File or device for the checksums; auto is a file in the state directory. Unset: the space behind the data.";
         "checksum-cache" number(Unit::Byte, 0, 1 << 40), Some("0"), Ours, true, []
             "Memory for the cached checksums of this volume; 0 chooses it by the memory of the machine.";
         "scrub-interval" Kind::Text(16), Some("30d"), Ours, true, []

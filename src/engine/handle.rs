@@ -160,6 +160,11 @@ pub(super) enum Control {
     Scrub(Vec<shimai_replica::ScrubOptions>),
     /// The checksum options, by volume.
     Checksums(Vec<super::ChecksumSpec>),
+    /// The automatic `checksum-disk` of an attached disk, or `None` if it could not be opened.
+    ChecksumFile {
+        volume: usize,
+        file: Option<Box<shimai_io::block_file::BlockFile>>,
+    },
     /// A request from an image's thread about a volume's checksums.
     Table {
         volume: usize,

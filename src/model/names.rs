@@ -1,4 +1,7 @@
-//! "Did you mean" suggestions for a mistyped name.
+//! Names that several packages share, and "Did you mean" suggestions for a mistyped name.
+
+/// The value of the option `checksum-disk` for a file that the daemon allocates in its state directory.
+pub const AUTOMATIC_CHECKSUM_DISK: &str = "auto";
 
 /// The name of `names` nearest to `name`, if it is near enough to be a typing error.
 #[must_use]

@@ -206,27 +206,36 @@ fn repair_does_not_overwrite_the_only_intact_copy_while_it_is_absent() {
 }
 
 #[test]
-fn adopted_disks_get_checksums_when_the_operator_has_extended_them() {
+fn adopted_volume_gets_checksums_under_load_and_heals_its_disk() {
     let lab = crate::lab::Lab::new();
     let writer = lab.writer(1);
-    lab.run(0, "volume adopt data");
-    let output = lab.run(0, "volume set data checksums=on");
-    assert!(lab.run(0, "why data").contains("the disk has no table"));
-    let needed = output.split("extend it to ").nth(1).and_then(|rest| rest.split(' ').next()?.parse::<u64>().ok());
+    let output = lab.run(0, "volume adopt data");
+    assert_eq!(output.matches("has checksums now").count(), 2, "{output}");
     let show = || serde_json::from_str::<Value>(&lab.run(0, "volume show data --json")).unwrap();
-    for copy in items(&show()["copies"]) {
-        File::options()
-            .write(true)
-            .open(copy["path"].as_str().unwrap())
-            .unwrap()
-            .set_len(needed.expect(&output))
-            .unwrap();
-    }
-    until("both copies have checksums", WAIT_TIMEOUT, || {
-        let view = show();
-        let are_complete = items(&view["copies"]).all(|copy| copy["checksums"]["is-incomplete"] == false);
-        are_complete.then_some(()).ok_or_else(|| view.to_string())
-    });
+    let wait_until_complete = || {
+        until("both copies have checksums", WAIT_TIMEOUT, || {
+            let view = show();
+            let are_complete = items(&view["copies"]).all(|copy| copy["checksums"]["is-incomplete"] == false);
+            are_complete.then_some(()).ok_or_else(|| view.to_string())
+        });
+    };
+    wait_until_complete();
+
+    // A node that has lost the file starts with a new one.
+    lab.run(0, "node standby bravo --wait");
+    fs::remove_file(lab.nodes[1].dir.join("state/drbd-minor-0.checksums")).unwrap();
+    lab.run(0, "node unstandby bravo --wait");
+    lab.wait_in_sync();
+    wait_until_complete();
+
+    let view = show();
+    let last = view["size"].as_u64().unwrap() / BLOCK - 1;
+    let disk = Path::new(view["copies"][0]["path"].as_str().unwrap());
+    damage(disk, last);
+    let mut client = local_connector(lab.nodes[0].nbd_socket())().unwrap();
+    assert_ne!(&client.read(last * BLOCK, 4096).unwrap()[100..106], b"damage");
+    wait_until_healed(disk, last);
+    drop(client);
     let observers = lab.observers();
     lab.finish(writer, observers);
 }

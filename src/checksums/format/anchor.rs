@@ -54,6 +54,12 @@ impl Anchor {
         Some(Self { id, offset, blocks, geometry, seal: None })
     }
 
+    /// The size of a `checksum-disk` that lets a data area of `usable` bytes grow as far as any can.
+    #[must_use]
+    pub fn largest_own_disk(usable: u64, geometry: Geometry) -> u64 {
+        geometry.stored_bytes(usable / BLOCK_BYTES * OWN_DISK_GROWTH)
+    }
+
     /// A table on a `checksum-disk` of `disk_bytes`, for a data area of `usable` bytes.
     pub fn on_own_disk(id: u64, usable: u64, disk_bytes: u64, geometry: Geometry) -> Option<Self> {
         let wanted = usable / BLOCK_BYTES * OWN_DISK_GROWTH;

@@ -1,4 +1,4 @@
-//! `volume adopt`: takes a resource from `.res` files into the catalog, without touching its disks.
+//! `volume adopt`: takes a resource from `.res` files into the catalog, without touching the data on its disks.
 //!
 //! A resource that the cluster runs already keeps running. Any other becomes a cluster resource in the same transaction, which also makes
 //! both copies the in-sync set. A multi-copy resource always runs in the cluster, and its grant record says which hosts it has.
@@ -15,7 +15,7 @@ use shimai_cluster::effective;
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_config::syntax::Options;
 use shimai_config::{Config, MetaDisk, ResolveError, Resource};
-use shimai_manager::Manager;
+use shimai_manager::{Manager, SupportedLevel};
 use shimai_model::copies::CopySet;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use shimai_model::units::SECTOR_BYTES;
@@ -54,16 +54,27 @@ pub(crate) struct ExistingCopy {
 pub(crate) struct Adoption {
     volume: Volume,
     hosts: BTreeMap<String, ExistingCopy>,
+    level: SupportedLevel,
 }
 
 impl Adoption {
     /// Adds the volume to the catalog, and returns its hosts.
     pub(crate) fn record(&self, edit: &mut Edit<'_>, name: &str) -> Result<Vec<String>, CatalogError> {
-        catalog::record_adoption(edit, name, self.volume.clone())?;
+        let mut volume = self.volume.clone();
+        self.level.require(edit);
+        if volume.has_default_checksums() && edit.has_safe_defaults_level() {
+            volume.switch_checksums(true);
+        }
+        catalog::record_adoption(edit, name, volume)?;
         if !self.volume.is_multi_copy {
             put_under_cluster_control(edit, name, &self.hosts)?;
         }
         Ok(self.hosts.keys().cloned().collect())
+    }
+
+    /// Whether the files say nothing about checksums, so that the volume gets them if every member can allocate their file.
+    pub(crate) fn wants_checksums(&self) -> bool {
+        self.volume.has_default_checksums()
     }
 }
 
@@ -98,7 +109,7 @@ pub(crate) async fn inspect(
     volume.options.retain(|key, _| is_multi_copy || !catalog::is_multi_copy_option(key));
     volume.pool = pool.unwrap_or(DEFAULT_POOL).into();
     definition::check(name, &volume)?;
-    Ok(Adoption { volume, hosts })
+    Ok(Adoption { volume, hosts, level: manager.supported_level().await })
 }
 
 /// The record of the volume, if the hosts describe the same resource.

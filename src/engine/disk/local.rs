@@ -271,6 +271,15 @@ impl LocalDisks {
         self.syncs[volume].mark_all_dirty();
     }
 
+    /// Gives an open disk its `checksum-disk`, unless it has one.
+    pub(crate) fn add_checksum_file(&mut self, volume: usize, file: BlockFile, ring: &mut Ring) {
+        if let Some(opened) = self.disks[volume].as_mut().filter(|opened| opened.checksums.is_none()) {
+            file.avoid_blocking_submissions();
+            let _ = ring.register(file.descriptor());
+            opened.checksums = Some(file);
+        }
+    }
+
     /// Closes a volume's disk, which releases its lock. Returns failure events for the operations that had not started.
     pub(crate) fn release(&mut self, volume: usize, ring: &mut Ring) -> Vec<Event> {
         if let Some(opened) = self.disks.get_mut(volume).and_then(Option::take) {

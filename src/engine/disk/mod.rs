@@ -4,6 +4,7 @@ pub(crate) mod abandoned;
 pub(super) mod backing;
 pub(super) mod checked_disk;
 pub(super) mod checkpoint_image;
+pub(super) mod checksum_file;
 pub(super) mod copy_before_write;
 mod copy_position;
 pub(super) mod diskless_reasons;

@@ -14,7 +14,7 @@ use shimai_replica::refusal::{Code, Refusal};
 
 use super::shutdown::stopping_refusal;
 use super::{ResourceLoop, checkpoints};
-use crate::disk::backing::{OpenStores, open_checksum_disk};
+use crate::disk::backing::OpenStores;
 use crate::disk::diskless_reasons::DiskCommand;
 use crate::disk::size_record;
 use crate::handle::{Control, ReplyCallback};
@@ -53,7 +53,7 @@ impl ResourceLoop {
         let minor = self.spec.settings.volumes.get(volume).map_or(0, |volume| volume.minor);
         let kept = self.spec.state_dir.as_ref().map(|directory| size_record::file(directory, minor));
         let checkpoints = self.checkpoints_file(volume);
-        let checksum_disk = self.checksums.own_disk(volume);
+        let checksum_file = self.checksum_file(volume);
         let inspect = self.store_inspector(volume, force);
         let check_memory = self.memory_check(volume);
         let resume_file = self.resume.as_ref().map(|resume| resume.path.clone());
@@ -65,7 +65,7 @@ impl ResourceLoop {
                 }
                 let remembered = kept.map_or(Ok(None), |kept| size_record::read(&kept, &paths.data));
                 Ok(Box::new(OpenStores {
-                    checksums: checksum_disk.map(|path| open_checksum_disk(&path, direct, timeout)).transpose()?,
+                    checksums: checksum_file.map_or(Ok(None), |it| it.open(opened.data.size(), direct, timeout))?,
                     recorded_sizes: remembered.map_err(unreadable_record)?,
                     inspected: Some(Box::new(inspect(&opened).map_err(unreadable_record)?)),
                     checkpoints: checkpoints.as_deref().and_then(checkpoints::take_saved),

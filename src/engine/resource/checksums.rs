@@ -1,6 +1,6 @@
 //! The event loop's part of block checksums: their options, the size of their caches, and queries of the table.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use shimai_checksums::{ChecksumOptions, Outcome, Request};
 use shimai_io::block_file::BlockFile;
 use shimai_io::clock;
 use shimai_model::build;
+use shimai_model::names::AUTOMATIC_CHECKSUM_DISK;
 use shimai_model::time::Instant;
 use shimai_model::units::{BLOCK_BYTES, SECTOR_BYTES, Sector, SectorRange};
 use shimai_replica::event::DiskError;
@@ -17,6 +18,7 @@ use shimai_replica::{ChecksumDriver, ScrubOptions};
 use super::ResourceLoop;
 use crate::checksum_cache::CacheShare;
 use crate::disk::checked_disk::{CheckedDisk, TableCall};
+use crate::disk::checksum_file::ChecksumFile;
 use crate::handle::Control;
 
 /// The pages of one region, 256 KiB.
@@ -30,7 +32,7 @@ const SHARE_INTERVAL: Duration = Duration::from_millis(100);
 #[doc(hidden)]
 pub struct ChecksumSpec {
     pub is_enabled: bool,
-    /// The `checksum-disk`. A change applies at the next attach.
+    /// The `checksum-disk`. A change applies at the next attach, except that an attached disk gets its first automatic file.
     pub disk: Option<PathBuf>,
     /// The size of the cache. With `None` the volume shares the daemon's.
     pub cache_bytes: Option<u64>,
@@ -45,6 +47,8 @@ pub(super) struct Checksums {
     /// By volume, its share of the daemon's cache and the limit that the replica has.
     shares: BTreeMap<usize, (CacheShare, u64)>,
     share_at: Instant,
+    /// The attached volumes for which a helper thread is opening the automatic file.
+    opening: BTreeSet<usize>,
     callbacks: BTreeMap<u64, QueryCallback>,
     last_id: u64,
 }
@@ -60,10 +64,6 @@ impl Checksums {
 
     pub(super) fn are_all_enabled(&self) -> bool {
         !self.specs.is_empty() && self.specs.iter().all(|spec| spec.is_enabled)
-    }
-
-    pub(super) fn own_disk(&self, volume: usize) -> Option<PathBuf> {
-        self.specs.get(volume).filter(|spec| spec.is_enabled)?.disk.clone()
     }
 
     fn register(&mut self, callback: QueryCallback) -> u64 {
@@ -86,8 +86,50 @@ impl ResourceLoop {
         }
     }
 
+    /// The `checksum-disk` of a volume that is to have checksums.
+    pub(super) fn checksum_file(&self, volume: usize) -> Option<ChecksumFile> {
+        let path = self.checksums.specs.get(volume).filter(|spec| spec.is_enabled)?.disk.as_ref()?;
+        if path.as_os_str() != AUTOMATIC_CHECKSUM_DISK {
+            return Some(ChecksumFile::Named(path.clone()));
+        }
+        Some(ChecksumFile::automatic(self.spec.state_dir.as_ref()?, self.spec.settings.volumes.get(volume)?.minor))
+    }
+
+    /// Has a helper thread open the automatic file of a disk that was attached without it. After a failure, the next options repeat that.
+    fn open_missing_checksum_file(&mut self, volume: usize) {
+        let Some(file @ ChecksumFile::Automatic(_)) = self.checksum_file(volume) else { return };
+        let Some(opened) = self.disks.opened(volume).filter(|opened| opened.checksums.is_none()) else { return };
+        if self.checksums.opening.contains(&volume) {
+            return;
+        }
+        let data_bytes = opened.data.size();
+        let direct = self.spec.direct;
+        let timeout = self.spec.lock_patience;
+        let mailbox = self.mailbox.clone();
+        let helper = std::thread::Builder::new().name("checksum-file".to_owned()).spawn(move || {
+            let file = file.open(data_bytes, direct, timeout).unwrap_or_else(|refusal| {
+                tracing::warn!("{}", refusal.sentence);
+                None
+            });
+            mailbox.send_blocking(Control::ChecksumFile { volume, file: file.map(Box::new) });
+        });
+        match helper {
+            Ok(_) => _ = self.checksums.opening.insert(volume),
+            Err(error) => shimai_io::shortage::record_error(&error),
+        }
+    }
+
+    pub(super) fn on_checksum_file_opened(&mut self, volume: usize, file: Option<Box<BlockFile>>) {
+        self.checksums.opening.remove(&volume);
+        if let Some(file) = file.filter(|_| matches!(self.checksum_file(volume), Some(ChecksumFile::Automatic(_)))) {
+            self.disks.add_checksum_file(volume, *file, &mut self.ring);
+            self.apply_checksum_options(volume);
+        }
+    }
+
     /// Passes a volume's options to the replica.
     pub(super) fn apply_checksum_options(&mut self, volume: usize) {
+        self.open_missing_checksum_file(volume);
         let ChecksumSpec { is_enabled, disk, cache_bytes } =
             self.checksums.specs.get(volume).cloned().unwrap_or_default();
         let cache_bytes = if is_enabled && cache_bytes.is_none() {

@@ -119,6 +119,7 @@ impl ResourceLoop {
             Control::TlsChanged { tls, checks_members } => self.on_tls_changed(tls, checks_members),
             Control::Paths(paths) => self.links.set_paths(paths, self.now),
             Control::Checksums(specs) => self.set_checksums(specs),
+            Control::ChecksumFile { volume, file } => self.on_checksum_file_opened(volume, file),
             Control::Table { volume, call } => self.on_table_call(volume, call),
             Control::DiskReason { volume, message: text } => self.reasons.set(volume, Some(text)),
             Control::SharedPort(message) => self.on_shared_port(message),

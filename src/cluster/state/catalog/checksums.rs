@@ -1,5 +1,7 @@
 //! The checksum options of a volume. They are ordinary `.res` options, which a member below level 3 cannot parse.
 
+use shimai_model::names::AUTOMATIC_CHECKSUM_DISK;
+
 use super::Volume;
 
 /// The key in [`Volume::options`] that turns the checksums on.
@@ -22,6 +24,29 @@ impl Volume {
     pub fn set_checksums(&mut self, is_on: bool) {
         self.options.remove(SWITCH);
         self.options.extend(is_on.then(|| (SWITCH.to_owned(), "on".to_owned())));
+    }
+
+    /// Like [`set_checksums`](Self::set_checksums), and keeps the tables of adopted disks in files that their nodes allocate, unless
+    /// the options name a `checksum-disk`. A volume that has checksums already keeps its tables.
+    pub fn switch_checksums(&mut self, is_on: bool) {
+        if !is_on && self.has_automatic_checksum_disk() {
+            self.options.remove(CHECKSUM_DISK_OPTION);
+        } else if is_on && !self.has_checksums() && self.copies.values().any(|copy| copy.disk.pool.is_none()) {
+            self.options.entry(CHECKSUM_DISK_OPTION.into()).or_insert_with(|| AUTOMATIC_CHECKSUM_DISK.into());
+        }
+        self.set_checksums(is_on);
+    }
+
+    /// Whether the options leave the checksums to their default.
+    #[must_use]
+    pub fn has_default_checksums(&self) -> bool {
+        !self.options.contains_key(SWITCH) && !self.options.contains_key(CHECKSUM_DISK_OPTION)
+    }
+
+    /// Whether the nodes allocate the `checksum-disk`, which needs [`SAFE_DEFAULTS_LEVEL`](super::SAFE_DEFAULTS_LEVEL).
+    #[must_use]
+    pub fn has_automatic_checksum_disk(&self) -> bool {
+        self.options.get(CHECKSUM_DISK_OPTION).is_some_and(|value| value == AUTOMATIC_CHECKSUM_DISK)
     }
 
     /// Whether the volume has an option that needs [`SAFETY_LEVEL`](super::SAFETY_LEVEL).

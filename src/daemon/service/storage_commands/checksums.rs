@@ -62,6 +62,17 @@ impl Run<'_> {
         }
     }
 
+    /// Reports whether a volume that has just been adopted has got its checksums.
+    pub(super) async fn report_default_checksums(&self) {
+        let name = self.waiter.name;
+        let state = self.manager.consensus().latest();
+        if !state.catalog().volumes.get(name).is_some_and(catalog::Volume::has_checksums) {
+            self.context.note(Note::ChecksumsUnsupported { volume: name.into() });
+        } else if !self.context.options.no_wait {
+            self.until_copies_have_checksums().await;
+        }
+    }
+
     /// Waits until each running copy has its table, and reports on all copies.
     pub(super) async fn until_copies_have_checksums(&self) {
         let (name, since, state) = (self.waiter.name, Instant::now(), self.manager.consensus().latest());

@@ -264,6 +264,9 @@ impl<'a> Run<'a> {
         let adoption = adopt::inspect(&self.manager, &self.waiter.before, name, pool).await?;
         let nodes = self.context.commit(Goal::Saved, |edit| adoption.record(edit, name)).await?;
         self.context.note(Note::Adopted { volume: name.into(), nodes });
+        if adoption.wants_checksums() {
+            self.report_default_checksums().await;
+        }
         self.context.note(Note::DefinitionUnused { volume: name.into() });
         Ok(())
     }
@@ -312,7 +315,9 @@ impl<'a> Run<'a> {
                 catalog::check_quorum_options(name, volume, &sites)?;
             }
             let rebuilds = volume.rebuild_after_seconds.is_some();
-            if volume.has_safety_level_option() {
+            if volume.has_automatic_checksum_disk() {
+                edit.require_safe_defaults_level();
+            } else if volume.has_safety_level_option() {
                 edit.require_safety_level();
             }
             if rebuilds {

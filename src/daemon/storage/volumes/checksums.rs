@@ -11,17 +11,19 @@ use shimai_cluster::catalog::{CHECKSUM_DISK_OPTION, Source};
 use shimai_cluster::state::ClusterState;
 use shimai_engine::offline::NewTable;
 use shimai_model::state::DiskState;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::VolumeError;
 use super::reconciler::VolumeTask;
 use super::steps::{self, Unfinished};
+use crate::resources::running::RunningResource;
 use crate::storage::node::Node;
 use crate::storage::pools::{PoolError, PoolStorage};
 use crate::storage::snapshots::{FilledDisk, SnapshotChecksums, TransferError, require_no_placeholders};
 
 /// How long the other steps of a volume wait for its resource to reply.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A partial disk that has its data and its metadata.
 pub(super) struct NewDisk<'a> {
@@ -92,6 +94,9 @@ pub(super) async fn make_room(task: &VolumeTask, state: &Arc<ClusterState>) -> R
     if !is_attached || !found.checksums.is_empty() || !volume.may_run_on(task.node.name()) {
         return Ok(());
     }
+    if volume.has_automatic_checksum_disk() && copy.disk.pool.is_none() {
+        return await_automatic_table(&running, task).await;
+    }
     if let Some(path) = volume.options.get(CHECKSUM_DISK_OPTION).filter(|_| copy.disk.pool.is_none()) {
         let (path, name, node) = (path.clone(), task.name.clone(), task.node.name().to_owned());
         return Err(VolumeError::ChecksumDiskUnused { path, name, node }.into());
@@ -100,4 +105,15 @@ pub(super) async fn make_room(task: &VolumeTask, state: &Arc<ClusterState>) -> R
     let extended = steps::extend(task, state, copy.disk.clone(), volume.size).await;
     extended.map_err(|error| VolumeError::NoRoomForChecksums { error: Box::new(error) })?;
     Err(Unfinished::Waiting)
+}
+
+/// Waits until the replica has started a table in the file that it allocates. It has just got its options, and so tries that again.
+async fn await_automatic_table(running: &RunningResource, task: &VolumeTask) -> Result<(), Unfinished> {
+    let started = async {
+        while running.inspect().await.is_ok_and(|found| found.checksums.is_empty()) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let directory = task.node.state_dir().to_owned();
+    timeout(INSPECTION_TIMEOUT, started).await.map_err(|_| VolumeError::NoChecksumFile { directory }.into())
 }

@@ -10,7 +10,7 @@ use shimai_config::options::{self, OptionSpec, Section, Settable};
 use shimai_config::{Config, MemoryFiles, check_override};
 use shimai_model::copies::{CopyHost, CopySet};
 use shimai_model::member::PLACEHOLDER_PORT;
-use shimai_model::names::nearest;
+use shimai_model::names::{AUTOMATIC_CHECKSUM_DISK, nearest};
 use shimai_model::units::SECTOR_BYTES;
 use shimai_watch::storage_view::SECRET_MASK;
 
@@ -222,7 +222,7 @@ pub(crate) fn apply_options(volume: &mut Volume, options: &[(String, String)]) -
             if !["on", "off", ""].contains(&value.as_str()) {
                 return Err(CatalogError::usage(format!("the option {name} must be on or off, not {value:?}")));
             }
-            volume.set_checksums(value != "off");
+            volume.switch_checksums(value != "off");
             continue;
         }
         let spec = find_option(name)?;
@@ -237,7 +237,8 @@ pub(crate) fn apply_options(volume: &mut Volume, options: &[(String, String)]) -
             )));
         }
         let has_adopted_disk = volume.copies.values().any(|copy| copy.disk.pool.is_none());
-        if key == CHECKSUM_DISK_OPTION && !(value.is_empty() || has_adopted_disk && value.starts_with('/')) {
+        let is_place = value.starts_with('/') || value == AUTOMATIC_CHECKSUM_DISK;
+        if key == CHECKSUM_DISK_OPTION && !(value.is_empty() || has_adopted_disk && is_place) {
             return Err(CatalogError::usage(
                 "checksum-disk needs an absolute path and an adopted disk; a disk of a pool holds its own checksums",
             ));
@@ -481,7 +482,11 @@ mod tests {
 
     #[test]
     fn checksum_disk_applies_only_to_adopted_copies() {
-        let mut volume = volume(&[("checksums", "on")]).unwrap();
+        let mut volume = volume(&[]).unwrap();
+        for value in ["on", "off", "on"] {
+            apply_options(&mut volume, &[("checksums".into(), value.into())]).unwrap();
+            assert_eq!(volume.has_automatic_checksum_disk(), value == "on");
+        }
         apply_options(&mut volume, &[("checksum-disk".into(), "/sums".into())]).unwrap();
         volume.copies.get_mut("bravo").unwrap().disk.pool = Some("default".into());
         volume.copies.values_mut().for_each(|copy| copy.address = Some(([192, 0, 2, 1 + copy.node_id], 7788).into()));

@@ -103,6 +103,11 @@ pub(super) enum VolumeError {
         "the checksum-disk {path} is opened only at a start, which fails without it; check that it is blank and large enough, and run `shimai resource restart {name} {node}`"
     )]
     ChecksumDiskUnused { path: String, name: String, node: String },
+    #[error(
+        "cannot allocate the file for the checksums in {}; free 0.12 % of the volume's size there, or see the daemon's log for another cause",
+        .directory.display()
+    )]
+    NoChecksumFile { directory: PathBuf },
     #[error("cannot make room for the checksums: {error}")]
     NoRoomForChecksums {
         #[source]
