@@ -1,6 +1,9 @@
 //! Directory pools on ext4, XFS and Btrfs, the pool `default`, and the warnings about where data is placed.
 //! `ecosystem/local_devices.rs` and `ecosystem/workloads/lvm.rs` cover LVM.
 
+use shimai::engine::offline::{MetadataLocation, get_gi};
+use shimai::metadata::layout::Placement;
+
 use crate::harness::disks::make_sparse;
 use crate::harness::tools::{assert_root, run, tool};
 use crate::harness::wait::until;
@@ -332,7 +335,7 @@ fn mount_that_hides_files_needs_force_for_each_new_host() {
 }
 
 #[test]
-fn rollback_of_an_adopted_volume_names_the_move_before_and_afterwards() {
+fn rollback_of_an_adopted_volume_names_the_move_and_outdates_the_former_disks() {
     let lab = Lab::new();
     lab.run(0, "volume adopt data");
     lab.run(0, "snapshot create data first");
@@ -340,5 +343,11 @@ fn rollback_of_an_adopted_volume_names_the_move_before_and_afterwards() {
     assert!(asked.err.contains("this moves data on bravo from the adopted disk"), "{asked:?}");
     let text = lab.run(0, "snapshot rollback data first --yes");
     assert_eq!(text.matches("has moved from the adopted disk").count(), 2, "{text}");
+    for node in &lab.nodes[..2] {
+        let location = MetadataLocation { path: node.dir.join("disk0.img"), placement: Placement::Internal };
+        let identifiers = get_gi(&location, 0).unwrap();
+        // The flags Consistent and WasUpToDate follow the four generations.
+        assert_eq!(Vec::from_iter(identifiers.split(':').skip(4).take(2)), ["1", "0"], "{identifiers}");
+    }
     assert!(!lab.run(0, "snapshot rollback data first --yes").contains("adopted"));
 }

@@ -152,6 +152,19 @@ pub(super) fn forget_former_minor(
     remove_records(state_dir, name, minor).map_err(|error| VolumeError::Remove { path: definition, error })
 }
 
+/// The volume in this node's definition, unless that has a disk of a pool.
+pub(super) fn adopted_disk(
+    state_dir: &Path,
+    node: &str,
+    name: &str,
+) -> Result<Option<shimai_config::Volume>, VolumeError> {
+    let definition = path(state_dir, name, "res");
+    if files::exists(&path(state_dir, name, "disk"))? || !files::exists(&definition)? {
+        return Ok(None);
+    }
+    Ok(load(&definition, node, name)?.and_then(|resource| resource.volumes.into_iter().next()))
+}
+
 /// `None` if the definition is missing or invalid.
 fn load(definition: &Path, node: &str, name: &str) -> Result<Option<shimai_config::Resource>, VolumeError> {
     match config_files::load(Some(definition)) {

@@ -18,6 +18,7 @@ mod file_system;
 mod files;
 mod former_copies;
 mod in_place;
+mod left_disks;
 mod new_peer;
 mod reconciler;
 mod removal;

@@ -15,7 +15,7 @@ use shimai_io::task::spawn_blocking;
 use shimai_metadata::layout::Placement;
 use tokio::time::Instant;
 
-use super::{VolumeError, blocking, definition, files, lock, new_peer};
+use super::{VolumeError, blocking, definition, files, left_disks, lock, new_peer};
 use crate::host::error::RequestError;
 use crate::host::membership::cluster_error;
 use crate::host::reply_sink::ReplySink;
@@ -108,6 +108,9 @@ pub(super) fn local_copy<'a>(state: &'a ClusterState, node: &Node, name: &str) -
 
 /// Writes or withdraws the definition file. The caller holds the resource's lock.
 async fn write_definition(node: &Node, state: &Arc<ClusterState>, name: &str) -> Result<(), VolumeError> {
+    if let Some(volume) = state.catalog().volumes.get(name) {
+        left_disks::outdate(node, name, volume).await?;
+    }
     let (state_dir, own_name) = (node.state_dir().to_owned(), node.name().to_owned());
     let (state, name) = (Arc::clone(state), name.to_owned());
     blocking(move || {
