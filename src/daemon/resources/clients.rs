@@ -84,6 +84,7 @@ pub(crate) fn apply_rules(node: &Node, manager: &Manager, only: Option<&str>) {
             is_reserved: volume.is_some_and(|it| {
                 !it.allows_network_writes && (it.attachment.is_some() || it.writable_exports().next().is_some())
             }),
+            awaits_format: volume.is_some_and(|it| it.awaits_format && it.attachment.is_none()),
             clients: volume.map(access_list).unwrap_or_default(),
             members: Arc::clone(&members),
         });

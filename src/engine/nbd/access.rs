@@ -222,6 +222,11 @@ impl FilteredExports<'_> {
             export.read_only = true;
             export.description = format!("{}, {note}", export.description);
         }
+        if self.exports.registry.rules().awaits_format && !self.origin.is_device(&export.name) {
+            export.read_only = true;
+            let note = "read-only until its creator formats it, or `shimai volume attach` takes it";
+            export.description = format!("{}, {note}", export.description);
+        }
         if let Some(command) =
             self.exports.registry.rules().pending_command.filter(|_| !self.origin.is_device(&export.name))
         {

@@ -32,6 +32,8 @@ pub struct ExportRules {
     pub has_only_snapshots: bool,
     /// Whether an export or an attachment is the volume's writer, so that other network clients may only read.
     pub is_reserved: bool,
+    /// Whether the volume's creator will format it without a look at its data, so that no client may write to it.
+    pub awaits_format: bool,
     /// The clients that may open the volume on the export port.
     pub clients: AccessList,
     /// The fingerprints of the members' certificates.
