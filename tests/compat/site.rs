@@ -257,6 +257,8 @@ impl Drop for Site {
             let _ = daemon.kill();
             let _ = daemon.wait();
         }
+        // The idle mount point of a fixture's volume is immutable, which would keep the directory from being removed.
+        let _ = shimai::io::files::mount_point::release(&self.path("mount"));
         for member in MEMBERS.iter().chain(&[NEW_NODE, GONE_NODE]).filter(|_| std::thread::panicking()) {
             let log = fs::read_to_string(self.path(&format!("{member}.log"))).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
