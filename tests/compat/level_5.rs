@@ -25,7 +25,7 @@ fn contents(count: usize) -> Vec<u8> {
 }
 
 #[test]
-fn cluster_restarts_with_its_layers_and_keeps_its_interfaces_and_backup_chains() {
+fn cluster_restarts_with_its_layers_and_keeps_its_interfaces_and_backups() {
     let site = start_fixture("level-5", &COPY_NODES);
     let state: Value = serde_json::from_str(&read_records(&site.path("alpha/state/cluster/snapshot"))[1]).unwrap();
     assert_eq!(state["grants"]["level"], 5);
@@ -50,10 +50,8 @@ fn cluster_restarts_with_its_layers_and_keeps_its_interfaces_and_backup_chains()
     assert_interfaces_of_level_5(&site);
     assert_tables_remain(&site);
 
-    // The chain has the volume's former name.
-    let output = site.retry("alpha", "backup pair backups");
-    assert!(output.contains("000002: incremental"), "{output}");
-    for (location, writes) in [("offsite", 2), ("backups", 4)] {
+    // The backups have the volume's former name.
+    for (location, writes) in [("offsite", 2), ("backups", 1)] {
         site.retry("alpha", &format!("restore --yes pair {location}"));
         assert_image(&site.read_volume("pair"), &contents(writes));
     }

@@ -258,6 +258,9 @@ class Sampler:
                 name, shape = renamed(variant, rule), variant["inner"]["variant"]["kind"]
                 if serde_attribute(variant, "other") is not None:
                     continue
+                if serde_attribute(item, "untagged") is not None:
+                    samples += self.of_fields(shape, None, name)
+                    continue
                 if tag := serde_attribute(item, "tag"):
                     field_rule = serde_attribute(item, "rename_all_fields")
                     contents = [{}] if shape == "plain" else self.of_fields(shape, field_rule, name)
