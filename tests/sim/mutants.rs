@@ -117,7 +117,7 @@ const CLUSTER_MUTANTS: &[MutantCase<Cluster>] = &[
     (Mutant::NewLeaderSkipsLeaseWait, 500, takeovers),
     (Mutant::TrustOtherLeadersClock, 2000, takeovers),
     (Mutant::LoneReplicaIgnoresLease, 200, |seed| with_faults(seed, "CutData:300,Isolate:900")),
-    (Mutant::ReadWithoutConfirmation, 200, Cluster::stopped_clocks),
+    (Mutant::ReadWithoutConfirmation, 20, Cluster::stopped_clocks),
     (Mutant::FailedLocalDiskStaysInSync, 500, Cluster::generate),
     (Mutant::ReattachedDiskTakesOver, 20, Cluster::secondary_losing_its_cache),
     (Mutant::DisklessPrimaryRefusesInterim, 20, Cluster::primary_losing_disk_and_link),

@@ -12,6 +12,7 @@ use shimai_replica::event::Event;
 
 use super::faults::Fault;
 use super::history::Kind;
+use super::lost_disks::Scenario;
 use super::simulation::{ClusterSimulation, DATA, HostId, NAMES, ScheduledEvent};
 use crate::contents::{BLOCK, CLIENT_BLOCKS};
 use crate::host::Node;
@@ -19,8 +20,6 @@ use crate::oracle::{SectorValue, decode_sector};
 use crate::profile::MILLISECOND;
 
 const CLIENTS: usize = 2;
-
-pub(super) const REMOTE_READS: &str = "remote reads answered after a stopped clock";
 
 #[derive(Clone, Copy, Debug)]
 struct Pending {
@@ -60,7 +59,9 @@ pub(crate) fn act(sim: &mut ClusterSimulation, client: usize) {
     };
     let tenure = process.resource.tenure().filter(|_| !sim.is_paused(host));
     let (request, is_read) = (sim.pair.client.next_request(), sim.rng.below(3) == 0);
-    let is_read = is_read || super::faulty_disks::has_only_readers(sim);
+    // A write to a node whose clock has stopped cannot complete, and would hold up the reads of its block.
+    let avoids_writes = sim.profile.scenario == Some(Scenario::StoppedClock) && !sim.is_reliable(host);
+    let is_read = is_read || avoids_writes || super::faulty_disks::has_only_readers(sim);
     let any = sim.rng.below(CLIENT_BLOCKS as u64) as usize;
     let block = if is_read { any } else { any / CLIENTS * CLIENTS + client };
     let sector = block as u64 * BLOCK;
@@ -104,9 +105,7 @@ pub(crate) fn on_reply(sim: &mut ClusterSimulation, host: HostId, request: Reque
     let has_failed = sim.pair.oracle.record(value).is_some_and(|write| write.ended.is_some() && !write.acked);
     let may_vanish = has_failed && sim.pair.operator.faulty_node == Some(host) && !sim.pair.nodes.iter().any(is_stable);
     // A forced grant needs no in-sync copy, so no connection of the paused node need end.
-    let is_confirmed = is_remote(sim, client) && sim.history.forced.is_empty();
-    if is_confirmed && !parts.is_empty() && !sim.is_reliable(host) {
-        sim.pair.count(REMOTE_READS);
-    }
+    let was_forced_since = sim.record().is_some_and(|record| record.forced.iter().any(|it| it.epoch > tenure));
+    let is_confirmed = is_remote(sim, client) && !was_forced_since;
     sim.history.end(pending.operation, value, sim.order, (sim.is_reliable(host) || is_confirmed) && !may_vanish);
 }

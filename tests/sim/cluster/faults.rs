@@ -243,10 +243,16 @@ impl Profile {
         }
     }
 
-    /// Machines are paused with their clocks for long enough to be replaced, and may be cut off when they resume.
+    /// The Primary is replaced while its clock is stopped. Random pauses and cuts follow.
     pub(crate) fn stopped_clocks(seed: u64) -> Self {
         let profile = Self::generate(seed).with_faults("Suspend:3000,Isolate:5000,CutData:3000");
-        Self { duration: 8 * SECOND, gap: 100 * MILLISECOND, timeout: 200 * MILLISECOND, ..profile }
+        Self {
+            scenario: Some(Scenario::StoppedClock),
+            fences: false,
+            gap: 40 * MILLISECOND,
+            timeout: 200 * MILLISECOND,
+            ..profile
+        }
     }
 
     /// Copies are invalidated while disks fail.

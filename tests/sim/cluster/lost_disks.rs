@@ -1,12 +1,12 @@
-//! Scenarios in which a disk of the pair is lost at the same time as the Primary or the link. Random faults rarely hit these
-//! few milliseconds.
+//! Scenarios in which a disk of the pair is lost at the same time as the Primary or the link, or the Primary's clock stops. Random
+//! faults rarely hit these few milliseconds.
 
 use shimai_model::generation_id::GenerationId;
 use shimai_model::state::{DiskState, Role};
 use shimai_replica::event::Command;
 
 use super::attachments::Attachments;
-use super::faults::Profile;
+use super::faults::{Profile, cut_network};
 use super::runner::{run, run_until_stable};
 use super::simulation::{ClusterSimulation, DATA, HostId, NAMES};
 use crate::contents::{BLOCK, CLIENT_BLOCKS};
@@ -21,7 +21,11 @@ pub(crate) enum Scenario {
     /// The Primary of an attached volume loses its disk, and then the link: before it learns of the peer's new generation, or
     /// later with an unconfirmed write.
     DiskThenLink { is_early: bool },
+    /// The Primary is paused with its clock until it has a successor, and is still cut off when it resumes.
+    StoppedClock,
 }
+
+pub(super) const REPLACED_WHILE_PAUSED: &str = "holders replaced while their clocks were stopped";
 
 impl Profile {
     fn only(seed: u64, scenario: Scenario) -> Self {
@@ -45,8 +49,22 @@ pub(super) fn run_scenario(sim: &mut ClusterSimulation) {
     match scenario {
         Scenario::SecondaryLosesCache => lose_cache_and_primary(sim, primary),
         Scenario::DiskThenLink { is_early } => lose_disk_and_link(sim, primary, is_early),
+        Scenario::StoppedClock => stop_clock(sim, primary),
     }
     run_until_stable(sim, SECOND);
+}
+
+/// The clients read from the former Primary while its lease seems valid. The check of their history judges the replies.
+fn stop_clock(sim: &mut ClusterSimulation, primary: HostId) {
+    let end = sim.now + 9 * SECOND;
+    cut_network(sim, |from, to| [from, to].contains(&primary).then_some(end));
+    sim.pause(primary, true);
+    sim.run(7 * SECOND);
+    if holder(sim) == Some(1 - primary) {
+        sim.pair.count(REPLACED_WHILE_PAUSED);
+    }
+    sim.resume(primary);
+    sim.run(2 * SECOND);
 }
 
 /// C7: the copy does not take over, and the write is on both disks once the Primary's node has returned.

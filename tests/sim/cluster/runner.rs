@@ -171,7 +171,7 @@ fn invariants_hold_when_copies_are_invalidated_while_disks_fail() {
 
 #[test]
 fn remote_reads_are_linearizable_when_clocks_stop() {
-    run_seeds_or(SEEDS.div_ceil(25), "clocks_stop", Profile::stopped_clocks, super::clients::REMOTE_READS);
+    run_seeds_or(SEEDS.div_ceil(25), "clocks_stop", Profile::stopped_clocks, super::lost_disks::REPLACED_WHILE_PAUSED);
 }
 
 #[test]

@@ -268,7 +268,8 @@ pub(crate) fn run_with_promoted_kernel_peer(seed: u64, _verbose: bool) -> Outcom
         assert_eq!(found, SectorValue::Write(newer), "the peer's own write was overwritten");
 
         scenario.demote_and_wait(0);
-        (0..2).for_each(|node| scenario.sim.connect(node));
+        scenario.command(0, Command::Connect { discard_my_data: false, without_undo: false });
+        scenario.until_connected(0);
         scenario.attach_and_wait(0);
         scenario.until_in_sync();
     });
