@@ -10,10 +10,11 @@ use std::collections::VecDeque;
 use std::io::{self, BufRead, IoSlice, Write};
 
 use bytes::{BufMut, Bytes};
-use rustls::Connection;
 use rustls::client::verify_server_name;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{CertificateError, Connection};
 use sha2::{Digest, Sha256};
 use shimai_io::buffer::{BufferPool, CHUNK_BYTES};
 
@@ -33,6 +34,7 @@ const RECORD_PIECES_MAX: usize = 16;
 #[derive(Debug)]
 pub(super) struct TlsSession {
     connection: Connection,
+    began_at: UnixTime,
     /// The outgoing data that is not encrypted yet.
     pub(super) outbox: Outbox,
     /// Whether the other end has sent `close_notify`.
@@ -59,6 +61,7 @@ impl TlsSession {
         connection.set_buffer_limit(None);
         Self {
             connection,
+            began_at: UnixTime::now(),
             outbox: Outbox::default(),
             has_received_close: false,
             batch_ends: VecDeque::new(),
@@ -133,6 +136,15 @@ impl TlsSession {
     /// The certificate that the other end has shown.
     pub(super) fn certificate(&self) -> Option<&CertificateDer<'static>> {
         self.connection.peer_certificates()?.first()
+    }
+
+    /// Whether `verifier` has revoked the other end's certificate, or no longer trusts its authority. Expiry ends no connection.
+    pub(super) fn is_revoked_by(&self, verifier: &dyn ClientCertVerifier) -> bool {
+        use CertificateError::{BadSignature, Revoked, UnknownIssuer};
+        let Some([own, intermediates @ ..]) = self.connection.peer_certificates() else { return false };
+        let result = verifier.verify_client_cert(own, intermediates, self.began_at);
+        // The signature is bad if a new authority has the name of the old one.
+        matches!(result, Err(rustls::Error::InvalidCertificate(Revoked | UnknownIssuer | BadSignature)))
     }
 
     /// Encrypts as many records as fit into a pooled buffer. rustls allocates a buffer for each record. Taking each

@@ -3,6 +3,9 @@
 //! It uses `CLOCK_BOOTTIME` rather than `CLOCK_MONOTONIC` so that a lease expires during a suspend. Wall-clock time is
 //! for display only.
 
+use std::io::{BufRead, BufReader};
+use std::sync::OnceLock;
+
 use nix::time::{ClockId, clock_gettime};
 
 use shimai_model::time::Instant;
@@ -25,6 +28,19 @@ pub fn time_of_day() -> std::time::Duration {
     std::time::Duration::from(time)
 }
 
+/// Whether [`now`] can stand still while time passes, because a hypervisor can pause this machine.
+#[must_use]
+pub fn may_stop() -> bool {
+    static IS_GUEST: OnceLock<bool> = OnceLock::new();
+    *IS_GUEST.get_or_init(|| !std::fs::File::open("/proc/cpuinfo").is_ok_and(|it| is_bare_metal(BufReader::new(it))))
+}
+
+/// Only x86 has the line `flags`. Other processors do not show a hypervisor, so they count as virtual.
+fn is_bare_metal(cpu_info: impl BufRead) -> bool {
+    let flags = cpu_info.lines().map_while(Result::ok).find(|line| line.starts_with("flags"));
+    flags.is_some_and(|flags| !flags.split_whitespace().any(|flag| flag == "hypervisor"))
+}
+
 /// Sleeps on this thread. Only for helper threads that must poll; other code waits for an event.
 #[expect(clippy::disallowed_methods, reason = "the only sleep; the kernel has no event for the awaited condition")]
 pub fn pause(duration: std::time::Duration) {
@@ -34,6 +50,12 @@ pub fn pause(duration: std::time::Duration) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_x86_processor_without_the_hypervisor_flag_is_bare_metal() {
+        let texts = ["model\t: 1\nflags\t\t: fpu sse\n", "flags\t\t: fpu hypervisor sse\n", "Features\t: fp asimd\n"];
+        assert_eq!(texts.map(|text| is_bare_metal(text.as_bytes())), [true, false, false]);
+    }
 
     #[test]
     fn the_clock_never_goes_back() {

@@ -371,7 +371,7 @@ fn restart_with(lab: &mut VolumeLab, side: usize, option: &str) {
 }
 
 #[test]
-fn port_of_the_daemon_options_is_compared_printed_and_read_only_beside_an_export() {
+fn port_of_the_daemon_options_is_compared_printed_and_closed_beside_an_export() {
     const OPTION: &str = "--nbd-shared-listen=0.0.0.0:10809";
     const URI: &str = "nbd://10.77.0.100:10809/data";
     let mut lab = VolumeLab::new();
@@ -384,11 +384,18 @@ fn port_of_the_daemon_options_is_compared_printed_and_read_only_beside_an_export
     let mut session = Session::start(&lab, "plain", plain);
     assert!(session.write(1));
     assert!(lab.refused(2, &export_line(&lab, "vm1", "data")).contains("by an NBD client (10.77.0.254)"));
+    lab.wait_for_output(2, "volume show data", "10.77.0.254");
+    assert!(lab.refused(2, &export_line(&lab, "vm1", "data --read-only")).contains("would close the general NBD"));
     drop(session);
     assert!(Printed::export(&lab, "vm1", "data --port 10809").text.contains("WARNING: alpha cannot serve exports"));
     lab.wait_for_output(2, "status", "bravo cannot serve exports");
     run_client(&mut Printed::export(&lab, "vm1", "data --port 10807").libnbd("h.pwrite(bytes(512), 0)"));
-    run_client(inside(&lab.network.hub, "nbdinfo").args(["--is", "read-only", URI]));
+    assert_fails(
+        inside(&lab.network.hub, "qemu-io").args(["-r", "-f", "raw", "-c", "read 0 512", URI]),
+        "has an export",
+    );
+    lab.ok(2, "volume set data allow-network-writes=yes");
+    run_client(inside(&lab.network.hub, "qemu-io").args(["-r", "-f", "raw", "-c", "read 0 512", URI]));
     lab.wait_for_output(2, "status", "Health: OK");
 
     let secondary = 1 - lab.primary("data");

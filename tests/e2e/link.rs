@@ -90,6 +90,16 @@ fn a_peer_with_anothers_name_an_expired_or_forged_certificate_or_without_tls_is_
 }
 
 #[test]
+fn sighup_closes_the_link_to_a_revoked_peer() {
+    let authority = Authority::new();
+    let cluster = with_tls(&authority);
+    let list = cluster.scratch().join("tls").join(cluster.a.name).join("ca-crl.pem");
+    fs::write(list, authority.revocation_of(cluster.b.name)).unwrap();
+    wait_for_log_after(&cluster.a, "its certificate has been revoked", || cluster.a.signal(Signal::SIGHUP));
+    cluster.wait_both("disconnected", |status| !is_connected(status));
+}
+
+#[test]
 fn peer_that_hangs_up_during_the_tls_handshake_causes_no_warning() {
     let cluster = with_tls(&Authority::new());
     cluster.b.ok(&["disconnect", RESOURCE]);

@@ -45,7 +45,7 @@ impl Authority {
         fs::write(dir.join("ca-cert.pem"), self.0.pem()).unwrap();
     }
 
-    fn revocation_of(&self, name: &str) -> String {
+    pub(crate) fn revocation_of(&self, name: &str) -> String {
         let (serial_number, revocation_time) = (name.as_bytes().to_vec().into(), date_time_ymd(2020, 1, 1));
         let list = CertificateRevocationListParams {
             this_update: revocation_time,
@@ -226,6 +226,31 @@ fn sighup_reloads_certificates_and_revocations_unless_invalid() {
         server.wait_for_log(text);
         assert_eq!(uris.each_ref().map(|uri| server.opens(uri)), expected, "{text}");
     }
+}
+
+#[test]
+fn sighup_closes_only_the_connection_of_a_revoked_client() {
+    let server = TlsServer::serving(&[]);
+    let clients = ["db", "web"].map(|name| {
+        let connect = format!("h.set_uri_allow_local_file(True); h.connect_uri('{}')", server.uri(name, RESOURCE));
+        let mut command = inside(&server.cluster.a.namespace, "/usr/bin/python3");
+        command.args([
+            "-m",
+            "nbd",
+            "-c",
+            &connect,
+            "-c",
+            "import sys; print(flush=True); sys.stdin.read(); h.pread(512, 0)",
+        ]);
+        let mut client = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        client.stdout.as_mut().unwrap().read_exact(&mut [0]).expect("it has opened the volume");
+        client
+    });
+    fs::write(server.dir("server/ca-crl.pem"), server.authority.revocation_of("web")).unwrap();
+    server.cluster.a.signal(Signal::SIGHUP);
+    server.wait_for_log("its certificate has been revoked");
+    // Waiting closes the client's input, after which it reads.
+    assert_eq!(clients.map(|mut client| client.wait().unwrap().success()), [true, false]);
 }
 
 #[test]

@@ -5,6 +5,8 @@ use std::fs;
 use crate::harness::configuration::RESOURCE;
 use crate::harness::disks::{LoopDevice, read_at};
 use crate::harness::nbd::Nbd;
+use crate::harness::network::{address, inside};
+use crate::harness::tools::run;
 use crate::harness::wait::{SHORT, until};
 use crate::harness::{Cluster, Options};
 
@@ -45,6 +47,20 @@ fn a_buffered_store_is_shown_in_status_and_flushed_despite_the_options() {
     assert!(status.contains(&format!("data/0: {} is buffered", devices[1].path())), "{status}");
     assert!(cluster.b.ok(&["status", "--json", RESOURCE]).contains("\"buffered\": true"));
     assert!(cluster.b.ok(&["why", RESOURCE]).contains("all is well"));
+    drop(cluster);
+}
+
+/// Such a client can outlive a power loss of both nodes, and its next flush would succeed.
+#[test]
+fn write_from_another_machine_is_durable_without_a_flush() {
+    let port = format!("{}:10809", address(1));
+    let (cluster, _devices) = pair_without_flushes(512, &["--buffered", "--nbd-listen", &port]);
+    cluster.a.ok(&["secondary", RESOURCE]);
+    cluster.b.ok(&["primary", RESOURCE]);
+    let uri = format!("nbd://{port}/{RESOURCE}");
+    let write = ["-m", "nbd", "-u", &uri, "-c", "h.pwrite(bytes([7]) * 4096, 1 << 20)"];
+    run(inside(&cluster.a.namespace, "/usr/bin/python3").args(write));
+    assert!(read_at(&cluster.b.disks[0], 1 << 20, 4096) == [7; 4096]);
     drop(cluster);
 }
 

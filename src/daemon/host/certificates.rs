@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, ring};
@@ -23,7 +23,7 @@ use rustls::server::{
 };
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use shimai_engine::{LinkTls, NbdTls};
+use shimai_engine::{ClientRegistry, LinkTls, NbdTls};
 use shimai_io::watched::Watched;
 use tokio::sync::watch;
 
@@ -47,7 +47,13 @@ pub(crate) enum CertificateError {
 #[derive(Debug, Default)]
 pub(crate) struct Certificates {
     nbd: Option<watch::Sender<Arc<ServerConfig>>>,
+    /// What `nbd` checks clients against, if it does.
+    nbd_verifier: watch::Sender<Option<Arc<dyn ClientCertVerifier>>>,
     link: Option<watch::Sender<LinkTls>>,
+    /// What `link` checked peers against when this value was loaded.
+    link_verifier: Option<Arc<dyn ClientCertVerifier>>,
+    /// The resources whose open connections a reload has checked.
+    users: Mutex<Vec<Weak<ClientRegistry>>>,
     /// When the loaded certificates expire, including those of the HTTP port.
     pub(crate) expiries: Expiries,
 }
@@ -66,8 +72,9 @@ impl Certificates {
         }
         let nbd = arguments.nbd_tls_certificates.as_ref().map(|_| closed());
         let link = arguments.link_tls_certificates.as_deref().map(read_for_link).transpose()?;
+        let (link, link_verifier) = link.unzip();
         let (nbd, link) = (nbd.map(watch::Sender::new), link.map(watch::Sender::new));
-        let certificates = Self { nbd, link, expiries: Expiries::default() };
+        let certificates = Self { nbd, link, link_verifier, ..Self::default() };
         certificates.expiries.record("link", arguments.link_tls_certificates.as_deref(), true);
         Ok(certificates)
     }
@@ -77,7 +84,9 @@ impl Certificates {
             return Ok(());
         };
         let mode = arguments.nbd_tls.unwrap_or(TlsMode::VerifyPeer);
-        config.send_replace(read(dir, mode)?);
+        let loaded = read(dir, mode)?;
+        self.nbd_verifier.send_replace((mode == TlsMode::VerifyPeer).then_some(loaded.verifier));
+        config.send_replace(loaded.config);
         self.expiries.record("nbd", Some(dir), mode == TlsMode::VerifyPeer);
         Ok(())
     }
@@ -99,15 +108,25 @@ impl Certificates {
         self.link.as_ref().map(watch::Sender::subscribe)
     }
 
-    /// Reloads the certificates, and keeps the old ones on failure. Established connections are not affected.
+    /// Has each reload check the open connections of this resource.
+    pub(crate) fn add_user(&self, registry: &Arc<ClientRegistry>) {
+        let mut users = self.users.lock().unwrap_or_else(PoisonError::into_inner);
+        users.retain(|user| user.strong_count() > 0 && user.as_ptr() != Arc::as_ptr(registry));
+        users.push(Arc::downgrade(registry));
+    }
+
+    /// Reloads the certificates, and keeps the old ones on failure. The resources then close the connections that they revoke.
     pub(crate) fn reload(&self, arguments: &Arguments) {
         let loaded = Self::of(arguments);
         self.expiries.record_reload("nbd-and-link", loaded.as_ref().err().map(ToString::to_string));
         match loaded {
             Ok(Self { nbd: None, link: None, .. }) => {}
-            Ok(Self { nbd, link, .. }) => {
+            Ok(Self { nbd, nbd_verifier, link, link_verifier, .. }) => {
                 self.nbd.iter().zip(nbd).for_each(|(old, new)| drop(old.send_replace(new.current())));
                 self.link.iter().zip(link).for_each(|(old, new)| drop(old.send_replace(new.current())));
+                for user in self.users.lock().unwrap_or_else(PoisonError::into_inner).iter().filter_map(Weak::upgrade) {
+                    user.on_certificates_reloaded(nbd_verifier.current(), link_verifier.clone());
+                }
                 self.record_expiries(arguments);
                 tracing::info!("reloaded the certificates");
             }
@@ -119,12 +138,12 @@ impl Certificates {
 /// Loads the HTTP port's TLS configuration. It asks for no client certificate, because browsers and load balancers
 /// present none.
 pub(crate) fn read_for_http(dir: &Path) -> Result<Arc<ServerConfig>, CertificateError> {
-    read(dir, TlsMode::Require)
+    Ok(read(dir, TlsMode::Require)?.config)
 }
 
 /// Loads the replication link's TLS configuration. A node presents the same certificate as client and as server.
-fn read_for_link(dir: &Path) -> Result<LinkTls, CertificateError> {
-    let server = read(dir, TlsMode::VerifyPeer)?;
+fn read_for_link(dir: &Path) -> Result<(LinkTls, Arc<dyn ClientCertVerifier>), CertificateError> {
+    let ServerTls { config: server, verifier: peer_verifier } = read(dir, TlsMode::VerifyPeer)?;
     let (provider, (roots, lists)) = (server.crypto_provider(), authorities(dir)?);
     let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).with_crls(lists).build();
     let builder =
@@ -134,7 +153,7 @@ fn read_for_link(dir: &Path) -> Result<LinkTls, CertificateError> {
         .with_webpki_verifier(verifier.map_err(file_error(dir))?);
     let mut client = builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity(dir, provider)?)));
     client.resumption = Resumption::disabled();
-    Ok(LinkTls { client: client.into(), server })
+    Ok((LinkTls { client: client.into(), server }, peer_verifier))
 }
 
 /// A configuration without any certificate, with which every handshake fails.
@@ -149,7 +168,13 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-fn read(dir: &Path, mode: TlsMode) -> Result<Arc<ServerConfig>, CertificateError> {
+/// A server's configuration, and the part of it that checks clients.
+struct ServerTls {
+    config: Arc<ServerConfig>,
+    verifier: Arc<dyn ClientCertVerifier>,
+}
+
+fn read(dir: &Path, mode: TlsMode) -> Result<ServerTls, CertificateError> {
     let provider = provider();
     let mut identities = Identities { default: identity(dir, &provider)?, named: BTreeMap::new() };
     for entry in std::fs::read_dir(dir).map_err(file_error(dir))? {
@@ -167,12 +192,13 @@ fn read(dir: &Path, mode: TlsMode) -> Result<Arc<ServerConfig>, CertificateError
         TlsMode::Require | TlsMode::On => WebPkiClientVerifier::no_client_auth(),
     };
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.expect("the provider supports the protocol versions").with_client_cert_verifier(verifier);
+    let builder =
+        builder.expect("the provider supports the protocol versions").with_client_cert_verifier(Arc::clone(&verifier));
     let mut config = builder.with_cert_resolver(Arc::new(identities));
     // Disable resumption: a resumed session presents no certificate, and the original one may have expired.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok(Arc::new(config))
+    Ok(ServerTls { config: Arc::new(config), verifier })
 }
 
 fn identity(dir: &Path, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, CertificateError> {

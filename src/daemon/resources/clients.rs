@@ -46,6 +46,7 @@ pub(crate) fn registry_for_start(node: &Node, name: &str) -> Arc<ClientRegistry>
     let all = &node.clients;
     let new = || Arc::new(ClientRegistry::new(all.changed.clone()));
     let registry = Arc::clone(lock(&all.by_name).entry(name.to_owned()).or_insert_with(new));
+    node.certificates.add_user(&registry);
     match node.try_manager() {
         Some(manager) => apply_rules(node, &manager, Some(name)),
         None => registry.set_rules(ExportRules::default()),
@@ -85,6 +86,7 @@ pub(crate) fn apply_rules(node: &Node, manager: &Manager, only: Option<&str>) {
                 !it.allows_network_writes && (it.attachment.is_some() || it.writable_exports().next().is_some())
             }),
             awaits_format: volume.is_some_and(|it| it.awaits_format && it.attachment.is_none()),
+            needs_certificate: volume.is_some_and(|it| !it.allows_network_writes && !it.exports.is_empty()),
             clients: volume.map(access_list).unwrap_or_default(),
             members: Arc::clone(&members),
         });

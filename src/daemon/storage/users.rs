@@ -232,6 +232,29 @@ pub(crate) async fn check_only_export_clients(
     }
 }
 
+/// Refuses a volume's first export while it has clients on the general NBD ports, which would lose their connections.
+pub(crate) async fn check_no_network_clients(
+    node: &Arc<Node>,
+    state: &shimai_cluster::state::ClusterState,
+    name: &str,
+) -> Result<(), CatalogError> {
+    // The record of a client on the unix socket has its node's name in place of an address.
+    let records = state.catalog().volume(name)?.clients.iter().filter(|it| !state.members.contains_key(&it.host));
+    let on_network: Vec<String> = records.map(ToString::to_string).collect();
+    if on_network.is_empty() {
+        return Ok(());
+    }
+    let mut users = find(node, name).await;
+    users.retain(|user| user.kind == UserKind::Client && on_network.contains(&user.description));
+    if users.is_empty() {
+        return Ok(());
+    }
+    let remedy = format!(
+        "an export would close the general NBD ports to them; stop these users first, or run `shimai volume set {name} allow-network-writes=yes`"
+    );
+    Err(CatalogError::of(ErrorKind::InUse, [clauses(name, &users).join("; "), remedy].join("; ")))
+}
+
 /// Whether a user is the client of an export. The catalog decides whether that goes with a new writer.
 fn is_export_client(node: &Node, name: &str, user: &UserView) -> bool {
     let state = node.try_manager().map(|manager| manager.consensus().latest());

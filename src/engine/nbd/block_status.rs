@@ -11,7 +11,7 @@
 //! A search includes the check of its holes against the checksum table.
 //! `replica::request::block_status` decides when a hole can be trusted.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use shimai_model::units::{SECTOR_BYTES, Sector, SectorRange};
 use shimai_nbd::status::{Context, Query};
 use shimai_nbd::{NbdErrno, Reply};
 use shimai_replica::block_status::DiskStamp;
+use shimai_replica::event::{Request, RequestKind};
 
 use super::exports::Exports;
 use crate::tag::Tag;
@@ -55,6 +56,8 @@ enum HoleSearch {
 #[derive(Debug, Default)]
 pub(crate) struct BlockStatusQueue {
     waiting: VecDeque<PendingQuery>,
+    /// The queries that wait for a confirmation of the grant, by the id of the empty read that stands for each.
+    unconfirmed: BTreeMap<RequestId, PendingQuery>,
     search: HoleSearch,
     /// The volume and the holes that the search has found, until they are passed on to be checked.
     unchecked: Option<(usize, Vec<Range<u64>>)>,
@@ -63,6 +66,20 @@ pub(crate) struct BlockStatusQueue {
 impl BlockStatusQueue {
     pub(crate) fn enqueue(&mut self, pending: PendingQuery) {
         self.waiting.push_back(pending);
+    }
+
+    /// Holds a query until the returned empty read has been confirmed. An outdated hole would be outdated data.
+    pub(crate) fn await_confirmation(&mut self, id: RequestId, pending: PendingQuery) -> Request {
+        let kind = RequestKind::Read(SectorRange { start: Sector(0), sectors: 0 });
+        let read = Request { id, volume: pending.volume, kind };
+        self.unconfirmed.insert(id, pending);
+        read
+    }
+
+    /// Takes the result of a read. Returns true if that has queued a query. Otherwise the result is the client's reply.
+    pub(crate) fn on_confirmation(&mut self, id: RequestId, is_confirmed: bool) -> bool {
+        let confirmed = self.unconfirmed.remove(&id).filter(|_| is_confirmed);
+        confirmed.map(|pending| self.enqueue(pending)).is_some()
     }
 
     pub(crate) fn on_holes_found(&mut self, completion: Completion) {

@@ -8,12 +8,14 @@
 //! is closing. A client is kept until all of its commands have completed, even if its socket is gone.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use nix::sys::socket::{getsockopt, sockopt};
 use rustls::ServerConnection;
 use shimai_io::buffer::BufferPool;
+use shimai_io::clock;
 use shimai_io::descriptor::Descriptor;
 use shimai_io::ring::Ring;
 use shimai_io::watched::Watched;
@@ -30,6 +32,7 @@ use shimai_replica::action::Closing;
 use super::access::{FilteredExports, NbdTls, Origin};
 use super::export_connections::{ExportConnection, ExportPeer};
 use super::exports::{Exports, GROWABLE, RESIZABLE};
+use super::network_clients::{OfferedExports, lacks_certificate};
 use super::registry::{ClientIdentity, ClientRegistry, SessionGuard};
 use crate::framing::Framing;
 use crate::inbox::Inbox;
@@ -66,6 +69,10 @@ pub(crate) struct NbdClient {
     /// The client's host, if it connected over TCP or vsock.
     pub(crate) host: Option<String>,
     origin: Origin,
+    /// Whether the client may be on another machine, and so survives a power loss or a pause of this one.
+    is_remote: bool,
+    /// Whether its reads wait for a confirmation of the grant (`Event::ConfirmReads`).
+    pub(super) confirms_reads: bool,
     /// The client of the export port, which is not the other end of the socket if a member forwards its connection.
     pub(super) export_peer: Option<Box<ExportPeer>>,
     export_session: Option<SessionGuard>,
@@ -128,6 +135,8 @@ impl NbdClient {
         let origin = if host.is_some() { Origin::Network } else { Origin::Local(process()) };
         Self {
             id,
+            is_remote: host.as_deref().is_some_and(is_other_machine),
+            confirms_reads: false,
             host,
             origin,
             export_peer: None,
@@ -241,7 +250,8 @@ impl NbdClient {
         let peer = self.export_peer.as_deref();
         let certificate =
             peer.map(|peer| &peer.certificate).or_else(|| self.stream.tls_session().and_then(TlsSession::certificate));
-        self.session.handle(&FilteredExports { exports, allowed, certificate, origin: self.origin, peer }, outputs);
+        let permitted = FilteredExports { exports, allowed, certificate, origin: self.origin, peer };
+        self.session.handle(&OfferedExports { permitted, is_remote: self.is_remote }, outputs);
         if let Some(session) = self.export_session.as_mut().filter(|session| !session.end.has_written) {
             session.end.has_written =
                 outputs.iter().any(|output| matches!(output, Output::Command(it) if is_write(&it.kind)));
@@ -263,6 +273,7 @@ impl NbdClient {
 
     /// Registers a client that has just opened `export`, if that is a volume. Returns whether it excludes all other clients.
     pub(super) fn register(&mut self, export: &Export, registry: &ClientRegistry) -> bool {
+        self.confirms_reads = self.may_miss_writes_elsewhere(export) && clock::may_stop();
         if !matches!(self.open, Some(OpenExport::Volume(_))) || self.admission.is_some() {
             return false;
         }
@@ -283,6 +294,28 @@ impl NbdClient {
         let is_exclusive = export.name.ends_with(EXCLUSIVE);
         registry.on_opened(self.id, ClientIdentity { name, host: self.host.clone(), process }, is_exclusive);
         is_exclusive
+    }
+
+    /// Whether the client is on another machine, and another client may write to its volume through the next Primary.
+    fn may_miss_writes_elsewhere(&self, export: &Export) -> bool {
+        match (&self.admission, self.origin) {
+            (Some(admission), _) => !admission.may_write && self.stream.tls_session().is_some(),
+            // Only the export of a sole writer allows no second connection.
+            (None, Origin::ExportPort) => self.is_remote && export.multi_conn,
+            (None, _) => self.is_remote,
+        }
+    }
+
+    /// Why a client of a general port may no longer use the export that it has opened.
+    pub(super) fn lost_permission(&self, registry: &ClientRegistry) -> Option<&'static str> {
+        if self.origin != Origin::Network || self.open.is_none() || !self.stream.is_open() {
+            return None;
+        }
+        let session = self.stream.tls_session();
+        if lacks_certificate(self.origin, session.and_then(TlsSession::certificate), registry) {
+            return Some("the volume has got an export, and the client has no certificate");
+        }
+        session?.is_revoked_by(&*registry.client_verifier()?).then_some("its certificate has been revoked")
     }
 
     /// Removes the client from the registry. It can be repeated.
@@ -315,9 +348,9 @@ impl NbdClient {
         }
     }
 
-    /// Closes the connection of a client that has lost its export.
-    pub(super) fn revoke(&mut self, now: Instant, ring: &mut Ring) {
-        self.abort("its export has been removed or made read-only", now, ring);
+    /// Closes the connection of a client that has lost its permission, and so cannot reconnect.
+    pub(super) fn revoke(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
+        self.abort(reason, now, ring);
         self.has_left = true;
     }
 
@@ -521,6 +554,11 @@ impl NbdClient {
 /// The form of a client's own name that is stored in the cluster log.
 pub(super) fn registered_name(name: &str) -> String {
     single_line(name).chars().take(NAME_CHARACTERS_MAX).collect()
+}
+
+/// Whether a client's host is a vsock context, or an IP address other than loopback.
+fn is_other_machine(host: &str) -> bool {
+    !host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
 const fn is_write(command: &CommandKind) -> bool {

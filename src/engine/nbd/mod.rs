@@ -8,6 +8,7 @@ pub(super) mod export_connections;
 pub(super) mod exports;
 pub(super) mod forwarded;
 pub(super) mod listener;
+pub(crate) mod network_clients;
 pub(super) mod registry;
 pub(super) mod server;
 pub(super) mod snapshot_reader;

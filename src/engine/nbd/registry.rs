@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use rustls::server::danger::ClientCertVerifier;
 use shimai_io::wake::Waker;
 use tokio::sync::watch;
 
@@ -34,6 +35,8 @@ pub struct ExportRules {
     pub is_reserved: bool,
     /// Whether the volume's creator will format it without a look at its data, so that no client may write to it.
     pub awaits_format: bool,
+    /// Whether the volume has an export, so that the other ports serve only clients with a verified certificate.
+    pub needs_certificate: bool,
     /// The clients that may open the volume on the export port.
     pub clients: AccessList,
     /// The fingerprints of the members' certificates.
@@ -130,6 +133,9 @@ struct State {
     changes: Vec<ClientChange>,
     export_connections: ExportConnections,
     session_ends: Vec<SessionEnd>,
+    /// What the last reload of the certificates checks the clients of the general ports and the peers against.
+    client_verifier: Option<Arc<dyn ClientCertVerifier>>,
+    peer_verifier: Option<Arc<dyn ClientCertVerifier>>,
     /// Wakes the resource's thread.
     waker: Option<Waker>,
 }
@@ -151,10 +157,37 @@ impl ClientRegistry {
         self.has_mounted_volume.store(!rules.mounted.is_empty(), Ordering::Relaxed);
         self.is_reserved.store(rules.is_reserved, Ordering::Relaxed);
         let old = std::mem::replace(&mut state.rules, rules);
-        if old.clients != state.rules.clients || old.members != state.rules.members {
+        let new = &state.rules;
+        if old.clients != new.clients || old.members != new.members || old.needs_certificate != new.needs_certificate {
             self.has_new_access.store(true, Ordering::SeqCst);
             state.waker.iter().for_each(Waker::wake);
         }
+    }
+
+    /// Makes the resource's thread check its open connections, because the certificates were reloaded.
+    /// The verifiers have the new authorities and revocation lists for NBD clients and for peers, if those are checked.
+    pub fn on_certificates_reloaded(
+        &self,
+        clients: Option<Arc<dyn ClientCertVerifier>>,
+        peers: Option<Arc<dyn ClientCertVerifier>>,
+    ) {
+        let mut state = self.state();
+        state.client_verifier = clients;
+        state.peer_verifier = peers;
+        self.has_new_access.store(true, Ordering::SeqCst);
+        state.waker.iter().for_each(Waker::wake);
+    }
+
+    pub(super) fn client_verifier(&self) -> Option<Arc<dyn ClientCertVerifier>> {
+        self.state().client_verifier.clone()
+    }
+
+    pub(crate) fn peer_verifier(&self) -> Option<Arc<dyn ClientCertVerifier>> {
+        self.state().peer_verifier.clone()
+    }
+
+    pub(super) fn needs_certificate(&self) -> bool {
+        self.state().rules.needs_certificate
     }
 
     pub(crate) fn set_waker(&self, waker: Waker) {

@@ -25,11 +25,11 @@ use shimai_nbd::ExportLookup;
 use shimai_nbd::session::{CommandKind, Output, Reply};
 use shimai_nbd::wire::NbdErrno;
 use shimai_replica::action::RequestError;
-use shimai_replica::event::Event;
+use shimai_replica::event::{Event, RequestKind};
 
 use super::access::{NbdTls, Origin};
 use super::block_status::BlockStatusQueue;
-use super::client::{NbdClient, OpenExport, request_id, split_request_id};
+use super::client::{NbdClient, OpenExport, request_id, request_id_of, split_request_id};
 use super::clients::NbdClients;
 use super::exports::Exports;
 use super::listener::{CLIENT_OPTIONS, EXPORT_CLIENT_OPTIONS, NbdListener};
@@ -340,6 +340,7 @@ impl NbdServer {
             clients, open_counts, zeroing, serializers, status, image_commands, snapshot_commands, outputs, ..
         } = self;
         let (mut successors, mut exclusive) = (Vec::new(), None);
+        let mut unconfirmed = Vec::new();
         clients.step(|client| {
             client.step(exports, outputs);
             for output in outputs.drain(..) {
@@ -352,6 +353,10 @@ impl NbdServer {
                         events.extend(update_open_count(open_counts, client.open, 1));
                         if client.register(&export, exports.registry) {
                             exclusive = Some(client.id);
+                        }
+                        // Its handshake may have begun before the certificates were reloaded.
+                        if let Some(reason) = client.lost_permission(exports.registry) {
+                            client.revoke(reason, exports.now, ring);
                         }
                     }
                     Output::Command(mut command) => {
@@ -375,6 +380,9 @@ impl NbdServer {
                             ring,
                         ) {
                             Dispatch::Request(request, unaligned) => {
+                                if client.confirms_reads && matches!(request.kind, RequestKind::Read(_)) {
+                                    unconfirmed.push(id);
+                                }
                                 if let Some((request, unaligned)) = zeroing.submit(request, unaligned) {
                                     serializers.entry(request.volume).or_default().submit(request, unaligned, events);
                                 }
@@ -384,6 +392,11 @@ impl NbdServer {
                             }
                             Dispatch::Image(volume, command) => image_commands.push((volume, id, command)),
                             Dispatch::Snapshot(snapshot, command) => snapshot_commands.push((snapshot, id, command)),
+                            Dispatch::BlockStatus(pending) if client.confirms_reads => {
+                                let read = status.await_confirmation(request_id_of(client.id, slot, true), pending);
+                                unconfirmed.push(read.id);
+                                events.push_back(Event::Request(read));
+                            }
                             Dispatch::BlockStatus(pending) => status.enqueue(pending),
                             Dispatch::Reply(reply) => client.reply(slot, reply),
                         }
@@ -391,6 +404,9 @@ impl NbdServer {
                 }
             }
         });
+        if !unconfirmed.is_empty() {
+            events.push_front(Event::ConfirmReads(unconfirmed));
+        }
         if let Some(id) = exclusive {
             for other in
                 clients.mark_all_for_service(|it| it.id != id && matches!(it.open, Some(OpenExport::Volume(_))))
@@ -443,6 +459,9 @@ impl NbdServer {
             return self.continue_zeroing(events);
         }
         let Some(client) = self.clients.mark_for_service(client) else { return };
+        if client.confirms_reads && self.status.on_confirmation(id, result.is_ok()) {
+            return;
+        }
         if let Some(OpenExport::Volume(volume)) = client.open {
             let Some(outcome) = self.serializers.entry(volume).or_default().on_reply(id, is_read, result, events)
             else {
@@ -516,11 +535,16 @@ impl NbdServer {
         }
     }
 
-    /// Disconnects the clients that have lost their export, without any further reply.
+    /// Disconnects the clients that have lost their export or their permission on a general port, without any further reply.
     pub(crate) fn close_revoked(&mut self, now: Instant, ring: &mut Ring) {
         let revoked = self.registry.revoked_connections();
         for client in self.clients.mark_all_for_service(|client| revoked.contains(&client.id)) {
-            client.revoke(now, ring);
+            client.revoke("its export has been removed or made read-only", now, ring);
+        }
+        for client in self.clients.mark_all_for_service(|client| client.host.is_some()) {
+            if let Some(reason) = client.lost_permission(&self.registry) {
+                client.revoke(reason, now, ring);
+            }
         }
     }
 

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rustls::pki_types::ServerName;
+use rustls::server::danger::ClientCertVerifier;
 use shimai_control::status::PeerStatus;
 use shimai_io::buffer::BufferPool;
 use shimai_io::descriptor::Descriptor;
@@ -53,6 +54,7 @@ const SOCKETS_MAX: usize = 64;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const FORMER_MEMBER: &str = "TLS: its certificate does not belong to a current member of the cluster";
+const REVOKED: &str = "TLS: its certificate has been revoked";
 
 #[derive(Debug)]
 pub(crate) struct PeerLinks {
@@ -64,6 +66,8 @@ pub(crate) struct PeerLinks {
     pub(crate) member_links: Option<MemberLinks>,
     /// Whether the cluster's grants control the resource, so that its peers run shimai.
     pub(crate) is_managed: bool,
+    /// The source of the revocations, once the certificates of `--link-tls-certificates` have been reloaded.
+    verifier: Option<Arc<dyn ClientCertVerifier>>,
     /// The connect timeout for each peer.
     connect_timeouts: Vec<Duration>,
     listeners: BTreeMap<u64, PeerListener>,
@@ -185,6 +189,7 @@ impl PeerLinks {
             member_links: None,
             is_managed: false,
             connect_timeouts,
+            verifier: None,
             listeners,
             listen_addresses: Vec::new(),
             awaits_addresses,
@@ -472,8 +477,8 @@ impl PeerLinks {
         if let (Ok(()), Some(UnverifiedPeer { name, .. }), Some(tunnel)) =
             (&result, &state.unverified, state.stream.tls_session())
         {
-            if is_former_member(state.members.as_deref(), tunnel) {
-                result = Err(FORMER_MEMBER.to_owned());
+            if let Some(reason) = distrust(state.members.as_deref(), self.verifier.as_deref(), tunnel) {
+                result = Err(reason.to_owned());
             } else if !state.route.begins_at(&self.listen_addresses) {
                 result = Err(ConnectError::FormerAddress.to_string());
             } else if tunnel.has_certificate_for(name) {
@@ -532,14 +537,22 @@ impl PeerLinks {
         socket.stream.end(now, Closing::AtOnce, ring);
     }
 
-    /// Closes the sockets whose certificates have left the member list.
-    pub(crate) fn close_former_members(&mut self, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
-        let is_former = |socket: &PeerSocket| {
-            socket.stream.tls_session().is_some_and(|session| is_former_member(socket.members.as_deref(), session))
+    /// Closes the sockets whose certificates have left the member list, or have been revoked.
+    pub(crate) fn close_distrusted(
+        &mut self,
+        verifier: Option<Arc<dyn ClientCertVerifier>>,
+        now: Instant,
+        ring: &mut Ring,
+        events: &mut VecDeque<Event>,
+    ) {
+        // A reload does not change the members' certificates, and its authorities have not signed them.
+        self.verifier = verifier.filter(|_| self.tls.as_ref().is_some_and(|tls| tls.has_changed().unwrap_or(false)));
+        let as_failed = |(id, socket): (&u64, &PeerSocket)| {
+            let reason = distrust(socket.members.as_deref(), self.verifier.as_deref(), socket.stream.tls_session()?)?;
+            Some(FailedSocket::new(SocketId(*id), reason.to_owned()))
         };
-        let former = self.sockets.iter().filter(|(_, socket)| is_former(socket));
-        for socket in former.map(|(id, _)| SocketId(*id)).collect::<Vec<_>>() {
-            self.on_failed(FailedSocket::new(socket, FORMER_MEMBER.to_owned()), now, ring, events);
+        for failed in self.sockets.iter().filter_map(as_failed).collect::<Vec<_>>() {
+            self.on_failed(failed, now, ring, events);
         }
     }
 
@@ -623,10 +636,17 @@ impl FailedSocket {
     }
 }
 
-/// Whether the other end has presented a certificate that the member list lacks.
-fn is_former_member(members: Option<&ClientRegistry>, session: &TlsSession) -> bool {
-    let presented = members.zip(session.certificate());
-    presented.is_some_and(|(registry, certificate)| !registry.rules().members.contains(&fingerprint(certificate)))
+/// Why the certificate of the other end no longer counts, although its handshake has succeeded.
+fn distrust(
+    members: Option<&ClientRegistry>,
+    verifier: Option<&dyn ClientCertVerifier>,
+    session: &TlsSession,
+) -> Option<&'static str> {
+    let certificate = session.certificate()?;
+    match members {
+        Some(registry) => (!registry.rules().members.contains(&fingerprint(certificate))).then_some(FORMER_MEMBER),
+        None => session.is_revoked_by(verifier?).then_some(REVOKED),
+    }
 }
 
 /// Whether two addresses are the same host. An IPv4-mapped address equals the IPv4 address that it maps.

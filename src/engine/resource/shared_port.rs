@@ -5,15 +5,16 @@ use shimai_nbd::terms::Suffix;
 
 use super::ResourceLoop;
 use crate::nbd::access::FilteredExports;
+use crate::nbd::network_clients::OfferedExports;
 use crate::shared_port::SharedPortMessage;
 
 impl ResourceLoop {
-    /// Disconnects the clients and peers whose certificates the cluster has withdrawn, and decides about waiting clients.
+    /// Disconnects the clients and peers that have lost their permission, and decides about waiting clients.
     pub(super) fn apply_access_change(&mut self) {
         if self.registry.take_access_change() {
             self.nbd.close_revoked(self.now, &mut self.ring);
             self.nbd.resume_negotiations();
-            self.links.close_former_members(self.now, &mut self.ring, &mut self.events);
+            self.links.close_distrusted(self.registry.peer_verifier(), self.now, &mut self.ring, &mut self.events);
         }
     }
 
@@ -23,13 +24,15 @@ impl ResourceLoop {
             SharedPortMessage::Describe { name, origin, certificate, peer, reply } => {
                 let allowed = self.spec.nbd_tls.as_ref().map(|tls| tls.allowed.clone()).unwrap_or_default();
                 let found = self.with_exports(|_, exports, _, _| {
-                    let guarded = FilteredExports {
+                    let permitted = FilteredExports {
                         exports,
                         allowed: &allowed,
                         certificate: certificate.as_ref(),
                         origin,
                         peer: peer.as_deref(),
                     };
+                    // Write-through is decided when the resource has the connection.
+                    let guarded = OfferedExports { permitted, is_remote: false };
                     match name.as_deref().map(Suffix::split) {
                         Some((name, suffix)) => {
                             guarded.find_for_client(name, suffix.client.as_deref()).into_iter().collect()

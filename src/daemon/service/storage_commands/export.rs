@@ -40,6 +40,8 @@ pub(super) async fn export(
     let before = state.catalog().volume(&name)?;
     if !planned.is_read_only && !before.allows_network_writes && before.writable_exports().next().is_none() {
         users::check_only_export_clients(&context.node, &name, before).await?;
+    } else if !before.allows_network_writes && before.exports.is_empty() {
+        users::check_no_network_clients(&context.node, state, &name).await?;
     }
     let (is_changed, saved) = context.commit(Goal::Saved, plan).await?;
     context.note(match is_changed {
