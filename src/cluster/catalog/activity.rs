@@ -91,6 +91,8 @@ impl Activity {
             let text = match operation.kind {
                 OperationKind::Create => format!("starting {name}"),
                 OperationKind::Grow => format!("removing the offline copies of {name} from its in-sync set"),
+                OperationKind::RemoveCopy => format!("stopping the removed copy of {name}"),
+                _ if operation.is_in_place => format!("changing the replication rules of {name}"),
                 _ => format!("stopping {name}"),
             };
             return Self::new(text, at(Stage::Prepared), false);

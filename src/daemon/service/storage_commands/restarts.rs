@@ -51,7 +51,7 @@ impl Context {
         Ok(())
     }
 
-    /// Call this before a change of the rules of a volume. Only its Primary knows whether that restarts its services.
+    /// Call this before a change of the rules of a volume. Only a Primary of release 0.5.0 may restart its services for that.
     pub(super) async fn review_change_of_rules(&self, state: &ClusterState, volume: &str) -> Outcome {
         let has_services = |node: &&str| catalog::active_services(state, volume).iter().any(|(host, _)| host == node);
         let Some(primary) = catalog::holder(state, volume).filter(has_services) else { return Ok(()) };
