@@ -10,8 +10,7 @@
 use super::advance::undo;
 use super::attachments::check_not_pinned;
 use super::users::check_primary_can_stop;
-use super::{Edit, Operation, Stage, holder, resources};
-use crate::scheduler::effective;
+use super::{Edit, Operation, Stage, holder};
 use crate::state::ClusterState;
 
 /// The volume's operation, if the nodes restart their replicas for it.
@@ -27,13 +26,6 @@ pub fn may_stop_in_place(state: &ClusterState, name: &str, node: &str) -> bool {
         let has_stopped = |holder: &str| operation.nodes.get(holder).is_some_and(|it| it.stage == Stage::Stopped);
         holder(state, name).is_none_or(|holder| holder == node || has_stopped(holder))
     })
-}
-
-/// Whether other cluster resources than the volume's own mount and address depend on it.
-#[must_use]
-pub fn has_dependent_services(state: &ClusterState, name: &str) -> bool {
-    let volume = state.catalog().volumes.get(name);
-    volume.is_some_and(|volume| !resources::foreign_users(&effective::written(state), name, volume).is_empty())
 }
 
 /// Lets the scheduler stop the volume and its services for the operation `id`. It would not stop an attached volume, or one

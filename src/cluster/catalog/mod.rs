@@ -142,7 +142,7 @@ pub use goals::{
 pub use holding::needed_copies;
 pub(crate) use holding::{Holding, Survival};
 pub use import::{Import, record_import};
-pub use in_place::{has_dependent_services, in_place_operation, may_stop_in_place, stop_services_for, undo_in_place};
+pub use in_place::{in_place_operation, may_stop_in_place, stop_services_for, undo_in_place};
 pub use kept_snapshots::{delete_emptied_volumes, emptied_volumes, plan_delete_data};
 pub use labels::change_labels;
 pub use leader_pass::{needs_leader_pass, run_leader_pass};
