@@ -2,7 +2,7 @@
 
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
-use crate::volume_lab::{Rules, VolumeLab, under_both_rules};
+use crate::volume_lab::{Rules, VolumeLab, items, under_both_rules};
 use nix::sys::signal::Signal;
 use std::path::Path;
 
@@ -42,7 +42,10 @@ fn bravo_catches_up(mut lab: VolumeLab, nodes: &str) {
     lab.wait_until_idle();
     let expected = [("grown", 8, 2), ("back", 4, 1), ("new", 6, 3), ("clone", 4, 1)];
     expected.iter().for_each(|(name, ..)| lab.assert_copies_equal(name));
-    assert_eq!(lab.pool_files(1).len(), 6, "bravo has four copies and two snapshots");
+    // Of three copies, another may have been the second to get the snapshot of the rollback.
+    let snapshots = lab.wait_for_second_parts(&["grown", "back"]);
+    let own = snapshots.iter().filter(|it| items(&it["nodes"]).any(|node| node == "bravo")).count();
+    assert!(own >= 2 && lab.pool_files(1).len() == 4 + own, "bravo has {:?} for {snapshots:?}", lab.pool_files(1));
     lose(&mut lab, 0);
     for (name, size, byte) in expected {
         assert_eq!(lab.size_and_fill(name), (size * MIB, byte), "{name}");

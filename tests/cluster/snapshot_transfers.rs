@@ -1,5 +1,6 @@
 //! Snapshots that follow a copy to another node or pool, and snapshots whose disks vanish.
 
+use crate::harness::disks::write_at;
 use crate::harness::tools::{run, tool};
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
@@ -8,6 +9,7 @@ use crate::volume_lab::{VolumeLab, items};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 const MIB: u64 = 1 << 20;
 const CREATE: &str = "volume create data --size 8M c-min-rate=0 resync-rate=50M";
@@ -129,6 +131,23 @@ fn missing_part_is_copied_again_although_its_node_is_killed_during_the_transfer(
     let [old, new] = [0, 1].map(|side| fs::read(&parts_in(&lab, &lab.pool_directory(side))[0]).unwrap());
     assert!(old[..8 << 20] == new[..8 << 20] && lab.pool_files(1).len() == 2);
     assert!(lab.ok(0, "timeline -1").contains("snapshot one of data lost on bravo"));
+}
+
+#[test]
+fn read_of_a_layer_that_every_node_has_lost_fails_without_retries() {
+    let lab = VolumeLab::new();
+    lab.ok(0, &format!("{CREATE} --nodes alpha,bravo"));
+    take(&lab, "one", 1);
+    take(&lab, "two", 2);
+    let mut client = lab.open(0, "data@two");
+    for file in (0..2).flat_map(|side| fs::read_dir(lab.pool_directory(side)).unwrap()).map(|it| it.unwrap().path()) {
+        if file.extension().is_some_and(|it| it == "layer") {
+            write_at(&file, 0, &vec![0; file.metadata().unwrap().len() as usize]);
+        }
+    }
+    let began = Instant::now();
+    assert!(client.read(0, 4096).is_err());
+    assert!(began.elapsed() < Duration::from_secs(4), "the nodes were asked again for {:?}", began.elapsed());
 }
 
 #[test]

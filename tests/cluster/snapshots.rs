@@ -200,17 +200,17 @@ fn snapshot_is_read_only_survives_failover_and_restart_and_ends_with_its_deletio
     assert_eq!(lab.first_byte(1 - lost, "data@one"), 1);
     let output = lab.ok(CLIENT, "snapshot create data alone");
     assert!(output.contains(&format!("{} does not have the snapshot", NAMES[lost])), "{output}");
+    assert_eq!(sides_with(&lab, "alone"), [1 - lost]);
     lab.start(lost, None);
-    assert_eq!((lab.first_byte(lost, "data@one"), sides_with(&lab, "alone")), (1, vec![1 - lost]));
-    lab.wait_until_idle();
+    assert_eq!(lab.first_byte(lost, "data@one"), 1);
+    lab.wait_for_second_parts(&["data"]);
 
     let mut reader = lab.open(lost, "data@one");
     lab.ok(CLIENT, "snapshot delete data one");
     assert!(reader.read(0, 512).is_err() && Nbd::open(&socket(&lab, lost), "data@one").is_err());
     lab.wait_until_idle();
-    assert_eq!([lost, 1 - lost].map(|side| lab.pool_files(side).len()), [1, 2]);
+    assert_eq!([lost, 1 - lost].map(|side| lab.pool_files(side).len()), [2, 2]);
 
-    // The node without the snapshot gets its data by a resync.
     lab.fill("data", 5);
     lab.ok(CLIENT, "snapshot rollback data alone --yes");
     lab.wait_until_idle();
@@ -253,14 +253,17 @@ fn snapshot_is_complete_or_absent_after_a_kill_at_any_step(rules: Rules) {
         lab.wait_for_members();
         lab.fill("data", 100);
         lab.wait_until_idle();
+        lab.wait_for_second_parts(&["data"]);
+        // The part that the kill has interrupted must be gone too.
+        lab.wait_until_idle();
         let sides = sides_with(&lab, "one");
-        assert_eq!(sides, if result.exit == Some(0) { vec![1 - side] } else { vec![] });
+        assert_eq!(sides, if result.exit == Some(0) { vec![0, 1] } else { vec![] });
         assert!(is_primary || !sides.is_empty(), "the loss of the Secondary has failed the snapshot");
         for side in 0..2 {
             assert_eq!(lab.pool_files(side).len(), 1 + usize::from(sides.contains(&side)));
         }
-        for side in sides {
-            assert_eq!(lab.first_byte(side, "data@one"), byte);
+        if !sides.is_empty() {
+            assert_eq!([0, 1].map(|side| lab.first_byte(side, "data@one")), [byte; 2]);
             lab.ok(CLIENT, "snapshot delete data one");
         }
     }

@@ -238,6 +238,7 @@ fn trace<T>(lab: &VolumeLab, scenario: &Scenario<T>) -> BTreeSet<(usize, String)
 
 /// Asserts that the copies are equal, and that each pool holds exactly the catalog's disks and the foreign file.
 fn check_disks(lab: &VolumeLab) {
+    lab.wait_for_second_parts(&["data", "store"]);
     let volume = lab.volume("data").or_else(|| lab.volume("store")).unwrap_or_default();
     if let Some(name) = volume["name"].as_str() {
         lab.assert_copies_equal(name);

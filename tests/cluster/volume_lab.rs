@@ -296,6 +296,19 @@ impl VolumeLab {
         until("all volumes are ready", WAIT_TIMEOUT, || self.check_idle());
     }
 
+    /// Waits until two nodes have each snapshot of these volumes, and no transfer runs. Returns the snapshots.
+    pub(crate) fn wait_for_second_parts(&self, names: &[&str]) -> Vec<Value> {
+        until("two nodes have each snapshot", WAIT_TIMEOUT, || {
+            let volumes = Vec::from_iter(names.iter().filter_map(|name| self.volume(name)));
+            let snapshots = Vec::from_iter(volumes.iter().flat_map(|volume| items(&volume["snapshots"])).cloned());
+            let is_spreading = |it: &&Value| it["nodes"][1].is_null() || !it["copying-to"][0].is_null();
+            match snapshots.iter().find(is_spreading) {
+                Some(snapshot) => Err(snapshot.to_string()),
+                None => Ok(snapshots),
+            }
+        })
+    }
+
     /// One check of `wait_until_idle`.
     pub(crate) fn check_idle(&self) -> Result<(), String> {
         let mut names = Vec::new();
