@@ -50,8 +50,7 @@ pub fn wait_for_deleted_files(on_progress: impl Fn()) {
 }
 
 /// Blocks while a deleted file is about to return at this path.
-#[doc(hidden)]
-pub fn wait_until_saved(path: &Path) {
+pub(crate) fn wait_until_saved(path: &Path) {
     drop(PROGRESS.wait_while(paths(), |pending| pending.iter().any(|it| it == path)));
 }
 

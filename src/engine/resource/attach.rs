@@ -19,6 +19,7 @@ use crate::disk::diskless_reasons::DiskCommand;
 use crate::disk::size_record;
 use crate::handle::{Control, ReplyCallback};
 use crate::memory;
+use crate::offline::deleted_files::wait_until_saved;
 
 /// The refusal of an attach that cannot compare the disk with its records in the state directory.
 fn unreadable_record(error: ReadError) -> Refusal {
@@ -58,6 +59,7 @@ impl ResourceLoop {
         let check_memory = self.memory_check(volume);
         let resume_file = self.resume.as_ref().map(|resume| resume.path.clone());
         let helper = std::thread::Builder::new().name("attach".to_owned()).spawn(move || {
+            std::iter::once(&paths.data).chain(&paths.metadata).for_each(|path| wait_until_saved(path));
             let opened = OpenStores::open(&paths, direct, timeout).and_then(|opened| {
                 check_memory(&opened)?;
                 if let Some(test) = test {
