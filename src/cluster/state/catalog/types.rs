@@ -210,7 +210,7 @@ pub struct Volume {
     /// Whether the volume was deleted without its snapshots. Its copies are then blank disks of the smallest size.
     #[serde(skip_serializing_if = "is_default")]
     pub has_only_snapshots: bool,
-    /// How long a node may be offline before the leader replaces its copy. `None` means no limit.
+    /// How long a node may be offline before the leader replaces its copy. `None` means the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rebuild_after_seconds: Option<u64>,
     /// The file system that the cluster mounts on the Primary.

@@ -96,8 +96,8 @@ impl Risk {
             Self::SkipsZeroing { thin_pool } => (
                 "POOL-NOT-ZEROED",
                 format!(
-                    "pool {pool} on {node} does not zero new chunks, so its volumes do not stay thin and can expose old \
-                     data; run `lvchange --zero y {thin_pool}` there"
+                    "pool {pool} on {node} does not zero new chunks, so shimai writes each disk in full, and its volumes \
+                     do not stay thin; run `lvchange --zero y {thin_pool}` there"
                 ),
             ),
         };
