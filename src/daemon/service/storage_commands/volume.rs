@@ -324,7 +324,8 @@ impl<'a> Run<'a> {
                 edit.require_copies_level();
             }
             services::plan(edit, request)?;
-            Ok(rebuilds && sites.len() > 1)
+            let is_off = edit.volume(name)?.rebuild_after_seconds >= Some(Volume::NO_REBUILD_SECONDS);
+            Ok(rebuilds && !is_off && sites.len() > 1)
         };
         if request.options.get(definition::CHECKSUMS).is_some_and(|it| it == "off") {
             self.check_has_no_bad_blocks().await?;
