@@ -44,7 +44,7 @@ const DESCRIPTION: Range<usize> = 4 << 10..16 << 10;
 const COPIED: u64 = 1 << 63;
 const ZERO: u64 = 1;
 /// The largest supported volume size.
-const BYTES_MAX: u64 = 1 << 50;
+pub(crate) const BYTES_MAX: u64 = 1 << 50;
 
 /// The header fields that identify the contents of a backup image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -20,6 +20,8 @@ pub struct FileStatus {
     pub mount_id: Option<u64>,
     /// The device that the file gives access to, if it is a block device node.
     pub block_device: Option<(u64, u64)>,
+    /// Whether the file has the flag `i` or `a` of `chattr`.
+    pub is_immutable_or_append_only: bool,
 }
 
 /// Returns what the kernel has cached about a file. It does not ask the server of an NFS or FUSE file system.
@@ -38,6 +40,9 @@ pub fn cached_status(path: &Path) -> io::Result<FileStatus> {
         device: (status.stx_dev_major.into(), status.stx_dev_minor.into()),
         mount_id: (status.stx_mask & libc::STATX_MNT_ID != 0).then_some(status.stx_mnt_id),
         block_device: is_block_device.then(|| (status.stx_rdev_major.into(), status.stx_rdev_minor.into())),
+        is_immutable_or_append_only: status.stx_attributes
+            & (libc::STATX_ATTR_IMMUTABLE | libc::STATX_ATTR_APPEND) as u64
+            != 0,
     })
 }
 

@@ -21,6 +21,8 @@ use crate::volume_lab::{Rules, VolumeLab, under_both_rules};
 
 const GUIDE: &str = include_str!("../../docs/guide/existing-data.md");
 const MIB: u64 = 1 << 20;
+/// What makes an image recognizably a disk, at the end of its first sector.
+const BOOT_SIGNATURE: &[u8] = b"\x55\xaa";
 
 /// Runs a shell script in the lab's scratch directory.
 fn sh(lab: &VolumeLab, script: &str) -> String {
@@ -39,12 +41,13 @@ fn write_sparse_image(lab: &VolumeLab, bytes: u64) -> String {
         let data = Vec::from_iter((at..at + count).map(|offset| (offset * offset / 1009 % 251) as u8 | 1));
         file.write_all_at(&data, at).unwrap();
     }
+    file.write_all_at(BOOT_SIGNATURE, 510).unwrap();
     // Zeroes that the file stores.
     file.write_all_at(&vec![0; 4 * MIB as usize], 3 * MIB).unwrap();
     path
 }
 
-/// Writes the image `full.raw`, which has 32 MiB of ones.
+/// Writes the image `full.raw`, which has 32 MiB of ones and needs `--raw`.
 fn write_full_image(lab: &VolumeLab) -> String {
     let path = path_of(lab, "full.raw");
     fs::write(&path, vec![1; 32 * MIB as usize]).unwrap();
@@ -86,7 +89,8 @@ fn each_kind_of_qcow2_image_is_imported_as_qemu_reads_it() {
         qemu-io -c 'write -P 9 1M 5k' -c 'write -z 1280k 128k' -c 'discard 9M 256k' image2
         qemu-img convert -O raw image2 used.raw",
     );
-    lab.ok(0, &format!("volume create used --copies 1 --from {}", path_of(&lab, "image2")));
+    let result = lab.node(0).shimai(&["volume", "create", "used", "--copies", "1", "--from", &path_of(&lab, "image2")]);
+    assert!(result.exit == Some(0) && result.err.contains("not its internal snapshots: 1"), "{result:?}");
     assert_equals_image(&lab, "used", &path_of(&lab, "used.raw"));
     lab.ok(0, &format!("volume create bytes --copies 1 --raw --from {}", path_of(&lab, "image2")));
     assert_equals_image(&lab, "bytes", &path_of(&lab, "image2"));
@@ -104,7 +108,9 @@ fn unusable_source_is_refused_with_the_next_step_before_a_volume_exists() {
         qemu-img convert -c -O qcow2 -o compression_type=zstd disk.raw zstd
         qemu-img convert -O qcow2 disk.raw truncated; truncate -s 1M truncated
         for format in vmdk vdi vhdx vpc qcow; do qemu-img create -f $format $format 1M; done
-        echo text | gzip >gzip; touch empty; mkfifo fifo; cp disk.raw open",
+        echo text | gzip >gzip; touch empty; mkfifo fifo; cp disk.raw open
+        echo '<html>404</html>' >page.qcow2; qemu-img create -f parallels parallels 1M
+        qemu-img convert -O qcow2 disk.raw guest.raw; cp guest.raw guest.img; echo data >>guest.img",
     );
     let _writer = File::options().write(true).open(path_of(&lab, "open")).unwrap();
     for (arguments, expected) in [
@@ -119,6 +125,10 @@ fn unusable_source_is_refused_with_the_next_step_before_a_volume_exists() {
         ("vpc", "format vpc"),
         ("qcow", "unsupported version"),
         ("gzip", "unpack it first"),
+        ("page.qcow2", "not recognizably a disk"),
+        ("parallels", "not recognizably a disk"),
+        ("guest.raw", "may be a raw disk"),
+        ("guest.img", "may be a raw disk"),
         ("empty", "it is empty"),
         ("fifo", "not a file, a block device or a directory"),
         ("absent", "No such file"),
@@ -131,6 +141,7 @@ fn unusable_source_is_refused_with_the_next_step_before_a_volume_exists() {
         assert!(error.contains("cannot import") && error.contains(expected), "{arguments}: {error}");
     }
     lab.ok(0, &format!("volume create new --dry-run --from {}", path_of(&lab, "disk.raw")));
+    lab.ok(0, &format!("volume create new --dry-run --qcow2 --from {}", path_of(&lab, "guest.raw")));
     assert_eq!(lab.volume("new"), None);
 }
 
@@ -139,7 +150,7 @@ fn member_without_a_copy_imports_an_image_with_its_holes_and_leaves_it_unchanged
     lab.ok(0, &format!("pool create thin --thin --dir {}", path_of(&lab, "pool")));
     let raw = write_sparse_image(&lab, 200 * MIB + 77);
     let before = sh(&lab, "sha256sum disk.raw; touch -a -d @1000 disk.raw; stat -c '%x %y %z' disk.raw");
-    let line = format!("volume create data --from {raw} --pool thin --nodes alpha,bravo --size 256M");
+    let line = format!("volume create data --from {raw} --raw --pool thin --nodes alpha,bravo --size 256M");
     let result = lab.node(2).shimai(&rules.arguments(&line));
     assert!(result.exit == Some(0) && result.out.contains("verified the copy"), "{result:?}");
     assert!(result.err.contains("copying the data to data [") && result.err.contains("verifying the data of data ["));
@@ -184,7 +195,7 @@ fn unused_block_device_is_imported_to_three_copies_while_a_node_is_down() {
 fn interrupted_import_is_not_served_and_its_repetition_leaves_none_of_its_data() {
     let mut lab = VolumeLab::new();
     let full = write_full_image(&lab);
-    interrupt(lab.node(2), &format!("volume create data --from {full} --nodes alpha,bravo --size 40M"));
+    interrupt(lab.node(2), &format!("volume create data --from {full} --raw --nodes alpha,bravo --size 40M"));
     let first = lab.primary("data");
     let refusal = |lab: &VolumeLab, side| Nbd::open(&lab.socket(side, "data"), "data").err().expect("it is not served");
     refusal(&lab, first);
@@ -242,7 +253,7 @@ fn error_after(lab: &VolumeLab, line: &str, disturb: &dyn Fn()) -> String {
 fn forwarded_import_counts_as_the_writer_and_keeps_a_second_import_out() {
     let lab = VolumeLab::new();
     let full = write_full_image(&lab);
-    let line = format!("volume create data --from {full} --nodes alpha,bravo");
+    let line = format!("volume create data --from {full} --raw --nodes alpha,bravo");
     let result = run_with_pause(&lab, 2, &line, &|| {
         for side in 0..2 {
             let error = lab.refused(side, &line);
@@ -257,7 +268,7 @@ fn forwarded_import_counts_as_the_writer_and_keeps_a_second_import_out() {
 fn import_fails_if_the_volume_returns_other_data_or_the_source_changes() {
     let lab = VolumeLab::new();
     let full = write_full_image(&lab);
-    let line = |name: &str| format!("volume create {name} --from {full} --copies 1 checksums=off");
+    let line = |name: &str| format!("volume create {name} --from {full} --raw --copies 1 checksums=off");
     let error = error_after(&lab, &line("damaged"), &|| {
         let disk = &lab.copies("damaged")[0];
         let is_written = || fs::read(disk).unwrap()[..MIB as usize].iter().all(|byte| *byte == 1);
@@ -319,9 +330,12 @@ fn directory_keeps_its_metadata_on_both_file_systems_and_is_not_touched() {
     let times = "cd /srv/old; stat -c '%n %x %y %z' . deep third link";
     let before = cluster.sh(2, &format!("cd /srv/old; touch -h -a -d @1000 . deep third link; {times}"));
     cluster.sh(2, "mount -t tmpfs -o mode=1777 tmpfs /srv/old/empty; touch /srv/old/empty/other");
+    let refusal = cluster.try_sh(2, "shimai volume create data --from /srv/old").unwrap_err();
+    assert!(refusal.contains("mounted at /srv/old/empty") && refusal.contains("--one-file-system"), "{refusal}");
     for fs in ["ext4", "xfs"] {
-        let line =
-            format!("shimai volume create {fs} --from /srv/old --nodes alpha,bravo --mount /srv/{fs} --fs {fs} 2>&1");
+        let line = format!(
+            "shimai volume create {fs} --from /srv/old --one-file-system --nodes alpha,bravo --mount /srv/{fs} --fs {fs} 2>&1"
+        );
         let text = cluster.sh(2, &line);
         assert!(text.contains("the file system at /srv/old/empty is another one"), "{text}");
         cluster.sh(2, CHECK_CLEAN);
@@ -332,6 +346,10 @@ fn directory_keeps_its_metadata_on_both_file_systems_and_is_not_touched() {
         );
     }
     assert_eq!(cluster.sh(2, times), before);
+    let preview = "shimai volume create data --from /srv/old/deep --dry-run";
+    let refusal = cluster.try_sh(2, &format!("chattr +a /srv/old/third; {preview}")).unwrap_err();
+    assert!(refusal.contains("is immutable or append-only"), "{refusal}");
+    cluster.sh(2, &format!("{preview} --drop-attributes 2>&1 | grep 'neither immutable nor append-only'"));
 }
 
 #[test]

@@ -14,8 +14,8 @@ pub enum SourceError {
     Tree(#[from] CopyError),
     #[error("it is not a file, a block device or a directory; save a stream in a file first")]
     WrongKind,
-    #[error("it is a directory; omit --raw")]
-    RawDirectory,
+    #[error("it is a directory; omit --raw and --qcow2")]
+    FormatOfDirectory,
     #[error("it is empty; to create an empty volume, omit --from")]
     Empty,
     #[error(
@@ -32,6 +32,24 @@ pub enum SourceError {
     ForeignImage { format: &'static str },
     #[error("it is packed with {program}; unpack it first, or add --raw to copy its bytes unchanged")]
     Packed { program: &'static str },
+    #[error(
+        "it is not recognizably a disk, which has whole sectors and a partition table, a boot sector or a known file system; check it with `file`, and unpack or convert it, or add --raw to copy its bytes unchanged"
+    )]
+    Unrecognized,
+    #[error(
+        "it begins like a qcow2 image, but may be a raw disk whose user has written that header; add --raw to copy its bytes unchanged, or --qcow2 to copy the disk in that image"
+    )]
+    MayBeRaw,
+    #[error("it has no qcow2 header; omit --qcow2")]
+    NotQcow2,
+    #[error("its header claims a disk of {bytes} bytes, and a volume can have at most 1 PiB; get the image again")]
+    TooLarge { bytes: u64 },
+    #[error(
+        "another file system is mounted at {path}, and the volume would lack its files; add --one-file-system to leave them out"
+    )]
+    MountInside { path: String },
+    #[error("{path} is immutable or append-only, and its copy would not be; add --drop-attributes to accept that")]
+    ProtectedFile { path: String },
     #[error(
         "it names a backing file, which can be any file of this host; if you trust the image, merge the two with `qemu-img convert -O qcow2 IMAGE NEW`"
     )]
@@ -73,6 +91,10 @@ pub enum CopyError {
     Copy { path: String, error: io::Error },
     #[error("cannot copy the extended attribute {name} of {path}; a large one needs --fs xfs: {error}")]
     Attribute { path: String, name: String, error: io::Error },
+    #[error(
+        "the new file system does not support the extended attribute {name} of {path}; add --drop-attributes to leave it out"
+    )]
+    UnsupportedAttribute { path: String, name: String },
     #[error("cannot use the new file system: {0}")]
     FileSystem(io::Error),
     #[error("{path} is below more than {limit} directories; move it up")]

@@ -1,15 +1,23 @@
 //! Reads the disk in an image file or on a block device, and refuses one that an import would get wrong.
+//!
+//! Invariant: a format is either named by the operator or recognized. A file is never raw because nothing else has matched.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
+use shimai_metadata::probe;
+
 use super::error::SourceError;
 use super::qcow2::{self, Qcow2};
 use super::sparse;
 
-/// The offset, the signature and QEMU's name of the image formats that are not supported.
+const SECTOR_BYTES: usize = 512;
+/// The last bytes of a first sector that a BIOS boots from.
+const BOOT_SIGNATURE: &[u8] = b"\x55\xaa";
+
+/// The offset, the signature and QEMU's name of some unsupported image formats. They only choose the advice of the refusal.
 const FOREIGN_FORMATS: [(usize, &[u8], &str); 6] = [
     (0, b"KDMV", "vmdk"),
     (0, b"# Disk DescriptorFile", "vmdk"),
@@ -33,12 +41,24 @@ const PACKERS: [(usize, &[u8], &str); 7] = [
 /// The offsets and signatures of the file systems that the cluster mounts.
 const FILE_SYSTEMS: [(usize, &[u8], &str); 2] = [(0, b"XFSB", "xfs"), (0x438, b"\x53\xef", "ext4")];
 
+/// The format of an image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ImageFormat {
+    Raw,
+    Qcow2,
+}
+
 /// The bytes of an image as it is stored.
 pub(super) trait Stored {
     fn bytes(&self) -> u64;
 
     /// Fills `buffer`, which must not reach beyond the end.
     fn read_within(&self, at: u64, buffer: &mut [u8]) -> Result<(), SourceError>;
+
+    /// The first offset at or after `at` that is not known to be in a hole.
+    fn next_data(&self, at: u64) -> Result<Option<u64>, SourceError> {
+        Ok(Some(at).filter(|at| *at < self.bytes()))
+    }
 }
 
 /// An open file or block device.
@@ -60,6 +80,29 @@ impl Stored for StoredFile {
             _ => SourceError::Unreadable { offset: at, error },
         })
     }
+
+    fn next_data(&self, at: u64) -> Result<Option<u64>, SourceError> {
+        let is_file = self.version.is_some();
+        let found = if is_file && at < self.bytes { sparse::next_data(&self.file, at)? } else { Some(at) };
+        Ok(found.filter(|at| *at < self.bytes))
+    }
+}
+
+impl StoredFile {
+    /// Whether any byte from `at` on is not zero.
+    fn has_data_from(&self, mut at: u64) -> Result<bool, SourceError> {
+        let mut buffer = vec![0; 1 << 20];
+        while let Some(start) = self.next_data(at)? {
+            let count = (self.bytes - start).min(buffer.len() as u64);
+            let chunk = &mut buffer[..count as usize];
+            self.read_within(start, chunk)?;
+            if !sparse::is_zero(chunk) {
+                return Ok(true);
+            }
+            at = start + count;
+        }
+        Ok(false)
+    }
 }
 
 /// A disk in the format raw or qcow2.
@@ -69,22 +112,49 @@ pub struct Image {
 }
 
 impl Image {
-    pub(super) fn open(path: &Path, is_device: bool, is_raw: bool) -> Result<Self, SourceError> {
+    pub(super) fn open(path: &Path, is_device: bool, format: Option<ImageFormat>) -> Result<Self, SourceError> {
         let mut file = if is_device { open_device(path)? } else { open_file(path)? };
         let version = if is_device { None } else { Some(version(&file)?) };
         let stored = StoredFile { bytes: file.seek(SeekFrom::End(0))?, file, version };
-        let mut image = Self { stored, qcow2: None };
-        if !is_raw {
-            let start = image.first_block()?;
-            if let Some(format) = find_signature(&FOREIGN_FORMATS, &start) {
-                return Err(SourceError::ForeignImage { format });
-            }
-            if let Some(program) = find_signature(&PACKERS, &start) {
-                return Err(SourceError::Packed { program });
-            }
-            image.qcow2 = start.starts_with(qcow2::MAGIC).then(|| Qcow2::open(&image.stored)).transpose()?;
+        let is_named_raw = path.extension().is_some_and(|it| it.eq_ignore_ascii_case("raw"));
+        Self::with_format(stored, format, is_named_raw)
+    }
+
+    fn with_format(stored: StoredFile, format: Option<ImageFormat>, is_named_raw: bool) -> Result<Self, SourceError> {
+        if stored.bytes == 0 {
+            return Err(SourceError::Empty);
         }
+        let mut image = Self { stored, qcow2: None };
+        let mut head = vec![0; probe::HEAD_BYTES];
+        image.read(0, &mut head)?;
+        let is_device = image.stored.version.is_none();
+        image.qcow2 = match (format, head.starts_with(qcow2::MAGIC)) {
+            (Some(ImageFormat::Raw), _) => None,
+            (Some(ImageFormat::Qcow2), true) => Some(Qcow2::open(&image.stored)?),
+            (Some(ImageFormat::Qcow2), false) => return Err(SourceError::NotQcow2),
+            // The user of a raw disk can write any header to it.
+            (None, true) if is_device || is_named_raw => return Err(SourceError::MayBeRaw),
+            (None, true) => {
+                let qcow2 = Qcow2::open(&image.stored)?;
+                if image.stored.has_data_from(qcow2.used_bytes(&image.stored)?)? {
+                    return Err(SourceError::MayBeRaw);
+                }
+                Some(qcow2)
+            }
+            (None, false) => {
+                check_is_raw_disk(&head, image.stored.bytes, is_device)?;
+                None
+            }
+        };
         if image.bytes() == 0 { Err(SourceError::Empty) } else { Ok(image) }
+    }
+
+    /// The warning about the internal snapshots of a qcow2 image.
+    pub(super) fn omission(&self) -> Option<String> {
+        let count = self.qcow2.as_ref().map(Qcow2::snapshots).filter(|count| *count > 0)?;
+        Some(format!(
+            "WARNING: the volume gets only the current state of the image, and not its internal snapshots: {count}"
+        ))
     }
 
     /// The size of the disk.
@@ -106,8 +176,7 @@ impl Image {
     pub(super) fn next_data(&mut self, at: u64) -> Result<Option<u64>, SourceError> {
         let found = match &mut self.qcow2 {
             Some(qcow2) => qcow2.next_data(&self.stored, at)?,
-            None if self.stored.version.is_some() => sparse::next_data(&self.stored.file, at)?,
-            None => Some(at),
+            None => self.stored.next_data(at)?,
         };
         Ok(found.filter(|at| *at < self.bytes()))
     }
@@ -130,6 +199,20 @@ impl Image {
             _ => Ok(()),
         }
     }
+}
+
+/// Fails unless a source of `bytes` that begins with `head` is recognizably a raw disk. A device is one, whatever its user stores.
+fn check_is_raw_disk(head: &[u8], bytes: u64, is_device: bool) -> Result<(), SourceError> {
+    if let Some(format) = find_signature(&FOREIGN_FORMATS, head) {
+        return Err(SourceError::ForeignImage { format });
+    }
+    if let Some(program) = find_signature(&PACKERS, head) {
+        return Err(SourceError::Packed { program });
+    }
+    let has_known_contents = probe::owner(head).is_some() || head[..SECTOR_BYTES].ends_with(BOOT_SIGNATURE);
+    // Compressed data matches a signature of two bytes now and then.
+    let is_disk = is_device || has_known_contents && bytes.is_multiple_of(SECTOR_BYTES as u64);
+    if is_disk { Ok(()) } else { Err(SourceError::Unrecognized) }
 }
 
 /// The size and the modification time.
@@ -163,6 +246,59 @@ fn find_signature(table: &[(usize, &[u8], &'static str)], block: &[u8]) -> Optio
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Opens an unnamed file with these contents, and returns the size of its disk or the name of the error.
+    fn open(contents: &[u8], is_device: bool, format: Option<ImageFormat>, is_named_raw: bool) -> String {
+        let file = tempfile::tempfile().unwrap();
+        file.write_all_at(contents, 0).unwrap();
+        let version = (!is_device).then(|| version(&file).unwrap());
+        match Image::with_format(StoredFile { bytes: contents.len() as u64, version, file }, format, is_named_raw) {
+            Ok(image) => image.bytes().to_string(),
+            Err(error) => format!("{error:?}"),
+        }
+    }
+
+    #[test]
+    fn file_is_raw_only_if_it_is_recognizably_a_disk_or_is_declared_raw() {
+        let with = |at: usize, signature: &[u8], bytes: usize| {
+            let mut contents = vec![b' '; bytes];
+            contents[at..at + signature.len()].copy_from_slice(signature);
+            contents
+        };
+        for (contents, expected) in [
+            (with(0x438, b"\x53\xef", 4096), "4096"),
+            (with(510, BOOT_SIGNATURE, 512), "512"),
+            (with(0x8001, b"CD001", 65536), "65536"),
+            (with(510, BOOT_SIGNATURE, 4000), "Unrecognized"),
+            (with(0, b"<html>", 4096), "Unrecognized"),
+            (with(0, b"\x04\x22\x4d\x18", 4096), "Unrecognized"),
+            (vec![0; 4096], "Unrecognized"),
+        ] {
+            assert_eq!(open(&contents, false, None, true), expected);
+            let bytes = contents.len().to_string();
+            assert_eq!(open(&contents, false, Some(ImageFormat::Raw), false), bytes);
+            assert_eq!(open(&contents, true, None, false), bytes);
+            assert_eq!(open(&contents, false, Some(ImageFormat::Qcow2), false), "NotQcow2");
+        }
+    }
+
+    #[test]
+    fn qcow2_header_on_what_may_be_a_raw_disk_needs_its_format_named() {
+        let label = crate::qcow2::ImageLabel { bytes: 4096, checkpoint: 1, parent: None, volumes: 1 };
+        let mut writer = crate::qcow2::Writer::new(io::Cursor::new(Vec::new()), label);
+        writer.put(0, &[7; 4096]).unwrap();
+        let image = writer.finish(None).unwrap().into_inner();
+        let padded = [&image[..], &[0; 4096]].concat();
+        let with_more_data = [&padded[..], &[1; 512]].concat();
+        assert_eq!([&image, &padded].map(|it| open(it, false, None, false)), ["4096"; 2]);
+        for (contents, is_device, is_named_raw) in
+            [(&with_more_data, false, false), (&image, true, false), (&image, false, true)]
+        {
+            assert_eq!(open(contents, is_device, None, is_named_raw), "MayBeRaw");
+            assert_eq!(open(contents, is_device, Some(ImageFormat::Qcow2), is_named_raw), "4096");
+            assert_eq!(open(contents, is_device, Some(ImageFormat::Raw), is_named_raw), contents.len().to_string());
+        }
+    }
 
     #[test]
     fn file_that_grows_after_it_was_opened_counts_as_changed() {

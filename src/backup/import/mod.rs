@@ -29,7 +29,7 @@ use shimai_control::Response;
 use shimai_control::backup_record::COMMAND;
 
 pub use self::error::{CopyError, SourceError};
-pub use self::image::Image;
+pub use self::image::{Image, ImageFormat};
 use self::image_writer::ImageWriter;
 pub(super) use self::qcow2::fuzz as fuzz_qcow2;
 pub use self::tree::Tree;
@@ -43,6 +43,17 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 pub enum Source {
     Image(Image),
     Directory(Tree),
+}
+
+/// What the operator has stated about a source, and which parts of it the volume may lack.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SourceOptions {
+    /// The format of an image. Without it, an image must be unmistakable.
+    pub format: Option<ImageFormat>,
+    /// Whether to leave out the file systems that are mounted below a directory.
+    pub one_file_system: bool,
+    /// Whether to leave out the attributes of files that the volume cannot have.
+    pub drop_attributes: bool,
 }
 
 /// Begins an import on the Primary. The daemon keeps the [`Destination`] until the import ends or the client disconnects.
@@ -84,17 +95,25 @@ pub enum Report {
 }
 
 impl Source {
-    /// Opens a source, and makes all checks that need no volume. With `is_raw`, the first bytes do not choose a format.
-    pub fn open(path: &Path, is_raw: bool) -> Result<Self, SourceError> {
+    /// Opens a source, and makes all checks that need no volume.
+    pub fn open(path: &Path, options: SourceOptions) -> Result<Self, SourceError> {
         let kind = std::fs::metadata(path)?.file_type();
         if kind.is_file() || kind.is_block_device() {
-            Image::open(path, kind.is_block_device(), is_raw).map(Self::Image)
+            Image::open(path, kind.is_block_device(), options.format).map(Self::Image)
         } else if !kind.is_dir() {
             Err(SourceError::WrongKind)
-        } else if is_raw {
-            Err(SourceError::RawDirectory)
+        } else if options.format.is_some() {
+            Err(SourceError::FormatOfDirectory)
         } else {
-            Tree::open(path).map(Self::Directory)
+            Tree::open(path, options).map(Self::Directory)
+        }
+    }
+
+    /// A warning for each part of the source that the volume will lack.
+    pub fn omissions(&self) -> Vec<String> {
+        match self {
+            Self::Image(image) => Vec::from_iter(image.omission()),
+            Self::Directory(tree) => tree.omissions(),
         }
     }
 

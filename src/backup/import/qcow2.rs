@@ -1,7 +1,7 @@
 //! Reads the current state of any qcow2 image that is complete in itself (QEMU's `docs/interop/qcow2`).
 //!
-//! It supports the versions 2 and 3, all cluster sizes, clusters compressed with deflate, and subclusters. It needs neither the
-//! refcounts nor the internal snapshots. The reader of backups, `backup::qcow2`, is another one: it accepts only what shimai wrote.
+//! It supports the versions 2 and 3, all cluster sizes, clusters compressed with deflate, and subclusters. It needs the
+//! refcounts only to find the end of the image, and reads no internal snapshot. The reader of backups, `backup::qcow2`, is another one: it accepts only what shimai wrote.
 //!
 //! Invariants: no other file is opened, whatever the image names. No buffer is larger than the file, or than one cluster.
 
@@ -12,6 +12,8 @@ use bytes::Buf;
 
 use super::error::SourceError;
 use super::image::Stored;
+use super::sparse::{BLOCK_BYTES, is_zero};
+use crate::qcow2::BYTES_MAX;
 
 pub(super) const MAGIC: &[u8] = b"QFI\xfb";
 
@@ -21,6 +23,13 @@ const CLUSTER_BITS: std::ops::RangeInclusive<u32> = 9..=21;
 /// QEMU's limit for the L1 table.
 const L1_BYTES_MAX: u64 = 32 << 20;
 const SECTOR_BYTES: u64 = 512;
+/// The offset of `refcount_order` in the header of version 3.
+const REFCOUNT_ORDER_OFFSET: usize = 96;
+/// Version 2 has refcounts of 16 bits.
+const REFCOUNT_ORDER_V2: u32 = 4;
+const REFCOUNT_ORDER_MAX: u32 = 6;
+/// QEMU's limit for the refcount table.
+const REFCOUNT_TABLE_BYTES_MAX: u64 = 8 << 20;
 
 // The incompatible features. The first says that the refcounts are out of date.
 const DIRTY: u64 = 1 << 0;
@@ -52,11 +61,24 @@ struct CompressedCluster {
     bytes: u64,
 }
 
+/// Where an image records which clusters of its file it uses.
+#[derive(Clone, Copy)]
+struct Refcounts {
+    table_offset: u64,
+    table_clusters: u32,
+    /// The binary logarithm of the bits of one count.
+    order: u32,
+}
+
 /// An open image. Each method takes the file that it was opened from.
 pub(super) struct Qcow2 {
     bytes: u64,
     cluster_bits: u32,
     has_subclusters: bool,
+    snapshots: u32,
+    refcounts: Refcounts,
+    /// The end of the last table or data of the current state in the file.
+    mapped_until: u64,
     /// The offset of each L2 table, or 0.
     l1: Vec<u64>,
     /// The offset and the bytes of the L2 table that was used last.
@@ -78,9 +100,15 @@ impl Qcow2 {
         let encryption = fields.get_u32();
         let l1_entries = fields.get_u32();
         let l1_offset = fields.get_u64();
-        let features = match version {
-            2 => 0,
-            3 => (&read_bytes(file, 0, HEADER_BYTES_V3 as u64)?[HEADER_BYTES_V2..]).get_u64(),
+        let table_offset = fields.get_u64();
+        let table_clusters = fields.get_u32();
+        let snapshots = fields.get_u32();
+        let (features, order) = match version {
+            2 => (0, REFCOUNT_ORDER_V2),
+            3 => {
+                let header = read_bytes(file, 0, HEADER_BYTES_V3 as u64)?;
+                ((&header[HEADER_BYTES_V2..]).get_u64(), (&header[REFCOUNT_ORDER_OFFSET..]).get_u32())
+            }
             _ => return Err(SourceError::UnknownFeature),
         };
         if backing_name_offset != 0 {
@@ -94,12 +122,27 @@ impl Qcow2 {
             return Err(SourceError::Damaged { offset: 0 });
         }
         let has_subclusters = features & SUBCLUSTERS != 0;
-        let mut image = Self { bytes, cluster_bits, has_subclusters, l1: Vec::new(), l2: None, decompressed: None };
+        let mut image = Self {
+            bytes,
+            cluster_bits,
+            has_subclusters,
+            snapshots,
+            refcounts: Refcounts { table_offset, table_clusters, order },
+            mapped_until: 0,
+            l1: Vec::new(),
+            l2: None,
+            decompressed: None,
+        };
         let tables = bytes.div_ceil(image.table_span());
         if tables > u64::from(l1_entries) || tables * 8 > L1_BYTES_MAX {
             return Err(SourceError::Damaged { offset: 0 });
         }
+        // The size bounds the work of checking the tables.
+        if bytes > BYTES_MAX {
+            return Err(SourceError::TooLarge { bytes });
+        }
         let l1 = read_bytes(file, l1_offset, tables * 8)?;
+        image.mapped_until = l1_offset + tables * 8;
         image.l1 = l1.as_chunks().0.iter().map(|entry| u64::from_be_bytes(*entry) & OFFSET_MASK).collect();
         image.check_tables(file, l1_offset).map(|()| image)
     }
@@ -107,6 +150,38 @@ impl Qcow2 {
     /// The size of the disk.
     pub(super) const fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// The number of internal snapshots.
+    pub(super) const fn snapshots(&self) -> u32 {
+        self.snapshots
+    }
+
+    /// The end of the last cluster of the file that belongs to the image. Only the refcounts show those of snapshots and bitmaps.
+    pub(super) fn used_bytes(&self, file: &dyn Stored) -> Result<u64, SourceError> {
+        let Refcounts { table_offset, table_clusters, order } = self.refcounts;
+        let cluster_bytes = self.cluster_bytes();
+        let table_bytes = u64::from(table_clusters) * cluster_bytes;
+        if order > REFCOUNT_ORDER_MAX || table_bytes > REFCOUNT_TABLE_BYTES_MAX {
+            return Err(SourceError::Damaged { offset: 0 });
+        }
+        let counts_per_block = (cluster_bytes * 8) >> order;
+        let blocks = file.bytes().div_ceil(cluster_bytes).div_ceil(counts_per_block);
+        let table = read_bytes(file, table_offset, table_bytes.min(blocks * 8))?;
+        // The refcounts of a dirty image may lack its newest clusters.
+        let mut end = self.mapped_until.max(table_offset + table_bytes);
+        let offsets = table.as_chunks().0.iter().map(|entry| u64::from_be_bytes(*entry) & OFFSET_MASK);
+        for (index, offset) in offsets.enumerate().rev().filter(|(_, offset)| *offset != 0) {
+            let block = read_bytes(file, offset, cluster_bytes)?;
+            end = end.max(offset + cluster_bytes);
+            if let Some(last) = block.iter().rposition(|byte| *byte != 0) {
+                // Counts that share a byte begin at its lowest bit.
+                let bits = last as u64 * 8 + u64::from(block[last].ilog2()) + 1;
+                end = end.max((index as u64 * counts_per_block + bits.div_ceil(1 << order)) * cluster_bytes);
+                break;
+            }
+        }
+        Ok(end.next_multiple_of(cluster_bytes))
     }
 
     /// The first offset at or after `at` for which the image stores data.
@@ -159,15 +234,27 @@ impl Qcow2 {
         if tables.windows(2).any(|pair| pair[0] == pair[1]) {
             return Err(SourceError::Damaged { offset: l1_offset });
         }
+        let cluster_bytes = self.cluster_bytes();
+        for table in self.l1.iter_mut().filter(|offset| **offset != 0) {
+            check_is_stored(file, *table, cluster_bytes)?;
+            let end = *table + cluster_bytes;
+            self.mapped_until = self.mapped_until.max(end);
+            // A table in a hole of the file maps nothing, and a small file can have terabytes of holes.
+            if file.next_data(*table)?.is_none_or(|at| at >= end) {
+                *table = 0;
+            }
+        }
         let mut at = 0;
         while at < self.bytes {
             let (mapping, count) = self.map(file, at)?;
-            match mapping {
-                Mapping::Zeroes => {}
-                Mapping::Plain(offset) => check_is_stored(file, offset, count)?,
+            let (offset, bytes) = match mapping {
+                Mapping::Zeroes => (0, 0),
+                Mapping::Plain(offset) => (offset, count),
                 // The file may end within the last sector of the stream.
-                Mapping::Compressed(it) => check_is_stored(file, it.offset, it.bytes.saturating_sub(SECTOR_BYTES) + 1)?,
-            }
+                Mapping::Compressed(it) => (it.offset, it.bytes.saturating_sub(SECTOR_BYTES) + 1),
+            };
+            check_is_stored(file, offset, bytes)?;
+            self.mapped_until = self.mapped_until.max(offset + bytes);
             at += count;
         }
         Ok(())
@@ -184,6 +271,11 @@ impl Qcow2 {
         }
         let position = at % self.table_span() / cluster_bytes * self.entry_bytes();
         let (entry, bitmap) = self.entry(file, table, position as usize)?;
+        if entry == 0 && bitmap.is_none_or(|bitmap| bitmap == 0) {
+            let clusters = self.empty_entries(position as usize);
+            let count = clusters * cluster_bytes - at % cluster_bytes;
+            return Ok((Mapping::Zeroes, count.min(disk_bytes - at)));
+        }
         if entry & COMPRESSED != 0 {
             return Ok((Mapping::Compressed(self.compressed_cluster(entry)), until_next(cluster_bytes)));
         }
@@ -217,6 +309,14 @@ impl Qcow2 {
         let mut fields = &self.l2.insert((table, bytes)).1[position..];
         let entry = fields.get_u64();
         Ok((entry, self.has_subclusters.then(|| fields.get_u64())))
+    }
+
+    /// The number of adjacent empty entries from a byte position of the L2 table that was used last.
+    fn empty_entries(&self, position: usize) -> u64 {
+        let rest = &self.l2.as_ref().expect("the caller has read an entry").1[position..];
+        let in_blocks: usize = rest.chunks(BLOCK_BYTES).take_while(|block| is_zero(block)).map(<[u8]>::len).sum();
+        let zeroes = in_blocks + rest[in_blocks..].iter().take_while(|byte| **byte == 0).count();
+        zeroes as u64 / self.entry_bytes()
     }
 
     /// An entry has the offset in its low bits, and above them the number of sectors that follow the first one.
@@ -299,6 +399,8 @@ impl Stored for &[u8] {
 pub(crate) fn fuzz(bytes: &[u8]) {
     const READS_MAX: usize = 64;
     let Ok(mut image) = Qcow2::open(&bytes) else { return };
+    // Only a panic is a fault.
+    let _ = image.used_bytes(&bytes);
     let mut buffer = [0; 3000];
     let mut at = 0;
     for _ in 0..READS_MAX {
@@ -306,7 +408,7 @@ pub(crate) fn fuzz(bytes: &[u8]) {
         let data_at = found.unwrap_or(image.bytes);
         let hole = &mut buffer[..(data_at - at).min(512) as usize];
         image.read(&bytes, at, hole).expect("a hole needs only the tables");
-        assert!(super::sparse::is_zero(hole));
+        assert!(is_zero(hole));
         let count = (image.bytes - data_at).min(buffer.len() as u64);
         if found.is_none() || image.read(&bytes, data_at, &mut buffer[..count as usize]).is_err() {
             return;

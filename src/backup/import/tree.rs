@@ -7,7 +7,7 @@ mod compare;
 mod copy;
 
 use std::collections::BTreeSet;
-use std::ffi::{OsStr, OsString};
+use std::ffi::{CStr, OsStr, OsString};
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -15,11 +15,13 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
+use shimai_io::file_system::cached_status;
 use shimai_io::{mount_table, private_mount};
+use shimai_model::text::single_line;
 
 use super::error::{CopyError, SourceError, shown};
 use super::sparse::{BLOCK_BYTES, next_extent};
-use super::{Budget, Meter, Report, Stage};
+use super::{Budget, Meter, Report, SourceOptions, Stage};
 
 /// The size of one read.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -31,6 +33,8 @@ const BYTES_PER_INODE: u64 = 16 << 10;
 const SIZE_STEP_BYTES: u64 = 512 << 20;
 /// The directory that `mkfs.ext4` creates.
 const LOST_AND_FOUND: &str = "lost+found";
+/// The prefixes of the extended attributes that both ext4 and XFS store.
+const STORED_ATTRIBUTES: [&[u8]; 4] = [b"user.", b"trusted.", b"security.", b"system.posix_acl_"];
 
 /// A directory with everything below it that is on the same file system.
 pub struct Tree {
@@ -38,21 +42,26 @@ pub struct Tree {
     view: OpenDirectory,
     usage: Usage,
     /// The mount points below the directory, whose file systems are left out.
-    pub other_mounts: Vec<PathBuf>,
+    other_mounts: Vec<PathBuf>,
+    drop_attributes: bool,
     /// Whether the directory itself is a mount point.
     pub is_mount_point: bool,
 }
 
-/// What the files of a tree take. A file with several names counts once.
+/// What the files of a tree take, and what their copies would lack. A file with several names counts once.
 #[derive(Default)]
 struct Usage {
     /// The data in whole blocks, without holes.
     bytes: u64,
     inodes: u64,
+    /// The first file that is immutable or append-only.
+    protected_file: Option<PathBuf>,
+    /// The error for the first extended attribute that no volume can have.
+    unsupported_attribute: Option<CopyError>,
 }
 
 impl Tree {
-    pub(super) fn open(path: &Path) -> Result<Self, SourceError> {
+    pub(super) fn open(path: &Path, options: SourceOptions) -> Result<Self, SourceError> {
         // If the limit stays too low, opening a file reports the error.
         let _ = shimai_io::descriptor_limit::raise();
         let real_path = fs::canonicalize(path)?;
@@ -61,12 +70,38 @@ impl Tree {
         let is_mount_point = mounts.iter().any(|it| it.directory == real_path);
         let mount_points = mounts.into_iter().map(|it| it.directory);
         let other_mounts = Vec::from_iter(mount_points.filter(|it| it.starts_with(&real_path) && *it != real_path));
+        if let Some(mount_point) = other_mounts.first().filter(|_| !options.one_file_system) {
+            return Err(SourceError::MountInside { path: shown(mount_point) });
+        }
         if let Some((user, file)) = shimai_io::writer_below(&real_path, &other_mounts) {
             return Err(SourceError::WriterInside { user, path: shown(&file) });
         }
         let mut usage = Usage::default();
         usage.add(&Entry::root(&view, path)?, &mut BTreeSet::new())?;
-        Ok(Self { path: path.to_owned(), view, usage, other_mounts, is_mount_point })
+        let drop_attributes = options.drop_attributes;
+        if !drop_attributes {
+            if let Some(error) = usage.unsupported_attribute.take() {
+                return Err(error.into());
+            }
+            if let Some(file) = &usage.protected_file {
+                return Err(SourceError::ProtectedFile { path: shown(file) });
+            }
+        }
+        Ok(Self { path: path.to_owned(), view, usage, other_mounts, drop_attributes, is_mount_point })
+    }
+
+    /// The warnings about what the options leave out. The copy reports the extended attributes.
+    pub(super) fn omissions(&self) -> Vec<String> {
+        let of_mounts = self
+            .other_mounts
+            .iter()
+            .map(|it| shown(it))
+            .map(|path| format!("WARNING: the file system at {path} is another one, and its files are not copied"));
+        let of_flags =
+            self.usage.protected_file.as_deref().map(shown).map(|path| {
+                format!("WARNING: the copies of {path} and other files are neither immutable nor append-only")
+            });
+        of_mounts.chain(of_flags).collect()
     }
 
     /// The size below which no volume can hold the files.
@@ -97,7 +132,7 @@ impl Tree {
         let fits = self.usage.bytes <= room.blocks_free().saturating_mul(room.fragment_size());
         ensure!(fits && self.usage.inodes <= room.files_free(), CopyError::TooSmall);
         let meter = Meter::start(report, Stage::Copying, self.usage.bytes);
-        let unsupported = copy::copy_tree(&source, &target, budget, meter)?;
+        let unsupported = copy::copy_tree(&source, &target, self.drop_attributes, budget, meter)?;
         // This unmounts the file system and drops its cache, so the comparison reads from the volume.
         drop(target);
 
@@ -116,6 +151,7 @@ impl Usage {
             return Ok(());
         }
         self.inodes += 1;
+        self.note_attributes(entry).map_err(|error| entry.unreadable(error))?;
         if entry.status.is_file() {
             self.bytes += stored_bytes(entry).map_err(|error| entry.unreadable(error))?;
         } else if entry.status.is_dir() {
@@ -123,6 +159,29 @@ impl Usage {
         }
         Ok(())
     }
+
+    /// Records the attributes of a file that its copy would lack.
+    fn note_attributes(&mut self, entry: &Entry) -> io::Result<()> {
+        let can_have_flags = entry.status.is_file() || entry.status.is_dir();
+        if self.protected_file.is_none() && can_have_flags && cached_status(&entry.path)?.is_immutable_or_append_only {
+            self.protected_file = Some(entry.full_path.clone());
+        }
+        if self.unsupported_attribute.is_none() {
+            let names = shimai_io::xattr::names(&entry.path)?;
+            self.unsupported_attribute = names.iter().find(|name| is_lost(name)).map(|name| entry.unsupported(name));
+        }
+        Ok(())
+    }
+}
+
+/// Whether an extended attribute only tells Btrfs how to store a file, so that a copy loses nothing without it.
+fn is_storage_hint(name: &CStr) -> bool {
+    name.to_bytes().starts_with(b"btrfs.")
+}
+
+/// Whether an extended attribute has a meaning that no volume can keep, as an NFSv4 ACL has.
+fn is_lost(name: &CStr) -> bool {
+    !is_storage_hint(name) && !STORED_ATTRIBUTES.iter().any(|prefix| name.to_bytes().starts_with(prefix))
 }
 
 fn stored_bytes(entry: &Entry) -> io::Result<u64> {
@@ -232,6 +291,13 @@ impl Entry {
         CopyError::FileDiffers { path: shown(&self.full_path) }
     }
 
+    fn unsupported(&self, attribute: &CStr) -> CopyError {
+        CopyError::UnsupportedAttribute {
+            path: shown(&self.full_path),
+            name: single_line(&attribute.to_string_lossy()),
+        }
+    }
+
     /// The error of a call on the copy.
     fn not_copied(&self, error: io::Error) -> CopyError {
         match error.kind() {
@@ -251,5 +317,16 @@ impl Entry {
             }
         }
         Ok(attributes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nfs_acl_counts_as_lost_and_posix_acl_and_btrfs_hint_do_not() {
+        let names = [c"system.nfs4_acl", c"system.posix_acl_access", c"btrfs.compression", c"user.a"];
+        assert_eq!(names.map(is_lost), [true, false, false, false]);
     }
 }

@@ -14,7 +14,7 @@ use clap::{Args, ValueHint};
 use shimai_api::action::{CreateVolume, GrowVolume, MoveVolume, SetVolume};
 use shimai_api::view::VolumeView;
 use shimai_api::{Action, ApiError, Change, ChangeOptions, ErrorKind, Note, Reply, Request, Warning, build};
-use shimai_backup::import::{CopyError, OpenImport, Report, Source, SourceError, Stage};
+use shimai_backup::import::{CopyError, ImageFormat, OpenImport, Report, Source, SourceError, SourceOptions, Stage};
 use shimai_backup::requests::{DaemonRequest, RestoreCommand, RestoreProgress};
 use shimai_backup::room::PoolIsFull;
 use shimai_cluster::catalog::format_size;
@@ -45,9 +45,28 @@ pub struct ImportSource {
     #[arg(long, value_name = "PATH", value_hint = ValueHint::AnyPath)]
     #[arg(conflicts_with_all = ["from_backup", "no_wait", "key"])]
     pub(super) from: Option<PathBuf>,
-    /// Copy the bytes of --from unchanged, even if they begin like a qcow2 image or an archive
+    /// Copy the bytes of --from unchanged, even if they are not recognizably a disk or begin like a qcow2 image
     #[arg(long, requires = "from")]
     raw: bool,
+    /// Read --from as a qcow2 image, even if it could be a raw disk that only begins like one
+    #[arg(long, requires = "from", conflicts_with = "raw")]
+    qcow2: bool,
+    /// Leave out the file systems that are mounted below the directory of --from
+    #[arg(long, requires = "from")]
+    one_file_system: bool,
+    /// Leave out the attributes of files that the volume cannot have, such as NFSv4 ACLs and the immutable flag
+    #[arg(long, requires = "from")]
+    drop_attributes: bool,
+}
+
+impl ImportSource {
+    fn options(&self) -> SourceOptions {
+        SourceOptions {
+            format: self.raw.then_some(ImageFormat::Raw).or(self.qcow2.then_some(ImageFormat::Qcow2)),
+            one_file_system: self.one_file_system,
+            drop_attributes: self.drop_attributes,
+        }
+    }
 }
 
 /// Runs `volume create --from`, and returns the exit code.
@@ -66,7 +85,7 @@ pub(super) fn create(common: &Common, source: &ImportSource, Invocation { reques
         format: *format,
         asked: asked.clone(),
         path,
-        is_raw: source.raw,
+        source_options: source.options(),
         has_begun: &has_begun,
         is_filled: false,
         result: Change::default(),
@@ -85,7 +104,7 @@ struct Import<'a> {
     /// The settings on the command line, and those that an interrupted command had.
     asked: CreateVolume,
     path: PathBuf,
-    is_raw: bool,
+    source_options: SourceOptions,
     /// Whether this run has sent a change.
     has_begun: &'a Cell<bool>,
     /// Whether the volume has all data of the source.
@@ -157,10 +176,16 @@ impl Import<'_> {
 
     /// Fills in what the command line leaves open from the command that was interrupted.
     fn inherit(&mut self, earlier: &RestoreCommand, is_same_source: bool) {
-        self.is_raw |= is_same_source && earlier.is_raw;
+        if is_same_source && earlier.is_raw {
+            self.source_options.format.get_or_insert(ImageFormat::Raw);
+        }
         self.asked.size = self.asked.size.or(earlier.size);
         self.asked.mount = self.asked.mount.take().or_else(|| earlier.mount.clone());
         self.asked.fs = self.asked.fs.take().or_else(|| earlier.fs.clone());
+    }
+
+    fn is_raw(&self) -> bool {
+        self.source_options.format == Some(ImageFormat::Raw)
     }
 
     fn shown_path(&self) -> String {
@@ -185,7 +210,7 @@ impl Import<'_> {
 
     /// Opens the source, and checks it against the command line.
     fn open_source(&self) -> Result<Source> {
-        let mut source = Source::open(&self.path, self.is_raw).map_err(|why| self.explain_unopened(&why))?;
+        let mut source = Source::open(&self.path, self.source_options).map_err(|why| self.explain_unopened(&why))?;
         let needed = match &mut source {
             Source::Image(image) => {
                 let found = image.file_system().map_err(|why| self.refusal(&why))?;
@@ -198,9 +223,6 @@ impl Import<'_> {
                 ensure!(!is_occupied, self.refusal(&why));
                 let fs = self.asked.fs.clone().unwrap_or_else(|| DEFAULT_FS.into());
                 daemon(self.common).require::<()>(&self.asked.name, &DaemonRequest::CheckFormat { fs })?;
-                for path in tree.other_mounts.iter().map(|it| single_line(&it.to_string_lossy())) {
-                    remark!("WARNING: the file system at {path} is another one, and its files are not copied");
-                }
                 tree.data_bytes()
             }
         };
@@ -208,6 +230,7 @@ impl Import<'_> {
             let needed = format_size(needed);
             return Err(self.refusal(&format!("it has {needed}; choose a larger --size, or omit it")).into());
         }
+        source.omissions().iter().for_each(|warning| remark!("{warning}"));
         Ok(source)
     }
 
@@ -235,7 +258,7 @@ impl Import<'_> {
         }
         wanted.awaits_restore = true;
         wanted.from_source = Some(self.path.to_string_lossy().into_owned());
-        wanted.raw_source = self.is_raw;
+        wanted.raw_source = self.is_raw();
         Ok(wanted)
     }
 
@@ -277,7 +300,7 @@ impl Import<'_> {
         let request = OpenImport {
             volume_id,
             source: self.path.to_string_lossy().into_owned(),
-            is_raw: self.is_raw,
+            is_raw: self.is_raw(),
             fs: matches!(source, Source::Directory(_)).then_some(fs),
         };
         let line = RefCell::new(ProgressLine::on_stderr(width(std::io::stderr())));

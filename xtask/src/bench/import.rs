@@ -28,8 +28,11 @@ impl Subject {
         let cluster = self.cluster.as_ref().expect("only `convert` takes it");
         let run_dir = cluster.path(HOSTS[0])?;
         let nodes = HOSTS[..2].join(",");
-        let line =
-            format!("--run-dir {} volume create data --from {image} --nodes {nodes} --pool bench", run_dir.display());
+        let format = if image.ends_with(".raw") { "--raw" } else { "--qcow2" };
+        let line = format!(
+            "--run-dir {} volume create data --from {image} {format} --nodes {nodes} --pool bench",
+            run_dir.display()
+        );
         let cost = measure(&self.directory, fs::canonicalize(program("shimai").get_program())?, &line, mib)?;
         cluster.run_cli(0, "volume delete data --yes").map(|_| cost)
     }

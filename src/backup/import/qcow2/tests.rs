@@ -98,3 +98,55 @@ fn mutated_image_causes_no_panic_and_its_holes_read_as_zeroes() {
         fuzz(&image);
     }
 }
+
+/// A sparse file whose L2 tables of 2 MiB are all in a hole, which no read may touch.
+struct EmptyTables {
+    start: Vec<u8>,
+    tables: u64,
+}
+
+impl EmptyTables {
+    const CLUSTER: u64 = 2 << 20;
+
+    fn new(tables: u64) -> Self {
+        let mut start = vec![0; 2 * Self::CLUSTER as usize];
+        start[..8].copy_from_slice(b"QFI\xfb\0\0\0\x03");
+        let bytes = tables * (Self::CLUSTER / 16) * Self::CLUSTER;
+        for (at, value) in [(16, 21), (24, bytes), (32, tables), (40, Self::CLUSTER), (72, SUBCLUSTERS)] {
+            put(&mut start, at, value);
+        }
+        for index in 0..tables {
+            put(&mut start, (Self::CLUSTER + index * 8) as usize, (2 + index) * Self::CLUSTER);
+        }
+        Self { start, tables }
+    }
+}
+
+impl Stored for EmptyTables {
+    fn bytes(&self) -> u64 {
+        (2 + self.tables) * Self::CLUSTER
+    }
+
+    fn read_within(&self, at: u64, buffer: &mut [u8]) -> Result<(), SourceError> {
+        self.start.as_slice().read_within(at, buffer)
+    }
+
+    fn next_data(&self, at: u64) -> Result<Option<u64>, SourceError> {
+        self.start.as_slice().next_data(at)
+    }
+}
+
+#[test]
+fn size_is_checked_before_the_tables_and_tables_in_a_hole_are_not_read() {
+    assert!(matches!(Qcow2::open(&EmptyTables::new(65_536)), Err(SourceError::TooLarge { .. })));
+    let file = EmptyTables::new(4096);
+    let mut image = Qcow2::open(&file).unwrap();
+    assert_eq!((image.bytes(), image.next_data(&file, 0).unwrap()), (BYTES_MAX, None));
+}
+
+#[test]
+fn empty_entries_of_a_table_are_skipped_in_one_step() {
+    let image = sample();
+    let mut opened = Qcow2::open(&&image[..]).unwrap();
+    assert_eq!(opened.map(&&image[..], 2050).unwrap(), (Mapping::Zeroes, 64 * CLUSTER as u64 - 2050));
+}

@@ -153,7 +153,7 @@ mod tests {
         let root = Entry::root(&view, Path::new("/tree")).unwrap();
         let meter = || Meter::start(&drop, Stage::Copying, 0);
         let unsupported =
-            copy_tree(&root, &target, &mut Budget { allowance: &|| Ok(1 << 30), left: 1 }, meter()).unwrap();
+            copy_tree(&root, &target, false, &mut Budget { allowance: &|| Ok(1 << 30), left: 1 }, meter()).unwrap();
         change(copy);
         for name in [".", "sub", "sparse", "sub/two"] {
             let modified = fs::metadata(source.join(name)).unwrap().modified().unwrap();

@@ -13,21 +13,24 @@ use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat};
 use nix::sys::time::TimeSpec;
 use shimai_model::text::single_line;
 
-use super::{CHUNK_BYTES, Entry, LOST_AND_FOUND, OpenDirectory};
+use super::{CHUNK_BYTES, Entry, LOST_AND_FOUND, OpenDirectory, is_storage_hint};
 use crate::import::error::{CopyError, shown};
 use crate::import::sparse::{BLOCK_BYTES, next_extent};
 use crate::import::{Budget, Meter, Report};
 
-/// Copies `source` to the root of an empty file system, and flushes that. Returns the attributes that it does not support.
+/// Copies `source` to the root of an empty file system, and flushes that. Returns the attributes that it does not support,
+/// which are an error without `drop_attributes`.
 pub(super) fn copy_tree(
     source: &Entry,
     root: &OpenDirectory,
+    drop_attributes: bool,
     budget: &mut Budget<'_>,
     meter: Meter<'_>,
 ) -> Result<BTreeSet<CString>> {
     let mut copier = Copier {
         source_root: &source.full_path,
         root,
+        drop_attributes,
         budget,
         meter,
         done_bytes: 0,
@@ -43,6 +46,7 @@ pub(super) fn copy_tree(
 struct Copier<'a, 'b> {
     source_root: &'a Path,
     root: &'a OpenDirectory,
+    drop_attributes: bool,
     budget: &'a mut Budget<'b>,
     meter: Meter<'a>,
     done_bytes: u64,
@@ -136,7 +140,9 @@ impl Copier<'_, '_> {
             if error.raw_os_error() != Some(libc::EOPNOTSUPP) {
                 return Err(CopyError::Attribute { path, name: shown_name, error });
             }
-            // Btrfs and NFS have attributes that mean nothing elsewhere.
+            if !self.drop_attributes && !is_storage_hint(&name) {
+                return Err(entry.unsupported(&name));
+            }
             if self.unsupported.insert(name) {
                 (self.meter.report)(Report::Warning(format!(
                     "WARNING: the new file system does not support the extended attribute {shown_name}, so {path} and other files lose it"
