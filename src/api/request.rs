@@ -182,8 +182,11 @@ pub struct ForwardBackup {
     pub snapshot: Option<String>,
     /// The absolute path of an existing directory on that node, or an `s3://` URL.
     pub directory: String,
-    /// The public age keys to encrypt the backup to.
+    /// The public age keys to encrypt the backup to. The default is those of the location's schedule or last backup.
     pub recipients: Vec<String>,
+    /// Write clear text although that schedule or backup has keys.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub no_encryption: bool,
     /// Begin a new chain.
     pub full: bool,
     /// How many backups to keep. The default is all.

@@ -1,10 +1,9 @@
 //! Takes one backup. It creates a checkpoint and copies from its exports the data that changed since the last
 //! backup.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use shimai_client::admin::run_manager_command;
 use shimai_client::nbd::{Connection, ExportAddress};
 use shimai_control::backup_record::{BackupSummary, Step};
@@ -27,6 +26,7 @@ use super::next_backup::{Destination, NextBackup, Written};
 use super::origin::Origin;
 use super::owner::DaemonUser;
 use super::pipeline::Pipeline;
+use super::recipients::KeySources;
 use super::requests::{DaemonRequest, Registrations};
 use super::retention;
 use super::room::SharedRoom;
@@ -67,8 +67,7 @@ fn may_wait_for_lock(job: &Job, waited: Duration) -> bool {
 
 fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report: &dyn Fn(Output)) -> Result<()> {
     let location = Location::parse(&job.directory)?;
-    let recipients = Vec::from_iter(BTreeSet::from_iter(job.recipients.clone()));
-    check_recipients(&recipients)?;
+    check_recipients(&job.recipients)?;
     let status = daemon.status(&job.resource)?;
     match reason_to_use_peer(&status) {
         Some(why) if job.if_preferred => {
@@ -89,6 +88,11 @@ fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report:
     );
     let freshness = if job.snapshot.is_none() { identity.freshness } else { Freshness::Current };
     ensure!(freshness != Freshness::Behind, CopyIsBehind { name: name.clone() });
+    ensure!(
+        freshness != Freshness::Unconfirmed || job.accepts_old_data,
+        "the copy of {name} on this node may lack the latest writes, because the node has no quorum or no connection to its peer; run the backup on the Primary, or add --force"
+    );
+    identity.description.is_unconfirmed = freshness == Freshness::Unconfirmed;
     identity.description.name.clone_from(name);
     identity.description.snapshot.clone_from(&job.snapshot);
     identity.description.awaits_format =
@@ -97,14 +101,23 @@ fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report:
     if let (Some(own), Some(target)) = (&identity.description.mount, &mounted)
         && MountTable::read()?.is_same_file_system(own.as_ref(), &target.directory)
     {
-        report(Output::Summary(format!(
-            "WARNING: {location} is on {name} itself, so this backup is lost with the volume; choose a directory on another disk"
-        )));
+        bail!(
+            "{location} is on {name} itself, so the backup would be lost with the volume; choose a directory on another disk"
+        );
     }
     let _user = DaemonUser::switch_for(location.join(name), &daemon.socket);
     let mut backup_dir = BackupDirectory::open(location.join(name))?;
     backup_dir.store.lock().context(location.join(name))?;
     backup_dir.store.warnings().into_iter().map(Output::Summary).for_each(report);
+    let former_names = FormerNames::of(daemon, &job.resource);
+    let key_sources = KeySources {
+        location: &location,
+        directory: &backup_dir,
+        identity: &identity,
+        checkpoints: &tracked_checkpoints(daemon, name)?,
+        former_names: &former_names.names,
+    };
+    let recipients = key_sources.choose(job, report)?;
     let volumes = status.volumes.iter().map(|it| it.number).collect();
     let may_delete = &|| confirm_keep(daemon, job, report);
     let registrations = daemon.query::<Option<Registrations>>(name, &DaemonRequest::Registrations)?.flatten();
@@ -136,13 +149,13 @@ fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report:
     report(Output::Complete);
     if freshness == Freshness::Unconfirmed {
         report(Output::Summary(format!(
-            "{}: the backup may lack the latest writes, and no old backup is deleted, because this node has no quorum",
+            "{}: the backup may lack the latest writes, so no old backup is deleted, and a restore needs its path",
             job.resource
         )));
         return Ok(());
     }
     retention::apply(&run.to, &written, &|| run.take_backup(true))?;
-    FormerNames::of(daemon, &job.resource).expire(&run.to, &location)
+    former_names.expire(&run.to, &location)
 }
 
 /// Whether the job may still delete old backups. If not, reports why.
@@ -168,8 +181,7 @@ impl Run<'_> {
     /// Writes the next backup.
     fn take_backup(&self, is_full: bool) -> Result<Written> {
         let Self { daemon, status, to: Destination { identity, directory, .. }, .. } = self;
-        let known = self.checkpoints(Verb::CheckpointList, None)?;
-        let known: Vec<_> = known.iter().filter_map(|it| CheckpointId::parse(&it.name)).collect();
+        let known = tracked_checkpoints(daemon, &status.name)?;
         let next = NextBackup::plan(&self.to, &known, is_full)?;
         let (last, parent) = (next.last_checkpoint(), next.since());
         let mut abandoned = directory.store.abandoned_checkpoints(&*directory.contents()?);
@@ -188,9 +200,7 @@ impl Run<'_> {
 
         let created = match flush::create_checkpoint(daemon, self.job, since.clone(), self.report)? {
             Some(created) => created,
-            None => {
-                self.checkpoints(Verb::CheckpointCreate, since)?.pop().context("the checkpoint no longer exists")?
-            }
+            None => self.create_checkpoint(since)?,
         };
         self.open.replace(Some(created.name.clone()));
         let checkpoint = CheckpointId::parse(&created.name).context("the checkpoint has an invalid name")?;
@@ -260,8 +270,7 @@ impl Run<'_> {
 
     /// The daemon exports the marks of checkpoints only with the images of a later one, so this creates one for a moment.
     fn changes_between(&self, since: CheckpointId, snapshot: CheckpointId) -> Result<Changes> {
-        let created = self.checkpoints(Verb::CheckpointCreate, Some(snapshot.to_string()))?.pop();
-        let created = created.context("the checkpoint no longer exists")?;
+        let created = self.create_checkpoint(Some(snapshot.to_string()))?;
         let export = created.images.first().context("it is not exported");
         let changes = export.and_then(|uri| Changes::read(&uri.parse()?, [since, snapshot]));
         for verb in [Verb::CheckpointRelease, Verb::CheckpointForget] {
@@ -300,13 +309,23 @@ impl Run<'_> {
         request
     }
 
-    /// Sends a request whose reply lists checkpoints.
-    fn checkpoints(&self, verb: Verb, since: Option<String>) -> Result<Vec<CheckpointStatus>> {
-        let mut request = self.request(verb, since);
-        request.options.json = true;
-        let text = |line| if let Response::Text(text) = line { Some(text) } else { None };
-        Ok(serde_json::from_str(&self.daemon.send(request)?.into_iter().filter_map(text).collect::<String>())?)
+    fn create_checkpoint(&self, since: Option<String>) -> Result<CheckpointStatus> {
+        let mut created = checkpoints(self.daemon, self.request(Verb::CheckpointCreate, since))?;
+        created.pop().context("the checkpoint no longer exists")
     }
+}
+
+/// Sends a request whose reply lists checkpoints.
+fn checkpoints(daemon: &Daemon, mut request: Request) -> Result<Vec<CheckpointStatus>> {
+    request.options.json = true;
+    let text = |line| if let Response::Text(text) = line { Some(text) } else { None };
+    Ok(serde_json::from_str(&daemon.send(request)?.into_iter().filter_map(text).collect::<String>())?)
+}
+
+/// The checkpoints since which the node tracks the changes of a resource.
+fn tracked_checkpoints(daemon: &Daemon, resource: &str) -> Result<Vec<CheckpointId>> {
+    let listed = checkpoints(daemon, Request::new(Verb::CheckpointList, Some(resource)))?;
+    Ok(listed.iter().filter_map(|it| CheckpointId::parse(&it.name)).collect())
 }
 
 fn fetch_identity(daemon: &Daemon, resource: &str) -> Result<DataIdentity> {

@@ -16,7 +16,7 @@ use super::inventory::Inventory;
 use super::next_backup::Destination;
 use super::requests::DaemonRequest;
 use super::store::LockError;
-use super::{Daemon, Location, Output, retention};
+use super::{Daemon, Location, Output, named, retention};
 
 /// The earlier names of a volume.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -76,11 +76,13 @@ impl FormerNames {
     }
 }
 
-/// Deletes all own backups of a former directory, or none. Returns how many they were.
+/// Deletes all own backups of a former directory that no named one needs, or none. Returns how many they were.
 fn expire_directory(to: &Destination<'_>, mut directory: BackupDirectory) -> Result<usize> {
     let mut inventory = Inventory::read(&directory)?;
     inventory.check_requests_from(0)?;
     let mut own = inventory.by_history(to.identity, &[]).0;
+    let named = named::needed_by_names(&directory, &own)?;
+    own.retain(|it| !named.contains(&it.id));
     let Some(newest) = own.iter().map(|it| it.label.checkpoint).max() else { return Ok(0) };
     let Some(oldest_kept) = retention::oldest_intact_checkpoint(to)? else { return Ok(0) };
     if !(to.may_delete)() {

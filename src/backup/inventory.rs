@@ -5,7 +5,8 @@
 //! chain of an earlier release is a series of its own. A series ends with a `cluster rebuild`, a forced promotion or a revert of
 //! all members, because its backups may have writes that the resource has lost.
 //!
-//! A volume that was restored from the last backup of a deleted one *inherits* the backups of that volume.
+//! A volume that was restored from the last backup of a deleted one *inherits* the backups of that volume, if its cluster has recorded
+//! the deletion or an operator has adopted them.
 //!
 //! Invariant: a name or a date is never proof. A backup without proof is treated as another resource's.
 
@@ -178,6 +179,13 @@ impl Inventory {
         inherited
     }
 
+    /// Whether the directory has backups that the resource could inherit after `--adopt-backups`.
+    pub(super) fn has_unadopted_backups(&self, identity: &DataIdentity) -> bool {
+        let cluster = Origin::new(0, identity).cluster;
+        let is_of = |id, it: &ListedBackup| it.origin.volume_id == Some(id) && it.origin.cluster == cluster;
+        identity.unadopted_source.is_some_and(|id| self.readable.iter().any(|it| is_of(id, it)))
+    }
+
     /// The history of a resource's next backup. It is a new one if the cluster log lacks a checkpoint that a backup has registered there.
     ///
     /// The members were then reverted to an earlier state, or are clones of those that wrote it. Their log cannot record that, so the
@@ -247,7 +255,7 @@ impl Inventory {
     }
 
     /// The backups, oldest first, of the resource that has this identity and tracks the changes since `checkpoints`.
-    fn of_resource(&self, identity: &DataIdentity, checkpoints: &[CheckpointId]) -> Vec<ListedBackup> {
+    pub(super) fn of_resource(&self, identity: &DataIdentity, checkpoints: &[CheckpointId]) -> Vec<ListedBackup> {
         let current = Origin::new(0, identity);
         let (mut proven, mut contradicted) = (BTreeSet::new(), BTreeSet::new());
         for ListedBackup { label, origin, .. } in &self.readable {
@@ -263,7 +271,7 @@ impl Inventory {
 }
 
 /// Fails if "the latest backup" is ambiguous, because the directory has backups of two volumes, clusters or histories, or ends
-/// with that of an old snapshot.
+/// with that of an old snapshot or of a copy that may have been behind.
 pub(super) fn check_latest_is_unambiguous(backup_dir: &BackupDirectory) -> Result<()> {
     let mut inventory = Inventory::read(backup_dir)?;
     if let Some((_, cause)) = inventory.unread.pop_last() {
@@ -272,6 +280,12 @@ pub(super) fn check_latest_is_unambiguous(backup_dir: &BackupDirectory) -> Resul
         );
     }
     let Some(latest) = inventory.readable.last() else { return Ok(()) };
+    if is_unconfirmed(backup_dir, latest.id)? {
+        let last = backup_dir.backup_dir(latest.id);
+        bail!(
+            "the last backup {last} was forced on a node that was cut off, and may have older data than an earlier one; give the path of the one to restore"
+        );
+    }
     let inherited = inventory.inherited(&latest.origin);
     let all = Vec::from_iter(inventory.readable.iter().filter(|it| !inherited.contains(&it.id)).cloned());
     if let Some(newer) = newer_than_last_snapshot(backup_dir, &all)? {
@@ -294,6 +308,11 @@ pub(super) fn check_latest_is_unambiguous(backup_dir: &BackupDirectory) -> Resul
     bail!(
         "{one} of {one_date} and {other} of {other_date} are the latest backups of two different volumes with the same name; give the path of the one to restore"
     )
+}
+
+/// Whether a backup was taken from a copy that could not confirm that it had the latest writes.
+pub(super) fn is_unconfirmed(backup_dir: &BackupDirectory, id: BackupId) -> Result<bool> {
+    Ok(backup_dir.any_header(id)?.and_then(|it| it.description).is_some_and(|it| it.is_unconfirmed))
 }
 
 /// If the last of `backups` was taken from a snapshot, one with newer data. A date in the future does not count.

@@ -40,6 +40,7 @@ mod owner;
 mod pipeline;
 #[warn(missing_docs)]
 pub mod qcow2;
+mod recipients;
 pub mod requests;
 pub mod restore;
 mod restore_lease;
@@ -78,9 +79,15 @@ pub struct Job {
     pub if_preferred: bool,
     /// The number of backups to keep. `None` keeps all.
     pub keep: Option<u32>,
-    /// The public keys to encrypt to. Without any, the backup is not encrypted.
+    /// The public keys to encrypt to. Without any, the backup has those of the location's schedule or last backup.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<String>,
+    /// Whether to write clear text although that schedule or backup has keys.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ends_encryption: bool,
+    /// Whether to back up a copy that cannot confirm that it has the latest writes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_old_data: bool,
     /// The snapshot to read instead of the volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<String>,

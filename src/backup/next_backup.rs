@@ -91,12 +91,6 @@ impl<'a> NextBackup<'a> {
                 "{name}: these backups stay, because they may have writes that a cluster rebuild, a forced promotion or a revert of the nodes gave up: {numbers}"
             )));
         }
-        let maybe_own =
-            previous.as_ref().or(earlier.last()).map(|it| it.id).max(inventory.unread.keys().max().copied());
-        ensure!(
-            is_full || !to.recipients.is_empty() || !maybe_own.is_some_and(|id| contents.is_encrypted(id)),
-            "the previous backup is encrypted; add --encrypt-to, or add --full to continue without encryption"
-        );
         let begins_history = previous.is_none() && !earlier.is_empty();
         let mut next = Self {
             to,

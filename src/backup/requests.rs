@@ -1,4 +1,4 @@
-//! The requests of backups and restores that release 0.5.0 has added. They are sent like a `Step`, which cannot gain variants.
+//! The requests of backups and restores that were added from release 0.5.0 on. They are sent like a `Step`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -32,8 +32,10 @@ pub enum DaemonRequest {
     HoldSnapshot { snapshot: String },
     /// Records the backup that the volume was filled from.
     RecordSource(RestoredFrom),
-    /// Replies with that record, if the cluster no longer has the volume of that backup.
+    /// Replies with that record, if the volume of that backup is known to be gone.
     Source,
+    /// Records the operator's statement that the volume of that backup is gone.
+    AdoptBackups,
     /// Replies with the volume's `FormerNames`.
     FormerNames,
     /// Passes the connections to a new socket on to the NBD server of the Primary, until the client disconnects. Replies at once, with

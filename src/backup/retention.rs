@@ -10,12 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result, bail, ensure};
 use shimai_model::destruction::{Proof, Reading, permit};
 
-use super::Output;
 use super::directory::BackupDirectory;
 use super::failure::{Failure, is_out_of_space};
-use super::inventory::{Inventory, ListedBackup, find, format_ranges, newer_than_last_snapshot};
+use super::inventory::{Inventory, ListedBackup, find, format_ranges, is_unconfirmed, newer_than_last_snapshot};
 use super::names::BackupId;
 use super::next_backup::{Destination, Written};
+use super::{Output, named};
 
 /// Takes a backup. If the location is full, deletes what `--keep` allows without the new backup, and tries once more.
 pub(super) fn take_with_room(to: &Destination<'_>, take: &dyn Fn() -> Result<Written>) -> Result<Written> {
@@ -46,7 +46,8 @@ fn make_room(to: &Destination<'_>, keep: u32) -> Result<Option<usize>> {
     let mut inventory = Inventory::read(to.directory)?;
     inventory.check_requests_from(0)?;
     let own = inventory.by_history(to.identity, &[]).0;
-    if newer_than_last_snapshot(to.directory, &own)?.is_some() {
+    let may_be_old = own.last().map(|last| is_unconfirmed(to.directory, last.id)).transpose()? == Some(true);
+    if may_be_old || newer_than_last_snapshot(to.directory, &own)?.is_some() {
         return Ok(None);
     }
     Retention::new(to.directory, keep, to.may_delete).delete_old_backups(&inventory, &own)
@@ -95,13 +96,23 @@ struct Retention<'a> {
     verified: BTreeSet<BackupId>,
     /// The backups that have failed the verification, each with the cause.
     failed: BTreeMap<BackupId, anyhow::Error>,
+    /// The old backups that stay for the named ones of a backup target.
+    named: BTreeSet<BackupId>,
     /// The first error of a deletion. It keeps only the rest of its own chain.
     deletion_error: Option<anyhow::Error>,
 }
 
 impl<'a> Retention<'a> {
     fn new(backup_dir: &'a BackupDirectory, keep: u32, may_delete: &'a dyn Fn() -> bool) -> Self {
-        Self { backup_dir, keep, may_delete, verified: BTreeSet::new(), failed: BTreeMap::new(), deletion_error: None }
+        Self {
+            backup_dir,
+            keep,
+            may_delete,
+            verified: BTreeSet::new(),
+            failed: BTreeMap::new(),
+            named: BTreeSet::new(),
+            deletion_error: None,
+        }
     }
 
     /// Returns false if `newest` has turned out not to be restorable.
@@ -130,11 +141,22 @@ impl<'a> Retention<'a> {
                 "{name}: --keep spares the backups that a restore is reading, or was reading within the last hour: {in_use}"
             )));
         }
+        if !self.named.is_empty() {
+            let numbers = format_ranges(self.named.iter().copied());
+            (to.report)(Output::Summary(format!(
+                "{name}: --keep does not delete the backups of a backup target, nor those that they need: {numbers}"
+            )));
+        }
         let is_other = |id: &BackupId| find(&own, *id).or(find(&earlier, *id)).is_none();
         let numbers = format_ranges(inventory.contents.finished().filter(is_other));
         if !numbers.is_empty() {
             (to.report)(Output::Summary(format!(
                 "{name}: --keep does not delete these backups, which are unreadable or may be of another volume: {numbers}"
+            )));
+        }
+        if inventory.has_unadopted_backups(to.identity) {
+            (to.report)(Output::Summary(format!(
+                "{name}: if the volume that it was restored from no longer runs in any cluster, one backup with --adopt-backups lets --keep delete that volume's backups"
             )));
         }
         // Another writer may have superseded it.
@@ -144,6 +166,10 @@ impl<'a> Retention<'a> {
     /// Deletes those of `own` that the newest intact ones do not need, and returns how many they were. Returns `None` if another
     /// writer has outdated the inventory.
     fn delete_old_backups(&mut self, inventory: &Inventory, own: &[ListedBackup]) -> Result<Option<usize>> {
+        let first_kept = self.oldest_kept(own).and_then(|it| it.chain_start).map_or(0, |it| it.number);
+        let old = &own[..own.partition_point(|it| it.id.number < first_kept)];
+        self.named = named::needed_by_names(self.backup_dir, old)?;
+        let own = &Vec::from_iter(own.iter().filter(|it| !self.named.contains(&it.id)).cloned())[..];
         let first_needed = self.verify_kept(inventory, own)?;
         let mut obsolete = Vec::from_iter(own.iter().filter(|it| it.id.number < first_needed));
         if obsolete.is_empty() && self.failed.is_empty() {

@@ -35,6 +35,12 @@ pub struct DataIdentity {
     pub freshness: Freshness,
     /// The highest checkpoint that a backup has registered in the cluster log, or 0. `None` if the log may be old, or has no such record.
     pub registered_backup: Option<u64>,
+    /// The public keys of each backup schedule that encrypts, by its location.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub scheduled_recipients: BTreeMap<String, Vec<String>>,
+    /// The id of the volume from whose backup this one was filled, if that volume may still run in another cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unadopted_source: Option<u64>,
 }
 
 /// Separates the cluster's part of a backup's [history](Description::history) from the part that a backup adds after a revert.
@@ -51,7 +57,7 @@ pub enum Freshness {
     Current,
     /// The copy is outside the in-sync set.
     Behind,
-    /// The node cannot reach the leader, so its log may be old.
+    /// The node cannot reach the leader, so its log may be old. Without such a log, it is a Secondary that cannot reach its peer.
     Unconfirmed,
 }
 
@@ -82,4 +88,7 @@ pub struct Description {
     /// Whether the creator of the volume had yet to format it. Only the backup of a snapshot records that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub awaits_format: bool,
+    /// Whether the backup was forced on a copy that was [`Freshness::Unconfirmed`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_unconfirmed: bool,
 }

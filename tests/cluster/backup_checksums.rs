@@ -20,7 +20,7 @@ fn punch_holes(disks: &[PathBuf]) {
 fn backup_and_sparse_copy_get_healed_data_or_fail() {
     let lab = VolumeLab::under(Rules::Pair);
     let (primary, disks) = create(&lab, "--size 4M");
-    let backup = |name: &str| format!("backup data {}", lab.scratch().join(name).display());
+    let backup = |name: &str| format!("backup data {}", lab.backup_location(name));
     let assert_intact = |image: &str| {
         run(tool("qemu-img").args(["convert", image, "raw"]).current_dir(lab.scratch()));
         assert!(read_at(&lab.scratch().join("raw"), 0, 1 << 20) == vec![7; 1 << 20], "{image}");
@@ -53,7 +53,7 @@ fn backup_continues_after_it_has_healed_an_unreadable_sector() {
         [(0, 3), (1, 200)].map(|(side, block): (usize, u64)| Disk::with_bad_sectors(&disks[side], 1, &[block * BLOCK]));
     lab.ok(2, "resource enable data --wait");
     lab.wait_until_idle();
-    lab.ok(lab.primary("data"), &format!("backup data {}", lab.scratch().join("out").display()));
+    lab.ok(lab.primary("data"), &format!("backup data {}", lab.backup_location("out")));
     run(tool("qemu-img").args(["convert", "out/data/000001/volume-0.qcow2", "raw"]).current_dir(lab.scratch()));
     assert!(read_at(&lab.scratch().join("raw"), 0, 1 << 20) == vec![7; 1 << 20]);
 }

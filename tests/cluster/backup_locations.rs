@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::UNIX_EPOCH;
 
@@ -30,7 +31,7 @@ fn while_stopped(lab: &mut VolumeLab, change: impl Fn(&str)) {
 fn revert_of_all_members_keeps_the_lost_writes_at_every_location() {
     let mut lab = VolumeLab::new();
     lab.ok(0, "volume create data --size 2M --nodes alpha,bravo");
-    let locations = ["one", "two"].map(|name| lab.scratch().join(name));
+    let locations = ["one", "two"].map(|name| PathBuf::from(lab.backup_location(name)));
     let back_up = |lab: &VolumeLab, at: usize| {
         lab.ok(lab.primary("data"), &format!("backup data {} --keep 1", locations[at].display()))
     };
@@ -106,7 +107,10 @@ fn lock_that_the_storage_keeps_for_a_failed_node_is_taken_over_after_its_lease()
     let lab = VolumeLab::new();
     lab.ok(0, "volume create data --size 2M --copies 1 --nodes alpha");
     let directory = lab.scratch().join("backups/data");
-    let backup = format!("backup data {}", lab.scratch().join("backups").display());
+    let mistyped = lab.scratch().join("nas/backups");
+    assert!(lab.refused(0, &format!("backup data {}", mistyped.display())).contains("does not exist"));
+    assert!(!lab.scratch().join("nas").exists());
+    let backup = format!("backup data {}", lab.backup_location("backups"));
     lab.ok(0, &backup);
     // The backup dies before it has removed its lease, and the test keeps its lock as an NFSv3 server would.
     let mut killed = tool("strace");

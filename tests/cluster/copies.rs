@@ -197,7 +197,7 @@ fn diskless_primary_serves_through_the_loss_of_a_copy() {
     move_to(&lab, 2);
     let mut nbd = open(&lab, 2);
     nbd.write(UNUSED_OFFSET, &[5; 4096]).expect("the copies take the write");
-    let backup = format!("backup --if-preferred data {}", lab.scratch().join("backups").display());
+    let backup = format!("backup --if-preferred data {}", lab.scratch().display());
     (1..3)
         .for_each(|side| lab.wait_for_output(side, &backup, "alpha is Secondary and UpToDate, so it takes the backup"));
     assert!(lab.run(0, &backup).contains("full"));
@@ -247,7 +247,7 @@ fn options_change_online_and_a_secondary_replaces_its_daemon() {
     lab.nodes[1].edit_config("quorum all", "quorum majority");
     lab.assert_refused(0, "split-brain resolve data --keep alpha", "it has no split brain");
 
-    let backups = lab.scratch().join("backups").display().to_string();
+    let backups = lab.scratch().display().to_string();
     assert!(lab.run(1, &format!("backup --if-preferred data {backups}")).contains("the Primary takes the backup"));
     assert!(lab.run(0, &format!("backup data {backups}")).contains("full"));
     assert!(lab.run(0, &format!("backup data {backups}")).contains("incremental"));

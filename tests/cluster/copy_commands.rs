@@ -200,7 +200,7 @@ fn replica_that_runs_through_a_delete_leaves_no_records() {
     let lab = VolumeLab::new();
     lab.ok(0, "volume create data --size 2M --nodes alpha,bravo");
     lab.ok(0, "volume move data alpha");
-    lab.ok(0, &format!("backup data {}", lab.scratch().join("backups").display()));
+    lab.ok(0, &format!("backup data {}", lab.backup_location("backups")));
     lab.network.unplug(1);
     lab.wait_for_output(0, "timeline -1", "Node bravo is lost");
     lab.ok(0, "volume delete data --yes");

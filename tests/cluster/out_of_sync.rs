@@ -77,7 +77,7 @@ fn reverted_secondary_is_resynced_after_both_nodes_restart() {
 }
 
 #[test]
-fn backup_on_a_copy_that_may_be_behind_is_forwarded_or_deletes_nothing() {
+fn backup_on_a_copy_that_may_be_behind_is_forwarded_or_refused() {
     let lab = Lab::new();
     lab.run(0, "volume adopt data");
     let backup = format!("backup data {} --keep 1", lab.scratch().display());
@@ -91,6 +91,7 @@ fn backup_on_a_copy_that_may_be_behind_is_forwarded_or_deletes_nothing() {
     lab.network.unplug(1);
     // The node may also have stopped its copy by now, for lack of quorum.
     let result = lab.nodes[1].shimai(&backup.split(' ').collect::<Vec<_>>());
-    assert!(result.exit != Some(0) || result.out.contains("may lack the latest writes"), "{result:?}");
+    assert!(result.exit != Some(0), "{result:?}");
+    assert!(!lab.scratch().join("data/000003").exists());
     assert!(lab.scratch().join("data/000002").exists());
 }

@@ -69,7 +69,7 @@ under_both_rules!(snapshots_and_schedules_follow_a_rename_and_the_old_name_is_fr
 #[test]
 fn earlier_backups_are_restored_checked_and_expired_under_the_new_name() {
     let lab = VolumeLab::new();
-    let location = lab.scratch().join("backups");
+    let location = std::path::PathBuf::from(lab.backup_location("backups"));
     let path = location.display();
     lab.ok(0, CREATE);
     for byte in [1, 2] {

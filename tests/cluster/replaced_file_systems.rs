@@ -79,7 +79,7 @@ fn rollback_clone_and_restore_mount_the_type_that_their_data_has() {
     cluster.sh(2, "shimai snapshot create data old");
     reformat(&cluster, "xfs", "noatime,logbufs=4");
     // This backup describes the present mount, and not the file system of the snapshot.
-    cluster.sh(0, "shimai backup data@old /srv/backups");
+    cluster.sh(0, "mkdir /srv/backups; shimai backup data@old /srv/backups");
 
     cluster.sh(2, "shimai snapshot rollback data old --yes");
     let primary = cluster.mounted();

@@ -33,7 +33,7 @@ fn io(lab: &VolumeLab, volume: &str, command: &str) {
 
 /// Creates `data` with a backup of ones, then fills it with twos. Returns the location.
 fn prepare(lab: &VolumeLab, options: &str) -> String {
-    let location = lab.scratch().join("backups").display().to_string();
+    let location = lab.backup_location("backups");
     lab.ok(0, &format!("volume create data --size 32M {options}"));
     io(lab, "data", "write -P 1 0 32M");
     lab.ok(lab.primary("data"), &format!("backup data {location}"));
@@ -87,7 +87,7 @@ fn half_restored_volume_is_neither_served_nor_backed_up_until_a_restore_or_a_rol
 fn older_backup_than_the_cluster_knows_must_be_named() {
     let lab = VolumeLab::new();
     let (location, primary) = (prepare(&lab, "--copies 2"), lab.primary("data"));
-    lab.ok(primary, &format!("backup data {location}-newer"));
+    lab.ok(primary, &format!("backup data {}", lab.backup_location("backups-newer")));
     for command in ["restore --yes data", "volume create trial --from-backup"] {
         let error = lab.refused(primary, &format!("{command} {location}/data"));
         assert!(error.contains("-newer/data/000001"), "{error}");
@@ -174,6 +174,14 @@ fn another_cluster_creates_the_volume_as_described_after_an_interrupted_attempt(
     assert!(lab.refused(1, &create).contains("exists already"));
     lab.ok(1, &format!("{create} --if-not-exists"));
     assert_eq!(lab.size_and_fill("data").1, 3);
+
+    // Both clusters have one name, and this one cannot know that the other is gone.
+    let back_up = |option: &str| lab.ok(lab.primary("data"), &format!("backup data {location} --keep 1{option}"));
+    // The marker of the killed restore would keep the backup for an hour.
+    run(tool("sh").args(["-c", "rm data/restoring-*"]).current_dir(&location));
+    let original = lost.scratch().join("backups/data/000001");
+    assert!(back_up("").contains("--adopt-backups") && original.exists());
+    assert!(back_up(" --adopt-backups").contains("old backups deleted: 2") && !original.exists());
 }
 
 #[test]
@@ -185,7 +193,7 @@ fn restored_xfs_is_mounted_before_its_origin_also_on_a_volume_that_had_ext4() {
         shimai volume create trial --size 320M --copies 1 --nodes alpha --mount /srv/trial --fs ext4
         echo kept >/srv/data/file
         shimai resource disable data-mount trial-mount --wait
-        shimai backup data /srv/backups
+        mkdir /srv/backups; shimai backup data /srv/backups
         shimai restore --yes --no-snapshot trial /srv/backups/data >/srv/output
         grep 'shimai volume grow trial --size 327680K' /srv/output
         shimai resource enable trial-mount --wait; shimai resource enable data-mount --wait",

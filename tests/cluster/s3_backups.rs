@@ -226,13 +226,15 @@ fn encrypted_chain_is_restored_by_shimai_and_by_the_commands_of_the_guide() {
     let [backup, restore] = ["backup", "restore --yes"].map(|verb| format!("{verb} {RESOURCE} s3://vault"));
     make_key(&s3, "backup");
     make_key(&s3, "other");
-    for (write, kind) in [("write -P 1 0 9M", ": full"), ("write -P 2 12M 4k", ": incremental")] {
+    // The second backup has the keys of the first.
+    for (write, keys, kind) in
+        [("write -P 1 0 9M", " --encrypt-to backup.pub", ": full"), ("write -P 2 12M 4k", "", ": incremental")]
+    {
         qemu_io(&node.nbd_uri(0), &[write]);
-        assert_prints(s3.shimai(node, &format!("{backup} --encrypt-to backup.pub")), kind);
+        assert_prints(s3.shimai(node, &format!("{backup}{keys}")), kind);
     }
     let expected = contents(node, 0);
     qemu_io(&node.nbd_uri(0), &["write -P 9 0 15M"]);
-    assert_fails(s3.shimai(node, &backup), "the previous backup is encrypted");
     assert_fails(s3.shimai(node, &format!("{backup} --encrypt-to backup.key")), "a secret key");
     assert_fails(s3.shimai(node, &restore), "with --identity");
     assert_fails(s3.shimai(node, &format!("{restore} --identity other.key")), "not encrypted to a key");
@@ -271,6 +273,10 @@ fn encrypted_chain_is_restored_by_shimai_and_by_the_commands_of_the_guide() {
         s3.shimai(node, &format!("restore -d {RESOURCE} vault/{RESOURCE}/000004 --identity other.key")),
         "nothing was restored",
     );
+    for (option, file) in [("--full", "000006/volume-0.qcow2.age"), ("--no-encryption", "000007/volume-0.qcow2")] {
+        assert_prints(s3.shimai(node, &format!("backup {RESOURCE} vault {option}")), ": full");
+        assert!(s3.dir.join(format!("vault/{RESOURCE}/{file}")).exists(), "{file}");
+    }
 }
 
 #[test]

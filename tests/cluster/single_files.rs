@@ -102,7 +102,7 @@ fn backup_fails_only_its_damaged_file_and_outlasts_its_retention_and_the_daemon(
     cluster.sh(
         0,
         "cd /srv; head -c 1M /dev/urandom >intact; cp intact data/; yes marked | head -c 1M >data/damaged
-        shimai backup data backups; echo later >data/later; shimai backup data backups
+        mkdir -p backups secret; shimai backup data backups; echo later >data/later; shimai backup data backups
         age-keygen -o key; shimai backup data secret --encrypt-to $(age-keygen -y key)
         shimai mount secret/data old --identity - <key; cmp intact old/intact; shimai umount old
         full=backups/data/000001/volume-0.qcow2

@@ -221,7 +221,7 @@ fn clone_and_backup_give_up_no_block_that_an_offline_part_has() {
         let refusal = lab.refused(2, &format!("volume clone data@one copy --nodes {nodes}"));
         assert!(refusal.contains("may be intact on bravo"), "{refusal}");
     }
-    let backup = format!("backup data@one {}", lab.scratch().join("backups").display());
+    let backup = format!("backup data@one {}", lab.backup_location("backups"));
     lab.refused(0, &backup);
     lab.ok(2, "volume clone data@one forced --copies 1 --nodes alpha --force");
     assert_only_unreadable(&lab, 0, "forced", 9);

@@ -259,7 +259,7 @@ fn layer_is_cloned_backed_up_extracted_and_transferred_as_a_layer() {
         assert!(contents(&lab, lab.primary(name), name) == snapshots.0["three"], "{name}");
     }
     let [backups, converted, extracted] = ["backups", "converted", "extracted"].map(|name| lab.scratch().join(name));
-    lab.ok(0, &format!("backup data@three {}", backups.display()));
+    lab.ok(0, &format!("backup data@three {}", lab.backup_location("backups")));
     run(tool("qemu-img").arg("convert").arg(backups.join("data/000001/volume-0.qcow2")).arg(&converted));
     let extract =
         format!("pool extract {} {}", file_of(&lab, &lab.pool_directory(0), "three").display(), extracted.display());

@@ -141,6 +141,8 @@ fn backup_on_either_node_has_the_cached_files_and_refuses_an_unmounted_target() 
     let cluster = Machines::new();
     cluster.sh(2, CREATE);
     let (primary, backup) = (cluster.mounted(), "shimai backup data /srv/backups");
+    let onto_itself = cluster.try_sh(primary, "shimai backup data /srv/data").unwrap_err();
+    assert!(onto_itself.contains("is on data itself"), "{onto_itself}");
     for side in [0, 1] {
         cluster.sh(primary, &format!("echo for-{side} >/srv/data/file"));
         cluster.sh(side, &format!("mkdir /srv/backups; mount -t tmpfs none /srv/backups; {backup}"));

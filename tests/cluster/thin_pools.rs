@@ -56,6 +56,8 @@ fn restore_is_refused_or_stopped_before_it_fills_a_thin_pool() {
     io(&lab, "data", "write -P 2 0 8M");
     io(&lab, "trial", "write -z -u 0 4M");
     occupy(&file_system, available(&file_system) - 4 * MIB);
+    let error = lab.refused(lab.primary("data"), &format!("restore --yes data {}/data", lab.scratch().display()));
+    assert!(error.contains("cannot keep the present data") && error.contains("--no-snapshot"), "{error}");
     let in_place = |name| format!("restore --yes --no-snapshot {name} {}/data", lab.scratch().display());
     lab.wait_for_output(lab.primary("data"), &in_place("data"), "data was restored");
     io(&lab, "data", "read -P 1 0 8M");

@@ -166,6 +166,13 @@ impl VolumeLab {
         self.dir.path()
     }
 
+    /// Creates a directory for backups among the test's files, unless it exists, and returns its path.
+    pub(crate) fn backup_location(&self, name: &str) -> String {
+        let path = self.scratch().join(name);
+        std::fs::create_dir_all(&path).unwrap();
+        path.display().to_string()
+    }
+
     /// Runs `shimai` with the arguments in `line`, asserts success, and returns the output.
     pub(crate) fn ok(&self, side: usize, line: &str) -> String {
         self.nodes[side].ok(&self.rules.arguments(line))

@@ -39,7 +39,7 @@ fn client_protects_the_data_through_a_failover(copies: usize) {
     lab.ok(0, &format!("volume create data --size 8M --nodes {}", NAMES[..copies].join(",")));
     lab.fill("data", 1);
     lab.ok(0, "snapshot create data one");
-    let (first, backups) = (lab.primary("data"), lab.scratch().join("backups").display().to_string());
+    let (first, backups) = (lab.primary("data"), lab.backup_location("backups"));
     lab.ok(first, &format!("backup data {backups}"));
     lab.fill("data", 2);
     let restore = format!("restore --yes data {backups}");
@@ -152,7 +152,7 @@ fn container_blocks_delete_rollback_and_restore_until_they_are_forced() {
     let primary = cluster.mounted();
     cluster.sh(
         primary,
-        "shimai snapshot create data one; shimai backup data /srv/backups; mkdir /srv/app
+        "shimai snapshot create data one; mkdir /srv/backups /srv/app; shimai backup data /srv/backups
         setsid unshare -m sh -c 'mount --bind /srv/data /srv/app && umount /srv/data && exec sleep 999 3>>/srv/app/journal' \
             </dev/null >/dev/null 2>&1 &",
     );
@@ -163,7 +163,7 @@ fn container_blocks_delete_rollback_and_restore_until_they_are_forced() {
     cluster.sh(primary, "test -e /srv/data/journal");
     cluster.sh(2, &format!("shimai {ROLL_BACK} --force"));
     let primary = cluster.mounted();
-    cluster.sh(primary, "test ! -e /srv/data/journal; shimai backup data /srv/later");
+    cluster.sh(primary, "test ! -e /srv/data/journal; mkdir /srv/later; shimai backup data /srv/later");
     let restore = "shimai restore --yes data /srv/later";
     assert_fails(&cluster, primary, restore, "shimai resource disable data-mount");
     cluster.sh(primary, &format!("shimai resource disable data-mount --wait; {restore}"));

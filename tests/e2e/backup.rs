@@ -345,6 +345,19 @@ fn keep_recognizes_its_resource_after_a_crash_and_spares_another_of_the_same_nam
 }
 
 #[test]
+fn backup_of_a_cut_off_secondary_needs_force_and_is_not_restored_as_the_latest() {
+    let cluster = Cluster::with_primary(Options { disk_mib: 16, ..Options::default() });
+    let directory = cluster.scratch().to_str().unwrap();
+    cluster.b.ok(&["disconnect", RESOURCE]);
+    qemu_io(&cluster.a.nbd_uri(0), &["write -P 1 0 4k"]);
+    backup(&cluster, &cluster.a, "full");
+    assert!(cluster.b.refused(&["backup", RESOURCE, directory], 20).contains("may lack the latest writes"));
+    cluster.b.ok(&["backup", "--force", "--keep", "1", RESOURCE, directory]);
+    assert!(cluster.a.refused(&["restore", "--dry-run", RESOURCE, directory], 20).contains("give the path"));
+    cluster.a.ok(&["restore", "--dry-run", RESOURCE, &backup_dir(&cluster, 1)]);
+}
+
+#[test]
 fn backup_in_an_existing_directory_is_private() {
     let cluster = Cluster::with_primary(Options { disk_mib: 16, ..Options::default() });
     fs::create_dir(cluster.scratch().join(RESOURCE)).unwrap();

@@ -6,6 +6,7 @@
 pub(crate) mod deletion;
 mod restore;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
@@ -15,6 +16,7 @@ use shimai_model::ids::CheckpointId;
 
 use super::directory::BackupDirectory;
 use super::failure::unless_damaged;
+use super::inventory::ListedBackup;
 use super::listing::{self, Entry};
 use super::names::BackupId;
 use super::watchdog::OpenCheckpoint;
@@ -51,6 +53,23 @@ pub fn checkpoint(snapshot: &str, at: u64, is_tracked: bool) -> CheckpointId {
 
 fn has_hash_of(id: BackupId, snapshot: &str) -> bool {
     id.tag.is_some_and(|tag| tag.checkpoint | 1 == checkpoint(snapshot, CheckpointId(tag.checkpoint).made(), true).0)
+}
+
+/// The named ones among `backups`, with those that they are based on. Only the deletion of its name may delete a named backup.
+pub(super) fn needed_by_names(directory: &BackupDirectory, backups: &[ListedBackup]) -> Result<BTreeSet<BackupId>> {
+    let contents = directory.contents()?;
+    let mut needed = BTreeSet::new();
+    for backup in backups.iter().rev().filter(|it| it.id.tag.is_some() && !contents.is_deleted(it.id)) {
+        if needed.contains(&backup.id) {
+            continue;
+        }
+        let snapshot = directory.any_header(backup.id)?.and_then(|it| it.description?.snapshot);
+        if snapshot.is_some_and(|snapshot| has_hash_of(backup.id, &snapshot)) {
+            let chain = backups.iter().filter(|it| it.id <= backup.id && it.chain_start == backup.chain_start);
+            needed.extend(chain.map(|it| it.id));
+        }
+    }
+    Ok(needed)
 }
 
 pub(super) fn perform(
@@ -93,11 +112,7 @@ fn upload(
     {
         return Ok(());
     }
-    // The settings of a target are no forgotten option, so they may end the encryption.
-    let contents = directory.contents()?;
-    let is_full =
-        job.recipients.is_empty() && contents.finished().next_back().is_some_and(|it| contents.is_encrypted(it));
-    create::take(daemon, &Job { is_full, ..job.clone() }, open, report)
+    create::take(daemon, job, open, report)
 }
 
 /// The attempts to upload a snapshot that are not marked as deleted. Two nodes may have finished one each.

@@ -282,6 +282,22 @@ fn stored_description_of_a_registered_backup_is_read() {
 }
 
 #[test]
+fn forced_backup_of_a_cut_off_copy_makes_the_latest_ambiguous_until_a_later_one() {
+    let own = identity("lab", Some(1), &[]);
+    let stored = include_str!("../../../tests/compat/fixtures/unconfirmed-backup.json");
+    for (number, is_ambiguous) in [(1, false), (2, true)] {
+        let backups = Backups::new(&vec![(1, Some(Origin::new(1, &own))); 2]);
+        let file = File::create(backups.temporary.path().join(file_path(number, 0, PLAIN))).unwrap();
+        let mut writer =
+            Writer::new(file, ImageLabel { bytes: 512, checkpoint: number.into(), parent: None, volumes: 2 });
+        writer.origin = Some(Origin::new(1, &own));
+        writer.description = Some(serde_json::from_str(stored).unwrap());
+        writer.finish(None).unwrap();
+        assert_eq!(check_latest_is_unambiguous(&backups.dir).is_err(), is_ambiguous);
+    }
+}
+
+#[test]
 fn backups_are_inherited_only_from_the_last_one_of_the_same_cluster_and_history() {
     let earlier = identity("lab", Some(1), &[]);
     for (cluster, volume_id, checkpoint, history, expected) in [

@@ -12,7 +12,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use shimai_io::clock;
 use shimai_io::random::random_u64;
@@ -22,6 +22,7 @@ use shimai_model::ids::CheckpointId;
 use super::lease::{TakenOver, WriterLock, is_lease, unless_missing};
 use super::{Attempt, Contents, Input, MarkerStore, NewBackup, Store, StoredFile, abandoned_after};
 use crate::activity;
+use crate::listing::ON_DEMAND;
 use crate::names::{
     BackupId, FileKind, LAST_BEGUN, LOCK, RestoreMarker, backup_number, directory_name, parse_file_name,
 };
@@ -47,6 +48,24 @@ pub(super) struct FileStore {
 impl FileStore {
     pub(super) const fn new(root: PathBuf) -> Self {
         Self { root, lock: None }
+    }
+
+    /// Creates the resource's directory, but never its location, which may be mistyped or on a file system that is not mounted.
+    fn create_root(&self) -> Result<()> {
+        let on_demand = self.root.parent().filter(|parent| parent.ends_with(ON_DEMAND));
+        for directory in on_demand.into_iter().chain([self.root.as_path()]) {
+            match DirBuilder::new().mode(0o700).create(directory) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    let location = directory.parent().unwrap_or(directory).display();
+                    bail!(
+                        "the location {location} does not exist; check the path and its mount, or create that directory"
+                    );
+                }
+                result => result?,
+            }
+        }
+        Ok(())
     }
 
     /// Fails if another writer has taken over.
@@ -156,7 +175,7 @@ impl Store for FileStore {
     }
 
     fn lock(&mut self) -> Result<()> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.root)?;
+        self.create_root()?;
         let lock = WriterLock::acquire(&self.root)?;
         for name in self.list("")?.iter().filter(|name| lock.is_other_lease(name)) {
             // A writer that was refused removes its own lease.
@@ -365,6 +384,19 @@ mod tests {
         write(&next, 2, b"next").unwrap().commit(Vec::new()).unwrap();
         assert_eq!(fs::read(root.path().join("000001/volume-0.qcow2")).unwrap(), b"first");
         assert_eq!(fs::read(root.path().join("000002/volume-0.qcow2")).unwrap(), b"next");
+    }
+
+    #[test]
+    fn writer_creates_its_own_directories_but_not_the_location() {
+        let root = tempfile::tempdir().unwrap();
+        let location = root.path().join("nas");
+        for directory in ["data", "_on-demand/data"].map(|it| location.join(it)) {
+            let error = FileStore::new(directory.clone()).lock().unwrap_err().to_string();
+            assert!(error.contains("/nas does not exist") && !location.try_exists().unwrap(), "{error}");
+            fs::create_dir(&location).unwrap();
+            FileStore::new(directory).lock().unwrap();
+            fs::remove_dir_all(&location).unwrap();
+        }
     }
 
     #[test]

@@ -55,6 +55,15 @@ pub struct Backup {
     /// Do nothing if the peer is the preferred node for backups; use it to run the same timer on both nodes
     #[arg(long)]
     pub if_preferred: bool,
+    /// Write clear text although the schedule or the last backup of this location is encrypted
+    #[arg(long, conflicts_with = "added-encrypt-to")]
+    pub no_encryption: bool,
+    /// Take the backup although this node is cut off and may lack the latest writes; a restore then needs its path
+    #[arg(long)]
+    pub force: bool,
+    /// State that the volume from whose backup this one was restored runs in no cluster, so that --keep may delete its backups
+    #[arg(long)]
+    pub adopt_backups: bool,
 }
 
 /// Options of `restore`.

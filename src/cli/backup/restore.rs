@@ -41,7 +41,7 @@ fn overwrite(common: &Common, options: &Restore, mut backup: OpenBackup) -> Resu
     let progress = progress_when_idle(&daemon(common), name)?.unwrap_or_default();
     let warnings = run.exports(&Primary::find(daemon(common), name)?, &backup)?.1;
     warnings.iter().for_each(|warning| remark!("{warning}"));
-    let takes_snapshot = run.check_with_cluster(&backup)? && !common.added.no_snapshot;
+    let takes_snapshot = run.check_with_cluster(&backup)?;
     // A schedule may run while the prompt waits.
     backup.mark_in_use(&|warning| remark!("{warning}"))?;
     let losses = Vec::from_iter(
@@ -122,15 +122,20 @@ impl<'a> Restoration<'a> {
         })
     }
 
-    /// Fails if the cluster knows a newer backup. Returns whether there is room to keep the replaced data.
+    /// Fails if the cluster knows a newer backup, or cannot keep the replaced data as it should. Returns whether to keep that data.
     fn check_with_cluster(&self, backup: &OpenBackup) -> Result<bool> {
         if self.has_old_daemon {
             return Ok(false);
         }
         let obstacle = daemon(self.common).step(self.name, &Step::Check(backup.summary.clone()))?.obstacle;
-        Ok(obstacle
-            .inspect(|why| remark!("WARNING: the replaced data will not be kept in a snapshot: {why}"))
-            .is_none())
+        let takes_snapshot = !self.common.added.no_snapshot;
+        if let Some(why) = obstacle.filter(|_| takes_snapshot) {
+            let name = self.name;
+            bail!(
+                "cannot keep the present data of {name} in a snapshot: {why}; make room, or add --no-snapshot to lose that data"
+            );
+        }
+        Ok(takes_snapshot)
     }
 
     /// Returns the URI of each volume, and the warnings of `--force`. Fails unless the volumes match the backup,

@@ -4,9 +4,10 @@ use std::cell::RefCell;
 use std::io::Stderr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use shimai_api::{ErrorKind, ForwardBackup, Reply, Request, build};
 use shimai_backup::encryption::read_recipients;
+use shimai_backup::requests::DaemonRequest;
 use shimai_backup::{CopyIsBehind, Job, Location, Output, take};
 use shimai_model::state::DiskState;
 
@@ -23,6 +24,8 @@ pub(crate) fn backup(common: &Common, options: &Backup) -> Result<u8> {
         resource: resource.unwrap_or(&options.resource).to_owned(),
         snapshot: snapshot.map(str::to_owned),
         recipients: recipients.concat(),
+        ends_encryption: options.no_encryption,
+        accepts_old_data: options.force,
         directory: options.folder.clone(),
         is_full: options.full,
         if_preferred: options.if_preferred,
@@ -31,6 +34,12 @@ pub(crate) fn backup(common: &Common, options: &Backup) -> Result<u8> {
         ..Job::default()
     };
     let (daemon, printer) = (daemon(common), Printer::new("backup"));
+    if options.adopt_backups {
+        let name = &job.resource;
+        daemon
+            .require::<()>(name, &DaemonRequest::AdoptBackups)
+            .with_context(|| format!("cannot adopt backups for {name}"))?;
+    }
     let status = daemon.status(&job.resource);
     if job.if_preferred && status.is_err() && is_only_on_other_nodes(common, &job.resource) {
         tell!("{}: skipping the backup on this node: it has no copy", job.resource);
@@ -69,7 +78,8 @@ fn on_primary(common: &Common, job: &Job, printer: &Printer) -> Result<bool> {
         full: job.is_full,
         keep: job.keep,
         stall_seconds: job.stall_seconds,
-        recipients: job.recipients.clone()
+        recipients: job.recipients.clone(),
+        no_encryption: job.ends_encryption
     }));
     let reply = storage::call(&common.socket(), &request, common.deadline(true), &mut |progress| {
         progress.percent.into_iter().for_each(|percent| printer.print(Output::Percent(percent)));

@@ -367,6 +367,9 @@ fn commit_delete(edit: &mut Edit<'_>, name: &str, volume: Volume, keeps_disks: b
     if !keeps_disks && volume.copies.values().all(|copy| copy.disk.pool.is_some()) {
         super::deleted_records::delete_record(edit, name);
     }
+    if !keeps_disks && volume.newest_backup.is_some() {
+        super::restores::record_gone_volume(edit, volume.id);
+    }
     let copies = volume.copies.into_iter().filter(|_| !keeps_disks).map(|(node, copy)| (node, copy.disk));
     let parts = volume.snapshots.values().flat_map(Snapshot::disks).map(|(node, disk)| (node.to_owned(), disk.clone()));
     copies.chain(parts).for_each(|(node, disk)| edit.retire(&node, disk, Cause::Deleted));

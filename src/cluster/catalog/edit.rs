@@ -312,6 +312,7 @@ impl<'a> Edit<'a> {
             next_slot: after.next_slot,
             changes_placement: !self.grants.is_empty() || stopped_daemons.is_some() || volumes.keys().any(moves),
             stopped_daemons,
+            gone_volumes: (before.gone_volumes != after.gone_volumes).then(|| after.gone_volumes.clone()),
             volumes,
             grants: self.grants,
             events: self.events,

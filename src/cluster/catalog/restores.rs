@@ -27,6 +27,8 @@ const SNAPSHOT_PREFIX: &str = "before-restore-";
 const AHEAD_SECONDS_MAX: u64 = 600;
 /// The series of backups that a volume records. A script may write each backup to a new directory, which begins a series.
 const SERIES_MAX: usize = 32;
+/// The deleted volumes with backups that the catalog remembers. The backups of an earlier one stay until an operator adopts them.
+const GONE_VOLUMES_MAX: usize = 256;
 
 /// Records a backup of the volume with this id, unless the cluster knows one with newer data.
 pub fn record_backup(edit: &mut Edit<'_>, volume_id: u64, checkpoint: u64, node: &str, location: &str) {
@@ -123,11 +125,49 @@ pub fn record_source_backup(edit: &mut Edit<'_>, name: &str, backup: SourceBacku
     }
 }
 
-/// The record of [`record_source_backup`], unless the cluster still has the volume of that backup.
+/// The record of [`record_source_backup`], if the volume of that backup is known to be gone.
+///
+/// Its absence from this catalog is no proof: a rehearsal of a recovery has the name of a cluster that still runs the volume.
 #[doc(hidden)]
 #[must_use]
 pub fn source_backup<'a>(catalog: &Catalog, volume: &'a Volume) -> Option<&'a SourceBackup> {
+    absent_source(catalog, volume).filter(|source| catalog.gone_volumes.contains(&source.volume_id))
+}
+
+/// The id of the volume from whose backup `volume` was filled, if [`adopt_backups`] would let it inherit that volume's backups.
+#[doc(hidden)]
+#[must_use]
+pub fn unadopted_source(catalog: &Catalog, volume: &Volume) -> Option<u64> {
+    absent_source(catalog, volume).map(|source| source.volume_id).filter(|id| !catalog.gone_volumes.contains(id))
+}
+
+fn absent_source<'a>(catalog: &Catalog, volume: &'a Volume) -> Option<&'a SourceBackup> {
     volume.source_backup.as_ref().filter(|source| catalog.volumes.values().all(|it| it.id != source.volume_id))
+}
+
+/// Records an operator's statement that the volume from whose backup `name` was filled runs in no cluster any more.
+///
+/// # Errors
+/// The volume does not exist, was not filled from a backup, or this cluster has the volume of that backup.
+#[doc(hidden)]
+pub fn adopt_backups(edit: &mut Edit<'_>, name: &str) -> Result<(), CatalogError> {
+    let Some(id) = absent_source(&edit.catalog, edit.catalog.volume(name)?).map(|source| source.volume_id) else {
+        return Err(CatalogError::usage(format!(
+            "{name} was not filled from the backup of a volume that this cluster lacks; omit --adopt-backups"
+        )));
+    };
+    edit.require_safe_defaults_level();
+    record_gone_volume(edit, id);
+    Ok(())
+}
+
+/// Records that the volume with this id runs in no cluster any more, if the catalog's level allows that.
+pub(super) fn record_gone_volume(edit: &mut Edit<'_>, id: u64) {
+    if edit.has_safe_defaults_level() && !edit.catalog.gone_volumes.contains(&id) {
+        let gone = &mut edit.catalog.gone_volumes;
+        gone.push(id);
+        gone.drain(..gone.len().saturating_sub(GONE_VOLUMES_MAX));
+    }
 }
 
 /// Makes a new volume wait for its backup. It gets its mount afterwards, so that no node formats it.

@@ -221,7 +221,7 @@ fn run_worker(argument: &OsStr) -> ExitCode {
     exit
 }
 
-/// The backup would create a missing directory, although its file system may only be unmounted.
+/// Fails with the advice for a directory that is missing, or that the daemon's user or sandbox cannot write to.
 fn check_exists(location: &Location) -> anyhow::Result<()> {
     if let Location::Directory(directory) = location {
         let parent = directory.parent().filter(|_| directory.ends_with(backup::listing::ON_DEMAND));

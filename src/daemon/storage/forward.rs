@@ -75,7 +75,8 @@ pub(crate) async fn to_primary(
 
 /// Has another node take a backup. The result is unchanged if none can.
 pub(crate) async fn take_backup(node: &Node, request: ForwardBackup, out: &ReplySink) -> Result<Change, CatalogError> {
-    let ForwardBackup { volume, snapshot, directory, full, keep, recipients, stall_seconds, .. } = request;
+    let ForwardBackup { volume, snapshot, directory, full, keep, recipients, no_encryption, stall_seconds, .. } =
+        request;
     if !directory.starts_with('/') && !directory.starts_with("s3://") || keep == Some(0) {
         return Err(CatalogError::usage("a backup needs an absolute directory, and must keep at least one backup"));
     }
@@ -86,6 +87,7 @@ pub(crate) async fn take_backup(node: &Node, request: ForwardBackup, out: &Reply
         is_full: full,
         keep,
         recipients,
+        ends_encryption: no_encryption,
         stall_seconds,
         ..backup::Job::default()
     });

@@ -47,7 +47,7 @@ struct Subject {
 impl Subject {
     fn new(subnet: u8, gib: u64, mib: u64, directory: PathBuf) -> Result<Self> {
         let cluster = Cluster::of_members(subnet)?;
-        fs::create_dir(&directory)?;
+        fs::create_dir_all(directory.join("backups"))?;
         cluster.run_cli(0, &format!("pool create thin --thin --dir {}", directory.join("pool").display()))?;
         let mut volume = CreatedVolume::new(cluster, 2, gib << 10, "--pool thin")?;
         volume.fill(mib)?;
@@ -89,7 +89,7 @@ pub(crate) fn backup() -> Result<()> {
     let mut small = Subject::new(0, 1, mib, root.join("small"))?;
     heading(COLUMNS);
     let [backups, theirs] = rounds(|side| match side {
-        0 => small.without("backups")?.shimai(BACKUP),
+        0 => small.without("backups/data")?.shimai(BACKUP),
         _ => small.without("image")?.convert("-f raw -O qcow2 EXPORT image"),
     })?;
     println!("{}", row("full backup", RATE, &backups, ("qemu-img convert", &theirs)));
@@ -110,7 +110,7 @@ pub(crate) fn backup() -> Result<()> {
     }
     // The restores have changed every block.
     for subject in [&small, &large] {
-        subject.without("backups")?.shimai(BACKUP)?;
+        subject.without("backups/data")?.shimai(BACKUP)?;
     }
     let [of_large, of_small] = rounds(|side| {
         let subject = if side == 0 { &mut large } else { &mut small };

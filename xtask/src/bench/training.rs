@@ -109,6 +109,7 @@ fn take_snapshots(volume: &CreatedVolume) -> Result<()> {
 /// Takes a full and an incremental backup, and restores the last one.
 fn back_up(volume: &CreatedVolume) -> Result<()> {
     let backups = volume.cluster.path("backups")?;
+    std::fs::create_dir_all(&backups)?;
     let run = |verb: &str| {
         let mut command = volume.cluster.command("shimai", volume.primary)?;
         output(command.args(verb.split(' ')).arg(&backups)).map(drop)

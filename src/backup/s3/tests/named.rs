@@ -83,6 +83,16 @@ fn deletion_in_any_order_keeps_the_other_backups_and_ends_with_an_empty_bucket()
 }
 
 #[test]
+fn keep_spares_named_backups_with_their_chain_and_deletes_the_others() {
+    let lab = Lab { keep: Some(1), is_full: true, ..Lab::with_chain(2) };
+    lab.delete(1);
+    let lab = lab.back_up(2);
+    lab.assert_said("old backups deleted: 1");
+    lab.assert_said("nor those that they need: 000001-000002");
+    assert!(lab.has(2));
+}
+
+#[test]
 fn deleted_chain_goes_once_the_next_one_has_begun() {
     let lab = Lab { settings: "max_chain_backups=2", ..Lab::with_chain(2) };
     assert!(!lab.upload(lab.transport(), 3).unwrap());

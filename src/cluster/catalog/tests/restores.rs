@@ -137,13 +137,19 @@ fn source_backup_counts_only_for_a_volume_without_backups_and_of_one_that_is_gon
             Ok(())
         };
         cluster.edit(change).unwrap();
-        source_backup(cluster.state.catalog(), cluster.volume("data")).map(|it| it.volume_id)
+        unadopted_source(cluster.state.catalog(), cluster.volume("data"))
     };
     assert_eq!(record(&mut writing().0, 1), None, "level 3 has no such key");
     let mut cluster = writing().0.at_review_level();
     let own = cluster.volume("data").id;
     assert_eq!([own, 1].map(|id| record(&mut cluster, id)), [None, Some(1)]);
-    let mut with_source = cluster.state.catalog().clone();
+    assert_eq!(source_backup(cluster.state.catalog(), cluster.volume("data")), None, "it may run in another cluster");
+    let mut adopted = writing().0.at_review_level();
+    assert!(adopted.edit(|edit, _| adopt_backups(edit, "data")).is_err());
+    record(&mut adopted, 1);
+    adopted.edit(|edit, _| adopt_backups(edit, "data")).unwrap();
+    assert_eq!(source_backup(adopted.state.catalog(), adopted.volume("data")).map(|it| it.volume_id), Some(1));
+    let mut with_source = adopted.state.catalog().clone();
     with_source.volumes.insert("source".into(), Volume { id: 1, ..Volume::default() });
     assert_eq!(source_backup(&with_source, cluster.volume("data")), None);
     let back_up = |edit: &mut Edit<'_>, _: &_| {
@@ -152,6 +158,12 @@ fn source_backup_counts_only_for_a_volume_without_backups_and_of_one_that_is_gon
     };
     cluster.edit(back_up).unwrap();
     assert_eq!(record(&mut cluster, 2), Some(1));
+}
+
+#[test]
+fn stored_gone_volumes_are_read() {
+    let stored = include_str!("../../../../tests/compat/fixtures/gone-volumes.json");
+    assert_eq!(serde_json::from_str::<Catalog>(stored).unwrap().gone_volumes, [7, u64::MAX]);
 }
 
 #[test]

@@ -126,6 +126,9 @@ pub(crate) struct Transaction {
     /// The new value of [`Catalog::stopped_daemons`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) stopped_daemons: Option<BTreeMap<String, Incarnation>>,
+    /// The new value of [`Catalog::gone_volumes`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) gone_volumes: Option<Vec<u64>>,
     /// The resources that the entry's configuration leaves out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) kept_services: Option<KeptServices>,
@@ -212,6 +215,9 @@ impl Transaction {
         catalog.requests.extend(self.requests);
         if let Some(daemons) = self.stopped_daemons {
             catalog.stopped_daemons = daemons;
+        }
+        if let Some(volumes) = self.gone_volumes {
+            catalog.gone_volumes = volumes;
         }
         update(&mut catalog.members, self.members);
         update(&mut catalog.export_clients, self.export_clients);

@@ -71,6 +71,9 @@ pub struct Catalog {
     /// The certificate fingerprints of the clients of exports, by name. A client stays after its last export.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) export_clients: BTreeMap<String, String>,
+    /// The ids of the latest volumes whose backups another volume may inherit, because they run in no cluster. It needs catalog level 6.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) gone_volumes: Vec<u64>,
     /// The open problems that health alerts have sent, by the id of the recipient.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) reported: BTreeMap<String, Vec<super::reported::ReportedProblem>>,

@@ -11,7 +11,7 @@ use shimai_cluster::state::timeline::StorageKind;
 use super::context::Context;
 use crate::storage::backup_jobs::{self, Start, listing, locations};
 use crate::storage::schedules::trial;
-use crate::storage::users;
+use crate::storage::{restores, users};
 
 pub(super) async fn start_backup(
     context: &Context,
@@ -76,6 +76,15 @@ async fn check_overwrite(
             ErrorKind::Denied,
             format!(
                 "the backup was not taken from the present volume {name}; restore it as a new volume, or run `shimai restore` on a node"
+            ),
+        ));
+    }
+    // The job would refuse this only after it has stopped the services.
+    if let Some(why) = restores::snapshot_obstacle(&context.manager().await?, state, name).await {
+        return Err(CatalogError::of(
+            ErrorKind::NoSpace,
+            format!(
+                "cannot keep the present data of {name} in a snapshot: {why}; make room, or run `shimai restore --no-snapshot` on a node to lose that data"
             ),
         ));
     }

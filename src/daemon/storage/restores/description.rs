@@ -24,6 +24,10 @@ pub(crate) async fn send_identity(node: &Node, name: &str, out: &ReplySink) -> R
         if identity.freshness == Freshness::Current {
             identity.registered_backup = catalog::registered_backup(&state, volume);
         }
+        let encrypting = volume.all_schedules().filter(|(_, it)| !it.recipients.is_empty());
+        identity.scheduled_recipients =
+            encrypting.filter_map(|(_, it)| Some((it.directory.clone()?, it.recipients.clone()))).collect();
+        identity.unadopted_source = catalog::unadopted_source(state.catalog(), volume);
         identity.description = Description { history: identity.description.history, ..describe(&state, name, volume) };
         let own = volume.snapshots.iter().filter(|(_, it)| it.parts.get(node.name()).is_some_and(|part| part.is_ready));
         identity.snapshots = own.map(|(name, it)| (name.clone(), checkpoint_of(name, it))).collect();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use shimai_cluster::catalog;
 use shimai_control::identity::Freshness;
-use shimai_model::state::Role;
+use shimai_model::state::{DiskState, Role};
 use tokio::time::timeout;
 
 use crate::host::error::RequestError;
@@ -17,7 +17,7 @@ pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(super) async fn of_copy(node: &Node, name: &str) -> Result<Freshness, RequestError> {
     let Some(manager) = node.try_manager().filter(|_| node.has_grants(name) == Some(true)) else {
-        return Ok(Freshness::Current);
+        return without_grants(node, name).await;
     };
     let is_confirmed = match manager.current_state() {
         // Catching up needs a log entry that only a cluster with a catalog may write.
@@ -36,4 +36,12 @@ pub(super) async fn of_copy(node: &Node, name: &str) -> Result<Freshness, Reques
         (false, true) => Freshness::Current,
         (false, false) => Freshness::Unconfirmed,
     })
+}
+
+/// No log has the in-sync set, and a peer that a Secondary cannot reach may be Primary unless it is known to be outdated.
+async fn without_grants(node: &Node, name: &str) -> Result<Freshness, RequestError> {
+    let status = node.require(name)?.status().await?;
+    let mut unreachable = status.peers.iter().filter(|peer| !peer.is_connected());
+    let may_be_ahead = unreachable.any(|peer| peer.volumes.iter().all(|it| it.peer_disk != DiskState::Outdated));
+    Ok(if status.role != Role::Primary && may_be_ahead { Freshness::Unconfirmed } else { Freshness::Current })
 }

@@ -14,6 +14,7 @@ pub(crate) mod undo;
 use std::sync::Arc;
 
 use shimai_cluster::catalog::{self, CatalogError, Edit, ImportIntent};
+use shimai_cluster::state::ClusterState;
 use shimai_control::Response;
 use shimai_control::backup_record::{BackupSummary, Step, StepReply};
 use shimai_io::date::date;
@@ -114,18 +115,27 @@ async fn check(node: &Node, name: &str, backup: &BackupSummary, reply: &mut Step
     }
     let Some(volume) = state.catalog().volumes.get(name) else { return Ok(()) };
     reply.awaits_backup = volume.restore.as_ref().is_some_and(|it| it.is_new_volume);
-    if !manager.supports_safety_level().await {
-        reply.obstacle = Some("not all members are known to run release 0.3.0".into());
-    } else if volume.restore.as_ref().is_none_or(|it| it.stage == catalog::RestoreStage::Saving) {
-        let pool_on = |host: &str| {
-            let copy = volume.copies.get(host).filter(|_| catalog::is_in_sync(&state, name, host))?;
-            Some(copy.disk.pool.as_ref().unwrap_or(&volume.pool).clone())
-        };
-        let mut offers = probe::offers(&manager, &state, None, &pool_on).await;
-        offers.retain(|host, _| pool_on(host).is_some());
-        reply.obstacle = catalog::restore_snapshot_obstacle(state.catalog(), volume, &offers);
-    }
+    reply.obstacle = snapshot_obstacle(&manager, &state, name).await;
     Ok(())
+}
+
+/// Why a restore could not keep the data that it replaces in a snapshot.
+pub(crate) async fn snapshot_obstacle(manager: &Arc<Manager>, state: &ClusterState, name: &str) -> Option<String> {
+    let volume = state.catalog().volumes.get(name)?;
+    if !manager.supports_safety_level().await {
+        return Some("not all members are known to run release 0.3.0".into());
+    }
+    // An earlier attempt has replaced the data already.
+    if volume.restore.as_ref().is_some_and(|it| it.stage != catalog::RestoreStage::Saving) {
+        return None;
+    }
+    let pool_on = |host: &str| {
+        let copy = volume.copies.get(host).filter(|_| catalog::is_in_sync(state, name, host))?;
+        Some(copy.disk.pool.as_ref().unwrap_or(&volume.pool).clone())
+    };
+    let mut offers = probe::offers(manager, state, None, &pool_on).await;
+    offers.retain(|host, _| pool_on(host).is_some());
+    catalog::restore_snapshot_obstacle(state.catalog(), volume, &offers)
 }
 
 async fn begin(

@@ -42,6 +42,7 @@ pub(super) async fn perform(
         DaemonRequest::HoldSnapshot { snapshot } => return hold_snapshot(node, name, snapshot, out).await,
         DaemonRequest::RecordSource(source) => encode(&record_source(node, name, source).await?),
         DaemonRequest::Source => encode(&source(node, name)),
+        DaemonRequest::AdoptBackups => encode(&adopt_backups(node, name).await?),
         DaemonRequest::FormerNames => encode(&former_names(node, name).unwrap_or_default()),
         DaemonRequest::OpenRelay => return remote::open_relay(node, name, out).await,
         DaemonRequest::OnPrimary { node: primary, request } => {
@@ -108,6 +109,10 @@ async fn record_source(node: &Node, name: &str, source: RestoredFrom) -> Result<
         Ok(())
     };
     manager.update_catalog(record).await
+}
+
+async fn adopt_backups(node: &Node, name: &str) -> Result<(), CatalogError> {
+    membership::manager(node).await?.update_catalog(|edit: &mut Edit<'_>| catalog::adopt_backups(edit, name)).await
 }
 
 fn source(node: &Node, name: &str) -> Option<RestoredFrom> {
