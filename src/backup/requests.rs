@@ -20,6 +20,8 @@ pub enum DaemonRequest {
     RestoreProgress,
     /// Records that the command which has restored the volume has no step left.
     EndRestore,
+    /// Serves the data that an interrupted restore has left in a resource outside the catalog.
+    AbandonRestore,
     /// Replies with the [`Registrations`], if the catalog's level allows them.
     Registrations,
     /// Records the checkpoint of a backup before its first write.

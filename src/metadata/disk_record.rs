@@ -24,6 +24,7 @@ const MAGIC: u32 = u32::from_be_bytes(*b"SHDR");
 const CHECKSUM_AT: usize = 0x3C;
 const PEER_WAS_PRIMARY: u8 = 1;
 const HAS_RESYNC_IMAGE: u8 = 2;
+const HAS_UNFINISHED_RESTORE: u8 = 4;
 
 /// Whether the bitmap marks blocks that an online verify found to differ.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,6 +50,8 @@ pub struct DiskRecord {
     pub peer_was_primary: bool,
     /// The undo snapshot only keeps an image during the resync of an asynchronous copy, and is deleted afterwards.
     pub has_resync_image: bool,
+    /// A restore has begun to overwrite the data, and has not finished.
+    pub has_unfinished_restore: bool,
 }
 
 impl DiskRecord {
@@ -66,9 +69,17 @@ impl DiskRecord {
         };
         let flags = fields.get_u8();
         let (peer_was_primary, has_resync_image) = (flags & PEER_WAS_PRIMARY != 0, flags & HAS_RESYNC_IMAGE != 0);
+        let has_unfinished_restore = flags & HAS_UNFINISHED_RESTORE != 0;
         let mut version =
             || Some(DiskVersion { id: fields.get_u64(), counter: fields.get_u64() }).filter(|it| it.id != 0);
-        Some(Self { own: version()?, peer: version(), differences, peer_was_primary, has_resync_image })
+        Some(Self {
+            own: version()?,
+            peer: version(),
+            differences,
+            peer_was_primary,
+            has_resync_image,
+            has_unfinished_restore,
+        })
     }
 
     /// Writes the record into an encoded superblock.
@@ -84,7 +95,11 @@ impl DiskRecord {
             DifferenceState::Kept => 2,
         });
         let flag = |is_set, bit| if is_set { bit } else { 0 };
-        out.put_u8(flag(self.peer_was_primary, PEER_WAS_PRIMARY) | flag(self.has_resync_image, HAS_RESYNC_IMAGE));
+        out.put_u8(
+            flag(self.peer_was_primary, PEER_WAS_PRIMARY)
+                | flag(self.has_resync_image, HAS_RESYNC_IMAGE)
+                | flag(self.has_unfinished_restore, HAS_UNFINISHED_RESTORE),
+        );
         for version in [self.own, self.peer.unwrap_or_default()] {
             out.put_u64(version.id);
             out.put_u64(version.counter);
@@ -107,6 +122,13 @@ mod tests {
     }
 
     #[test]
+    fn stored_mark_of_an_unfinished_restore_is_read() {
+        let stored = include_bytes!("../../tests/compat/fixtures/disk-record-unfinished-restore.bin");
+        let record = DiskRecord::decode(&[&[0; RECORD_RANGE.start][..], stored].concat()).unwrap();
+        assert!(record.has_unfinished_restore && !record.has_resync_image && !record.peer_was_primary);
+    }
+
+    #[test]
     fn zeros_and_short_input_are_no_record() {
         assert_eq!(DiskRecord::decode(&[0; METADATA_BLOCK_BYTES]), None);
         assert_eq!(DiskRecord::decode(&[0; 512]), None);
@@ -124,6 +146,7 @@ mod tests {
                 differences: [DifferenceState::None, DifferenceState::Found, DifferenceState::Kept][random.usize(..3)],
                 peer_was_primary: random.bool(),
                 has_resync_image: random.bool(),
+                has_unfinished_restore: random.bool(),
             };
             let mut block = [0xaa; METADATA_BLOCK_BYTES];
             record.encode_into(&mut block);

@@ -392,6 +392,11 @@ pub enum Command {
     Checkpoint(CheckpointId),
     /// Delete a checkpoint on both nodes.
     ForgetCheckpoint(CheckpointId),
+    /// Record on the disks of a pair that a restore begins to overwrite them, or that it has ended. Only a Primary can.
+    MarkRestore {
+        /// Whether the data may be partly old and partly restored from now on.
+        is_unfinished: bool,
+    },
     /// Reply once all volumes are connected.
     WaitConnect,
     /// Reply once the volume is connected and both disks are UpToDate.

@@ -33,6 +33,8 @@ pub enum Extension {
     Repair(u64, RepairStep),
     /// The sender serves the resource this far above its first NBD port.
     NbdPortOffset(u32),
+    /// Whether the sender's disk durably has the mark of an unfinished restore.
+    RestoreMark(bool),
     /// It concerns the connection, whatever volume its header names.
     Progress(ProgressMessage),
     Copy(CopyMessage),
@@ -118,6 +120,10 @@ impl Extension {
                 out.put_u32(*offset);
                 None
             }
+            Self::RestoreMark(is_set) => {
+                out.put_slice(&[12, u8::from(*is_set)]);
+                None
+            }
             Self::Healing(message) => {
                 out.put_u8(9);
                 message.encode(out);
@@ -155,6 +161,7 @@ impl Extension {
             2 => Self::NbdPortOffset(body.try_get_u32().ok()?),
             8 => Self::Resync(ResyncMessage::decode(&mut body)?),
             9 => Self::Healing(HealingMessage::decode(&mut body)?),
+            12 => Self::RestoreMark(body.try_get_u8().ok()? != 0),
             3 => Self::Progress(ProgressMessage::decode(&mut body)?),
             16 => Self::Copy(CopyMessage::decode(&mut body)?),
             _ => return None,
@@ -302,6 +309,16 @@ mod tests {
             {
                 assert_eq!(*sent, got, "damaged contents passed the checksum");
             }
+        }
+    }
+
+    #[test]
+    fn restore_mark_keeps_its_bytes() {
+        assert_eq!(Features::RESTORE_MARK.0, 1 << 12);
+        for is_set in [false, true] {
+            let body = through_reader(&Extension::RestoreMark(is_set), Features::REPAIR).unwrap();
+            assert_eq!(body[..], [12, u8::from(is_set)]);
+            assert_eq!(Extension::decode(body), Some(Extension::RestoreMark(is_set)));
         }
     }
 

@@ -60,6 +60,9 @@ impl Features {
     pub const LAST_DISK: Self = Self(1 << 27);
     /// shimai only, from version 100 on: disk records are exchanged, and differences can be repaired online.
     pub const REPAIR: Self = Self(1 << 26);
+    /// shimai only, with `REPAIR`: the nodes of a pair exchange the marks of unfinished restores.
+    #[doc(hidden)]
+    pub const RESTORE_MARK: Self = Self(1 << 12);
     /// shimai only: a write may carry [`DataFlags::UNORDERED`](super::packet::DataFlags::UNORDERED).
     pub const UNORDERED_WRITES: Self = Self(1 << 25);
     /// shimai only: a resync target may poll the source's load, ask for holes and compare by digest.

@@ -202,7 +202,7 @@ fn restored_xfs_is_mounted_before_its_origin_also_on_a_volume_that_had_ext4() {
 }
 
 #[test]
-fn unfinished_restore_of_a_res_resource_is_reported_after_a_restart() {
+fn half_restored_res_resource_is_served_by_neither_node_until_its_restore_is_repeated_or_abandoned() {
     let mut cluster = Cluster::with_primary(Options::default());
     let location = cluster.scratch().display().to_string();
     let restore = ["restore", "--yes", RESOURCE, &location];
@@ -210,14 +210,37 @@ fn unfinished_restore_of_a_res_resource_is_reported_after_a_restart() {
     qemu_io(&cluster.a.nbd_uri(0), &["write -P 1 0 32M"]);
     cluster.a.ok(&["backup", RESOURCE, &location]);
     interrupt(&cluster.a, &restore.join(" "));
+    let is_served = |node: &Node| Nbd::open(&node.nbd_socket(), RESOURCE).is_ok();
+    let wait_until_closed = |node: &Node| node.wait("the volume is closed", LONG, |status| !status.volumes[0].open);
+    wait_until_closed(&cluster.a);
+    assert!(!is_served(&cluster.a));
     cluster.a.kill9();
+    cluster.b.wait("the peer is disconnected", LONG, |status| !status.peers[0].is_connected());
+    cluster.b.ok(&["primary", RESOURCE]);
+    assert!(!is_served(&cluster.b) && is_reported(&cluster.b));
+    assert!(cluster.b.refused(&["backup", RESOURCE, &location], 20).contains("has not finished"));
+
+    // The node that has missed the repetition loses its mark with the resync.
+    cluster.b.ok(&restore);
+    cluster.b.ok(&["secondary", RESOURCE]);
     cluster.a.start();
     cluster.a.up();
     cluster.wait_in_sync();
-    assert!(is_reported(&cluster.a));
     cluster.a.ok(&["primary", RESOURCE]);
-    cluster.a.ok(&restore);
-    assert!(!is_reported(&cluster.a));
+    qemu_io(&cluster.a.nbd_uri(0), &["read -P 1 0 32M"]);
+
+    // The mark survives a crash of both nodes.
+    wait_until_closed(&cluster.a);
+    interrupt(&cluster.a, &restore.join(" "));
+    cluster.a.kill9();
+    cluster.b.kill9();
+    cluster.start();
+    cluster.up();
+    cluster.wait_in_sync();
+    cluster.a.ok(&["primary", RESOURCE]);
+    assert!(!is_served(&cluster.a) && is_reported(&cluster.a));
+    cluster.a.ok(&["restore", "--abandon", RESOURCE]);
+    assert!(is_served(&cluster.a) && !is_reported(&cluster.a) && !is_reported(&cluster.b));
 }
 
 #[test]

@@ -72,7 +72,11 @@ pub struct Restore {
     /// The resource to overwrite
     pub resource: String,
     /// DIRECTORY or DIRECTORY/RESOURCE for the latest backup, or DIRECTORY/RESOURCE/NUMBER
-    pub backup: PathBuf,
+    #[arg(required_unless_present = "abandon")]
+    pub backup: Option<PathBuf>,
+    /// Give up the interrupted restore of a .res resource, and serve its mix of old and restored data
+    #[arg(long, conflicts_with_all = ["backup", "dry_run"])]
+    pub abandon: bool,
     /// Do not ask for confirmation
     #[arg(long, short = 'y')]
     pub yes: bool,

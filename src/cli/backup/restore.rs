@@ -22,9 +22,14 @@ use crate::{confirmation, storage};
 
 pub(crate) fn restore(common: &Common, options: &Restore) -> Result<u8> {
     let name = &options.resource;
+    let Some(location) = &options.backup else {
+        daemon(common).require::<()>(name, &DaemonRequest::AbandonRestore)?;
+        tell!("{name} has no unfinished restore on this node any more; check its data");
+        return Ok(0);
+    };
     let former_names = FormerNames::of(&daemon(common), name);
-    let directory = former_names.latest_directory(&options.backup, name)?;
-    let mut backup = OpenBackup::find(&options.backup, directory, common.added.identity.as_deref())?;
+    let directory = former_names.latest_directory(location, name)?;
+    let mut backup = OpenBackup::find(location, directory, common.added.identity.as_deref())?;
     backup.check_is_unambiguous()?;
     if options.dry_run {
         warn_of_newer_backup(common, name, &backup);

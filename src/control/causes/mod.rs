@@ -17,6 +17,9 @@ pub use self::released::warning_code;
 #[doc(hidden)]
 pub struct Causes {
     pub is_multi_copy: bool,
+    /// Whether the disks of a pair have the mark of a restore that has not finished.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_unfinished_restore: bool,
     /// By the name of the peer.
     pub peers: BTreeMap<String, DisconnectCause>,
     /// By volume number.

@@ -66,6 +66,9 @@ pub(super) fn of_replica(
     let mut found = copies.map(|copies| shimai_watch::copies::warnings(name, copies)).unwrap_or_default();
     found.extend(explain_with_causes(status, causes, copies).into_iter().map(|it| of_explanation(name, it)));
     cluster_advice::adapt_to_catalog(node, name, &mut found);
+    if causes.has_unfinished_restore {
+        found.extend(marker::warning_of_mark(node, name));
+    }
     if let Some(manager) = node.try_manager().filter(|_| !found.is_empty()) {
         adapt_to_gone_nodes(&manager.consensus().latest(), &mut found);
     }

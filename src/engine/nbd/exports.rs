@@ -182,7 +182,9 @@ impl Exports<'_> {
             ));
         }
         let rules = self.registry.rules();
-        if rules.restore_id.is_some() && (contents_id != rules.restore_id || !export.ends_with(EXCLUSIVE)) {
+        let is_being_restored = rules.restore_id.is_some() || self.resource.has_unfinished_restore();
+        let is_restore = export.ends_with(EXCLUSIVE) && (rules.restore_id.is_none() || contents_id == rules.restore_id);
+        if is_being_restored && !is_restore {
             return Some(format!(
                 "{name} is not served, because its restore has not finished; run `shimai why {name}`"
             ));

@@ -39,6 +39,8 @@ pub(crate) struct Commands {
     /// `invalidate` commands that wait for the resync of the next connection, by volume.
     pub(crate) invalidating: Vec<(VolumeIndex, CommandId)>,
     pub(crate) wait_connect: Vec<CommandId>,
+    /// The commands that wait until the disks have stored the mark of a restore.
+    pub(crate) marking_restore: Vec<CommandId>,
     pub(crate) wait_sync: Vec<(VolumeIndex, CommandId)>,
     /// The command that is resolving a split brain.
     pub(crate) resolving: Option<CommandId>,
@@ -57,6 +59,7 @@ impl Commands {
     /// Abandons a command whose caller no longer waits for the reply.
     pub(crate) fn cancel(&mut self, id: CommandId) {
         self.wait_connect.retain(|waiting| *waiting != id);
+        self.marking_restore.retain(|waiting| *waiting != id);
         self.wait_sync.retain(|(_, waiting)| *waiting != id);
         self.invalidating.retain(|(_, waiting)| *waiting != id);
         if self.demotion == Some(id) {

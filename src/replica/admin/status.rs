@@ -72,6 +72,7 @@ impl Resource {
         let of_disk = |volume: &Volume| Some((volume.settings.number.0, volume.detach_reason()?.0));
         Causes {
             is_multi_copy: self.is_multi_copy(),
+            has_unfinished_restore: self.has_unfinished_restore(),
             peers: self.peers.iter().filter_map(of_peer).collect(),
             disks: self.volumes.iter().filter_map(of_disk).collect(),
         }

@@ -59,6 +59,7 @@ pub(crate) fn own_features(settings: &PeerSettings, is_managed: bool) -> Connect
         .with(Features::PACED_RESYNC)
         .with(Features::KEYED_DIGESTS)
         .with(Features::REPAIR)
+        .with(Features::RESTORE_MARK)
         .with(Features::UNORDERED_WRITES)
         .with(Features::THIN_ZEROES);
     ConnectionFeatures { protocol_min: PROTOCOL_MIN, features: always.with(managed).with(packed), protocol_max }

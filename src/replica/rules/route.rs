@@ -187,10 +187,13 @@ impl Resource {
             (_, Extension::Healing(message)) => healing::on_message(self, volume, peer, message),
             (_, Extension::Resync(message)) => self.on_resync_message(volume, peer, message),
             (Rules::Pair(_), Extension::Record(theirs)) => self.on_record_message(volume, peer, theirs),
+            (Rules::Pair(_), Extension::RestoreMark(is_set)) => {
+                self.peers[peer].volumes[volume].handshake.restore_marks.received = Some(is_set)
+            }
             (Rules::Pair(_), Extension::Repair(id, step)) => self.on_repair_step(volume, peer, id, step),
             (Rules::Pair(_), Extension::Copy(message)) => self.refuse_named_packet(peer, message.name()),
             (Rules::MultiCopy(_), Extension::Copy(message)) => self.on_copy_message(volume, peer, message),
-            (Rules::MultiCopy(_), Extension::Record(_) | Extension::Repair(..)) => {
+            (Rules::MultiCopy(_), Extension::Record(_) | Extension::Repair(..) | Extension::RestoreMark(_)) => {
                 self.refuse_packet(peer, &Packet::Ignored(EXTENSION))
             }
         }

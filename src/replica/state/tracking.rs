@@ -10,6 +10,7 @@ use shimai_model::time::Instant;
 use shimai_wire::packet::Uuids;
 
 use crate::rules::pair::last_disks::LastDisks;
+use crate::rules::pair::restore_mark::MarkExchange;
 use crate::state::disk_record::RecordExchange;
 
 /// What is known about a volume's data generations, apart from the superblock.
@@ -79,6 +80,7 @@ pub(crate) struct PeerVolumeHandshake {
     /// The record of its disk, while it has none attached.
     pub(crate) detached_disk: LastDisk,
     pub(crate) records: RecordExchange,
+    pub(crate) restore_marks: MarkExchange,
     /// The number of out-of-sync blocks last reported to the peer.
     pub(crate) sent_changed_blocks: Option<u64>,
     /// True if a new generation is deferred because replies are frozen. It starts if they thaw without the peer.
@@ -131,6 +133,7 @@ impl PeerVolumeHandshake {
         self.forget_uuids();
         self.detached_disk = LastDisk::Unknown;
         self.records = RecordExchange::default();
+        self.restore_marks = MarkExchange::default();
         self.sent_changed_blocks = None;
         self.must_compare_again = false;
         self.detach_agreed = false;

@@ -16,7 +16,8 @@ use crate::storage::volumes::definition;
 pub(crate) async fn send_identity(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {
     let mut identity = checkpoints::identity(node, name).await?;
     identity.freshness = super::freshness::of_copy(node, name).await?;
-    identity.is_being_restored = super::marker::warning(node, name).is_some();
+    identity.is_being_restored =
+        super::marker::warning(node, name).is_some() || super::marker::is_marked(node, name).await?;
     if let Some(state) = node.try_manager().map(|manager| manager.consensus().latest())
         && let Some(volume) = state.catalog().volumes.get(name).filter(|it| Some(it.id) == identity.volume_id)
     {

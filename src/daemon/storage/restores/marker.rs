@@ -1,12 +1,16 @@
-//! The file that records an unfinished restore of a resource for which the catalog cannot. It has the backup's location.
+//! Records an unfinished restore of a resource for which the catalog cannot.
+//!
+//! A mark on the disks of a pair keeps both nodes from serving the data. A file on the restoring node has the backup's location.
 
 use std::path::PathBuf;
 use std::{fs, io};
 
+use shimai_cluster::catalog::CatalogError;
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_io::files;
 use shimai_io::task::spawn_blocking;
 use shimai_model::text::single_line;
+use shimai_replica::event::Command;
 
 use crate::host::error::RequestError;
 use crate::host::unknown_health::unknown;
@@ -16,8 +20,35 @@ fn path(node: &Node, name: &str) -> PathBuf {
     node.state_dir().join(format!("{name}.restoring"))
 }
 
-/// Writes the marker durably, or removes it if `backup` is `None`.
-pub(super) async fn set(node: &Node, name: &str, backup: Option<String>) -> Result<(), RequestError> {
+/// Records a restore before its first write.
+pub(super) async fn begin(node: &Node, name: &str, backup: &str) -> Result<(), RequestError> {
+    let running = node.require(name)?;
+    if running.is_multi_copy() {
+        return Err(CatalogError::usage(format!(
+            "the copies of {name} cannot record an interrupted restore while a .res file defines it; run `shimai volume adopt {name}` first"
+        ))
+        .into());
+    }
+    running.command(Command::MarkRestore { is_unfinished: true }).await?;
+    set_file(node, name, Some(backup.to_owned())).await
+}
+
+/// Ends the record of a restore, if there is one, so that the data is served again.
+pub(super) async fn end(node: &Node, name: &str) -> Result<(), RequestError> {
+    if is_marked(node, name).await? {
+        node.require(name)?.command(Command::MarkRestore { is_unfinished: false }).await?;
+    }
+    set_file(node, name, None).await
+}
+
+/// Whether the disks of a running resource have the mark.
+pub(super) async fn is_marked(node: &Node, name: &str) -> Result<bool, RequestError> {
+    let inspection = node.require(name)?.inspect().await.map_err(|_| RequestError::Interrupted)?;
+    Ok(inspection.causes.has_unfinished_restore)
+}
+
+/// Writes the file durably, or removes it if `backup` is `None`.
+async fn set_file(node: &Node, name: &str, backup: Option<String>) -> Result<(), RequestError> {
     let path = path(node, name);
     let action = format!("write {}", path.display());
     let changed = spawn_blocking(move || match backup {
@@ -33,7 +64,7 @@ pub(super) async fn set(node: &Node, name: &str, backup: Option<String>) -> Resu
         .map_err(|source| RequestError::System { action, source })
 }
 
-/// The warning about a resource that has a marker.
+/// The warning about a resource that has the file.
 pub(crate) fn warning(node: &Node, name: &str) -> Option<Finding> {
     let (own, path) = (node.name(), path(node, name));
     let backup = match files::read_optional_text(&path) {
@@ -44,9 +75,18 @@ pub(crate) fn warning(node: &Node, name: &str) -> Option<Finding> {
         name,
         format!("its restore from {backup} on {own} has not finished"),
         "a restore overwrites this resource in place, so its data may be partly old and partly new",
-        format!(
-            "shimai restore {name} {backup}    (if the data was replaced since, delete {} on {own})",
-            path.display()
-        ),
+        format!("shimai restore {name} {backup}    (to accept the data as it is, `shimai restore --abandon {name}` on {own})"),
     ))
+}
+
+/// The warning about a resource whose disks have the mark, unless [`warning`] reports the same restore.
+pub(crate) fn warning_of_mark(node: &Node, name: &str) -> Option<Finding> {
+    warning(node, name).is_none().then(|| {
+        Code::Restore.finding(
+            name,
+            "a restore has not finished, so it is not served",
+            "a restore overwrites this resource in place, so its data may be partly old and partly new",
+            format!("shimai restore {name} LOCATION    (on the Primary; to accept the data as it is, `shimai restore --abandon {name}`)"),
+        )
+    })
 }

@@ -168,7 +168,7 @@ async fn begin(
             return Ok(Some(id));
         }
     }
-    marker::set(node, name, Some(backup.location.clone())).await.map(|()| None)
+    marker::begin(node, name, &backup.location).await.map(|()| None)
 }
 
 /// Returns the name of the snapshot with the replaced data, which an earlier attempt may have taken.
@@ -204,5 +204,20 @@ async fn finish(node: &Node, name: &str, id: Option<u64>, backup: &BackupSummary
         crash_point("restore:finished");
         clients::apply_rules(node, &manager, Some(name));
     }
-    marker::set(node, name, None).await
+    marker::end(node, name).await
+}
+
+/// Accepts the data that an interrupted restore has left in a resource outside the catalog.
+async fn abandon(node: &Node, name: &str) -> Result<(), RequestError> {
+    if has_writer(node, name) {
+        return Err(CatalogError::new(format!("{name} is being restored; try again when that has finished")).into());
+    }
+    let state = node.try_manager().map(|manager| manager.consensus().latest());
+    if state.is_some_and(|state| state.catalog().volumes.get(name).is_some_and(|volume| volume.restore.is_some())) {
+        return Err(CatalogError::usage(format!(
+            "{name} is a volume of the cluster; repeat its restore, roll it back, or clone a new snapshot of it"
+        ))
+        .into());
+    }
+    marker::end(node, name).await
 }

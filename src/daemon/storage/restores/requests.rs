@@ -33,6 +33,7 @@ pub(super) async fn perform(
     let reply = match request {
         DaemonRequest::RestoreProgress => encode(&restore_progress(node, name).await),
         DaemonRequest::EndRestore => encode(&end_restore(node, name).await?),
+        DaemonRequest::AbandonRestore => encode(&super::abandon(node, name).await?),
         DaemonRequest::Registrations => encode(&registrations(node, name)),
         DaemonRequest::RegisterInSeries { series, checkpoint } => {
             encode(&super::register_backup(node, name, Some(series), checkpoint).await?)

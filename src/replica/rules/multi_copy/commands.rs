@@ -132,7 +132,7 @@ impl Resource {
                 C::Connect { discard_my_data: true, .. } | C::InvalidateRemote { .. } | C::Resolve { .. } => {
                     return self.refuse_two_copy_command(id, "invalidate");
                 }
-                C::NewCurrentUuid { .. } | C::Outdate { .. } | C::Vouch { .. } => {
+                C::NewCurrentUuid { .. } | C::Outdate { .. } | C::Vouch { .. } | C::MarkRestore { .. } => {
                     return self.refuse_two_copy_command(id, "why");
                 }
             };

@@ -55,6 +55,7 @@ impl Resource {
                 self.delete_checkpoint(checkpoint);
                 Ok(())
             }
+            Command::MarkRestore { is_unfinished } => return self.mark_restore(id, is_unfinished),
             Command::WaitConnect => return self.commands.wait_connect.push(id),
             Command::WaitSync { volume } => return self.commands.wait_sync.push((VolumeIndex(volume), id)),
             Command::Part { keeps_secondary } => return self.close_previous_holder(id, keeps_secondary),

@@ -29,6 +29,7 @@ impl Resource {
                 self.settle_repair(volume);
                 for peer in self.peers.indices() {
                     self.settle_disk_record(volume, peer);
+                    self.settle_restore_mark(volume, peer);
                     self.settle_differences(volume, peer);
                 }
                 settle_healing(self, volume);
@@ -52,6 +53,7 @@ impl Resource {
             }
             self.peers.indices().for_each(|peer| self.link_if_ready(peer));
             self.settle_resume();
+            self.settle_restore_commands();
             self.settle_commands();
             if self.ready.is_empty() && !self.out.needs_another_pass && self.out.actions.len() == before {
                 return;

@@ -16,6 +16,7 @@ mod managed_invalidate;
 mod packets;
 pub(crate) mod peer_request;
 mod resolve;
+pub(crate) mod restore_mark;
 mod resync;
 pub(crate) mod split_brain;
 pub(crate) mod stale_disk;
