@@ -206,7 +206,7 @@ pub struct CreatePool {
     /// The nodes that have the storage. The default is all nodes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<String>,
-    /// Continue although the storage is in memory, shared between nodes, or shows old data.
+    /// Continue although the storage is in memory or shared between nodes.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
 }

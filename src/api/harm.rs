@@ -8,7 +8,7 @@ use crate::Warning;
 pub enum Harm {
     /// Data is lost or hidden.
     Loss,
-    /// Data is put on storage that can lose all its copies at once, or that can show another volume's old data.
+    /// Data is put on storage that can lose all its copies at once.
     UnsafeStorage,
     /// A program is ended or loses its volume, and the cluster does not start it again.
     EndedProgram,

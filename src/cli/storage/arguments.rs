@@ -570,7 +570,7 @@ pub enum PoolArguments {
         /// Succeed without a change if it exists already
         #[arg(long)]
         if_not_exists: bool,
-        /// Continue although the storage is in memory, shared between nodes, or shows old data
+        /// Continue although the storage is in memory or shared between nodes
         #[arg(long)]
         force: bool,
         #[command(flatten)]

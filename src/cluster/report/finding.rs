@@ -264,7 +264,7 @@ codes! {
     FileSystemFull: Warning, Independent;
     /// A node cannot check a pool.
     PoolUnusable: Warning, Independent;
-    /// A pool with copies is in memory, shared between nodes, or shows old data.
+    /// A pool with copies is in memory or shared between nodes.
     PoolUnsafe: Warning, Independent;
     /// A certificate expires, or a reload has failed.
     Certificate: Warning, Independent;

@@ -45,11 +45,11 @@ pub(crate) enum Risk {
 }
 
 impl Risk {
-    /// Whether the pool can lose all copies of a volume at once, or show another volume's data. The other risks fail writes.
+    /// Whether the pool can lose all copies of a volume at once. The other risks fail writes.
     const fn is_unsafe(&self) -> bool {
         match self {
-            Self::InMemory | Self::SharedWith { .. } | Self::SkipsZeroing { .. } => true,
-            Self::CopyOnWrite { .. } | Self::ThinBesideLog => false,
+            Self::InMemory | Self::SharedWith { .. } => true,
+            Self::CopyOnWrite { .. } | Self::SkipsZeroing { .. } | Self::ThinBesideLog => false,
         }
     }
 
