@@ -89,6 +89,9 @@ fn each_everyday_task_takes_at_most_two_commands_that_the_help_leads_to() {
     let member = token.split('/').nth(2).unwrap().replace(':', "/");
     cluster.wait(1, &format!("bash -c ': </dev/tcp/{member}'"));
     admin.task(1, "joins", &[&format!("cluster join {} <<EOF\n{token}\nEOF\n", cluster.network.address_options(1))]);
+    // The pool's directory is no mount point, so the new machine does not take it for the pool by itself.
+    cluster.wait(0, "shimai status | grep 'shimai pool create fast --dir /srv/fast'");
+    cluster.sh(0, "shimai pool create fast --dir /srv/fast");
     cluster.wait(0, "shimai wait --timeout 5");
     cluster.sh(0, "shimai volume move data bravo");
     cluster.sh(1, "grep first /srv/data/report");
