@@ -86,7 +86,8 @@ pub(crate) enum Origin {
 }
 
 impl Origin {
-    /// Why a client from here must not write to a volume: a note for the export's description, and the error for a write.
+    /// Why a client from here must not write to a volume, unless it [is exempt](Self::is_exempt): a note for the export's
+    /// description, and the error for a write.
     pub(super) fn write_protection(self, exports: &Exports<'_>, volume: usize) -> Option<(&'static str, &'static str)> {
         match self {
             Self::Network | Self::ExportPort if exports.is_mounted(volume) => Some((
@@ -97,15 +98,18 @@ impl Origin {
                 "read-only because it is exported or attached",
                 "the volume is exported or attached, so it is read-only for other network clients",
             )),
+            Self::Local(_) if exports.is_mounted(volume) || exports.registry.is_reserved() => Some((
+                "read-only because it is mounted, exported or attached",
+                "the volume is mounted, exported or attached, so it is read-only for other clients",
+            )),
             _ => None,
         }
     }
 
-    /// Whether the client of this export is on the unix socket, and must not write beside the volume's writer. A block device is that
-    /// writer, or was reviewed.
-    fn is_second_local_writer(self, export: &str, exports: &Exports<'_>, volume: usize) -> bool {
-        let is_exempt = export.ends_with(EXCLUSIVE) || export.ends_with(UNPROTECTED) || self.is_device(export);
-        matches!(self, Self::Local(_)) && !is_exempt && (exports.is_mounted(volume) || exports.registry.is_reserved())
+    /// Whether the client of this export may write whatever writer the volume has. A block device is that writer, or was reviewed.
+    pub(super) fn is_exempt(self, export: &str) -> bool {
+        let is_deliberate = export.ends_with(EXCLUSIVE) || export.ends_with(UNPROTECTED);
+        matches!(self, Self::Local(_)) && (is_deliberate || self.is_device(export))
     }
 
     /// Whether the client of this export serves a local block device: the daemon for the kernel's NBD driver, or nbdfuse.
@@ -216,9 +220,8 @@ impl FilteredExports<'_> {
 
     fn apply_cluster_rules(&self, export: &mut Export, volume: usize) {
         let name = &self.exports.settings.name;
-        let is_second_writer = self.origin.is_second_local_writer(&export.name, self.exports, volume);
-        let local_note = is_second_writer.then_some("read-only because it is mounted, exported or attached");
-        if let Some(note) = self.origin.write_protection(self.exports, volume).map(|(note, _)| note).or(local_note) {
+        let protection = self.origin.write_protection(self.exports, volume);
+        if let Some((note, _)) = protection.filter(|_| !self.origin.is_exempt(&export.name)) {
             export.read_only = true;
             export.description = format!("{}, {note}", export.description);
         }

@@ -80,6 +80,8 @@ pub(crate) struct NbdClient {
     pub(super) known_bytes: Option<u64>,
     /// Whether the client is registered as a local block device.
     is_device: bool,
+    /// Whether the client may write although the volume has another writer.
+    is_exempt: bool,
     /// Whether the client has ended the connection by itself, and is not expected to reconnect.
     has_left: bool,
     pub(crate) stream: Stream,
@@ -143,6 +145,7 @@ impl NbdClient {
             export_session: None,
             known_bytes: None,
             is_device: false,
+            is_exempt: false,
             has_left: false,
             stream: Stream::new(socket, Inbox::small(pool, Framing::Opaque)),
             session: Session::with_tls(session_limits(limits), offer),
@@ -277,6 +280,7 @@ impl NbdClient {
         if !matches!(self.open, Some(OpenExport::Volume(_))) || self.admission.is_some() {
             return false;
         }
+        self.is_exempt = self.origin.is_exempt(&export.name);
         self.is_device = self.origin.is_device(&export.name);
         if self.is_device {
             registry.count_device(1);
@@ -334,7 +338,7 @@ impl NbdClient {
         self.has_left && self.session.in_flight() == 0
     }
 
-    /// The error for a write over the network to a volume that has got another writer since the client opened it.
+    /// The error for a write to a volume that has got another writer since the client opened it.
     pub(super) fn write_refusal(&self, command: &CommandKind, exports: &Exports<'_>) -> Option<&'static str> {
         match (self.open?, command) {
             (
@@ -342,6 +346,7 @@ impl NbdClient {
                 CommandKind::Write { .. } | CommandKind::Trim { .. } | CommandKind::WriteZeroes { .. },
             ) => match &self.admission {
                 Some(admission) => (!admission.may_write).then_some("another attachment is the volume's writer"),
+                None if self.is_exempt => None,
                 None => self.origin.write_protection(exports, volume).map(|(_, error)| error),
             },
             _ => None,
