@@ -145,8 +145,11 @@ fn pair_gains_moves_and_loses_a_copy_under_load_and_becomes_a_pair_again() {
     assert_eq!(lab.wait_for_copies("alpha charlie delta")["minimum"], 2);
     assert_eq!((writer.sessions(), lab.pool_files(1).len()), (sessions, 0), "the client stays connected");
 
-    assert!(lab.ok(2, "node evacuate alpha").contains("from alpha to bravo"));
-    lab.ok(0, "volume remove-copy data bravo");
+    // The writer uses the unix socket of the Primary, which is alpha.
+    lab.assert_refused(2, "node evacuate alpha", "cannot follow the Primary");
+    assert!(lab.ok(2, "node evacuate alpha --force").contains("from alpha to bravo"));
+    // The evacuation may have made bravo the Primary.
+    lab.ok(0, "volume remove-copy data bravo --force");
     assert_eq!(lab.wait_for_copies("charlie delta")["minimum"], 1);
     writer.wait_for(50, WAIT_TIMEOUT);
     let sessions = writer.sessions();
@@ -267,9 +270,9 @@ fn asynchronous_copy_lags_keeps_an_image_during_its_resync_and_takes_over() {
     lab.assert_refused(2, "primary --force --yes data", "next: shimai constraint remove home");
     lab.ok(0, "constraint remove home");
     lab.ok(0, "constraint location add likes-alpha data-clone alpha INFINITY role=Promoted");
-    assert!(lab.ok(0, "volume move-site data charlie").contains("served by charlie"));
+    assert!(lab.ok(0, "volume move-site data charlie --force").contains("served by charlie"));
     writer.wait_for(50, WAIT_TIMEOUT);
-    assert!(lab.ok(1, "volume move-site data alpha").contains("the site of alpha serves data"));
+    assert!(lab.ok(1, "volume move-site data alpha --force").contains("the site of alpha serves data"));
     lab.finish(writer);
 
     lab.fill("data", 3);
@@ -304,7 +307,7 @@ fn diskless_host_runs_a_service_and_is_removed_while_it_serves() {
     lab.ok(0, "volume grow data --size 6M");
     lab.ok(0, "snapshot create data one");
     assert_eq!((lab.primary("data"), lab.pool_files(2).len()), (2, 0));
-    lab.ok(0, "volume remove-copy data charlie");
+    lab.ok(0, "volume remove-copy data charlie --force");
     lab.finish(writer);
 }
 
