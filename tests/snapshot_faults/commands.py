@@ -153,9 +153,9 @@ class VolumeCommands:
             case "add-copy" if len(copies) < 3:
                 return Command(f"volume add-copy {self.name} {dice.choice(spare)}")
             case "replace-copy":
-                return Command(f"volume replace-copy {self.name} {dice.choice(copies)} {dice.choice(spare)}")
+                return Command(f"volume replace-copy {self.name} {dice.choice(copies)} {dice.choice(spare)} --force")
             case "remove-copy" if len(copies) > 2:
-                return Command(f"volume remove-copy {self.name} {dice.choice(copies)}")
+                return Command(f"volume remove-copy {self.name} {dice.choice(copies)} --force")
             case "move":
                 target = dice.choice([node for node in copies if node != self.view["primary"]])
                 return Command(f"volume move {self.name} {target} --force")
