@@ -56,9 +56,10 @@ pub enum Note {
     )]
     ImagePadded { volume: String, bytes: u64 },
     #[error(
-        "the original files stay on the disk of {node}, where the mount hides them at {directory}; a shell that is in that directory must change to it again"
+        "the original files are now in {renamed_to} on {node}, and you can delete them; a shell that was in {directory} must change to it again"
     )]
-    SourceHidden { directory: String, node: String },
+    #[serde(rename = "source-hidden")]
+    SourceRenamed { directory: String, node: String, renamed_to: String },
     #[error("a resync is filling the copy on {node}")]
     Resyncing { node: String },
     #[error("served by {node} at {uri}")]

@@ -18,7 +18,8 @@ fn standby_node_without_a_program_or_a_mount_point_is_a_warning_while_that_lasts
     cluster.wait(standby, "lsattr -d /srv/data | cut -d ' ' -f 1 | grep i");
     // The node without a copy needs neither.
     for side in [standby, 2] {
-        cluster.sh(side, "test ! -d /srv/data || chattr -i /srv/data; rm -fd /etc/init.d/web /srv/data; touch /srv/data");
+        cluster
+            .sh(side, "test ! -d /srv/data || chattr -i /srv/data; rm -fd /etc/init.d/web /srv/data; touch /srv/data");
     }
     for lack in ["lsb:web is not installed", "/srv/data is not a directory"] {
         cluster.wait(2, &format!("shimai status | grep '{} could not take it over: .*{lack}'", NAMES[standby]));

@@ -362,11 +362,13 @@ fn commands_of_the_guide_import_an_image_and_put_a_directory_on_a_volume() {
     let [line] = &commands(section(GUIDE, "Put a directory on a volume"))[..] else { panic!("it is one command") };
     let text = cluster.sh(2, &format!("{line} 2>&1"));
     assert!(
-        text.contains("the original files stay on the disk of charlie") && !text.contains("is not empty"),
+        text.contains("the original files are now in /srv/data.before-import on charlie")
+            && !text.contains("is not empty"),
         "{text}"
     );
     cluster.sh(2, "findmnt /srv/data; grep kept /srv/data/file; echo new >/srv/data/later");
-    cluster.sh(2, "shimai node standby charlie --wait; grep kept /srv/data/file; test ! -e /srv/data/later");
+    cluster
+        .sh(2, "shimai node standby charlie --wait; grep kept /srv/data.before-import/file; test ! -e /srv/data/file");
     cluster.sh(2, "shimai node unstandby charlie");
     cluster.sh(cluster.mounted(), "grep kept /srv/data/file; grep new /srv/data/later");
 }

@@ -20,12 +20,12 @@ use shimai_backup::room::PoolIsFull;
 use shimai_cluster::catalog::format_size;
 use shimai_model::text::single_line;
 
-use super::arguments::{Format, parse_snapshot};
+use super::arguments::parse_snapshot;
 use super::backups::fail;
 use super::flags::Invocation;
 use super::from_backup::change;
 use super::output::print_reply;
-use super::{early_warnings, fetch_view};
+use super::{fetch_view, original_directory};
 use crate::administer::width;
 use crate::arguments::Common;
 use crate::backup::continuation::{outlast_restarts, progress, progress_when_idle};
@@ -82,7 +82,6 @@ pub(super) fn create(common: &Common, source: &ImportSource, Invocation { reques
     let mut run = Import {
         common,
         options,
-        format: *format,
         asked: asked.clone(),
         path,
         source_options: source.options(),
@@ -100,7 +99,6 @@ pub(super) fn create(common: &Common, source: &ImportSource, Invocation { reques
 struct Import<'a> {
     common: &'a Common,
     options: &'a ChangeOptions,
-    format: Format,
     /// The settings on the command line, and those that an interrupted command had.
     asked: CreateVolume,
     path: PathBuf,
@@ -121,7 +119,7 @@ impl Import<'_> {
             _ if self.is_filled => {}
             Some(earlier) if progress.is_unfinished || is_same_source => {
                 self.inherit(earlier, is_same_source);
-                // The last steps need no source. It may be hidden by the mount already.
+                // The last steps need no source. It may have been renamed already.
                 let source = progress.is_unfinished.then(|| self.open_source()).transpose()?;
                 if self.options.dry_run {
                     let notes = vec![Note::DryRun { line: "the command would be accepted".into() }.into()];
@@ -146,9 +144,6 @@ impl Import<'_> {
                     result.warnings.retain(|it| !self.is_about_source(&it.fact, &progress.node));
                     return Ok(result);
                 }
-                let is_copied = |warning: &Warning| self.is_about_source(warning, &progress.node);
-                let is_confirmed = early_warnings::confirm(self.common, &creation, self.format, &is_copied);
-                ensure!(is_confirmed, ApiError::new(ErrorKind::Invalid, "the volume was not created"));
                 self.has_begun.set(true);
                 self.result = change(self.common, creation, &ChangeOptions::default())?;
                 // The other notes are about a Primary that may move now.
@@ -267,9 +262,28 @@ impl Import<'_> {
         real(Path::new(directory)) == real(&self.path)
     }
 
-    /// Whether a warning says that the mount hides the source, which is no loss.
+    /// Whether a warning says that the mount hides the source, which is no loss. A daemon of release 0.5.0 sends that in a dry run.
     fn is_about_source(&self, warning: &Warning, own: &str) -> bool {
         matches!(warning, Warning::FilesHidden { directory, node, .. } if node == own && self.is_source(directory))
+    }
+
+    /// Moves the source away if it is the mount point. Any other node's directory of that name was not copied.
+    fn set_source_aside(&self, own: &str) -> Result<Option<Note>> {
+        let is_mount_point = self.asked.mount.as_ref().is_some_and(|it| self.is_source(it));
+        let source_node = self.progress()?.command.and_then(|it| it.source_node);
+        if !is_mount_point || source_node.as_deref() != Some(own) || self.volume()?.mount.is_some() {
+            return Ok(None);
+        }
+        let name = &self.asked.name;
+        let directory = self.shown_path();
+        let kept = original_directory::set_aside(&self.path).map_err(|error| {
+            let message = format!(
+                "{name} has all its data, but {directory} cannot be renamed: {error}; empty it, and add the mount with `shimai volume set`"
+            );
+            ApiError::new(ErrorKind::Failed, message)
+        })?;
+        let renamed_to = kept.map(|path| single_line(&path.to_string_lossy()));
+        Ok(renamed_to.map(|renamed_to| Note::SourceRenamed { directory, node: own.into(), renamed_to }))
     }
 
     /// Says if the new volume is larger than its image, although the command line has no size.
@@ -314,6 +328,7 @@ impl Import<'_> {
         let name = &self.asked.name;
         let mut result = self.result.clone();
         result.notes.push(Note::SourceCopied { volume: name.clone(), path: self.shown_path() }.into());
+        let renamed = self.set_source_aside(own)?;
         let current_size = self.volume()?.size;
         let mount = self.asked.mount.clone();
         let mount = mount.map(|it| Action::SetVolume(build!(SetVolume { volume: name.clone(), mount: Some(it) })));
@@ -324,15 +339,9 @@ impl Import<'_> {
             let done = change(self.common, action, &ChangeOptions::default())
                 .with_context(|| format!("{name} has all its data, but `shimai {command}` has failed"))?;
             result.notes.extend(done.notes);
-            for warning in done.warnings {
-                match self.is_about_source(&warning.fact, own) {
-                    true => {
-                        result.notes.push(Note::SourceHidden { directory: self.shown_path(), node: own.into() }.into())
-                    }
-                    false => result.warnings.push(warning),
-                }
-            }
+            result.warnings.extend(done.warnings);
         }
+        result.notes.extend(renamed.map(Into::into));
         daemon(self.common).require::<()>(name, &DaemonRequest::EndRestore)?;
         result.volume = Some(self.volume()?);
         result.changed = true;

@@ -2,12 +2,12 @@
 
 mod arguments;
 mod backups;
-mod early_warnings;
 mod export;
 mod flags;
 mod from_backup;
 mod from_source;
 mod mount;
+mod original_directory;
 mod output;
 mod released;
 mod request;
