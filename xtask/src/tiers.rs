@@ -112,7 +112,7 @@ pub(crate) const CI: &[Step] = &[
     Step {
         name: "upgrades",
         heading: "the rolling upgrades of tests/compat, which are too slow for `test`",
-        work: Work::Tests(|scope, run_tests| run_tests(scope.profile.test(&["--test=compat", "--", "upgrade"]))),
+        work: Work::Tests(upgrades),
     },
     Step {
         name: "drbd-utils",
@@ -233,6 +233,11 @@ fn unit(_: &Scope, run_tests: RunTests<'_>) -> Result<()> {
     // Many distributions keep `/tmp` in memory, and the tests of direct I/O need a disk.
     with_defaults(&mut command, &[("TMPDIR", "/var/tmp"), ("RUST_TEST_THREADS", &threads)]);
     run_tests(command)
+}
+
+/// Without the releases' programs, the upgrades of volumes differ only in their commands, and the latest has those of all others.
+fn upgrades(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
+    run_tests(scope.profile.test(&["--test=compat", "--", "upgrade::", "upgrade_volumes::layers_imports"]))
 }
 
 fn demo(scope: &Scope) -> Result<()> {
