@@ -56,7 +56,8 @@ fn stored_chain_continues_incrementally_and_becomes_a_new_volume() {
     let files = site.read_volume("files");
     let output = site.retry(site.primary("files"), "backup files backups");
     assert!(output.contains("000002: incremental"), "{output}");
-    site.retry(site.primary("files"), "restore --yes files backups");
+    // The snapshot of the replaced data needs level 3, which the cluster cannot reach while a member is down.
+    site.retry(site.primary("files"), "restore --yes --no-snapshot files backups");
     assert_image(&site.read_volume("files"), &files);
     relocate_store(&site, NEW_NODE);
     site.start(NEW_NODE);
@@ -68,12 +69,14 @@ fn stored_chain_continues_incrementally_and_becomes_a_new_volume() {
 /// The level cannot be raised without that node, so the evacuation has no record.
 #[test]
 fn lost_node_is_evacuated_at_the_released_catalog_level() {
-    let mut site = start_fixture("volumes", &COPY_NODES);
+    let mut site = start_fixture("volumes", &COPY_NODES[..2]);
+    // Its schedule can take a snapshot on one node. Copying that raises the level as soon as every member is online.
+    site.retry("alpha", "volume delete files --yes --force");
+    relocate_store(&site, NEW_NODE);
+    site.start(NEW_NODE);
     site.wait_for_members();
     site.retry("alpha", "volume create pair --size 1M --nodes alpha,bravo checksums=off");
-    for name in ["files", "triple"] {
-        site.retry("alpha", &format!("volume delete {name} --yes --force"));
-    }
+    site.retry("alpha", "volume delete triple --yes --force");
     site.stop("bravo");
     assert!(site.retry("alpha", "node evacuate bravo").contains("from bravo to echo"));
     assert!(!site.run("alpha", "operation list").contains("node evacuate"));

@@ -80,7 +80,7 @@ const EXEMPT: &[(&str, &str, &str, &str)] = &[
     ("resources/timeouts.rs", "mark", "remove_file", "a marker"),
     ("restores/imports/mod.rs", "serve", "remove_file", "a socket"),
     ("restores/imports/mod.rs", "serve_device", "remove_file", "the link to a removed device"),
-    ("restores/marker.rs", "set", "remove_file", "a marker"),
+    ("restores/marker.rs", "set_file", "remove_file", "a marker"),
     ("restores/remote.rs", "drop", "remove_file", "a socket"),
     ("snapshot_chain/file.rs", "zero", "FALLOC_FL_PUNCH_HOLE", "blocks of a deleted snapshot or a partial file"),
     ("snapshot_store/file.rs", "create", "remove_file", "a partial header"),
