@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use shimai_api::ErrorKind;
 use shimai_cluster::catalog::{
-    self, CatalogError, DEFAULT_POOL, Edit, GrantChange, QUORUM_OPTIONS, Volume, VolumeCopy,
+    self, CHECKSUM_DISK_OPTION, CatalogError, DEFAULT_POOL, Edit, GrantChange, QUORUM_OPTIONS, Volume, VolumeCopy,
 };
 use shimai_cluster::effective;
 use shimai_cluster::state::{ClusterState, MemberKind};
@@ -17,6 +17,7 @@ use shimai_config::syntax::Options;
 use shimai_config::{Config, MetaDisk, ResolveError, Resource};
 use shimai_manager::{Manager, SupportedLevel};
 use shimai_model::copies::CopySet;
+use shimai_model::names::AUTOMATIC_CHECKSUM_DISK;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 use shimai_model::units::SECTOR_BYTES;
 
@@ -103,6 +104,7 @@ pub(crate) async fn inspect(
         let copy = reply.map_err(|why| CatalogError::new(format!("cannot adopt {name} on {node}: {why}")))?;
         hosts.extend(copy.map(|copy| (node.clone(), copy)));
     }
+    share_automatic_checksum_disk(&mut hosts);
     let is_multi_copy = hosts.values().any(|host| !host.peer_addresses.is_empty());
     let mut volume = if is_multi_copy { merged_multi_copy(name, set, &hosts)? } else { merged(name, &hosts)? };
     // These had no effect on a pair.
@@ -110,6 +112,17 @@ pub(crate) async fn inspect(
     volume.pool = pool.unwrap_or(DEFAULT_POOL).into();
     definition::check(name, &volume)?;
     Ok(Adoption { volume, hosts, level: manager.supported_level().await })
+}
+
+/// Gives `checksum-disk auto` to the hosts without that option, if one host has it. The `dump` of a volume has it only for the
+/// adopted disks, and all disks are adopted now.
+fn share_automatic_checksum_disk(hosts: &mut BTreeMap<String, ExistingCopy>) {
+    let is_automatic = |value: &String| value == AUTOMATIC_CHECKSUM_DISK;
+    if hosts.values().filter_map(|host| host.options.get(CHECKSUM_DISK_OPTION)).any(is_automatic) {
+        for host in hosts.values_mut() {
+            host.options.entry(CHECKSUM_DISK_OPTION.into()).or_insert_with(|| AUTOMATIC_CHECKSUM_DISK.into());
+        }
+    }
 }
 
 /// The record of the volume, if the hosts describe the same resource.
