@@ -103,6 +103,8 @@ fn docker_keeps_its_volume_if_the_plugin_starts_while_the_daemon_is_down() {
     engines.sh(0, "docker run --rm -v data:/data busybox sh -c 'echo kept >/data/file'");
     engines.wait_until_detached(0, "data");
     engines.sh(0, "shimai shutdown");
+    // A daemon that is still exiting would send its volumes to the new plugin.
+    engines.wait(0, "! pgrep -r R,S,D -x shimaid");
     engines.kill(0, "plugin");
     engines.start_plugin(0, "");
     engines.assert_refused(0, read, "error while checking if volume");
