@@ -112,7 +112,7 @@ const GROUPS: &[Group] = &[
         ],
     },
     Group {
-        steps: &["matrix", "snapshot-faults", "sweep"],
+        steps: &["matrix", "sweep"],
         packages: &[
             ("python3", &["/usr/bin/python3"]),
             IPROUTE,
@@ -122,7 +122,6 @@ const GROUPS: &[Group] = &[
             ("resource-agents", &["/usr/lib/ocf/resource.d/heartbeat/pgsql"]),
         ],
     },
-    Group { steps: &["snapshot-faults"], packages: &[("qemu-utils", &["/usr/bin/qemu-img"])] },
     Group {
         steps: &["sweep"],
         packages: &[

@@ -514,6 +514,7 @@ pub(crate) const FULL: &[Step] = &[
 /// Checks the rules of `tests/snapshot_faults`, and runs it. Arguments after `--` go to that program.
 fn snapshot_faults(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
     const DIRECTORY: &str = "tests/snapshot_faults";
+    packages::install_for(|step| step == "sweep")?;
     run(Command::new("/usr/bin/python3").args(["-B", "-m", "unittest"]).current_dir(DIRECTORY))?;
     tiers::build_programs(scope)?;
     let seed = scope.rotation.map_or_else(commit_number, Ok)?;
