@@ -59,7 +59,12 @@ pub enum Note {
         "the original files are now in {renamed_to} on {node}, and you can delete them; a shell that was in {directory} must change to it again"
     )]
     #[serde(rename = "source-hidden")]
-    SourceRenamed { directory: String, node: String, renamed_to: String },
+    SourceRenamed {
+        directory: String,
+        node: String,
+        #[serde(default)]
+        renamed_to: String,
+    },
     #[error("a resync is filling the copy on {node}")]
     Resyncing { node: String },
     #[error("served by {node} at {uri}")]
