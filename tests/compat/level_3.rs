@@ -77,7 +77,7 @@ fn cluster_restarts_with_its_votes_volumes_exports_and_encrypted_backup() {
 
     // The rollback has raised the catalog level, which would be impossible now.
     let log = read_records(&site.path("alpha/state/cluster/log"));
-    assert!(log.iter().any(|record| record.contains(r#"\"level\":5"#)), "no transaction has raised the level to 5");
+    assert!(log.iter().any(|record| record.contains(r#"\"level\":6"#)), "no transaction has raised the level to 6");
     site.stop(NEW_NODE);
     site.retry("alpha", &format!("node state {NEW_NODE} restarting"));
     assert_eq!(site.json("alpha", "node list --json")["nodes"][3]["storage"], "restarting");

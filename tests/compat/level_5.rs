@@ -51,7 +51,7 @@ fn cluster_restarts_with_its_layers_and_keeps_its_interfaces_and_backups() {
     assert_tables_remain(&site);
 
     // The backups have the volume's former name.
-    for (location, writes) in [("offsite", 2), ("backups", 1)] {
+    for (location, writes) in [("offsite", 2), ("backups/former/000001", 1)] {
         site.retry("alpha", &format!("restore --yes pair {location}"));
         assert_image(&site.read_volume("pair"), &contents(writes));
     }

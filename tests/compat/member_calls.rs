@@ -85,12 +85,11 @@ const UNDERSTOOD_AT_LEVEL_4: [&str; 7] = [
     r#"snapshot {"condition":{"volume":"new","disk":7,"version":1,"scrubs":false}}"#,
 ];
 
-/// The calls that release 0.5.0 added.
+/// The calls that release 0.5.0 added, except `volume-restart`. That release takes its refusal for `false`, which is the only reply now.
 fn calls_of_level_5() -> Vec<(&'static str, Value)> {
     vec![
         ("typed pool-space", json!({})),
         (r#"typed pool-unlisted-disks "default""#, json!([])),
-        (r#"typed volume-restart "new""#, json!(false)),
         ("drbd-setup", json!({})),
     ]
 }
