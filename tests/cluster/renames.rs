@@ -93,7 +93,7 @@ fn earlier_backups_are_restored_checked_and_expired_under_the_new_name() {
 #[test]
 fn backups_of_a_new_volume_with_the_former_name_are_neither_restored_nor_deleted() {
     let lab = VolumeLab::new();
-    let path = lab.scratch().join("backups").display().to_string();
+    let path = lab.backup_location("backups");
     lab.ok(0, CREATE);
     lab.ok(0, "volume rename data store");
     lab.ok(0, CREATE);
