@@ -345,6 +345,6 @@ fn adopted_pair_keeps_its_metadata_when_it_gains_a_copy_and_is_adopted_again_wit
     let writer = lab.writer("data");
     lab.ok(1, "volume adopt data");
     lab.wait_for_copies("alpha bravo charlie");
-    assert!(lab.ok(1, "volume remove-copy data alpha").contains("kept the disk"));
+    assert!(lab.ok(1, "volume remove-copy data alpha --force").contains("kept the disk"));
     lab.finish(writer);
 }
