@@ -243,6 +243,11 @@ impl Import<'_> {
 
     /// The request that creates the volume. One for an image has that size at first, so that a grow extends the file system too.
     fn plan(&self, source: &mut Source) -> Result<CreateVolume> {
+        // The source would be renamed with the mounts below it, and the reply would call their files safe to delete.
+        if self.source_options.one_file_system && self.asked.mount.as_ref().is_some_and(|it| self.is_source(it)) {
+            let message = "the volume cannot replace a directory with mounts that are not copied; unmount them and leave out --one-file-system, or choose another --mount";
+            return Err(ApiError::new(ErrorKind::Invalid, message).into());
+        }
         let mut wanted = self.asked.clone();
         match source {
             Source::Image(image) => {
