@@ -332,7 +332,8 @@ fn directory_keeps_its_metadata_on_both_file_systems_and_is_not_touched() {
     cluster.sh(2, "mount -t tmpfs -o mode=1777 tmpfs /srv/old/empty; touch /srv/old/empty/other");
     let refusal = cluster.try_sh(2, "shimai volume create data --from /srv/old").unwrap_err();
     assert!(refusal.contains("mounted at /srv/old/empty") && refusal.contains("--one-file-system"), "{refusal}");
-    let in_place = "shimai volume create data --from /srv/old --one-file-system --mount /srv/old";
+    cluster.sh(2, "mkdir -p /srv/plain/below; touch /srv/plain/file; mount -t tmpfs tmpfs /srv/plain/below");
+    let in_place = "shimai volume create data --from /srv/plain --one-file-system --mount /srv/plain";
     let refusal = cluster.try_sh(2, in_place).unwrap_err();
     assert!(refusal.contains("mounts that are not copied"), "{refusal}");
     for fs in ["ext4", "xfs"] {
