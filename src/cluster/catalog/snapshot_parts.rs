@@ -90,9 +90,12 @@ impl<'a> Placement<'a> {
         set.site_of(node).is_some_and(|site| if sites.is_empty() { site == set.site } else { sites.contains(&site) })
     }
 
-    /// Whether the loss of one node would take a snapshot that is meant to stay.
+    /// Whether the loss of one node would take a snapshot that is meant to stay. A schedule's next run replaces its snapshot, and
+    /// transfers of the older ones would take the room that the schedule keeps free for a rollback.
     fn has_only_one_part(&self) -> bool {
-        self.snapshot.parts.len() == 1 && self.snapshot.for_clone.is_none() && !self.snapshot.is_for_backup
+        let is_temporary =
+            self.snapshot.for_clone.is_some() || self.snapshot.is_for_backup || self.snapshot.is_scheduled;
+        self.snapshot.parts.len() == 1 && !is_temporary
     }
 
     /// The nodes that still have to get the snapshot.
