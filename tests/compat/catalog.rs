@@ -69,14 +69,12 @@ fn stored_chain_continues_incrementally_and_becomes_a_new_volume() {
 /// The level cannot be raised without that node, so the evacuation has no record.
 #[test]
 fn lost_node_is_evacuated_at_the_released_catalog_level() {
-    let mut site = start_fixture("volumes", &COPY_NODES[..2]);
-    // Its schedule can take a snapshot on one node. Copying that raises the level as soon as every member is online.
-    site.retry("alpha", "volume delete files --yes --force");
-    relocate_store(&site, NEW_NODE);
-    site.start(NEW_NODE);
+    let mut site = start_fixture("volumes", &COPY_NODES);
     site.wait_for_members();
     site.retry("alpha", "volume create pair --size 1M --nodes alpha,bravo checksums=off");
-    site.retry("alpha", "volume delete triple --yes --force");
+    for name in ["files", "triple"] {
+        site.retry("alpha", &format!("volume delete {name} --yes --force"));
+    }
     site.stop("bravo");
     assert!(site.retry("alpha", "node evacuate bravo").contains("from bravo to echo"));
     assert!(!site.run("alpha", "operation list").contains("node evacuate"));
