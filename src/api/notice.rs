@@ -240,7 +240,7 @@ pub enum Warning {
     VolumeDiffers { volume: String, settings: Vec<String> },
     #[error("WARNING: --force overrides this: {user}")]
     UserOverridden { user: String },
-    #[error("WARNING: the restart of the mount ends this user, and nothing starts it again: {user}")]
+    #[error("WARNING: the stop of the mount ends this user, and nothing starts it again: {user}")]
     ProgramEnded { user: String },
     #[error("WARNING: this user cannot follow the Primary to another node, and loses the volume: {user}")]
     UserCutOff { user: String },

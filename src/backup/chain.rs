@@ -5,6 +5,7 @@ use std::io;
 use std::ops::Range;
 
 use anyhow::{Context, Result, anyhow};
+use shimai_model::warning;
 
 use super::Location;
 use super::directory::Image;
@@ -122,7 +123,8 @@ impl BackedUpVolume {
 }
 
 pub(super) fn replaced_damage_warning(place: &Location) -> String {
-    format!(
+    warning!(
+        Existing,
         "WARNING: {place} has damaged blocks, which this backup does not need; check the storage, and take a backup with --full"
     )
 }

@@ -11,6 +11,7 @@ use shimai_control::identity::{DataIdentity, Description};
 use shimai_io::date::date;
 use shimai_io::{clock, random::random_u64};
 use shimai_model::ids::CheckpointId;
+use shimai_model::warning;
 
 use super::directory::BackupDirectory;
 use super::failure::Failure;
@@ -204,7 +205,8 @@ impl<'a> NextBackup<'a> {
             let mut source = open(index).context("no backup was made")?;
             let (bytes, volumes) = (source.bytes(), volumes.len() as u64);
             if directory.is_bucket() && parent.is_none() && bytes > OBJECT_BYTES_MAX {
-                (self.to.report)(Output::Summary(format!(
+                (self.to.report)(Output::Summary(warning!(
+                    Cost,
                     "WARNING: volume {volume} is stored as one object of up to {} GiB, and some servers refuse an object above 4.995 TiB only after its upload; check the limit of yours, or back up to a directory",
                     bytes >> 30
                 )));
@@ -255,7 +257,8 @@ impl<'a> NextBackup<'a> {
         let full = self.to.directory.backup_dir(start);
         match self.expiry(start).map(|it| it.map(|it| date(it.at))) {
             Ok(None) => {}
-            Ok(Some(when)) => (self.to.report)(Output::Summary(format!(
+            Ok(Some(when)) => (self.to.report)(Output::Summary(warning!(
+                Existing,
                 "WARNING: this backup can be restored only until {when}, when a lifecycle rule of the bucket deletes {full}"
             ))),
             Err(error) => (self.to.report)(Output::Note(format!("cannot check when the backup expires: {error:#}"))),

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use shimai_client::admin::{ResponseStream, manager_request, run_manager_command, send_request};
 use shimai_control::Response;
 use shimai_control::backup_record::{COMMAND, Step};
+use shimai_model::warning;
 
 use super::import::OpenImport;
 use super::{Daemon, Output};
@@ -189,7 +190,8 @@ impl Daemon {
         let request = DaemonRequest::HoldSnapshot { snapshot: snapshot.to_owned() };
         let (obstacle, connection) = self.hold::<Option<String>>(resource, &request)?;
         if let Some(why) = obstacle.flatten() {
-            report(Output::Note(format!(
+            report(Output::Note(warning!(
+                Cost,
                 "WARNING: the backup fails if the schedule of {resource}@{snapshot} deletes that snapshot meanwhile: {why}"
             )));
         }

@@ -17,6 +17,7 @@ use shimai_io::date::date;
 use shimai_io::random::random_u64;
 use shimai_model::destruction::{Permit, Proof, Reading, permit};
 use shimai_model::ids::CheckpointId;
+use shimai_model::warning;
 use shimai_nbd::terms::EXCLUSIVE;
 
 pub use super::chain::BackedUpVolume;
@@ -131,7 +132,8 @@ impl OpenBackup {
         let marker = RestoreMarker { backup: self.id, random: random_u64()? as u32 };
         match RestoreLease::acquire(self.directory.store.markers(), marker, RENEWAL_INTERVAL) {
             Ok(lease) => self.lease = Some(lease),
-            Err(error) => warn(&format!(
+            Err(error) => warn(&warning!(
+                Cost,
                 "WARNING: cannot mark the backup as in use, so stop any backups with --keep to its location until the restore ends: {error}"
             )),
         }

@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::Context;
 use shimai_control::backup_record::{PoolRoom, Step};
 use shimai_io::file_system_kind::FileSystemId;
+use shimai_model::warning;
 
 use super::names::FileKind;
 use super::requests::{DaemonRequest, ThinDirectory};
@@ -72,7 +73,8 @@ impl<'a> SharedRoom<'a> {
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 // A pool that has failed must not stop the backups of other volumes.
-                Err(error) => report(Output::Summary(format!(
+                Err(error) => report(Output::Summary(warning!(
+                    Cost,
                     "WARNING: cannot check whether this backup takes room from the thin pool {pool}: {error}"
                 ))),
             }

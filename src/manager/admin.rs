@@ -10,10 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
+use shimai_model::warning;
 use thiserror::Error;
 
 use super::commit::Subject;
-use super::configuration_changes::{AcceptedChange, RequestedChange};
+use super::configuration_changes::{AcceptedChange, RequestedChange, Requester};
 use super::consensus::ProposeError;
 use super::fence_commands::prepare_pill_disk;
 use super::fencing::watchdog::warn_of_unopened;
@@ -147,7 +148,7 @@ impl AdminError {
 }
 
 impl Manager {
-    /// Executes an admin command for the user `by`, and returns its output. Progress messages go to `progress`.
+    /// Executes an admin command of an agent or of the daemon, and returns its output. Progress messages go to `progress`.
     ///
     /// # Errors
     /// The command is invalid, or it failed.
@@ -157,7 +158,8 @@ impl Manager {
         by: &str,
         progress: &Progress,
     ) -> Result<String, AdminError> {
-        self.execute(arguments, by, progress).await.map(|reply| reply.text).map_err(|failure| failure.error)
+        let reply = self.execute_for(Requester::Program, arguments, by, progress).await;
+        reply.map(|reply| reply.text).map_err(|failure| failure.error)
     }
 
     /// Executes an operation for the user `by`, with the checks of its command. Returns when it is committed.
@@ -173,9 +175,19 @@ impl Manager {
         self.execute(&action.command()?, by, progress).await
     }
 
-    /// Like [`perform`](Self::perform), and also reports whether anything has changed, or the kind of the error.
+    /// Executes the admin command of the operator `by`, and reports whether anything has changed, or the kind of the error.
     pub fn execute<'a>(
         self: &'a Arc<Self>,
+        arguments: &'a [String],
+        by: &'a str,
+        progress: &'a Progress,
+    ) -> Boxed<'a, Result<AdminReply, AdminFailure>> {
+        self.execute_for(Requester::Operator, arguments, by, progress)
+    }
+
+    fn execute_for<'a>(
+        self: &'a Arc<Self>,
+        requester: Requester,
         arguments: &'a [String],
         by: &'a str,
         progress: &'a Progress,
@@ -195,7 +207,7 @@ impl Manager {
                 return self.set_cluster_stopped(is_stopped, &arguments, &options, progress).await;
             }
             for _ in 0..ATTEMPTS_MAX {
-                if let Some(reply) = self.execute_once(&arguments, &options, by, progress).await? {
+                if let Some(reply) = self.execute_once(requester, &arguments, &options, by, progress).await? {
                     return Ok(reply);
                 }
             }
@@ -206,6 +218,7 @@ impl Manager {
     /// Reads a command against the latest revision, and executes it. Returns `None` if another revision has come first.
     async fn execute_once(
         self: &Arc<Self>,
+        requester: Requester,
         arguments: &[String],
         options: &ReviewOptions,
         by: &str,
@@ -234,7 +247,7 @@ impl Manager {
         }
         self.check_volumes(&written, &mut change, options.consent >= Consent::Forced, is_rollback).await?;
         let wait = self.wait_condition(&state, arguments);
-        let request = RequestedChange { from: state.revision(), change: &change, arguments, by, options };
+        let request = RequestedChange { from: state.revision(), change: &change, arguments, by, requester, options };
         let Some(AcceptedChange { mut change, verdict, is_changed }) = self.commit_configuration(request).await? else {
             return Ok(None);
         };
@@ -375,7 +388,8 @@ impl Manager {
                 let mut lines = vec!["the failures were cleared, and the services will be probed again".to_owned()];
                 let deleted = effective::with_orphans(&state).services.into_iter().skip(written.services.len());
                 for id in deleted.map(|it| it.id).filter(|id| services.is_empty() || services.contains(id)) {
-                    lines.push(format!(
+                    lines.push(warning!(
+                        Existing,
                         "WARNING: {id} was deleted, and is not probed; if it still runs, stop it by hand"
                     ));
                 }
@@ -514,8 +528,7 @@ impl Manager {
         let mut verdict = committed.map_err(|error| AdminFailure::from(error).error)?;
         if is_in_use || is_unfenced {
             let running = running.join(", ");
-            verdict.hints.push(format!(
-                "WARNING: other nodes may start these services while they still run on {node}, so check that they stop there: {running}"
+            verdict.hints.push(warning!(Accepted, "WARNING: other nodes may start these services while they still run on {node}, so check that they stop there: {running}"
             ));
         }
         Ok(verdict)

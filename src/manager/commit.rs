@@ -212,7 +212,7 @@ impl Manager {
         if is_transaction {
             self.check_members_support_catalog(&state, level).await?;
         }
-        let is_applied = if options.is_some_and(|it| it.is_dry_run) {
+        let is_applied = if options.is_some_and(|it| it.is_dry_run) || !verdict.displaced.is_empty() {
             true
         } else if is_transaction {
             self.propose_transaction(subject, &entry, id, deadline).await?

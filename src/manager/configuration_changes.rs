@@ -1,15 +1,35 @@
 //! Commits the changes of the configuration, through the review that all changes pass.
 
+use std::time::Duration;
+
 use shimai_cluster::catalog::{self, Edit};
 use shimai_cluster::commands::{self, ConfigurationChange};
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::effective;
-use shimai_cluster::promises::{Consent, ReviewOptions, Verdict};
+use shimai_cluster::promises::{Consent, ReviewOptions, USERS_REFUSAL, Verdict};
 use shimai_cluster::state::{Entry, Refusal};
+use shimai_model::build;
+use shimai_model::error_kind::ErrorKind;
 
 use super::admin::AdminError;
 use super::commit::Subject;
+use super::member::message::{self, ROLLOUT};
 use super::{AdminFailure, Manager};
+
+/// The topic of a [`ROLLOUT`] call with a list of volumes. The daemon replies with a warning for each user that would be ended or cut
+/// off if their Primaries moved.
+pub const LEFT_BEHIND_REQUEST: &str = "users-left-behind";
+
+/// Longer than the daemon waits for a Primary.
+const USERS_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Who has sent a command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Requester {
+    Operator,
+    /// An agent, or the daemon. Its command may be part of a failover, which never waits for the users of a Primary.
+    Program,
+}
 
 /// An operator's change, as a command has made it from one revision.
 pub(super) struct RequestedChange<'a> {
@@ -17,6 +37,7 @@ pub(super) struct RequestedChange<'a> {
     pub(super) change: &'a ConfigurationChange,
     pub(super) arguments: &'a [String],
     pub(super) by: &'a str,
+    pub(super) requester: Requester,
     pub(super) options: &'a ReviewOptions,
 }
 
@@ -35,7 +56,7 @@ impl Manager {
         &self,
         request: RequestedChange<'_>,
     ) -> Result<Option<AcceptedChange>, AdminFailure> {
-        let RequestedChange { from, arguments, by, options, .. } = request;
+        let RequestedChange { from, arguments, by, requester, options, .. } = request;
         let description = commands::mask_secret_arguments(arguments).join(" ");
         let mut planned = None;
         let mut plan = |edit: &mut Edit<'_>| {
@@ -47,7 +68,14 @@ impl Manager {
             }
             Ok(())
         };
-        let verdict = self.commit_change(Subject::Cluster, Some(options), &mut plan).await?;
+        let first = build!(ReviewOptions { keeps_primaries: requester == Requester::Operator, ..options.clone() });
+        let mut verdict = self.commit_change(Subject::Cluster, Some(&first), &mut plan).await?;
+        if !verdict.displaced.is_empty() {
+            // The nodes are asked between two commits, because each records its clients before it replies.
+            let warnings = self.review_users(&verdict.displaced, options.consent).await?;
+            verdict = self.commit_change(Subject::Cluster, Some(options), &mut plan).await?;
+            verdict.warnings.extend(warnings);
+        }
         let Some((change, is_changed)) = planned else { return Ok(None) };
         if !options.is_dry_run {
             if !is_changed {
@@ -61,6 +89,18 @@ impl Manager {
             }
         }
         Ok(Some(AcceptedChange { change, verdict, is_changed }))
+    }
+
+    /// Refuses to take the role from Primaries that have users which cannot follow. With consent, returns a warning for each.
+    async fn review_users(&self, volumes: &[String], consent: Consent) -> Result<Vec<String>, AdminFailure> {
+        let request = format!("{LEFT_BEHIND_REQUEST} {}", serde_json::json!(volumes)).into_bytes();
+        let reply = self.consensus.call(self.consensus.node(), ROLLOUT, request, USERS_TIMEOUT).await;
+        // A volume must be able to leave a node that hangs.
+        let warnings: Vec<String> = reply.ok().and_then(|reply| message::decode(&reply).ok()).unwrap_or_default();
+        if warnings.is_empty() || consent >= Consent::Forced {
+            return Ok(warnings);
+        }
+        Err(AdminFailure::new(ErrorKind::InUse, [USERS_REFUSAL.to_owned(), warnings.join("\n")].join("\n")))
     }
 
     /// Commits a change of the configuration that has no command, and so no option with which to agree to anything.

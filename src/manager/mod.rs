@@ -82,6 +82,8 @@ use shimai_cluster::state::ClusterState;
 use shimai_io::priority_thread::PriorityThread;
 use shimai_io::task::boxed;
 use shimai_model::copies::{CopyReport, GrantView};
+
+pub use configuration_changes::LEFT_BEHIND_REQUEST;
 #[doc(hidden)]
 pub use versions::VERSION_REQUEST;
 pub use volumes::DEFINITION_REQUEST;

@@ -16,6 +16,7 @@ use shimai_cluster::state::ClusterState;
 use shimai_cluster::{domain, effective};
 use shimai_io::clock;
 use shimai_model::time::Instant;
+use shimai_model::warning;
 
 /// How long the risks of an unchanged state are reused. Rules and failure timeouts depend on the time.
 const REUSE_TIME: Duration = Duration::from_secs(30);
@@ -95,8 +96,9 @@ impl Manager {
             StopObstacle::all(&configuration, &status, now())
         });
         let delaying = obstacles.unwrap_or_default().into_iter().filter(|it| it.delays_change);
-        let delays =
-            Vec::from_iter(delaying.map(|obstacle| format!("WARNING: a stop or move cannot proceed: {obstacle}")));
+        let delays = Vec::from_iter(
+            delaying.map(|obstacle| warning!(NoEffect, "WARNING: a stop or move cannot proceed: {obstacle}")),
+        );
         // An obstacle is the more exact reason.
         change.hints.extend(verdict.unreached_goal.clone().filter(|_| delays.is_empty()));
         change.hints.extend(delays);

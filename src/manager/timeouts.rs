@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use shimai_model::warning;
 
 use super::{AdminFailure, AdminReply, Manager};
 use shimai_cluster::fencing::built_in::{WATCHDOG, timeout_of};
@@ -76,8 +77,7 @@ impl Manager {
         for device in short_watchdogs(&state, self.consensus.node()).into_iter().filter(|_| timing == LeaseTiming::LONG)
         {
             let seconds = WATCHDOG_TIMEOUT_MIN.as_secs();
-            lines.push(format!(
-                "WARNING: the watchdog {device} can reset a node that pauses for 10 s; give it a timeout of at least {seconds} s"
+            lines.push(warning!(Cost, "WARNING: the watchdog {device} can reset a node that pauses for 10 s; give it a timeout of at least {seconds} s"
             ));
         }
         lines.join("\n")

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use shimai_model::warning;
 use tokio::time::{Instant, sleep};
 
 use super::{AdminError, AdminFailure, AdminReply, Manager};
@@ -149,7 +150,7 @@ impl Manager {
             lines.push(format!("{name} has a round trip of {} ms to a majority of the votes.", distance.as_millis()));
         }
         lines.extend(
-            self.member_warnings().iter().map(|it| format!("WARNING: {}: {}; {}", it.subject, it.fact, it.rule)),
+            self.member_warnings().iter().map(|it| warning!(Cost, "WARNING: {}: {}; {}", it.subject, it.fact, it.rule)),
         );
         [self.votes(is_explained), lines.join("\n")].join("\n\n").trim_end().to_owned()
     }

@@ -20,5 +20,6 @@ pub mod state;
 pub mod text;
 pub mod time;
 pub mod units;
+pub mod warning;
 pub mod wildcard;
 pub mod zeroes;

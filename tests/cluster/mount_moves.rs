@@ -124,6 +124,9 @@ fn command_that_takes_the_primary_from_a_program_needs_force_and_standby_does_no
     start_sleeper(&cluster, primary, "user", "env -C /srv/data");
     for command in [
         format!("volume move data {other}"),
+        format!("resource move data-mount {other}"),
+        format!("resource move data-mount {other} --dry-run"),
+        format!("resource ban data-clone {own}"),
         format!("volume replace-disk data {own}"),
         format!("volume replace-copy data {own} charlie"),
         format!("node evacuate {own}"),
@@ -134,7 +137,9 @@ fn command_that_takes_the_primary_from_a_program_needs_force_and_standby_does_no
     cluster.sh(primary, &format!("shimai volume move data {own}; pgrep -r S -x user"));
     assert!(cluster.sh(2, &format!("shimai volume move data {other} --force")).contains("by user"));
     start_sleeper(&cluster, 1 - primary, "user", "env -C /srv/data");
-    standby(&cluster, 1 - primary).unwrap();
+    assert!(cluster.sh(2, &format!("shimai resource move data-mount {own} --force --wait")).contains("by user"));
+    start_sleeper(&cluster, primary, "user", "env -C /srv/data");
+    standby(&cluster, primary).unwrap();
 }
 
 #[test]

@@ -19,3 +19,4 @@ mod sentences;
 mod sequences;
 mod supported;
 mod unknown;
+mod warnings;

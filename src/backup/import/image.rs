@@ -8,6 +8,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use shimai_metadata::probe;
+use shimai_model::warning;
 
 use super::error::SourceError;
 use super::qcow2::{self, Qcow2};
@@ -152,7 +153,8 @@ impl Image {
     /// The warning about the internal snapshots of a qcow2 image.
     pub(super) fn omission(&self) -> Option<String> {
         let count = self.qcow2.as_ref().map(Qcow2::snapshots).filter(|count| *count > 0)?;
-        Some(format!(
+        Some(warning!(
+            Requested,
             "WARNING: the volume gets only the current state of the image, and not its internal snapshots: {count}"
         ))
     }

@@ -18,6 +18,7 @@ use anyhow::{Result, ensure};
 use shimai_io::file_system::cached_status;
 use shimai_io::{mount_table, private_mount};
 use shimai_model::text::single_line;
+use shimai_model::warning;
 
 use super::error::{CopyError, SourceError, shown};
 use super::sparse::{BLOCK_BYTES, next_extent};
@@ -92,15 +93,12 @@ impl Tree {
 
     /// The warnings about what the options leave out. The copy reports the extended attributes.
     pub(super) fn omissions(&self) -> Vec<String> {
-        let of_mounts = self
-            .other_mounts
-            .iter()
-            .map(|it| shown(it))
-            .map(|path| format!("WARNING: the file system at {path} is another one, and its files are not copied"));
-        let of_flags =
-            self.usage.protected_file.as_deref().map(shown).map(|path| {
-                format!("WARNING: the copies of {path} and other files are neither immutable nor append-only")
-            });
+        let of_mounts = self.other_mounts.iter().map(|it| shown(it)).map(|path| {
+            warning!(Accepted, "WARNING: the file system at {path} is another one, and its files are not copied")
+        });
+        let of_flags = self.usage.protected_file.as_deref().map(shown).map(|path| {
+            warning!(Accepted, "WARNING: the copies of {path} and other files are neither immutable nor append-only")
+        });
         of_mounts.chain(of_flags).collect()
     }
 

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use shimai_model::warning;
 use url::Url;
 
 use super::credentials::{Credentials, Source};
@@ -208,8 +209,9 @@ impl Profile<'_> {
         let mut names = Vec::from_iter(names.map(|name| if is_name(name) { name.as_str() } else { "****" }));
         self.unsupported_variables().for_each(|name| names.push(name));
         let names = names.join(",");
-        (!names.is_empty())
-            .then(|| format!("WARNING: shimai does not support these S3 settings, so they have no effect: {names}"))
+        (!names.is_empty()).then(|| {
+            warning!(NoEffect, "WARNING: shimai does not support these S3 settings, so they have no effect: {names}")
+        })
     }
 }
 
@@ -219,7 +221,8 @@ fn check_permissions(path: &Path, text: &str, warnings: &mut Vec<String>) -> Res
     parse_profiles(text, &mut profiles)?;
     let has = |name: &str| profiles.values().any(|profile| profile.contains_key(name));
     if has(KEY_NAMES[1]) && metadata.mode() & 0o004 != 0 {
-        warnings.push(format!(
+        warnings.push(warning!(
+            Existing,
             "WARNING: every user can read the secret key in {file}; remove that permission with `chmod o=`"
         ));
     }

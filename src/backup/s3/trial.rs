@@ -5,6 +5,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, ensure};
 use shimai_io::date::date;
 use shimai_io::random::random_u64;
+use shimai_model::warning;
 
 use super::client::Client;
 use super::error::S3Error;
@@ -32,7 +33,7 @@ pub(super) fn run(mut client: Client, prefix: &str, job: &Job) -> Result<Vec<Str
     let refusal = deleted
         .err()
         .filter(|_| job.keep.is_some())
-        .map(|error| format!("WARNING: --keep fails for as long as the bucket refuses to delete: {error}"));
+        .map(|error| warning!(Cost, "WARNING: --keep fails for as long as the bucket refuses to delete: {error}"));
     Ok(client.settings.warnings.iter().cloned().chain(checked?).chain(refusal).collect())
 }
 
@@ -50,5 +51,5 @@ fn read_back(client: &Client, key: &str, job: &Job) -> Result<Option<String>> {
         read => ensure!(read?.0 == key.as_bytes(), "the bucket has returned other data; check the server"),
     }
     let when = client.expiry(key)?.map(|it| date(it.at));
-    Ok(when.map(|when| format!("WARNING: a lifecycle rule of the bucket deletes today's backups on {when}")))
+    Ok(when.map(|when| warning!(Existing, "WARNING: a lifecycle rule of the bucket deletes today's backups on {when}")))
 }

@@ -10,6 +10,7 @@ use shimai_backup::requests::DaemonRequest;
 use shimai_backup::restore::{OpenBackup, RestorePermit, Target};
 use shimai_control::backup_record::Step;
 use shimai_control::{Request, Response, Verb};
+use shimai_model::warning;
 
 use super::continuation::{outlast_restarts, progress_when_idle};
 use super::primary::Primary;
@@ -96,7 +97,7 @@ fn warn_of_newer_backup(common: &Common, name: &str, backup: &OpenBackup) {
         && Restoration::new(common, name).is_ok_and(|run| !run.has_old_daemon)
         && let Err(why) = daemon(common).step(name, &Step::Check(backup.summary.clone()))
     {
-        remark!("WARNING: a restore from this location would fail: {why:#}");
+        remark!("{}", warning!(Cost, "WARNING: a restore from this location would fail: {why:#}"));
     }
 }
 

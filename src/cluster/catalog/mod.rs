@@ -197,7 +197,8 @@ pub use tombstones::{
     Successor, is_former_copy, is_removal_deferred, spare_disks, successor_of, volume_of_former_copy,
 };
 pub use users::{
-    VolumeMounts, active_services, check_no_failed_stop, contents_id, history_id, is_running, updated_clients,
+    VolumeMounts, active_services, check_no_failed_stop, contents_id, history_id, is_running, may_own_processes,
+    updated_clients,
 };
 
 pub use crate::state::catalog::*;

@@ -85,6 +85,15 @@ pub fn active_services(state: &ClusterState, name: &str) -> Vec<(String, String)
     active
 }
 
+/// Whether a cluster resource may have started a process that uses a mount or a device. Those that provide one, and addresses, start none.
+#[must_use]
+pub fn may_own_processes(state: &ClusterState, service: &str) -> bool {
+    let found = state.configuration().and_then(|it| tree::find(&it.services, service));
+    let Some(ServiceKind::Primitive(primitive)) = found.map(|it| &it.kind) else { return true };
+    let is_address = primitive.agent.parse().is_ok_and(|it: AgentName| it.class == AgentClass::Native(Native::Vip));
+    !is_address && !volume_users::may_be_storage(&primitive.agent)
+}
+
 /// Refuses to replace or delete the data while the volume, or a cluster resource that needs it, has failed to stop.
 ///
 /// # Errors

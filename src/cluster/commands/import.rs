@@ -5,6 +5,7 @@
 //!
 //! Not here: reading the file (`cli`), validating against agents (`cluster::agent::catalogue`).
 
+use shimai_model::warning;
 use thiserror::Error;
 
 use super::draft::Draft;
@@ -93,7 +94,7 @@ pub(super) fn import_with<E: From<ImportError>>(
     let warnings = if text.trim_start().starts_with('<') {
         let mut warnings = run_cib(&mut draft, text)?;
         if replaces && !(before.domains.is_empty() && before.policies.is_empty()) {
-            warnings.push("WARNING: a CIB has no domains and recovery policies, so those of the cluster end here; a saved CIB has similar constraints and options in their place".into());
+            warnings.push(warning!(Requested, "WARNING: a CIB has no domains and recovery policies, so those of the cluster end here; a saved CIB has similar constraints and options in their place"));
         }
         warnings
     } else {
@@ -156,18 +157,20 @@ fn change_hints(before: &Configuration, after: &Configuration) -> Vec<String> {
 pub fn maintenance_warnings(before: &Configuration, after: &Configuration) -> Vec<String> {
     let mut warnings = Vec::new();
     if before.options.is_maintained && !after.options.is_maintained {
-        warnings.push("WARNING: this ends the maintenance of the cluster; to keep it, run `shimai property set maintenance-mode=true`".to_owned());
+        warnings.push(warning!(Requested, "WARNING: this ends the maintenance of the cluster; to keep it, run `shimai property set maintenance-mode=true`"));
     }
     for old in &before.nodes {
         let Some(new) = after.nodes.iter().find(|it| it.name == old.name) else { continue };
         let (node, ends) = (&old.name, |flag: &str| has_flag(old, flag) && !has_flag(new, flag));
         if ends("maintenance") {
-            warnings.push(format!(
+            warnings.push(warning!(
+                Requested,
                 "WARNING: this ends the maintenance of {node}; to keep it, run `shimai node maintenance {node}`"
             ));
         }
         if ends("standby") {
-            warnings.push(format!(
+            warnings.push(warning!(
+                Requested,
                 "WARNING: this ends the standby of {node}; to keep it, run `shimai node standby {node}`"
             ));
         }
@@ -177,13 +180,16 @@ pub fn maintenance_warnings(before: &Configuration, after: &Configuration) -> Ve
         let id = &old.id;
         let Some(new) = find(&after.services, id) else { continue };
         if is_unmanaged(&old.meta) && !is_unmanaged(&new.meta) {
-            warnings.push(format!(
+            warnings.push(warning!(
+                Requested,
                 "WARNING: this lets the cluster manage {id} again; to prevent that, run `shimai resource unmanage {id}`"
             ));
         }
         if effective::disabled(before, id).as_ref() == Some(id) && effective::disabled(after, id).is_none() {
-            warnings
-                .push(format!("WARNING: this enables {id}; to keep it stopped, run `shimai resource disable {id}`"));
+            warnings.push(warning!(
+                Requested,
+                "WARNING: this enables {id}; to keep it stopped, run `shimai resource disable {id}`"
+            ));
         }
     }
     warnings

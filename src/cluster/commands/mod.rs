@@ -74,7 +74,7 @@ pub use recovery::{AcceptStore, RecoveryCommand, recovery_command};
 pub use render::render;
 pub use safety::review;
 pub use secrets::{mask_secret_arguments, without_secrets};
-pub use table::{COMMANDS, CommandSpec, explain, help, is_dry_run, is_unforced_move, manual, matching_commands};
+pub use table::{COMMANDS, CommandSpec, explain, help, is_dry_run, manual, matching_commands};
 pub use text::{LineError, LineErrorKind};
 pub use timeouts::{TimeoutsCommand, initial_timeouts};
 pub(crate) use wait::WaitGoal;

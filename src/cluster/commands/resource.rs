@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use shimai_model::warning;
+
 use super::arguments::{Argument, ArgumentCursor, Pair};
 use super::create::{
     GroupPosition, ResourceBody, Timeouts, clone_options, default_timeout, name_and_force, operations,
@@ -333,10 +335,10 @@ fn warn_of_maintenance(draft: &mut Draft, ids: &[Argument<'_>]) -> Result<(), Co
         let name = id.text;
         let own = draft.metas_with_ancestors(name).into_iter().find_map(|meta| meta.is_maintained);
         if own.or(inherited_meta(draft, *id)?.is_maintained) == Some(true) {
-            draft.hint(format!("WARNING: {name} stays unmanaged until its maintenance ends; run `shimai resource meta {name} maintenance=false`"));
+            draft.hint(warning!(NoEffect, "WARNING: {name} stays unmanaged until its maintenance ends; run `shimai resource meta {name} maintenance=false`"));
         }
         if let Some(service) = frozen_root(&draft.configuration, name).map(str::to_owned) {
-            draft.hint(format!("WARNING: {name} stays unmanaged until `shimai service unfreeze {service}`"));
+            draft.hint(warning!(NoEffect, "WARNING: {name} stays unmanaged until `shimai service unfreeze {service}`"));
         }
     }
     let in_maintenance = draft
@@ -345,12 +347,16 @@ fn warn_of_maintenance(draft: &mut Draft, ids: &[Argument<'_>]) -> Result<(), Co
         .iter()
         .filter(|it| it.attributes.get("maintenance").is_some_and(|value| is_true(value)));
     for node in in_maintenance.map(|it| &it.name) {
-        draft
-            .hints
-            .push(format!("WARNING: the resources on {node} stay unmanaged until `shimai node unmaintenance {node}`"));
+        draft.hints.push(warning!(
+            NoEffect,
+            "WARNING: the resources on {node} stay unmanaged until `shimai node unmaintenance {node}`"
+        ));
     }
     if draft.configuration.options.is_maintained {
-        draft.hint("WARNING: all resources stay unmanaged until `shimai property unset maintenance-mode`");
+        draft.hint(warning!(
+            NoEffect,
+            "WARNING: all resources stay unmanaged until `shimai property unset maintenance-mode`"
+        ));
     }
     Ok(())
 }

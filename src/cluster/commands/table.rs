@@ -520,16 +520,6 @@ pub fn is_dry_run(arguments: &[String]) -> bool {
     match_length("config load", arguments).is_some() && arguments.iter().any(|argument| argument == "--dry-run")
 }
 
-/// Commands that ask for a planned move.
-const MOVE_COMMANDS: [&str; 4] = ["resource move", "resource ban", "node standby", "service relocate"];
-
-/// Whether the words ask for a planned move, without `--force`.
-#[must_use]
-pub fn is_unforced_move(arguments: &[String]) -> bool {
-    find_command(arguments).is_ok_and(|(spec, _)| MOVE_COMMANDS.contains(&spec.path))
-        && !arguments.iter().any(|argument| argument == "--force")
-}
-
 /// The help text for a command or a group of commands. For unknown words, an error and the list of all commands.
 #[must_use]
 pub fn help(arguments: &[String]) -> String {

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use shimai_model::warning;
 
 use super::{effective, volume_users};
 use crate::configuration::score::Score;
@@ -177,7 +178,9 @@ impl VolumeReference {
             return Err(format!("{service}: {resource} has no volume {number}; its volumes are {known}"));
         }
         let lacking = problems.filter(|(node, _)| hosts.contains(node));
-        Ok(lacking.map(|(node, why)| format!("warning: {node} cannot run the volume {resource}: {why}")).collect())
+        Ok(lacking
+            .map(|(node, why)| warning!(Cost, "warning: {node} cannot run the volume {resource}: {why}"))
+            .collect())
     }
 }
 

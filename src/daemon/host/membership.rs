@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use serde::{Deserialize, Serialize};
 use shimai_io::files;
 use shimai_manager::Manager;
+use shimai_model::warning;
 
 use super::node::Node;
 use crate::host::bind_addresses::BindAddresses;
@@ -93,15 +94,15 @@ pub(crate) fn cluster_error(message: String) -> RequestError {
 /// Returns the warning that heads every status while a resource is promoted outside the cluster.
 pub(crate) fn alone_warning(node: &Node) -> Option<String> {
     let alone = MemberFile::read(node).ok().map(|member_file| member_file.alone).filter(|alone| !alone.is_empty())?;
-    let warning = format!(
+    let warning = warning!(
+        Accepted,
         "WARNING: {} was promoted on this node outside the cluster: another node could serve it too, and no \
          service is managed. Run `shimai cluster resume` to rejoin",
         alone.join(", ")
     );
     let outdated = alone.iter().filter_map(|name| {
         let command = volume_files::stopped_for(node, name)?;
-        Some(format!(
-            "WARNING: {name} has the data from before a `shimai {command}` whose outcome this node does not know; if the cluster has completed it, copy out what you write before you run `shimai cluster resume`"
+        Some(warning!(Existing, "WARNING: {name} has the data from before a `shimai {command}` whose outcome this node does not know; if the cluster has completed it, copy out what you write before you run `shimai cluster resume`"
         ))
     });
     Some([warning].into_iter().chain(outdated).collect::<Vec<_>>().join("\n"))

@@ -6,6 +6,7 @@ use shimai_cluster::commands::AcceptStore;
 use shimai_io::date::date;
 use shimai_io::task::spawn_blocking;
 use shimai_manager::joining::{AdmissionError, MovedStore, StoreError};
+use shimai_model::warning;
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep};
 
@@ -30,7 +31,7 @@ pub(crate) async fn accept_store(
     if let Some(store) = open(node).await? {
         let last = store.state().timeline.after(0).next_back().map_or(0, |event| event.at.0);
         lines.push(format!("the last event in this node's log is from {}", date(last)));
-        lines.push("WARNING: if all members have old copies of their stores, the cluster forgets its later changes, and may serve an outdated copy of a volume".into());
+        lines.push(warning!(Requested, "WARNING: if all members have old copies of their stores, the cluster forgets its later changes, and may serve an outdated copy of a volume"));
         refuse_clone(node).await?;
         if options.is_dry_run {
             return Ok((lines.join("\n"), false));
@@ -60,9 +61,12 @@ pub(crate) async fn accept_store(
     }
     if options.is_forced {
         membership::manager(node).await?.consensus().force_verification();
-        let warning = "WARNING: changes that only the missing members have are given up; replace those members instead of starting them";
+        let warning = warning!(
+            Accepted,
+            "WARNING: changes that only the missing members have are given up; replace those members instead of starting them"
+        );
         tracing::warn!("{warning}");
-        lines.push(warning.into());
+        lines.push(warning);
     }
     poll(COMPARISON_TIMEOUT, || pending().is_none()).await;
     lines.extend(membership::manager(node).await?.consensus().pending_verification());

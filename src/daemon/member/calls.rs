@@ -8,7 +8,9 @@ use std::sync::{Arc, Weak};
 use shimai_cluster::catalog::{CATALOG_LEVEL, CatalogError};
 use shimai_io::task::{spawn, spawn_blocking};
 use shimai_manager::consensus::MemberCall;
-use shimai_manager::{CATALOG_LEVEL_REQUEST, DEFINITION_REQUEST, DRBD_SETUP_REQUEST, VERSION_REQUEST};
+use shimai_manager::{
+    CATALOG_LEVEL_REQUEST, DEFINITION_REQUEST, DRBD_SETUP_REQUEST, LEFT_BEHIND_REQUEST, VERSION_REQUEST,
+};
 use tokio::sync::mpsc;
 
 use super::node::Node;
@@ -21,6 +23,7 @@ use crate::resources::{multi_copy, nbd_ports};
 use crate::storage::forward::ForwardedJobs;
 use crate::storage::restores::imports;
 use crate::storage::schedules::trial;
+use crate::storage::users::departures;
 use crate::storage::volumes::copy_reads;
 use crate::storage::{adopt, backup_jobs, backup_targets, export_port, forward, probe, users};
 use crate::storage::{pools, snapshots, space};
@@ -49,6 +52,7 @@ enum Request {
     VolumeStatus(String),
     VolumeStatuses(Vec<String>),
     VolumeUsers(String),
+    UsersLeftBehind(Vec<String>),
     VolumeHost(probe::Needs),
     VolumeAdopt(String),
     Import(imports::primary::Question),
@@ -85,6 +89,7 @@ impl Request {
             probe::STATUS_TOPIC => from_str(json).map(Self::VolumeStatus),
             volume_probes::TOPIC => from_str(json).map(Self::VolumeStatuses),
             users::TOPIC => from_str(json).map(Self::VolumeUsers),
+            LEFT_BEHIND_REQUEST => from_str(json).map(Self::UsersLeftBehind),
             probe::HOST_TOPIC => from_str(json).map(Self::VolumeHost),
             forward::TOPIC => from_str(json).map(Self::OnPrimary),
             copy_reads::TOPIC => from_str(json).map(Self::VolumeRead),
@@ -157,6 +162,7 @@ fn dispatch(
             in_task(async move { reply(call, Ok(volume_probes::local_reply(&node, names).await)) })
         }
         R::VolumeUsers(name) => in_task(async move { reply(call, users::local(&node, &name).await) }),
+        R::UsersLeftBehind(names) => in_task(async move { reply(call, Ok(departures::sentences(&node, names).await)) }),
         R::VolumeHost(needs) => in_task(async move {
             reply(
                 call,

@@ -13,6 +13,7 @@ use shimai_config::Resource;
 use shimai_io::watched::Watched;
 use shimai_manager::Manager;
 use shimai_model::state::DiskState;
+use shimai_model::warning;
 use shimai_replica::event::Command;
 
 use super::node::Node;
@@ -101,7 +102,7 @@ pub(crate) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -
     }
     running.command(Command::Primary { force: true }).await?;
     let mixture = is_inconsistent.then(|| {
-        format!("WARNING: the disk of {resource} was Inconsistent, so it is blank or a mixture of old and new blocks; check the data before you use it")
+        warning!(Accepted, "WARNING: the disk of {resource} was Inconsistent, so it is blank or a mixture of old and new blocks; check the data before you use it")
     });
     Ok(alone_warning(node).into_iter().chain(mixture).collect::<Vec<_>>().join("\n"))
 }

@@ -20,6 +20,7 @@ use shimai_manager::consensus::PathState;
 use shimai_manager::joining::StoppedMember;
 use shimai_metadata::superblock::DeviceFlags;
 use shimai_model::units::SECTOR_BYTES;
+use shimai_model::warning;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -186,22 +187,28 @@ fn findings(state: &ClusterState, survivor: &Survivor) -> Vec<String> {
         SurvivingCopy::InSync => format!(
             "{name}: this copy was in sync when this node last had quorum; it lacks acknowledged writes if the other members went on after that"
         ),
-        SurvivingCopy::InFiles { is_in_sync: true } => format!(
+        SurvivingCopy::InFiles { is_in_sync: true } => warning!(
+            Existing,
             "WARNING: {name}: this copy was in sync when this node last had quorum, and lacks acknowledged writes if the other members went on; a resource of .res files waits for `shimai primary --force {name}`"
         ),
-        SurvivingCopy::Behind | SurvivingCopy::InFiles { is_in_sync: false } => format!(
+        SurvivingCopy::Behind | SurvivingCopy::InFiles { is_in_sync: false } => warning!(
+            Existing,
             "WARNING: {name}: this copy was not in sync, and may lack acknowledged writes; it is served only after `shimai primary --force {name}`"
         ),
-        SurvivingCopy::Inconsistent if has_former_disk(&name) => format!(
+        SurvivingCopy::Inconsistent if has_former_disk(&name) => warning!(
+            Existing,
             "WARNING: {name}: the new disk of this copy was not filled, so it is not served; after the rebuild, `shimai volume replace-disk {name} {node} --undo` serves the old disk, without the writes since its replacement"
         ),
-        SurvivingCopy::Inconsistent => format!(
+        SurvivingCopy::Inconsistent => warning!(
+            Existing,
             "WARNING: {name}: this copy is Inconsistent, so it is blank or a mixture of old and new blocks; it is not served, so use a snapshot or a backup"
         ),
-        SurvivingCopy::Unreadable => format!(
+        SurvivingCopy::Unreadable => warning!(
+            Existing,
             "WARNING: {name}: the disk cannot be read, and may lack acknowledged writes; when it is back, it is served only after `shimai primary --force {name}`"
         ),
-        SurvivingCopy::Absent => format!(
+        SurvivingCopy::Absent => warning!(
+            Existing,
             "WARNING: {name}: this node has no copy; join a node that has one and run `shimai primary --force {name}` there, or run `shimai volume delete {name}` and create it from a backup"
         ),
     };

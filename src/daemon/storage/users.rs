@@ -3,7 +3,8 @@
 //! Each host reports its processes, block devices and NBD connections. The log adds the cluster resources, and the clients that have
 //! lost their connection.
 
-use std::net::IpAddr;
+pub(crate) mod departures;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -273,58 +274,6 @@ pub(crate) async fn ended_by_restart(node: &Arc<Node>, name: &str) -> Vec<String
     clauses(name, &users)
 }
 
-/// Warns of each user that a move of the volume's Primary would end or cut off. A Primary that does not reply has none, so that a
-/// volume can leave a node that hangs.
-pub(crate) async fn left_behind(manager: &Manager, name: &str) -> Vec<Warning> {
-    let deadline = Instant::now() + DISCONNECT_TIMEOUT;
-    loop {
-        let is_last = Instant::now() >= deadline;
-        let state = manager.consensus().latest();
-        let Some((volume, primary)) = state.catalog().volumes.get(name).zip(catalog::holder(&state, name)) else {
-            return Vec::new();
-        };
-        let Ok(local) = member_calls::ask(manager, primary, TOPIC, &name, CALL_TIMEOUT).await else {
-            return Vec::new();
-        };
-        let services = catalog::active_services(&state, name).into_iter().filter(|(host, _)| host == primary);
-        let warnings = judge_move(name, volume, primary, &Vec::from_iter(services.map(|it| it.1)), local);
-        if warnings.is_empty() || is_last {
-            return warnings;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// `services` are the cluster resources on the Primary that need the volume, and `local` is its reply.
-fn judge_move(
-    name: &str,
-    volume: &catalog::Volume,
-    primary: &str,
-    services: &[String],
-    local: LocalUsers,
-) -> Vec<Warning> {
-    let user = |kind, description| build!(UserView { kind, node: Some(primary.into()), description });
-    // Such a service may own any of the processes, or be the address through which the clients reconnect.
-    let has_other_service = services.iter().any(|service| *service != catalog::mount_service(name));
-    let processes = local.processes.into_iter().map(|process| user(UserKind::Local, process));
-    let (mut ended, mut cut_off) = (Vec::new(), Vec::new());
-    if !services.is_empty() {
-        ended.extend(processes.filter(|_| !has_other_service));
-    } else if local.has_device && volume.attachment.is_none() {
-        cut_off.extend(processes);
-    }
-    for (description, client) in local.clients {
-        let export = client.name.as_ref().and_then(|client| volume.exports.get(client));
-        let has_address = volume.vip.is_some() || has_other_service || export.is_some_and(|it| it.address.is_some());
-        // A unix socket and a vsock port stay on their node.
-        if !has_address || client.host.parse::<IpAddr>().is_err() {
-            cut_off.push(user(UserKind::Client, description));
-        }
-    }
-    let ended = clauses(name, &ended).into_iter().map(|user| Warning::ProgramEnded { user });
-    ended.chain(clauses(name, &cut_off).into_iter().map(|user| Warning::UserCutOff { user })).collect()
-}
-
 /// The nodes that run a service which needs the volume. Its processes cannot be distinguished from others on that node.
 fn nodes_with_services(name: &str, users: &[UserView]) -> Vec<Option<String>> {
     let is_service = |it: &&UserView| it.kind == UserKind::Resource && it.description != catalog::mount_service(name);
@@ -422,25 +371,6 @@ mod tests {
             let users = vec![user(kind, node, "x"), user(UserKind::Resource, "a", service)];
             assert_eq!(judge("data", users.clone(), action, false).is_ok(), is_accepted, "{users:?}");
             assert_eq!(judge("data", users, action, true).unwrap().is_empty(), is_accepted);
-        }
-    }
-
-    #[test]
-    fn move_leaves_behind_programs_without_a_service_and_clients_without_an_address() {
-        for (services, vip, client_host, expected) in [
-            (&["data-mount"][..], true, "10.0.0.9", (1, 0)),
-            (&["data-mount"], false, "10.0.0.9", (1, 1)),
-            (&["data-mount"], true, "a", (1, 1)),
-            (&["data-mount", "server"], false, "10.0.0.9", (0, 0)),
-            (&[], true, "10.0.0.9", (0, 1)),
-        ] {
-            let volume = build!(catalog::Volume { vip: vip.then(|| "10.0.0.100/24".into()) });
-            let clients = vec![("client".into(), build!(VolumeClient { host: client_host.into() }))];
-            let local = LocalUsers { processes: vec!["sh".into()], has_device: true, clients, ..LocalUsers::default() };
-            let services = Vec::from_iter(services.iter().map(ToString::to_string));
-            let found = judge_move("data", &volume, "a", &services, local);
-            let ended = found.iter().filter(|it| matches!(it, Warning::ProgramEnded { .. })).count();
-            assert_eq!((ended, found.len() - ended), expected, "{found:?}");
         }
     }
 

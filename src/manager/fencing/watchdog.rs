@@ -23,6 +23,7 @@ use shimai_cluster::fencing::device::{FenceDevice, FenceVerb};
 use shimai_cluster::history::Report;
 use shimai_cluster::state::{ClusterState, Entry, Refusal};
 use shimai_io::clock;
+use shimai_model::warning;
 
 /// The node attribute that announces an open watchdog: the timeout that the driver accepted, in milliseconds.
 pub(crate) const TIMEOUT_ATTRIBUTE: &str = "#watchdog";
@@ -109,7 +110,7 @@ pub(crate) async fn warn_of_unopened(
         while errors().any(|it| matches!(it, WatchdogError::NotOpened { .. })) && states.changed().await.is_ok() {}
     };
     let _ = tokio::time::timeout(REPORT_TIMEOUT, reported).await;
-    errors().map(|error| format!("WARNING: fencing by watchdog would fail: {error}")).collect()
+    errors().map(|error| warning!(Cost, "WARNING: fencing by watchdog would fail: {error}")).collect()
 }
 
 async fn expire_watchdog(

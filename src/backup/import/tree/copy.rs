@@ -12,6 +12,7 @@ use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat};
 use nix::sys::time::TimeSpec;
 use shimai_model::text::single_line;
+use shimai_model::warning;
 
 use super::{CHUNK_BYTES, Entry, LOST_AND_FOUND, OpenDirectory, is_storage_hint};
 use crate::import::error::{CopyError, shown};
@@ -144,7 +145,8 @@ impl Copier<'_, '_> {
                 return Err(entry.unsupported(&name));
             }
             if self.unsupported.insert(name) {
-                (self.meter.report)(Report::Warning(format!(
+                (self.meter.report)(Report::Warning(warning!(
+                    Accepted,
                     "WARNING: the new file system does not support the extended attribute {shown_name}, so {path} and other files lose it"
                 )));
             }

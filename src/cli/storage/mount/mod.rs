@@ -28,6 +28,7 @@ use shimai_io::loop_device::TemporaryDevice;
 use shimai_io::{file_system, files, mount_table};
 use shimai_manager::agents::mount_users;
 use shimai_model::text::printable;
+use shimai_model::warning;
 
 use self::record::{Record, StateDirectory};
 use super::arguments::Format;
@@ -244,7 +245,7 @@ fn unmount(common: &Common, directory: &Path, format: Format) -> Result<()> {
         if is_mounted(&record)? {
             unmount_file_system(&record)?;
         }
-        errors.iter().for_each(|error| remark!("WARNING: a read has failed: {error}"));
+        errors.iter().for_each(|error| remark!("{}", warning!(Existing, "WARNING: a read has failed: {error}")));
         clean_up(common, &state, &record)?;
         if format.json {
             print_json(&MountView {

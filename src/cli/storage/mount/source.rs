@@ -10,6 +10,7 @@ use shimai_backup::former_names::FormerNames;
 use shimai_backup::restore::OpenBackup;
 use shimai_io::date::date;
 use shimai_io::files;
+use shimai_model::warning;
 
 use super::snapshot::AttachedSnapshot;
 use super::{MountArguments, VIEW_TIMEOUT, refusal};
@@ -139,6 +140,6 @@ fn warn_of_newer_backup(common: &Common, backup: &OpenBackup, warn: &dyn Fn(&str
         let writer = newer.node;
         let when = date(newer.at);
         let location = newer.location;
-        warn(&format!("WARNING: {writer} wrote a newer backup on {when} to {location}"));
+        warn(&warning!(Existing, "WARNING: {writer} wrote a newer backup on {when} to {location}"));
     }
 }

@@ -48,6 +48,9 @@ use crate::status::Timestamp;
 /// How long a dry run waits for a [transient](CatalogError::is_transient) obstacle.
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The first line of a refusal whose other lines name the users that a change would end or cut off.
+pub const USERS_REFUSAL: &str = "nothing was changed; stop these users first, or add --force";
+
 /// How much an operator has agreed to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
@@ -69,6 +72,8 @@ pub struct ReviewOptions {
     pub consent: Consent,
     /// Whether the change is only reviewed, and not committed.
     pub is_dry_run: bool,
+    /// Whether the verdict lists the [`displaced`](Verdict::displaced) volumes. A change with such a volume is then not committed.
+    pub keeps_primaries: bool,
     /// What the command is for, if it is no move. The goal of a move follows from its constraints.
     pub(crate) goal: Option<WaitGoal>,
 }
@@ -92,7 +97,7 @@ impl ReviewOptions {
         let has = |option: &str| arguments.iter().any(|it| it == option);
         let consent = if has("--force") || has("-F") { Consent::Forced } else { Consent::Plain };
         let rest: Vec<String> = arguments.iter().filter(|it| *it != "--dry-run").cloned().collect();
-        (Self { consent, is_dry_run: has("--dry-run"), goal: WaitGoal::of_switch(&rest) }, rest)
+        (Self { is_dry_run: has("--dry-run"), goal: WaitGoal::of_switch(&rest), ..Self::with(consent) }, rest)
     }
 }
 
@@ -110,6 +115,8 @@ pub struct Verdict {
     pub hints: Vec<String>,
     /// In a dry run, what would stop, start or move.
     pub effects: Vec<Effect>,
+    /// With [`ReviewOptions::keeps_primaries`], the volumes whose Primary would lose its role. Only its node knows its users.
+    pub displaced: Vec<String>,
 }
 
 impl Verdict {
@@ -203,6 +210,9 @@ fn compare(
         }
     }
     verdict.warnings.dedup();
+    if options.keeps_primaries && has_new_configuration {
+        verdict.displaced = moves::displaced_primaries(before, after);
+    }
     verdict.judge_goal(options, after);
     if options.is_dry_run {
         verdict.effects = effects::between(before.state, after.state, after.now);

@@ -5,8 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use shimai_model::warning;
+
 use super::breach::Breach;
 use super::planned_state::PlannedState;
+use crate::catalog::resources::has_flag;
 use crate::catalog::{OperationKind, holder, is_asynchronous, is_in_sync, is_online};
 use crate::commands::{WaitGoal, safety};
 use crate::configuration::score::Score;
@@ -33,6 +36,33 @@ pub(super) fn breaches(before: &PlannedState<'_>, after: &PlannedState<'_>) -> V
         .chain(starts_without_storage(before, after))
         .chain(mounts_without_primary(before, after))
         .collect()
+}
+
+/// The volumes whose Primary a new configuration moves or stops. A standby is left out, because it must never wait for consent, and so
+/// is a volume that the configuration disables or deletes, because the command asks for that stop.
+pub(super) fn displaced_primaries(before: &PlannedState<'_>, after: &PlannedState<'_>) -> Vec<String> {
+    let mut served = Vec::from_iter(after.state.grants.records().filter_map(|(volume, _)| {
+        let node = holder(after.state, volume).filter(|node| !has_flag(after.stored(), node, "standby"))?;
+        Some((volume, (after.volume_service(volume)?, node)))
+    }));
+    for (planned, keeps_role) in [(after, false), (before, true)] {
+        if !served.is_empty() {
+            let promoted = promotions(planned.plan());
+            served.retain(|(_, primary)| promoted.contains(primary) == keeps_role);
+        }
+    }
+    served.retain(|(_, (service, _))| after.is_enabled(service));
+    served.into_iter().map(|(volume, _)| volume.to_owned()).collect()
+}
+
+/// Each primitive that is promoted at the end of a plan, with its node.
+fn promotions(plan: &Plan) -> BTreeSet<(&str, &str)> {
+    let mut found = BTreeSet::new();
+    for placement in plan.fates.iter().filter(|it| it.after.role == Role::Promoted) {
+        let primitive = placement.service.split(':').next().unwrap_or_default();
+        found.extend(placement.after.nodes.iter().map(|node| (primitive, node.as_str())));
+    }
+    found
 }
 
 /// The constraints alone do not keep a service with its storage: the scheduler ignores one that others contradict.
@@ -236,5 +266,5 @@ fn promotions_of_differing_copies(before: &PlannedState<'_>, after: &PlannedStat
 /// reason is gone, and the command is not refused. Returns the resource and the warning.
 pub(super) fn unreached_goal(goal: &WaitGoal, after: &PlannedState<'_>) -> Option<(String, String)> {
     let unmet = goal.outcome_of_plan(after.written(), after.status(), after.plan()).err()?;
-    Some((unmet.service.clone(), format!("WARNING: the change has no effect yet: {unmet}")))
+    Some((unmet.service.clone(), warning!(NoEffect, "WARNING: the change has no effect yet: {unmet}")))
 }

@@ -14,6 +14,7 @@ use crate::catalog::{Attachment, CatalogError, address_service, mount_service, s
 use crate::configuration::tree;
 use crate::state::ClusterState;
 use shimai_model::error_kind::ErrorKind;
+use shimai_model::warning;
 
 impl Breach {
     /// The error for a change from `before` to `after` that introduces the breach.
@@ -114,13 +115,13 @@ impl Breach {
             (Self::ServiceWithoutStorage(sentence), _) => return sentence.clone(),
             (Self::SnapshotLost { volume, snapshot, .. }, Some(node)) => {
                 let snapshot = format!("{volume}@{snapshot}");
-                return format!("WARNING: the snapshot {snapshot} is lost with {node}");
+                return warning!(Accepted, "WARNING: the snapshot {snapshot} is lost with {node}");
             }
             // The removal may have ended the attachment.
             (Self::DeviceStalled { cause: Stall::NodeLeaves, .. }, _) => self.broken_promise(before).fact,
             _ => self.broken_promise(after).fact,
         };
-        format!("WARNING: {fact}")
+        warning!(Accepted, "WARNING: {fact}")
     }
 
     /// The breach as a fact about a state that has it.

@@ -66,7 +66,8 @@ impl Cluster {
 
     /// Plans and reviews a command as the manager does, and returns its entry.
     fn review_command(&mut self, line: &str) -> Result<(Entry, Verdict), CatalogError> {
-        let (options, words) = ReviewOptions::of_command(&Vec::from_iter(line.split(' ').map(str::to_owned)));
+        let (mut options, words) = ReviewOptions::of_command(&Vec::from_iter(line.split(' ').map(str::to_owned)));
+        options.keeps_primaries = true;
         let written = effective::written(&self.state);
         let mut change = match commands::read(&written, &words).unwrap() {
             ParsedCommand::Edit(change) => *change,
@@ -143,6 +144,30 @@ fn move_is_refused_unless_the_plan_carries_it_out() {
     cluster.lose("b");
     assert_refused(cluster.review_command("resource move db b"), "which is offline");
     assert_refused(cluster.review_command("resource move db"), "no other node can run it");
+}
+
+#[test]
+fn every_command_that_takes_the_role_from_a_primary_names_its_volume_except_a_standby_and_a_stop() {
+    for (line, is_displaced) in [
+        ("resource move db b", true),
+        ("resource move data b", true),
+        ("resource ban data-mount a", true),
+        ("constraint location data-clone avoids a", true),
+        ("resource move db a", false),
+        ("node attribute a zone=west", false),
+        ("node standby a", false),
+        ("resource disable db", false),
+        ("resource disable data-clone", false),
+    ] {
+        let (_, verdict) = Cluster::with_service().review_command(line).unwrap();
+        assert_eq!(verdict.displaced, Vec::from_iter(is_displaced.then_some("data")), "{line}");
+    }
+}
+
+#[test]
+fn only_a_service_that_is_no_storage_and_no_address_may_own_processes() {
+    let state = Cluster::with_service().state;
+    assert_eq!(["db", "data-mount", "data-ip"].map(|it| may_own_processes(&state, it)), [true, false, false]);
 }
 
 #[test]

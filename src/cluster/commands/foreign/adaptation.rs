@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use shimai_model::warning;
 use thiserror::Error;
 
 use super::agents::DRBD_AGENTS;
@@ -155,7 +156,7 @@ fn adapt_new_primitives(before: &Configuration, change: &mut ConfigurationChange
             super::convert_fence_action(new);
             change
                 .hints
-                .extend(cannot_run(new).filter(|_| !new.is_device()).map(|why| format!("WARNING: {id}: {why}")));
+                .extend(cannot_run(new).filter(|_| !new.is_device()).map(|why| warning!(Cost, "WARNING: {id}: {why}")));
         }
     }
 }
@@ -334,8 +335,7 @@ impl Adapter<'_> {
                 Some(disk) => self.rename_device(disk, device)?,
                 None if self.is_deleted_by_change(&device) => {}
                 // A second resource would share the device, and could not stop while the first one uses it.
-                None if is_used(&volume) => self.hints.push(format!(
-                    "WARNING: nothing creates {device}, because another resource has the device of {volume}; use its path, or replace it by a `disk` with device={device}"
+                None if is_used(&volume) => self.hints.push(warning!(Cost, "WARNING: nothing creates {device}, because another resource has the device of {volume}; use its path, or replace it by a `disk` with device={device}"
                 )),
                 None => {
                     let id = self.draft.unused(&own_disk_id(holder, &volume));

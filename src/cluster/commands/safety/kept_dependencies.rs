@@ -6,6 +6,8 @@
 
 use std::collections::BTreeSet;
 
+use shimai_model::warning;
+
 use super::group_orders::GroupOrders;
 use super::storage_users::{Link, LinkKind, links, lost_links, storage_of};
 use crate::commands::{ConfigurationChange, check};
@@ -43,8 +45,7 @@ pub(crate) fn keep_dependencies(before: &Configuration, change: &mut Configurati
     for (user, storage) in lost.iter().map(|link| (&link.user, &link.storage)).collect::<BTreeSet<_>>() {
         let own = lost.iter().filter(|link| link.user == *user && link.storage == *storage);
         let ids = Vec::from_iter(own.map(constraint_id)).join(" ");
-        change.hints.push(format!(
-            "WARNING: {user} keeps its dependency on {storage}, because it would otherwise write to the node's own disk; if it does not need the volume, run `shimai constraint remove {ids} --force`"
+        change.hints.push(warning!(NoEffect, "WARNING: {user} keeps its dependency on {storage}, because it would otherwise write to the node's own disk; if it does not need the volume, run `shimai constraint remove {ids} --force`"
         ));
     }
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
 
+use shimai_model::warning;
+
 use super::SimulatedFailures;
 use super::prediction::Predictor;
 use crate::configuration::Configuration;
@@ -140,7 +142,7 @@ pub fn stop_warnings(
         stopped.retain(|name, _| before.serves(name));
     }
     let reasons = by_reason(stopped.iter().map(|(name, outcome)| (name, &outcome.text)));
-    reasons.into_iter().map(|(reason, names)| format!("WARNING: this stops {names}: {reason}")).collect()
+    reasons.into_iter().map(|(reason, names)| warning!(Cost, "WARNING: this stops {names}: {reason}")).collect()
 }
 
 #[cfg(test)]

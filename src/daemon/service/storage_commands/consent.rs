@@ -8,7 +8,7 @@
 use shimai_api::view::NodeState;
 use shimai_api::{Action, ErrorKind, Harm, Warning};
 use shimai_cluster::catalog::CatalogError;
-use shimai_cluster::promises::Consent;
+use shimai_cluster::promises::{Consent, USERS_REFUSAL};
 
 /// What a request agrees to.
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +47,7 @@ impl Agreement {
 pub(super) fn refusal(harms: &[Warning]) -> CatalogError {
     let only_ends_programs = harms.iter().all(|it| it.harm() == Some(Harm::EndedProgram));
     let (kind, summary) = match only_ends_programs {
-        true => (ErrorKind::InUse, "nothing was changed; stop these users first, or add --force"),
+        true => (ErrorKind::InUse, USERS_REFUSAL),
         false => (ErrorKind::Refused, "nothing was changed; to accept the following, add --force"),
     };
     let lines = std::iter::once(summary.to_owned()).chain(harms.iter().map(ToString::to_string));

@@ -47,7 +47,7 @@ impl Context {
 
     async fn warn_of_users_left_behind(&self, volume: &str) -> Outcome {
         let manager = self.manager().await?;
-        users::left_behind(&manager, volume).await.into_iter().for_each(|warning| self.warn(warning));
+        users::departures::left_behind(&manager, volume).await.into_iter().for_each(|warning| self.warn(warning));
         Ok(())
     }
 
