@@ -27,7 +27,7 @@ use shimai::cluster::agent::Answer;
 use shimai::cluster::controller::volumes::{Facts, Order, Volume, Word};
 use shimai::cluster::controller::{Action, Contact, Controller, Declined, Event, Force, Reign, Sight};
 use shimai::cluster::execution::Demand;
-use shimai::cluster::execution::in_flight::InFlight;
+use shimai::cluster::execution::in_flight::{InFlight, LatestTransition};
 use shimai::cluster::grants::{self, Renewal, Timing};
 use shimai::cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Revision};
 use shimai::cluster::status::{Moment, code};
@@ -57,7 +57,7 @@ enum Message {
     Renewed(grants::Answer),
     Demand(Demand),
     Declined(Declined),
-    InFlight(Vec<InFlight>),
+    InFlight(LatestTransition, Vec<InFlight>),
     Force(Force),
 }
 
@@ -141,7 +141,9 @@ impl Node {
             Ok(Message::Renewed(answer)) => self.tell(Event::Renewed(answer)),
             Ok(Message::Demand(demand)) => self.tell(Event::Demand(demand)),
             Ok(Message::Declined(declined)) => self.tell(Event::Declined(declined)),
-            Ok(Message::InFlight(in_flight)) => self.tell(Event::InFlight { node: NODE.into(), in_flight }),
+            Ok(Message::InFlight(asked, in_flight)) => {
+                self.tell(Event::InFlight { asked, node: NODE.into(), in_flight })
+            }
             Ok(Message::Force(force)) => self.tell(Event::Force(force)),
             Err(_) => {}
         }
@@ -186,7 +188,7 @@ impl Node {
             Action::Answer { answer, .. } => self.say(&Message::Renewed(answer)),
             Action::Demand { demand, .. } => self.say(&Message::Demand(demand)),
             Action::Decline(declined) => self.say(&Message::Declined(declined)),
-            Action::Inquire(_) => self.say(&Message::InFlight(self.controller.in_flight(self.now))),
+            Action::Inquire(_, asked) => self.say(&Message::InFlight(asked, self.controller.in_flight(self.now))),
             Action::Confirm(round) => self.events.push_back(Event::Confirmed { round, is_confirmed: true }),
             Action::Run { number, .. } => self.events.push_back(Event::Ended { number, answer: Answer::of(code::OK) }),
             Action::Order { ticket, resource, order } => {

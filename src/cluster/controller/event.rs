@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::volumes::{Order, ReplicaEvent};
 use crate::agents::{self, AgentCall};
 use crate::commands::policy::PolicyInput;
-use crate::execution::in_flight::InFlight;
+use crate::execution::in_flight::{InFlight, LatestTransition};
 use crate::execution::{self, NodeRequest};
 use crate::grants::{self, Renewal};
 use crate::state::history::Report;
@@ -50,8 +50,12 @@ pub enum Event<'a> {
     Demand(NodeRequest),
     /// A step that this leader requested was declined.
     Declined(DeclinedStep),
+    /// A leader has sent [`Action::Inquire`]. Pass this before reading [`Controller::in_flight`](super::Controller::in_flight).
+    Inquired(LatestTransition),
     /// The reply to [`Action::Inquire`].
     InFlight {
+        /// What the query has carried.
+        asked: LatestTransition,
         /// The node that replied.
         node: String,
         /// The operations that are running on that node.
@@ -122,7 +126,7 @@ pub enum Action {
     /// Notify the leader that this node declines one of its requests.
     Decline(DeclinedStep),
     /// Ask the named node which operations it is running.
-    Inquire(String),
+    Inquire(String, LatestTransition),
     /// Fence a node. Either the cluster log records the result, or [`Event::Declined`] follows.
     Fence {
         /// The node to fence.

@@ -15,6 +15,7 @@ use std::time::Duration;
 use super::policy::PolicyState;
 use super::{Action, Contact, Controller, LeaderTerm, LogLevel};
 use crate::commands::ConfigurationChange;
+use crate::execution::in_flight::LatestTransition;
 use crate::execution::node;
 use crate::grants::{Leader, LeaderEvent};
 use crate::state::{ClusterState, Entry, Revision};
@@ -63,7 +64,7 @@ impl Controller {
         if self.leader_state.as_ref().is_some_and(|leader_state| leader_state.term.number == term.number) {
             return;
         }
-        self.drive_executor(node::Event::Leader(term.id));
+        self.drive_executor(node::Event::Leader(LatestTransition { leader: term.id, number: 0 }));
         self.log(LogLevel::Info, format!("this node is the cluster leader in term {}", term.id.term));
         let now = self.now;
         let nodes = self.state.status.nodes.iter().filter(|(_, node)| node.is_member).map(|(name, _)| name.clone());

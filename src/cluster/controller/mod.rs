@@ -288,7 +288,8 @@ impl Controller {
             Event::Declined(DeclinedStep { ticket, reason }) => {
                 self.drive_transition(transition::Event::Declined { ticket, reason })
             }
-            Event::InFlight { node, in_flight } => self.on_in_flight(&node, in_flight),
+            Event::Inquired(latest) => self.drive_executor(node::Event::Leader(latest)),
+            Event::InFlight { asked, node, in_flight } => self.on_in_flight(asked, &node, in_flight),
             Event::Force(ForceRequest { resource, node, lost, found }) => {
                 self.drive_grants(LeaderEvent::Force { resource, node, lost, found });
             }

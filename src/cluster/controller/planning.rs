@@ -175,7 +175,7 @@ mod tests {
         fn elect(&mut self, number: u64) {
             self.handle(Event::Reign(Some(LeaderTerm { number, id: LeaderId::default(), since: Instant::default() })));
             for node in ["a", "b"] {
-                self.handle(Event::InFlight { node: node.into(), in_flight: Vec::new() });
+                self.handle(Event::InFlight { asked: Default::default(), node: node.into(), in_flight: Vec::new() });
             }
         }
 

@@ -5,7 +5,8 @@
 //! nodes are not waited for.
 //!
 //! A reply is valid only once this leader has applied all entries that the node had applied when it replied, because
-//! the reply omits results that are already in the log.
+//! the reply omits results that are already in the log. It stays valid, because the query has the leader's
+//! [`LatestTransition`], and the node ignores every earlier request that arrives after its reply.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::OperationKey;
+use crate::state::LeaderId;
 use crate::status::OperationRecord;
 use shimai_model::time::Instant;
 
@@ -30,6 +32,15 @@ pub struct InFlight {
     pub key: OperationKey,
     /// How long the operation has been running or queued.
     pub age: Duration,
+}
+
+/// The leader that asks a node for its operations, and the number of its latest transition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LatestTransition {
+    /// The leader.
+    pub leader: LeaderId,
+    /// The number, which exceeds those of the leader's earlier terms.
+    pub number: u64,
 }
 
 /// The query state of one node.

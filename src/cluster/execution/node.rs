@@ -20,13 +20,13 @@ mod service;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::in_flight::InFlight;
+use super::in_flight::{InFlight, LatestTransition};
 use super::{ManagementMode, NodeOperation, NodeRequest, OperationId, OperationKey};
 use crate::agents::{AgentCall, AgentResult};
 use crate::configuration::Configuration;
 use crate::configuration::dependencies::ResourceIndex;
+use crate::state::Incarnation;
 use crate::state::history::Report;
-use crate::state::{Incarnation, LeaderId};
 use crate::status::Timestamp;
 use service::{QueuedOperation, RecurringOperation, ServiceOperations};
 use shimai_model::time::Instant;
@@ -54,8 +54,9 @@ pub enum Event<'a> {
         /// The restrictions by service. Services that are not listed are managed.
         cares: BTreeMap<String, ManagementMode>,
     },
-    /// There is a new leader. Results that are not in the log are reported again.
-    Leader(LeaderId),
+    /// A leader begins its term, or asks what is in flight. Earlier requests are ignored from now on. A new leader gets the results
+    /// that are not in the log again.
+    Leader(LatestTransition),
 }
 
 /// An action that a node's executor asks its caller to perform.
@@ -86,7 +87,7 @@ pub struct Executor {
     incarnation: Incarnation,
     last_call: i64,
     /// The newest known leader and its newest transition. Older requests are ignored.
-    latest: (LeaderId, u64),
+    latest: LatestTransition,
     /// The steps of that transition that were already requested.
     requested_steps: BTreeSet<usize>,
     revision: u64,
@@ -209,7 +210,7 @@ impl Executor {
             Event::Ended { number, answer: reply } => self.on_call_ended(now, date, number, reply),
             Event::Recorded(report) => self.on_recorded(report),
             Event::Cares { revision, cares: modes } => self.on_modes(revision, modes, actions),
-            Event::Leader(leader) => self.on_leader(leader),
+            Event::Leader(latest) => self.follow(latest),
         }
         for (name, service) in &mut self.services {
             service.set_pause(self.pauses.get(name).copied());
@@ -262,26 +263,21 @@ impl Executor {
         self.services.values().filter_map(|service| service.progress(now)).collect()
     }
 
-    fn on_leader(&mut self, leader: LeaderId) {
-        if leader > self.latest.0 {
-            self.latest = (leader, 0);
-            self.requested_steps.clear();
+    fn follow(&mut self, transition: LatestTransition) {
+        if transition.leader > self.latest.leader {
             self.services.values_mut().for_each(ServiceOperations::report_again);
+        }
+        if transition > self.latest {
+            self.latest = transition;
+            self.requested_steps.clear();
         }
     }
 
     fn on_request(&mut self, now: Instant, date: Timestamp, request: NodeRequest, actions: &mut Vec<Action>) {
         let NodeRequest { ticket: operation_id, revision, wish: operation } = request;
-        let transition = (operation_id.leader, operation_id.round);
-        if transition < self.latest {
-            return;
-        }
-        if transition > self.latest {
-            self.on_leader(operation_id.leader);
-            self.latest = transition;
-            self.requested_steps.clear();
-        }
-        if !self.requested_steps.insert(operation_id.step) {
+        let transition = LatestTransition { leader: operation_id.leader, number: operation_id.round };
+        self.follow(transition);
+        if transition < self.latest || !self.requested_steps.insert(operation_id.step) {
             return;
         }
         let name = match &operation {

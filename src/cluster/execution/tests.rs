@@ -224,7 +224,10 @@ impl Simulation {
         let Some(mut in_flight_query) = self.in_flight_query.take() else { return };
         for node in in_flight_query.ask(self.now) {
             let node = NODES.into_iter().find(|known| *known == node).unwrap();
-            self.drive_executor(node, NodeEvent::Leader(self.leader));
+            self.drive_executor(
+                node,
+                NodeEvent::Leader(in_flight::LatestTransition { leader: self.leader, number: 0 }),
+            );
             if !self.one_in(4) {
                 in_flight_query.on_answer(node, self.executors[node].in_flight(self.now));
             }

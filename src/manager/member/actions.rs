@@ -11,6 +11,7 @@ use crate::{VolumeRequest, program, status};
 use shimai_cluster::controller::volumes::Order;
 use shimai_cluster::controller::{self, Action, LogLevel, POLL_INTERVAL};
 use shimai_cluster::execution::NodeRequest;
+use shimai_cluster::execution::in_flight::LatestTransition;
 use shimai_cluster::grants::{self, Renewal};
 use shimai_cluster::policy::{self, PolicyInput};
 use shimai_cluster::state::Entry;
@@ -41,7 +42,7 @@ impl MemberTask {
             Action::Answer { node, answer: reply } => self.reply_to_holder(&node, reply),
             Action::Demand { node, demand: node_request } => self.send_node_request(node, &node_request),
             Action::Decline(declined) => self.decline(&declined),
-            Action::Inquire(node) => self.query_in_flight(node),
+            Action::Inquire(node, asked) => self.query_in_flight(node, asked),
             Action::Fence { node, how, delay, ticket } => self.fence(node, &how, delay, ticket),
             Action::WithdrawFencing => self.withdraw_fencing(),
             Action::FenceSelf(why) => self.fence_self(why),
@@ -168,12 +169,14 @@ impl MemberTask {
         });
     }
 
-    fn query_in_flight(&self, node: String) {
+    fn query_in_flight(&self, node: String, asked: LatestTransition) {
         let consensus = self.consensus.clone();
         self.spawn_for_controller(async move {
-            let reply =
-                consensus.call(&node, message::IN_FLIGHT, Vec::new(), message::QUICK_REPLY_TIMEOUT).await.ok()?;
-            Some(controller::Event::InFlight { node, in_flight: message::decode(&reply).ok()? })
+            let reply = consensus
+                .call(&node, message::IN_FLIGHT, message::encode(&asked), message::QUICK_REPLY_TIMEOUT)
+                .await
+                .ok()?;
+            Some(controller::Event::InFlight { asked, node, in_flight: message::decode(&reply).ok()? })
         });
     }
 

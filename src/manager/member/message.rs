@@ -14,7 +14,7 @@ pub(crate) const QUICK_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const RENEW: &str = "renew";
 /// The leader sends a request to a node's executor.
 pub(super) const NODE_REQUEST: &str = "demand";
-/// A new leader asks which operations are in flight.
+/// A leader asks which operations are in flight. The body is its `LatestTransition`, which release 0.5.0 neither sends nor reads.
 pub(super) const IN_FLIGHT: &str = "in-flight";
 /// A node tells the leader that it declines a request.
 pub(super) const DECLINE: &str = "decline";

@@ -461,7 +461,7 @@ impl MemberTask {
             message::FORCE => self.forward_call(call, controller::Event::Force),
             message::NODE_REQUEST => self.on_node_request(call),
             message::DECLINE => self.forward_call(call, controller::Event::Declined),
-            message::IN_FLIGHT => call.answer(message::encode(&self.controller.in_flight(clock::now()))),
+            message::IN_FLIGHT => self.on_in_flight_query(call),
             message::FENCING_HISTORY => self.send_fencing_history(call),
             message::NODE_QUERY => super::node_queries::handle_query(call, &self.host, self.fencing.agents()),
             message::FLUSH => super::shutdown::handle_flush(call, &self.host),
@@ -484,6 +484,13 @@ impl MemberTask {
             }
             Err(why) => call.refuse(why.to_string()),
         }
+    }
+
+    fn on_in_flight_query(&mut self, call: MemberCall) {
+        if let Ok(asked) = message::decode(&call.body) {
+            self.notify_controller(controller::Event::Inquired(asked));
+        }
+        call.answer(message::encode(&self.controller.in_flight(clock::now())));
     }
 
     fn on_renewal(&mut self, call: MemberCall) {

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shimai_cluster::controller::{Action, Contact, Controller, Event, LeaderTerm, MembershipView};
+use shimai_cluster::execution::in_flight::LatestTransition;
 use shimai_cluster::fencing::call::FenceCall;
 use shimai_cluster::fencing::report::Confirmation;
 use shimai_cluster::grants::{FailoverMethod, TwoNodeAction, TwoNodeEvent};
@@ -95,7 +96,7 @@ pub(crate) enum ControlMessage {
         by: Option<LeaderId>,
     },
     Event(Box<Event<'static>>),
-    QueryInFlight,
+    QueryInFlight(LatestTransition),
     /// A reply, which only the requesting incarnation receives.
     Reply(Incarnation, Box<Event<'static>>),
 }
@@ -196,9 +197,15 @@ impl<S: Environment> Member<S> {
                 }
                 self.notify_controller(sim, *event);
             }
-            ControlMessage::QueryInFlight => {
+            ControlMessage::QueryInFlight(asked) => {
+                self.notify_controller(sim, Event::Inquired(asked));
                 let (node, in_flight) = (sim.names()[self.host].to_owned(), self.controller.in_flight(self.clock));
-                self.send(sim, from, ControlMessage::Reply(start, Box::new(Event::InFlight { node, in_flight })), 0);
+                self.send(
+                    sim,
+                    from,
+                    ControlMessage::Reply(start, Box::new(Event::InFlight { asked, node, in_flight })),
+                    0,
+                );
             }
             ControlMessage::Reply(to, event) if to == self.incarnation => self.notify_controller(sim, *event),
             ControlMessage::Reply(..) => {}
@@ -372,7 +379,7 @@ impl<S: Environment> Member<S> {
             }
             Action::Demand { node, demand } => self.send_to_node(sim, &node, event(Event::Demand(demand))),
             Action::Decline(declined) => self.send_to_leader(sim, event(Event::Declined(declined)), 0),
-            Action::Inquire(node) => self.send_to_node(sim, &node, ControlMessage::QueryInFlight),
+            Action::Inquire(node, asked) => self.send_to_node(sim, &node, ControlMessage::QueryInFlight(asked)),
             Action::Fence { node, ticket, delay, .. } => self.fence(sim, node, delay, ticket),
             Action::WithdrawFencing => self.withdraw_fencing(sim),
             Action::Kill(_) | Action::Result(_) => {}

@@ -14,7 +14,7 @@ use super::promotions::PendingPromotion;
 use super::{LeaderState, RECHECK_INTERVAL};
 use crate::controller::planning::{ComputedPlan, PlanRequest, Planning};
 use crate::controller::{Action, Controller, LeaderActivity, LeaderTerm, LogLevel};
-use crate::execution::in_flight::InFlight;
+use crate::execution::in_flight::{InFlight, LatestTransition};
 use crate::execution::start_retry::{FailedService, RetryTimers};
 use crate::execution::transition::TransitionEnd;
 use crate::execution::{InFlightQuery, NodeRequest, OperationKey, Transition, transition};
@@ -256,16 +256,25 @@ impl Controller {
     }
 
     fn query_in_flight(&mut self) {
-        let Some(LeaderState { plans, .. }) = &mut self.leader_state else { return };
+        let Some(LeaderState { plans, term, .. }) = &mut self.leader_state else { return };
         let now = self.now;
         for node in plans.transition.iter().flat_map(|transition| transition.nodes_with_slow_calls(now)) {
             plans.in_flight_query.watch(now, node);
         }
-        self.actions.extend(plans.in_flight_query.ask(now).into_iter().map(Action::Inquire));
+        let latest = LatestTransition { leader: term.id, number: plans.transition_count };
+        self.actions.extend(plans.in_flight_query.ask(now).into_iter().map(|node| Action::Inquire(node, latest)));
     }
 
-    pub(in crate::controller) fn on_in_flight(&mut self, node: &str, mut in_flight: Vec<InFlight>) {
-        let Some(LeaderState { plans, .. }) = &mut self.leader_state else { return };
+    pub(in crate::controller) fn on_in_flight(
+        &mut self,
+        asked: LatestTransition,
+        node: &str,
+        mut in_flight: Vec<InFlight>,
+    ) {
+        // Another leader may have made requests since a query of an earlier term.
+        let Some(LeaderState { plans, .. }) = self.leader_state.as_mut().filter(|it| it.term.id == asked.leader) else {
+            return;
+        };
         // The node may list a result that this leader has already applied.
         in_flight.retain(|it| {
             plans.in_flight_query.may_run(node, &it.key.service)

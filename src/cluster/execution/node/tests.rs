@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::execution::ResultContext;
+use crate::state::LeaderId;
 use crate::status::code;
 
 const INCARNATION: Incarnation = Incarnation { counter: 1, random: 9 };
@@ -248,6 +249,16 @@ fn unkillable_call_fails_along_with_the_queued_operations() {
 }
 
 #[test]
+fn request_that_arrives_after_the_query_of_a_later_transition_is_ignored() {
+    for (term, number, expected) in [(2, 0, &[][..]), (1, 2, &[]), (1, 1, &["1: start web"])] {
+        let mut scenario = Scenario::new();
+        scenario.handle(Event::Leader(LatestTransition { leader: leader(term), number }));
+        scenario.request_call("web", "start", 0);
+        assert_eq!(scenario.actions(), expected);
+    }
+}
+
+#[test]
 fn results_are_kept_until_committed_and_resent_to_a_new_leader() {
     let mut scenario = Scenario::new();
     scenario.request_call("web", "start", 0);
@@ -263,7 +274,7 @@ fn results_are_kept_until_committed_and_resent_to_a_new_leader() {
     assert_eq!(keys(&scenario), [("start".into(), 0), ("notify".into(), 0)]);
     scenario.advance(5);
     assert_eq!(scenario.actions(), ["1: start web -> 0"]);
-    scenario.handle(Event::Leader(leader(2)));
+    scenario.handle(Event::Leader(LatestTransition { leader: leader(2), number: 0 }));
     assert_eq!(scenario.actions(), ["1: start web -> 0"]);
     scenario.commit_reports();
     assert_eq!(keys(&scenario), []);

@@ -51,10 +51,10 @@ impl Cluster {
             match action {
                 Action::Demand { node, demand } => self.on_request(node, demand),
                 Action::Insist(entry) => self.commit(&entry),
-                Action::Inquire(node) => {
+                Action::Inquire(node, asked) => {
                     let own = self.in_flight.iter().filter(|(other, _)| *other == node);
                     let in_flight = own.map(|(_, key)| InFlight { key: key.clone(), age: Duration::ZERO }).collect();
-                    self.handle(Event::InFlight { node, in_flight });
+                    self.handle(Event::InFlight { asked, node, in_flight });
                 }
                 _ => {}
             }
