@@ -281,6 +281,21 @@ fn a_disk_that_is_put_back_to_an_earlier_state_has_no_checkpoints() {
 }
 
 #[test]
+fn disk_whose_record_kernel_drbd_has_erased_has_no_checkpoints() {
+    let cluster = Cluster::ready(Options { disk_mib: 16, ..Options::default() });
+    cluster.b.ok(&["disconnect", RESOURCE]);
+    checkpoints(&cluster.b, "create");
+    cluster.b.ok(&["detach", RESOURCE]);
+    // The kernel keeps the device UUID and the generations, and writes zeroes in the last sector of the superblock.
+    let disk = &cluster.b.disks[0];
+    let last_sector = fs::metadata(disk).unwrap().len() - 512;
+    assert_eq!(read_at(disk, last_sector, 4), b"SHDR");
+    write_at(disk, last_sector, &[0; 512]);
+    cluster.b.ok(&["attach", RESOURCE]);
+    assert!(checkpoints(&cluster.b, "list").is_empty());
+}
+
+#[test]
 fn keep_deletes_only_whole_old_chains_and_restore_takes_the_same_directory() {
     let cluster = Cluster::with_primary(Options::default());
     let (node, scratch) = (&cluster.a, cluster.scratch());

@@ -64,7 +64,7 @@ impl Backing {
         if let Some(mut disk) = cx.disk.attached.take() {
             waiters = disk.writer.take_waiters();
             if disk.closing == Some(Closing::Closed) {
-                cx.disk.checkpoints.save(&disk);
+                cx.disk.checkpoints.save(&disk, cx.disk.record.record().own.id);
             }
         }
         cx.disk.checkpoints.lose();

@@ -63,6 +63,11 @@ impl RecordState {
         self.record
     }
 
+    /// During an attach, the disk's id, or `None` if its superblock had no record.
+    pub(crate) fn found_id(&self) -> Option<u64> {
+        (!self.is_new).then_some(self.record.own.id)
+    }
+
     /// The disk's id, and the counter that it keeps through a crash.
     pub(crate) fn durable_version(&self) -> DiskVersion {
         DiskVersion { id: self.record.own.id, counter: self.durable_counter }

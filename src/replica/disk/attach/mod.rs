@@ -298,7 +298,7 @@ impl Backing {
         });
         disk.writer.bitmap_check = *additions.bitmap;
         disk.adopt_anchor(additions.anchor, self.checksums.options());
-        cx.disk.checkpoints.restore(disk);
+        cx.disk.checkpoints.restore(disk, cx.disk.record.found_id());
         Ok(replay)
     }
 

@@ -32,7 +32,7 @@ pub use shimai_bitmap::changes::{Changes, GRANULE_BYTES};
 use shimai_model::ids::CheckpointId;
 use shimai_model::units::SECTOR_BYTES;
 
-pub use self::saved::decode;
+pub use self::saved::{Stamp, decode};
 use crate::index::{PEER_SLOTS, PeerIndex};
 
 /// The most checkpoints per volume; one more deletes the oldest. A backup chain needs one, and each costs every write a
