@@ -118,6 +118,7 @@ fn checksums_are_turned_on_under_load_with_a_node_down_and_off_again(rules: Rule
     let mut lab = VolumeLab::under(rules);
     // With this size, the disks have no room for a table.
     let (primary, disks) = create(&lab, "--size 33240K checksums=off");
+    lab.wait_for_output(2, "config lint", "shimai volume set data checksums=on");
     let lengths = || Vec::from_iter(disks.iter().map(|disk| fs::metadata(disk).unwrap().len()));
     if rules == Rules::MultiCopy {
         lab.ok(2, "volume set data quorum=off");

@@ -194,7 +194,7 @@ pub(super) async fn running_manager(node: &Node) -> Result<Arc<Manager>, Failure
     manager(node).await.map_err(|error| Failure { kind: ErrorKind::Unavailable, error })
 }
 
-/// For `config lint`, the hazards that can only be found by inspecting this node's disks and the pools.
+/// For `config lint`, the hazards that can only be found by inspecting this node's disks, the pools and the catalog.
 pub(super) async fn local_hazards(node: &Node, arguments: &[String]) -> Vec<commands::Hazard> {
     if arguments != ["config", "lint"] {
         return Vec::new();
@@ -202,6 +202,14 @@ pub(super) async fn local_hazards(node: &Node, arguments: &[String]) -> Vec<comm
     let mut hazards = member::store_hazards(node);
     if let Some(manager) = node.try_manager().filter(|it| it.consensus().latest().catalog().version > 0) {
         hazards.extend(crate::storage::pools::hazards(&manager, |_, _| true).await);
+        let state = manager.consensus().latest();
+        let unchecked = state.catalog().volumes.iter().filter(|(_, it)| !it.has_checksums() && !it.has_only_snapshots);
+        hazards.extend(unchecked.map(|(name, _)| commands::Hazard {
+            id: "NO-CHECKSUMS",
+            sentence: format!("the volume {name} has no checksums, so a damaged block is served without an error"),
+            cure: format!("volume set {name} checksums=on"),
+            property: None,
+        }));
     }
     hazards
 }
