@@ -90,7 +90,7 @@ pub enum Note {
     #[error("the copy on {node} gets its checksums when it runs again")]
     ChecksumsDeferred { node: String },
     #[error(
-        "{volume} has no checksums; when every member is online with shimai 0.3.0 or later, run `shimai volume set {volume} checksums=on`"
+        "{volume} has no checksums; when every member is online with shimai 0.6.0 or later, run `shimai volume set {volume} checksums=on`"
     )]
     ChecksumsUnsupported { volume: String },
     #[error("saved the labels of {volume}")]
