@@ -39,16 +39,25 @@ pub enum ExtractError {
         "{output} has zeroes in place of damaged blocks: {blocks}, the first at byte {offset}; try the disk of another node"
     )]
     Damaged { output: PathBuf, blocks: u64, offset: u64 },
+    #[error(
+        "{output} has zeroes in place of blocks that are damaged or have lost their checksums: {blocks}, the first at byte {offset}; try the disk of another node, or add --force to copy the latter unchecked"
+    )]
+    LostChecksums { output: PathBuf, blocks: u64, offset: u64 },
 }
 
-/// Writes the disk at `path` to the new file `output`, checked against its checksums. Returns its size.
-pub fn extract(path: &Path, output: &Path) -> Result<u64, ExtractError> {
+/// Writes the disk at `path` to the new file `output`, checked against its checksums. Returns its size, and whether it has
+/// any. A block whose checksum is lost counts as damaged, unless `is_forced`.
+pub fn extract(path: &Path, output: &Path, is_forced: bool) -> Result<(u64, bool), ExtractError> {
     let mut image = open(path)?;
     let created = File::options().write(true).create_new(true).mode(0o600).open(output);
     let file = created.map_err(|source| ExtractError::Create { output: output.to_owned(), source })?;
     let output = output.to_owned();
-    match copy(&mut image, &file) {
-        Ok(None) => Ok(image.chain().bytes()),
+    let count = image.blocks();
+    match copy(&mut image, &file, is_forced) {
+        Ok(None) => Ok((image.chain().bytes(), image.has_table())),
+        Ok(Some((blocks, offset))) if !is_forced && image.has_lost_entries(0..count).unwrap_or(false) => {
+            Err(ExtractError::LostChecksums { output, blocks, offset })
+        }
         Ok(Some((blocks, offset))) => Err(ExtractError::Damaged { output, blocks, offset }),
         Err(source) => Err(ExtractError::Copy { path: path.to_owned(), output, source }),
     }
@@ -71,12 +80,13 @@ fn open(path: &Path) -> Result<DiskImage, ExtractError> {
 }
 
 /// Returns the number of damaged blocks and the offset of the first, if there are any.
-fn copy(image: &mut DiskImage, file: &File) -> io::Result<Option<(u64, u64)>> {
+fn copy(image: &mut DiskImage, file: &File, is_forced: bool) -> io::Result<Option<(u64, u64)>> {
     let (bytes, blocks) = (image.chain().bytes(), image.blocks());
     let mut damage = None;
     for first in (0..blocks).step_by(STEP_BLOCKS as usize) {
         let step = first..blocks.min(first + STEP_BLOCKS);
-        let damaged = Vec::from_iter(image.check(step.clone())?.iter().map(|it| it.block));
+        let found = if is_forced { image.check(step.clone()) } else { image.unreadable(step.clone()) };
+        let damaged = Vec::from_iter(found?.iter().map(|it| it.block));
         if let Some(block) = damaged.first() {
             damage.get_or_insert((0, block * BLOCK_BYTES)).0 += damaged.len() as u64;
         }

@@ -1,6 +1,9 @@
 //! Tests of the stored descriptions, and of the comparison of disks.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
+
+use shimai_engine::offline::{NewTable, create_initial_md};
 
 use super::*;
 
@@ -57,4 +60,25 @@ fn later_description_of_another_node_shows_that_a_copy_is_behind() {
 
     fs::copy(directory::description_path(&second), directory::description_path(&first)).unwrap();
     assert_eq!(verdicts(dir.path())[2], (Undescribed, false));
+}
+
+#[test]
+fn blocks_whose_checksums_are_lost_are_extracted_only_by_force() {
+    const SIZE: u64 = 4 << 20;
+    let (pool, images) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let disk = store(pool.path(), &decode(SNAPSHOT.as_bytes()).unwrap());
+    let open = || fs::File::options().write(true).open(&disk).unwrap();
+    open().set_len(2 * SIZE).unwrap();
+    let metadata = create_initial_md(&disk, SIZE, Some(0x100), 1).unwrap();
+    let table = NewTable::plan(&disk, SIZE, Some(metadata)).unwrap();
+    let region_map = table.anchor().offset;
+    table.write_blank(SIZE).unwrap();
+    open().write_all_at(&[0; 512], region_map).unwrap();
+    open().write_all_at(&[7], 0).unwrap();
+
+    let [checked, forced] = ["checked", "forced"].map(|name| images.path().join(name));
+    let error = extract(&disk, &checked, false).unwrap_err();
+    assert!(matches!(error, ExtractError::LostChecksums { offset: 0, .. }), "{error}");
+    assert_eq!(extract(&disk, &forced, true).unwrap(), (SIZE, true));
+    assert_eq!([checked, forced].map(|image| fs::read(image).unwrap()[0]), [0, 7]);
 }

@@ -594,6 +594,9 @@ pub enum PoolArguments {
         /// The file to create
         #[arg(value_name = "IMAGE", value_hint = ValueHint::FilePath)]
         image: std::path::PathBuf,
+        /// Copy the blocks whose checksums are lost, without a check
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         format: Format,
     },

@@ -54,8 +54,8 @@ pub(super) fn perform(arguments: &Arguments, command: &StorageArguments) -> u8 {
     if let StorageArguments::Pool(self::arguments::PoolArguments::Scan { paths, format }) = command {
         return scan::perform(paths, *format);
     }
-    if let StorageArguments::Pool(self::arguments::PoolArguments::Extract { path, image, format }) = command {
-        return scan::extract(path, image, *format);
+    if let StorageArguments::Pool(self::arguments::PoolArguments::Extract { path, image, force, format }) = command {
+        return scan::extract(path, image, *force, *format);
     }
     if let StorageArguments::Volume(VolumeArguments::Export(arguments)) = command {
         return export::perform(common, arguments.clone());

@@ -70,15 +70,22 @@ pub(super) fn perform(paths: &[PathBuf], format: Format) -> u8 {
 }
 
 /// Writes the disk at `path` to a raw image, and returns the exit code.
-pub(super) fn extract(path: &Path, image: &Path, format: Format) -> u8 {
+pub(super) fn extract(path: &Path, image: &Path, is_forced: bool, format: Format) -> u8 {
     #[derive(Serialize)]
     struct Extracted {
         image: String,
         size: u64,
     }
-    match pool_disks::extract(path, image) {
-        Ok(size) if format.json => print_json(&Extracted { image: image.display().to_string(), size }),
-        Ok(size) => remark!("wrote {} to {}", format_size(size), image.display()),
+    let result = pool_disks::extract(path, image, is_forced);
+    if matches!(result, Ok((_, false))) {
+        remark!(
+            "{} was copied unchecked, because it has no checksums: it was written without them, or has lost all of them",
+            path.display()
+        );
+    }
+    match result {
+        Ok((size, _)) if format.json => print_json(&Extracted { image: image.display().to_string(), size }),
+        Ok((size, _)) => remark!("wrote {} to {}", format_size(size), image.display()),
         Err(error) => return print_error(&ApiError::new(ErrorKind::Failed, error.to_string()), format),
     }
     0

@@ -315,6 +315,11 @@ impl DiskImage {
         self.entries(blocks.clone()).and_then(|entries| self.compare(blocks, &entries))
     }
 
+    /// Returns those of `blocks` that a client could not read: the damaged ones, and those whose entries are lost.
+    pub fn unreadable(&mut self, blocks: Range<u64>) -> io::Result<Vec<DamagedBlock>> {
+        self.entries_for(blocks.clone(), Reader::Client).and_then(|entries| self.compare(blocks, &entries))
+    }
+
     /// Returns those of `blocks` that do not match `entries`. It reads the disk, not the page cache.
     pub fn compare(&self, blocks: Range<u64>, entries: &Entries) -> io::Result<Vec<DamagedBlock>> {
         let (first, count) = (blocks.start, (blocks.end - blocks.start) as usize);
