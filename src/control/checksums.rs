@@ -31,4 +31,7 @@ pub struct ChecksumStatus {
     pub scrub_percent: Option<u8>,
     /// When the last scrub of the whole disk ended, in seconds since 1970.
     pub scrubbed_at_s: Option<u64>,
+    /// The most bytes of data that a table on a `checksum-disk` covers. Any other table grows with its disk.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub covered_bytes: Option<u64>,
 }

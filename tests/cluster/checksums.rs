@@ -230,6 +230,8 @@ fn adopted_volume_gets_checksums_under_load_and_heals_its_disk() {
     wait_until_complete();
 
     let view = show();
+    let refusal = lab.nodes[0].shimai(&["volume", "grow", "data", "--size", "2G"]);
+    assert!(refusal.err.contains("covers only"), "{}", refusal.err);
     let last = view["size"].as_u64().unwrap() / BLOCK - 1;
     let disk = Path::new(view["copies"][0]["path"].as_str().unwrap());
     damage(disk, last);

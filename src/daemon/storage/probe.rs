@@ -69,6 +69,9 @@ pub(crate) struct VolumeProbe {
     /// What the checksums have found on that disk, if it has a table.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) checksums: Option<ChecksumView>,
+    /// The largest size that the table on a `checksum-disk` allows. Nodes before release 0.6.0 do not send it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) covered_bytes: Option<u64>,
     /// The snapshots whose part there has bad blocks, each with their number.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) bad_snapshots: BTreeMap<String, u64>,
@@ -105,6 +108,7 @@ pub(crate) async fn local_status(node: &Node, name: &str) -> VolumeProbe {
     {
         probe.has_disk = status.volumes.iter().any(|volume| volume.disk > DiskState::Failed);
         probe.checksums = checksums.first().map(shimai_watch::checksums::view);
+        probe.covered_bytes = checksums.first().and_then(|it| it.covered_bytes);
         probe.is_serving = status.role == Role::Primary;
         let links = status.peers.iter().flat_map(|peer| &peer.volumes);
         let resync = links.filter(|it| it.replication == ConnectionState::SyncTarget).find_map(|it| it.sync.as_ref());

@@ -8,7 +8,7 @@ use shimai_control::checksums::ChecksumStatus;
 use shimai_model::ids::CommandId;
 use shimai_model::state::{DiskState, Role};
 use shimai_model::time::Instant;
-use shimai_model::units::BLOCK_SECTORS;
+use shimai_model::units::{BLOCK_BYTES, BLOCK_SECTORS};
 use shimai_wire::framing::Features;
 use shimai_wire::healing_message::HealingMessage;
 use shimai_wire::packet::Packet;
@@ -50,7 +50,11 @@ impl Resource {
     pub fn checksum_status(&self, volume: usize) -> Option<ChecksumStatus> {
         let local = &self.volumes[VolumeIndex(volume)];
         let blocks = local.device_sectors.div_ceil(BLOCK_SECTORS);
-        Some(local.healing.status(local.settings.number.0, blocks, local.checksums()?.bad_blocks()))
+        let layer = local.checksums()?;
+        let mut status = local.healing.status(local.settings.number.0, blocks, layer.bad_blocks());
+        let anchor = layer.anchor();
+        status.covered_bytes = anchor.is_on_own_disk().then_some(anchor.blocks * BLOCK_BYTES);
+        Some(status)
     }
 }
 

@@ -1,9 +1,10 @@
-//! What the `volume` commands ask the nodes about checksums: to turn them on or off, and before a clone or a rollback.
+//! What the `volume` commands ask the nodes about checksums: to turn them on or off, and before a grow, a clone or a rollback.
 
 use std::time::Duration;
 
 use shimai_api::{Note, Warning};
 use shimai_cluster::catalog::{self, CatalogError};
+use shimai_model::units::format_size;
 use tokio::time::{Instant, sleep};
 
 use super::volume::Run;
@@ -42,6 +43,27 @@ impl Run<'_> {
                     "the copy of {name} on {node} has damaged blocks, which would read as wrong data without checksums; overwrite them first, or accept them with `shimai repair`"
                 );
                 return Err(CatalogError::new(message).next(format!("why {name}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the table on a `checksum-disk` does not cover `size`. Such a table keeps the size with which it was started.
+    pub(super) async fn check_tables_cover(&self, size: u64) -> Result<(), CatalogError> {
+        let name = self.waiter.name;
+        let volume = self.waiter.before.catalog().volume(name)?;
+        if size <= volume.size || !volume.has_checksums() {
+            return Ok(());
+        }
+        for (node, _) in volume.copies.iter().filter(|(_, copy)| copy.disk.pool.is_none()) {
+            let status = probe(&self.manager, node, name).await.map_err(|why| {
+                let message = format!("cannot ask {node} whether the checksums of {name} allow that size: {why}");
+                CatalogError::of(why.kind(), message).next("node list")
+            })?;
+            if let Some(limit) = status.covered_bytes.filter(|bytes| *bytes < size).map(format_size) {
+                return Err(CatalogError::new(format!(
+                    "cannot grow {name}: its checksum-disk on {node} covers only {limit}; extend the adopted disks, and start larger tables with `shimai volume set {name} checksums=off`, `shimai resource restart {name}` and `shimai volume set {name} checksums=on`"
+                )));
             }
         }
         Ok(())

@@ -367,6 +367,7 @@ impl<'a> Run<'a> {
         let state = self.manager.consensus().latest();
         let trial = catalog::plan_grow(&mut Edit::new(&state, Timestamp::default(), 0), name, size, &offers);
         trial.err().filter(|error| !error.is_transient).map_or(Ok(()), Err)?;
+        self.check_tables_cover(size).await?;
         self.check_file_system_can_grow().await?;
         let (planned, awaited) =
             self.begin(Goal::Served, None, |edit| catalog::plan_grow(edit, name, size, &offers)).await?;
