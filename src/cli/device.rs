@@ -40,8 +40,8 @@ pub enum DeviceCommand {
 }
 
 pub(super) fn perform(common: &Common, command: &DeviceCommand) -> anyhow::Result<u8> {
-    if let DeviceCommand::Attach { target: Target { resource: Some(name), .. }, force: false, .. } = command
-        && let Some(refusal) = super::second_writer::refusal(common, &["attach-device", name])?
+    if let DeviceCommand::Attach { target: Target { resource: Some(name), .. }, force, .. } = command
+        && let Some(refusal) = super::second_writer::refusal(common, &review_words(name, *force))?
     {
         remark!("{}", refusal.message);
         refusal.next.iter().for_each(|next| remark!("next: shimai {next}"));
@@ -51,6 +51,11 @@ pub(super) fn perform(common: &Common, command: &DeviceCommand) -> anyhow::Resul
     let Err(AgentResult { code, reason, .. }) = done else { return Ok(code::OK) };
     remark!("{}", if reason.is_empty() { "there is no device" } else { &reason });
     Ok(code.unwrap_or(code::FAILED))
+}
+
+/// The command that the daemon reviews before a device is created.
+fn review_words(resource: &str, is_forced: bool) -> Vec<&str> {
+    ["attach-device", resource].into_iter().chain(is_forced.then_some("--force")).collect()
 }
 
 pub(super) fn block_on<T>(work: impl Future<Output = T>) -> std::io::Result<T> {

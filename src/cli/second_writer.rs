@@ -12,7 +12,7 @@ use super::client::{ClientError, run_manager_command};
 /// How long the daemon may take for the review.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns the refusal of `bench RESOURCE NUMBER` or `attach-device RESOURCE`, if the volume has another writer.
+/// Returns the refusal of `bench RESOURCE NUMBER` or `attach-device RESOURCE [--force]`, if the volume has or awaits another writer.
 pub(super) fn refusal(common: &Common, command: &[&str]) -> anyhow::Result<Option<CatalogError>> {
     let words = std::iter::once(PREVIEW_COMMAND).chain(command.iter().copied());
     match run_manager_command(&common.socket(), words, Some(REVIEW_TIMEOUT)) {

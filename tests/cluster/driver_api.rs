@@ -134,6 +134,7 @@ fn volume_is_formatted_once_cloned_in_use_and_taken_over_by_a_node_without_a_cop
     // The driver would format the volume over these writes.
     cluster.sh(2, "shimai volume move data alpha");
     cluster.sh(0, "nbdinfo --is read-only 'nbd+unix:///data?socket=/run/shimai/data.nbd'");
+    cluster.sh(0, "(shimai attach-device data --force 2>&1 || true) | grep 'awaits its format'");
     cluster.sh(2, "shimai snapshot create data blank");
     let attached = api[0].volume_after(attach());
     assert!(attached.awaits_format);

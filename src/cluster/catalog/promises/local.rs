@@ -11,6 +11,7 @@ use super::breach::{Breach, DataLoss, Policy};
 use super::needs::Need;
 use super::planned_state::{LocalEffect, PlannedState};
 use super::{Consent, Verdict, conflicts, manual_actions};
+use crate::catalog::advice::StorageAction;
 use crate::catalog::{CatalogError, holder, is_in_sync};
 use crate::scheduler::effective;
 use crate::state::ClusterState;
@@ -116,7 +117,7 @@ impl ReplicaVerb {
 /// Judges what a command on `node` would do to the data and the users of the volumes.
 ///
 /// # Errors
-/// The command bypasses the cluster manager, or it introduces a breach and is not forced.
+/// The command bypasses the cluster manager, writes to a volume that awaits its format, or introduces a breach and is not forced.
 pub fn review_local(
     state: &ClusterState,
     node: &str,
@@ -132,6 +133,13 @@ pub fn review_local(
             decide(&before, &after, introduced(&before, &after, resource), consent)
         }
         LocalChange::Device { resource } => {
+            // This writes no log entry that could clear the flag, and `--force` would not keep the creator from formatting.
+            if state.catalog().volumes.get(resource).is_some_and(|it| it.awaits_format) {
+                let message = format!(
+                    "{resource} awaits its format, so its creator would format over the writes to this device; `shimai volume attach` gives a device and keeps the data"
+                );
+                return Err(CatalogError::new(message).next(StorageAction::Attach { volume: resource }));
+            }
             let after = before.with(resource, LocalEffect::Device);
             decide(&before, &after, introduced(&before, &after, resource), consent)
         }

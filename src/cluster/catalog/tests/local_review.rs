@@ -103,6 +103,21 @@ fn manual_device_is_a_writer_beside_an_attachment_or_a_writable_export() {
 }
 
 #[test]
+fn volume_that_awaits_its_format_gets_no_manual_device_even_by_force() {
+    let device = LocalChange::Device { resource: "data".into() };
+    let mut cluster = Cluster::served_by_a(2);
+    cluster
+        .edit(|edit, _| {
+            edit.volume("data")?.awaits_format = true;
+            Ok(())
+        })
+        .unwrap();
+    for consent in [Consent::Plain, Consent::Forced] {
+        assert_refused(cluster.review_on("a", &device, consent), "data awaits its format");
+    }
+}
+
+#[test]
 fn manual_action_neither_doubles_a_service_nor_takes_its_storage() {
     let cluster = Cluster::with_service();
     for (node, action, service, reason) in [

@@ -11,7 +11,7 @@ use crate::monitoring::node::Node;
 
 /// Sends the warnings for `shutdown`, `detach [RESOURCE]` or a cluster command. It changes nothing.
 ///
-/// For `bench RESOURCE NUMBER` and `attach-device RESOURCE` it sends the refusal of that writer as JSON, if there is one.
+/// For `bench RESOURCE NUMBER` and `attach-device RESOURCE [--force]` it sends the refusal of that writer as JSON, if there is one.
 pub(crate) async fn preview(node: &Node, command: &[String], out: &ReplySink) {
     let command = command.to_vec();
     let found = run_blocking(node, move |manager| {
@@ -29,11 +29,13 @@ pub(crate) async fn preview(node: &Node, command: &[String], out: &ReplySink) {
 }
 
 fn writer_refusal(manager: &Manager, command: &[String]) -> Option<String> {
+    let is_forced = command.get(2).is_some_and(|word| word == "--force");
+    let (command, consent) = if is_forced { (&command[..2], Consent::Forced) } else { (command, Consent::Plain) };
     let writer = match command {
         [_, resource, number] => LocalChange::WriteLoad { resource: resource.clone(), number: number.parse().ok()? },
         [_, resource] => LocalChange::Device { resource: resource.clone() },
         _ => return None,
     };
-    let refusal = manager.review_local(&writer, Consent::Plain).err()?;
+    let refusal = manager.review_local(&writer, consent).err()?;
     Some(serde_json::to_string(&refusal).expect("an error has only string keys"))
 }
