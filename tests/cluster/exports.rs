@@ -394,8 +394,10 @@ fn port_of_the_daemon_options_is_compared_printed_and_closed_beside_an_export() 
         inside(&lab.network.hub, "qemu-io").args(["-r", "-f", "raw", "-c", "read 0 512", URI]),
         "has an export",
     );
+    assert!(!lab.ok(2, "volume show data").contains(URI));
     lab.ok(2, "volume set data allow-network-writes=yes");
     run_client(inside(&lab.network.hub, "qemu-io").args(["-r", "-f", "raw", "-c", "read 0 512", URI]));
+    lab.wait_for_output(2, "volume show data", URI);
     lab.wait_for_output(2, "status", "Health: OK");
 
     let secondary = 1 - lab.primary("data");

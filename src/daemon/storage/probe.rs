@@ -28,6 +28,7 @@ use tokio::task::JoinSet;
 use super::node::Node;
 use super::requirements::{self, Lack, effective_capabilities};
 use crate::devices;
+use crate::host::arguments::TlsMode;
 use crate::host::{member_calls, volume_files};
 use crate::storage::{pools, volumes};
 
@@ -113,14 +114,27 @@ pub(crate) async fn local_status(node: &Node, name: &str) -> VolumeProbe {
         let links = status.peers.iter().flat_map(|peer| &peer.volumes);
         let resync = links.filter(|it| it.replication == ConnectionState::SyncTarget).find_map(|it| it.sync.as_ref());
         probe.percent = probe.percent.or(resync.map(|resync| resync.done_percent as u8));
+        let is_on_network = is_offered_on_general_ports(node, name);
         probe.uris = status
             .volumes
             .into_iter()
             .flat_map(|volume| volume.nbd)
+            .filter(|uri| is_on_network || uri.starts_with("nbd+unix:"))
             .map(|uri| with_virtual_ip(node, name, &uri).unwrap_or(uri))
             .collect();
     }
     probe
+}
+
+/// Whether any client can open the volume on a general NBD port. An export leaves only those with a verified certificate.
+fn is_offered_on_general_ports(node: &Node, name: &str) -> bool {
+    let arguments = node.arguments();
+    let verifies_clients =
+        arguments.nbd_tls_certificates.is_some() && arguments.nbd_tls.is_none_or(|mode| mode == TlsMode::VerifyPeer);
+    let Some(manager) = node.try_manager() else { return true };
+    let state = manager.consensus().latest();
+    verifies_clients
+        || state.catalog().volumes.get(name).is_none_or(|it| it.allows_network_writes || it.exports.is_empty())
 }
 
 /// A TCP URI of a volume with its virtual IP in place of the node's address. `None` unless the port accepts connections to that IP.
