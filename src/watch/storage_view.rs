@@ -12,6 +12,7 @@ use shimai_cluster::catalog::{
     self, CatalogError, MountState, NewestBackup, OperationKind, PoolUsage, RequestRecord, Schedule, ScheduleId,
     Snapshot, SnapshotState, Volume, VolumeCopy,
 };
+use shimai_cluster::effective;
 use shimai_cluster::report::finding::Finding;
 use shimai_cluster::report::health;
 use shimai_cluster::state::ClusterState;
@@ -75,7 +76,7 @@ pub fn set_usage(pool: &mut PoolView, usage: Result<PoolUsage, impl std::fmt::Di
 
 fn copy_view(state: &ClusterState, name: &str, node: &str, copy: &VolumeCopy) -> CopyView {
     let host = catalog::copy_set(state, name).and_then(|set| set.hosts.get(node));
-    let is_in_sync = catalog::is_in_sync(state, name, node);
+    let is_in_sync = catalog::is_in_sync(state, name, node) && !effective::has_doubtful_disk(state, name, node);
     build!(CopyView {
         node: node.to_owned(),
         path: copy.disk.path.clone(),

@@ -176,6 +176,7 @@ fn recorded_state(state: &ClusterState, name: &str, node: &str) -> CopyState {
     match catalog::copy_set(state, name).and_then(|set| set.hosts.get(node)) {
         Some(host) if host.is_diskless => CopyState::Diskless,
         Some(host) if Some(host.site) != catalog::serving_site(state, name) => CopyState::Asynchronous,
+        _ if effective::has_doubtful_disk(state, name, node) => CopyState::Outdated,
         _ if catalog::is_in_sync(state, name, node) => CopyState::InSync,
         _ => CopyState::Outdated,
     }

@@ -197,7 +197,8 @@ fn write_volumes(text: &mut String, state: &ClusterState) {
     let mut lines: Vec<String> = Vec::new();
     for (resource, record) in records {
         let holder = record.holder.as_ref().map_or("nobody", |holder| &holder.node);
-        let in_sync: Vec<&str> = record.counted.keys().map(String::as_str).collect();
+        let mut in_sync: Vec<&str> = record.counted.keys().map(String::as_str).collect();
+        in_sync.retain(|node| !effective::has_doubtful_disk(state, resource, node));
         lines.push(format!("  * {resource}: granted to {holder}, up to date on [ {} ]", in_sync.join(" ")));
         if let Some(copies) = state.grants.copies(resource) {
             let nodes: Vec<&str> = copies.set.copies().map(|(node, _)| node).collect();

@@ -81,6 +81,12 @@ pub(crate) const REVERTED_DISK: &str = "reverted";
 /// Its value for a pair's disk that the grant record does not know, until the other copy has been compared with it.
 pub(crate) const UNKNOWN_DISK: &str = "unknown-disk";
 
+/// Whether a node reports that its disk of a pair was reverted or replaced. The in-sync set can still list that node.
+#[must_use]
+pub fn has_doubtful_disk(state: &ClusterState, resource: &str, node: &str) -> bool {
+    matches!(state.attribute(node, &diskless_attribute(resource)), Some(REVERTED_DISK | UNKNOWN_DISK))
+}
+
 /// The compiled configuration that the scheduler uses.
 #[must_use]
 pub fn configuration(state: &ClusterState) -> Configuration {

@@ -445,7 +445,10 @@ fn of_grant(
     let is_down = |node: &&String| {
         storage::StorageReport::stored(&state.status, node, resource).is_some_and(|report| !report.condition.is_up)
     };
-    let replicas: Vec<&String> = record.counted.keys().filter(is_active).filter(|node| !is_down(node)).collect();
+    let running = record.counted.keys().filter(is_active).filter(|node| !is_down(node));
+    let (doubtful, replicas): (Vec<&String>, Vec<&String>) =
+        running.partition(|node| effective::has_doubtful_disk(state, resource, node));
+    found.extend(doubtful.into_iter().map(|node| of_doubtful_disk(state, resource, node, &why, !replicas.is_empty())));
     if let Some(copies) = state.grants.copies(resource) {
         found.extend(of_copies(state, resource, (record, copies), &replicas, advice));
         return found;
@@ -469,6 +472,24 @@ fn of_grant(
         );
     }
     found
+}
+
+/// The warning about a pair's disk that the cluster does not promote, although the in-sync set lists it.
+fn of_doubtful_disk(state: &ClusterState, resource: &str, node: &str, why: &str, has_other_copy: bool) -> Finding {
+    let fact = if state.attribute(node, &effective::diskless_attribute(resource)) == Some(effective::REVERTED_DISK) {
+        format!("the disk on {node} is an older image of itself, and lacks acknowledged writes")
+    } else {
+        format!("the disk on {node} was replaced or has lost its record, and may lack acknowledged writes")
+    };
+    let rule = "the cluster does not promote this copy until the other copy has brought it up to date";
+    let command = if has_other_copy {
+        why_on(resource, node)
+    } else {
+        format!(
+            "{why}    (start the node of the other copy; only if that copy is lost for good, run `shimai primary --force {resource}` on {node})"
+        )
+    };
+    Code::CopyBehind.finding(resource, fact, rule, command)
 }
 
 /// Warnings about the synchronous copies of a multi-copy volume. `in_use` has the members of the in-sync set that run.

@@ -69,6 +69,26 @@ fn missing_copy_is_a_warning_without_any_report() {
 }
 
 #[test]
+fn reverted_or_replaced_disk_is_not_called_up_to_date() {
+    for (bar, words) in [(effective::REVERTED_DISK, "older image"), (effective::UNKNOWN_DISK, "was replaced")] {
+        let mut sample = Sample::new("");
+        let name = effective::diskless_attribute("data");
+        sample.report(Report::Attribute { node: "b".into(), name, value: Some(bar.into()) });
+        let of_disk = |sample: &Sample| health(sample).warnings.into_iter().find(|it| it.fact.contains(words)).unwrap();
+        assert!(!of_disk(&sample).command.contains("--force"));
+        assert!(warning_texts(&sample).iter().any(|it| it == "only a has an up-to-date copy in use"));
+        let configuration = effective::configuration(&sample.state);
+        let text = render(&StatusHeader::default(), &configuration, &sample.state, &sample.plan());
+        assert!(text.contains("up to date on [ a ]"), "{text}");
+
+        sample.grant(None, &["a", "b"]);
+        sample.report(Report::Lost { node: "a".into(), at: None });
+        assert!(of_disk(&sample).command.contains("start the node of the other copy"));
+        assert!(!warning_texts(&sample).iter().any(|it| it.starts_with("only b has")));
+    }
+}
+
+#[test]
 fn volume_that_is_disabled_or_has_no_peer_lacks_no_copy() {
     let mut disabled = Sample::new("resource disable data-clone");
     disabled.grant(None, &["a"]);
