@@ -213,6 +213,11 @@ impl Resource {
                 }
             }
         }
+        if self.has_unfinished_restore()
+            && let Err(refusal) = self.check_no_other_primary()
+        {
+            return PromotionCheck::Refuse(refusal);
+        }
         PromotionCheck::Allowed
     }
 

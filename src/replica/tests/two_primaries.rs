@@ -449,3 +449,26 @@ fn read_waits_for_a_write_whose_retry_is_pending() {
     fixture.acknowledge();
     assert_eq!(fixture.replies.get(&read), Some(&true));
 }
+
+#[test]
+fn restore_is_refused_while_the_peer_is_primary() {
+    let mut fixture = two_primaries(true);
+    let id = fixture.command(Command::MarkRestore { is_unfinished: true });
+    assert!(fixture.refusals[&id].sentence.contains("only one Primary"));
+    assert!(!fixture.resource.has_unfinished_restore());
+}
+
+#[test]
+fn second_promotion_is_refused_while_a_restore_is_unfinished() {
+    let mut fixture = Fixture::with_settings(settings_for_two());
+    fixture.complete_handshake(&EQUAL);
+    fixture.promote();
+    fixture.run_command(Command::MarkRestore { is_unfinished: true });
+    fixture.run_command(Command::Secondary);
+    promote_peer(&mut fixture);
+    let id = fixture.command(Command::Primary { force: false });
+    // The node first checks that the other Primary is alive.
+    fixture.peer_sends(Stream::Meta, &Packet::PingAck);
+    assert!(fixture.refusals[&id].sentence.contains("only one Primary"));
+    assert_eq!(fixture.state().role, Role::Secondary);
+}

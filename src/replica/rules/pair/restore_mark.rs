@@ -4,6 +4,7 @@
 //! its Primary. The nodes exchange their marks only on a connection on which one of them has had one.
 //!
 //! Invariants: a node reports its mark only when that is durable. The command ends when each replicating disk has the new mark.
+//! A Primary takes no mark from another Primary, so a restore and a second Primary exclude each other.
 //!
 //! Not here: refusing clients (`engine`), and the volumes of the catalog, whose restores the cluster log records.
 
@@ -38,7 +39,7 @@ impl Resource {
 
     /// Sets or clears the mark of all volumes.
     pub(super) fn mark_restore(&mut self, id: CommandId, is_unfinished: bool) {
-        if let Err(refusal) = self.check_can_mark() {
+        if let Err(refusal) = self.check_can_mark(is_unfinished) {
             return self.out.reply_to_command(id, Err(refusal));
         }
         for volume in self.volumes.indices() {
@@ -47,13 +48,22 @@ impl Resource {
         self.commands.marking_restore.push(id);
     }
 
-    fn check_can_mark(&self) -> Result<(), Refusal> {
+    fn check_can_mark(&self, is_unfinished: bool) -> Result<(), Refusal> {
         if self.role == Role::Primary && self.volumes.iter().all(|volume| volume.disk_state == DiskState::UpToDate) {
-            return Ok(());
+            return if is_unfinished { self.check_no_other_primary() } else { Ok(()) };
         }
         let name = &self.settings.name;
         let message = format!("only a Primary with UpToDate disks can record a restore of {name}");
         Err(Refusal::state(StateRefusal::NoUpToDateDisk, message).next(format!("why {name}")))
+    }
+
+    /// Refuses a restore, or a promotion during one, while the peer is Primary.
+    pub(crate) fn check_no_other_primary(&self) -> Result<(), Refusal> {
+        let Some(peer) = self.peers.iter().find(|peer| peer.role == Role::Primary) else { return Ok(()) };
+        let (resource, name) = (&self.settings.name, &peer.settings.name);
+        let message =
+            format!("{resource} can have only one Primary until its restore has finished, and {name} is Primary");
+        Err(Refusal::state(StateRefusal::TwoPrimaries, message).next(format!("secondary {resource}    (on {name})")))
     }
 
     /// Takes the peer's mark if this disk follows the peer's data, and reports a change. Called after each event.
@@ -79,9 +89,12 @@ impl Resource {
         if self.commands.marking_restore.is_empty() {
             return;
         }
-        if self.check_can_mark().is_err() || self.volumes.indices().all(|volume| self.is_mark_stored(volume)) {
+        let is_unfinished = self.has_unfinished_restore();
+        if self.check_can_mark(is_unfinished).is_err()
+            || self.volumes.indices().all(|volume| self.is_mark_stored(volume))
+        {
             for id in std::mem::take(&mut self.commands.marking_restore) {
-                let result = self.check_can_mark();
+                let result = self.check_can_mark(is_unfinished);
                 self.out.reply_to_command(id, result);
             }
         }
