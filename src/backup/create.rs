@@ -1,6 +1,7 @@
 //! Takes one backup. It creates a checkpoint and copies from its exports the data that changed since the last
 //! backup.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -98,8 +99,8 @@ fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report:
     identity.description.awaits_format =
         job.snapshot.as_ref().is_some_and(|it| identity.unformatted_snapshots.contains(it));
     let mounted = mount_check::check(daemon, &location.join(name))?;
-    if let (Some(own), Some(target)) = (&identity.description.mount, &mounted)
-        && MountTable::read()?.is_same_file_system(own.as_ref(), &target.directory)
+    if let Some(target) = &mounted
+        && is_on_own_volume(&target.directory, &identity)?
     {
         bail!(
             "{location} is on {name} itself, so the backup would be lost with the volume; choose a directory on another disk"
@@ -156,6 +157,14 @@ fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report:
     }
     retention::apply(&run.to, &written, &|| run.take_backup(true))?;
     former_names.expire(&run.to, &location)
+}
+
+/// Whether a mount point shows the cluster's mount of the volume, or any other file system on one of its block devices.
+fn is_on_own_volume(mount_point: &Path, identity: &DataIdentity) -> Result<bool> {
+    let table = MountTable::read()?;
+    let managed = identity.description.mount.as_deref();
+    Ok(managed.is_some_and(|own| table.is_same_file_system(Path::new(own), mount_point))
+        || table.is_on_any_device(mount_point, &identity.devices))
 }
 
 /// Whether the job may still delete old backups. If not, reports why.

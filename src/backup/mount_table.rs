@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use shimai_io::device_stack;
 use shimai_io::files::ReadError;
 use shimai_io::mount_table::{self, DeviceNumber, MountEntry};
 
@@ -23,6 +24,8 @@ pub struct MountTable {
     pub(super) temporary: Vec<PathBuf>,
     /// The device number of each real one.
     devices: BTreeMap<PathBuf, DeviceNumber>,
+    /// What is mounted on each real one.
+    sources: BTreeMap<PathBuf, PathBuf>,
 }
 
 impl MountTable {
@@ -33,6 +36,14 @@ impl MountTable {
     /// Whether both are mount points of one file system. This does not access it, because it may hang.
     pub(super) fn is_same_file_system(&self, one: &Path, other: &Path) -> bool {
         self.devices.get(one).is_some_and(|device| self.devices.get(other) == Some(device))
+    }
+
+    /// Whether a write below the mount point passes through one of the block devices with these kernel names.
+    pub(super) fn is_on_any_device(&self, mount_point: &Path, names: &[String]) -> bool {
+        // The files of Btrfs do not have the number of their device.
+        let source = self.sources.get(mount_point).map(PathBuf::as_path).filter(|it| it.starts_with("/dev"));
+        let mut layers = source.into_iter().chain([mount_point]).flat_map(device_stack::below);
+        !names.is_empty() && layers.any(|layer| names.contains(&layer.name))
     }
 
     fn of(mounts: &[MountEntry]) -> Self {
@@ -48,6 +59,7 @@ impl MountTable {
                 table.temporary.push(directory);
             } else {
                 table.devices.insert(directory.clone(), mount.device);
+                table.sources.insert(directory.clone(), PathBuf::from(&mount.source));
                 table.real.push(directory);
             }
         }

@@ -41,6 +41,9 @@ pub struct DataIdentity {
     /// The id of the volume from whose backup this one was filled, if that volume may still run in another cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unadopted_source: Option<u64>,
+    /// The kernel's names of the resource's block devices on this node, such as `ublkb0`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<String>,
 }
 
 /// Separates the cluster's part of a backup's [history](Description::history) from the part that a backup adds after a revert.

@@ -165,6 +165,19 @@ fn backup_on_either_node_has_the_cached_files_and_refuses_an_unmounted_target() 
 }
 
 #[test]
+fn backup_onto_a_manual_mount_of_its_own_volume_is_refused() {
+    let cluster = Machines::new();
+    cluster.sh(2, CREATE);
+    cluster.sh(cluster.mounted(), "shimai resource disable data-mount --wait");
+    let side = usize::from(cluster.try_sh(0, "shimai role data | grep ^Primary").is_err());
+    cluster.sh(side, "shimai attach-device data --device /dev/own; mkdir /srv/own; mount /dev/own /srv/own");
+    let result = cluster.try_sh(side, "shimai backup data /srv/own");
+    cluster.sh(side, "umount /srv/own; shimai detach-device data");
+    let error = result.unwrap_err();
+    assert!(error.contains("is on data itself"), "{error}");
+}
+
+#[test]
 fn postgresql_keeps_its_rows_through_snapshot_rollback_grow_and_failover() {
     const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
     find("psql");

@@ -5,12 +5,13 @@ use std::sync::Weak;
 
 use shimai_io::retry::{Importance, Retry};
 use shimai_io::task::spawn_blocking;
-use shimai_manager::agents::{LocalDevice, grow_devices, local_devices};
+use shimai_manager::agents::{ForwardedName, LocalDevice, grow_devices, local_devices, try_local_devices};
 use shimai_model::state::Role;
 use tokio::sync::watch;
 
 use super::node::Node;
 use super::running::RunningResource;
+use crate::host::error::RequestError;
 
 /// Grows the devices after every change of size, also one that the peer has asked for, until each has grown. Returns when the resource ends.
 pub(crate) async fn grow_on_resize(run_dir: PathBuf, running: Weak<RunningResource>, mut sizes: watch::Receiver<()>) {
@@ -41,6 +42,17 @@ pub(crate) async fn grow(run_dir: &Path, running: &RunningResource, volume: u16)
     Some(format!(
         "the block device of {name}/{volume} still has its old size: {why}; if that lasts, restart the service that uses it"
     ))
+}
+
+/// The kernel's names of the working devices of one resource, including those of its attachments.
+pub(crate) async fn kernel_names(node: &Node, resource: &str) -> Result<Vec<String>, RequestError> {
+    let run_dir = node.run_dir().to_owned();
+    let mut devices =
+        spawn_blocking(move || try_local_devices(&run_dir)).await.map_err(|_| RequestError::Interrupted)??;
+    devices.retain(|device| {
+        device.resource == resource || ForwardedName::parse(&device.resource).is_some_and(|it| it.volume == resource)
+    });
+    Ok(devices.iter().filter_map(|device| Some(device.path.file_name()?.to_str()?.to_owned())).collect())
 }
 
 /// The node's working devices.

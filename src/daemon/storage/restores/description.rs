@@ -8,7 +8,7 @@ use shimai_control::identity::{Description, Freshness};
 
 use crate::host::error::RequestError;
 use crate::host::reply_sink::ReplySink;
-use crate::resources::checkpoints;
+use crate::resources::{checkpoints, local_devices};
 use crate::storage::node::Node;
 use crate::storage::volumes::definition;
 
@@ -16,6 +16,7 @@ use crate::storage::volumes::definition;
 pub(crate) async fn send_identity(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {
     let mut identity = checkpoints::identity(node, name).await?;
     identity.freshness = super::freshness::of_copy(node, name).await?;
+    identity.devices = local_devices::kernel_names(node, name).await?;
     identity.is_being_restored =
         super::marker::warning(node, name).is_some() || super::marker::is_marked(node, name).await?;
     if let Some(state) = node.try_manager().map(|manager| manager.consensus().latest())
