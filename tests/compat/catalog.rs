@@ -69,13 +69,15 @@ fn stored_chain_continues_incrementally_and_becomes_a_new_volume() {
 /// The level cannot be raised without that node, so the evacuation has no record.
 #[test]
 fn lost_node_is_evacuated_at_the_released_catalog_level() {
-    let mut site = start_fixture("volumes", &COPY_NODES);
-    site.wait_for_members();
+    // One member is down at all times. Otherwise the cluster could raise the level by itself.
+    let mut site = start_fixture("volumes", &COPY_NODES[..2]);
     site.retry("alpha", "volume create pair --size 1M --nodes alpha,bravo checksums=off");
     for name in ["files", "triple"] {
         site.retry("alpha", &format!("volume delete {name} --yes --force"));
     }
     site.stop("bravo");
+    relocate_store(&site, NEW_NODE);
+    site.start(NEW_NODE);
     assert!(site.retry("alpha", "node evacuate bravo").contains("from bravo to echo"));
     assert!(!site.run("alpha", "operation list").contains("node evacuate"));
     assert!(site.try_run("alpha", "node state bravo gone", "").unwrap_err().contains("no reply from bravo"));

@@ -180,7 +180,7 @@ pub use snapshot_groups::{group_members, request_snapshots};
 pub use snapshot_holds::{hold_snapshot, release_snapshot};
 pub use snapshot_parts::{
     PartChange, PartPresence, change_parts, due_part_changes, nodes_moving_snapshots, record_transfer,
-    snapshots_only_on,
+    snapshots_only_on, takes_room_of_schedule,
 };
 pub use snapshot_retention::{
     PoolChange, SnapshotRetention, cancel_scheduled_snapshot, expired_snapshots, keep_missed_snapshot,

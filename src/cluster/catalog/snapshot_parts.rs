@@ -16,8 +16,9 @@ use super::change_copies::will_leave;
 use super::create::is_finished;
 use super::holding::{Holding, Survival};
 use super::resync_snapshots::is_resync_snapshot;
+use super::snapshot_retention::keeps_room;
 use super::tombstones::Cause;
-use super::{Disk, DiskId, Edit, Identity, Snapshot, SnapshotPart, Volume, copy_pool, copy_set, is_online};
+use super::{Disk, DiskId, Edit, Identity, PoolUsage, Snapshot, SnapshotPart, Volume, copy_pool, copy_set, is_online};
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
 
@@ -90,12 +91,15 @@ impl<'a> Placement<'a> {
         set.site_of(node).is_some_and(|site| if sites.is_empty() { site == set.site } else { sites.contains(&site) })
     }
 
-    /// Whether the loss of one node would take a snapshot that is meant to stay. A schedule's next run replaces its snapshot, and
-    /// transfers of the older ones would take the room that the schedule keeps free for a rollback.
+    /// Whether the loss of one node would take a snapshot that is meant to stay.
     fn has_only_one_part(&self) -> bool {
-        let is_temporary =
-            self.snapshot.for_clone.is_some() || self.snapshot.is_for_backup || self.snapshot.is_scheduled;
-        self.snapshot.parts.len() == 1 && !is_temporary
+        self.snapshot.parts.len() == 1 && self.snapshot.for_clone.is_none() && !self.snapshot.is_for_backup
+    }
+
+    /// Whether `node` would get a part of a schedule's snapshot that replaces no other part. Such a transfer needs the room that the
+    /// schedule's own run would have needed, and no command waits for it.
+    fn is_added_to_schedule(&self, node: &str) -> bool {
+        self.snapshot.is_scheduled && self.holders().all(|it| it != node && self.keeps_copy(it))
     }
 
     /// The nodes that still have to get the snapshot.
@@ -251,7 +255,24 @@ pub fn nodes_moving_snapshots(state: &ClusterState, volume: &str, old: &str) -> 
 /// The online nodes that have yet to get a snapshot of a volume which an online node has.
 pub(super) fn nodes_awaiting_snapshots(state: &ClusterState, volume: &str) -> BTreeSet<String> {
     let readable = placements(state, volume).filter(|it| it.snapshot.parts.keys().any(|node| is_online(state, node)));
-    readable.flat_map(|it| it.receivers()).filter(|node| is_online(state, node)).map(str::to_owned).collect()
+    let awaited = readable.flat_map(|it| it.receivers().into_iter().filter(move |node| !it.is_added_to_schedule(node)));
+    awaited.filter(|node| is_online(state, node)).map(str::to_owned).collect()
+}
+
+/// Whether the incoming `disk` of `node` would take the room that its snapshot's schedule keeps free in the pool. With `is_written`,
+/// `usage` already includes the disk.
+#[must_use]
+pub fn takes_room_of_schedule(
+    state: &ClusterState,
+    node: &str,
+    disk: &Disk,
+    usage: &PoolUsage,
+    is_written: bool,
+) -> bool {
+    let found = placements(state, &disk.volume).find(|it| it.snapshot.incoming.get(node) == Some(disk));
+    found.is_some_and(|it| {
+        it.is_added_to_schedule(node) && !keeps_room(state.catalog(), it.volume, it.snapshot, node, usage, is_written)
+    })
 }
 
 /// The snapshots that no other member than `node` has, as `VOLUME@SNAPSHOT`.

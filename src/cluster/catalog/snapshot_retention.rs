@@ -6,7 +6,7 @@
 use super::create::{is_finished, room_for_disk};
 use super::snapshot_holds::is_held;
 use super::{
-    Catalog, CatalogError, Edit, PoolUsage, SNAPSHOTS_MAX, Snapshot, SnapshotSeries, Volume, claimed_by,
+    Catalog, CatalogError, Edit, PoolUsage, SNAPSHOTS_MAX, Snapshot, SnapshotSeries, Volume, claimed_by, copy_pool,
     delete_snapshot, format_size, group_members,
 };
 
@@ -261,6 +261,28 @@ impl SnapshotRetention {
         );
         (is_due && after.free < needed).then(|| (name.clone(), message))
     }
+}
+
+/// Whether a pool with `usage` stays within the limits of [`SnapshotRetention::make_room`] when `node` receives a scheduled snapshot.
+/// Until the part `is_written`, it counts as a full copy, so that an attempt does not fill the pool even for a moment.
+pub(super) fn keeps_room(
+    catalog: &Catalog,
+    record: &Volume,
+    snapshot: &Snapshot,
+    node: &str,
+    usage: &PoolUsage,
+    is_written: bool,
+) -> bool {
+    if usage.is_thin {
+        return is_written || usage.used_percent < THIN_PERCENT_HIGH;
+    }
+    let room = |it: &Snapshot| room_for_disk(record.stored_bytes(it.size));
+    let stored = in_order(record, &snapshot.series, None).into_iter().filter(|(_, it)| it.parts.contains_key(node));
+    let reclaimable = stored.map(|(_, it)| room(it)).sum::<u64>() + room(snapshot);
+    let pool = copy_pool(record, Some(node)).to_owned();
+    let change = PoolChange { node: node.to_owned(), pool, after: usage.clone(), ..PoolChange::default() };
+    let unwritten = if is_written { 0 } else { room(snapshot) };
+    usage.free >= rollback_room(catalog, &change, reclaimable) + unwritten
 }
 
 /// The free space for the largest rollback in a pool that would fit if `reclaimable` more bytes were free.

@@ -146,6 +146,36 @@ fn only_part_is_sent_to_the_other_copies_and_reported_until_a_second_node_has_it
 }
 
 #[test]
+fn only_part_of_a_scheduled_snapshot_is_sent_where_it_leaves_room_for_a_rollback() {
+    let mut cluster = Cluster::with_copies(2);
+    cluster.add_snapshot("data", "s", &["a"]);
+    cluster.check_parts("b", Some(true));
+    let (disk, size) = (cluster.volume("data").snapshots["s"].incoming["b"].clone(), cluster.volume("data").size);
+    let room = crate::catalog::create::room_for_disk(cluster.volume("data").stored_bytes(size));
+    let takes_room = |it: &Cluster, free: u64, is_written: bool| {
+        let usage = PoolUsage { total: 100 * room, free, ..PoolUsage::default() };
+        takes_room_of_schedule(&it.state, "b", &disk, &usage, is_written)
+    };
+    assert!(!takes_room(&cluster, room, false), "only a schedule keeps room");
+
+    cluster
+        .edit(|edit, _| edit.volume("data").map(|it| it.snapshots.get_mut("s").unwrap().is_scheduled = true))
+        .unwrap();
+    cluster.check_parts("b", Some(true));
+    assert_eq!(cluster.places(), ["a", "b", ""]);
+    assert!(cluster.volume("data").snapshots["s"].awaits_second_part(&cluster.state, "data", "s"));
+    assert!(Activity::of_awaited_snapshots(&cluster.state, "data").is_none(), "a move would wait for the room");
+    assert!(takes_room(&cluster, 2 * room - 1, false) && !takes_room(&cluster, 2 * room, false));
+    assert!(takes_room(&cluster, room - 1, true) && !takes_room(&cluster, room, true));
+    for (used_percent, expected) in [(79, false), (80, true)] {
+        let usage = PoolUsage { is_thin: true, used_percent, ..PoolUsage::default() };
+        assert_eq!(takes_room_of_schedule(&cluster.state, "b", &disk, &usage, false), expected);
+    }
+    cluster.receive("b");
+    assert_eq!(cluster.places(), ["ab", "", ""]);
+}
+
+#[test]
 fn snapshot_is_not_sent_to_another_site() {
     let mut cluster = Cluster::after_replacement(&["a", "b", "c"]);
     cluster.add(&NewCopy { is_asynchronous: true, ..on("e") });

@@ -123,6 +123,7 @@ impl PartsTask {
         let delay = match result {
             Err(
                 TransferError::Pool(_)
+                | TransferError::RoomOfSchedule
                 | TransferError::Read { .. }
                 | TransferError::LostChecksums { .. }
                 | TransferError::Call(CallError::Failed { .. }),

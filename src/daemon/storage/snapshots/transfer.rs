@@ -70,6 +70,10 @@ pub(crate) enum TransferError {
     Table { path: String, source: io::Error },
     #[error("the thin pool is {0}% full; extend it, or delete snapshots")]
     ThinPoolFull(u8),
+    #[error(
+        "the snapshot would take the room that its schedule keeps free for a rollback; add space to the pool, or lower --keep"
+    )]
+    RoomOfSchedule,
     #[error(transparent)]
     Pool(#[from] PoolError),
     #[error(transparent)]
@@ -252,6 +256,7 @@ impl Target {
             // Nothing is allocated before a source has replied.
             first = Some(chunks.blocking_recv().ok_or(TransferError::Cancelled)?);
             usage = check_room(&self.pool)?;
+            self.check_room_of_schedule(&usage, false)?;
             checksums = SnapshotChecksums::of(&self.node, &self.disk, false)?;
         }
         if first.is_some()
@@ -288,6 +293,7 @@ impl Target {
         let mut prepare = |path: &Path| -> Result<(), TransferError> {
             let failed = |source| PoolError::Io { action: "write", path: path.to_owned(), source };
             let placeholders = &fill(path).map_err(failed)?;
+            self.check_room_of_schedule(&self.pool.usage()?, true)?;
             erase_stale_anchor(path, size).map_err(failed)?;
             let Some(checksums) = checksums.take() else { return require_no_placeholders(placeholders) };
             let table = NewTable::plan(path, size, None).map_err(failed)?;
@@ -325,8 +331,21 @@ impl Target {
                     checksums,
                 )
             });
-            stored.map_err(|error| error.downcast().unwrap_or_else(|error| from_chain("write", &path)(error).into()))
+            stored.map_err(|error| {
+                error.downcast::<TransferError>().unwrap_or_else(|error| from_chain("write", &path)(error).into())
+            })?;
+            self.check_room_of_schedule(&self.pool.usage()?, true)
         })
+    }
+
+    /// Fails if the disk takes the room that a schedule keeps free. The check is repeated when the disk `is_written`, because a run of
+    /// the schedule may have taken a snapshot meanwhile.
+    fn check_room_of_schedule(&self, usage: &PoolUsage, is_written: bool) -> Result<(), TransferError> {
+        let state = self.node.try_manager().ok_or(TransferError::Cancelled)?.consensus().latest();
+        if catalog::takes_room_of_schedule(&state, self.node.name(), &self.disk, usage, is_written) {
+            return Err(TransferError::RoomOfSchedule);
+        }
+        Ok(())
     }
 
     fn is_wanted(&self) -> bool {
