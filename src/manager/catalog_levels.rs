@@ -35,6 +35,11 @@ impl SupportedLevel {
         self.0 >= REVIEW_LEVEL
     }
 
+    /// Whether every member has [`SAFE_DEFAULTS_LEVEL`].
+    pub const fn has_safe_defaults(self) -> bool {
+        self.0 >= SAFE_DEFAULTS_LEVEL
+    }
+
     /// Raises the cluster to this level with `edit`. Levels below [`SAFETY_LEVEL`] are required only by the changes that use them.
     pub fn require(self, edit: &mut Edit<'_>) {
         match self.0 {

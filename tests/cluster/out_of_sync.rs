@@ -45,21 +45,27 @@ fn reverted_secondary_has_every_write_before_it_counts_again() {
     assert_eq!(read_at(&lab.nodes[1].disks[0], 12 << 20, 1), [0x22], "the acknowledged write is lost");
 }
 
-/// Both copies stay in the in-sync set, and no Primary decides which one is the source.
-fn check_revert_while_both_nodes_are_down(reverted: usize) {
+/// Both copies stay in the in-sync set, and no Primary decides which one is the source. With `returns_alone`, the other node
+/// stays down for longer than the reverted one waits for a comparison.
+fn check_revert_while_both_nodes_are_down(reverted: usize, returns_alone: bool) {
     let mut lab = Lab::new();
     let image = fs::read(&lab.nodes[reverted].disks[0]).expect("the disk is a file");
     let mut nbd = Nbd::open(&lab.nodes[0].nbd_socket(), RESOURCE).expect("alpha serves");
     nbd.write(12 << 20, &[0x22; 4096]).expect("the write is done");
     nbd.flush().expect("the flush is done");
     drop(nbd);
-    // A revert by more than this is detected.
-    crate::pause(Duration::from_secs(10));
+    // A revert by more than this is detected, by the cluster log or by the peer.
+    crate::pause(Duration::from_secs(if returns_alone { 16 } else { 10 }));
     (0..2).for_each(|side| lab.set_frozen(side, true));
     (0..2).for_each(|side| lab.kill(side));
     wait_until_free(&lab.nodes[reverted].disks[0]);
     fs::write(&lab.nodes[reverted].disks[0], image).expect("the disk is a file");
-    [reverted, 1 - reverted].into_iter().for_each(|side| lab.start(side));
+    lab.start(reverted);
+    if returns_alone {
+        crate::pause(Duration::from_secs(20));
+        assert!(!lab.is_primary(reverted), "the reverted disk is served");
+    }
+    lab.start(1 - reverted);
     lab.serving();
     lab.wait_in_sync();
     lab.check_copies();
@@ -68,12 +74,17 @@ fn check_revert_while_both_nodes_are_down(reverted: usize) {
 
 #[test]
 fn reverted_primary_is_resynced_after_both_nodes_restart() {
-    check_revert_while_both_nodes_are_down(0);
+    check_revert_while_both_nodes_are_down(0, false);
 }
 
 #[test]
 fn reverted_secondary_is_resynced_after_both_nodes_restart() {
-    check_revert_while_both_nodes_are_down(1);
+    check_revert_while_both_nodes_are_down(1, false);
+}
+
+#[test]
+fn reverted_disk_waits_for_its_peer_in_a_cluster_without_volumes() {
+    check_revert_while_both_nodes_are_down(0, true);
 }
 
 #[test]

@@ -75,7 +75,7 @@ fn cluster_restarts_with_its_votes_volumes_exports_and_encrypted_backup() {
     site.retry("alpha", "snapshot rollback pair first --yes");
     assert_image(&site.read_volume("pair"), &first_contents());
 
-    // The rollback has raised the catalog level, which would be impossible now.
+    // The catalog level has been raised, which would be impossible now.
     let log = read_records(&site.path("alpha/state/cluster/log"));
     assert!(log.iter().any(|record| record.contains(r#"\"level\":6"#)), "no transaction has raised the level to 6");
     site.stop(NEW_NODE);

@@ -43,6 +43,8 @@ pub struct Edit<'a> {
     timeouts: Option<Timeouts>,
     leaving: Option<String>,
     level: u32,
+    /// Whether the higher level is a change by itself.
+    raises_level: bool,
 }
 
 impl<'a> Edit<'a> {
@@ -64,6 +66,7 @@ impl<'a> Edit<'a> {
             timeouts: None,
             leaving: None,
             level: 0,
+            raises_level: false,
         }
     }
 
@@ -125,6 +128,12 @@ impl<'a> Edit<'a> {
     /// Like [`require_safety_level`](Self::require_safety_level), for [`SAFE_DEFAULTS_LEVEL`].
     pub fn require_safe_defaults_level(&mut self) {
         self.level = self.level.max(SAFE_DEFAULTS_LEVEL);
+    }
+
+    /// Like [`require_safe_defaults_level`](Self::require_safe_defaults_level), but the edit is committed even without another change.
+    pub fn raise_to_safe_defaults_level(&mut self) {
+        self.require_safe_defaults_level();
+        self.raises_level = self.state.required_level() < SAFE_DEFAULTS_LEVEL;
     }
 
     /// Whether the cluster or this change already requires [`SAFE_DEFAULTS_LEVEL`], so that the change may use its fields.
@@ -223,6 +232,7 @@ impl<'a> Edit<'a> {
             || self.voting.is_some()
             || self.timeouts.is_some()
             || self.leaving.is_some()
+            || self.raises_level
     }
 
     /// Whether the change has a new revision of the configuration.

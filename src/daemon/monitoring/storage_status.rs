@@ -71,7 +71,7 @@ async fn measured_view(manager: &Arc<Manager>) -> StorageView {
 /// Explains the state of one volume or pool of the catalog, or of all. Returns nothing without quorum.
 pub(crate) async fn explain(node: &Node, name: Option<&str>) -> Vec<Finding> {
     let Some(manager) = node.try_manager() else { return Vec::new() };
-    let Some(state) = manager.current_state().filter(|state| state.catalog().version > 0) else { return Vec::new() };
+    let Some(state) = manager.current_state().filter(|state| state.catalog().uses_pools()) else { return Vec::new() };
     let catalog = state.catalog();
     let is_selected = |candidate: &str| name.is_none_or(|name| name == candidate);
     let (mut found, mut asked) = (Vec::new(), BTreeMap::new());

@@ -200,7 +200,7 @@ pub(super) async fn local_hazards(node: &Node, arguments: &[String]) -> Vec<comm
         return Vec::new();
     }
     let mut hazards = member::store_hazards(node);
-    if let Some(manager) = node.try_manager().filter(|it| it.consensus().latest().catalog().version > 0) {
+    if let Some(manager) = node.try_manager().filter(|it| it.consensus().latest().catalog().uses_pools()) {
         hazards.extend(crate::storage::pools::hazards(&manager, |_, _| true).await);
         let state = manager.consensus().latest();
         let unchecked = state.catalog().volumes.iter().filter(|(_, it)| !it.has_checksums() && !it.has_only_snapshots);

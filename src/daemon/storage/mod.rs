@@ -6,6 +6,7 @@ pub(super) mod backup_jobs;
 pub(crate) mod backup_requests;
 pub(super) mod backup_targets;
 pub(super) mod backups;
+mod catalog_level;
 pub(super) mod export_port;
 pub(super) mod forward;
 pub(super) mod forwarded_attachments;

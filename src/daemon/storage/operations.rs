@@ -8,7 +8,7 @@ use shimai_cluster::catalog::Edit;
 use shimai_io::watched::WatchReceiver;
 use shimai_manager::Manager;
 
-use crate::storage::relocation;
+use crate::storage::{catalog_level, relocation};
 
 /// The pause before the leader tries again to commit or undo operations.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -17,9 +17,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const PAUSE_PER_HUNDRED_VOLUMES: Duration = Duration::from_millis(20);
 
 /// While this member is the leader, commits or undoes the operations that a change of the cluster has made due, such as the loss of a
-/// node, and moves copies to other nodes. Runs until the manager ends.
+/// node, moves copies to other nodes, and raises the catalog level. Runs until the manager ends.
 pub(crate) async fn advance_operations(manager: Weak<Manager>, blocked: relocation::BlockedRebuilds) {
-    tokio::join!(commit_due_changes(&manager), relocation::run(&manager, &blocked));
+    tokio::join!(
+        commit_due_changes(&manager),
+        relocation::run(&manager, &blocked),
+        catalog_level::raise_for_pairs(&manager)
+    );
 }
 
 async fn commit_due_changes(manager: &Weak<Manager>) {

@@ -438,6 +438,12 @@ impl fmt::Display for VolumeClient {
 }
 
 impl Catalog {
+    /// Whether the cluster uses pools: it has a pool or a volume, or has created one. A cluster of `.res` resources has a catalog too.
+    #[must_use]
+    pub fn uses_pools(&self) -> bool {
+        self.next_slot > 0 || !self.pools.is_empty() || !self.volumes.is_empty() || !self.tombstones.is_empty()
+    }
+
     /// The kind of a pool, [`DEFAULT_POOL`] included.
     #[must_use]
     pub fn pool_kind(&self, name: &str) -> Option<PoolKind> {
