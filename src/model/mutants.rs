@@ -94,6 +94,8 @@ pub enum Mutant {
     ReadWithoutConfirmation = 42,
     /// The checksum of the bitmap's idle regions is not checked after a crash.
     IgnoreIdleBitmapChecksum = 43,
+    /// A pair's disk is accepted although its write counter is below the one in the record.
+    IgnoreRecordedDiskVersion = 44,
     /// An activity log record that only retires extents has no preflush.
     RetireExtentsWithoutFlush = 55,
     /// An idle extent is retired before its bitmap page is written.

@@ -30,6 +30,8 @@ const METADATA_MUTANTS: &[MutantCase<u64>] = &[
 
 const KERNEL_PEER_MUTANTS: &[MutantCase<u64>] = &[(Mutant::RetransmitToKernelPeer, 1, |seed| seed)];
 
+const REVERTED_DISK_MUTANTS: &[MutantCase<u64>] = &[(Mutant::IgnoreRecordedDiskVersion, 2, |seed| seed)];
+
 const FORWARDING_MUTANTS: &[MutantCase<u64>] = &[
     (Mutant::GateAdmitsReplacedAttachment, 300, |seed| seed),
     (Mutant::GateSkipsDrain, 300, |seed| seed),
@@ -352,6 +354,7 @@ fn every_mutant_is_found() {
         missed(checksums::PAIR_CASES, run),
         missed(FORWARDING_MUTANTS, crate::forwarding::run),
         missed(CLUSTER_MUTANTS, cluster::runner::run),
+        missed(REVERTED_DISK_MUTANTS, cluster::reverted_disks::run_with_reverted_disk),
         missed(multi_copy::mutants::MUTANTS, multi_copy::runner::run),
         missed(multi_copy::mutants::STEP_MUTANTS, multi_copy::serial_steps::run),
     ]
@@ -383,6 +386,7 @@ fn search_for_one_mutant() {
     search_seeds(checksums::PAIR_CASES, run);
     search_seeds(FORWARDING_MUTANTS, crate::forwarding::run);
     search_seeds(CLUSTER_MUTANTS, cluster::runner::run);
+    search_seeds(REVERTED_DISK_MUTANTS, cluster::reverted_disks::run_with_reverted_disk);
     search_seeds(multi_copy::mutants::MUTANTS, multi_copy::runner::run);
     search_seeds(multi_copy::mutants::STEP_MUTANTS, multi_copy::serial_steps::run);
 }

@@ -42,7 +42,7 @@ mod outage;
 mod process;
 mod replacement;
 mod replica;
-mod reverted_disks;
+pub(crate) mod reverted_disks;
 pub(crate) mod runner;
 mod simulation;
 mod timeouts;

@@ -82,11 +82,16 @@ fn return_alone(sim: &mut ClusterSimulation, is_reverted: bool) {
     sim.pair.invariants.has_no_good_copy = false;
 }
 
+/// Runs [`return_alone`] with a reverted disk. `SHIMAI_GRANTS_SEED` prints the timeline.
+pub(crate) fn run_with_reverted_disk(seed: u64, _is_traced: bool) -> Outcome {
+    run(without_faults(seed), true, |sim| return_alone(sim, true))
+}
+
 const SCENARIO_SEEDS: u64 = if cfg!(debug_assertions) { 2 } else { 20 };
 
 #[test]
 fn reverted_disk_waits_for_the_other_copy() {
-    check_seeds(SCENARIO_SEEDS, |seed| run(without_faults(seed), true, |sim| return_alone(sim, true)));
+    check_seeds(SCENARIO_SEEDS, |seed| run_with_reverted_disk(seed, false));
 }
 
 #[test]

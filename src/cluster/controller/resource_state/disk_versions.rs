@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shimai_model::ids::DiskVersion;
+use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 
 use crate::controller::volumes::{ReplicaStatus, VolumeStatus};
@@ -101,7 +102,8 @@ impl Controller {
         }
         let versions =
             || recorded.iter().filter_map(|(number, known)| Some((status.volumes.get(number)?.version?, known)));
-        if versions().any(|(found, known)| found.id == known.id && found.counter < known.counter) {
+        let is_reverted = versions().any(|(found, known)| found.id == known.id && found.counter < known.counter);
+        if is_reverted && !Mutant::IgnoreRecordedDiskVersion.active() {
             return Verdict::Reverted;
         }
         let is_unknown = versions().any(|(found, known)| found.id != known.id);
