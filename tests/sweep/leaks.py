@@ -23,6 +23,8 @@ UNCOUNTED = re.compile(
             r"cluster/.*",
             # A deleted resource keeps its grant record.
             r"generations/.*",
+            # An adopted disk outlasts its volume, and so does its definition.
+            r"volumes/r\d+\.res\.kept",
             # These volumes are not deleted, and get some of their records only in a failover or a restart.
             rf"drbd-minor-({DATA_MINOR}|{TAKEN_MINOR})\..*",
             # The daemon has one of each, whatever the number of volumes.

@@ -22,6 +22,8 @@ DONE = Output(0, "")
 IDLE_SECONDS = 12
 # Longer than a fault, and the pause before a failed step is repeated.
 MERGE_SECONDS = 30
+# Longer than a fault, and the first three attempts to replace a removed disk file.
+REPLACEMENT_SECONDS = 45
 
 
 class Operation:
@@ -229,6 +231,47 @@ class ReplaceDisk(Operation):
         return self.volume("data").disks != self.before.disks
 
 
+class LostFile(OnNewVolume):
+    """Another program deletes the Secondary's disk file, and the leader replaces that disk."""
+
+    def prepare(self) -> None:
+        self.create_new("--size 16M")
+        volume = self.volume("new")
+        self.lost = next(path for node, path in volume.disks.items() if node != volume.primary)
+
+    def act(self) -> Output:
+        def is_replaced() -> bool:
+            self.cluster.read_volumes()
+            return self.has_effect()
+
+        self.lost.unlink(missing_ok=True)
+        self.cluster.until(is_replaced, REPLACEMENT_SECONDS, 0.2)
+        return DONE
+
+    def has_effect(self) -> bool:
+        return "new" in self.cluster.volumes and self.lost not in self.volume("new").disks.values()
+
+
+class SaveFile(OnNewVolume):
+    """Another program deletes the Primary's disk file, and the node writes it again when the volume stops."""
+
+    roles = (Role.PRIMARY, Role.PEER)
+
+    def prepare(self) -> None:
+        self.create_new("--size 16M")
+        volume = self.volume("new")
+        self.deleted = volume.disks[volume.primary]
+        self.deleted.unlink()
+
+    def act(self) -> Output:
+        stopped = self.cluster.shimai(THIRD, "resource disable new-clone --wait=20")
+        started = self.cluster.shimai(THIRD, "resource enable new-clone --wait=20")
+        return started if stopped.code == 0 else stopped
+
+    def has_effect(self) -> bool:
+        return self.deleted.exists()
+
+
 class MovePool(OnNewVolume):
     line = "volume move-pool new other --json"
 
@@ -352,6 +395,46 @@ class TakeOver(Operation):
 
     def reverse(self) -> list[str]:
         return [f"resource delete {self.name} --wait"]
+
+
+class Adopt(TakeOver):
+    """A resource that the cluster has taken over becomes a volume, and each node allocates a file for its checksums."""
+
+    def prepare(self) -> None:
+        super().prepare()
+        self.cluster.need(self.primary, self.line)
+        self.site.health.require()
+        self.line = f"volume adopt {self.name} --json"
+
+    def act(self) -> Output:
+        output = super().act()
+        self.cluster.read_volumes()
+        if output.code == 0 or self.has_effect():
+            (self.cluster.work / "empty.conf").write_text("")
+        return output
+
+    def has_effect(self) -> bool:
+        return self.name in self.cluster.volumes
+
+    def reverse(self) -> list[str]:
+        return [f"resource delete {self.name}-disk --wait", f"volume delete {self.name} --yes --force"]
+
+
+class ReplaceAdoptedDisk(Adopt):
+    """The peer marks the adopted disk that it leaves behind as Outdated."""
+
+    def prepare(self) -> None:
+        super().prepare()
+        self.cluster.need(self.primary, self.line)
+        (self.cluster.work / "empty.conf").write_text("")
+        self.site.health.require()
+        self.line = f"volume replace-disk {self.name} {self.peer} --json"
+
+    def act(self) -> Output:
+        return self.cluster.shimai(self.primary, self.line)
+
+    def has_effect(self) -> bool:
+        return self.volume(self.name).disks[self.peer] != self.disks[self.peer]
 
 
 # Snapshots and backups
@@ -544,6 +627,27 @@ class ImportDirectory(Restore):
         self.data.expected["new"] = self.contents
 
 
+class ImportInPlace(Restore):
+    """The source is the volume's mount point, so the command renames it to `new.before-import`."""
+
+    line = "volume create new --from /srv/new --size 16M --nodes {pair} --mount /srv/new --fs ext4 --json"
+    contents: Contents
+
+    def prepare(self) -> None:
+        self.contents = Contents(os.urandom(MIB // 4))
+        self.data.buffer.write_bytes(self.contents.blocks)
+        copy = f"rm -rf /srv/new.before-import* && mkdir -p /srv/new && cp {self.data.buffer} /srv/new/file"
+        # The mount point of an earlier volume is immutable until the node has released it.
+        if not self.cluster.until(lambda: self.cluster.run(self.primary, ["sh", "-c", copy], 5).code == 0, 15, 0.5):
+            raise NotSetUp(f"{self.primary}: /srv/new is not writable")
+
+    def expect(self) -> None:
+        self.data.expected["new"] = self.contents
+        self.cluster.use_data(self.primary, f"cp /srv/new.before-import/file {self.data.buffer}")
+        if self.data.buffer.read_bytes() != self.contents.blocks:
+            raise Finding(Check.DATA, "the original file has changed")
+
+
 class Overwrite(Operation):
     """Replaces the contents of a volume with earlier ones, and keeps the replaced ones in a snapshot."""
 
@@ -672,7 +776,10 @@ OPERATIONS: dict[str, type[Operation]] = {
     "mount-backup": MountBackup,
     "import-image": ImportImage,
     "import-directory": ImportDirectory,
+    "import-in-place": ImportInPlace,
     "replace-disk": ReplaceDisk,
+    "lost-file": LostFile,
+    "save-file": SaveFile,
     "move-pool": MovePool,
     "rebalance": Rebalance,
     "add-copy": AddCopy,
@@ -681,4 +788,6 @@ OPERATIONS: dict[str, type[Operation]] = {
     "join": Join,
     "alert": Alert,
     "take-over": TakeOver,
+    "adopt": Adopt,
+    "replace-adopted-disk": ReplaceAdoptedDisk,
 }

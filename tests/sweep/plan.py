@@ -17,7 +17,9 @@ RECORDINGS = 2
 ATTEMPTS_PER_PAIR = 3
 PAIR_MODES = (Mode.ONCE, Mode.SHORTAGE)
 # The calls that change something which outlasts the daemon. Each is a crash point.
-STEPS = set("rename unlink rmdir link symlink fsync truncate fallocate pwrite-sync run freeze thaw umount".split())
+STEPS = set(
+    "rename unlink rmdir link symlink fsync truncate fallocate pwrite-sync run freeze thaw umount chattr".split()
+)
 
 
 @dataclasses.dataclass(frozen=True)

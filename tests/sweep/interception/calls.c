@@ -83,7 +83,7 @@ OPEN_AT(openat)
 OPEN_AT(openat64)
 
 int ioctl(int fd, unsigned long request, ...) {
-    const char *call = request == FIFREEZE ? "freeze" : request == FITHAW ? "thaw" : NULL;
+    const char *call = request == FIFREEZE ? "freeze" : request == FITHAW ? "thaw" : request == FS_IOC_SETFLAGS ? "chattr" : NULL;
     return call && fails(call, fd, "", EIO) ? -1 : REAL(ioctl)(fd, request, LAST(void *, request));
 }
 
