@@ -11,6 +11,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use nix::fcntl::{FallocateFlags, fallocate};
 use shimai_io::block_file::BlockFile;
@@ -23,6 +24,8 @@ use crate::disk::pool_file;
 const PIECE_BYTES: u64 = 1 << 20;
 /// The bytes between two flushes. A large backlog would delay the cluster log on the same disk.
 const STEP_BYTES: u64 = 32 << 20;
+/// The pauses before a failed step is repeated. A shutdown waits for them.
+const RETRY_DELAYS_MS: [u64; 4] = [100, 1000, 3000, 6000];
 
 /// The paths whose files are being copied.
 static PATHS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
@@ -84,31 +87,44 @@ fn save_and_report(store: &BlockFile) {
 fn save(store: &BlockFile) -> io::Result<Option<PathBuf>> {
     let path = store.path();
     // A descriptor of its own has no O_DIRECT.
-    let source =
-        File::options().read(true).write(true).open(format!("/proc/self/fd/{}", store.descriptor().as_raw_fd()))?;
-    let status = source.metadata()?;
+    let link = format!("/proc/self/fd/{}", store.descriptor().as_raw_fd());
+    let source = retried(|| File::options().read(true).write(true).open(&link))?;
+    let status = retried(|| source.metadata())?;
     // Some FUSE file systems count no links.
     if fs::metadata(path).is_ok_and(|named| (named.dev(), named.ino()) == (status.dev(), status.ino())) {
         return Ok(None);
     }
     let directory = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
     if pool_file::has_pool_name(path) {
-        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        retried(|| DirBuilder::new().recursive(true).mode(0o700).create(directory))?;
     }
     let spare = PathBuf::from(format!("{}.saved-{}", path.display(), status.ino()));
-    let target = File::options().write(true).create_new(true).mode(0o600).open(&spare)?;
-    file_system_kind::set_copy_on_write(&target, file_system_kind::is_copy_on_write(&source))?;
-    if reflink::clone(&source, &target, 0).is_err() {
-        let lacks_room = files::free_bytes(directory)? < status.blocks() * 512 + STEP_BYTES;
-        copy(store, &source, &target, lacks_room)?;
+    let target = retried(|| File::options().write(true).create_new(true).mode(0o600).open(&spare))?;
+    retried(|| file_system_kind::set_copy_on_write(&target, file_system_kind::is_copy_on_write(&source)))?;
+    if reflink::clone(&source, &target, 0).is_err() || target.sync_all().is_err() {
+        let lacks_room = retried(|| files::free_bytes(directory))? < status.blocks() * 512 + STEP_BYTES;
+        // A failed flush may have dropped data, so each attempt writes all that the source still has.
+        retried(|| copy(store, &source, &target, lacks_room).and_then(|()| target.sync_all()))?;
     }
-    target.sync_all()?;
-    let saved = match files::rename_to_unused(&spare, path) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => spare,
-        renamed => renamed.map(|()| path.to_owned())?,
-    };
-    File::open(directory)?.sync_all()?;
+    let saved = retried(|| match files::rename_to_unused(&spare, path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(spare.clone()),
+        renamed => renamed.map(|()| path.to_owned()),
+    })?;
+    retried(|| File::open(directory)?.sync_all())?;
     Ok(Some(saved))
+}
+
+/// Repeats a step that fails. The open file may have the only copy of the data.
+fn retried<T>(mut step: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let mut result = step();
+    for delay in RETRY_DELAYS_MS.map(Duration::from_millis) {
+        let Err(error) = &result else { break };
+        tracing::warn!("cannot save a deleted file yet: {error}");
+        #[expect(clippy::disallowed_methods, reason = "no event announces the end of a shortage")]
+        std::thread::sleep(delay);
+        result = step();
+    }
+    result
 }
 
 /// Copies the data without its holes. With `frees_source`, each step returns the space of what is durable in `target`.
@@ -183,12 +199,20 @@ mod tests {
     }
 
     #[test]
+    fn failed_step_is_repeated() {
+        let mut results = [Err(io::ErrorKind::OutOfMemory.into()), Ok(7)].into_iter();
+        assert_eq!(retried(|| results.next().unwrap()).unwrap(), 7);
+    }
+
+    #[test]
     fn copy_without_room_frees_the_source() {
         let dir = tempfile::tempdir().unwrap();
         let [path, new] = ["disk", "new"].map(|name| dir.path().join(name));
         let (store, contents) = open_store(&path);
         let source = File::options().read(true).write(true).open(&path).unwrap();
-        copy(&store, &source, &File::create(&new).unwrap(), true).unwrap();
+        let target = File::create(&new).unwrap();
+        // A repetition keeps what the first attempt has freed.
+        (0..2).for_each(|_| copy(&store, &source, &target, true).unwrap());
         assert!(fs::read(&new).unwrap() == contents && is_zero(&fs::read(&path).unwrap()));
     }
 }
