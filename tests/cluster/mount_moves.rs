@@ -143,6 +143,20 @@ fn command_that_takes_the_primary_from_a_program_needs_force_and_standby_does_no
 }
 
 #[test]
+fn move_of_a_volume_with_a_service_needs_force_only_for_the_programs_of_logins() {
+    let (cluster, primary) = mounted_volume("--nodes alpha,bravo");
+    let commands = "start='touch /run/app' stop='rm -f /run/app' monitor='test -e /run/app'";
+    cluster.sh(2, &format!("shimai resource create app exec {commands} --with data-mount --wait"));
+    let command = format!("shimai volume move data {} --dry-run", NAMES[1 - primary]);
+    start_sleeper(&cluster, primary, "worker", "env -C /srv/data");
+    cluster.sh(2, &command);
+    // A login begins its audit session in the same way.
+    start_sleeper(&cluster, primary, "editor", r#"sh -c 'echo 0 >/proc/self/loginuid; cd /srv/data; exec "$@"' sh"#);
+    let refusal = cluster.sh(2, &format!("! {command} 2>&1"));
+    assert!(refusal.contains("by editor") && !refusal.contains("worker"), "{refusal}");
+}
+
+#[test]
 fn idle_mount_point_refuses_files_until_the_mount_is_removed() {
     const REFUSES: &str = "test -d /srv/data; touch /srv/data/file 2>&1 | grep 'not permitted'";
     let (cluster, primary) = mounted_volume("--nodes alpha,bravo");

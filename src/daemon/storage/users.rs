@@ -49,12 +49,15 @@ pub(crate) enum Action {
     Unmount,
 }
 
-/// What uses a volume on one node, apart from the cluster's own mount. Release 0.2.0 has only the first three fields.
+/// What uses a volume on one node, apart from the cluster's own mount.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct LocalUsers {
     /// The processes, mounts and other devices on the volume's block devices.
     processes: Vec<String>,
+    /// Those of the processes that no service can own.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    login_processes: Vec<String>,
     /// Whether the volume has a device from `attach-device`.
     has_device: bool,
     has_client: bool,
@@ -89,6 +92,7 @@ pub(crate) async fn local(node: &Arc<Node>, name: &str) -> Result<LocalUsers, Ca
     let run_dir = std::path::absolute(node.run_dir()).unwrap_or_else(|_| node.run_dir().to_owned());
     let found = volume_users(&run_dir, name).await.map_err(|error| CatalogError::new(error.to_string()))?;
     users.processes = found.iter().map(ToString::to_string).collect();
+    users.login_processes = found.iter().filter(|it| it.belongs_to_login()).map(ToString::to_string).collect();
     users.has_device = node.find(name).is_some()
         && !Device::try_volumes(&run_dir, name).map_err(|error| CatalogError::new(error.to_string()))?.is_empty();
     // Another program can open the export names that are meant for block devices.

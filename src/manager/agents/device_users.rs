@@ -70,6 +70,21 @@ pub enum DeviceUser {
     },
 }
 
+impl DeviceUser {
+    /// Whether this is a process of a login or a cron job, and so of no service that the daemon has started.
+    ///
+    /// Linux gives each login an audit session, which its processes keep through `su`, `sudo` and `setsid`.
+    #[must_use]
+    pub fn belongs_to_login(&self) -> bool {
+        let Self::Process { pid, .. } = self else { return false };
+        let session = |process: &str| {
+            let text = std::fs::read_to_string(format!("/proc/{process}/sessionid")).ok()?;
+            text.parse::<u32>().ok().filter(|id| *id != u32::MAX)
+        };
+        session(&pid.to_string()).is_some_and(|id| Some(id) != session("self"))
+    }
+}
+
 impl fmt::Display for DeviceUser {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = match self {

@@ -40,7 +40,7 @@ pub(crate) async fn left_behind(manager: &Manager, name: &str) -> Vec<Warning> {
         let mut active = catalog::active_services(&state, name);
         active.retain(|(host, _)| host == primary);
         if active.iter().any(|(_, service)| catalog::may_own_processes(&state, service)) {
-            local.processes.clear();
+            local.processes = std::mem::take(&mut local.login_processes);
         }
         let services = match &active[..] {
             [] => Services::None,
