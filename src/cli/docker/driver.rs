@@ -23,7 +23,7 @@ use shimai_io::mount_table::{self, DeviceNumber};
 
 use super::daemon::Daemon;
 use super::file_system::{Device, FileSystem, path_error};
-use super::names::{FILE_SYSTEM_LABEL, Name, ONLY_NODE_LABEL};
+use super::names::{FILE_SYSTEM_LABEL, NAME_LABEL, Name, ONLY_NODE_LABEL};
 use super::options::new_volume;
 use super::protocol::{Call, describe_error};
 use super::usage::{Usage, devices_of_containers, read_error};
@@ -160,7 +160,7 @@ impl Driver {
             match created {
                 Err(error) if error.kind == ErrorKind::Exists && !exists => {
                     let volume = &request.name;
-                    let message = format!("the cluster has another volume with the name {volume}; choose another name");
+                    let message = format!("the cluster has another volume with the name {volume}; choose another name, or give it to containers with `shimai volume set {volume} --label {NAME_LABEL}=NAME`");
                     Err(ApiError::new(ErrorKind::Exists, message).next(format!("volume show {volume}")))
                 }
                 // Another node has created it at the same time.

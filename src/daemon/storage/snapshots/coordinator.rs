@@ -119,7 +119,10 @@ impl Coordinator {
             snapshot.parts.iter().map(|(node, it)| (node.clone(), it.disk.id)).collect();
         let prepare = |disk| Question::Prepare { volume: self.volume.clone(), disk, version };
         if let Some((node, reason)) = self.ask_all(&parts, prepare, PREPARE_TIMEOUT).await.pop_first() {
-            return Err(SnapshotError::OnNode { node, source: Box::new(reason) });
+            return Err(match reason {
+                SnapshotError::Offline { .. } => SnapshotError::LostMeanwhile { node },
+                reason => SnapshotError::OnNode { node, source: Box::new(reason) },
+            });
         }
         crash_point("snapshot:prepared");
         self.wait_for_group(snapshot, Stage::Prepared, GROUP_PREPARE_TIMEOUT).await?;

@@ -38,6 +38,8 @@ pub(crate) enum SnapshotError {
     NotInSync { node: String },
     #[error("{node} went offline")]
     Offline { node: String },
+    #[error("{node} went offline; try again to take the snapshot without that node")]
+    LostMeanwhile { node: String },
     #[error("{node} lost its disk before the snapshot was finished")]
     DiskLost { node: String },
     #[error("{node}: {source}")]
@@ -80,7 +82,9 @@ impl From<&SnapshotError> for CatalogError {
         use SnapshotError as E;
         Self::new(error.to_string()).with_kind(match error {
             E::NoRoom { .. } | E::NoRoomToOverwrite { .. } | E::ThinPoolFull { .. } => ErrorKind::NoSpace,
-            E::ManagerStopped | E::Lagging { .. } | E::Offline { .. } => ErrorKind::Unavailable,
+            E::ManagerStopped | E::Lagging { .. } | E::Offline { .. } | E::LostMeanwhile { .. } => {
+                ErrorKind::Unavailable
+            }
             E::OnNode { source, .. } => Self::from(&**source).kind(),
             E::Pool(error) => error.kind(),
             E::Catalog(error) => error.kind(),
