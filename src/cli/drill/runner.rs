@@ -245,12 +245,13 @@ impl ScenarioRunner<'_> {
     }
 
     fn move_to(&self, node: &str) -> anyhow::Result<()> {
-        self.retry_command(&["resource", "move", &self.topology.service, node, "--promoted"])
+        // The drill's own clients follow the Primary, but the cluster cannot know that.
+        self.retry_command(&["resource", "move", &self.topology.service, node, "--promoted", "--force"])
     }
 
     /// Clears the constraint that a move created, so that any node may serve the volume again.
     fn clear_move_constraint(&self) -> anyhow::Result<()> {
-        self.retry_command(&["resource", "clear", &self.topology.service])
+        self.retry_command(&["resource", "clear", &self.topology.service, "--force"])
     }
 
     /// Repeats an idempotent cluster command until it succeeds. Just after a leader election, members may not know
