@@ -42,9 +42,9 @@ impl VolumeLab {
         assert!(error.contains(expected), "{line}: {error}");
     }
 
-    /// Makes a node the Primary of `data`, and leaves no constraint behind.
+    /// Makes a node the Primary of `data`, and leaves no constraint behind. A writer finds the new Primary by itself.
     fn move_to(&self, side: usize) {
-        self.ok(side, &format!("resource move data-clone {} --promoted --wait", ALL_NAMES[side]));
+        self.ok(side, &format!("resource move data-clone {} --promoted --force --wait", ALL_NAMES[side]));
         self.ok(side, "resource clear data-clone");
         assert_eq!(self.primary("data"), side);
     }

@@ -130,7 +130,14 @@ fn create_cluster(site: &mut Site) {
 
 fn move_primary(site: &Site, volume: &str, node: &str) {
     if site.primary(volume) != node {
-        site.retry(node, &format!("resource move {volume}-clone {node} --promoted"));
+        let line = format!("resource move {volume}-clone {node} --promoted");
+        // The writers use unix sockets. Any other refusal must pass by itself, and `--force` would hide it.
+        until(&line, SHORT, || match site.try_run(node, &line, "") {
+            Err(error) if error.contains("stop these users first") => {
+                site.try_run(node, &format!("{line} --force"), "")
+            }
+            result => result,
+        });
         site.retry(node, &format!("check primary {volume}"));
         site.retry(node, &format!("resource clear {volume}-clone"));
         site.wait_for_members();
