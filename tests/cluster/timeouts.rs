@@ -3,6 +3,7 @@
 use crate::harness::wait::until;
 use crate::lab::{ARBITER, Lab, WAIT_TIMEOUT};
 use crate::pause;
+use crate::volume_lab::VolumeLab;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -59,17 +60,20 @@ fn long_timeouts_ride_out_pauses_of_every_member() {
     lab.finish(writer, observers);
 }
 
+/// Without a pair, nothing has raised the catalog level yet.
+#[test]
+fn first_change_of_timeouts_must_know_that_every_member_can_apply_it() {
+    let mut lab = VolumeLab::new();
+    lab.kill(2);
+    lab.assert_refused(0, "cluster timeouts long", "no reply from charlie");
+    lab.start(2, None);
+    lab.wait_for_output(0, "cluster timeouts long", "The timeouts are \"long\"");
+}
+
 #[test]
 fn timeouts_change_in_both_directions_under_load_and_while_a_node_is_offline() {
     let mut lab = Lab::with_automatic_timeouts(&[]);
     let (writer, observers) = (lab.writer(91), lab.observers());
-
-    // The first change must know that every member can apply it.
-    lab.kill(ARBITER);
-    let refused = lab.nodes[0].shimai(&["cluster", "timeouts", "long"]);
-    assert!(refused.exit != Some(0) && refused.err.contains("no reply from charlie"), "{}", refused.err);
-    lab.start(ARBITER);
-    lab.wait_for_output(0, "quorum status", "3 of 3");
 
     let sessions = writer.sessions();
     for value in ["long", "default", "long"] {
