@@ -65,7 +65,8 @@ fn later_description_of_another_node_shows_that_a_copy_is_behind() {
 #[test]
 fn blocks_whose_checksums_are_lost_are_extracted_only_by_force() {
     const SIZE: u64 = 4 << 20;
-    let (pool, images) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let pool = tempfile::tempdir().unwrap();
+    let images = tempfile::tempdir().unwrap();
     let disk = store(pool.path(), &decode(SNAPSHOT.as_bytes()).unwrap());
     let open = || fs::File::options().write(true).open(&disk).unwrap();
     open().set_len(2 * SIZE).unwrap();

@@ -18,7 +18,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Runs until the manager ends.
 pub(super) async fn raise_for_pairs(manager: &Weak<Manager>) {
     let Some(consensus) = manager.upgrade().map(|manager| manager.consensus().clone()) else { return };
-    let (mut states, mut leadership) = (consensus.state(), consensus.leadership());
+    let mut states = consensus.state();
+    let mut leadership = consensus.leadership();
     drop(consensus);
     loop {
         let is_leader = leadership.current_and_update().reign.is_some();

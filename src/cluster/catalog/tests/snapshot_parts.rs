@@ -150,7 +150,8 @@ fn only_part_of_a_scheduled_snapshot_is_sent_where_it_leaves_room_for_a_rollback
     let mut cluster = Cluster::with_copies(2);
     cluster.add_snapshot("data", "s", &["a"]);
     cluster.check_parts("b", Some(true));
-    let (disk, size) = (cluster.volume("data").snapshots["s"].incoming["b"].clone(), cluster.volume("data").size);
+    let disk = cluster.volume("data").snapshots["s"].incoming["b"].clone();
+    let size = cluster.volume("data").size;
     let room = crate::catalog::create::room_for_disk(cluster.volume("data").stored_bytes(size));
     let takes_room = |it: &Cluster, free: u64, is_written: bool| {
         let usage = PoolUsage { total: 100 * room, free, ..PoolUsage::default() };

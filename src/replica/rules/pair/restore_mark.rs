@@ -60,7 +60,8 @@ impl Resource {
     /// Refuses a restore, or a promotion during one, while the peer is Primary.
     pub(crate) fn check_no_other_primary(&self) -> Result<(), Refusal> {
         let Some(peer) = self.peers.iter().find(|peer| peer.role == Role::Primary) else { return Ok(()) };
-        let (resource, name) = (&self.settings.name, &peer.settings.name);
+        let resource = &self.settings.name;
+        let name = &peer.settings.name;
         let message =
             format!("{resource} can have only one Primary until its restore has finished, and {name} is Primary");
         Err(Refusal::state(StateRefusal::TwoPrimaries, message).next(format!("secondary {resource}    (on {name})")))
