@@ -23,7 +23,7 @@ pub const LEFT_BEHIND_REQUEST: &str = "users-left-behind";
 /// Longer than the daemon waits for a Primary.
 const USERS_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Who has sent a command.
+/// The sender of a command.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Requester {
     Operator,
