@@ -1,7 +1,5 @@
 //! Benchmarks of a volume's activity log (what may differ after a crash) and bitmap (what differs).
 
-#![allow(missing_docs, reason = "criterion_group! makes public functions without documentation")]
-
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 

@@ -4,8 +4,6 @@
 //! Client and server share the machine, so a remote client would see other figures. For the server's own cost see
 //! `cargo xtask bench peers`.
 
-#![allow(missing_docs, reason = "criterion_group! makes public functions without documentation")]
-
 mod support;
 
 use std::io::{Read, Write};

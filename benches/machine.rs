@@ -4,8 +4,6 @@
 //! The requests of one pass are submitted together, as if from one receive. All resulting events are then handled in
 //! order.
 
-#![allow(missing_docs, reason = "criterion_group! makes public functions without documentation")]
-
 mod support;
 
 use std::alloc::System;

@@ -1,7 +1,5 @@
 //! Benchmarks of encoding and decoding replication packets.
 
-#![allow(missing_docs, reason = "criterion_group! makes public functions without documentation")]
-
 use std::hint::black_box;
 use std::time::Duration;
 

@@ -3,21 +3,19 @@
 //! The time should grow with nodes times services, like the number of actions. The printed table shows each time next
 //! to its limit.
 
-#![allow(missing_docs, reason = "criterion_group! makes public functions without documentation")]
-
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
+use shimai::cluster::configuration::score::Score;
 use shimai::cluster::configuration::{
     Colocation, Configuration, Location, Meta, Node, Operation, OrderConstraint, OrderedAction, Primitive, Service,
     ServiceKind,
 };
-use shimai::cluster::history::Report;
-use shimai::cluster::plan::{Plan, Task};
-use shimai::cluster::schedule;
-use shimai::cluster::score::Score;
+use shimai::cluster::scheduler::schedule;
+use shimai::cluster::state::history::Report;
 use shimai::cluster::state::{ClusterState, Entry, Incarnation, LeaderId};
+use shimai::cluster::status::plan::{Plan, Task};
 use shimai::cluster::status::{OperationRecord, Timestamp};
 
 /// The cluster sizes to measure, as (nodes, services).

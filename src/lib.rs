@@ -8,7 +8,6 @@
 pub use shimai_activity_log as activity_log;
 pub use shimai_api as api;
 pub use shimai_bitmap as bitmap;
-#[doc(hidden)]
 pub use shimai_checksums as checksums;
 pub use shimai_cli as cli;
 pub use shimai_cluster as cluster;

@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use shimai::cluster::agent::Metadata;
+use shimai::cluster::agents::Metadata;
 
 fuzz_target!(|input: &[u8]| {
     if let Ok(metadata) = Metadata::parse(&String::from_utf8_lossy(input)) {

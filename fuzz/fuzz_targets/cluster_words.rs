@@ -4,8 +4,8 @@
 
 use libfuzzer_sys::fuzz_target;
 use shimai::cluster::commands;
+use shimai::cluster::commands::policy::Wishes;
 use shimai::cluster::configuration::Configuration;
-use shimai::cluster::policy::Wishes;
 use shimai::cluster::status::Status;
 
 fuzz_target!(|input: &[u8]| {

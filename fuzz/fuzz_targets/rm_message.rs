@@ -23,15 +23,16 @@ use std::time::Duration;
 
 use libfuzzer_sys::fuzz_target;
 use serde::{Deserialize, Serialize};
-use shimai::cluster::agent::Answer;
+use shimai::cluster::agents::Answer;
+use shimai::cluster::commands;
 use shimai::cluster::controller::volumes::{Facts, Order, Volume, Word};
 use shimai::cluster::controller::{Action, Contact, Controller, Declined, Event, Force, Reign, Sight};
 use shimai::cluster::execution::Demand;
 use shimai::cluster::execution::in_flight::{InFlight, LatestTransition};
 use shimai::cluster::grants::{self, Renewal, Timing};
+use shimai::cluster::scheduler::effective;
 use shimai::cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Revision};
 use shimai::cluster::status::{Moment, code};
-use shimai::cluster::{commands, effective};
 use shimai::model::time::Instant;
 use shimai_fuzz::script::{Step, steps};
 

@@ -21,7 +21,6 @@ use super::sequential::SequentialWriters;
 use super::{ActivityLog, SLOTS_MIN, UPDATES_MAX};
 
 /// The interval of [`ActivityLog::tick`].
-#[doc(hidden)]
 pub const TICK: Duration = Duration::from_secs(5);
 /// A minute. Logging an extent again then costs at most one record per minute.
 const UNUSED_TICKS: u32 = 12;
@@ -33,7 +32,6 @@ const EXPECTED_MAX: usize = 4 * UPDATES_MAX;
 const TAIL_SECTORS: u64 = EXTENT_SECTORS / 8;
 
 /// How many of the most recently used extents stay logged although they are due to retire, and for how long.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct Retention {
     extents: usize,
@@ -98,27 +96,23 @@ impl Automatic {
 
 impl ActivityLog {
     /// An empty automatic log that may grow to `slots_max` slots, for a freshly initialised ring.
-    #[doc(hidden)]
     pub fn automatic(slots_max: u16) -> Self {
         Self { automatic: Some(Automatic::default()), slots_max: slots_max.max(SLOTS_MIN), ..Self::new(SLOTS_MIN, 0) }
     }
 
     /// Sets the limits of an automatic log from the next tick on.
-    #[doc(hidden)]
     pub fn set_retention(&mut self, retention: Retention) {
         if let Some(automatic) = &mut self.automatic {
             automatic.retention = retention;
         }
     }
 
-    #[doc(hidden)]
     pub fn is_automatic(&self) -> bool {
         self.automatic.is_some()
     }
 
     /// Notes a write that ends in `last`, and expects the next extents of a sequential writer.
     #[inline]
-    #[doc(hidden)]
     pub fn predict_after(&mut self, last: ExtentIndex, volume_extents: u32) {
         if let Some(ahead) = self.automatic.as_mut().and_then(|automatic| automatic.writers.on_write(last))
             && !Mutant::NoLoggingAhead.active()
@@ -131,7 +125,6 @@ impl ActivityLog {
     ///
     /// That rule has no state, so it serves any number of small writers, however slow, from their first extent on.
     #[inline]
-    #[doc(hidden)]
     pub fn predict_after_write(&mut self, range: SectorRange, volume_extents: u32) {
         let (_, last) = range.extents();
         self.predict_after(last, volume_extents);
@@ -144,7 +137,6 @@ impl ActivityLog {
     }
 
     /// Has an automatic log list these extents soon, as far as it has room.
-    #[doc(hidden)]
     pub fn expect_writes(&mut self, extents: Range<u32>) {
         let Some(automatic) = &mut self.automatic else { return };
         let extents = extents.take(EXPECTED_MAX - automatic.expected.len()).map(ExtentIndex);
@@ -152,13 +144,11 @@ impl ActivityLog {
     }
 
     /// True if [`Self::tick`] must be called: the log is automatic and has a hot extent.
-    #[doc(hidden)]
     pub fn needs_ticks(&self) -> bool {
         self.is_automatic() && self.slot_of.len() > 0
     }
 
     /// Ages the idle extents. Call [`Self::next_record`] afterwards.
-    #[doc(hidden)]
     pub fn tick(&mut self) {
         let now = self.idle.tick();
         let is_quiet = self.pinned_count() == 0 && self.idle.latest_since().is_some_and(|it| now - it > QUIET_TICKS);
@@ -171,7 +161,6 @@ impl ActivityLog {
     }
 
     /// The slots that the planned record empties, besides its updates. Their extents are among the evicted ones.
-    #[doc(hidden)]
     pub fn retiring_slots(&self) -> &[u16] {
         &self.retiring
     }

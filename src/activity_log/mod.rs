@@ -34,7 +34,6 @@ use std::collections::{BTreeMap, VecDeque};
 use shimai_model::units::ExtentIndex;
 
 use self::automatic::Automatic;
-#[doc(hidden)]
 pub use self::automatic::{Retention, TICK};
 use self::idle::IdleSlots;
 use self::index::SlotIndex;
@@ -245,7 +244,6 @@ impl ActivityLog {
     }
 
     /// Whether at least half of the slots cannot be evicted now.
-    #[doc(hidden)]
     pub fn is_half_pinned(&self) -> bool {
         2 * self.pinned_count() >= usize::from(self.slots_max)
     }

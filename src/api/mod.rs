@@ -8,6 +8,8 @@
 //!
 //! Not here: any decision (`shimai-cluster`), and the handlers (the daemon's `service`).
 
+#![warn(missing_docs)]
+
 pub mod action;
 pub mod backup_target;
 mod client;

@@ -3,8 +3,6 @@
 //! That release sends a [`StorageCommand`] in JSON as a word of a cluster command. The daemon still accepts this form, and
 //! the command line uses it for a daemon that has not been restarted since a package upgrade.
 
-#![allow(missing_docs, reason = "only the other packages of shimai use these items")]
-
 use shimai_api::action::{self, AddCopy, CreateVolume};
 use shimai_api::view::{Job, PoolKind, PoolUsage};
 use shimai_api::{Action, build};

@@ -7,8 +7,6 @@
 //! Invariants: a backup exists only when all its volumes are durable, and only then is the previous backup's
 //! checkpoint deleted. A restore overwrites nothing until it has read and verified every file that it needs.
 
-#![allow(missing_docs, reason = "only the other packages of shimai use these items")]
-
 pub(crate) mod activity;
 pub mod block_reader;
 mod chain;
@@ -38,7 +36,6 @@ mod next_backup;
 mod origin;
 mod owner;
 mod pipeline;
-#[warn(missing_docs)]
 pub mod qcow2;
 mod recipients;
 pub mod requests;

@@ -19,9 +19,6 @@ use crc32c::{crc32c, crc32c_append};
 use serde::{Deserialize, Serialize};
 use shimai_control::identity::Description;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::ImageLabel as Label;
 use super::cluster_sums;
 use super::header::{Header, StoredDescription, decode_description, encode_description};
 use super::origin::Origin;

@@ -11,7 +11,6 @@ use super::{Bitmap, PAGE_BYTES, page, reserve};
 
 impl Bitmap {
     /// A bitmap with one slot, which has the bits of all slots of this one.
-    #[doc(hidden)]
     pub fn union(&self) -> Self {
         let mut union = Self::new(self.blocks, 1);
         for slot in 0..self.slots() {
@@ -21,7 +20,6 @@ impl Bitmap {
     }
 
     /// Gives every slot the union of all.
-    #[doc(hidden)]
     pub fn merge_slots(&mut self) {
         let union = self.union();
         for slot in 0..self.slots() {
@@ -30,20 +28,17 @@ impl Bitmap {
     }
 
     /// The number of slots on disk.
-    #[doc(hidden)]
     pub fn stored_slots(&self) -> usize {
         self.stored_slots
     }
 
     /// True if the slots in memory share those on disk.
-    #[doc(hidden)]
     pub fn is_shared(&self) -> bool {
         self.is_shared
     }
 
     /// Replaces the slots in memory: slot `i` gets the bits of the former slot `sources[i]`, or of all slots for `None`.
     /// Unless the new slots are shared, there must be one for each slot on disk, and all pages become dirty.
-    #[doc(hidden)]
     pub fn regroup(&mut self, sources: &[Option<usize>], is_shared: bool) {
         assert!(!sources.is_empty() && (is_shared || sources.len() == self.stored_slots), "the slots fit the disk");
         let union = self.union();

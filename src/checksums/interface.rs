@@ -10,7 +10,6 @@ use super::{Entry, Geometry};
 
 /// The checksum options of one volume. By default it has no checksums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ChecksumOptions {
     /// Whether the disk is to have a table.
     pub is_enabled: bool,

@@ -16,8 +16,6 @@
 //!
 //! This module knows no peers or roles. `replica` stores the anchor and heals damaged blocks.
 
-#![allow(missing_docs, reason = "only the other packages of shimai use these items")]
-
 mod format;
 mod interface;
 mod layer;

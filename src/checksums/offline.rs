@@ -33,7 +33,6 @@ impl TableReader {
     }
 
     /// Returns a writer that replaces single regions of this table. The other regions stay as they are, also if damaged.
-    #[doc(hidden)]
     #[must_use]
     pub fn to_writer(&self) -> TableWriter {
         let kept = |record: &Record| if self.is_lost(*record) { DAMAGED } else { *record };
@@ -83,7 +82,6 @@ impl TableReader {
     /// # Errors
     ///
     /// The error of `read`.
-    #[doc(hidden)]
     pub fn entries_and_damage<E>(
         &self,
         region: u64,
@@ -117,7 +115,6 @@ impl TableReader {
     /// # Errors
     ///
     /// The error of `read`.
-    #[doc(hidden)]
     pub fn entries_during_rewrite<E>(
         &self,
         region: u64,
@@ -180,7 +177,6 @@ impl TableWriter {
     }
 
     /// Takes the digest from a region whose stored entries are about to change. A blank region has none that count.
-    #[doc(hidden)]
     pub fn begin_rewrite(&mut self, region: u64) {
         if let Some(record @ Record::Closed { .. }) = self.records.get_mut(region as usize) {
             *record = record.opened();
@@ -188,7 +184,6 @@ impl TableWriter {
     }
 
     /// Marks the entries of a region as lost, whatever is stored there.
-    #[doc(hidden)]
     pub fn set_damaged(&mut self, region: u64) {
         self.records.get_mut(region as usize).into_iter().for_each(|record| *record = DAMAGED);
     }

@@ -11,9 +11,6 @@ use shimai_control::{Request, Response, Verb};
 use shimai_io::terminal::columns;
 use shimai_model::text::printable;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::run_admin_command as administer;
 use super::arguments::{Arguments, Command, Events, Status};
 use super::client::{ClientError, daemon_info, send_request};
 use super::configuration::path_for_daemon;

@@ -11,9 +11,6 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use shimai_control::Verb;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{OptionalTarget as MaybeOn, TargetArguments as On};
 use super::added_options::{self, AddedOptions};
 use super::backup::BackupCommand;
 use super::configuration::StandardInput;

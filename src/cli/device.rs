@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use shimai_cluster::agent::AgentResult;
+use shimai_cluster::agents::AgentResult;
 use shimai_cluster::status::code;
 use shimai_manager::Device;
 use shimai_manager::agents::{DeviceOrigin, FrontEnd, RemovedDevices, ResourceDevices};

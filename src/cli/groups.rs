@@ -4,10 +4,6 @@
 
 use clap::{Args, Subcommand};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::GroupArguments as Words;
-
 /// What the cluster manager does.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Group {

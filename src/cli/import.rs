@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use shimai_cluster::agent::metadata::AgentMetadata;
+use shimai_cluster::agents::metadata::AgentMetadata;
 use shimai_cluster::commands::foreign::Importer;
 use shimai_config::{Config, MemoryFiles, lint_foreign};
 use shimai_io::files;

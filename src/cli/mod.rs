@@ -80,13 +80,8 @@ mod usage;
 mod wait;
 
 pub use dispatch::{parse_arguments, run};
-#[doc(hidden)]
 pub use foreign_commands::run_foreign_command;
 pub use manual::write_manuals;
 pub use shimai_client::admin as client;
 use shimai_client::nbd;
 pub use tools::{Tool, run_as_tool};
-
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::parse_arguments as parsed;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::Args;
 use shimai_cluster::cib::Cib;
-use shimai_cluster::schedule;
+use shimai_cluster::scheduler::schedule;
 use shimai_cluster::status::Timestamp;
 use shimai_io::{clock, files};
 

@@ -11,10 +11,6 @@ use shimai_control::status::DaemonInfo;
 use shimai_control::{DecodeError, LINE_BYTES_MAX, Request, Response, Verb, decode_response, encode};
 use shimai_io::clock;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{ResponseStream as Answer, send_request as ask};
-
 /// Extra time that the client waits beyond the daemon's timeout, so that the daemon's more precise error arrives first.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(3);
 
@@ -102,7 +98,6 @@ pub fn send_request(
 }
 
 /// Sends `request` and collects all responses. A refusal or failure becomes an error with the daemon's message.
-#[doc(hidden)]
 pub fn collect_responses(socket: &Path, request: Request, timeout: Duration) -> anyhow::Result<Vec<Response>> {
     let mut replies = send_request(socket, request, Some(timeout))?;
     let mut lines = Vec::new();
@@ -116,7 +111,6 @@ pub fn collect_responses(socket: &Path, request: Request, timeout: Duration) -> 
 }
 
 /// Facts about the daemon's process. Empty if the daemon does not know the request or does not reply.
-#[doc(hidden)]
 pub fn daemon_info(socket: &Path) -> DaemonInfo {
     let mut request = Request::new(Verb::Version, None);
     request.options.json = true;
@@ -127,7 +121,6 @@ pub fn daemon_info(socket: &Path) -> DaemonInfo {
 }
 
 /// Builds a request that passes the command `arguments` to the cluster manager.
-#[doc(hidden)]
 pub fn manager_request<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Request {
     let mut request = Request::new(Verb::Cluster, None);
     request.options.words = arguments.into_iter().map(str::to_owned).collect();
@@ -135,7 +128,6 @@ pub fn manager_request<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Requ
 }
 
 /// Sends a command to the cluster manager. Returns its text output, or the refusal or failure response.
-#[doc(hidden)]
 pub fn run_manager_command<'a>(
     socket: &Path,
     arguments: impl IntoIterator<Item = &'a str>,
@@ -154,7 +146,6 @@ pub fn run_manager_command<'a>(
 
 /// Connects to the admin socket. Retries briefly, because a starting or stopping daemon holds its lock without a
 /// socket.
-#[doc(hidden)]
 pub fn connect(socket: &Path) -> Result<UnixStream, ClientError> {
     let deadline = Instant::now() + LOCK_WITHOUT_SOCKET_TIMEOUT;
     loop {

@@ -187,7 +187,6 @@ impl Connection {
     }
 
     /// Returns another descriptor of the socket, with which a second thread can shut the connection down.
-    #[doc(hidden)]
     pub fn clone_socket(&self) -> std::io::Result<OwnedFd> {
         self.socket.try_clone()
     }
@@ -221,7 +220,6 @@ impl Connection {
     }
 
     /// Sends all queued requests, and returns the events received meanwhile. Fails if the server takes nothing for `timeout`.
-    #[doc(hidden)]
     pub fn send_all(&mut self, timeout: Duration) -> anyhow::Result<Vec<ClientEvent>> {
         loop {
             if self.send().is_err() {

@@ -11,7 +11,7 @@
 
 pub mod address;
 pub mod agent_tools;
-mod agents;
+pub mod agents;
 pub mod catalog;
 pub mod cib;
 pub mod commands;
@@ -20,17 +20,11 @@ pub mod controller;
 pub mod execution;
 pub mod fencing;
 pub mod grants;
-#[doc(hidden)]
 pub mod reconciler;
-mod released;
 pub mod report;
-mod scheduler;
+pub mod scheduler;
 pub mod state;
 pub mod status;
-
-#[doc(hidden)]
-pub use catalog::promises;
-pub use released::*;
 
 #[cfg(test)]
 mod sample;

@@ -15,7 +15,6 @@ pub(super) const SCRUB_INTERVAL: &str = "scrub-interval";
 
 /// How one copy of a volume keeps and checks its block checksums.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct ChecksumConfig {
     pub is_enabled: bool,
     /// The file or device that holds the table. With `None`, the table lies behind the data.
@@ -46,7 +45,6 @@ impl ChecksumConfig {
 
 impl Config {
     /// Returns the checksum options of each volume of a resource that was resolved from this configuration.
-    #[doc(hidden)]
     pub fn checksums(&self, resolved: &Resource) -> Vec<ChecksumConfig> {
         let Some(resource) = self.lookup(&resolved.name) else { return Vec::new() };
         let host = resource.hosts.iter().find(|host| host.name() == resolved.me.name);

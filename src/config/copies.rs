@@ -11,19 +11,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shimai_model::copies::{CopyHost, CopySet, HOSTS_MAX};
 
-#[doc(hidden)]
 pub use self::error::CopySetError;
 use super::resolve;
 use super::syntax::{Document, HostKind};
 use super::value::{Address, Fencing, Quorum, ReplicationProtocol, Resource};
 
 /// The most peers that a host of a multi-copy resource can have.
-#[doc(hidden)]
 pub const MULTI_COPY_PEERS_MAX: usize = HOSTS_MAX - 1;
 
 /// The replication rules of a resource. Code that has a variant for each matches on this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Rules {
     Pair,
     MultiCopy,
@@ -31,7 +28,6 @@ pub enum Rules {
 
 impl Resource {
     /// Whether the resource follows the multi-copy rules: it has several peers, one peer and a `quorum`, or a single copy.
-    #[doc(hidden)]
     pub fn is_multi_copy(&self) -> bool {
         match self.peers.len() {
             0 => self.allows_single_copy(),
@@ -47,13 +43,11 @@ impl Resource {
             && self.options.quorum_minimum_redundancy == Quorum::Count(1)
     }
 
-    #[doc(hidden)]
     pub fn rules(&self) -> Rules {
         if self.is_multi_copy() { Rules::MultiCopy } else { Rules::Pair }
     }
 
     /// Refuses the settings of this host that the multi-copy rules do not support.
-    #[doc(hidden)]
     pub fn check_multi_copy(&self) -> Result<(), CopySetError> {
         let (name, host) = (&self.name, &self.me.name);
         if self.peers.len() > MULTI_COPY_PEERS_MAX {

@@ -4,13 +4,11 @@ use super::Config;
 
 impl Config {
     /// True if any scope of `resource`, on any host, sets one of these `net` or `disk` options.
-    #[doc(hidden)]
     pub fn sets_any(&self, resource: &str, names: &[&str]) -> bool {
         self.explicit_value(resource, names).is_some()
     }
 
     /// The value that the innermost such scope gives to one of these options.
-    #[doc(hidden)]
     pub fn explicit_value(&self, resource: &str, names: &[&str]) -> Option<&str> {
         let resource = self.lookup(resource)?;
         let inherited = resource.template.as_ref().map(|(_, template)| &**template).or(self.document.common.as_ref());

@@ -39,13 +39,10 @@ mod value;
 
 use core::net::IpAddr;
 
-#[doc(hidden)]
 pub use checksums::ChecksumConfig;
-#[doc(hidden)]
 pub use copies::{CopySetError, MULTI_COPY_PEERS_MAX, Rules};
 pub use error::{ConfigError, ConfigErrorKind, Place, ResolveError};
 pub use files::{Files, MemoryFiles, Unreadable, default_file};
-#[doc(hidden)]
 pub use lint::copies::is_ignored_by_copies;
 pub use lint::foreign::lint_foreign;
 pub use lint::{Lint, SupportedLimits};
@@ -53,10 +50,6 @@ pub use number::sectors;
 pub use overrides::{OptionOverride, check_override};
 pub use syntax::{Document, ResourceConfig};
 pub use value::*;
-
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{OptionOverride as Typed, SupportedLimits as Served, check_override as check_typed};
 
 /// A loaded configuration.
 #[derive(Clone, Debug)]
@@ -88,7 +81,6 @@ impl Config {
     }
 
     /// Adds the resources of `other`, in place of those with the same names.
-    #[doc(hidden)]
     pub fn add_resources(&mut self, other: Self) {
         self.document.resources.retain(|resource| other.lookup(&resource.name).is_none());
         self.document.resources.extend(other.document.resources);
@@ -125,7 +117,6 @@ impl Config {
     }
 
     /// Returns the copy set of a multi-copy resource, or a message that says why it cannot run.
-    #[doc(hidden)]
     pub fn copy_set(&self, name: &str) -> Result<shimai_model::copies::CopySet, CopySetError> {
         copies::copy_set(&self.document, name)
     }

@@ -5,7 +5,6 @@ use super::value::{Peer, Resource};
 impl Resource {
     /// A warning with its fix for each peer that is reached with neither a shared secret nor TLS. If the cluster
     /// `has_grants` for the resource, a link without the option `tls` uses TLS.
-    #[doc(hidden)]
     pub fn link_warnings(&self, has_grants: bool) -> Vec<String> {
         let has_tls = |peer: &Peer| peer.net.tls || has_grants && !peer.net.is_tls_set;
         // A secret without an algorithm is ignored, as in DRBD.

@@ -105,7 +105,6 @@ impl Settable {
 }
 
 /// Whether an option can go from one cluster to another: it is no program or path, and no part of the authentication.
-#[doc(hidden)]
 pub fn is_portable(name: &str) -> bool {
     let spec = [Section::Net, Section::Disk, Section::Options].into_iter().find_map(|section| find(section, name));
     spec.is_some_and(|spec| !matches!(spec.kind, Kind::Text(_)) || name.ends_with("-alg") || name == "scrub-interval")

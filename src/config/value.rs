@@ -259,7 +259,6 @@ pub struct Address {
 impl Address {
     /// The IP address, unless `host` is malformed or names an interface. As in `drbdsetup`, a part of an IPv4 address that begins
     /// with 0 is octal.
-    #[doc(hidden)]
     pub fn ip(&self) -> Option<IpAddr> {
         let octet = |part: &str| {
             let is_number = (1..=3).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit());
@@ -366,7 +365,6 @@ pub enum MetaDisk {
 
 /// The `net` section.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "each field is the option of the same name; options::TABLE documents it")]
 pub struct NetOptions {
     pub tls: bool,
     /// Whether the files set `tls`. Otherwise two members of a cluster use TLS.
@@ -411,7 +409,6 @@ pub struct NetOptions {
 
 /// The `disk` section, without what is kept per peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "each field is the option of the same name; options::TABLE documents it")]
 pub struct DiskOptions {
     /// The volume's size, or 0 to use the whole backing device.
     pub size_sectors: u64,
@@ -440,7 +437,6 @@ impl DiskOptions {
 
 /// How one volume is resynchronised with one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "each field is the option of the same name; options::TABLE documents it")]
 pub struct PeerDeviceOptions {
     /// The fixed or initial resync rate, in bytes per second.
     pub resync_rate: u64,
@@ -457,7 +453,6 @@ pub struct PeerDeviceOptions {
 
 /// The `options` section.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "each field is the option of the same name; options::TABLE documents it")]
 pub struct ResourceOptions {
     pub cpu_mask: Option<String>,
     pub on_no_data_accessible: OnNoData,
@@ -480,7 +475,6 @@ pub struct ResourceOptions {
 
 /// The `startup` section. A timeout of `None` means no limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "each field is the option of the same name; options::TABLE documents it")]
 pub struct Startup {
     pub wfc_timeout: Option<Duration>,
     pub degr_wfc_timeout: Option<Duration>,

@@ -5,13 +5,11 @@ use serde::{Deserialize, Serialize};
 use super::checkpoint::CheckpointStatus;
 
 /// The first argument of a cluster request whose second argument is a [`BackupRequest`] in JSON.
-#[doc(hidden)]
 pub const COMMAND: &str = "prepare-backup";
 
 /// What a backup needs from the daemon.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[doc(hidden)]
 pub enum BackupRequest {
     /// Creates a checkpoint while the cluster's mount is frozen. With `waits`, a running backup ends first. The daemon sends
     /// progress at once and every second, and then a [`FlushedCheckpoint`].
@@ -25,7 +23,6 @@ pub enum BackupRequest {
 
 /// A new checkpoint.
 #[derive(Debug, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct FlushedCheckpoint {
     /// `None` if it was deleted at once.
     pub created: Option<CheckpointStatus>,

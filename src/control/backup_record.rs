@@ -3,13 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 /// The first argument of a cluster request whose other arguments are a resource, and a [`Step`] in JSON.
-#[doc(hidden)]
 pub const COMMAND: &str = "backup-step";
 
 /// What the daemon needs to know about one backup.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[doc(hidden)]
 pub struct BackupSummary {
     pub location: String,
     pub checkpoint: u64,
@@ -26,7 +24,6 @@ pub struct BackupSummary {
 
 /// A request, whose reply is a [`StepReply`].
 #[derive(Debug, Serialize, Deserialize)]
-#[doc(hidden)]
 pub enum Step {
     /// Records the checkpoint of a backup before its first write. A daemon up to 0.3.0 refuses it.
     Register { checkpoint: u64 },
@@ -50,7 +47,6 @@ pub enum Step {
 /// The reply to a [`Step`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[doc(hidden)]
 pub struct StepReply {
     /// The id of the restore, if the catalog records it.
     pub id: Option<u64>,
@@ -68,7 +64,6 @@ pub struct StepReply {
 
 /// What a restore may write to a thin pool on one node.
 #[derive(Debug, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct PoolRoom {
     pub pool: String,
     pub node: String,

@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 /// What the checksums have found on this node's disk of a volume. A block has 4 KiB.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ChecksumStatus {
     /// The volume's number.
     pub volume: u16,

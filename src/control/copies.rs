@@ -8,7 +8,6 @@ use shimai_model::copies::CopyFault;
 /// What one node knows about the copies of a resource. Only the Primary knows the state of the other copies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct CopyStatus {
     /// The node whose knowledge this is.
     pub node: String,
@@ -36,13 +35,11 @@ pub struct CopyStatus {
 
 impl CopyStatus {
     /// The hosts that have a disk.
-    #[doc(hidden)]
     pub fn disks(&self) -> impl Iterator<Item = &CopyDetail> {
         self.copies.iter().filter(|copy| !copy.is_diskless)
     }
 
     /// The size of the in-sync set.
-    #[doc(hidden)]
     pub fn in_sync_count(&self) -> usize {
         self.disks().filter(|copy| copy.is_in_sync_set).count()
     }
@@ -51,7 +48,6 @@ impl CopyStatus {
 /// One host of a multi-copy resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct CopyDetail {
     /// The host's name.
     pub node: String,
@@ -83,7 +79,6 @@ pub struct CopyDetail {
 /// The progress and the findings of a verify.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct VerifyStatus {
     /// The volume number.
     pub volume: u16,
@@ -109,7 +104,6 @@ pub struct VerifyStatus {
 
 impl VerifyStatus {
     /// The amount of data that differs. A block counts once for each copy that is outvoted there.
-    #[doc(hidden)]
     pub fn differing_kib(&self) -> u64 {
         self.outvoted_kib.values().sum::<u64>() + self.undecided_kib
     }

@@ -5,17 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 /// The first argument of a cluster request whose second argument is a resource. The reply is a [`DataIdentity`] in JSON.
-#[doc(hidden)]
 pub const COMMAND: &str = "data-identity";
 
 /// The [history](Description::history) of a resource before any `cluster rebuild` or forced promotion.
-#[doc(hidden)]
 pub const FIRST_HISTORY: &str = "0";
 
 /// What distinguishes a resource from others of the same name. A part that the daemon does not know is empty.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
-#[doc(hidden)]
 pub struct DataIdentity {
     /// The name of the node's cluster.
     pub cluster: Option<String>,
@@ -47,13 +44,11 @@ pub struct DataIdentity {
 }
 
 /// Separates the cluster's part of a backup's [history](Description::history) from the part that a backup adds after a revert.
-#[doc(hidden)]
 pub const REVERT_SEPARATOR: char = '+';
 
 /// Whether the node's copy has every acknowledged write, according to the cluster log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[doc(hidden)]
 pub enum Freshness {
     /// The copy is in the in-sync set, or no such set applies to it.
     #[default]
@@ -67,7 +62,6 @@ pub enum Freshness {
 /// What a backup says about its volume, so that another cluster can create it again. It has no secret and no program.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
-#[doc(hidden)]
 pub struct Description {
     pub name: String,
     /// The snapshot that the backup was taken from.

@@ -11,22 +11,17 @@
 //!
 //! The socket is in `cli::client` and `daemon`. `replica` decides whether a request is allowed.
 
-#[doc(hidden)]
 pub mod backup;
-#[doc(hidden)]
 pub mod backup_record;
-#[doc(hidden)]
 pub mod causes;
 pub mod checkpoint;
 pub mod checksums;
 pub mod copies;
-#[doc(hidden)]
 pub mod identity;
 mod line;
 pub mod message;
 mod names;
 pub mod refusal;
-#[doc(hidden)]
 pub mod replacement;
 pub mod split_brain;
 pub mod status;
@@ -37,9 +32,7 @@ pub use message::{Options, Request, Response, Verb};
 pub use refusal::{ConfigurationRefusal, StateRefusal};
 
 /// The file in the run directory that has the name of a cluster member, which can differ from the host name.
-#[doc(hidden)]
 pub const MEMBER_NAME_FILE: &str = "member-name";
 
 /// The first word of a `cluster` request that asks which volumes the command in the other words would stop.
-#[doc(hidden)]
 pub const PREVIEW_COMMAND: &str = "preview";

@@ -104,7 +104,6 @@ impl SplitBrainReport {
     }
 
     /// Renders only the undo snapshots. Each line begins with a line break.
-    #[doc(hidden)]
     pub fn undo_text(&self, date: fn(u64) -> String) -> String {
         let mut out = String::new();
         for volume in self.volumes.iter().filter(|volume| volume.kept.is_some()) {

@@ -10,17 +10,14 @@ pub mod events;
 mod json;
 mod proc_drbd;
 // The unit tests of other packages use these too.
-#[doc(hidden)]
 pub mod samples;
 mod shell;
 mod text;
 
 use core::net::SocketAddr;
 
-#[doc(hidden)]
 pub use daemon_info::{BlockDevice, DaemonInfo};
 pub use json::json;
-#[doc(hidden)]
 pub use json::json_with;
 pub use proc_drbd::proc_drbd;
 use serde::{Deserialize, Serialize};
@@ -287,7 +284,6 @@ pub struct SyncStatus {
 
 impl ResourceStatus {
     /// The peer to show in a format that has room for one: the Primary, or else the peer in the worst state.
-    #[doc(hidden)]
     pub fn main_peer(&self) -> Option<&PeerStatus> {
         self.peers.iter().min_by_key(|peer| {
             let is_resyncing = peer.volumes.iter().any(|volume| volume.replication > ConnectionState::Connected);
@@ -297,7 +293,6 @@ impl ResourceStatus {
     }
 
     /// How much of a volume differs from the peer's copy although both are connected and UpToDate: what a verify has found.
-    #[doc(hidden)]
     pub fn differing_kib(&self, link: &PeerVolumeStatus) -> u64 {
         use ConnectionState as C;
         if self.peers.len() > 1 {

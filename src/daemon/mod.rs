@@ -38,10 +38,6 @@ pub use shimai_manager::agents::{
     run_in_cgroup,
 };
 pub use shimai_orders as indices;
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use shimai_orders as places;
 pub use start::{run, run_invocation};
-#[doc(hidden)]
 pub use storage::backup_jobs::RESTORE_WORKER;
 pub use storage::backups::run_as_backup_worker;

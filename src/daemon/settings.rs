@@ -32,9 +32,6 @@ use self::peer::{extended_peer_settings, require_public_digests};
 pub(super) use self::volume::resync_after;
 use self::volume::volume_settings;
 pub use self::volume::{backing_paths, placement};
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{ManagerLink as Charge, ResourceContext as Surroundings};
 
 /// The daemon-level inputs, besides the configuration, that a resource needs in order to run.
 #[derive(Clone, Debug)]

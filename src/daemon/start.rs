@@ -175,7 +175,7 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .thread_name("control")
-        .thread_stack_size(shimai_cluster::limits::STACK_BYTES)
+        .thread_stack_size(shimai_cluster::commands::limits::STACK_BYTES)
         .enable_all()
         .build()
         .context("cannot start the control threads")?;

@@ -18,7 +18,6 @@ static USED_BYTES: AtomicU64 = AtomicU64::new(0);
 static VOLUMES: AtomicU64 = AtomicU64::new(0);
 
 /// Sets the memory for the caches of all volumes that have no size of their own.
-#[doc(hidden)]
 pub fn set_checksum_cache_bytes(bytes: u64) {
     TOTAL_BYTES.store(bytes, Relaxed);
 }

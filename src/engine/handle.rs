@@ -29,12 +29,6 @@ use shimai_replica::refusal::Refusal;
 use shimai_replica::{DifferenceRequest, Differences};
 use tokio::sync::mpsc::UnboundedSender;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{
-    CheckpointsCallback as CheckpointsAnswer, ReplyCallback as Answer, SplitBrainCallback as SplitBrainAnswer,
-    StatusCallback as StatusAnswer, VitalsCallback as VitalsAnswer,
-};
 use super::disk::backing::OpenStores;
 use super::disk::copy_before_write::ImageResult;
 use super::disk::snapshot_store::BatchResults;
@@ -116,7 +110,6 @@ pub enum EngineError {
 
 /// All that monitoring shows of a resource, from one instant.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Inspection {
     pub status: ResourceStatus,
     pub vitals: Vitals,
@@ -366,7 +359,6 @@ impl ResourceHandle {
     }
 
     /// As [`Self::spawn`], with what the specification has no fields for.
-    #[doc(hidden)]
     pub fn spawn_extended(spec: ResourceSpec, extensions: Extensions) -> Result<Self, EngineError> {
         let mismatch = |what, found, expected| EngineError::Mismatch { what, found, expected };
         if spec.peers.len() != spec.settings.peers.len() {
@@ -397,7 +389,6 @@ impl ResourceHandle {
     }
 
     /// How long the clients' writes or reads have been waiting without any completion.
-    #[doc(hidden)]
     pub fn request_stall(&self) -> std::time::Duration {
         self.mailbox.progress.iter().map(|mark| mark.stall(clock::now())).max().unwrap_or_default()
     }
@@ -425,7 +416,6 @@ impl ResourceHandle {
     }
 
     /// As [`Self::command`] for `Adjust`, with the digests that its settings cannot name.
-    #[doc(hidden)]
     pub fn adjust(
         &self,
         command: Command,
@@ -439,25 +429,21 @@ impl ResourceHandle {
     }
 
     /// Replaces the reason that the status gives for a volume without a disk.
-    #[doc(hidden)]
     pub fn set_disk_reason(&self, volume: usize, message: String) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::DiskReason { volume, message })
     }
 
     /// Sets the options that the replica may choose by itself.
-    #[doc(hidden)]
     pub fn set_automatic_options(&self, automatic: shimai_replica::AutomaticOptions) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Automatic(automatic))
     }
 
     /// Sets the time that is added to the automatic timeouts.
-    #[doc(hidden)]
     pub fn set_timeout_extension(&self, extension: Duration) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::TimeoutExtension(extension))
     }
 
     /// Puts a suspended, disconnected Primary under the cluster manager, which then receives its events.
-    #[doc(hidden)]
     pub fn hand_over(
         &self,
         manager: UnboundedSender<super::ManagerEvent>,
@@ -468,7 +454,6 @@ impl ResourceHandle {
     }
 
     /// Replaces the link's certificates, and ends the connections that were opened with another setting of `tls`.
-    #[doc(hidden)]
     pub fn on_tls_changed(
         &self,
         tls: Option<tokio::sync::watch::Receiver<super::LinkTls>>,
@@ -478,31 +463,26 @@ impl ResourceHandle {
     }
 
     /// Sets the network paths that the links may use.
-    #[doc(hidden)]
     pub fn set_paths(&self, paths: super::NetworkPaths) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Paths(paths))
     }
 
     /// Sets the checksum options, by volume. An attached disk gains or loses its table in the background.
-    #[doc(hidden)]
     pub fn set_checksums(&self, specs: Vec<super::ChecksumSpec>) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Checksums(specs))
     }
 
     /// Sets the scrub options, by volume.
-    #[doc(hidden)]
     pub fn set_scrub_options(&self, options: Vec<shimai_replica::ScrubOptions>) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Scrub(options))
     }
 
     /// Serves or closes a ublk device.
-    #[doc(hidden)]
     pub fn send_ublk(&self, message: super::UblkMessage) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Ublk(message))
     }
 
     /// How the shared NBD port reaches this resource.
-    #[doc(hidden)]
     pub fn export_source(&self) -> ExportSource {
         ExportSource { resource: self.name.clone(), mailbox: self.mailbox.clone(), is_restarting: false }
     }
@@ -524,7 +504,6 @@ impl ResourceHandle {
     }
 
     /// As [`Self::attach`]; with `force` the disk's owner label is not checked.
-    #[doc(hidden)]
     pub fn attach_with(&self, volume: usize, force: bool, callback: ReplyCallback) -> Result<CommandId, EngineError> {
         let id = self.next_id();
         self.mailbox.try_send(Control::Attach { id, volume, force, callback })?;
@@ -532,7 +511,6 @@ impl ResourceHandle {
     }
 
     /// As [`Self::command`]; a `Command::Resize` may cut off the volume's contents.
-    #[doc(hidden)]
     pub fn forced_command(&self, command: Command, callback: ReplyCallback) -> Result<CommandId, EngineError> {
         let Command::Resize { volume, .. } = command else { return self.command(command, callback) };
         let id = self.next_id();
@@ -541,7 +519,6 @@ impl ResourceHandle {
     }
 
     /// Asks what is notable about the attached stores.
-    #[doc(hidden)]
     pub fn store_notes(&self, callback: Box<dyn FnOnce(Vec<StoreNote>) + Send>) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::StoreNotes(callback))
     }
@@ -577,7 +554,6 @@ impl ResourceHandle {
     }
 
     /// As [`Self::vitals`], with the parts that the released types have no fields for.
-    #[doc(hidden)]
     pub fn inspect(&self, callback: Box<dyn FnOnce(Inspection) + Send>) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Inspect(callback))
     }
@@ -591,7 +567,6 @@ impl ResourceHandle {
     }
 
     /// Gives the machine a request about a volume's differences. The id is for [`give_up`](Self::give_up).
-    #[doc(hidden)]
     pub fn request_difference(
         &self,
         volume: usize,
@@ -604,25 +579,21 @@ impl ResourceHandle {
     }
 
     /// Asks for the differences of each volume, with at most so many ranges.
-    #[doc(hidden)]
     pub fn differences(&self, ranges_max: usize, callback: DifferencesCallback) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Differences { ranges_max, callback })
     }
 
     /// Calls `notify` whenever the size of a volume changes.
-    #[doc(hidden)]
     pub fn watch_sizes(&self, notify: SizeWatcher) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::WatchSizes(notify))
     }
 
     /// Has `notify` called with the current state, and after each change of a disk, the connection or a size.
-    #[doc(hidden)]
     pub fn observe(&self, notify: super::ObserverCallback) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Observe(notify))
     }
 
     /// Has `notify` called whenever the size of the differences changes.
-    #[doc(hidden)]
     pub fn watch_differences(&self, notify: DifferenceWatcher) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::WatchDifferences(notify))
     }
@@ -665,25 +636,21 @@ impl ResourceHandle {
     }
 
     /// Pauses or resumes writes, copies the volume, or exports snapshots.
-    #[doc(hidden)]
     pub fn request_snapshot(&self, request: SnapshotRequest) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Snapshot(SnapshotMessage::Request(request)))
     }
 
     /// Stores the changes of the volume as a layer, or measures them.
-    #[doc(hidden)]
     pub fn request_layer(&self, request: super::LayerRequest) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Snapshot(SnapshotMessage::Layer(request)))
     }
 
     /// Sends a request that concerns the next daemon.
-    #[doc(hidden)]
     pub fn request_resume(&self, request: super::ResumeRequest) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Resume(request))
     }
 
     /// Sends a request to a multi-copy resource. The id is for [`give_up`](Self::give_up).
-    #[doc(hidden)]
     pub fn request_copies(&self, request: super::CopyRequest) -> Result<CommandId, EngineError> {
         let id = self.next_id();
         self.mailbox.try_send(Control::Copies(request))?;
@@ -727,14 +694,12 @@ impl ResourceHandle {
     }
 
     /// The thread's id and the time of the oldest message that it has not read, if there is one.
-    #[doc(hidden)]
     pub fn unread_message(&self) -> Option<(nix::unistd::Pid, shimai_model::time::Instant)> {
         self.mailbox.unread_message().filter(|_| !self.is_finished())
     }
 
     /// Gives up a thread that hangs, and disconnects its NBD clients. The thread then counts as finished. It keeps its disks
     /// locked, and exits as in a crash if it ever continues.
-    #[doc(hidden)]
     pub fn abandon(&self) {
         self.mailbox.liveness.shut_down_sockets();
         self.mailbox.close();
@@ -742,7 +707,6 @@ impl ResourceHandle {
     }
 
     /// Whether the thread no longer exists.
-    #[doc(hidden)]
     pub fn has_exited(&self) -> bool {
         self.thread.as_ref().is_none_or(JoinHandle::is_finished)
     }

@@ -14,7 +14,6 @@ thread_local! {
 }
 
 /// Whether the calling thread runs the event loop of a resource. Its panic ends only that resource.
-#[doc(hidden)]
 pub fn is_resource_thread() -> bool {
     IS_RESOURCE_THREAD.get()
 }

@@ -29,7 +29,6 @@ mod handlers;
 mod inbox;
 mod liveness;
 mod manager_events;
-#[doc(hidden)]
 pub mod memory;
 mod meter;
 mod nbd;
@@ -41,7 +40,6 @@ mod resync_budget;
 mod resync_hook;
 mod resync_order;
 mod send_delay;
-#[doc(hidden)]
 pub mod shared_port;
 pub mod specification;
 mod stream;
@@ -53,61 +51,34 @@ mod tls_session;
 mod ublk;
 mod ublk_client;
 
-#[doc(hidden)]
 pub use checksum_cache::set_checksum_cache_bytes;
-#[doc(hidden)]
 pub use disk::abandoned::has_abandoned_requests;
-#[doc(hidden)]
 pub use disk::node_id_record::recorded_node_id;
-#[doc(hidden)]
 pub use disk::pool_file;
-#[doc(hidden)]
 pub use disk::snapshot_copy::CopyTarget;
-#[doc(hidden)]
 pub use disk::snapshot_layer::LayerTarget;
 pub use disk::snapshot_store::SnapshotHeader;
-#[doc(hidden)]
 pub use handle::Inspection;
 pub use handle::{EngineError, ReplyCallback, ResourceHandle};
-#[doc(hidden)]
 pub use liveness::is_resource_thread;
 pub use manager_events::ManagerEvent;
 pub use nbd::access::{AllowedClient, AllowedClientError, NbdTls};
-#[doc(hidden)]
 pub use nbd::export_connections::{AccessList, ClientAccess, ExportConnection, ExportPeer};
-#[doc(hidden)]
 pub use nbd::forwarded::{Admission, ForwardedClient};
-#[doc(hidden)]
 pub use nbd::registry::{ClientChange, ClientIdentity, ClientRegistry, ExportRules, SessionEnd, SessionGuard};
-#[doc(hidden)]
 pub use nbd::server::parking::ParkedClients;
-#[doc(hidden)]
 pub use nbd::snapshot_reader::{SnapshotExport, SnapshotHealer};
 pub use nbd::translation::{errno, request_kind};
-#[doc(hidden)]
 pub use peer::avoided_paths::avoided_paths;
-#[doc(hidden)]
 pub use peer::link::encryption::{MemberLink, MemberLinks};
-#[doc(hidden)]
 pub use peer::paths::{NetworkPath, NetworkPaths, PathCondition};
-#[doc(hidden)]
 pub use resource::{ChecksumSpec, CopyRequest, MultiCopySpec, PeerSpec};
-#[doc(hidden)]
 pub use resource::{LayerRequest, Observation, ObservedVolume, ObserverCallback, SnapshotRequest, StoreNote};
-#[doc(hidden)]
 pub use resource::{Predecessor, ReplaceRefusal, ResumeFile, ResumeRequest, ResumeSpec};
-#[doc(hidden)]
 pub use resync_hook::{PoolImage, ResyncEvent, ResyncHook};
 pub use resync_order::ResyncOrder;
 pub use shimai_replica::settings::PEERS_MAX;
 pub use specification::{BackingPaths, LinkTls, NbdLimits, NbdListen, PeerAddresses, ResourceSpec, UndoSpec};
-#[doc(hidden)]
 pub use tls_session::fingerprint;
-#[doc(hidden)]
 pub use ublk::{UblkAttachment, UblkMessage};
-#[doc(hidden)]
 pub use ublk_client::serve_ublk_from_socket;
-
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{ManagerEvent as TenureWord, ReplyCallback as Answer};

@@ -13,7 +13,6 @@
 //! `config` supplies a volume's path and placement, and `metadata` defines the formats.
 
 mod check_resize;
-#[doc(hidden)]
 pub mod deleted_files;
 mod device;
 mod image;
@@ -40,19 +39,11 @@ pub use self::check_resize::check_resize;
 pub use self::device::Obstacle;
 use self::device::{ExistingMetadata, MetadataDevice};
 pub use self::image::{DiskImage, Entries, OtherCopies, RegionRecovery};
-#[doc(hidden)]
 pub use self::import::{FoundMetadata, read_found_metadata, read_found_metadata_at, reset_for_import};
-#[doc(hidden)]
 pub use self::initial::{INITIAL_STRIPING, create_initial_md, read_stopped_disk};
-#[doc(hidden)]
 pub use self::new_table::{NewTable, erase_stale_anchor};
-#[doc(hidden)]
 pub use self::old_end::find_old_end;
-#[doc(hidden)]
 pub use shimai_snapshot_chain::{is_medium_error, read_single_block};
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{CommandOutput as Said, MetadataLocation as MetadataPlace, Obstacle as Found};
 
 /// The location of a volume's metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -501,7 +492,6 @@ fn applied_text(applied: &Applied, bytes_per_bit: u32) -> String {
 
 /// The entry of the peer table that belongs to the configured peer. If new addresses have reversed the node ids, the
 /// disk has the peer's id as its own until it is attached again; the peer is then the owner of the bitmap slot.
-#[doc(hidden)]
 pub fn peer_entry(superblock: &Superblock, peer: usize) -> usize {
     if superblock.node_id.is_none_or(|own| own.index() != peer) {
         return peer;

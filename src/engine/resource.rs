@@ -36,7 +36,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-#[doc(hidden)]
 pub use observer::{Observation, ObservedVolume, ObserverCallback};
 use shimai_io::backend::Backend;
 use shimai_io::buffer::BufferPool;
@@ -52,18 +51,13 @@ use shimai_replica::{ChecksumDriver, Resource, TenureFacts};
 use shimai_wire::packet::ReplicationProtocol;
 
 pub(super) use self::checkpoints::Images;
-#[doc(hidden)]
 pub use self::checksums::ChecksumSpec;
-#[doc(hidden)]
 pub use self::copies::{CopyRequest, MultiCopySpec, PeerSpec};
-#[doc(hidden)]
 pub use self::resume::{Predecessor, ReplaceRefusal, ResumeFile, ResumeRequest, ResumeSpec};
 use self::resync_turns::ResyncTurns;
 use self::shutdown::Shutdown;
-#[doc(hidden)]
 pub use self::stores::StoreNote;
 pub(super) use self::volume_snapshots::SnapshotMessage;
-#[doc(hidden)]
 pub use self::volume_snapshots::{LayerRequest, SnapshotRequest};
 use super::alarm::DeadlineTimers;
 use super::disk::diskless_reasons::DiskReasons;

@@ -9,7 +9,6 @@ use shimai_replica::handler::Handler;
 use super::specification::HANDLER_TIMEOUT;
 
 /// One call of a [`ResyncHook`].
-#[doc(hidden)]
 pub struct ResyncEvent {
     pub resource: String,
     pub has_finished: bool,
@@ -19,7 +18,6 @@ pub struct ResyncEvent {
 
 /// Whether the pool keeps an image of the disk during a resync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum PoolImage {
     Kept,
     Absent,
@@ -27,7 +25,6 @@ pub enum PoolImage {
 
 /// Starts the work for an event, without waiting for it.
 #[derive(Clone)]
-#[doc(hidden)]
 pub struct ResyncHook(pub Arc<dyn Fn(ResyncEvent) + Send + Sync>);
 
 impl ResyncHook {

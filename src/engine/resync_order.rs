@@ -72,7 +72,6 @@ impl ResyncOrder {
     }
 
     /// Pauses or continues the resyncs of a running resource, for the sake of its pool.
-    #[doc(hidden)]
     pub fn set_lacks_room(&self, resource: &str, lacks_room: bool) {
         let mut entries = self.lock();
         entries.iter_mut().filter(|((name, _), _)| name == resource).for_each(|(_, it)| it.lacks_room = lacks_room);
@@ -80,7 +79,6 @@ impl ResyncOrder {
     }
 
     /// Whether [`Self::set_lacks_room`] has paused the resyncs of a resource since its start.
-    #[doc(hidden)]
     #[must_use]
     pub fn lacks_room(&self, resource: &str) -> bool {
         self.lock().iter().any(|((name, _), entry)| entry.lacks_room && name == resource)

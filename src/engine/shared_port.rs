@@ -59,7 +59,6 @@ const CLIENT_FLAGS_BYTES: usize = 4;
 
 /// A running resource, as the shared port reaches it.
 #[derive(Clone)]
-#[doc(hidden)]
 pub struct ExportSource {
     pub(super) resource: String,
     pub(super) mailbox: ResourceMailbox,
@@ -74,15 +73,12 @@ impl std::fmt::Debug for ExportSource {
 }
 
 /// Lists the running resources that a client with this certificate may ask about.
-#[doc(hidden)]
 pub type Sources = Arc<dyn Fn(Option<&CertificateDer<'static>>) -> Vec<ExportSource> + Send + Sync>;
 
 /// The result of a method of [`ExportCluster`].
-#[doc(hidden)]
 pub type Decision<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The decisions of the export port that need the cluster, which the engine does not know.
-#[doc(hidden)]
 pub trait ExportCluster: std::fmt::Debug + Send + Sync {
     /// The IP address by which the cluster knows a client that has connected from `client` to `server`.
     fn client_address(&self, client: IpAddr, server: IpAddr) -> IpAddr;
@@ -106,7 +102,6 @@ pub trait ExportCluster: std::fmt::Debug + Send + Sync {
 
 /// A client of the export port whose volume has its Primary on another node.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct RemoteClient {
     pub volume: String,
     pub peer: ExportPeer,
@@ -147,7 +142,6 @@ pub(super) struct Negotiated {
 
 /// A TCP listener that several resources share.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct SharedPort {
     listener: TcpListener,
     /// Set on the export port.
@@ -238,7 +232,6 @@ async fn negotiate(
 }
 
 /// Continues the negotiation of a [`RemoteClient`] that another member has forwarded, and hands it to its resource.
-#[doc(hidden)]
 pub async fn serve_forwarded(
     stream: TlsStream<TcpStream>,
     peer: ExportPeer,

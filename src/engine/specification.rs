@@ -15,9 +15,6 @@ use shimai_replica::settings::Settings;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{broadcast, watch};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{HANDLER_TIMEOUT as HANDLER_PATIENCE, LOCK_TIMEOUT as LOCK_PATIENCE};
 use super::manager_events::ManagerEvent;
 use super::nbd::access::NbdTls;
 use super::resync_order::ResyncOrder;
@@ -75,7 +72,6 @@ pub struct ResourceSpec {
 
 /// What the daemon gives a resource besides its [`ResourceSpec`], which is public and cannot gain fields.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct Extensions {
     /// One for each peer. If empty, the algorithms of the settings are used.
     pub digests: Vec<Digests>,

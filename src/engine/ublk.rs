@@ -28,7 +28,6 @@ use super::nbd::client::{request_id_of, split_request_id};
 const TAG_BITS: u32 = u16::BITS;
 
 /// A message from the daemon about a ublk device.
-#[doc(hidden)]
 pub enum UblkMessage {
     /// Serve this device.
     Serve(Box<UblkAttachment>),
@@ -38,7 +37,6 @@ pub enum UblkMessage {
 
 /// Why a resource does not serve a device.
 #[derive(Debug, thiserror::Error)]
-#[doc(hidden)]
 pub enum UblkRefusal {
     #[error("{reason}")]
     Export { reason: String },
@@ -56,7 +54,6 @@ pub enum UblkRefusal {
 }
 
 /// A device to serve.
-#[doc(hidden)]
 pub struct UblkAttachment {
     pub token: u64,
     pub queue: UblkQueue,

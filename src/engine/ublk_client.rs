@@ -22,7 +22,6 @@ const RECEIVE_BYTES: usize = 256 << 10;
 
 /// Serves the device on the calling thread until the connection ends. If `must_fail` then returns true, it fails all requests until
 /// the device is removed. Otherwise the kernel keeps them for another server.
-#[doc(hidden)]
 pub fn serve_ublk_from_socket(
     attachment: UblkAttachment,
     socket: UnixStream,

@@ -13,7 +13,6 @@ use super::tuple::{Context, Tuple};
 
 /// What a node knows about its own disk while that disk is not attached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum LastDisk {
     /// Nothing is known about the disk.
     #[default]
@@ -39,7 +38,6 @@ impl LastDisk {
 
 /// How an attached disk relates to the other node's detached disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Freshness {
     /// The attached disk has every write that the detached disk has.
     Current,
@@ -52,7 +50,6 @@ pub enum Freshness {
 }
 
 /// Compares the attached `disk` with what is known about the `detached` one.
-#[doc(hidden)]
 pub fn freshness(disk: &Tuple, detached: LastDisk) -> Freshness {
     match detached {
         LastDisk::NothingNewer => Freshness::Current,
@@ -65,7 +62,6 @@ pub fn freshness(disk: &Tuple, detached: LastDisk) -> Freshness {
 }
 
 /// Whether `other` descends from the current generation of `disk`.
-#[doc(hidden)]
 pub fn is_older(disk: &Tuple, other: &Tuple) -> bool {
     order(disk, other) == Freshness::Stale
 }

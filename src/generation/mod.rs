@@ -22,7 +22,6 @@ mod tuple;
 
 pub use self::compare::compare;
 pub use self::decide::{Decision, Outcome, RefuseReason, Side, decide};
-#[doc(hidden)]
 pub use self::freshness::{Freshness, LastDisk, freshness, is_older};
 pub use self::policy::{AfterSplitBrain0, AfterSplitBrain1, AfterSplitBrain2, Policies, RoleConflict};
 pub use self::rotation::{
@@ -31,10 +30,6 @@ pub use self::rotation::{
     resync_finished_target, resync_may_have_ended, resync_started_source, resync_started_target, skip_initial_sync,
     tuple_of,
 };
-#[doc(hidden)]
 pub use self::rotation::{continuation_of, is_continuation_of};
 pub use self::rules::{Repair, Rule, Strategy, Verdict};
 pub use self::tuple::{Context, Tuple};
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{embed_resync_hash as to_be_followed, has_resync_hash as was_begun_during};

@@ -230,7 +230,6 @@ pub fn has_resync_hash(generation: GenerationId, resync: GenerationId) -> bool {
 
 /// Returns an identifier for a *continuation* of `parent`: a generation that a Secondary begins for the writes of a Primary
 /// without a disk. Its upper half is from `random`, and its lower half is a hash of the upper half and the parent.
-#[doc(hidden)]
 pub fn continuation_of(parent: GenerationId, random: u64) -> u64 {
     const HASH_BITS: u64 = 0xffff_ffff;
     let upper = random & !HASH_BITS;
@@ -238,7 +237,6 @@ pub fn continuation_of(parent: GenerationId, random: u64) -> u64 {
 }
 
 /// Whether `generation` was made by [`continuation_of`] from `parent`. One random identifier in 2³¹ also passes.
-#[doc(hidden)]
 pub fn is_continuation_of(generation: GenerationId, parent: GenerationId) -> bool {
     !parent.is_none() && generation.masked() == continuation_of(parent, generation.0)
 }

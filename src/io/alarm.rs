@@ -13,10 +13,6 @@ use tokio::io::unix::AsyncFd;
 use super::clock;
 use shimai_model::time::Instant;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::register_async as awaited;
-
 /// The minimum wait, so that a task that keeps passing an expired deadline still yields to others.
 const WAIT_MIN: Duration = Duration::from_millis(1);
 

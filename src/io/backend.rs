@@ -18,7 +18,6 @@ static PROBED: OnceLock<Result<Features, Unavailable>> = OnceLock::new();
 
 /// A way to perform I/O. Both give the same ordering and durability.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Backend {
     /// io_uring, from Linux 5.15 on.
     Uring,
@@ -39,7 +38,6 @@ impl Backend {
 
 /// The back end that the operator asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Preference {
     /// io_uring where it is available, else threads.
     #[default]
@@ -77,12 +75,10 @@ impl FromStr for Preference {
 /// A name that is not one of [`Preference::NAMES`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not an I/O back end; set SHIMAI_IO_BACKEND to auto, uring or threads")]
-#[non_exhaustive]
 pub struct InvalidPreference(String);
 
 /// Why the kernel refuses io_uring. Its text names the cause and the remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Unavailable {
     errno: i32,
     /// The value of the sysctl `kernel.io_uring_disabled`, or 0 if the kernel has none.
@@ -127,7 +123,6 @@ impl std::error::Error for Unavailable {}
 
 /// The outcome of the selection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Selection {
     /// What rings and bulk work use. A single ring still falls back to threads if the kernel refuses it later.
     pub backend: Backend,

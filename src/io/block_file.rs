@@ -25,10 +25,6 @@ use super::geometry::{self, Geometry};
 use super::zeroing::Zeroing;
 use super::{file_system_kind, holes, in_use, lock_file};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::LockHolder as Holder;
-
 /// The polling interval while waiting for a lock. (A blocking `flock` has no timeout.)
 const LOCK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -294,7 +290,6 @@ impl BlockFile {
 
     /// Takes read access to a regular file from the users outside its group, because it lets them hold the file's lock. Call it
     /// only for a file that is known to be a store. A file that all users may write is shared on purpose, and stays as it is.
-    #[doc(hidden)]
     pub fn deny_other_readers(&self) {
         let denied = self.with_file(|file| {
             let status = file.metadata()?;
@@ -410,7 +405,6 @@ impl BlockFile {
     }
 
     /// Lets durable writes use `RWF_DSYNC` if the store honours it. They then make no earlier write durable.
-    #[doc(hidden)]
     pub fn allow_dsync(&self) {
         let is_device = self.descriptor.kind() == DescriptorKind::BlockDevice;
         // A buffered write gains no FUA from the flag.
@@ -421,7 +415,6 @@ impl BlockFile {
 
     /// Whether it is a [preallocated](Self::keep_allocated) file with direct I/O, in which the first durable write to
     /// each block waits for the file system's journal.
-    #[doc(hidden)]
     #[must_use]
     pub fn journals_first_writes(&self) -> bool {
         self.is_direct

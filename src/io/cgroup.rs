@@ -62,7 +62,6 @@ impl Cgroup {
     }
 
     /// Like [`Self::processes`], with an error if the list cannot be read.
-    #[doc(hidden)]
     pub fn try_processes(&self) -> Result<Vec<Pid>, files::ReadError> {
         let lines = files::read_attribute(&self.0.join(PROCESSES))?.unwrap_or_default();
         Ok(lines.lines().filter_map(|line| line.parse().ok()).filter(|number| *number > 0).map(Pid::from_raw).collect())

@@ -99,7 +99,6 @@ pub fn reset(address: IpAddr) -> io::Result<usize> {
 ///
 /// # Errors
 /// As for [`reset`].
-#[doc(hidden)]
 pub fn reset_if_unanswered(local: net::SocketAddr, remote: net::SocketAddr) -> io::Result<bool> {
     let mut identity = [0; IDENTITY];
     identity[..4].copy_from_slice(&ports(local, remote));

@@ -4,10 +4,6 @@ use std::time::Duration;
 
 use calendar::OffsetDateTime;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::utc_offset_seconds as seconds_ahead;
-
 /// The end of the year 9999, where the calendar ends.
 const SECONDS_MAX: u64 = 253_402_300_799;
 

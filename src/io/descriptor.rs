@@ -132,7 +132,6 @@ impl Descriptor {
         self.0.uses_dsync.store(true, Ordering::Relaxed);
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn identity(&self) -> Identity {
         Identity(Arc::downgrade(&self.0))
@@ -141,7 +140,6 @@ impl Descriptor {
 
 /// Recognizes a [`Descriptor`] without keeping it open. Its number is not enough, because the kernel reuses numbers.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Identity(Weak<Inner>);
 
 impl Identity {

@@ -12,7 +12,6 @@ use super::descriptor::checked;
 
 /// Where a file is, and which device it stands for. Devices are pairs of major and minor number.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct FileStatus {
     /// The device of the file's file system.
     pub device: (u64, u64),
@@ -85,7 +84,6 @@ pub fn unmount(path: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// `path` is not a mount point.
-#[doc(hidden)]
 pub fn unmount_lazily(path: &Path) -> io::Result<()> {
     let path = c_string(path)?;
     // SAFETY: the kernel reads the terminated string, which lives until the call returns.

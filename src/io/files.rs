@@ -11,9 +11,7 @@ use std::path::Path;
 
 use shimai_model::wildcard;
 
-#[doc(hidden)]
 pub use background_write::BackgroundWrite;
-#[doc(hidden)]
 pub use lookup::{
     ReadError, exists, first_file, if_present, is_dir, is_file, is_symlink, list, may_exist, nearest_existing,
     of_process, read_attribute, read_optional, read_optional_link, read_optional_text, retry_or_skip,
@@ -85,7 +83,6 @@ pub fn replace_privately(path: &Path, bytes: &[u8]) -> io::Result<()> {
 ///
 /// # Errors
 /// `to` exists, or a file system error.
-#[doc(hidden)]
 pub fn rename_to_unused(from: &Path, to: &Path) -> io::Result<()> {
     match fs::symlink_metadata(to) {
         Ok(_) => Err(nix::errno::Errno::EEXIST.into()),

@@ -128,7 +128,6 @@ fn has_locked_range(file: &File) -> bool {
 /// Finds a file below `directory` that another visible process has open for writing. Returns that process and the file.
 ///
 /// `directory` must be canonical. The files below `excluded` do not count.
-#[doc(hidden)]
 #[must_use]
 pub fn writer_below(directory: &Path, excluded: &[PathBuf]) -> Option<(String, PathBuf)> {
     let is_inside = |path: &Path| path.starts_with(directory) && !excluded.iter().any(|it| path.starts_with(it));

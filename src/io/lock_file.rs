@@ -32,7 +32,6 @@ const RETRY_DELAY_MAX: Duration = Duration::from_millis(20);
 
 /// Why a lock was not taken.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum LockError {
     /// Another process still held the lock at the timeout.
     #[error("{path} is locked by {}", describe(holder.as_ref()), path = path.display())]

@@ -49,7 +49,6 @@ mod calls {
 }
 
 /// A loop device that the kernel removes when this value is dropped, and nothing else has it open or mounted.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct TemporaryDevice {
     pub path: PathBuf,

@@ -17,7 +17,6 @@ pub mod backend;
 pub mod block_file;
 pub mod buffer;
 pub mod bulk;
-#[doc(hidden)]
 pub mod cached_pages;
 pub mod capabilities;
 pub mod cgroup;
@@ -29,7 +28,6 @@ pub mod descriptor;
 pub mod descriptor_limit;
 pub mod device_stack;
 mod exclusive;
-#[doc(hidden)]
 pub mod exit_helper;
 mod extents;
 pub mod file_system;
@@ -41,42 +39,32 @@ mod in_use;
 pub mod interfaces;
 pub mod io_flusher;
 pub mod listeners;
-#[doc(hidden)]
 pub mod lock_file;
-#[doc(hidden)]
 pub mod lock_table;
 pub mod loop_device;
 pub mod mapped;
-#[doc(hidden)]
 pub mod mount_table;
 pub mod namespace;
 pub mod nbd_device;
 pub mod netlink;
-#[doc(hidden)]
 pub mod on_demand;
 pub mod page_cache;
 pub mod priority_thread;
-#[doc(hidden)]
 pub mod private_mount;
 pub mod process;
-#[doc(hidden)]
 pub mod process_handle;
 pub mod random;
 pub mod raw_socket;
 pub mod reflink;
-#[doc(hidden)]
 pub mod retry;
 pub mod ring;
-#[doc(hidden)]
 pub mod shortage;
 pub mod store_identity;
-#[doc(hidden)]
 pub mod sync_witness;
 pub mod task;
 pub mod tcp;
 pub mod terminal;
 mod thin;
-#[doc(hidden)]
 pub mod thread_state;
 pub mod ublk;
 pub mod unix;
@@ -84,13 +72,7 @@ pub mod veth;
 pub mod wake;
 pub mod watchdog;
 pub mod watched;
-#[doc(hidden)]
 pub mod xattr;
 mod zeroing;
 
-#[doc(hidden)]
 pub use self::in_use::{other_user, writer_below};
-
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{device_stack as stack, priority_thread as urgent, veth as wires};

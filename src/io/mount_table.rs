@@ -10,7 +10,6 @@ pub type DeviceNumber = (u64, u64);
 
 /// One entry of the kernel's mount table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MountEntry {
     /// Unique among the mounts of all namespaces.
     pub id: u64,

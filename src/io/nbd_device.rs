@@ -16,10 +16,6 @@ use netlink_sys::protocols::NETLINK_GENERIC;
 use super::netlink::Netlink;
 use crate::files::{self, ReadError};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::NbdConnection as Opened;
-
 const CONNECT: u8 = 1;
 const DISCONNECT: u8 = 2;
 const RECONFIGURE: u8 = 3;
@@ -73,7 +69,6 @@ impl NbdDevice {
     }
 
     /// Like [`Self::bytes`], with an error if sysfs cannot be read.
-    #[doc(hidden)]
     pub fn try_bytes(&self) -> Result<Option<u64>, ReadError> {
         let read = |name| files::read_attribute(format!("/sys/block/nbd{}/{name}", self.index).as_ref());
         if read("backend")?.as_ref() != Some(&self.backend) {

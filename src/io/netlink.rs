@@ -25,7 +25,6 @@ use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 
-#[doc(hidden)]
 pub use socket_files::socket_file_devices;
 
 /// The multicast group for interface changes (`RTMGRP_LINK`).

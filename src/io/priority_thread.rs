@@ -7,10 +7,6 @@ use tokio::sync::oneshot;
 
 use crate::task::{boxed, keep_blocking_thread, spawn_with_runtime};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::PriorityThread as UrgentThread;
-
 /// Gives nine times the CPU share of an ordinary thread. No real-time class, so that a bug cannot starve the machine.
 const NICENESS: i32 = -10;
 

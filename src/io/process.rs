@@ -27,10 +27,6 @@ use super::descriptor_limit;
 use super::io_flusher::without_io_flusher;
 use shimai_model::time::Instant;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::ProcessOutput as Report;
-
 /// How much of each output stream is kept. Agents print a few lines, metadata some kilobytes.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 

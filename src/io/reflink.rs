@@ -56,7 +56,6 @@ pub fn shared_bytes(file: &File) -> io::Result<u64> {
 ///
 /// # Errors
 /// The file system cannot list extents.
-#[doc(hidden)]
 pub fn visit_shared(file: &File, mut visit: impl FnMut(Range<u64>)) -> io::Result<()> {
     let mut start = 0;
     loop {

@@ -25,7 +25,6 @@ static FAILURES: Mutex<BTreeMap<u64, Failure>> = Mutex::new(BTreeMap::new());
 
 /// Whether the node can do its work while a step fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Importance {
     /// The node still votes, replicates and serves its local clients.
     Optional,
@@ -35,7 +34,6 @@ pub enum Importance {
 
 /// The last failure of a step that is being repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Failure {
     /// What depends on the step.
     pub importance: Importance,

@@ -20,7 +20,6 @@ const ATTRIBUTES: [(u8, &str); 5] = [(2, "dm/uuid"), (3, "md/uuid"), (4, "wwid")
 
 /// A stable identifier of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StoreIdentity {
     /// The source of the identifier, never 0. Only identifiers of one kind can be compared.
     pub kind: u8,

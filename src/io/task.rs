@@ -40,7 +40,6 @@ fn spawn_erased(work: Box<dyn FnOnce() -> AnyOutput + Send>) -> JoinHandle<AnyOu
 
 /// Keeps one blocking thread of this runtime alive, and never returns. If tokio has none and cannot start one, it panics. With one,
 /// the work waits in the queue.
-#[doc(hidden)]
 pub async fn keep_blocking_thread() {
     loop {
         drop(spawn_blocking(|| {}));
@@ -52,7 +51,6 @@ pub async fn keep_blocking_thread() {
 ///
 /// # Errors
 /// No thread can be started.
-#[doc(hidden)]
 pub fn spawn_with_runtime(
     thread: std::thread::Builder,
     runtime: Runtime,

@@ -79,7 +79,6 @@ pub fn listener(address: SocketAddr, options: &StreamOptions) -> Result<OwnedFd,
 ///
 /// # Errors
 /// The address is in use.
-#[doc(hidden)]
 pub fn freebind_listener(address: SocketAddr, options: &StreamOptions) -> Result<OwnedFd, SocketError> {
     open_listener(address, options, true)
 }

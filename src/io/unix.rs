@@ -13,10 +13,6 @@ use nix::sys::socket::{
 
 use super::tcp::{SocketError, system_error};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::enlarge_send_buffer as widen;
-
 /// The mode of a listener's socket file: only the owner may connect.
 const OWNER_ONLY: u32 = 0o600;
 

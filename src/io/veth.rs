@@ -2,10 +2,6 @@
 //!
 //! The caller chooses each interface index, so no lookup is needed.
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::NewInterface as End;
-
 /// An interface to create.
 #[derive(Clone, Copy, Debug)]
 pub struct NewInterface<'a> {

@@ -17,10 +17,6 @@ use std::time::Duration;
 
 use nix::sys::stat::{major, minor};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::reboot_or_power_off as end_machine;
-
 /// The magic close character: stops the timer if it is the last byte written.
 const MAGIC: &[u8] = b"V";
 

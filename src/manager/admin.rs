@@ -25,20 +25,20 @@ use super::queries::Form;
 use super::status::{has_recent_contact, now};
 use super::{AdminFailure, AdminReply, Manager};
 use crate::Boxed;
-use shimai_cluster::agent::catalogue::{self, ValidationError};
 use shimai_cluster::catalog::Edit;
+use shimai_cluster::catalog::promises::{Consent, ReviewOptions, Verdict};
 use shimai_cluster::commands;
+use shimai_cluster::commands::catalogue::{self, ValidationError};
 use shimai_cluster::commands::foreign::{self, AdaptationError, TypedError, TypedFileError};
+use shimai_cluster::commands::service_control;
 use shimai_cluster::commands::{AdminOperation, ClusterAction, CommandError, ConfigurationChange, ParsedCommand};
 use shimai_cluster::configuration::Configuration;
-use shimai_cluster::domain;
-use shimai_cluster::effective;
-use shimai_cluster::history::Report;
-use shimai_cluster::promises::{Consent, ReviewOptions, Verdict};
 use shimai_cluster::report::timeline::TimelineEvent;
+use shimai_cluster::scheduler::effective;
+use shimai_cluster::state::history::Report;
+use shimai_cluster::state::voting::VotingChange;
 use shimai_cluster::state::{ClusterState, Entry, Refusal};
 use shimai_cluster::status::NodeState;
-use shimai_cluster::voting::VotingChange;
 use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
 use shimai_io::watched::Watched;
@@ -84,7 +84,7 @@ pub enum AdminError {
     Refused(#[from] Refusal),
     /// The operation is not allowed in the service's current state.
     #[error(transparent)]
-    Service(#[from] domain::OperationRefusal),
+    Service(#[from] service_control::OperationRefusal),
     /// A join token cannot be created.
     #[error(transparent)]
     Admission(#[from] AdmissionError),
@@ -372,7 +372,7 @@ impl Manager {
                     .unwrap_or(Err(AdminError::Busy))?,
             ),
             AdminOperation::Leave { service, is_lasting: is_permanent, is_for_promoted } => {
-                let change = domain::ban_from_current_nodes(
+                let change = service_control::ban_from_current_nodes(
                     &written,
                     &status,
                     now(),
@@ -382,7 +382,7 @@ impl Manager {
             }
             AdminOperation::Operate { service, operation, node, is_forced } => {
                 let wanted = (service.as_str(), operation, node.as_deref(), is_forced);
-                Ok(AdminOutcome::Change(Box::new(domain::operate(&written, &status, now(), wanted)?)))
+                Ok(AdminOutcome::Change(Box::new(service_control::operate(&written, &status, now(), wanted)?)))
             }
             AdminOperation::Cleanup { services, node, .. } => {
                 let mut lines = vec!["the failures were cleared, and the services will be probed again".to_owned()];
@@ -475,7 +475,6 @@ impl Manager {
     ///
     /// # Errors
     /// The removal would be refused.
-    #[doc(hidden)]
     pub async fn review_dismissal(&self, node: &str, is_forced: bool) -> Result<AdminReply, AdminError> {
         let mut verdict = self.commit_removal(node, is_forced, true).await?;
         self.check_can_commit().await?;
@@ -548,8 +547,9 @@ impl Manager {
             let state = self.consensus.latest();
             return state.status.nodes.get(node).into_iter().flat_map(|it| it.history.keys().cloned()).collect();
         };
-        let is_present =
-            |placement: &&shimai_cluster::plan::Placement| placement.before.nodes.iter().any(|other| other == node);
+        let is_present = |placement: &&shimai_cluster::status::plan::Placement| {
+            placement.before.nodes.iter().any(|other| other == node)
+        };
         plan.fates.iter().filter(is_present).map(|placement| placement.service.clone()).collect()
     }
 }

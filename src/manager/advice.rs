@@ -11,7 +11,6 @@ use shimai_cluster::report::finding::Finding;
 
 impl Manager {
     /// Replaces the commands of findings that the cluster would refuse. It reviews only a few, and first those about `focus`.
-    #[doc(hidden)]
     pub fn review_findings(&self, findings: &mut [Finding], focus: Option<&str>) {
         let mut in_order = Vec::from_iter(findings);
         in_order.sort_by_key(|finding| Some(finding.subject.as_str()) != focus);
@@ -19,7 +18,6 @@ impl Manager {
     }
 
     /// Replaces the commands in a refusal that the cluster would refuse too.
-    #[doc(hidden)]
     pub fn review_refusal(&self, message: &mut String, next: &mut Option<String>) {
         self.with_gate(&mut |gate| gate.review_refusal(message, next));
     }

@@ -2,7 +2,7 @@
 //!
 //! The cluster does not wait for them. Their output is logged, and a failure is kept for the health.
 //!
-//! Not here: choosing the programs and their environment (`cluster::alert`).
+//! Not here: choosing the programs and their environment (`cluster::report::alert`).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,9 +12,9 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::program::{self, Program, ProgramExit};
-use shimai_cluster::alert::AlertCall;
-use shimai_cluster::alert::timestamp::LocalTime;
 use shimai_cluster::configuration::Alert;
+use shimai_cluster::report::alert::AlertCall;
+use shimai_cluster::report::alert::timestamp::LocalTime;
 use shimai_io::task::spawn;
 use shimai_io::{clock, date};
 

@@ -25,7 +25,6 @@ pub const CATALOG_LEVEL_REQUEST: &str = "catalog-level";
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The highest catalog level that every member is known to have.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SupportedLevel(u32);
 
@@ -54,7 +53,6 @@ impl SupportedLevel {
 
 impl Manager {
     /// Asks every member once for its level. A member that does not reply counts with the level that the cluster requires.
-    #[doc(hidden)]
     pub fn supported_level(&self) -> Boxed<'_, SupportedLevel> {
         Box::pin(async move {
             let state = self.consensus.latest();
@@ -150,7 +148,6 @@ impl Manager {
     ///
     /// A member whose level is unknown counts as current. It is then called, because some members connect only on demand. That
     /// needs the context of a runtime.
-    #[doc(hidden)]
     pub fn has_default_link_tls(self: &Arc<Self>, peer: &str) -> bool {
         let state = self.consensus.latest();
         if !state.members.contains_key(peer) {

@@ -2,8 +2,8 @@
 
 use super::{AdminFailure, AdminReply, Manager, Progress};
 use shimai_cluster::catalog;
+use shimai_cluster::catalog::promises::ReviewOptions;
 use shimai_cluster::commands::WaitCondition;
-use shimai_cluster::promises::ReviewOptions;
 use shimai_model::error_kind::ErrorKind;
 
 impl Manager {

@@ -19,8 +19,8 @@ use super::panics::contain;
 use super::status::now;
 use super::{AdminFailure, Manager};
 use crate::Boxed;
+use shimai_cluster::catalog::promises::{self, ReviewOptions, Verdict};
 use shimai_cluster::catalog::{CatalogError, Edit, can_apply};
-use shimai_cluster::promises::{self, ReviewOptions, Verdict};
 use shimai_cluster::state::{ClusterState, Entry, Refusal};
 use shimai_io::random::random_u64;
 use shimai_io::watched::Watched;
@@ -105,7 +105,6 @@ impl Manager {
     /// # Errors
     /// `change` has failed or would break a promise, there is no quorum, or a member does not support the catalog. The message says
     /// so if the outcome is unknown.
-    #[doc(hidden)]
     pub async fn commit<T: Send>(
         &self,
         options: &ReviewOptions,

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use shimai_cluster::catalog::promises::{Consent, ReviewOptions, USERS_REFUSAL, Verdict};
 use shimai_cluster::catalog::{self, Edit};
 use shimai_cluster::commands::{self, ConfigurationChange};
 use shimai_cluster::configuration::Configuration;
-use shimai_cluster::effective;
-use shimai_cluster::promises::{Consent, ReviewOptions, USERS_REFUSAL, Verdict};
+use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::{Entry, Refusal};
 use shimai_model::build;
 use shimai_model::error_kind::ErrorKind;

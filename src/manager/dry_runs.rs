@@ -2,8 +2,8 @@
 //!
 //! Each runs the checks of its command, and then plans the state that the reports would produce.
 
-use shimai_cluster::history::Report;
-use shimai_cluster::promises::{Verdict, effects_of_reports};
+use shimai_cluster::catalog::promises::{Verdict, effects_of_reports};
+use shimai_cluster::state::history::Report;
 
 use super::admin::AdminError;
 use super::panics::contain;

@@ -13,14 +13,15 @@ use super::member::MemberRequest;
 use super::panics::{Panicked, contain, or_empty};
 use super::status::{has_recent_contact, now};
 use super::{Boxed, Manager};
-use shimai_cluster::agent::AgentName;
+use shimai_cluster::agents::AgentName;
+use shimai_cluster::report::advice;
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::report::health;
 use shimai_cluster::report::health::{Health, ReplicaAdvice};
 use shimai_cluster::report::isolation::Isolation;
 use shimai_cluster::report::overview::Overview;
 use shimai_cluster::report::status_text;
-use shimai_cluster::{advice, effective};
+use shimai_cluster::scheduler::effective;
 use shimai_io::clock;
 use shimai_io::watched::Watched;
 
@@ -115,14 +116,12 @@ format!("the scheduler has failed: {why}"),
     }
 
     /// Whether the script, plugin or unit of an agent is known to be missing on this node.
-    #[doc(hidden)]
     pub fn lacks_agent(&self, agent: AgentName) -> Boxed<'static, bool> {
         let host = Arc::clone(&self.host);
         Box::pin(async move { host.lacks(&agent).await })
     }
 
     /// The warnings about this node's virtual IPs that another host uses too.
-    #[doc(hidden)]
     pub fn address_conflicts(&self) -> Boxed<'static, Vec<Finding>> {
         let (node, (reply, conflicts)) = (self.consensus.node().to_owned(), oneshot::channel());
         let _ = self.requests.send(MemberRequest::AddressConflicts { reply });
@@ -138,7 +137,6 @@ format!("the scheduler has failed: {why}"),
     }
 
     /// The warnings about the agent calls on this node that take long.
-    #[doc(hidden)]
     pub fn slow_actions(&self) -> Boxed<'static, Vec<Finding>> {
         let (reply, found) = oneshot::channel();
         let _ = self.requests.send(MemberRequest::SlowActions { reply });

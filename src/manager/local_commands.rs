@@ -1,17 +1,17 @@
 //! Commands that act on this node alone: their review, and the call of an agent without the scheduler.
 //!
-//! Not here: what the review refuses (`cluster::promises`).
+//! Not here: what the review refuses (`cluster::catalog::promises`).
 
 use super::admin::AdminError;
 use super::commit::CommitError;
 use super::panics::contain;
 use super::status::now;
 use super::{AdminFailure, Manager};
-use shimai_cluster::agent::result;
+use shimai_cluster::agents::result;
 use shimai_cluster::catalog::CatalogError;
+use shimai_cluster::catalog::promises::{self, Consent, LocalChange, Verdict};
 use shimai_cluster::configuration::Configuration;
-use shimai_cluster::effective;
-use shimai_cluster::promises::{self, Consent, LocalChange, Verdict};
+use shimai_cluster::scheduler::effective;
 use shimai_cluster::status::code;
 use shimai_model::error_kind::ErrorKind;
 
@@ -20,7 +20,6 @@ impl Manager {
     ///
     /// # Errors
     /// The command would break a promise, and is not forced.
-    #[doc(hidden)]
     pub fn review_local(&self, change: &LocalChange, consent: Consent) -> Result<Verdict, CatalogError> {
         let state = self.consensus.latest();
         let review = || promises::review_local(&state, self.consensus.node(), change, consent, now());

@@ -11,7 +11,6 @@ pub mod address;
 mod admin;
 mod advice;
 pub mod agents;
-#[doc(hidden)]
 pub mod alerts;
 mod catalog_levels;
 mod cluster_stop;
@@ -29,7 +28,6 @@ mod local_commands;
 mod member;
 mod node_changes;
 mod node_queries;
-#[doc(hidden)]
 pub mod panics;
 mod plan_cache;
 mod predictions;
@@ -75,8 +73,8 @@ use member::{ControllerThread, MemberContext, MemberRequest, MemberTask, Request
 pub use reply::{AdminFailure, AdminReply};
 use shimai_cluster::controller::volumes::{Order, ReplicaEvent};
 use shimai_cluster::controller::{FORCE_TIMEOUT, Resumption};
+use shimai_cluster::grants::quorum::TiebreakerState;
 use shimai_cluster::grants::{Grantee, LeaseTiming};
-use shimai_cluster::quorum::TiebreakerState;
 use shimai_cluster::report::isolation::LocalResults;
 use shimai_cluster::state::ClusterState;
 use shimai_io::priority_thread::PriorityThread;
@@ -84,15 +82,9 @@ use shimai_io::task::boxed;
 use shimai_model::copies::{CopyReport, GrantView};
 
 pub use configuration_changes::LEFT_BEHIND_REQUEST;
-#[doc(hidden)]
 pub use versions::VERSION_REQUEST;
 pub use volumes::DEFINITION_REQUEST;
-#[doc(hidden)]
 pub use volumes::DRBD_SETUP_REQUEST;
-
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{AdminError as DeskError, Progress as Tell, VolumeRequest as Errand};
 
 /// The future of an entry point of this crate.
 ///
@@ -251,7 +243,6 @@ impl Manager {
     }
 
     /// The alerts whose last delivery from this member has failed.
-    #[doc(hidden)]
     #[must_use]
     pub fn alert_failures(&self) -> &alerts::AlertFailures {
         &self.alert_failures
@@ -269,13 +260,11 @@ impl Manager {
     }
 
     /// Has the controller's thread reply with its id. A manager that has stopped drops `reply`.
-    #[doc(hidden)]
     pub fn ping_controller(&self, reply: oneshot::Sender<Pid>) {
         let _ = self.requests.send(MemberRequest::Ping { reply });
     }
 
     /// Like [`Self::ping_controller`], for the thread of the cluster log.
-    #[doc(hidden)]
     pub fn ping_consensus(&self, reply: oneshot::Sender<Pid>) {
         self.consensus.runtime().spawn(boxed(async { _ = reply.send(gettid()) }));
     }
@@ -333,7 +322,6 @@ impl Manager {
     }
 
     /// Completes when this manager is stopped or dropped. The next one may start while a task still holds this one.
-    #[doc(hidden)]
     pub fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut is_stopped = self.is_stopped.subscribe();
         async move { _ = is_stopped.wait_for(|it| *it).await }

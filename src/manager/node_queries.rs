@@ -3,7 +3,7 @@
 //! Any member can query the nodes. So a command entered on an arbiter, which needs no agents, is validated like any
 //! other.
 //!
-//! Not here: interpreting the replies (`cluster::agent::catalogue`).
+//! Not here: interpreting the replies (`cluster::commands::catalogue`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,10 +19,10 @@ use super::fencing::agents::{AgentError, FenceAgents};
 use super::member::message;
 use super::status::has_recent_contact;
 use super::{AdminFailure, Manager};
-use shimai_cluster::agent::catalogue::{AgentCatalogue, Description, changed_agents};
-use shimai_cluster::agent::{self, Native};
+use shimai_cluster::agents::{AgentCall, Native};
+use shimai_cluster::commands::catalogue::{AgentCatalogue, Description, changed_agents};
 use shimai_cluster::configuration::Configuration;
-use shimai_cluster::effective;
+use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::MemberKind;
 use shimai_io::clock;
 use shimai_io::task::spawn;
@@ -38,7 +38,7 @@ enum MachineQuery {
     /// Describes an agent. The reply is a [`Description`].
     Describe(String),
     /// Finds the remains of the service in this monitor call. The reply is a list of lines.
-    Leftovers(Box<agent::AgentCall>),
+    Leftovers(Box<AgentCall>),
 }
 
 /// What remains of services on one node.

@@ -11,7 +11,7 @@ use std::task::Poll;
 use thiserror::Error;
 
 use crate::{AdminFailure, Boxed};
-use shimai_cluster::agent::tools::ToolReply;
+use shimai_cluster::agent_tools::ToolReply;
 use shimai_model::error_kind::ErrorKind;
 
 thread_local! {

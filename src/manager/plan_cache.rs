@@ -7,12 +7,13 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use super::Manager;
 use super::status::now;
 use shimai_cluster::configuration::Configuration;
-use shimai_cluster::plan::Plan;
 use shimai_cluster::report::finding::Finding;
 use shimai_cluster::report::overview::Overview;
+use shimai_cluster::scheduler::effective;
+use shimai_cluster::scheduler::schedule;
 use shimai_cluster::state::ClusterState;
+use shimai_cluster::status::plan::Plan;
 use shimai_cluster::status::{Status, Timestamp};
-use shimai_cluster::{effective, schedule};
 use shimai_io::watched::Watched;
 
 /// How long a plan is reused at most, in case it depends on the time without saying so.

@@ -8,12 +8,13 @@ use std::time::Duration;
 use super::Manager;
 use super::panics::{contain, or_empty};
 use super::status::now;
+use shimai_cluster::catalog::promises::Verdict;
+use shimai_cluster::commands::service_control;
 use shimai_cluster::commands::{self, AdminOperation, ConfigurationChange, ParsedCommand, StopObstacle};
-use shimai_cluster::promises::Verdict;
-use shimai_cluster::quorum::VoterSet;
+use shimai_cluster::grants::quorum::VoterSet;
 use shimai_cluster::report::forecast::{self, LossRisk, PlannedChange};
+use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::ClusterState;
-use shimai_cluster::{domain, effective};
 use shimai_io::clock;
 use shimai_model::time::Instant;
 use shimai_model::warning;
@@ -66,7 +67,9 @@ impl Manager {
             }
             Ok(ParsedCommand::Wish(AdminOperation::Leave { service, is_lasting, is_for_promoted })) => {
                 let (status, ban) = (effective::status(&state, true), (service.as_str(), is_lasting, is_for_promoted));
-                domain::ban_from_current_nodes(&written, &status, now(), ban).ok().map(|change| change.configuration)
+                service_control::ban_from_current_nodes(&written, &status, now(), ban)
+                    .ok()
+                    .map(|change| change.configuration)
             }
             _ => None,
         };

@@ -26,10 +26,6 @@ pub(crate) use self::last_line::LastLine;
 pub(crate) use self::output::LogLabel;
 use self::output::OutputCapture;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{ProgramExit as Ending, ProgramResult as Answer};
-
 /// How long to keep reading the pipes after the program has exited. Its own output has arrived by then.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 

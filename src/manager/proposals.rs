@@ -87,7 +87,6 @@ impl Manager {
     }
 
     /// Waits for a limited time until this member has the leader's configuration. Without quorum, it returns at once.
-    #[doc(hidden)]
     pub fn catch_up_with_configuration(&self) -> crate::Boxed<'_, ()> {
         Box::pin(async move {
             if let Some(state) = self.current_state() {

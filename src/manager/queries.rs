@@ -9,10 +9,10 @@ use super::admin::with_orphans_for;
 use super::status::now;
 use super::{AdminFailure, Boxed, Manager};
 use shimai_cluster::commands::{self, AdminOperation, ParsedCommand};
-use shimai_cluster::effective;
 use shimai_cluster::report::health::confirm_command;
 use shimai_cluster::report::json::{agent, instance};
 use shimai_cluster::report::{PlacementReport, forecast, overview::Overview, status_text};
+use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::ClusterState;
 use shimai_io::watched::Watched;
 use shimai_model::error_kind::ErrorKind;
@@ -39,7 +39,7 @@ impl Manager {
     /// The command is invalid, or the query has failed.
     pub fn query_json<'a>(&'a self, arguments: &'a [String]) -> Boxed<'a, Result<Option<Value>, AdminFailure>> {
         crate::panics::request(async move {
-            let arguments = &shimai_cluster::promises::ReviewOptions::of_command(arguments).1;
+            let arguments = &shimai_cluster::catalog::promises::ReviewOptions::of_command(arguments).1;
             if let Some(command) = commands::TimeoutsCommand::parse(arguments) {
                 return Ok((command == commands::TimeoutsCommand::Show).then(|| self.timeouts_json()));
             }
@@ -72,7 +72,6 @@ impl Manager {
         self.placement(service).map(|it| it.json)
     }
 
-    #[doc(hidden)]
     pub fn placement(&self, service: &str) -> Option<PlacementReport> {
         let (state, planned) = self.planned();
         let configurations = (&effective::written(&state), &*planned.configuration);

@@ -4,14 +4,13 @@ use thiserror::Error;
 
 use super::admin::AdminError;
 use super::consensus::ProposeError;
-use shimai_cluster::domain::OperationRefusal;
-use shimai_cluster::promises::{Effect, Verdict};
+use shimai_cluster::catalog::promises::{Effect, Verdict};
+use shimai_cluster::commands::service_control::OperationRefusal;
 use shimai_cluster::state::Refusal;
 use shimai_model::error_kind::ErrorKind;
 
 /// The result of an admin command that has succeeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AdminReply {
     /// The output for people.
     pub text: String,
@@ -42,7 +41,6 @@ impl AdminReply {
 /// An [`AdminError`] with its kind, which the released variants alone do not always determine.
 #[derive(Debug, Error)]
 #[error("{error}")]
-#[non_exhaustive]
 pub struct AdminFailure {
     /// The kind, on which a program can rely.
     pub kind: ErrorKind,

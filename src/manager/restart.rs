@@ -10,9 +10,9 @@ use super::admin::{AdminError, Progress};
 use super::status::now;
 use super::{AdminReply, Manager};
 use shimai_cluster::commands::StopObstacle;
-use shimai_cluster::domain::Restart;
-use shimai_cluster::effective;
-use shimai_cluster::plan::Placement;
+use shimai_cluster::commands::service_control::Restart;
+use shimai_cluster::scheduler::effective;
+use shimai_cluster::status::plan::Placement;
 use shimai_io::clock;
 
 /// The timeout for the service to stop, and again for it to start.
@@ -144,7 +144,7 @@ fn pending_reason(fates: &[&Placement], node: Option<&str>, goal: TargetState) -
 mod tests {
     use super::*;
     use shimai_cluster::configuration::Role;
-    use shimai_cluster::plan::{Assignment, Reason};
+    use shimai_cluster::status::plan::{Assignment, Reason};
 
     fn place(nodes: &[&str]) -> Assignment {
         let role = if nodes.is_empty() { Role::Stopped } else { Role::Started };

@@ -22,9 +22,9 @@ use dependents::Awaited;
 pub(crate) use dependents::handle_flush;
 use shimai_cluster::catalog::idle_nodes;
 use shimai_cluster::controller::SelfStopOutcome;
-use shimai_cluster::history::{Report, SHUTDOWN_ATTRIBUTE};
 use shimai_cluster::report::overview::LeaderActivity;
 use shimai_cluster::state::Entry;
+use shimai_cluster::state::history::{Report, SHUTDOWN_ATTRIBUTE};
 use shimai_cluster::state::planned_stop::{announcement, is_active, is_stopping};
 use shimai_io::watched::Watched;
 

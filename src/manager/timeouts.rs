@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use shimai_model::warning;
 
 use super::{AdminFailure, AdminReply, Manager};
+use shimai_cluster::catalog::promises::{ReviewOptions, Verdict};
 use shimai_cluster::fencing::built_in::{WATCHDOG, timeout_of};
 use shimai_cluster::fencing::device::FenceDevice;
 use shimai_cluster::grants::{LeaseBounds, LeaseTiming};
-use shimai_cluster::promises::{ReviewOptions, Verdict};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::state::timeouts::Timeouts;
 use shimai_model::error_kind::ErrorKind;
@@ -21,14 +21,12 @@ const WATCHDOG_TIMEOUT_MIN: Duration = Duration::from_secs(15);
 
 impl Manager {
     /// The timing of new leases.
-    #[doc(hidden)]
     #[must_use]
     pub fn lease_timing(&self) -> LeaseTiming {
         self.timing.in_force(&self.consensus.latest())
     }
 
     /// The timing of the longest lease that any node may hold.
-    #[doc(hidden)]
     #[must_use]
     pub fn longest_lease_timing(&self) -> LeaseTiming {
         LeaseBounds::new(self.timing).of_any_node(&self.consensus.latest())

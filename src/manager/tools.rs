@@ -2,7 +2,7 @@
 //!
 //! Agents repeat the same writes at every monitor, so a write that changes nothing is not logged.
 //!
-//! Not here: the tools' command lines (`cluster::agent::tools`), and the transport to the manager (`cli`, `daemon`).
+//! Not here: the tools' command lines (`cluster::agent_tools`), and the transport to the manager (`cli`, `daemon`).
 
 use std::sync::Arc;
 
@@ -10,11 +10,11 @@ use super::Manager;
 use super::admin::{AdminError, Progress};
 use super::status::now;
 use crate::Boxed;
-use shimai_cluster::agent::tools::{AttributeScope, ClusterView, MemberInfo, Query, ToolReply, ToolRequest};
+use shimai_cluster::agent_tools::{AttributeScope, ClusterView, MemberInfo, Query, ToolReply, ToolRequest};
 use shimai_cluster::commands;
 use shimai_cluster::configuration::{Configuration, Role};
-use shimai_cluster::effective;
-use shimai_cluster::history::Report;
+use shimai_cluster::scheduler::effective;
+use shimai_cluster::state::history::Report;
 use shimai_cluster::state::{Entry, MemberKind};
 use shimai_io::watched::Watched;
 
@@ -77,7 +77,6 @@ impl Manager {
                 Query::Utilization { service, name } => self.with_view(|view| view.utilization(&service, &name)),
                 Query::Meta { service, name } => self.with_view(|view| view.meta(&service, &name)),
                 Query::Command { words: arguments } => self.run_command(&arguments).await,
-                _ => ToolReply::Refused("this version of shimaid does not support the request".into()),
             }
         });
         reply
@@ -137,7 +136,7 @@ impl Manager {
     }
 
     async fn write_attribute(&self, subject: AttributeScope, name: String, value: Option<String>) -> ToolReply {
-        if shimai_cluster::log_command::is_command_attribute(&name) {
+        if shimai_cluster::state::log_command::is_command_attribute(&name) {
             return ToolReply::Refused(format!("the attribute {name} is reserved"));
         }
         if let ToolReply::Values(values) = self.read_attribute(&subject, &name)
@@ -206,7 +205,7 @@ impl Manager {
             return ToolReply::Unknown(format!("resource {service}"));
         };
         let fates = plan.fates.iter().filter(|fate| fate.service == first);
-        let place = |fate: &shimai_cluster::plan::Placement| {
+        let place = |fate: &shimai_cluster::status::plan::Placement| {
             let is_promoted = fate.before.role == Role::Promoted;
             fate.before.nodes.iter().map(move |node| (node.clone(), is_promoted)).collect::<Vec<_>>()
         };

@@ -12,7 +12,6 @@ use super::member::message::ROLLOUT;
 use crate::Boxed;
 
 /// The body of a [`ROLLOUT`] call that a daemon answers with its version, as a string in JSON.
-#[doc(hidden)]
 pub const VERSION_REQUEST: &str = "version";
 
 /// What stands for the version of a member that refuses the call.
@@ -22,7 +21,6 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Manager {
     /// The version of each member that replies.
-    #[doc(hidden)]
     pub fn versions(&self) -> Boxed<'_, BTreeMap<String, String>> {
         Box::pin(async move {
             let state = self.consensus.latest();

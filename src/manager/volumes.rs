@@ -1,6 +1,6 @@
 //! Asks daemons which replicated resources their `.res` files define.
 //!
-//! Not here: what follows from the replies (`cluster::volume_definitions`).
+//! Not here: what follows from the replies (`cluster::scheduler::volume_definitions`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,15 +10,17 @@ use super::admin::AdminError;
 use super::consensus::Consensus;
 use super::member::message::{self, ROLLOUT};
 use super::status::has_recent_contact;
-use shimai_cluster::agent::{AgentClass, Native};
+use shimai_cluster::agents::{AgentClass, Native};
 use shimai_cluster::commands::ConfigurationChange;
 use shimai_cluster::commands::foreign::DrbdSetup;
 use shimai_cluster::configuration::Configuration;
-use shimai_cluster::effective;
 use shimai_cluster::execution::{NodeOperation, NodeRequest};
-use shimai_cluster::history::Report;
+use shimai_cluster::scheduler::effective;
+use shimai_cluster::scheduler::volume_definitions::{
+    VolumeDefinition, VolumeDefinitions, new_references, undefined_resources,
+};
+use shimai_cluster::state::history::Report;
 use shimai_cluster::state::{ClusterState, Entry};
-use shimai_cluster::volume_definitions::{VolumeDefinition, VolumeDefinitions, new_references, undefined_resources};
 use shimai_io::clock;
 
 /// Followed by a resource's name, the body of a [`ROLLOUT`] call that a daemon answers with a [`VolumeDefinition`] in JSON.
@@ -26,7 +28,6 @@ use shimai_io::clock;
 pub const DEFINITION_REQUEST: &str = "definition ";
 
 /// The body of a [`ROLLOUT`] call that a daemon answers with its [`DrbdSetup`] in JSON. Release 0.4.0 refuses it.
-#[doc(hidden)]
 pub const DRBD_SETUP_REQUEST: &str = "drbd-setup";
 
 /// How long a daemon may take to read its files.

@@ -1,6 +1,6 @@
 //! The commands that change the votes, and the reports about them.
 //!
-//! Not here: choosing the voters (`cluster::voting`), and changing them (`consensus::voters`).
+//! Not here: choosing the voters (`cluster::state::voting`), and changing them (`consensus::voters`).
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use shimai_model::warning;
 use tokio::time::{Instant, sleep};
 
 use super::{AdminError, AdminFailure, AdminReply, Manager};
-use shimai_cluster::promises::{ReviewOptions, Verdict};
+use shimai_cluster::catalog::promises::{ReviewOptions, Verdict};
 use shimai_cluster::report::finding::{Code, Finding};
+use shimai_cluster::state::voting::{self, VotingChange};
 use shimai_cluster::state::{ClusterState, Entry, MemberKind, Refusal};
-use shimai_cluster::voting::{self, VotingChange};
 use shimai_io::watched::Watched;
 use shimai_model::error_kind::ErrorKind;
 

@@ -10,10 +10,11 @@ use tokio::time::{sleep, timeout};
 use super::admin::Progress;
 use super::status::now;
 use super::{AdminFailure, AdminReply, Boxed, Manager};
+use shimai_cluster::catalog::promises::ReviewOptions;
+use shimai_cluster::commands::service_control;
 use shimai_cluster::commands::{StopObstacle, WaitCondition};
-use shimai_cluster::promises::ReviewOptions;
+use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::ClusterState;
-use shimai_cluster::{domain, effective};
 use shimai_io::watched::Watched;
 use shimai_model::error_kind::ErrorKind;
 
@@ -33,7 +34,6 @@ impl Manager {
     ///
     /// # Errors
     /// The cluster is still busy at the timeout.
-    #[doc(hidden)]
     pub fn wait_if_asked<'a>(
         &'a self,
         reply: AdminReply,
@@ -101,7 +101,8 @@ impl Manager {
         }
         let status = effective::status(&state, true);
         // A move leaves no constraint, so the resource may be about to move on.
-        let hints = domain::settle(&effective::written(&state), &status, now(), &plan).map(|change| change.hints);
+        let hints =
+            service_control::settle(&effective::written(&state), &status, now(), &plan).map(|change| change.hints);
         let obstacles = StopObstacle::all(&configuration, &status, now());
         let lines = wait
             .outcome_with(&configuration, &status, &plan, &obstacles)

@@ -28,7 +28,6 @@ const HAS_UNFINISHED_RESTORE: u8 = 4;
 
 /// Whether the bitmap marks blocks that an online verify found to differ.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum DifferenceState {
     #[default]
     None,
@@ -40,7 +39,6 @@ pub enum DifferenceState {
 
 /// The contents of the record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct DiskRecord {
     pub own: DiskVersion,
     /// The disk that this one last replicated with.

@@ -29,7 +29,6 @@ const NAME_BYTES_MAX: usize = METADATA_BLOCK_BYTES - 0xF1D;
 
 /// One volume on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Owner {
     /// A random number. It survives a rename, and differs between volumes of the same name on other nodes.
     pub id: u64,
@@ -58,7 +57,6 @@ impl fmt::Display for Owner {
 
 /// Identifies a file or block device independently of its path. The default is "unknown".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct StoreId {
     /// Where the identifier came from (inode, WWID, device-mapper UUID and so on); 0 if the store has none.
     kind: u8,
@@ -79,7 +77,6 @@ impl StoreId {
 
 /// The contents of the label.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Label {
     pub owner: Owner,
     /// With external metadata, the data store that it describes. The data store has no room for a label of its own.

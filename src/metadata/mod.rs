@@ -13,15 +13,12 @@
 pub mod activity_record;
 pub mod apply;
 pub mod bitmap_page;
-#[doc(hidden)]
 pub mod disk_record;
 pub mod dump;
 pub mod flags;
-#[doc(hidden)]
 pub mod label;
 pub mod layout;
 pub mod probe;
-#[doc(hidden)]
 pub mod scrub_record;
 pub mod superblock;
 

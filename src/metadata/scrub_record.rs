@@ -20,12 +20,10 @@ const IS_RUNNING: u32 = 1;
 const IS_TABLE_NEW: u32 = 2;
 
 /// The most ranges in a record.
-#[doc(hidden)]
 pub const SCRUB_RANGES_MAX: usize = 5;
 
 /// The contents of the record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct ScrubRecord {
     /// The position of the running scrub of the whole disk.
     pub next_block: Option<u64>,

@@ -31,7 +31,6 @@ mod unverified;
 use std::ops::RangeInclusive;
 
 use bytes::BufMut;
-#[doc(hidden)]
 pub use copy::{BitmapChecksum, SuperblockCopy};
 pub use idle_bitmap::{BitmapRegions, IdleBitmapChecksum};
 use shimai_model::generation_id::{GenerationId, GenerationSet};

@@ -22,7 +22,6 @@ const NODE_ID_MAX: u8 = 31;
 /// One host of a multi-copy resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct CopyHost {
     /// DRBD's `node-id`, which names the host's bitmap slot on the other disks.
     pub node_id: u8,
@@ -39,7 +38,6 @@ pub struct CopyHost {
 /// The hosts of a multi-copy resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct CopySet {
     /// The hosts, by node name.
     pub hosts: BTreeMap<String, CopyHost>,
@@ -130,7 +128,6 @@ impl CopySet {
 /// Generation `n` of a volume is its base plus `2 * n`, because bit 0 is the Primary flag.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct CopyGenerations {
     /// Generation 0, by volume number.
     pub base: BTreeMap<u16, u64>,
@@ -144,7 +141,6 @@ pub struct CopyGenerations {
 
 /// How the generation on a disk relates to the grant record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DiskMatch {
     /// The disk has never had a generation.
     #[default]
@@ -199,7 +195,6 @@ impl CopyGenerations {
 
 /// What the controller tells the replica about the grant record and the members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct GrantView {
     /// The view's number. It starts at 1 and grows with every change, over the whole life of the controller.
     pub number: u64,
@@ -242,7 +237,6 @@ pub struct GrantView {
 
 /// Whether a node could serve from its disks. With several volumes, it is that of the worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DiskFitness {
     /// No disk is attached, or it has lost unflushed writes that another member may have. A diskless host has no link to a
     /// member of the in-sync set in its site with a current disk.
@@ -259,7 +253,6 @@ pub enum DiskFitness {
 
 /// The state of the Primary's replication to one copy. With several volumes, it is that of the worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CopyState {
     /// There is no connection.
     #[default]
@@ -277,7 +270,6 @@ pub enum CopyState {
 /// Why a Primary continues without a copy whose node is running. The numbers are sent to the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum CopyFault {
     /// The disk completes no request, while those of the other copies do.
     DiskHung = 0,
@@ -326,7 +318,6 @@ impl CopyFault {
 
 /// What the Primary knows about another copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PeerCopy {
     /// The state of the replication session.
     pub state: CopyState,
@@ -340,7 +331,6 @@ pub struct PeerCopy {
 
 /// What the replica tells the controller. It has no times and no counters, so it changes rarely.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CopyReport {
     /// The number of the view that the replica has applied; 0 before the first.
     pub view_number: u64,

@@ -4,7 +4,6 @@ use std::fmt;
 
 /// A part that needs the Cargo feature `full`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum NotInDemoBuild {
     /// Encrypted backups.
     Encryption,

@@ -6,11 +6,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// With a loopback address, this port stands for a host of a volume whose member has left or has lost its address.
-#[doc(hidden)]
 pub const PLACEHOLDER_PORT: u16 = 1;
 
 /// Whether a peer's address only says that it has none.
-#[doc(hidden)]
 #[must_use]
 pub fn is_placeholder(address: SocketAddr) -> bool {
     address.port() == PLACEHOLDER_PORT && address.ip().to_canonical().is_loopback()

@@ -1,13 +1,10 @@
 //! Basic types shared by all modules: quantities, identifiers, states and time. No behaviour beyond arithmetic and
 //! names.
 
-#[doc(hidden)]
 pub mod backoff;
 mod build;
 pub mod copies;
-#[doc(hidden)]
 pub mod demo_build;
-#[doc(hidden)]
 pub mod destruction;
 pub mod error_kind;
 pub mod generation_id;

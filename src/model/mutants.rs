@@ -6,7 +6,6 @@
 
 /// A deliberate bug. Its number is the value of the environment variable `MUTANT` that enables it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Mutant {
     /// A write has no activity log record.
     WriteWithoutActivityRecord = 1,

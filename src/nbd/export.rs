@@ -3,9 +3,6 @@
 //! An [`Export`] is a snapshot from the time of the client's request. Later changes (a demotion, a lost quorum) reach
 //! the client as command errors.
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::ExportLookup as Catalogue;
 use super::status::Context;
 use super::wire::TransmissionFlags;
 

@@ -18,7 +18,6 @@
 
 pub mod client;
 pub mod export;
-#[doc(hidden)]
 pub mod forwarder;
 pub mod negotiation;
 mod numbers;
@@ -39,7 +38,3 @@ pub use export::{Export, ExportLookup};
 pub use session::{CloseReason, Command, CommandKind, Limits, Output, Reply, Session, Tls, Wants};
 pub use status::Context;
 pub use wire::NbdErrno;
-
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::ExportLookup as Catalogue;

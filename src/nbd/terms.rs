@@ -8,16 +8,13 @@ use super::wire::{RequestHeader, TransmissionFlags};
 
 const WRITETHROUGH: &str = "/writethrough";
 /// The suffix with which a client declines the write-through that it would otherwise get.
-#[doc(hidden)]
 pub const WRITEBACK: &str = "/writeback";
 const CLIENT: &str = "/client=";
 
 /// The suffix of a volume's name with which `restore` disconnects all other clients, and keeps new ones out while it writes.
-#[doc(hidden)]
 pub const EXCLUSIVE: &str = "/exclusive";
 
 /// The suffix of a volume's name with which a client on the unix socket can write beside the volume's writer.
-#[doc(hidden)]
 pub const UNPROTECTED: &str = "/unprotected";
 
 /// Options that a reconnecting client appends to the export name: `NAME[/writethrough|/writeback][/client=WHO]`.

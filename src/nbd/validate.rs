@@ -6,9 +6,6 @@
 
 use bytes::{Buf, Bytes};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::ValidRequest as Admitted;
 use super::export::Export;
 use super::session::{CommandKind, Limits};
 use super::status::{Context, EXTENTS_MAX, Query};

@@ -12,10 +12,6 @@ use shimai_model::state::DiskState;
 use shimai_replica::event::{Command, Event};
 use shimai_replica::{Expectation, Grant, Precedence, TenureFacts, VolumeTenure};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{Indices as Places, VolumeAction as Deed};
-
 /// The node names and volume numbers of one resource on one node, in configuration order.
 #[derive(Clone, Debug, Default)]
 pub struct Indices {
@@ -72,7 +68,6 @@ impl Indices {
     }
 
     /// The name that release 0.1.0 used for [`Self::action_for`].
-    #[doc(hidden)]
     #[must_use]
     pub fn deed(&self, order: Order) -> VolumeAction {
         self.action_for(order)

@@ -5,8 +5,6 @@
 //!
 //! Not here: its contents (`cluster::catalog`), and allocating disks (`daemon`).
 
-#![allow(missing_docs, reason = "only the other packages of shimai use these items")]
-
 pub mod directory;
 mod extract;
 pub mod lvm;

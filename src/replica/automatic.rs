@@ -8,7 +8,6 @@ use super::Resource;
 
 /// Which options are automatic, for all volumes and peers of a resource. By default, none is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AutomaticOptions {
     /// `disk-timeout`: a hung or slow local disk is detached while other copies can serve.
     pub disk_timeout: bool,
@@ -44,13 +43,11 @@ impl AutomaticOptions {
 
 impl Resource {
     /// Sets the automatic options. They apply from the next event.
-    #[doc(hidden)]
     pub fn set_automatic_options(&mut self, automatic: AutomaticOptions) {
         self.out.automatic = automatic;
     }
 
     /// Lengthens the automatic timeouts for a silent link and a stalled disk, so that a node may pause.
-    #[doc(hidden)]
     pub fn set_timeout_extension(&mut self, extension: Duration) {
         self.out.timeout_extension = extension;
     }

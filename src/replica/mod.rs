@@ -69,32 +69,24 @@ mod volume;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
 pub use admin::status::VolumeCondition;
 pub use admin::tenure_facts::{TenureFacts, VolumeTenure};
 pub use admin::{handler, inspect, refusal, why};
-#[doc(hidden)]
 pub use automatic::AutomaticOptions;
-#[doc(hidden)]
 pub use connection::digests;
 pub use disk::checkpoints;
-#[doc(hidden)]
 pub use disk::store;
-#[doc(hidden)]
 pub use dispatch::checksums::ChecksumDriver;
-#[doc(hidden)]
 pub use healing::ScrubOptions;
 pub use lease::cluster_handshake::{Expectation, Precedence};
 pub use lease::in_sync_set::LostCopy;
 pub use lease::reply_gate::Grant;
 pub use request::block_status;
 pub use resume::{ResumeRecord, ResumeRefusal};
-#[doc(hidden)]
 pub use resync::sharing::ResyncClaim;
 pub use rules::multi_copy::MultiCopyOptions;
 pub use rules::pair::split_brain::divergence;
 pub use rules::pair::verify::differences::{DifferenceRequest, DifferenceSample, Differences};
-#[doc(hidden)]
 pub use rules::path_change::LinkFacts;
 use shimai_model::ids::Ticket;
 pub use shimai_model::mutants::mutant;

@@ -17,7 +17,6 @@ use crate::state::View;
 
 /// What the next daemon needs to know about a promotion. It is valid until the machine reboots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ResumeRecord {
     /// The random id of the promotion.
     pub promotion: u64,
@@ -37,7 +36,6 @@ pub struct ResumeRecord {
 
 /// Why a promotion does not continue in a restarted daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ResumeRefusal {
     /// Acknowledged writes were only on the peer or in the daemon's memory, or the peer wrote too.
     #[error("the local disk is not UpToDate with every acknowledged write, or the peer is Primary too")]

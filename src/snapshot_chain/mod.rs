@@ -19,8 +19,6 @@
 //!
 //! Not here: which snapshots should exist, and the other nodes.
 
-#![allow(missing_docs, reason = "only the other packages of shimai use these items")]
-
 mod builder;
 mod chain;
 mod error;

@@ -11,7 +11,6 @@ use super::ResourceReport;
 use super::view::NodeView;
 
 /// `None` if the resource is not up, or does not respond.
-#[doc(hidden)]
 pub fn of(NodeView { report, findings, .. }: &NodeView, name: &str) -> Option<HostActivity> {
     let ResourceReport { status, vitals } = report.resources.iter().find(|it| it.status.name == name)?;
     let links = status.peers.iter().flat_map(|peer| peer.volumes.iter().map(move |volume| link(&peer.name, volume)));
@@ -27,7 +26,6 @@ pub fn of(NodeView { report, findings, .. }: &NodeView, name: &str) -> Option<Ho
 }
 
 /// Converts a finding for the API.
-#[doc(hidden)]
 pub fn problem(Finding { code, severity, subject, fact, rule, command, follows, .. }: Finding) -> HealthProblem {
     let follows = follows.map(|cause| build!(ProblemId { code: name_of(cause.code), subject: cause.subject }));
     build!(HealthProblem { code: name_of(code), severity: name_of(severity), follows, subject, fact, rule, command })

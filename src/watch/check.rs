@@ -6,15 +6,11 @@
 use shimai_cluster::status::NodeState;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{CheckScope as Scope, failure_reason as objection};
 use super::view::NodeView;
 use super::{Report, ResourceReport};
 
 /// A health check. `docs/reference/metrics.md` describes each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "NAMES documents each variant")]
 pub enum Check {
     Health,
     Primary,
@@ -81,7 +77,6 @@ pub fn failure_reason(report: &Report, check: Check, scope: CheckScope<'_>) -> O
 }
 
 /// Returns the reason why a check fails, or `None` if it passes.
-#[doc(hidden)]
 pub fn evaluate(view: &NodeView, check: Check, scope: CheckScope<'_>) -> Option<String> {
     let report = &view.report;
     let is_selected = |name: &&String| scope.resource.is_none_or(|only| only == *name);
@@ -190,7 +185,6 @@ pub fn agent_line(report: &Report, resource: Option<&str>) -> String {
 }
 
 /// As [`agent_line`], for a whole view.
-#[doc(hidden)]
 pub fn agent_reply(view: &NodeView, resource: Option<&str>) -> String {
     let report = &view.report;
     let evaluate = |check| evaluate(view, check, CheckScope { resource, lag_bytes: None });

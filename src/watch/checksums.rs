@@ -7,7 +7,6 @@ use shimai_control::checksums::ChecksumStatus;
 
 /// The damage that was found in this node's part of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct SnapshotDamage {
     pub volume: String,
     pub snapshot: String,
@@ -17,7 +16,6 @@ pub struct SnapshotDamage {
     pub first_bad_offset: Option<u64>,
 }
 
-#[doc(hidden)]
 pub fn view(status: &ChecksumStatus) -> ChecksumView {
     build!(ChecksumView {
         healed_blocks: status.healed_blocks,
@@ -33,7 +31,6 @@ pub fn view(status: &ChecksumStatus) -> ChecksumView {
 /// The warnings about the copy on `node`, of which `healed` blocks were healed during or after its last scrub.
 ///
 /// Unverified blocks are a warning only if copies differ in them, because a mere crash leaves some.
-#[doc(hidden)]
 pub fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) -> Vec<Finding> {
     let (mut found, bad, undecided) = (Vec::new(), status.bad_blocks, status.undecided_blocks);
     if let Some(offset) = status.bad_offsets.first() {
@@ -71,7 +68,6 @@ pub fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) ->
     found
 }
 
-#[doc(hidden)]
 pub fn snapshot_warning(node: &str, damage: &SnapshotDamage) -> Option<Finding> {
     let SnapshotDamage { volume, snapshot, bad_blocks: bad, .. } = damage;
     if damage.has_lost_checksums {
@@ -94,7 +90,6 @@ pub fn snapshot_warning(node: &str, damage: &SnapshotDamage) -> Option<Finding> 
 }
 
 /// The warning about the part of a snapshot on `node`, of which `healed` blocks were healed during or after its last scrub.
-#[doc(hidden)]
 pub fn snapshot_healing_warning(node: &str, volume: &str, snapshot: &str, healed: u64) -> Option<Finding> {
     (healed > 0).then(|| {
         Code::DiskErrors.finding(

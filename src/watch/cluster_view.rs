@@ -11,7 +11,6 @@ use super::storage_view::attachment_view;
 
 /// What a running manager knows about the members, and the log does not show.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct MemberFacts {
     pub leader: Option<String>,
     /// The current votes of each member.
@@ -23,7 +22,6 @@ pub struct MemberFacts {
 }
 
 /// The view without the fields that describe the replying node.
-#[doc(hidden)]
 pub fn of(state: &ClusterState, facts: &MemberFacts) -> ClusterView {
     let mut view = build!(ClusterView { name: state.name.clone(), members: members(state, facts) });
     for (name, volume) in &state.catalog().volumes {
@@ -37,7 +35,6 @@ pub fn of(state: &ClusterState, facts: &MemberFacts) -> ClusterView {
 }
 
 /// The members in the order of their names.
-#[doc(hidden)]
 pub fn members(state: &ClusterState, facts: &MemberFacts) -> Vec<MemberView> {
     let mut members: Vec<_> = state.members.iter().map(|(name, it)| member_view(state, facts, name, it)).collect();
     for (name, volume) in &state.catalog().volumes {

@@ -8,7 +8,6 @@ use shimai_control::copies::{CopyDetail, CopyStatus, VerifyStatus};
 use shimai_control::split_brain::size;
 
 /// The lines that `status` prints: a summary, and one line for each copy that is not a current member of the in-sync set.
-#[doc(hidden)]
 pub fn status_lines(name: &str, status: &CopyStatus) -> Vec<String> {
     if status.copies.is_empty() {
         return status.problem.iter().map(|problem| format!("{name}: {problem}")).collect();
@@ -54,7 +53,6 @@ fn seconds(milliseconds: u64) -> String {
 }
 
 /// What a verify has found, one sentence each.
-#[doc(hidden)]
 pub fn findings(verify: &VerifyStatus) -> Vec<String> {
     let outvoted = verify.outvoted_kib.iter().filter(|(_, kib)| **kib > 0).map(|(node, kib)| {
         let amount = size(kib * 1024);
@@ -67,7 +65,6 @@ pub fn findings(verify: &VerifyStatus) -> Vec<String> {
 }
 
 /// The problems of a resource's copies, the most urgent first.
-#[doc(hidden)]
 pub fn warnings(name: &str, status: &CopyStatus) -> Vec<Finding> {
     let mut found = Vec::from_iter(record_problem(name, status));
     if status.lacks_quorum {
@@ -148,7 +145,6 @@ fn next_command(name: &str, status: &CopyStatus, copy: &CopyDetail) -> String {
 }
 
 /// What `primary --force` on node `own` would discard. `None` if that copy has every acknowledged write.
-#[doc(hidden)]
 pub fn force_warning(name: &str, own: &str, is_inconsistent: bool, status: &CopyStatus) -> Option<String> {
     let copy = status.copies.iter().find(|copy| copy.node == own).filter(|copy| !copy.is_in_sync_set)?;
     let others: Vec<&str> = status.disks().filter(|it| it.is_in_sync_set).map(|it| it.node.as_str()).collect();

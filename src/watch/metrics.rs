@@ -134,7 +134,6 @@ pub const FAMILIES: &[(&str, &str)] = &[
 
 /// The end of the validity of a certificate file that the daemon has loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct CertificateExpiry {
     /// The interface that uses the certificate: `nbd`, `link` or `http`.
     pub interface: &'static str,
@@ -193,7 +192,6 @@ pub fn render(report: &Report) -> String {
 }
 
 /// Like [`render`], with the metrics of pools, schedules and certificates.
-#[doc(hidden)]
 pub fn render_with(view: &NodeView) -> String {
     let label = |(name, value): &(&str, &str)| match value.contains(['\\', '"', '\n']) {
         true => [name, "=\"", &value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n"), "\""].concat(),
@@ -218,7 +216,6 @@ pub fn export(report: &Report, now: Duration) -> String {
 }
 
 /// Like [`export`], with the metrics of pools, schedules and certificates.
-#[doc(hidden)]
 pub fn export_with(view: &NodeView, now: Duration) -> String {
     let attributes = |labels: Labels<'_>| -> Value {
         labels.iter().map(|(key, value)| json!({ "key": key, "value": { "stringValue": value } })).collect()

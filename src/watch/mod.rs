@@ -6,34 +6,23 @@
 //!
 //! [`Report`] is its released part. `daemon` collects the view and serves HTTP.
 
-#[doc(hidden)]
 pub mod activity;
 pub mod check;
-#[doc(hidden)]
 pub mod checksums;
-#[doc(hidden)]
 pub mod cluster_view;
-#[doc(hidden)]
 pub mod copies;
 pub mod metrics;
 pub mod runbook;
 pub mod screen;
 pub mod snmp;
-#[doc(hidden)]
 pub mod space;
-#[doc(hidden)]
 pub mod storage_query;
-#[doc(hidden)]
 pub mod storage_text;
-#[doc(hidden)]
 pub mod storage_view;
-#[doc(hidden)]
 pub mod summary;
 #[cfg(test)]
 mod tests;
-#[doc(hidden)]
 pub mod view;
-#[doc(hidden)]
 pub mod why;
 
 use std::collections::BTreeMap;
@@ -46,10 +35,6 @@ use shimai_control::causes::warning_code;
 use shimai_control::status::{PeerVolumeStatus, ResourceStatus};
 use shimai_control::vitals::Vitals;
 use shimai_model::state::{ConnectionState, DiskState};
-
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{LastChecks as Proofs, TimelineEntry as Told};
 
 /// One node's monitoring data at one point in time. Timestamps count from 1970.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -127,7 +112,6 @@ impl Warning {
 }
 
 /// The finding about a resource whose thread does not reply.
-#[doc(hidden)]
 pub fn silent_thread(name: &str) -> Finding {
     let rule = "that thread serves the clients and the peer";
     Code::ThreadFailed.finding(name, "its thread is not responding", rule, format!("shimai why {name}"))
@@ -158,7 +142,6 @@ impl Report {
     }
 
     /// Returns the findings about resources that are down or not responding.
-    #[doc(hidden)]
     pub fn absent_resources(&self) -> Vec<Finding> {
         let (fact, rule) = ("it is not up on this node", "a copy that is down receives no writes and cannot take over");
         let down = self.down.iter().map(|name| Code::NotUp.finding(name, fact, rule, format!("shimai why {name}")));

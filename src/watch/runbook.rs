@@ -129,7 +129,6 @@ pub fn render(report: &Report) -> String {
 }
 
 /// As [`render`]. The volumes of the cluster's catalog share one set of procedures.
-#[doc(hidden)]
 pub fn render_with(NodeView { report, catalog_volumes, .. }: &NodeView) -> String {
     let mut text = "# Runbook of {node}\n\nIn any incident, check the status first:\n\n    shimai top -1\n".to_owned();
     let mut nodes = report.cluster.iter().flat_map(|cluster| &cluster.nodes);

@@ -30,7 +30,6 @@ impl Screen {
     }
 
     /// As [`Self::draw`], for a whole view.
-    #[doc(hidden)]
     pub fn draw_with(&mut self, view: &NodeView) -> Vec<String> {
         let NodeView { report, causes, .. } = view;
         let health = match causes.len() {

@@ -5,9 +5,6 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::reply as answer;
 use super::Report;
 use super::check::{Check, CheckScope, failure_reason};
 

@@ -9,7 +9,6 @@ use shimai_cluster::catalog::CatalogError;
 use super::storage_view::api_error;
 
 /// Answers a query from a view of the whole catalog.
-#[doc(hidden)]
 pub fn answer(view: &StorageView, request: &Request) -> Result<Reply, ApiError> {
     let reply = select(view, request);
     // A caller may act on the absence of an object, which a member without quorum cannot know.
@@ -58,7 +57,6 @@ fn volumes(view: &StorageView, name: &Option<String>) -> Result<Vec<VolumeView>,
 }
 
 /// The items of that name, of which there must be one. Without a name, all items.
-#[doc(hidden)]
 pub fn named<T: Clone>(
     items: &[T],
     name: &Option<String>,
@@ -70,7 +68,6 @@ pub fn named<T: Clone>(
     if found.is_empty() { Err(missing(name)) } else { Ok(found) }
 }
 
-#[doc(hidden)]
 pub fn not_found(message: String, next: &str) -> ApiError {
     ApiError::new(ErrorKind::NotFound, message).next(next)
 }

@@ -9,7 +9,6 @@ use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::ClusterState;
 
 /// The sections `Volumes` and `Pools` of `status`. A section without lines is left out.
-#[doc(hidden)]
 pub fn status_sections(view: &StorageView, catalog: &Catalog) -> Vec<String> {
     let volumes = view.volumes.iter().flat_map(|volume| {
         let notes = [explain(catalog, &volume.name), explain_hosts(volume)].concat();
@@ -39,7 +38,6 @@ fn volume_line(volume: &VolumeView) -> String {
 }
 
 /// The note about the disks of a pool that belong to no volume, if it has any.
-#[doc(hidden)]
 pub fn unlisted_disks(pool: &PoolView) -> Option<String> {
     let (node, paths) = (&pool.node, pool.unlisted_disks.join(", "));
     let (directory, _) = pool.unlisted_disks.first()?.rsplit_once('/')?;
@@ -63,7 +61,6 @@ fn pool_line(pool: &PoolView) -> String {
 }
 
 /// Explains the unfinished work and the lasting failures that the log has for a volume, which may be deleted.
-#[doc(hidden)]
 pub fn explain(catalog: &Catalog, name: &str) -> Vec<Finding> {
     let Some(volume) = catalog.volumes.get(name) else { return pending_removal(catalog, name).into_iter().collect() };
     let mut found: Vec<Finding> = volume.operation.iter().map(|operation| waiting(name, operation)).collect();
@@ -98,7 +95,6 @@ pub fn explain(catalog: &Catalog, name: &str) -> Vec<Finding> {
 }
 
 /// Offers the replaced disks of a volume that has lost its in-sync copies.
-#[doc(hidden)]
 pub fn explain_replaced_disks(state: &ClusterState, name: &str) -> Vec<Finding> {
     let nodes = state.catalog().volumes.get(name).into_iter().flat_map(|volume| volume.copies.keys());
     let explain = |node: &str, command: String| {
@@ -138,7 +134,6 @@ pub fn explain_replaced_disks(state: &ClusterState, name: &str) -> Vec<Finding> 
 }
 
 /// Explains the changes of a volume's hosts that are in progress or due.
-#[doc(hidden)]
 pub fn explain_hosts(volume: &VolumeView) -> Vec<Finding> {
     let (name, rebuild_after) = (&volume.name, volume.options.get("rebuild-after").filter(|time| *time != "off"));
     let is_single_site = volume.copies.iter().all(|copy| !copy.is_asynchronous);
@@ -176,7 +171,6 @@ pub fn explain_hosts(volume: &VolumeView) -> Vec<Finding> {
 }
 
 /// Explains why the last operation or snapshot of a volume had no effect, if so.
-#[doc(hidden)]
 pub fn last_undone(catalog: &Catalog, name: &str) -> Option<Finding> {
     let volume = catalog.volumes.get(name)?;
     let reason = &volume.failure.as_ref().filter(|failure| failure.operation != volume.id)?.reason;
@@ -190,7 +184,6 @@ pub fn last_undone(catalog: &Catalog, name: &str) -> Option<Finding> {
 }
 
 /// Explains a step that a node keeps retrying.
-#[doc(hidden)]
 pub fn failing_step(name: &str, node: &str, problem: &str) -> Finding {
     let fact = format!("a step keeps failing on {node}: {problem}");
     Code::StepFailed.finding(
@@ -202,7 +195,6 @@ pub fn failing_step(name: &str, node: &str, problem: &str) -> Finding {
 }
 
 /// Explains a pool that could not be measured.
-#[doc(hidden)]
 pub fn unusable_pool(pool: &PoolView) -> Option<Finding> {
     let (node, error) = (&pool.node, pool.error.as_ref()?);
     let rule = "a node creates and deletes no disks in a pool that it cannot reach";

@@ -12,19 +12,17 @@ use shimai_cluster::catalog::{
     self, CatalogError, MountState, NewestBackup, OperationKind, PoolUsage, RequestRecord, Schedule, ScheduleId,
     Snapshot, SnapshotState, Volume, VolumeCopy,
 };
-use shimai_cluster::effective;
 use shimai_cluster::report::finding::Finding;
 use shimai_cluster::report::health;
+use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::ClusterState;
 use shimai_control::copies::CopyStatus;
 use shimai_model::ids::CheckpointId;
 
 /// What a view shows in place of a secret option.
-#[doc(hidden)]
 pub const SECRET_MASK: &str = "****";
 
 /// Builds the view from the log alone, so without the usage of pools and without URIs.
-#[doc(hidden)]
 pub fn of(state: &ClusterState) -> StorageView {
     let catalog = state.catalog();
     let default = catalog::Pool::default();
@@ -55,7 +53,6 @@ pub fn of(state: &ClusterState) -> StorageView {
 }
 
 /// The warnings about pools that are full or cannot be checked. Of the pools without disks, only thin ones warn.
-#[doc(hidden)]
 pub fn pool_warnings(pools: &[PoolView]) -> Vec<Finding> {
     let warning = |pool: &PoolView| match &pool.usage {
         Some(usage) if usage.is_thin || pool.disks > 0 => {
@@ -68,7 +65,6 @@ pub fn pool_warnings(pools: &[PoolView]) -> Vec<Finding> {
 }
 
 /// Stores the result of a measurement.
-#[doc(hidden)]
 pub fn set_usage(pool: &mut PoolView, usage: Result<PoolUsage, impl std::fmt::Display>) {
     (pool.usage, pool.error) =
         (usage.as_ref().ok().map(api_conversion::pool_usage), usage.err().map(|error| error.to_string()));
@@ -97,7 +93,6 @@ fn is_healthy(copy: &CopyView) -> bool {
 }
 
 /// Adds what only the Primary knows about the asynchronous copies.
-#[doc(hidden)]
 pub fn add_status(volume: &mut VolumeView, status: &CopyStatus) {
     for copy in volume.copies.iter_mut().filter(|copy| copy.is_asynchronous) {
         let Some(detail) = status.copies.iter().find(|detail| detail.node == copy.node) else { continue };
@@ -108,7 +103,6 @@ pub fn add_status(volume: &mut VolumeView, status: &CopyStatus) {
     }
 }
 
-#[doc(hidden)]
 pub fn volume_view(state: &ClusterState, name: &str, volume: &Volume) -> VolumeView {
     let host = |(node, copy): (&String, &VolumeCopy)| copy_view(state, name, node, copy);
     let copies: Vec<CopyView> = volume.copies.iter().map(host).collect();
@@ -273,12 +267,10 @@ fn schedule_view(volume: &str, id: ScheduleId, schedule: &Schedule) -> ScheduleV
 }
 
 /// The version of the view: a sum of counters that only grow. The timeline counts the arrivals and losses of nodes.
-#[doc(hidden)]
 pub fn version(state: &ClusterState) -> u64 {
     state.catalog().version + state.timeline.last() + state.grants.version()
 }
 
-#[doc(hidden)]
 pub fn operation_view(state: &ClusterState, record: &RequestRecord) -> OperationView {
     let RequestRecord { id, command, volume, object, caller, key, started, ended, obstacle, .. } = record.clone();
     let outcome = catalog::request_outcome(state, record);
@@ -292,7 +284,6 @@ pub fn operation_view(state: &ClusterState, record: &RequestRecord) -> Operation
     build!(OperationView { id, command, volume, object, caller, key, state, started, ended, activity, obstacle, error })
 }
 
-#[doc(hidden)]
 pub fn api_error(error: CatalogError) -> ApiError {
     let mut converted = ApiError::new(error.kind(), error.message);
     converted.exit_code = if error.is_usage { ErrorKind::Invalid } else { ErrorKind::Failed }.exit_code();

@@ -10,20 +10,19 @@ use shimai_api::view::{
     VolumeState, VolumeSummary,
 };
 use shimai_cluster::catalog;
-use shimai_cluster::effective;
-use shimai_cluster::plan::Reason;
 use shimai_cluster::report::health::{Cause, Consequence};
 use shimai_cluster::report::overview::{MemberLine, Overview};
 use shimai_cluster::report::status_text::management_marks;
+use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::state::storage::{StorageCondition, StorageProblem, StorageReport};
+use shimai_cluster::status::plan::Reason;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 
 use super::view::NodeView;
 use super::{Report, ResourceReport, TimelineEntry, storage_view};
 
 /// The volumes that the cluster's log describes. The grant records do not identify them, because a record outlives its volume.
-#[doc(hidden)]
 pub struct ManagedVolumes<'a> {
     state: &'a ClusterState,
     names: BTreeSet<String>,
@@ -44,7 +43,6 @@ impl<'a> ManagedVolumes<'a> {
 }
 
 /// `managed` is `None` while no manager runs.
-#[doc(hidden)]
 pub fn of(view: &NodeView, managed: Option<&ManagedVolumes<'_>>) -> SummaryView {
     let (report, cluster) = (&view.report, view.report.cluster.as_ref());
     let mut names: BTreeSet<&String> = report.resources.iter().map(|it| &it.status.name).collect();
@@ -116,7 +114,6 @@ fn services(cluster: &Overview, managed: &ManagedVolumes<'_>) -> Vec<ServiceSumm
 }
 
 /// The entry of one volume. `None` if neither the cluster nor this node has it.
-#[doc(hidden)]
 pub fn volume(report: &Report, managed: Option<&ManagedVolumes<'_>>, name: &str) -> Option<VolumeSummary> {
     let local = report.resources.iter().find(|it| it.status.name == name);
     let without_status =

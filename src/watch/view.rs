@@ -19,7 +19,6 @@ use super::{Report, Warning};
 ///
 /// A load balancer's check must not wait for pools or other members, so the daemon adds those parts only on demand.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct NodeView {
     #[serde(flatten)]
     pub report: Report,

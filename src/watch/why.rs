@@ -13,7 +13,6 @@ use super::activity::problem;
 
 /// Everything that was collected for one `why`.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct Why {
     /// The volume, service or pool. `None` asks about everything.
     pub name: Option<String>,

@@ -6,7 +6,6 @@ use std::fmt;
 
 use bytes::Bytes;
 
-#[doc(hidden)]
 pub use super::hash::Hash;
 
 /// Bytes in a challenge that we send.

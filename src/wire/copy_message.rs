@@ -11,7 +11,6 @@ use shimai_model::ids::NodeId;
 use shimai_model::state::DiskState;
 
 /// The most ranges in one `ClearBits` or `Findings`, which makes a packet of 64 KiB.
-#[doc(hidden)]
 pub const CLEAR_RANGES_MAX: usize = 4096;
 
 /// The value of `lag_ms` on the wire if the lag is unknown.
@@ -19,7 +18,6 @@ const UNKNOWN_LAG: u64 = u64::MAX;
 
 /// One message about a volume of a multi-copy resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum CopyMessage {
     /// Any node to any other: the sender's role and disk.
     Status(NodeStatus),
@@ -59,7 +57,6 @@ pub enum CopyMessage {
 
 /// A node's role and the durable state of one of its disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct NodeStatus {
     pub is_primary: bool,
     /// True if the sender's operator or its `resync-after` has paused the resync.
@@ -82,7 +79,6 @@ pub struct NodeStatus {
 
 /// The Primary's decisions about a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct SessionTerms {
     /// The epoch of the Primary's grant.
     pub epoch: u64,

@@ -17,15 +17,12 @@ use super::progress::ProgressMessage;
 use super::resync_message::ResyncMessage;
 
 /// The command number of the packet that carries shimai's protocol extensions.
-#[doc(hidden)]
 pub const EXTENSION: u16 = 0x534d;
 /// The first protocol version whose header has room for a volume number and a long body.
-#[doc(hidden)]
 pub const EXTENSION_VERSION_MIN: u32 = 100;
 
 /// One message of shimai's extensions to the DRBD protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Extension {
     Record(RecordMessage),
     Resync(ResyncMessage),
@@ -43,7 +40,6 @@ pub enum Extension {
 
 /// What a node reports of its disk record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct RecordMessage {
     pub disk: u64,
     /// The write counter that is durable on the sender's disk.
@@ -62,7 +58,6 @@ pub struct RecordMessage {
 
 /// The steps of a repair. The target, whose blocks are overwritten, drives it. Ranges count 4 KiB blocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum RepairStep {
     /// Source to target: begin a repair from me.
     Offer { keeps_undo: bool },

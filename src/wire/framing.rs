@@ -61,38 +61,28 @@ impl Features {
     /// shimai only, from version 100 on: disk records are exchanged, and differences can be repaired online.
     pub const REPAIR: Self = Self(1 << 26);
     /// shimai only, with `REPAIR`: the nodes of a pair exchange the marks of unfinished restores.
-    #[doc(hidden)]
     pub const RESTORE_MARK: Self = Self(1 << 12);
     /// shimai only: a write may carry [`DataFlags::UNORDERED`](super::packet::DataFlags::UNORDERED).
     pub const UNORDERED_WRITES: Self = Self(1 << 25);
     /// shimai only: a resync target may poll the source's load, ask for holes and compare by digest.
-    #[doc(hidden)]
     pub const PACED_RESYNC: Self = Self(1 << 24);
     /// shimai only: the digest in a resync's `Compare` is a key and an AES-GCM tag, and not SHA-512.
-    #[doc(hidden)]
     pub const KEYED_DIGESTS: Self = Self(1 << 14);
     /// shimai only, offered by a volume of the catalog: both nodes zero added space, and a handshake adds none.
-    #[doc(hidden)]
     pub const ZEROED_GROWTH: Self = Self(1 << 19);
     /// shimai only, offered by a managed resource with automatic timeouts: progress reports and probes may be sent.
-    #[doc(hidden)]
     pub const PROGRESS: Self = Self(1 << 23);
     /// shimai only, offered by a multi-copy resource: sessions replace DRBD's exchange of sizes, generations and states.
     pub const MULTI_COPY: Self = Self(1 << 22);
     /// shimai only, offered by a multi-copy resource: `LogExtents` may be sent.
-    #[doc(hidden)]
     pub const LOG_EXTENTS: Self = Self(1 << 18);
     /// shimai only, offered by a multi-copy resource: a session may carry `Findings`, `SaveBlocks` and checkpoints.
-    #[doc(hidden)]
     pub const COPY_RECOVERY: Self = Self(1 << 17);
     /// shimai only, offered by a resource that has or may get block checksums: healing messages may be sent.
-    #[doc(hidden)]
     pub const HEALING: Self = Self(1 << 16);
     /// shimai only, offered by a multi-copy resource: `EndSession` may be sent.
-    #[doc(hidden)]
     pub const END_SESSION: Self = Self(1 << 15);
     /// shimai only: the node allocates no chunks of a thin volume for `Zeroes` that may deallocate.
-    #[doc(hidden)]
     pub const THIN_ZEROES: Self = Self(1 << 21);
     /// The features that shimai offers by default.
     pub const OURS: Self = Self(0xf | Self::WORDS.0);

@@ -20,7 +20,6 @@ static CRC32: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&KERNEL_CRC32);
 
 /// A hash function. Unlike the public [`DigestAlgorithm`] and [`HmacAlgorithm`], this list can grow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Hash {
     Crc32c,
     Crc32,

@@ -7,12 +7,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use shimai_checksums::Entry;
 
 /// The most blocks in an `Ask` or a `Fix`: 512 KiB.
-#[doc(hidden)]
 pub const ASKED_BLOCKS_MAX: u64 = 128;
 
 /// One message about blocks that do not match their checksums. A reply repeats the `id` of its request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum HealingMessage {
     /// Requests a `Report` of these blocks, as they are after the earlier writes of the stream.
     Ask { id: u64, blocks: Range<u64>, wants_data: bool },
@@ -36,7 +34,6 @@ pub enum HealingMessage {
 
 /// What one copy has in consecutive blocks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Report {
     pub has_table: bool,
     pub blocks: Vec<BlockReport>,
@@ -46,7 +43,6 @@ pub struct Report {
 
 /// What one copy has in one block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct BlockReport {
     /// `Sure` exactly if the block is good.
     pub entry: Entry,
@@ -58,7 +54,6 @@ pub struct BlockReport {
 
 /// A change of one block, which applies only while the block still has the entry and the data that were reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Fix {
     pub block: u64,
     pub entry: Entry,
@@ -68,7 +63,6 @@ pub struct Fix {
 
 /// What a [`Fix`] does.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Remedy {
     /// The data is right, and the entry becomes `sure`.
     Confirm,

@@ -15,24 +15,19 @@ pub mod bitmap_rle;
 pub mod bitmap_transfer;
 mod checkpoint;
 pub mod command;
-#[doc(hidden)]
 pub mod copy_message;
 mod data;
 mod error;
-#[doc(hidden)]
 pub mod extension;
 mod fields;
 pub mod framing;
 mod handshake;
 mod hash;
-#[doc(hidden)]
 pub mod healing_message;
 mod introduction;
 pub mod packet;
-#[doc(hidden)]
 pub mod progress;
 mod reader;
-#[doc(hidden)]
 pub mod resync_message;
 mod volume_facts;
 

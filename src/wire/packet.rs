@@ -10,9 +10,6 @@ use shimai_model::member::Introduction;
 use shimai_model::state::StateWord;
 use shimai_model::units::Sector;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{CheckpointContent as Says, CheckpointMessage as CheckpointWord, ResolutionField as Word};
 pub use super::checkpoint::{CheckpointContent, CheckpointMessage};
 use super::command::{Command, CommandNumber, data_bytes_max};
 pub use super::data::{

@@ -12,7 +12,6 @@ const PADDING_BYTES: usize = 10 << 10;
 
 /// One message about the progress of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum ProgressMessage {
     Report(Report),
     /// Asks for a test write and a flush on each disk.
@@ -25,7 +24,6 @@ pub enum ProgressMessage {
 
 /// What a Secondary sends its Primary while it has work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Report {
     /// The bytes that have arrived on the data stream, without an incomplete payload.
     pub delivered_bytes: u64,
@@ -38,7 +36,6 @@ pub struct Report {
 
 /// The timings of one node's disks, as that node has measured them. The first three only grow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct DiskTimes {
     /// The completed operations, with a long transfer counted as several.
     pub work: u64,

@@ -142,7 +142,6 @@ impl PacketReader {
     }
 
     /// The body of the extension packet that `next` has just returned as [`Packet::Ignored`], if the feature is agreed.
-    #[doc(hidden)]
     pub fn take_extension(&mut self) -> Option<Bytes> {
         self.extension.take()
     }

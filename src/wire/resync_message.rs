@@ -4,12 +4,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use shimai_model::units::{SECTOR_BYTES, Sector, SectorRange};
 
 /// The longest range in a message, which is that of a hole query.
-#[doc(hidden)]
 pub const HOLE_BYTES_MAX: u32 = 16 << 20;
 
 /// One message between a resync's target and its source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum ResyncMessage {
     /// Target to source: send `Load`. A resync that competes with the nodes' other resyncs names the binary logarithm
     /// of the blocks that it has left, and any other 0.
@@ -29,7 +27,6 @@ pub enum ResyncMessage {
 
 /// What the source's node does beside this resync.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct SourceLoad {
     /// The application requests so far: the resource's reads, its writes, and all requests of other resources.
     pub requests: [u64; 3],

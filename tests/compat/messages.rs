@@ -4,9 +4,16 @@
 //! and rollouts.
 
 use serde_json::{Value, json};
-use shimai::cluster::agent::{catalogue, tools};
+use shimai::cluster::agent_tools as tools;
+use shimai::cluster::catalog;
+use shimai::cluster::commands::catalogue;
+use shimai::cluster::controller;
+use shimai::cluster::execution;
+use shimai::cluster::grants;
 use shimai::cluster::report::overview;
-use shimai::cluster::{catalog, controller, execution, grants, state, storage, volume_definitions};
+use shimai::cluster::scheduler::volume_definitions;
+use shimai::cluster::state;
+use shimai::cluster::state::storage;
 use shimai::control::{self, checkpoint, split_brain};
 use shimai::manager::{agents, consensus};
 use shimai_backup as backup;

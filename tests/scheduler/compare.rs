@@ -149,7 +149,7 @@ fn schedule(text: &str) -> Result<PlanFacts, String> {
     let now = Timestamp(now());
     let cib = Cib::read(text, now).map_err(|error| format!("the import refuses it: {error}"))?.cib;
     let now = cib.taken.unwrap_or(now);
-    Ok(PlanFacts::of(&cluster::schedule(&cib.configuration, &cib.status, now)))
+    Ok(PlanFacts::of(&cluster::scheduler::schedule(&cib.configuration, &cib.status, now)))
 }
 
 /// Returns the real Unix time. `crm_simulate` stamps results with it, so the other inputs must use it too.

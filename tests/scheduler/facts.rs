@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use shimai::cluster::cib::Element;
-use shimai::cluster::plan::{Plan, Task};
+use shimai::cluster::status::plan::{Plan, Task};
 
 /// An action as (service, task with its interval, node).
 pub(crate) type Action = (String, String, String);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use shimai::cluster::date::Date;
+use shimai::cluster::configuration::date::Date;
 use shimai::cluster::status::Timestamp;
 
 use crate::compare::now;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shimai::cluster::digest;
+use shimai::cluster::configuration::digest;
 
 use crate::generator::{PARAMETERS, RandomCluster, primitive_of};
 

@@ -17,7 +17,7 @@ const LAYERS: &[&[&str]] = &[
     &["execution", "reconciler"],
     &["controller"],
     &["report"],
-    &["released", "sample", "tests"],
+    &["sample", "tests"],
     &["mod"],
 ];
 
@@ -39,7 +39,7 @@ fn layer_of(module: &str) -> Option<usize> {
     LAYERS.iter().position(|row| row.contains(&module))
 }
 
-/// Unit tests may build their input with any layer, but they too avoid the aliases of `released.rs`.
+/// Unit tests may build their input with any layer.
 fn forbidden_imports(path: &str, text: &str) -> Vec<Violation> {
     let Some(file) = path.strip_prefix("src/cluster/") else { return Vec::new() };
     let module = file.split(['/', '.']).next().unwrap_or_default();
@@ -56,7 +56,7 @@ fn forbidden_imports(path: &str, text: &str) -> Vec<Violation> {
     found.sort_by_key(|import| import.line);
     let violations = found.iter().filter_map(|import| {
         let problem = match layer_of(import.top_module()) {
-            None => "is an alias of released.rs; name the item's folder",
+            None => "is not a layer; name the item's folder",
             Some(target) if target >= layer && import.line <= product_lines => "points up or sideways",
             Some(_) => return None,
         };

@@ -31,7 +31,6 @@ const OWN_DISK_GROWTH: u64 = 16;
 
 /// The identity and the place of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Anchor {
     /// A random number, which every sector of the table repeats.
     pub id: u64,

@@ -50,12 +50,10 @@ pub enum Verdict {
 
 impl Entry {
     /// The hint of a block whose entry is lost. It only shows that the block is unused since the attach.
-    #[doc(hidden)]
     pub const LOST_HINT: Self = Self::Hint(0);
 
     /// The entry of data with this checksum that a resync has sent unverified. It is a hint that never matches, so releases
     /// that do not know it treat the block as unverified.
-    #[doc(hidden)]
     #[must_use]
     pub fn adopted(crc: u32) -> Self {
         Self::Hint(!crc)
@@ -84,7 +82,6 @@ impl Entry {
     }
 
     /// The entry with which an unreadable block is reported (rule 8). A hint is left out, because a stale copy matches it too.
-    #[doc(hidden)]
     #[must_use]
     pub fn after_read_error(self) -> Self {
         match self {

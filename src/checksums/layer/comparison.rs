@@ -63,7 +63,6 @@ impl Layer {
     /// Reads whole blocks, or up to the volume's end, for a comparison with another copy. Unverified blocks are read only
     /// once, and their entries are not checked against the region's digest. With `may_confirm`, [`Self::confirm_compared`] may
     /// follow.
-    #[doc(hidden)]
     pub fn read_to_compare(
         &mut self,
         now: Instant,
@@ -79,14 +78,12 @@ impl Layer {
     }
 
     /// True if [`Self::confirm_compared`] has anything to do for these bytes.
-    #[doc(hidden)]
     pub fn has_unconfirmed(&self, bytes: &Range<u64>) -> bool {
         self.shared.compared.0.range(blocks_of(bytes)).next().is_some()
     }
 
     /// Makes the unverified blocks of the last [`Self::read_to_compare`] of these bytes sure, except those written since.
     /// Another copy must have had the same data. Equal checksums do not prove that.
-    #[doc(hidden)]
     pub fn confirm_compared(&mut self, now: Instant, volume_bytes: u64, ticket: Ticket, bytes: &Range<u64>) {
         let crcs = self.spare_crcs.pop().unwrap_or_default();
         self.start_job(now, volume_bytes, ticket, blocks_of(bytes), Work::Table(TableJob::ConfirmCompared), crcs);

@@ -104,7 +104,6 @@ impl Layer {
     }
 
     /// Like [`Amendment::Confirm`], but the entries become [`Entry::adopted`].
-    #[doc(hidden)]
     pub fn adopt(&mut self, now: Instant, volume_bytes: u64, ticket: Ticket, first: u64, crcs: Vec<u32>) {
         let blocks = first..first + crcs.len() as u64;
         self.start_job(now, volume_bytes, ticket, blocks, Work::Table(TableJob::Adopt), crcs);
@@ -238,7 +237,6 @@ impl Layer {
 
     /// True, once, if this failed request is a write that has changed nothing, because it could not read a block that it
     /// covers in part.
-    #[doc(hidden)]
     pub fn take_unreadable_write(&mut self, ticket: Ticket) -> bool {
         self.unreadable_writes.remove(&ticket)
     }

@@ -15,15 +15,11 @@ use std::sync::atomic::Ordering;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use shimai_backup::Daemon;
-#[doc(hidden)]
 pub use shimai_backup::fuzzing::{fuzz_imported_image, fuzz_parsers};
 pub use shimai_backup::qcow2;
 use shimai_control::status::ResourceStatus;
 use shimai_control::{Request, Response, Verb};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{BackupCommand as Backups, CheckpointCommand as Checkpoint, CheckpointName as Named};
 use super::arguments::Common;
 
 /// The commands about backups.
@@ -141,7 +137,6 @@ pub(super) use room::check_backup_fits;
 pub(super) use take::backup;
 
 /// Runs a command that restores a backup as a child of the daemon. `arguments` do not include the program's name.
-#[doc(hidden)]
 pub fn run_restore_for_daemon(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     take::REPORTS_TO_DAEMON.store(true, Ordering::Relaxed);
     let command_line = std::iter::once("shimai".into()).chain(arguments);

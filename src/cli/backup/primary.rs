@@ -4,7 +4,7 @@ use anyhow::{Context, Result, bail};
 use shimai_backup::Daemon;
 use shimai_backup::requests::{DaemonRequest, PrimaryRequest, RelayReply};
 use shimai_client::admin::{ResponseStream, manager_request};
-use shimai_cluster::storage::RESTORE_NOTE;
+use shimai_cluster::state::storage::RESTORE_NOTE;
 use shimai_control::backup_record::{Step, StepReply};
 use shimai_control::status::ResourceStatus;
 use shimai_model::state::Role;

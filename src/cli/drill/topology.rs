@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, bail};
-use shimai_cluster::agent::{AgentClass, AgentName, Native};
+use shimai_cluster::agents::{AgentClass, AgentName, Native};
 use shimai_cluster::configuration::{Configuration, Primitive, Service, ServiceKind};
-use shimai_cluster::effective;
 use shimai_cluster::report::overview::Overview;
+use shimai_cluster::scheduler::effective;
 use shimai_cluster::status::NodeState;
 
 /// The parts and capabilities of a cluster, which determine the drill's scenarios.

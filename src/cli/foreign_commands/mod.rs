@@ -198,7 +198,6 @@ fn refuse(Equivalent { why, next }: &Equivalent, is_json: bool) -> u8 {
 }
 
 /// Runs a command line of `pcs` or `crm`. Returns `None`, and does nothing, for any other. It includes the program's name.
-#[doc(hidden)]
 #[must_use]
 pub fn run_foreign_command(command_line: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
     let all: Vec<String> = command_line.into_iter().map(|word| word.into_string().ok()).collect::<Option<_>>()?;

@@ -20,9 +20,6 @@ use shimai_cluster::report::timeline::Language;
 use shimai_model::text::printable;
 
 use self::catalogue::MessageCatalogue;
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::set_from_environment as follow_environment;
 
 static JAPANESE: LazyLock<MessageCatalogue> = LazyLock::new(|| MessageCatalogue::parse(include_str!("ja.po")));
 

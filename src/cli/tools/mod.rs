@@ -15,7 +15,7 @@ use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
-use shimai_cluster::agent;
+use shimai_cluster::agent_tools;
 
 use super::arguments::{Arguments, Command};
 use super::dispatch::try_parse_arguments;
@@ -29,7 +29,7 @@ pub enum Tool {
     /// `drbdsetup`, which does not read the configuration, and identifies minors and peers by number.
     Drbdsetup,
     /// A Pacemaker tool that agents use to talk to the cluster manager.
-    OfManager(agent::tools::Tool),
+    OfManager(agent_tools::Tool),
 }
 
 impl Tool {
@@ -39,7 +39,7 @@ impl Tool {
         match Path::new(program).file_name()?.to_str()? {
             "drbdadm" => Some(Self::Drbdadm),
             "drbdsetup" => Some(Self::Drbdsetup),
-            name => agent::tools::Tool::named(name).map(Self::OfManager),
+            name => agent_tools::Tool::named(name).map(Self::OfManager),
         }
     }
 
@@ -79,7 +79,7 @@ pub fn run_as_tool(program: &OsStr, command_line: impl IntoIterator<Item = OsStr
     if let Some(tool) = Tool::named(program) {
         return Some(tool.run(command_line));
     }
-    let name = agent::tools::Invocation::programs().find(|name| Path::new(program).ends_with(name))?;
+    let name = agent_tools::Invocation::programs().find(|name| Path::new(program).ends_with(name))?;
     let command_line: Vec<String> =
         command_line.into_iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
     Some(ExitCode::from(pacemaker::run(name, &command_line)))

@@ -16,10 +16,6 @@ use bytes::BufMut;
 
 use super::MacAddress;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{AddressClaim as Claim, FilterCondition as Word, packet_filter as interesting, probe as question};
-
 /// The Ethernet frame type of ARP.
 pub const ARP: u16 = 0x0806;
 /// The Ethernet frame type of IPv6.

@@ -21,10 +21,6 @@ use super::frames::AddressClaim;
 use super::{Lease, LinkState, MacAddress};
 use shimai_model::time::Instant;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{AddressHolder as Holder, LIFETIME_SECONDS as VALID_SECONDS};
-
 /// The address lifetime given to the kernel, in seconds (its smallest unit). Removal can take up to 0.3 s longer.
 pub const LIFETIME_SECONDS: u32 = 1;
 
@@ -187,7 +183,6 @@ impl AddressHolder {
     }
 
     /// The other host that uses the held address, until it no longer replies to probes.
-    #[doc(hidden)]
     #[must_use]
     pub fn conflicting_host(&self) -> Option<MacAddress> {
         let State::Held(held) = self.state else { return None };

@@ -10,10 +10,6 @@ use thiserror::Error;
 use super::parameters::VipParameters;
 use super::{LinkState, MacAddress};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{AssignError as PlaceError, VirtualIp as Place};
-
 /// The kernel's limit on the length of a label, including the interface name and the colon.
 const LABEL_MAX: usize = 15;
 
@@ -98,7 +94,6 @@ impl VipParameters {
     }
 
     /// Where a held address belongs now. That changes only if its network has moved to another interface, such as a new bridge.
-    #[doc(hidden)]
     #[must_use]
     pub fn current_place(&self, held: &VirtualIp, interfaces: &[Interface]) -> VirtualIp {
         let is_its_network =

@@ -21,10 +21,6 @@ use core::fmt;
 
 use shimai_model::time::Instant;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{LinkState as Link, MacAddress as Hardware, interface as place, monitor as finding};
-
 /// For how long an address may be held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lease {

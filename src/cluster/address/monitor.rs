@@ -7,10 +7,6 @@ use super::interface::{AssignError, VirtualIp};
 use super::parameters::ParameterError;
 use crate::status::code;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{HostAddress as Present, OcfResult as Report, check_addresses as judge};
-
 /// `OCF_ERR_GENERIC`: the exit code for any failure without a more specific code.
 const FAILED: u8 = 1;
 

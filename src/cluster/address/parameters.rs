@@ -8,10 +8,6 @@ use std::collections::BTreeMap;
 
 use thiserror::Error;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::VipParameters as Parameters;
-
 /// The maximum number of addresses in one service. Each needs its own socket.
 pub const ADDRESSES_MAX: usize = 64;
 

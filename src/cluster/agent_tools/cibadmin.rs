@@ -39,7 +39,6 @@ const SECTIONS: &[&str] = &[
 
 /// The elements of the CIB that `cibadmin --query` prints.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CibSelection {
     /// An XPath 1.0 expression.
     pub xpath: String,

@@ -13,7 +13,6 @@ const SIMULATE: &str = "crm_simulate";
 
 /// A parsed command line of one of Pacemaker's tools.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Invocation {
     /// Fixed text, or a [`super::Request`] to the daemon.
     Basic(BasicInvocation),
@@ -27,7 +26,6 @@ pub enum Invocation {
 
 /// Further requests to the daemon, beside those of the closed enum [`super::Request`]. They get a [`super::Reply`] too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Query {
     /// The status in the XML format of `crm_mon --as-xml`.
     LegacyStatusXml,

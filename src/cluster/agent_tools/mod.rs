@@ -23,13 +23,6 @@ pub use invocation::{Invocation, Query};
 pub use monitor::StatusFile;
 pub use view::ClusterView;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{
-    AttributeScope as Subject, BasicInvocation as Asked, MemberInfo as MemberLine, NodeQuery as Members,
-    OutputStyle as Style, ToolOutput as Output, ToolReply as Reply, ToolRequest as Request,
-};
-
 /// The version of Pacemaker whose tools these imitate.
 const VERSION: &str = "2.1.5";
 

@@ -51,7 +51,6 @@ const SIMULATE_OPTIONS: &[ToolOption<Flag>] = &[
 
 /// `crm_mon` that writes the status as HTML to a file, as the `ClusterMon` agent calls it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StatusFile {
     /// The file to write.
     pub path: String,

@@ -8,10 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::name::{AgentClass, AgentName, AgentNameError};
 use super::result::REASON_PREFIX;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::AgentCall as Call;
-
 /// The CRM feature set of Pacemaker 2.1.5. Agents read it to learn which tool options exist; shimai's tools support
 /// those.
 const FEATURE_SET: &str = "3.16.2";
@@ -56,7 +52,6 @@ impl AgentCall {
     }
 
     /// Whether the processes that the service has left are to be ended after this call.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_stop_after_failure(&self) -> bool {
         self.operation == "stop" && self.meta.contains_key(AFTER_FAILURE)

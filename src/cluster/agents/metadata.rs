@@ -14,13 +14,6 @@ use thiserror::Error;
 
 use crate::configuration::values::duration;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{
-    AdvisedOperation as Advice, AgentMetadata as Metadata, AgentMetadataError as MetadataError,
-    AgentParameter as Parameter, ParameterMismatch as Fault, ParameterType as Kind,
-};
-
 /// The parsed OCF metadata of a resource agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentMetadata {

@@ -18,10 +18,3 @@ pub use metadata::AgentMetadata;
 pub use name::{AgentClass, AgentName, Native};
 pub use redaction::without_url_secrets;
 pub use result::AgentResult;
-
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{
-    AgentCall as Call, AgentClass as Class, AgentMetadata as Metadata, AgentName as Name, AgentResult as Answer,
-    result as answer,
-};

@@ -5,10 +5,6 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{AgentClass as Class, AgentName as Name, AgentNameError as NameError};
-
 /// The name of a resource agent or fence agent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AgentName {

@@ -9,10 +9,6 @@ use crate::configuration::Role;
 use crate::status::NodeState;
 use crate::status::plan::{Plan, Task};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{NotifyLists as Lists, NotifyPhase as Phase, action_name as verb};
-
 /// Whether a notification is sent before or after its action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NotifyPhase {

@@ -1,7 +1,6 @@
 //! Removes the parts of URLs that can be credentials from text for the log or the status. Programs often quote a URL that failed.
 
 /// Removes the user, the password and the query from each URL with a host. HTTP loses its path too, where webhooks have their token.
-#[doc(hidden)]
 #[must_use]
 pub fn without_url_secrets(mut text: &str) -> String {
     let mut shown = String::with_capacity(text.len());

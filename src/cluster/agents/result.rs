@@ -6,10 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::status::code;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{AgentResult as Answer, describe_code as words};
-
 /// The result of an agent call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentResult {

@@ -219,7 +219,6 @@ pub(super) fn record_backlog_step(edit: &mut Edit<'_>, node: &str, name: &str, s
 }
 
 /// Has the Primary grow the replica and the file system to the volume's size, because it may serve a copy that has missed a grow.
-#[doc(hidden)]
 pub fn repeat_growth(volume: &mut Volume) {
     (volume.needs_resize, volume.size_before_resize) = (true, None);
     let formatted = volume.mount.iter_mut().filter(|mount| mount.state == MountState::Ready);

@@ -9,7 +9,6 @@ use super::{
 use crate::state::ClusterState;
 
 /// Work that has to end before a request can continue.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Activity {
     pub text: String,

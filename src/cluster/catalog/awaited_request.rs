@@ -12,7 +12,6 @@ use crate::state::timeline::StorageKind;
 use shimai_model::error_kind::ErrorKind;
 
 /// A request on a volume that has been planned.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct AwaitedRequest {
     /// The id of the request's record, if the catalog got one.

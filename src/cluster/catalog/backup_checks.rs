@@ -9,7 +9,6 @@ use crate::status::Timestamp;
 use shimai_model::ids::CheckpointId;
 
 /// Whether the run that was claimed last must check its backup.
-#[doc(hidden)]
 #[must_use]
 pub fn is_check_due(schedule: &Schedule) -> bool {
     let elapsed = schedule.last_start.zip(schedule.last_check).and_then(|(start, last)| start.0.checked_sub(last.0));
@@ -19,7 +18,6 @@ pub fn is_check_due(schedule: &Schedule) -> bool {
 }
 
 /// Records what the check of a run has found, unless the schedule has another run or location than `claimed` by now.
-#[doc(hidden)]
 pub fn record_check(edit: &mut Edit<'_>, volume: &str, id: &ScheduleId, claimed: &Schedule, is_intact: bool) {
     let schedule = edit.catalog.volumes.get_mut(volume).and_then(|it| it.schedule_mut(id));
     let is_same = |it: &Schedule| (it.last_start, &it.directory) == (claimed.last_start, &claimed.directory);
@@ -30,7 +28,6 @@ pub fn record_check(edit: &mut Edit<'_>, volume: &str, id: &ScheduleId, claimed:
 }
 
 /// The time of the newest backup's data. If a check has found its chain damaged, the last success of another schedule.
-#[doc(hidden)]
 #[must_use]
 pub fn last_good_backup(volume: &Volume) -> Option<Timestamp> {
     let schedules = || volume.all_schedules().filter_map(|(_, it)| Some((it.directory.as_ref()?, it)));
@@ -46,7 +43,6 @@ fn is_below(location: &str, above: &str) -> bool {
 }
 
 /// Formats an age in its largest whole unit, such as `3h`. Days begin at two, so that a missed daily backup shows.
-#[doc(hidden)]
 #[must_use]
 pub fn format_age(seconds: u64) -> String {
     match seconds / 3600 {

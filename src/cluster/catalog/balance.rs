@@ -17,7 +17,6 @@ use crate::state::ClusterState;
 use shimai_model::error_kind::ErrorKind;
 
 /// The number of copies on each online node that takes new ones.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Balance(pub BTreeMap<String, usize>);
 

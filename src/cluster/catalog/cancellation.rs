@@ -14,7 +14,6 @@ const REASON: &str = "an operator has cancelled the operation";
 ///
 /// # Errors
 /// The change can only be completed. The message says what it waits for.
-#[doc(hidden)]
 pub fn cancel_request(edit: &mut Edit<'_>, record: &RequestRecord) -> Result<(), CatalogError> {
     let (state, object) = (edit.state, record.object.as_deref().unwrap_or_default());
     if request_outcome(state, record).is_some() {

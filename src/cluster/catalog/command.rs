@@ -14,7 +14,6 @@ pub const STORAGE_COMMAND: &str = "storage-command";
 /// A command on the catalog.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum StorageCommand {
     /// A command on a pool.
     Pool(PoolCommand),
@@ -41,7 +40,6 @@ pub enum StorageCommand {
 /// A command on a pool.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum PoolCommand {
     /// The parsed command `pool create`.
     Create {
@@ -62,7 +60,6 @@ pub enum PoolCommand {
 /// The arguments that `volume create` and `volume clone` share.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct NewVolume {
     /// The volume's name.
     pub name: String,
@@ -101,7 +98,6 @@ pub struct NewVolume {
 /// The arguments of `volume add-copy` and `volume replace-copy`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct NewCopy {
     /// The node that becomes a host.
     pub node: String,
@@ -122,7 +118,6 @@ pub struct NewCopy {
 /// A command on a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum VolumeCommand {
     /// The parsed command `volume create`.
     Create {
@@ -225,7 +220,6 @@ pub enum VolumeCommand {
 /// A command on a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum SnapshotCommand {
     /// The parsed command `snapshot create`.
     Create {
@@ -246,7 +240,6 @@ pub enum SnapshotCommand {
 /// A command on a schedule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum ScheduleCommand {
     /// The parsed command `schedule create`.
     Create {

@@ -14,7 +14,6 @@ use shimai_model::error_kind::ErrorKind;
 ///
 /// # Errors
 /// The configuration exceeds a limit.
-#[doc(hidden)]
 pub fn plan_configuration(
     edit: &mut Edit<'_>,
     change: &mut ConfigurationChange,

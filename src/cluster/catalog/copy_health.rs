@@ -36,7 +36,6 @@ pub fn has_lost_disk(state: &ClusterState, name: &str, node: &str) -> bool {
 
 /// Whether a copy is in the in-sync set, and does not report that its link to the Primary is down. A Primary removes such a copy
 /// from the set only after its promotion, or at its next write.
-#[doc(hidden)]
 #[must_use]
 pub fn is_replicating(state: &ClusterState, name: &str, node: &str) -> bool {
     let is_disconnected =
@@ -55,7 +54,6 @@ pub(super) fn has_lost_file(state: &ClusterState, name: &str, node: &str) -> boo
 
 impl Volume {
     /// A copy besides the Primary's whose open file in a pool was removed: its node and that pool.
-    #[doc(hidden)]
     #[must_use]
     pub fn secondary_without_file<'a>(&'a self, state: &ClusterState, name: &str) -> Option<(&'a str, &'a str)> {
         let primary = holder(state, name)?;
@@ -64,7 +62,6 @@ impl Volume {
     }
 
     /// Whether no operation runs and no new disk is being filled, so that one more disk may be replaced.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_lose_a_copy(&self, state: &ClusterState, name: &str) -> bool {
         let is_filling = |node: &String| {

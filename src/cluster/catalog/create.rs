@@ -44,7 +44,6 @@ const SYSTEM_DIRECTORIES: [&str; 15] = [
 
 /// What a node has replied when it was asked whether it can take a disk of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct NodeOffer {
     /// The state of the pool there.
     pub usage: PoolUsage,
@@ -55,7 +54,6 @@ pub struct NodeOffer {
     /// Whether the node's `.res` files define a resource with the volume's name.
     pub is_in_files: bool,
     /// Whether a pair that runs there can take another peer, as it can from release 0.4.0 on.
-    #[doc(hidden)]
     pub can_change_peer: bool,
     /// The minor numbers that are taken there.
     pub minors: Vec<u32>,
@@ -68,7 +66,6 @@ pub type NodeOffers = BTreeMap<String, NodeOffer>;
 
 /// Where the data of a new volume comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Origin<'a> {
     /// The volume is empty.
     Blank {

@@ -17,7 +17,6 @@ const FORMAT: u32 = 1;
 
 /// The description of one disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct DiskDescription {
     format: u32,
     /// The cluster's name.
@@ -67,7 +66,6 @@ impl DiskDescription {
 
     /// Whether the cluster has served the volume without this disk, and has deleted the volume since. A node that was off keeps
     /// its old description, but the grant record of a volume whose disks were kept still has the last in-sync set.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_behind_deleted_volume(&self, state: &ClusterState) -> bool {
         self.cluster == state.name
@@ -92,7 +90,6 @@ pub fn disk_descriptions(state: &ClusterState, node: &str) -> Vec<DiskDescriptio
 }
 
 /// Like [`disk_descriptions`], for one volume.
-#[doc(hidden)]
 #[must_use]
 pub fn volume_descriptions(state: &ClusterState, node: &str, name: &str) -> Vec<DiskDescription> {
     let is_described = |volume: &&Volume| !volume.copies.contains_key(node) || is_checked(state, volume, node);

@@ -24,7 +24,6 @@ use shimai_model::text::single_line;
 /// A working copy of the catalog, with the changes of grant records and cluster resources that belong to it. All of it is committed
 /// in one log entry, or none of it.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Edit<'a> {
     /// The state that the change is based on. It does not show the change.
     pub state: &'a ClusterState,
@@ -199,7 +198,6 @@ impl<'a> Edit<'a> {
     }
 
     /// Begins the removal of a member. Below [`REVIEW_LEVEL`], the edit can have no other change.
-    #[doc(hidden)]
     pub fn remove_member(&mut self, node: &str) {
         self.leaving = Some(node.into());
     }
@@ -211,7 +209,6 @@ impl<'a> Edit<'a> {
     }
 
     /// Changes the cluster's timeouts. It cannot be combined with a change of the configuration.
-    #[doc(hidden)]
     pub fn change_timeouts(&mut self, value: Timeouts) {
         self.require_review_level();
         self.timeouts = Some(value);
@@ -236,7 +233,6 @@ impl<'a> Edit<'a> {
     }
 
     /// Whether the change has a new revision of the configuration.
-    #[doc(hidden)]
     #[must_use]
     pub const fn has_new_configuration(&self) -> bool {
         self.configuration.is_some()
@@ -246,7 +242,6 @@ impl<'a> Edit<'a> {
     ///
     /// # Errors
     /// The change would break a promise.
-    #[doc(hidden)]
     pub fn review(self, consent: Consent) -> Result<Verdict, CatalogError> {
         let Self { state, now, .. } = self;
         let Some(entry) = self.into_reviewed_entry(0, "") else { return Ok(Verdict::default()) };
@@ -255,7 +250,6 @@ impl<'a> Edit<'a> {
 
     /// Like [`into_entry`](Self::into_entry), for a change that is reviewed. From [`REVIEW_LEVEL`] on, the entry is void after any
     /// change of the configuration or the members, so that the review is repeated.
-    #[doc(hidden)]
     #[must_use]
     pub fn into_reviewed_entry(self, id: u64, node: &str) -> Option<Entry> {
         let reviewed = self.has_review_level().then(|| ReviewedState::of(self.state));

@@ -21,7 +21,6 @@ use crate::scheduler::effective::copies::ColocatedVolume;
 use crate::state::ClusterState;
 
 /// How far a node is with giving up one volume.
-#[doc(hidden)]
 #[derive(Debug)]
 pub enum HostMove {
     /// The leader has to call [`plan_host_move`].
@@ -33,7 +32,6 @@ pub enum HostMove {
 }
 
 /// The nodes that are [being evacuated](is_being_evacuated).
-#[doc(hidden)]
 #[must_use]
 pub fn evacuated_nodes(state: &ClusterState) -> BTreeSet<&str> {
     let declared = state.catalog().members.keys().map(String::as_str).filter(|node| is_being_evacuated(state, node));
@@ -41,13 +39,11 @@ pub fn evacuated_nodes(state: &ClusterState) -> BTreeSet<&str> {
 }
 
 /// The volumes that a node has yet to give up.
-#[doc(hidden)]
 pub fn host_moves<'a>(state: &'a ClusterState, node: &'a str) -> impl Iterator<Item = (&'a str, HostMove)> {
     state.catalog().volumes.keys().filter_map(move |name| Some((name.as_str(), host_move(state, name, node)?)))
 }
 
 /// Whether the evacuation of a node is complete.
-#[doc(hidden)]
 #[must_use]
 pub fn is_evacuated(state: &ClusterState, node: &str) -> bool {
     host_moves(state, node).next().is_none() && check_snapshots_have_left(state, node).is_ok()
@@ -57,7 +53,6 @@ pub fn is_evacuated(state: &ClusterState, node: &str) -> bool {
 ///
 /// # Errors
 /// The message names the snapshots.
-#[doc(hidden)]
 pub fn check_snapshots_have_left(state: &ClusterState, old: &str) -> Result<(), CatalogError> {
     let snapshots = snapshots_only_on(state, old).join(", ");
     if snapshots.is_empty() || !is_online(state, old) {
@@ -68,7 +63,6 @@ pub fn check_snapshots_have_left(state: &ClusterState, old: &str) -> Result<(), 
 }
 
 /// How far `old` is with giving up the volume `name`. `None` if nothing is left to do.
-#[doc(hidden)]
 #[must_use]
 pub fn host_move(state: &ClusterState, name: &str, old: &str) -> Option<HostMove> {
     let volume = state.catalog().volumes.get(name)?;
@@ -187,7 +181,6 @@ fn work_after_removal(state: &ClusterState, name: &str, volume: &Volume, old: &s
 }
 
 /// Whether [`plan_host_move`] chooses a node, and so needs offers.
-#[doc(hidden)]
 #[must_use]
 pub fn needs_replacement(state: &ClusterState, name: &str, old: &str) -> bool {
     let has_copy = state.catalog().volumes.get(name).is_some_and(|volume| volume.copies.contains_key(old));
@@ -199,7 +192,6 @@ pub fn needs_replacement(state: &ClusterState, name: &str, old: &str) -> bool {
 ///
 /// # Errors
 /// No node can take the copy, or the volume cannot be changed now.
-#[doc(hidden)]
 pub fn plan_host_move(
     edit: &mut Edit<'_>,
     name: &str,

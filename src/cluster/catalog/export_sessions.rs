@@ -23,7 +23,6 @@ const LOST_MAX: usize = 3;
 
 /// A connection that opens a volume on the export port.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct NewSession {
     /// The fingerprint of the client's certificate.
     pub fingerprint: String,
@@ -34,7 +33,6 @@ pub struct NewSession {
 
 /// Why a connection gets no session.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[doc(hidden)]
 pub enum SessionRefusal {
     #[error("the export of {name} has been removed in the meantime")]
     Revoked { name: String },
@@ -58,7 +56,6 @@ fn room(export: &VolumeExport) -> usize {
 /// Gives the export of a connection the room that its open connections need. Call it before [`begin_session`].
 ///
 /// The next Primary cannot work this out, because it sees only lost connections, and not which of them were lost together.
-#[doc(hidden)]
 pub fn make_room(state: &ClusterState, volume: &mut Volume, new: &NewSession, open: &[u64]) {
     let export = volume.exports.values_mut().find(|it| it.fingerprint == new.fingerprint);
     let Some(export) = export.filter(|_| state.required_level() >= REVIEW_LEVEL) else { return };
@@ -85,7 +82,6 @@ fn oldest_dispensable(sessions: &[ExportSession], new: &ExportSession, open: &[u
 ///
 /// # Errors
 /// The client may not write, or another program is the writer.
-#[doc(hidden)]
 pub fn begin_session(name: &str, volume: &mut Volume, new: &NewSession, open: &[u64]) -> Result<bool, SessionRefusal> {
     let (name, record) = (name.to_owned(), &new.record);
     let permitted = volume.exports.iter().find(|(_, it)| {
@@ -122,7 +118,6 @@ pub fn begin_session(name: &str, volume: &mut Volume, new: &NewSession, open: &[
 
 /// Removes the record of a connection that its client has ended. If it `has_written`, it was the writer, whose earlier connections
 /// end with it. Otherwise it may have been a look at the disk of an idle guest.
-#[doc(hidden)]
 pub fn end_session(volume: &mut Volume, id: u64, has_written: bool, open: &[u64]) {
     for (client, export) in &mut volume.exports {
         let Some(index) = export.sessions.iter().position(|it| it.id == id) else { continue };
@@ -137,7 +132,6 @@ pub fn end_session(volume: &mut Volume, id: u64, has_written: bool, open: &[u64]
 }
 
 /// The client records that a volume needs for its sessions.
-#[doc(hidden)]
 pub fn session_clients(volume: &Volume) -> impl Iterator<Item = VolumeClient> {
     volume.exports.iter().filter_map(|(client, export)| {
         Some(VolumeClient { host: export.sessions.first()?.client.ip().to_string(), name: Some(client.clone()) })

@@ -16,7 +16,6 @@ const EXPORTS_MAX: usize = 32;
 
 /// The arguments of `volume export`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct NewExport {
     /// The client's name.
     pub client: String,

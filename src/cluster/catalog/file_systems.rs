@@ -31,9 +31,7 @@ const XFS_OPTIONS: &str = "allocsize attr2 noattr2 filestreams gqnoenforce gquot
     uquota wsync";
 
 /// What the superblock at the start of a volume states.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct FoundFileSystem {
     /// The type, as in `fstype`.
     pub fs: &'static str,
@@ -78,7 +76,6 @@ fn typed_mounts<'a>(configuration: &'a Configuration, name: &str) -> Vec<TypedMo
 }
 
 /// Whether a mount of the volume depends on the type of its file system.
-#[doc(hidden)]
 #[must_use]
 pub fn has_typed_mount(state: &ClusterState, name: &str) -> bool {
     state.catalog().volumes.get(name).is_some_and(|volume| volume.mount.is_some())
@@ -147,7 +144,6 @@ pub fn adapt_mount_to_backup(edit: &mut Edit<'_>, name: &str, fs: Option<&str>) 
 }
 
 /// Records the file system on a disk that the operation `id` has built from a snapshot.
-#[doc(hidden)]
 pub fn record_built_file_system(edit: &mut Edit<'_>, name: &str, id: u64, found: FoundFileSystem) {
     let operation = edit.catalog.volumes.get_mut(name).and_then(|volume| volume.operation.as_mut());
     if let Some(operation) = operation.filter(|operation| operation.id == id) {
@@ -156,9 +152,7 @@ pub fn record_built_file_system(edit: &mut Edit<'_>, name: &str, id: u64, found:
 }
 
 /// A disk whose data may be older than what the catalog knows of the file system.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KeptCopy {
     /// The disk of the Primary.
     pub disk: Disk,
@@ -166,7 +160,6 @@ pub struct KeptCopy {
 }
 
 /// The copy on `node`, if that serves a volume whose file system no node has examined since a forced grant or a rebuild.
-#[doc(hidden)]
 #[must_use]
 pub fn unexamined_copy(state: &ClusterState, node: &str, name: &str) -> Option<KeptCopy> {
     let volume = state.catalog().volumes.get(name)?;
@@ -185,7 +178,6 @@ pub fn unexamined_copy(state: &ClusterState, node: &str, name: &str) -> Option<K
 ///
 /// # Errors
 /// A mount resource cannot be changed.
-#[doc(hidden)]
 pub fn record_kept_file_system(
     edit: &mut Edit<'_>,
     node: &str,

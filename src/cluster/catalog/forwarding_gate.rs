@@ -82,7 +82,6 @@ pub(super) fn snapshot_routes(state: &ClusterState, name: &str, snapshot: &str, 
 }
 
 /// The node that reads a snapshot for `reader`, which is `reader` itself if it can.
-#[doc(hidden)]
 #[must_use]
 pub fn snapshot_server(state: &ClusterState, name: &str, snapshot: &str, reader: &str) -> Option<String> {
     snapshot_routes(state, name, snapshot, reader).into_iter().next().map(|route| route.node)

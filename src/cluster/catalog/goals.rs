@@ -74,7 +74,6 @@ pub fn request_outcome(state: &ClusterState, record: &RequestRecord) -> Option<R
 }
 
 /// How far a running request with the goal [`Goal::InPool`] or [`Goal::Balanced`] is. `None` if nothing is left to do.
-#[doc(hidden)]
 #[must_use]
 pub fn next_rearrangement(state: &ClusterState, record: &RequestRecord) -> Option<HostMove> {
     if record.goal == Goal::Balanced {

@@ -20,7 +20,6 @@ use shimai_model::error_kind::ErrorKind;
 
 /// The disks of one volume that a node has found, and where the operator wants its other copies.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Import {
     /// The node with the disks.
     pub node: String,

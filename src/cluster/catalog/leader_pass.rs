@@ -10,7 +10,6 @@ use crate::state::ClusterState;
 use crate::status::Timestamp;
 
 /// Whether [`run_leader_pass`] may have anything to do.
-#[doc(hidden)]
 #[must_use]
 pub fn needs_leader_pass(state: &ClusterState) -> bool {
     let catalog = state.catalog();
@@ -25,7 +24,6 @@ pub fn needs_leader_pass(state: &ClusterState) -> bool {
 }
 
 /// Commits or undoes the operations that are due, records the results of requests, and removes what is no longer needed.
-#[doc(hidden)]
 pub fn run_leader_pass(edit: &mut Edit<'_>) {
     edit.catalog.members = due_records(edit.state, edit.now);
     remove_deleted_records(edit);

@@ -66,7 +66,6 @@ fn store(records: &mut BTreeMap<String, MemberRecord>, node: &str, record: Membe
 ///
 /// # Errors
 /// The name is not that of a node, an online node would be gone, or a leaving node would restart.
-#[doc(hidden)]
 pub fn set_member_state(edit: &mut Edit<'_>, node: &str, wanted: MemberState) -> Result<(), CatalogError> {
     let (state, mut record) = (edit.state, current_record(edit.state, node));
     check_node(state, node)
@@ -135,11 +134,9 @@ pub(super) fn check_stores(state: &ClusterState, node: &str) -> Result<(), Catal
 
 impl Volume {
     /// How `rebuild-after=off` is stored: as 100 years, which every release understands.
-    #[doc(hidden)]
     pub const NO_REBUILD_SECONDS: u64 = 36_500 * 24 * 3600;
 
     /// The value of the option `rebuild-after`, if an operator has set it.
-    #[doc(hidden)]
     #[must_use]
     pub fn rebuild_after_option(&self) -> Option<String> {
         let seconds = self.rebuild_after_seconds?;
@@ -170,7 +167,6 @@ fn rebuild_limit(state: &ClusterState, name: &str, volume: &Volume) -> Option<Du
 /// How long a leader observes a lost copy before it replaces that copy. `None` unless the copy is lost and `rebuild-after` applies.
 ///
 /// A disk that is still in the in-sync set is not lost: it may be the last good copy.
-#[doc(hidden)]
 #[must_use]
 pub fn rebuild_delay(
     state: &ClusterState,

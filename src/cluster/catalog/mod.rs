@@ -18,7 +18,6 @@ mod absent_hosts;
 mod activity;
 mod advance;
 mod advance_copies;
-#[doc(hidden)]
 pub mod advice;
 mod attachments;
 mod awaited_request;
@@ -43,9 +42,7 @@ mod evacuation;
 mod export_sessions;
 mod exports;
 mod file_systems;
-#[doc(hidden)]
 pub mod forwarded_attachments;
-#[doc(hidden)]
 pub mod forwarding_gate;
 mod goals;
 mod holding;
@@ -58,12 +55,10 @@ mod member_numbers;
 mod member_states;
 mod moves;
 mod node_choice;
-#[doc(hidden)]
 pub mod owners;
 mod placement;
 mod pool_moves;
 mod pools;
-#[doc(hidden)]
 pub mod promises;
 mod removal;
 mod rename;
@@ -108,7 +103,6 @@ pub use change_copies::{
     plan_move_site, plan_remove_copy,
 };
 pub use clone_snapshots::{delete_spent_clone_snapshots, request_clone_snapshot, spent_clone_snapshots};
-#[doc(hidden)]
 pub use cluster_stop::{idle_nodes, set_cluster_stopped, unstopped_services};
 pub use command::{
     NewCopy, NewVolume, PoolCommand, STORAGE_COMMAND, ScheduleCommand, SnapshotCommand, StorageCommand, VolumeCommand,
@@ -128,7 +122,6 @@ pub use evacuation::{
     HostMove, check_snapshots_have_left, evacuated_nodes, host_move, host_moves, is_evacuated, needs_replacement,
     plan_host_move,
 };
-#[doc(hidden)]
 pub use export_sessions::{NewSession, SessionRefusal, begin_session, end_session, make_room, session_clients};
 pub use exports::{NewExport, export_volume, forget_client, unexport_volume};
 pub use file_systems::{

@@ -15,7 +15,6 @@ use crate::state::ClusterState;
 use shimai_model::error_kind::ErrorKind;
 
 /// The request that is moving a volume to another pool, if there is one. Its object is the pool.
-#[doc(hidden)]
 #[must_use]
 pub fn running_pool_move<'a>(state: &'a ClusterState, name: &str) -> Option<&'a RequestRecord> {
     let mut running = state.catalog().requests.iter().filter(|it| it.ended.is_none() && it.goal == Goal::InPool);
@@ -23,7 +22,6 @@ pub fn running_pool_move<'a>(state: &'a ClusterState, name: &str) -> Option<&'a 
 }
 
 /// The nodes whose copies are outside `pool`, in the order in which they move.
-#[doc(hidden)]
 #[must_use]
 pub fn copies_outside<'a>(state: &'a ClusterState, name: &str, pool: &str) -> Vec<&'a str> {
     let copies = state.catalog().volumes.get(name).into_iter().flat_map(|volume| &volume.copies);
@@ -46,7 +44,6 @@ pub(super) fn incomplete_copy<'a>(state: &ClusterState, name: &str, volume: &'a 
 ///
 /// # Errors
 /// A node lacks the pool or the room, a copy is not in sync, or an attachment keeps the Primary on its node.
-#[doc(hidden)]
 pub fn plan_pool_move(edit: &mut Edit<'_>, name: &str, pool: &str, offers: &NodeOffers) -> Result<(), CatalogError> {
     let state = edit.state;
     let volume = edit.state.catalog().volume(name)?;
@@ -105,7 +102,6 @@ pub(super) fn pool_move(state: &ClusterState, name: &str, volume: &Volume, pool:
 ///
 /// # Errors
 /// As for [`plan_replace`].
-#[doc(hidden)]
 pub fn plan_pool_step(
     edit: &mut Edit<'_>,
     name: &str,

@@ -18,7 +18,6 @@ const BULK_PERCENT_MAX: u8 = 94;
 
 impl PoolKind {
     /// Whether the pool allocates on write.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_thin(&self) -> bool {
         matches!(self, Self::ThinDirectory { .. } | Self::LvmThin { .. })
@@ -28,7 +27,6 @@ impl PoolKind {
 impl PoolUsage {
     /// The bytes that restores, clones, copied snapshots and resyncs may still take. `None` unless the pool is thin:
     /// any other has allocated its disks in full.
-    #[doc(hidden)]
     #[must_use]
     pub fn bulk_room(&self) -> Option<u64> {
         let room = self.free.saturating_sub(self.total / 100 * u64::from(100 - BULK_PERCENT_MAX));
@@ -37,7 +35,6 @@ impl PoolUsage {
     }
 
     /// The bytes that a bulk writer may write before it measures the pool again. Several writers share the room.
-    #[doc(hidden)]
     #[must_use]
     pub fn bulk_step(&self) -> u64 {
         self.total / 200
@@ -46,7 +43,6 @@ impl PoolUsage {
 
 /// What `pool create` has to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PoolPlan {
     /// The pool's kind, with a directory's path in normal form.
     pub kind: PoolKind,

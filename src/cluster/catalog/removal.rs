@@ -14,7 +14,6 @@ use crate::state::ClusterState;
 use shimai_model::destruction::{Proof, Reading};
 
 /// The results of the checks so far.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct RemovalFindings {
     /// Whether the disk was promoted outside the cluster, and has not been in sync since.
@@ -30,7 +29,6 @@ pub struct RemovalFindings {
 }
 
 /// What the node has to find out next. `name` is that of the successor's volume.
-#[doc(hidden)]
 #[derive(Debug)]
 pub enum RemovalCheck<'a> {
     /// Whether the pool has the disk.
@@ -152,7 +150,6 @@ impl RemovalFindings {
 }
 
 /// Whether a proof from the state `before` still holds. An operator may have taken the disk back, or forced a grant.
-#[doc(hidden)]
 #[must_use]
 pub fn is_proof_current(before: &ClusterState, now: &ClusterState, disk: &Disk) -> bool {
     let [old, new] = [before, now].map(|state| {

@@ -26,7 +26,6 @@ const CSI_LABEL: &str = "csi.shimai/name";
 ///
 /// # Errors
 /// The name is invalid or taken, the volume is busy or in use, or one of its hosts is offline.
-#[doc(hidden)]
 pub fn plan_rename(edit: &mut Edit<'_>, name: &str, new: &str, offers: &NodeOffers) -> Result<u64, CatalogError> {
     let volume = idle_volume(edit, name)?;
     edit.require_review_level();

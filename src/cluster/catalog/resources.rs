@@ -30,7 +30,6 @@ pub fn volume_service(configuration: &Configuration, volume: &str) -> Option<Str
 
 /// Raises each `clone-max` that would stop a host of a volume. A saved configuration or an old revision lacks the hosts
 /// that were added later.
-#[doc(hidden)]
 pub fn keep_hosts_running(catalog: &Catalog, change: &mut ConfigurationChange) {
     let volumes = effective::granted_volumes(&change.configuration);
     for clone in &mut change.configuration.services {

@@ -46,7 +46,6 @@ pub fn record_backup(edit: &mut Edit<'_>, volume_id: u64, checkpoint: u64, node:
 ///
 /// # Errors
 /// The volume does not exist.
-#[doc(hidden)]
 pub fn register_backup(edit: &mut Edit<'_>, name: &str, checkpoint: u64) -> Result<(), CatalogError> {
     let volume = edit.volume(name)?;
     volume.registered_backup = volume.registered_backup.max(checkpoint);
@@ -61,7 +60,6 @@ pub fn register_backup(edit: &mut Edit<'_>, name: &str, checkpoint: u64) -> Resu
 ///
 /// # Errors
 /// The volume does not exist.
-#[doc(hidden)]
 pub fn register_backup_in_series(
     edit: &mut Edit<'_>,
     name: &str,
@@ -82,7 +80,6 @@ pub fn register_backup_in_series(
 }
 
 /// The registered checkpoints by series. `None` if the catalog's level does not allow that record.
-#[doc(hidden)]
 #[must_use]
 pub fn backup_series(state: &ClusterState, volume: &Volume) -> Option<BackupSeries> {
     (state.required_level() >= REVIEW_LEVEL).then(|| recorded_series(volume))
@@ -94,7 +91,6 @@ fn recorded_series(volume: &Volume) -> BackupSeries {
 }
 
 /// The highest checkpoint of [`register_backup`], or 0. `None` if the catalog's level does not allow that record.
-#[doc(hidden)]
 #[must_use]
 pub fn registered_backup(state: &ClusterState, volume: &Volume) -> Option<u64> {
     (state.required_level() >= MEMBERS_LEVEL).then_some(volume.registered_backup)
@@ -116,7 +112,6 @@ pub fn newer_backup<'a>(
 /// Records that a volume was filled from the backup of another one, so that its own backups can take the place of those.
 ///
 /// A volume that has backups gets no record, because they have other data and would count for `--keep`.
-#[doc(hidden)]
 pub fn record_source_backup(edit: &mut Edit<'_>, name: &str, backup: SourceBackup) {
     let can_record = edit.has_review_level();
     let volume = edit.catalog.volumes.get_mut(name).filter(|it| it.id != backup.volume_id);
@@ -128,14 +123,12 @@ pub fn record_source_backup(edit: &mut Edit<'_>, name: &str, backup: SourceBacku
 /// The record of [`record_source_backup`], if the volume of that backup is known to be gone.
 ///
 /// Its absence from this catalog is no proof: a rehearsal of a recovery has the name of a cluster that still runs the volume.
-#[doc(hidden)]
 #[must_use]
 pub fn source_backup<'a>(catalog: &Catalog, volume: &'a Volume) -> Option<&'a SourceBackup> {
     absent_source(catalog, volume).filter(|source| catalog.gone_volumes.contains(&source.volume_id))
 }
 
 /// The id of the volume from whose backup `volume` was filled, if [`adopt_backups`] would let it inherit that volume's backups.
-#[doc(hidden)]
 #[must_use]
 pub fn unadopted_source(catalog: &Catalog, volume: &Volume) -> Option<u64> {
     absent_source(catalog, volume).map(|source| source.volume_id).filter(|id| !catalog.gone_volumes.contains(id))
@@ -149,7 +142,6 @@ fn absent_source<'a>(catalog: &Catalog, volume: &'a Volume) -> Option<&'a Source
 ///
 /// # Errors
 /// The volume does not exist, was not filled from a backup, or this cluster has the volume of that backup.
-#[doc(hidden)]
 pub fn adopt_backups(edit: &mut Edit<'_>, name: &str) -> Result<(), CatalogError> {
     let Some(id) = absent_source(&edit.catalog, edit.catalog.volume(name)?).map(|source| source.volume_id) else {
         return Err(CatalogError::usage(format!(
@@ -178,13 +170,11 @@ pub fn await_restore(edit: &mut Edit<'_>, volume: &mut Volume) {
 }
 
 /// Stores what the command that creates `volume` is to do, if the catalog's level allows that.
-#[doc(hidden)]
 pub fn store_restore_intent(edit: &Edit<'_>, volume: &mut Volume, intent: RestoreIntent) {
     volume.restore_intent = edit.has_review_level().then_some(RestoreIntent { is_new_volume: true, ..intent });
 }
 
 /// Records whether the restore that has just begun is an import. Either kind can take the place of an interrupted other one.
-#[doc(hidden)]
 pub fn record_restore_kind(edit: &mut Edit<'_>, name: &str, import: Option<ImportIntent>) {
     if let Some(intent) = edit.catalog.volumes.get_mut(name).and_then(|volume| volume.restore_intent.as_mut()) {
         intent.import = import;
@@ -192,14 +182,12 @@ pub fn record_restore_kind(edit: &mut Edit<'_>, name: &str, import: Option<Impor
 }
 
 /// The command that has begun to restore a volume, and has not ended.
-#[doc(hidden)]
 #[must_use]
 pub fn restore_intent(volume: &Volume) -> Option<&RestoreIntent> {
     volume.restore_intent.as_ref()
 }
 
 /// Forgets the command of a restore, unless the volume still awaits its data.
-#[doc(hidden)]
 pub fn end_restore_intent(edit: &mut Edit<'_>, name: &str) {
     if let Some(volume) = edit.catalog.volumes.get_mut(name).filter(|volume| volume.restore.is_none()) {
         volume.restore_intent = None;

@@ -11,7 +11,6 @@ use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
 
 /// What a node has read from one of its disks.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReturningDisk {
     pub id: DiskId,
@@ -55,7 +54,6 @@ pub(super) fn awaits_force(state: &ClusterState, name: &str) -> bool {
 /// What to run in place of `primary --force` on a node whose copy is empty because its own disk was set aside.
 ///
 /// The result is a command without the program's name. It is `None` for any other copy, and once a copy is in sync.
-#[doc(hidden)]
 #[must_use]
 pub fn newer_disk_command(state: &ClusterState, name: &str, node: &str) -> Option<String> {
     let copy = state.catalog().volumes.get(name)?.copies.get(node)?;

@@ -24,7 +24,6 @@ const STALL_SECONDS_MIN: u64 = 3;
 
 /// The arguments of `schedule create`. One that is not given keeps the value that the schedule has.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ScheduleSettings {
     /// The interval between two starts.
     pub every_seconds: Option<u64>,
@@ -104,7 +103,6 @@ pub fn change_schedule(
 
 /// Whether a change of a backup schedule could delete a backup sooner. Each extra run does that, and a new time of day or a
 /// longer interval can make a run due at once. So the new times must be among the old ones.
-#[doc(hidden)]
 #[must_use]
 pub fn shortens_retention(old: &Schedule, new: &Schedule) -> bool {
     let adds_times = new.at_seconds != old.at_seconds || !new.every_seconds.is_multiple_of(old.every_seconds);

@@ -18,7 +18,6 @@ use shimai_model::error_kind::ErrorKind;
 
 /// What the Primary has found at the beginning of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum VolumeContents {
     /// Only zeroes.
     Blank,

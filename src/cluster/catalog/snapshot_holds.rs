@@ -11,7 +11,6 @@ use shimai_model::error_kind::ErrorKind;
 ///
 /// # Errors
 /// The snapshot does not exist, the node is offline, or the catalog's level has no holds.
-#[doc(hidden)]
 pub fn hold_snapshot(
     edit: &mut Edit<'_>,
     volume: &str,
@@ -32,7 +31,6 @@ pub fn hold_snapshot(
 }
 
 /// Removes the hold `id`, if the snapshot still has it.
-#[doc(hidden)]
 pub fn release_snapshot(edit: &mut Edit<'_>, volume: &str, snapshot: &str, id: u64) {
     if let Some(snapshot) = edit.catalog.volumes.get_mut(volume).and_then(|it| it.snapshots.get_mut(snapshot)) {
         snapshot.holds.retain(|hold| hold.id != id);

@@ -27,7 +27,6 @@ pub type PartPresence = BTreeMap<DiskId, bool>;
 
 /// A change of one snapshot's disks. Each variant has the node of the disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum PartChange {
     /// A part is no longer there.
     MarkMissing(String),

@@ -89,7 +89,6 @@ pub fn cancel_scheduled_snapshot(edit: &mut Edit<'_>, volume: &str) -> bool {
 /// Takes the newest snapshot of a volume from its schedule if the copy on `node` may lack its data, and returns its name.
 ///
 /// After a forced promotion of that copy, `--keep` would replace the snapshot with one of older data.
-#[doc(hidden)]
 pub fn keep_missed_snapshot(edit: &mut Edit<'_>, volume: &str, node: &str) -> Option<String> {
     let finished = edit.catalog.volumes.get_mut(volume)?.snapshots.iter_mut().filter(|(_, it)| is_finished(it));
     let (name, newest) = finished.filter(|(_, it)| !it.parts.contains_key(node)).max_by_key(|(_, it)| it.order())?;
@@ -102,7 +101,6 @@ pub fn keep_missed_snapshot(edit: &mut Edit<'_>, volume: &str, node: &str) -> Op
 
 /// The usage of a pool on one node, before a scheduled snapshot was taken and at present.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct PoolChange {
     /// The node that has measured the pool.
     pub node: String,
@@ -145,7 +143,6 @@ impl SnapshotRetention {
     }
 
     /// The schedule's snapshots of a volume with checksums, newest first, and its `--keep`.
-    #[doc(hidden)]
     #[must_use]
     pub fn checkable<'a>(&self, catalog: &'a Catalog) -> Option<(Vec<(&'a String, &'a Snapshot)>, usize)> {
         let (record, keep) = self.find(catalog).filter(|(record, _)| record.has_checksums())?;
@@ -153,7 +150,6 @@ impl SnapshotRetention {
     }
 
     /// Excludes the snapshots with these names from all deletions.
-    #[doc(hidden)]
     pub fn spare(&mut self, names: &[String]) {
         self.spared.extend_from_slice(names);
     }

@@ -23,7 +23,6 @@ use shimai_model::error_kind::ErrorKind;
 
 /// What the holder has observed while it captured a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Capture {
     /// The epoch of the grant under which writes were paused.
     pub epoch: u64,

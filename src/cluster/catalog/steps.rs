@@ -17,7 +17,6 @@ use crate::state::ClusterState;
 
 /// A piece of work on one node for one volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Step {
     /// Deletes a disk that has a tombstone.
     RemoveDisk {
@@ -97,7 +96,6 @@ pub enum Step {
 
 /// The result of a [`Step`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum StepResult {
     /// The step has succeeded.
     Done,
@@ -120,7 +118,6 @@ pub enum StepResult {
         reason: String,
     },
     /// [`Step::CheckDisk`] has read the node's pool.
-    #[doc(hidden)]
     Found {
         /// The disk of the node's copy, if it exists.
         listed: Option<Box<ReturningDisk>>,

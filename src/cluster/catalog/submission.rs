@@ -41,7 +41,6 @@ const NAME_BYTES_MAX: usize = 255;
 
 /// What a request does to the objects that it names.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Target {
     /// It creates the volume.
     NewVolume,
@@ -54,7 +53,6 @@ pub enum Target {
 
 /// A request on its way into the catalog.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Submission {
     /// The command, its objects, its caller and its key.
     pub record: RequestRecord,
@@ -74,7 +72,6 @@ pub struct Submission {
 
 /// An earlier request that had the same key and the same arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Repetition {
     /// The id of its record, unless that has expired.
     pub record: Option<u64>,
@@ -82,7 +79,6 @@ pub struct Repetition {
 
 /// The result of [`Submission::plan`].
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Submitted<T> {
     /// The result of the planning function.
     pub value: T,

@@ -20,7 +20,6 @@ use shimai_model::error_kind::ErrorKind;
 
 /// The member that rebuilds its cluster.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Survivor {
     /// The member's name.
     pub node: String,
@@ -30,7 +29,6 @@ pub struct Survivor {
 
 /// What the metadata of a survivor's disk says.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct SurvivingDisk {
     /// The current UUID, without the Primary flag.
     pub generation: u64,

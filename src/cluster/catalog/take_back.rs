@@ -17,7 +17,6 @@ use crate::state::timeline::StorageKind;
 use shimai_model::error_kind::ErrorKind;
 
 /// The former disks of a node's copy that have not been deleted yet. After a missed rollback, that is the copy's own disk.
-#[doc(hidden)]
 #[must_use]
 pub fn replaced_disks<'a>(catalog: &'a Catalog, name: &str, node: &str) -> Vec<&'a Disk> {
     let Some(volume) = catalog.volumes.get(name).filter(|it| it.copies.contains_key(node)) else { return Vec::new() };
@@ -36,7 +35,6 @@ pub fn replaced_disks<'a>(catalog: &'a Catalog, name: &str, node: &str) -> Vec<&
 }
 
 /// The disks of a volume that online nodes still have after losing their copies, if no good copy is online.
-#[doc(hidden)]
 #[must_use]
 pub fn disks_of_former_hosts<'a>(state: &'a ClusterState, name: &str) -> Vec<(&'a str, &'a Disk)> {
     let Some(volume) = state.catalog().volumes.get(name) else { return Vec::new() };
@@ -48,7 +46,6 @@ pub fn disks_of_former_hosts<'a>(state: &'a ClusterState, name: &str) -> Vec<(&'
 }
 
 /// Undoes a `replace-disk` on `node` that is not committed yet, and returns whether there was one.
-#[doc(hidden)]
 pub fn cancel_replacement(edit: &mut Edit<'_>, name: &str, node: &str) -> bool {
     let operation = edit.catalog.volumes.get(name).and_then(|volume| volume.operation.as_ref());
     let progress = operation.filter(|it| it.kind == OperationKind::Replace).and_then(|it| it.nodes.get(node));
@@ -63,7 +60,6 @@ pub fn cancel_replacement(edit: &mut Edit<'_>, name: &str, node: &str) -> bool {
 ///
 /// # Errors
 /// There is no such disk, or a good copy is online.
-#[doc(hidden)]
 pub fn check_take_back(state: &ClusterState, name: &str, node: &str) -> Result<(), CatalogError> {
     if replaced_disks(state.catalog(), name, node).is_empty() {
         return Err(no_disk(name, node));
@@ -88,7 +84,6 @@ fn no_disk(name: &str, node: &str) -> CatalogError {
 ///
 /// # Errors
 /// [`check_take_back`] fails, or the volume is busy, attached or has a Primary.
-#[doc(hidden)]
 pub fn take_back(edit: &mut Edit<'_>, name: &str, node: &str, disk: &Disk, size: u64) -> Result<(), CatalogError> {
     let (state, before) = (edit.state, idle_volume(edit, name)?);
     check_take_back(state, name, node)?;

@@ -91,7 +91,6 @@ impl Edit<'_> {
 
 impl Tombstone {
     /// Whether copies or snapshots have taken the place of the disk. Its node may keep such a disk, so an operator can import it.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_successor(&self) -> bool {
         self.copy_of.is_some() || !self.snapshots.is_empty()
@@ -99,7 +98,6 @@ impl Tombstone {
 }
 
 /// What takes the place of a disk that has a tombstone.
-#[doc(hidden)]
 #[derive(Debug)]
 pub enum Successor<'a> {
     /// The copies of the volume `name`. After a forced grant, they may lack writes that the disk has.
@@ -109,7 +107,6 @@ pub enum Successor<'a> {
 }
 
 /// The successor of a disk that has a tombstone. `None` if the disk needs none, or its successor was deleted too.
-#[doc(hidden)]
 #[must_use]
 pub fn successor_of<'a>(state: &'a ClusterState, disk: &Disk) -> Option<Successor<'a>> {
     let catalog = state.catalog();
@@ -129,14 +126,12 @@ fn was_forced_since(state: &ClusterState, name: &str, tombstone: &Tombstone) -> 
 }
 
 /// Whether a disk has a tombstone because its copy was replaced or removed.
-#[doc(hidden)]
 #[must_use]
 pub fn is_former_copy(catalog: &Catalog, disk: DiskId) -> bool {
     catalog.tombstones.get(&disk).is_some_and(|it| it.copy_of.is_some())
 }
 
 /// The discarded disks from which a damaged block of a snapshot may still be healed.
-#[doc(hidden)]
 #[must_use]
 pub fn spare_disks<'a>(catalog: &'a Catalog, snapshot: &Snapshot) -> Vec<&'a Tombstone> {
     catalog.tombstones.values().filter(|it| it.snapshots.contains(&snapshot.id)).collect()

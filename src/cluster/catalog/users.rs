@@ -54,7 +54,6 @@ pub fn contents_id(state: &ClusterState, volume: &Volume) -> Option<u64> {
 }
 
 /// An id that changes with each `cluster rebuild` and forced grant, which can give up acknowledged writes. It starts as 0.
-#[doc(hidden)]
 #[must_use]
 pub fn history_id(state: &ClusterState, resource: &str) -> u64 {
     let changed = state.catalog().volumes.get(resource).and_then(|volume| Some(volume.contents_id? ^ volume.id));

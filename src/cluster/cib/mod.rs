@@ -53,7 +53,6 @@ pub struct Cib {
 
 /// A CIB, with warnings about the parts that were ignored or reinterpreted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ParsedCib {
     /// The configuration and status.
     pub cib: Cib,

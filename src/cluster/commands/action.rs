@@ -4,7 +4,6 @@ use super::error::CommandError;
 
 /// An operation on a resource or a node. None of them names a program to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ClusterAction {
     /// Moves a resource, like `resource move`.
     Move {

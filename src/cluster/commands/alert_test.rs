@@ -9,7 +9,6 @@ use super::table::find_command;
 use crate::configuration::{Alert, Configuration};
 
 /// Whether the words are the command `alert test`, with any arguments.
-#[doc(hidden)]
 #[must_use]
 pub fn is_alert_test(arguments: &[String]) -> bool {
     find_command(arguments).is_ok_and(|(spec, _)| spec.path == "alert test")
@@ -19,7 +18,6 @@ pub fn is_alert_test(arguments: &[String]) -> bool {
 ///
 /// # Errors
 /// An argument is no alert.
-#[doc(hidden)]
 pub fn alerts_to_test(configuration: &Configuration, arguments: &[String]) -> Result<Vec<Alert>, CommandError> {
     let (spec, count) = find_command(arguments)?;
     let mut cursor = ArgumentCursor::new(arguments, count, spec.usage());

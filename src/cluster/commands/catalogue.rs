@@ -18,12 +18,6 @@ use crate::fencing::device::{FenceDevice, PROVIDES, UNFENCING};
 use crate::scheduler::volume_definitions::{AUTOMATIC, FIRST_PRIMARY, MANUAL};
 use shimai_model::names;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{
-    AgentCatalogue as Catalogue, ValidationError as Objection, changed_agents as concerned, validate_change as judge,
-};
-
 /// Agent descriptions by agent name. An agent is missing if it could not be queried.
 pub type AgentCatalogue = BTreeMap<String, Description>;
 

@@ -6,7 +6,6 @@
 use super::table::{CommandSpec, find_command};
 
 /// The option with which a command is only reviewed.
-#[doc(hidden)]
 pub const DRY_RUN: &str = "--dry-run";
 
 /// The commands that had the option in earlier releases.
@@ -66,7 +65,6 @@ pub(super) fn help(spec: &CommandSpec) -> &'static str {
 }
 
 /// The words of a command, as a client sends them.
-#[doc(hidden)]
 #[must_use]
 pub fn protect_dry_run(mut words: Vec<String>) -> Vec<String> {
     if !find_command(&words).is_ok_and(|(spec, _)| RELEASED_COMMANDS.contains(&spec.path)) {
@@ -76,7 +74,6 @@ pub fn protect_dry_run(mut words: Vec<String>) -> Vec<String> {
 }
 
 /// The words that a daemon has received, with the command's name first.
-#[doc(hidden)]
 #[must_use]
 pub fn restore_dry_run(words: &[String]) -> Vec<String> {
     let mut words = words.to_vec();

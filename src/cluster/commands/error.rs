@@ -165,9 +165,7 @@ pub enum Inapplicable {
 
 impl CommandError {
     /// The `what` of the errors about the name of the command itself.
-    #[doc(hidden)]
     pub const UNKNOWN_COMMAND: &str = "command";
-    #[doc(hidden)]
     pub const MISSING_COMMAND: &str = "a command";
 
     /// The kind, on which a program can rely.

@@ -3,7 +3,7 @@
 //! A CIB is converted to commands, so it passes the same validation as typed commands. A file cannot change the
 //! membership.
 //!
-//! Not here: reading the file (`cli`), validating against agents (`cluster::agent::catalogue`).
+//! Not here: reading the file (`cli`), validating against agents (`cluster::commands::catalogue`).
 
 use shimai_model::warning;
 use thiserror::Error;
@@ -152,7 +152,6 @@ fn change_hints(before: &Configuration, after: &Configuration) -> Vec<String> {
 
 /// Warns of each maintenance, standby and disabled resource that ends when `after` replaces the whole configuration. A saved file
 /// or an old revision lacks them, and the cluster then starts services on which an operator may be working.
-#[doc(hidden)]
 #[must_use]
 pub fn maintenance_warnings(before: &Configuration, after: &Configuration) -> Vec<String> {
     let mut warnings = Vec::new();

@@ -56,7 +56,6 @@ pub const STACK_BYTES: usize = 64 << 20;
 
 /// The limit that a change exceeds.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum LimitExceeded {
     /// Too many constraints.
     #[error("the configuration would have {0} constraints, and the limit is {CONSTRAINTS_MAX}; use groups or sets")]

@@ -81,7 +81,6 @@ pub fn node_list(
 }
 
 /// Like [`node_list`], with the versions of the members' daemons.
-#[doc(hidden)]
 #[must_use]
 pub fn node_list_with(
     state: &ClusterState,

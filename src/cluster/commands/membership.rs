@@ -139,7 +139,6 @@ pub(super) fn stop_or_start(
 
 /// True for a valid `cluster stop --all`, and false for `cluster start --all`. The released [`AdminOperation`] cannot express them,
 /// so the manager calls this first.
-#[doc(hidden)]
 #[must_use]
 pub fn stops_cluster(arguments: &[String]) -> Option<bool> {
     let (spec, count) = find_command(arguments).ok()?;

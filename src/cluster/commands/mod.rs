@@ -45,7 +45,7 @@ mod rule;
 pub(crate) mod safety;
 mod secrets;
 mod service;
-pub(crate) mod service_control;
+pub mod service_control;
 mod set_option;
 mod table;
 mod template;
@@ -54,7 +54,6 @@ mod timeouts;
 mod wait;
 
 pub use crate::configuration::options::{META, OptionRow, PROPERTIES};
-#[doc(hidden)]
 pub use crate::scheduler::storage_in_use::StopObstacle;
 pub use action::ClusterAction;
 pub use admin_operation::{AdminOperation, Since, TimelineOptions};
@@ -87,15 +86,6 @@ use crate::state::history::Report;
 use catalogue::AgentCatalogue;
 use draft::Draft;
 use limits::{CONSTRAINTS_MAX, constraint_count};
-
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{
-    AdminOperation as Wish, COMMANDS as VERBS, CommandError as WordError, CommandSpec as Verb,
-    ConfigurationChange as Change, ConfigurationError as Fault, Inapplicable as Unfit, LineErrorKind as LineFault,
-    MembershipCommand as Membership, ParsedCommand as Command, SECRET_MASK as HIDDEN, TEXT_PREFIX as TEXT,
-    TimelineOptions as Telling, mask_secret_arguments as without_secret_words, read_with_catalogue as read_advised,
-};
 
 /// The mask that replaces a secret in displayed configurations. As input, it keeps the previous value.
 pub const SECRET_MASK: &str = "********";
@@ -159,7 +149,6 @@ pub fn read_with_catalogue(
 }
 
 /// Like [`read_with_catalogue`], and also returns whether the command was skipped, which its summary then says.
-#[doc(hidden)]
 pub fn interpret(
     configuration: &Configuration,
     catalogue: &AgentCatalogue,

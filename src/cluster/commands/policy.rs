@@ -19,10 +19,6 @@ use crate::scheduler::effective;
 use crate::status::Status;
 use crate::status::plan::Plan;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{PolicyInput as Question, Preferences as Wishes, TIMEOUT as PATIENCE};
-
 /// The timeout of the program. Planning waits for it.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -35,9 +35,7 @@ pub fn recovery_command(arguments: &[String]) -> Option<RecoveryCommand> {
 }
 
 /// The options of `cluster accept-store`.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AcceptStore {
     /// Whether to show only how old the store is.
     pub is_dry_run: bool,

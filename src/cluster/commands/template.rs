@@ -1,6 +1,6 @@
 //! `resource template`: shared settings that resources inherit with `resource create ID @TEMPLATE`.
 //!
-//! Not here: the inheritance rules (`cluster::template`).
+//! Not here: the inheritance rules (`cluster::configuration::template`).
 
 use super::arguments::ArgumentCursor;
 use super::create::{self, ResourceBody, name_and_force};

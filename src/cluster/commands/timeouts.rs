@@ -11,7 +11,6 @@ use super::table::find_command;
 use crate::state::timeouts::Timeouts;
 
 /// What a valid `cluster timeouts` asks for.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeoutsCommand {
     Show,
@@ -43,7 +42,6 @@ pub(super) fn handle(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<H
 }
 
 /// The timeouts that a valid `cluster init` asks for.
-#[doc(hidden)]
 #[must_use]
 pub fn initial_timeouts(arguments: &[String]) -> Option<Timeouts> {
     read_option(&mut cursor_of("cluster init", arguments)?).ok()

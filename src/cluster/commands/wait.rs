@@ -26,7 +26,6 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3600);
 
 /// What a command with `--wait` waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct WaitCondition {
     /// How long it waits at most.
     pub timeout: Duration,
@@ -51,7 +50,6 @@ pub(crate) enum WaitGoal {
 }
 
 /// A resource that is not where a command wanted it, although the cluster is idle.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct UnmetGoal {
     pub(crate) service: String,
@@ -129,7 +127,6 @@ impl WaitGoal {
 
 impl WaitCondition {
     /// Waits only until the cluster has nothing left to do.
-    #[doc(hidden)]
     pub const IDLE: Self = Self { timeout: TIMEOUT_DEFAULT, goal: WaitGoal::Idle };
 
     /// What a valid command waits for; `None` without `--wait`. `before` returns the configuration and the plan from before
@@ -186,7 +183,6 @@ impl WaitCondition {
 
     /// The part of `plan` that can concern the command: all of it, unless the command names resources. Then it has the actions of
     /// those that a group or a constraint connects to them. `configuration` is the plan's.
-    #[doc(hidden)]
     #[must_use]
     pub fn related_part(&self, configuration: &Configuration, plan: &Plan) -> Plan {
         let mut part = plan.clone();
@@ -211,7 +207,6 @@ impl WaitCondition {
     }
 
     /// As [`outcome`](Self::outcome). The error also has a line for each of the `obstacles` that is a cause.
-    #[doc(hidden)]
     pub fn outcome_with(
         &self,
         configuration: &Configuration,

@@ -8,14 +8,12 @@ pub mod date;
 pub(crate) mod dependencies;
 pub mod digest;
 pub(crate) mod dollar_quote;
-pub(crate) mod domain;
-#[doc(hidden)]
+pub mod domain;
 pub mod health_alert;
 pub(crate) mod option_value;
 pub(crate) mod options;
 pub mod pattern;
 pub(crate) mod relations;
-#[doc(hidden)]
 pub mod replication_network;
 pub mod rule;
 pub(crate) mod rule_text;
@@ -38,13 +36,6 @@ use rule::Rule;
 use score::Score;
 use template::Template;
 use topology::FencingLevel;
-
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{
-    ActionLimits as Pace, ClusterOptions as Options, OrderConstraint as Order, PlacementStrategy as Balance,
-    ScoreSource as Worth,
-};
 
 /// The complete configuration of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,10 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::date::{Date, TimeUnit, Timestamp, next_boundary};
 use super::score::leading_integer;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::DateField as Field;
-
 /// A condition on node attributes or on the time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rule {

@@ -10,10 +10,6 @@ use thiserror::Error;
 
 use super::pattern::{Pattern, PatternError};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{FencingLevel as Level, LevelTarget as Target};
-
 /// The highest level index.
 const INDEX_MAX: u8 = 9;
 

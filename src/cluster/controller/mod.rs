@@ -82,13 +82,6 @@ use crate::state::history::Report;
 use leader::LeaderState;
 use shimai_model::time::Instant;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{
-    DeclinedStep as Declined, FORCE_TIMEOUT as FORCE_PATIENCE, ForceRequest as Force, LeaderTerm as Reign,
-    LogLevel as Level, MembershipView as Sight, POLL_INTERVAL as LOOK, SelfStopOutcome as Rest,
-};
-
 /// The interval for polling heartbeats and expiry times, which raise no events. While the cluster is idle, the lease
 /// renewal interval is used instead.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -236,7 +229,6 @@ impl Controller {
     }
 
     /// The agent calls that are running on this node for a leader.
-    #[doc(hidden)]
     #[must_use]
     pub fn running_calls(&self, now: Instant) -> Vec<node::CallProgress<'_>> {
         self.executor.running_calls(now)

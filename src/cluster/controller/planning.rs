@@ -27,7 +27,6 @@ const NODE_ACTIONS_DEFAULT: usize = 32;
 
 /// Everything that the scheduler needs for one plan.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct PlanRequest {
     pub(super) state: Arc<ClusterState>,
     /// The name of this member.
@@ -54,7 +53,6 @@ pub struct PlanRequest {
 
 /// The result of [`PlanRequest::compute`].
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct ComputedPlan {
     pub(super) request: PlanRequest,
     pub(super) status: Status,
@@ -83,7 +81,6 @@ pub(super) enum Planning {
 
 impl PlanRequest {
     /// The leader term in which the plan was requested.
-    #[doc(hidden)]
     #[must_use]
     pub const fn term(&self) -> LeaderTerm {
         self.term

@@ -27,7 +27,6 @@ use shimai_model::time::Instant;
 
 /// What a daemon continues of the previous daemon of the same boot.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Resumption {
     /// Whether the previous daemon announced its replacement. Otherwise it crashed.
     pub is_planned: bool,
@@ -47,7 +46,6 @@ impl Resumption {
 
 /// A step of the old daemon in a planned replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ReplacementStep {
     /// Ask the cluster to wait for the next daemon.
     Announce,

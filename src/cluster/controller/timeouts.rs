@@ -26,7 +26,6 @@ impl Controller {
     /// Sets whether the local log has a change of the timeouts that is not applied yet. Another node may have applied it, and may
     /// hold a longer lease. A leader calls this before [`Event::Reign`](super::Event::Reign) and each
     /// [`Event::Look`](super::Event::Look), and reads the state afterwards.
-    #[doc(hidden)]
     pub fn set_has_unapplied_timeouts(&mut self, has_change: bool) {
         if std::mem::replace(&mut self.bounds.has_unapplied_change, has_change) && !has_change {
             self.on_change("the timeouts");
@@ -34,14 +33,12 @@ impl Controller {
     }
 
     /// The timing of this node's new leases.
-    #[doc(hidden)]
     #[must_use]
     pub const fn timing(&self) -> LeaseTiming {
         self.timing
     }
 
     /// The timings of the longest leases that the nodes may hold.
-    #[doc(hidden)]
     #[must_use]
     pub const fn lease_bounds(&self) -> LeaseBounds {
         self.bounds

@@ -7,10 +7,6 @@ use shimai_model::generation_id::GenerationId;
 use shimai_model::ids::DiskVersion;
 use shimai_model::member::{Incarnation, Introduction};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{HandshakeData as Acquaintance, ReplicaEvent as Word, ReplicaStatus as Facts, VolumeStatus as Volume};
-
 /// A command from the controller to the local replica of a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {

@@ -18,10 +18,6 @@ use crate::state::LeaderId;
 use crate::status::OperationRecord;
 use shimai_model::time::Instant;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::InFlightQuery as Inquiry;
-
 /// The delay before a node is asked again. It is short because operations can end at any time and the query is cheap.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -31,17 +31,8 @@ pub use crate::state::history::OperationId;
 
 pub use in_flight::InFlightQuery;
 pub use node::Executor;
-#[doc(hidden)]
 pub use start_retry::{failed_addresses, retry_after_link_return};
 pub use transition::Transition;
-
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{
-    InFlightQuery as Inquiry, ManagementMode as Care, NodeOperation as Wish, NodeRequest as Demand,
-    OperationId as Ticket, OperationKey as Key, ResultContext as Terms, Transition as Round, in_flight as inquiry,
-    management_modes as cares, transition as round,
-};
 
 /// A request from the leader to a node, for one step of a transition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

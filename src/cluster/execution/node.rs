@@ -97,7 +97,6 @@ pub struct Executor {
 }
 
 /// An agent call that runs on this node.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct CallProgress<'a> {
     pub number: i64,

@@ -119,7 +119,6 @@ fn virtual_ip<'a>(configuration: &'a Configuration, service: &str) -> Option<&'a
 }
 
 /// The virtual IPs whose start has failed on a node, by service.
-#[doc(hidden)]
 #[must_use]
 pub fn failed_addresses(state: &ClusterState, node: &str, date: Timestamp) -> BTreeMap<String, VipParameters> {
     let failures = state.status.nodes.get(node).into_iter().flat_map(|status| &status.failures);
@@ -136,7 +135,6 @@ pub fn failed_addresses(state: &ClusterState, node: &str, date: Timestamp) -> BT
 ///
 /// Unlike a timed retry it may move the volume, because the cause is known to be gone. The Primary's link gets
 /// a few seconds to return too.
-#[doc(hidden)]
 #[must_use]
 pub fn retry_after_link_return(
     state: &ClusterState,

@@ -33,13 +33,6 @@ use shimai_model::time::Instant;
 pub use status::TransitionStatus;
 pub use steps::StepDescription;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{
-    AbortReason as Halt, ConcurrencyLimits as Limits, StepDescription as Doing, Transition as Round,
-    TransitionEnd as End, TransitionStatus as RoundStatus,
-};
-
 /// How long to wait for a result before a request is resent. Most operations have finished by then.
 const RESEND_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -9,10 +9,6 @@ use super::metadata::{FenceMetadata, FenceParameter, SupportedAction};
 use super::parameters::FenceParameters;
 use crate::configuration::values::{boolean, duration};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::is_built_in as is_one;
-
 /// The name of the poison pill agent. Each node polls its slot on a shared disk, and resets itself if the slot orders
 /// that.
 pub const POISON_PILL: &str = "poison-pill";
@@ -21,7 +17,6 @@ pub const POISON_PILL: &str = "poison-pill";
 pub const WATCHDOG: &str = "watchdog";
 
 /// The node attribute that says why a node cannot use the watchdog that the configuration gives it.
-#[doc(hidden)]
 pub const WATCHDOG_ERROR_ATTRIBUTE: &str = "#watchdog-error";
 
 /// A parameter of [`WATCHDOG`].

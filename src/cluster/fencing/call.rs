@@ -11,10 +11,6 @@ use super::hosts::PlugList;
 use super::parameters::FenceParameters;
 use shimai_model::time::Instant;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{FenceCall as Call, FenceResult as Answer, PowerState as Power};
-
 /// How long to wait for a result beyond the call's timeout. An agent that hangs in the kernel cannot be killed.
 const RESULT_GRACE: Duration = Duration::from_secs(5);
 

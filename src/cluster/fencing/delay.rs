@@ -11,10 +11,6 @@ use crate::configuration::score::Score;
 use crate::configuration::{Configuration, Meta, Role, Service, ServiceKind};
 use crate::status::plan::Plan;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::PartitionSide as Side;
-
 /// One side of a partition, with the properties that rank it in a fence race.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionSide<'a> {

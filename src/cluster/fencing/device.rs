@@ -21,10 +21,6 @@ use crate::configuration::score::Score;
 use crate::configuration::values::{boolean, duration};
 use crate::configuration::{Configuration, Role, Service, ServiceKind};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{ActionOptions as Manner, FenceDevice as Device, FenceVerb as Verb};
-
 /// The name of the device option whose only value is [`UNFENCING`].
 pub const PROVIDES: &str = "provides";
 

@@ -4,10 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::PlugList as Listing;
-
 /// The `pcmk_host_*` options of a fence device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hosts {

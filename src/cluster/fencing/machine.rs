@@ -28,10 +28,6 @@ use crate::configuration::topology::FencingLevel;
 use shimai_model::member::Incarnation;
 use shimai_model::time::Instant;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{FenceRequest as Request, Fencer as Fencing, FencingSettings as Setup};
-
 /// The maximum number of history records. One fencing operation makes one record, however often it is retried.
 const HISTORY_MAX: usize = 100;
 
@@ -165,7 +161,6 @@ impl Fencer {
     ///
     /// A delay before the request is not sufficient: if the devices are unreachable for longer, both nodes' agents act
     /// when the network returns. So each level first queries its power devices, and waits after they have replied.
-    #[doc(hidden)]
     pub const fn set_race_delay(&mut self, delay: Duration) {
         self.race_delay = delay;
     }

@@ -9,13 +9,6 @@ use thiserror::Error;
 
 use super::parameters::normalize;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{
-    FenceMetadata as Metadata, FenceMetadataError as MetadataError, FenceParameter as Parameter,
-    SupportedAction as Offer,
-};
-
 /// Why a fence agent's metadata cannot be parsed.
 #[derive(Debug, Error)]
 pub enum FenceMetadataError {

@@ -8,10 +8,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{FenceParameters as Parameters, mask_secret as shown};
-
 /// What is shown instead of a secret.
 const MASK: &str = "********";
 

@@ -8,13 +8,6 @@ use super::device::FenceVerb;
 use shimai_model::member::Incarnation;
 use shimai_model::time::Instant;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{
-    Attempt as Try, AttemptOutcome as Outcome, ConfirmationSource as Proof, FenceFailure as Failure,
-    FenceOutcome as End, FenceRecord as Record, FenceRefusal as Refusal, FenceReport as Report,
-};
-
 /// A result that the fencing state machine reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FenceReport {

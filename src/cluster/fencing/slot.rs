@@ -22,13 +22,6 @@ use thiserror::Error;
 
 use shimai_model::member::{Charter, Incarnation};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{
-    PoisonPill as Order, SLOT_BLOCKS as PLACE_BLOCKS, SelfFenceAction as Ending, SlotDirectory as Directory,
-    SlotHeartbeat as Life,
-};
-
 /// The block size in bytes, which is the largest sector size of any disk.
 pub const BLOCK: usize = 4096;
 

@@ -11,10 +11,6 @@ use serde::{Deserialize, Serialize};
 use super::device::{FenceDevice, FenceVerb};
 use shimai_model::mutants::Mutant;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::FenceAction as Wish;
-
 /// The requested fence action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FenceAction {

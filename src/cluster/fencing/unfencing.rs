@@ -16,10 +16,6 @@ use super::hosts::HostCheck;
 use crate::configuration::Configuration;
 use crate::status::Status;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::is_in_progress as is_under_way;
-
 /// The node attribute that says why a node is not unfenced. The join sets it, so that no plan sees the node without it,
 /// and the node removes it.
 pub const NOT_UNFENCED: &str = "#not-unfenced";

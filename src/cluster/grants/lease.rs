@@ -56,11 +56,9 @@ impl LeaseTiming {
     pub const TIGHT: Self = Self { lease: Duration::from_millis(500), extension: Duration::ZERO };
 
     /// An 18 s lease. A node is declared lost after two thirds of it, which leaves 2 s to reconnect after a pause of 10 s.
-    #[doc(hidden)]
     pub const LONG: Self = Self { lease: Duration::from_secs(18), extension: Duration::from_millis(16_500) };
 
     /// The timing for a value of the timeouts setting.
-    #[doc(hidden)]
     #[must_use]
     pub const fn of(timeouts: Timeouts) -> Self {
         match timeouts {
@@ -71,35 +69,30 @@ impl LeaseTiming {
     }
 
     /// The value of the timeouts setting that has this timing. Any other timing counts as the default.
-    #[doc(hidden)]
     #[must_use]
     pub fn timeouts(self) -> Timeouts {
         Timeouts::ALL.into_iter().find(|it| Self::of(*it) == self).unwrap_or(Timeouts::Default)
     }
 
     /// The timing of new leases, in a cluster that was created with this one.
-    #[doc(hidden)]
     #[must_use]
     pub fn in_force(self, state: &ClusterState) -> Self {
         state.timeouts().map_or(self, |setting| Self::of(setting.value))
     }
 
     /// The time that is added to each timeout that a pause could trip. It is zero except for [`LONG`](Self::LONG).
-    #[doc(hidden)]
     #[must_use]
     pub const fn extension(&self) -> Duration {
         self.extension
     }
 
     /// The timing without its extension, for intervals and for limits that a pause does not trip.
-    #[doc(hidden)]
     #[must_use]
     pub fn unextended(&self) -> Self {
         Self { lease: self.lease.saturating_sub(self.extension), extension: Duration::ZERO }
     }
 
     /// The part of a successor's wait that is due to the extension. Each timeout that includes that wait needs it too.
-    #[doc(hidden)]
     #[must_use]
     pub fn extra_wait(&self) -> Duration {
         self.wait() - self.unextended().wait()
@@ -153,7 +146,6 @@ impl LeaseTiming {
 }
 
 /// The timings of the longest leases that the nodes may hold, as far as one member knows. Every wait for a lease uses these.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct LeaseBounds {
     /// The timing with which the cluster was created.

@@ -61,16 +61,6 @@ pub use two_node::{
     missing_incarnation,
 };
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{
-    FailoverMethod as Means, ForcedGrant as Forced, GenerationChain as Fork, GrantEntry as Entry,
-    GrantLedger as Ledger, GrantRefusal as Refusal, HolderClaim as Claim, LeaseTiming as Timing, QuorumMark as Mark,
-    RenewalReply as Answer, RoleStep as Step, SELF_STOP_TIMEOUT as SELF_STOP, TwoNodeAction as PairAction,
-    TwoNodeEvent as PairEvent, TwoNodeFailover as Pair, TwoNodeView as PairView,
-    missing_incarnation as forgotten_start,
-};
-
 /// Returns the next UUID for a new generation, from a pseudo-random sequence that does not repeat.
 ///
 /// Bit 0 is DRBD's Primary flag and stays clear. 0 and 4 are skipped, because DRBD uses them for "none" and "just

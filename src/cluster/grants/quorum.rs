@@ -13,10 +13,6 @@ use super::FailoverMethod;
 use crate::configuration::NoQuorum;
 use crate::state::{ClusterState, MemberKind};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{LossImpact as Outlook, TiebreakerState as Readiness, VoterSet as Electorate};
-
 /// A member with a vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Voter {

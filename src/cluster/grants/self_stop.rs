@@ -15,10 +15,6 @@ use crate::scheduler::{effective, is_true};
 use crate::status::{Status, Timestamp, is_active};
 use shimai_model::time::Instant;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{lease_bound_services as under_leases, mark_possibly_running as note};
-
 /// How long after the lease expires the kernel may still keep an unrenewed address.
 const ADDRESS_LINGER: Duration = Duration::from_millis(300);
 
@@ -35,7 +31,6 @@ pub fn mark_possibly_running(
 }
 
 /// Like [`mark_possibly_running`], with the timing of the longest lease that each node may hold.
-#[doc(hidden)]
 pub fn mark_possibly_running_with(
     configuration: &Configuration,
     status: &mut Status,

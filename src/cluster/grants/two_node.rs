@@ -256,7 +256,6 @@ impl TwoNodeFailover {
     }
 
     /// How long this node waits before it fences `peer`. It is zero on the node that goes first.
-    #[doc(hidden)]
     #[must_use]
     pub fn delay_before_fencing(&self, state: &ClusterState, peer: &str) -> Duration {
         if goes_first(state, &self.node, peer) {

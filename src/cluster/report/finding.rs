@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 /// One problem, with its remedy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Finding {
     /// The kind of problem.
     #[serde(default = "Code::other")]
@@ -39,7 +38,6 @@ pub struct Finding {
 
 /// A reference to a [`Finding`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct FindingId {
     /// The finding's code.
     pub code: Code,
@@ -50,7 +48,6 @@ pub struct FindingId {
 /// How a problem affects clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Severity {
     /// Clients are affected now.
     Error,
@@ -117,7 +114,6 @@ impl Finding {
 }
 
 /// The remedy of a finding whose details only `node` knows.
-#[doc(hidden)]
 #[must_use]
 pub fn why_on(resource: &str, node: &str) -> String {
     format!("shimai why {resource}    (on {node})")
@@ -153,7 +149,6 @@ macro_rules! codes {
         /// The kind of a [`Finding`]. `docs/reference/findings.md` lists the names, which are stable.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(rename_all = "kebab-case")]
-        #[non_exhaustive]
         pub enum Code {
             $($(#[$attribute])* $code,)*
         }

@@ -24,10 +24,6 @@ use crate::status::Timestamp;
 use crate::status::plan::Plan;
 use shimai_model::names::nearest;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::SimulatedFailures as Trouble;
-
 /// The maximum number of actions that a forecast lists.
 const ACTIONS_MAX: usize = 30;
 

@@ -7,14 +7,12 @@ pub mod forecast;
 pub mod health;
 pub mod isolation;
 pub mod json;
-#[doc(hidden)]
 pub mod notification;
 pub mod overview;
-pub(crate) mod placement;
+pub mod placement;
 pub(super) mod remedy;
 pub mod status_text;
 
-#[doc(hidden)]
 pub use self::placement::PlacementReport;
 pub use crate::state::timeline;
 

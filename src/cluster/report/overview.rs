@@ -15,10 +15,6 @@ use crate::state::ClusterState;
 use crate::status::plan::{Assignment, Placement, Plan};
 use crate::status::{Status, Timestamp};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{LeaderActivity as Work, RejectedPeer as Stranger};
-
 /// The status of the cluster as one member sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Overview {
@@ -186,7 +182,6 @@ impl Overview {
 
     /// The overview for the health: without the failures that no longer affect a placement or a failover. The arguments are
     /// the scheduler's.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_past_failures(mut self, configuration: &Configuration, status: &Status, now: Timestamp) -> Self {
         let past = past_failures(configuration, status, now);

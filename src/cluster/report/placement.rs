@@ -37,7 +37,6 @@ pub fn why_as_written(
 
 /// Why a service runs where it does, in both output forms.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct PlacementReport {
     pub text: String,
     pub json: Value,

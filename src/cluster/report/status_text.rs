@@ -16,10 +16,6 @@ use crate::state::ClusterState;
 use crate::status::plan::{Placement, Plan, Reason};
 use crate::status::{FailureCount, NodeState, Status};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{StatusHeader as Heading, render as draw, render_sections as draw_parts};
-
 /// The data for the status summary that is not in the scheduler's status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StatusHeader {
@@ -121,7 +117,6 @@ pub(crate) fn write_list(text: &mut String, indent: &str, title: &str, names: &[
 }
 
 /// The words with which `crm_mon` marks the primitives that the cluster does not start or stop, by name.
-#[doc(hidden)]
 #[must_use]
 pub fn management_marks(configuration: &Configuration) -> BTreeMap<String, &'static str> {
     // The summary reports the maintenance of the whole cluster, and the node list that of a node.

@@ -21,12 +21,6 @@ use crate::state::planned_stop::{is_cluster_stopped, loses_minimum};
 use crate::state::{ClusterState, MemberKind};
 use crate::status::Status;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{
-    HOLDER_SCORE as SERVING, VETO_ATTRIBUTE as VETO, diskless_attribute as diskless, manual_call as call_by_hand,
-};
-
 /// The timeout of a manually run operation that has none configured.
 const MANUAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
 
@@ -177,7 +171,6 @@ fn remove_empty_domains(configuration: &mut Configuration) {
 }
 
 /// Like [`written`], followed by a placeholder for each deleted resource that still has a history, so that a command can name it.
-#[doc(hidden)]
 #[must_use]
 pub fn with_orphans(state: &ClusterState) -> Configuration {
     let mut configuration = written(state);

@@ -28,7 +28,6 @@ pub(crate) const MANUAL: &str = "manual";
 
 /// What the files of one node say about one replicated resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum VolumeDefinition {
     /// The resource is defined for this node.
     Here {
@@ -103,7 +102,6 @@ pub(crate) fn ban_unpromotable(configuration: &mut Configuration) {
 }
 
 /// Whether a resource has `first-primary=auto`, and no copy of it has been chosen yet.
-#[doc(hidden)]
 #[must_use]
 pub fn awaits_first_primary(state: &ClusterState, resource: &str) -> bool {
     let is_automatic =
@@ -115,7 +113,6 @@ pub fn awaits_first_primary(state: &ClusterState, resource: &str) -> bool {
 
 /// A cluster resource that names a replicated resource.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct VolumeReference {
     /// The cluster resource: a `volume`, a `disk` or a `mount`.
     pub service: String,

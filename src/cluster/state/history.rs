@@ -14,10 +14,6 @@ use crate::configuration::{Configuration, tree};
 use crate::fencing::unfencing::{self, JUST_JOINED, NOT_UNFENCED};
 use crate::status::{FailureCount, JoinState, NodeStatus, OperationRecord, Status, Timestamp};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::SHUTDOWN_ATTRIBUTE as SHUTDOWN;
-
 /// The unique id of a request to a node. Ids of later leaders and transitions compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct OperationId {

@@ -25,7 +25,6 @@ const TRANSACTION_START: &str = "{\"id\":";
 
 /// What a log entry asks the cluster state to do.
 #[derive(Debug)]
-#[non_exhaustive]
 pub(crate) enum LogCommand<'a> {
     /// Changes the catalog, and with a revision the configuration too.
     Catalog { transaction: Box<Transaction>, revision: Option<Box<NewRevision>> },
@@ -39,7 +38,6 @@ pub(crate) enum LogCommand<'a> {
 
 /// Why this program cannot apply an entry of the cluster log.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum UndecodableEntry {
     /// The entry has a reserved form, but its contents are unknown.
     #[error("cannot decode an entry of the cluster log; install the version of shimai that the other members run: {0}")]
@@ -62,7 +60,6 @@ pub fn is_reserved_attribute(name: &str) -> bool {
 }
 
 /// Whether an entry would change the cluster's timeouts.
-#[doc(hidden)]
 #[must_use]
 pub fn changes_timeouts(entry: &Entry) -> bool {
     // The leader asks at every poll, so most transactions are not decoded.

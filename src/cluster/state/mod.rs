@@ -7,21 +7,17 @@
 //! `manager::consensus` orders the entries, and `schedule` decides what to do in a state.
 
 pub(crate) mod catalog;
-#[doc(hidden)]
 pub mod changes;
-pub(crate) mod differences;
+pub mod differences;
 pub(crate) mod grants;
 pub mod history;
 pub mod log_command;
-#[doc(hidden)]
 pub mod planned_stop;
 mod restart_window;
 pub mod storage;
 pub mod timeline;
-#[doc(hidden)]
 pub mod timeouts;
 pub mod voting;
-#[doc(hidden)]
 pub mod writer;
 
 use core::net::SocketAddr;

@@ -8,10 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::timeline::StorageKind;
 use crate::status::{Status, Timestamp};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::StorageEvent as Event;
-
 const PREFIX: &str = "#storage-";
 
 /// The first word of the admin request `restore-note RESOURCE done|failed DETAIL`. `shimai restore` writes as an ordinary
@@ -33,7 +29,6 @@ pub fn resource_of(attribute: &str) -> Option<&str> {
 /// A condition of a resource on the reporting node that reduces redundancy or stops I/O.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "problem", rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum StorageProblem {
     /// The disk has failed, or is not attached.
     NoDisk {
@@ -80,7 +75,6 @@ pub enum StorageProblem {
 /// The current state of a resource on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct StorageCondition {
     /// Whether the resource is up.
     pub is_up: bool,
@@ -100,7 +94,6 @@ impl StorageCondition {
 
 /// A storage event on its way to the timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct StorageEvent {
     /// The kind of storage event.
     pub kind: StorageKind,
@@ -128,7 +121,6 @@ impl StorageEvent {
 /// outcome it does not know.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct StorageReport {
     /// The state after the events.
     pub condition: StorageCondition,

@@ -22,7 +22,6 @@ pub(crate) const SETTLED_ATTRIBUTE: &str = "#timeouts";
 /// How long the cluster waits for a silent member. The variants are ordered by that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Timeouts {
     /// For machines and networks that never stall.
     Short,
@@ -49,7 +48,6 @@ impl Timeouts {
 
 /// The timeouts that an operator has set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct TimeoutSetting {
     /// The timeouts of all new leases.
     pub value: Timeouts,
@@ -70,7 +68,6 @@ impl TimeoutSetting {
 
 impl ClusterState {
     /// The timeouts setting. `None` while the cluster has the timeouts with which it was created, which the log does not record.
-    #[doc(hidden)]
     #[must_use]
     pub fn timeouts(&self) -> Option<&TimeoutSetting> {
         self.catalog().timeouts.as_ref()

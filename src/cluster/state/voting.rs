@@ -26,7 +26,6 @@ pub type Votes = BTreeMap<String, usize>;
 /// An operator's change of the rules by which members get their votes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum VotingChange {
     /// Sets the votes of a member.
     Votes {

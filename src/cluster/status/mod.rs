@@ -8,15 +8,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
 pub use self::node_state::NodeState;
 pub use crate::configuration::date::Timestamp;
 use crate::configuration::score::Score;
 use shimai_model::member::Incarnation;
-
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{JoinState as Join, OperationRecord as Record, ParameterDigests as Told, Timestamp as Moment};
 
 /// The status of the cluster, which is the scheduler's input along with the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,7 +2,6 @@
 
 /// What the scheduler may do with a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum NodeState {
     Online,
     Standby,

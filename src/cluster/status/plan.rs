@@ -7,10 +7,6 @@ use std::time::Duration;
 use super::Timestamp;
 use crate::configuration::Role;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{Assignment as Place, Placement as Fate};
-
 /// The result of one scheduler run: the placement of each service, and the actions that lead there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {

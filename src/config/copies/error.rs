@@ -6,7 +6,6 @@ use crate::error::ResolveError;
 
 /// Why the resource `name` cannot run under the multi-copy rules.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[doc(hidden)]
 pub enum CopySetError {
     #[error("resource {name} has {count} hosts, and the limit is {HOSTS_MAX}; remove some")]
     TooManyHosts { name: String, count: usize },

@@ -12,7 +12,6 @@ const UNUSED_OPTIONS: &[&str] =
     &["after-sb-0pri", "after-sb-1pri", "after-sb-2pri", "csums-alg", "on-congestion", "read-balancing", "verify-alg"];
 
 /// True if a multi-copy resource behaves as if the option did not have this value.
-#[doc(hidden)]
 pub fn is_ignored_by_copies(spec: &OptionSpec, value: &str) -> bool {
     UNUSED_OPTIONS.contains(&spec.name) && spec.default != Some(value)
         || (spec.name, value) == ("on-io-error", "pass_on")

@@ -14,7 +14,6 @@ pub use self::released::warning_code;
 /// The rules of a resource, and the causes behind the reasons in its status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
-#[doc(hidden)]
 pub struct Causes {
     pub is_multi_copy: bool,
     /// Whether the disks of a pair have the mark of a restore that has not finished.
@@ -29,7 +28,6 @@ pub struct Causes {
 /// Why a connection has ended, or does not come up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[doc(hidden)]
 pub enum DisconnectCause {
     /// This Primary continues without the peer's copy.
     PeerLeftBehind(CopyFault),
@@ -56,7 +54,6 @@ pub enum DisconnectCause {
 /// Why a volume has no disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[doc(hidden)]
 pub enum DetachCause {
     /// The disk is hung or slow.
     Faulty,

@@ -43,7 +43,6 @@ const WARNING_CODES: &[(&str, &str)] = &[
 ];
 
 /// The name of the finding code for a warning that came without one.
-#[doc(hidden)]
 pub fn warning_code(fact: &str, rule: &str) -> Option<&'static str> {
     WARNING_CODES.iter().find(|(start, _)| fact.starts_with(start) || rule.starts_with(start)).map(|(_, code)| *code)
 }
@@ -70,7 +69,6 @@ impl Causes {
 
 impl PeerStatus {
     /// The reason why the peer is disconnected, unless an operator has asked for that.
-    #[doc(hidden)]
     pub fn fault(&self) -> Option<&str> {
         self.reason.as_deref().filter(|reason| !reason.contains("by the operator"))
     }

@@ -9,7 +9,6 @@ use crate::copies::CopyStatus;
 /// The reply to `version` with the option `json`. A daemon that lacks the option refuses it, and the facts stay unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
-#[doc(hidden)]
 pub struct DaemonInfo {
     pub version: String,
     /// `uring` or `threads` for each resource that is up. They can differ, because the kernel may refuse a single ring.
@@ -33,7 +32,6 @@ pub struct DaemonInfo {
 /// A local block device of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[doc(hidden)]
 pub struct BlockDevice {
     pub path: String,
     /// `ublk`, `nbd` or `fuse`.

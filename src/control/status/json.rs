@@ -20,7 +20,6 @@ pub fn json(resources: &[ResourceStatus]) -> String {
 }
 
 /// As [`json`], with what is known about the daemon.
-#[doc(hidden)]
 pub fn json_with(resources: &[ResourceStatus], daemon: &DaemonInfo) -> String {
     let mut sorted: Vec<&ResourceStatus> = resources.iter().collect();
     sorted.sort_by(|a, b| a.name.cmp(&b.name));

@@ -109,7 +109,6 @@ pub struct Arguments {
 /// Runs replicated volumes and serves them over NBD.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "shimaid", version, max_term_width = 100)]
-#[non_exhaustive]
 pub struct Invocation {
     // Callers build `Arguments` by literal, so further options are added to this struct.
     /// The other options.

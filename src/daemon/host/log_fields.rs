@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use shimai_cluster::agent::without_url_secrets;
+use shimai_cluster::agents::without_url_secrets;
 use shimai_model::text::single_line;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::FormatFields;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shimai_cluster::volume_definitions::awaits_first_primary;
+use shimai_cluster::scheduler::volume_definitions::awaits_first_primary;
 use shimai_control::status::ResourceStatus;
 use shimai_model::state::{DiskState, Role};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shimai_cluster::commands::foreign::DrbdSetup;
-use shimai_cluster::volume_definitions::VolumeDefinition;
+use shimai_cluster::scheduler::volume_definitions::VolumeDefinition;
 use shimai_config::{ResolveError, Resource};
 use shimai_io::task::spawn_blocking;
 use tokio::time::Instant;

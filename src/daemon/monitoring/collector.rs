@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shimai_cluster::agent::without_url_secrets;
+use shimai_cluster::agents::without_url_secrets;
 use shimai_cluster::catalog::advice::for_managed_resource;
 use shimai_cluster::report::overview::Overview;
 use shimai_cluster::report::timeline::{EventKind, TimelineEvent, format_event};

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use shimai_cluster::agent::tools::{self, AttributeScope};
-use shimai_cluster::differences::{self as cluster, VerifyDifferences};
+use shimai_cluster::agent_tools::{self, AttributeScope};
+use shimai_cluster::state::differences::{self as cluster, VerifyDifferences};
 use shimai_cluster::status::Timestamp;
 use shimai_config::Rules;
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
@@ -381,11 +381,11 @@ pub(crate) async fn report_to_cluster(
         notice = (kib > 0).then(|| notice.filter(|known| known.kib() == kib).unwrap_or_else(found));
         let manager = manager.read().await.clone();
         let Some(manager) = manager else { continue };
-        let request = tools::ToolRequest::Write {
+        let request = agent_tools::ToolRequest::Write {
             subject: AttributeScope::Node { name: None, is_for_good: false },
             name: cluster::attribute(&resource),
             value: notice.map(|notice| notice.to_string()),
         };
-        is_pending = matches!(manager.answer_tool(request).await, tools::ToolReply::Refused(_));
+        is_pending = matches!(manager.answer_tool(request).await, agent_tools::ToolReply::Refused(_));
     }
 }

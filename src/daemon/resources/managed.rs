@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use shimai_cluster::promises::{Consent, LocalChange, ReplicaVerb};
+use shimai_cluster::catalog::promises::{Consent, LocalChange, ReplicaVerb};
 use shimai_config::Resource;
 use shimai_control::Request;
 use shimai_engine::{ClientRegistry, LinkTls, MemberLink, MemberLinks};

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use serde_json::json;
 use shimai_api::ErrorKind;
-use shimai_cluster::{commands, effective};
+use shimai_cluster::commands;
+use shimai_cluster::scheduler::effective;
 use shimai_control::Response;
 use shimai_manager::AdminError;
 

@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shimai_api::ErrorKind;
+use shimai_cluster::catalog::promises::ReviewOptions;
 use shimai_cluster::commands;
 use shimai_cluster::commands::{AdminOperation, MembershipCommand, ParsedCommand, RecoveryCommand};
 use shimai_cluster::configuration::Configuration;
-use shimai_cluster::promises::ReviewOptions;
 use shimai_cluster::report::timeline::StorageKind;
 use shimai_cluster::state::MemberKind;
+use shimai_cluster::state::storage::RESTORE_NOTE;
 use shimai_cluster::state::timeouts::Timeouts;
-use shimai_cluster::storage::RESTORE_NOTE;
 use shimai_control::{Request, Response};
 use shimai_io::interfaces;
 use shimai_manager::joining::{self, AdmissionError, JoinError, JoinIntent, JoinToken, NewMember};

@@ -2,8 +2,8 @@
 
 use shimai_api::{Change, Effect as EffectView, LostData, Note, build};
 use shimai_cluster::catalog::check_departure;
+use shimai_cluster::catalog::promises::{Effect, lost_with};
 use shimai_cluster::commands::MembershipCommand;
-use shimai_cluster::promises::{Effect, lost_with};
 use shimai_manager::AdminReply;
 
 use super::cluster::running_manager;

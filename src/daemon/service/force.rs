@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shimai_cluster::catalog::{self, CatalogError, Edit, GrantChange};
-use shimai_cluster::effective;
+use shimai_cluster::scheduler::effective;
 use shimai_cluster::status::Timestamp;
 use shimai_control::{Request, Response};
 use shimai_io::clock;

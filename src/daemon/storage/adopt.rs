@@ -11,7 +11,7 @@ use shimai_api::ErrorKind;
 use shimai_cluster::catalog::{
     self, CHECKSUM_DISK_OPTION, CatalogError, DEFAULT_POOL, Edit, GrantChange, QUORUM_OPTIONS, Volume, VolumeCopy,
 };
-use shimai_cluster::effective;
+use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_config::syntax::Options;
 use shimai_config::{Config, MetaDisk, ResolveError, Resource};

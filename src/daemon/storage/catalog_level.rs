@@ -6,8 +6,8 @@
 use std::sync::Weak;
 use std::time::Duration;
 
+use shimai_cluster::catalog::promises::ReviewOptions;
 use shimai_cluster::catalog::{Edit, SAFE_DEFAULTS_LEVEL};
-use shimai_cluster::promises::ReviewOptions;
 use shimai_cluster::state::ClusterState;
 use shimai_io::watched::WatchReceiver;
 use shimai_manager::Manager;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_cluster::catalog::promises::ReviewOptions;
 use shimai_cluster::catalog::{self, CatalogError, Edit};
-use shimai_cluster::promises::ReviewOptions;
 use shimai_cluster::state::ClusterState;
 use shimai_manager::Manager;
 use tokio::time::Instant;

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Weak;
 use std::time::Duration;
 
-use shimai_cluster::agent::{AgentClass, Native};
+use shimai_cluster::agents::{AgentClass, Native};
 use shimai_cluster::catalog;
 use shimai_cluster::report::health::{StandbyService, VolumeServices};
 use shimai_cluster::state::ClusterState;

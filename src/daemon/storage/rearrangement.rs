@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_cluster::catalog::promises::{Consent, ReviewOptions};
 use shimai_cluster::catalog::{self, Balance, CatalogError, Edit, Goal, HostMove, NewCopy, NodeOffers, RequestRecord};
-use shimai_cluster::promises::{Consent, ReviewOptions};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_io::clock;

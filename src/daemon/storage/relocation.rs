@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use shimai_cluster::catalog::promises::ReviewOptions;
 use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, HostMove, MemberState, NodeOffers, OperationKind};
-use shimai_cluster::promises::ReviewOptions;
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::sys::statvfs::{FsFlags, statvfs};
-use shimai_cluster::agent::AgentName;
+use shimai_cluster::agents::AgentName;
 use shimai_io::files;
 use shimai_manager::address::LinkFault;
 

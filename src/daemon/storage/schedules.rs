@@ -104,7 +104,6 @@ async fn run_and_record(node: Weak<Node>, manager: Weak<Manager>, volume: String
         JobKind::Snapshot => snapshot_job::run(&node, &volume, &id, &schedule).await,
         JobKind::Backup => backup_job::run(&node, &volume, &schedule, &mut is_intact).await,
         JobKind::Verify => verify(&node, &volume).await,
-        _ => Err(catalog::CatalogError::new("this daemon does not know that job; upgrade it").into()),
     };
     let result = result.map_err(|error| error.to_string());
     if let Err(why) = &result {

@@ -21,7 +21,6 @@ fn busy_disks() -> MutexGuard<'static, Vec<PathBuf>> {
 }
 
 /// True if a stopped resource still has requests on this disk. A caller can then avoid waiting for its lock.
-#[doc(hidden)]
 pub fn has_abandoned_requests(disk: &Path) -> bool {
     busy_disks().iter().any(|busy| busy == disk)
 }

@@ -12,7 +12,6 @@ pub(super) mod generations_file;
 pub(super) mod local;
 pub(super) mod node_id_record;
 pub(super) mod owner_record;
-#[doc(hidden)]
 pub mod pool_file;
 pub(super) mod reattach;
 pub(super) mod size_record;

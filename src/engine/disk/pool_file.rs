@@ -4,19 +4,15 @@ use std::path::Path;
 
 /// The file that marks a directory as a pool, and contains the pool's name. Without it, the directory is probably the
 /// mount point of a file system that is not mounted.
-#[doc(hidden)]
 pub const MARKER: &str = ".shimai-pool";
 
 /// The directory of the pool `default` in the state directory. It has no marker.
-#[doc(hidden)]
 pub const DEFAULT_DIRECTORY: &str = "pools/default";
 
 /// What stands between the volume's name and the id in a thin pool. A volume's name has no dot.
-#[doc(hidden)]
 pub const THIN_SEPARATOR: &str = ".thin-";
 
 /// The id in the name of a finished or partial disk.
-#[doc(hidden)]
 pub fn id_in_name(name: &str) -> Option<u64> {
     let (_, id) = name.strip_suffix(".partial").unwrap_or(name).strip_suffix(".img")?.rsplit_once('-')?;
     u64::from_str_radix(id, 16).ok().filter(|_| id.len() == 16)

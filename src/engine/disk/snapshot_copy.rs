@@ -37,7 +37,6 @@ const HOLE_REGIONS_MAX: u64 = 8;
 
 /// The disk that receives a copy of a volume.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct CopyTarget {
     /// Distinguishes this copy from others of the same volume.
     pub id: u64,

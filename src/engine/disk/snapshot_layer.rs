@@ -25,7 +25,6 @@ use super::snapshot_table::carried_entries;
 const STEP_BYTES_MAX: u64 = 2 << 30;
 
 /// The layer that receives the changes of a volume.
-#[doc(hidden)]
 pub struct LayerTarget {
     pub builder: LayerBuilder,
     /// Gets the builder back when it has all changes. The caller finishes it, so that no write waits for that.

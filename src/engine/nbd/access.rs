@@ -47,7 +47,6 @@ pub struct AllowedClient {
 
 impl AllowedClient {
     /// The rule as it is written, if it is for this resource.
-    #[doc(hidden)]
     pub fn text_for(&self, resource: &str) -> Option<String> {
         let volume = self.volume.map(|volume| format!("/{volume}")).unwrap_or_default();
         (self.resource == resource).then(|| format!("{resource}{volume}={}", self.name.to_str()))

@@ -15,7 +15,6 @@ use crate::tls_session::fingerprint;
 
 /// What one client may do with a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct ClientAccess {
     /// The client's name in the catalog.
     pub client: String,
@@ -26,12 +25,10 @@ pub struct ClientAccess {
 }
 
 /// The access of each client, by the fingerprint of its certificate.
-#[doc(hidden)]
 pub type AccessList = BTreeMap<String, ClientAccess>;
 
 /// A client of the export port after the TLS handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct ExportPeer {
     /// A random id of the connection, which its record in the cluster log gets.
     pub session: u64,
@@ -46,7 +43,6 @@ pub struct ExportPeer {
 
 /// A connection on the export port that opens the volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct ExportConnection {
     pub peer: ExportPeer,
     pub fingerprint: String,

@@ -12,7 +12,6 @@ use crate::handle::Control;
 use crate::shared_port::{ExportSource, SharedPortMessage};
 
 /// A connection on which no NBD message has been sent yet.
-#[doc(hidden)]
 pub struct ForwardedClient {
     /// A blocking socket.
     pub socket: OwnedFd,
@@ -23,7 +22,6 @@ pub struct ForwardedClient {
 
 /// What a forwarded client may do, and for how long.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Admission {
     pub may_write: bool,
     /// The grant under which the client was admitted. `None` for the reader of a snapshot.

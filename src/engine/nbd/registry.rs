@@ -19,7 +19,6 @@ const CHANGES_MAX: usize = 256;
 
 /// What the cluster has decided about access to a resource's volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct ExportRules {
     /// The id in the export name `RESOURCE/id=ID`.
     pub contents_id: Option<u64>,
@@ -45,7 +44,6 @@ pub struct ExportRules {
 
 /// An NBD client that has opened a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[doc(hidden)]
 pub struct ClientIdentity {
     /// The name of an export's client, or else the name from the suffix `/client=NAME`.
     pub name: Option<String>,
@@ -64,7 +62,6 @@ impl ClientIdentity {
 
 /// The arrival or departure of a client, which the daemon has yet to record in the cluster log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct ClientChange {
     pub client: ClientIdentity,
     pub has_left: bool,
@@ -72,7 +69,6 @@ pub struct ClientChange {
 
 /// The end of a session on the export port, which the daemon has yet to record in the cluster log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct SessionEnd {
     pub session: u64,
     pub has_written: bool,
@@ -80,7 +76,6 @@ pub struct SessionEnd {
 
 /// Ends a session when it is dropped, unless its client may reconnect. So an open that fails at any step leaves no record.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct SessionGuard {
     registry: Arc<ClientRegistry>,
     pub(super) end: SessionEnd,
@@ -105,7 +100,6 @@ impl Drop for SessionGuard {
 
 /// The clients of one resource, and the rules for them.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct ClientRegistry {
     state: Mutex<State>,
     has_mounted_volume: AtomicBool,

@@ -22,7 +22,6 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A snapshot of the resource's first volume, exported as `RESOURCE@NAME`.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct SnapshotExport {
     /// Distinguishes it from an earlier snapshot with the same name.
     pub id: u64,
@@ -35,7 +34,6 @@ pub struct SnapshotExport {
 
 /// The help that a snapshot gets from other nodes. All functions block.
 #[derive(Clone)]
-#[doc(hidden)]
 pub struct SnapshotHealer {
     /// Opens the snapshot with access to the checksums of the other nodes.
     pub open: Arc<Open>,

@@ -37,13 +37,11 @@ fn paths() -> MutexGuard<'static, Vec<PathBuf>> {
 }
 
 /// Whether a deleted file is about to return at this path.
-#[doc(hidden)]
 pub fn is_being_saved(path: &Path) -> bool {
     paths().iter().any(|it| it == path)
 }
 
 /// Blocks until no deleted file is being copied. Calls `on_progress` after each step.
-#[doc(hidden)]
 pub fn wait_for_deleted_files(on_progress: impl Fn()) {
     let mut pending = paths();
     while !pending.is_empty() {

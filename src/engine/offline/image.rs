@@ -28,7 +28,6 @@ const PIECE_BLOCKS: usize = 256;
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The other disks that have the same data as a [`DiskImage`].
-#[doc(hidden)]
 pub trait OtherCopies {
     /// Fills in the `entries` of `blocks` as far as it can. `are_lost` says that the disk's table is damaged or missing.
     fn complete(&self, blocks: Range<u64>, entries: &mut [Entry], are_lost: bool);
@@ -39,7 +38,6 @@ pub trait OtherCopies {
 
 /// The result of [`DiskImage::recover_region`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum RegionRecovery {
     Intact,
     Recovered,
@@ -49,7 +47,6 @@ pub enum RegionRecovery {
 
 /// The entries of a range of blocks. Most ranges of a large, empty volume need no list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Entries {
     /// All blocks are sure zeroes.
     Zeroes,
@@ -96,7 +93,6 @@ impl Entries {
 
 /// A block that is unreadable, or does not match its checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct DamagedBlock {
     pub block: u64,
     /// The checksum of the right data, if it is known.
@@ -131,7 +127,6 @@ struct Region {
 }
 
 /// The data at the start of a disk, with its checksums.
-#[doc(hidden)]
 pub struct DiskImage {
     chain: Chain,
     has_table: bool,

@@ -16,7 +16,6 @@ use super::{MetadataLocation, OfflineError, with_device};
 
 /// What the superblock of a disk says about its data.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct FoundMetadata {
     /// The size of the data in bytes; 0 if the disk was never used.
     pub size: u64,
@@ -26,13 +25,11 @@ pub struct FoundMetadata {
 }
 
 /// Reads the internal metadata of a disk without locking it. It blocks.
-#[doc(hidden)]
 pub fn read_found_metadata(path: &Path) -> Option<FoundMetadata> {
     read_found_metadata_at(path, Placement::Internal)
 }
 
 /// Like [`read_found_metadata`], for metadata of any placement on the device `path`.
-#[doc(hidden)]
 pub fn read_found_metadata_at(path: &Path, placement: Placement) -> Option<FoundMetadata> {
     let (mut file, mut block) = (File::open(path).ok()?, [0; METADATA_BLOCK_BYTES]);
     let bytes = file.seek(SeekFrom::End(0)).ok()?;
@@ -48,7 +45,6 @@ pub fn read_found_metadata_at(path: &Path, placement: Placement) -> Option<Found
 
 /// Makes a disk UpToDate with `generation`, without peers or an owner. Only its superblock is written, and its checksums stay
 /// valid. It blocks.
-#[doc(hidden)]
 pub fn reset_for_import(path: &Path, size: u64, generation: u64) -> Result<(), OfflineError> {
     let location = MetadataLocation { path: path.to_owned(), placement: Placement::Internal };
     with_device(&location, false, async |device| {

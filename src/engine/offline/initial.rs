@@ -12,7 +12,6 @@ use super::{MetadataLocation, OfflineError, with_device};
 
 /// The activity log of a new disk: 512 KiB, whatever its size, because the volume may grow. The most slots need 73 blocks.
 /// With a power of two, the records stay in ring order when their number wraps.
-#[doc(hidden)]
 pub const INITIAL_STRIPING: Striping = Striping { stripes: 1, stripe_blocks: 128 };
 
 /// Writes internal v09 metadata with `slots` bitmap slots behind `size` bytes of data, and returns its offset. It blocks.
@@ -20,7 +19,6 @@ pub const INITIAL_STRIPING: Striping = Striping { stripes: 1, stripe_blocks: 128
 /// Unlike `create-md`, it overwrites whatever is in the metadata area, such as the metadata and the label that a
 /// snapshot brought along. With a `generation`, the disk is UpToDate with that current UUID and an empty bitmap, so two
 /// such disks connect without a resync. Without one, the disk is Inconsistent.
-#[doc(hidden)]
 pub fn create_initial_md(path: &Path, size: u64, generation: Option<u64>, slots: u32) -> Result<u64, OfflineError> {
     let location = MetadataLocation { path: path.to_owned(), placement: Placement::Internal };
     with_device(&location, false, async |device| {
@@ -45,7 +43,6 @@ pub fn create_initial_md(path: &Path, size: u64, generation: Option<u64>, slots:
 
 /// Returns the current UUID of a disk that is not attached, without the Primary flag, and whether the disk is clean:
 /// consistent, stopped as a Secondary, and without a bit for another copy. It blocks.
-#[doc(hidden)]
 pub fn read_stopped_disk(location: &MetadataLocation) -> Result<(u64, bool), OfflineError> {
     with_device(location, true, async |device| {
         let (superblock, layout) = device.read_superblock().await?;

@@ -20,7 +20,6 @@ use super::image::Entries;
 const UNFLUSHED_REGIONS_MAX: u64 = 64;
 
 /// A table behind the data of a disk. It counts only once it has its anchor.
-#[doc(hidden)]
 pub struct NewTable {
     file: File,
     anchor: Anchor,
@@ -79,7 +78,6 @@ impl NewTable {
 }
 
 /// Erases an anchor behind `bytes` of data. A new logical volume can have one from its origin or from an earlier volume.
-#[doc(hidden)]
 pub fn erase_stale_anchor(path: &Path, bytes: u64) -> io::Result<()> {
     let (file, mut block) = (File::options().read(true).write(true).open(path)?, [0; METADATA_BLOCK_BYTES]);
     let Some(offset) = anchor_block(&file, bytes)? else { return Ok(()) };

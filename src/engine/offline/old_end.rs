@@ -23,7 +23,6 @@ const STEP_BYTES_MIN: u64 = 1 << 20;
 /// The size that the disk had when its internal metadata was written, if that is found before the present end.
 ///
 /// Tried are the sizes recorded for this minor under any path, the end of a sparse file's data, and round sizes. It blocks.
-#[doc(hidden)]
 pub fn find_old_end(disk: &Path, state_dir: &Path, minor: u32) -> Option<u64> {
     let mut file = File::open(disk).ok()?;
     let size = file.seek(SeekFrom::End(0)).ok()?;

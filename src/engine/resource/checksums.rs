@@ -29,7 +29,6 @@ const SHARE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The checksum options of one volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct ChecksumSpec {
     pub is_enabled: bool,
     /// The `checksum-disk`. A change applies at the next attach, except that an attached disk gets its first automatic file.

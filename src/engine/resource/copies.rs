@@ -24,7 +24,6 @@ use crate::{ResyncHook, handlers};
 
 /// What a multi-copy resource needs besides its settings.
 #[derive(Clone)]
-#[doc(hidden)]
 pub struct MultiCopySpec {
     pub options: MultiCopyOptions,
     pub resync_hook: Option<ResyncHook>,
@@ -40,7 +39,6 @@ impl fmt::Debug for MultiCopySpec {
 
 /// Everything about the connection to one peer.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct PeerSpec {
     pub settings: PeerSettings,
     pub digests: Digests,
@@ -48,7 +46,6 @@ pub struct PeerSpec {
 }
 
 /// A request to a multi-copy resource's thread.
-#[doc(hidden)]
 pub enum CopyRequest {
     /// The cluster manager's latest view.
     View(Box<GrantView>),

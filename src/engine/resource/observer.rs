@@ -12,7 +12,6 @@ use super::ResourceLoop;
 
 /// The state of a resource after a change.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Observation {
     pub status: ResourceStatus,
     pub causes: Causes,
@@ -22,7 +21,6 @@ pub struct Observation {
 
 /// What the status lacks.
 #[derive(Clone, Debug, Default)]
-#[doc(hidden)]
 pub struct ObservedVolume {
     pub is_split_brain: bool,
     /// Whether a verify of every block has ended since the previous observation.
@@ -42,7 +40,6 @@ pub struct ObservedVolume {
 }
 
 /// Called on the resource's thread. It is dropped when that thread ends.
-#[doc(hidden)]
 pub type ObserverCallback = Box<dyn FnMut(Observation) + Send>;
 
 pub(super) struct Observer {

@@ -16,7 +16,6 @@ use crate::ParkedClients;
 
 /// The contents of a resource's file in `RUN-DIR/resume`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ResumeFile {
     /// The configuration file that the resource was started from.
     pub configuration: PathBuf,
@@ -45,7 +44,6 @@ impl ResumeFile {
 
 /// Where a resource stores its record, and the promotion that it is to continue.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct ResumeSpec {
     pub path: PathBuf,
     pub configuration: PathBuf,
@@ -54,7 +52,6 @@ pub struct ResumeSpec {
 
 /// The promotion of the previous daemon.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Predecessor {
     pub record: ResumeRecord,
     pub deadline: Instant,
@@ -92,7 +89,6 @@ impl ResumeSpec {
 
 /// Why the next daemon could not continue what a resource does.
 #[derive(Debug, thiserror::Error)]
-#[doc(hidden)]
 pub enum ReplaceRefusal {
     #[error("a backup is reading its checkpoint")]
     Backup,
@@ -103,7 +99,6 @@ pub enum ReplaceRefusal {
 }
 
 /// A request to a resource's thread that concerns the next daemon.
-#[doc(hidden)]
 pub enum ResumeRequest {
     /// Asks for [`Resource::promotion_id`].
     PromotionId(Box<dyn FnOnce(Option<u64>) + Send>),

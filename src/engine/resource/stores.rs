@@ -22,7 +22,6 @@ use crate::handle::Control;
 
 /// Something about a volume or its attached stores that `status` mentions.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct StoreNote {
     /// The number of the volume.
     pub volume: u16,

@@ -35,7 +35,6 @@ use crate::nbd::snapshot_reader::{SnapshotExport, SnapshotReader};
 const VOLUME: usize = 0;
 
 /// A request about snapshots to a resource's thread.
-#[doc(hidden)]
 pub enum SnapshotRequest {
     /// Holds new client writes for at most `limit`. `drained` is called once no write is in flight.
     PauseWrites { limit: Duration, drained: ReplyCallback },
@@ -52,8 +51,6 @@ pub enum SnapshotRequest {
 }
 
 /// A request about snapshots that store only their changes.
-#[doc(hidden)]
-#[non_exhaustive]
 pub enum LayerRequest {
     /// Like [`SnapshotRequest::Copy`]. With `compares_all`, the tracked changes are ignored.
     Copy { target: Box<LayerTarget>, compares_all: bool, begun: ReplyCallback, finished: ReplyCallback },

@@ -18,7 +18,6 @@ const RETRIES_MAX: u32 = 7;
 /// A file whose existence or contents are unknown.
 #[derive(Debug, Error)]
 #[error("cannot read {path}: {source}")]
-#[non_exhaustive]
 pub struct ReadError {
     /// The file or directory.
     pub path: PathBuf,

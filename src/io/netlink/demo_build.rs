@@ -9,7 +9,6 @@ use super::{Address, Netlink};
 use crate::namespace::Namespace;
 use crate::veth::NewInterface;
 
-#[doc(hidden)]
 impl Netlink {
     pub fn addresses(&mut self) -> io::Result<Vec<Address>> {
         refuse()

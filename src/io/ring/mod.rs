@@ -62,10 +62,6 @@ use self::validate::why_invalid;
 use crate::backend::{self, Backend};
 use crate::descriptor::Descriptor;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::DROP_TIMEOUT as DROP_PATIENCE;
-
 /// The maximum number of operations in a ring, queued or in flight. No disk or socket benefits from that many, so
 /// callers have lower limits. A caller that reaches it retries after the next completion.
 pub const OPERATIONS_MAX: usize = 16_384;
@@ -148,7 +144,6 @@ impl Ring {
     ///
     /// # Errors
     /// The process has none left.
-    #[doc(hidden)]
     pub fn start_helper(&mut self) -> io::Result<()> {
         self.helper()?.add_reserve()
     }
@@ -157,7 +152,6 @@ impl Ring {
     ///
     /// # Errors
     /// The process can start no thread.
-    #[doc(hidden)]
     pub fn start_disk_thread(&mut self, file: &Descriptor) -> io::Result<()> {
         match &mut self.driver {
             Driver::Uring(_) => Ok(()),
@@ -243,7 +237,6 @@ impl Ring {
     ///
     /// # Errors
     /// The range is invalid, or the ring is full.
-    #[doc(hidden)]
     pub fn fill_unwritten(&mut self, file: Descriptor, range: Range<u64>, tag: u64) -> Result<OpKey, RingError> {
         let (offset, len) = (range.start, range.end.saturating_sub(range.start));
         let operation = Operation::WriteZeroes { file, offset, len, may_unmap: false };

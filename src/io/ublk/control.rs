@@ -96,7 +96,6 @@ const _: () = assert!(size_of::<DeviceInfo>() == 64 && size_of::<Parameters>() =
 
 /// What the kernel's ublk driver can do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct UblkSupport {
     /// Whether a device can change its size, as it can since Linux 6.16.
     pub can_resize: bool,
@@ -118,7 +117,6 @@ impl UblkSupport {
 
 /// The properties of a new device.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct UblkGeometry {
     /// The size.
     pub bytes: u64,

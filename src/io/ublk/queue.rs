@@ -39,7 +39,6 @@ struct RequestDescriptor {
 
 /// What a request asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum UblkOperation {
     /// Read the range.
     Read,
@@ -60,7 +59,6 @@ pub enum UblkOperation {
 
 /// A request of the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct UblkRequest {
     /// What to do.
     pub operation: UblkOperation,

@@ -29,7 +29,6 @@ const RETRY_PERIOD: Duration = Duration::from_secs(15);
 
 /// Why clients could not reach a virtual IP on this node.
 #[derive(Debug, thiserror::Error)]
-#[doc(hidden)]
 pub enum LinkFault {
     #[error(transparent)]
     Assign(#[from] AssignError),
@@ -43,7 +42,6 @@ pub enum LinkFault {
 
 /// This node's interfaces at one moment.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct Links(pub Vec<Interface>);
 
 impl Links {
@@ -68,7 +66,6 @@ impl Links {
 }
 
 /// Runs until the manager ends. It proposes at most one retry for each return of a link.
-#[doc(hidden)]
 pub async fn retry_when_links_return(manager: Weak<Manager>) {
     let watched = manager.upgrade().map(|it| (it.consensus().state(), it.consensus().node().to_owned()));
     let Some((mut states, node)) = watched else { return };

@@ -28,9 +28,7 @@ use std::net::IpAddr;
 
 use tokio::sync::{mpsc, oneshot};
 
-#[doc(hidden)]
 pub use self::links::{LinkFault, Links, retry_when_links_return};
-#[doc(hidden)]
 pub use self::trial::{TrialError, try_addresses};
 use shimai_cluster::address::monitor::OcfResult;
 use shimai_cluster::address::parameters::VipParameters;

@@ -19,8 +19,6 @@ use shimai_io::clock;
 
 /// Why a new virtual IP would not start on this node.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-#[doc(hidden)]
 pub enum TrialError {
     #[error(transparent)]
     Link(#[from] LinkFault),
@@ -33,7 +31,6 @@ pub enum TrialError {
 /// Fails if one of the addresses is invalid on its network, or another program or host has it. It takes 0.3 s for each.
 ///
 /// An interface without a link is not probed. The start waits for that link, or moves to a node that has one.
-#[doc(hidden)]
 pub async fn try_addresses(parameters: &VipParameters) -> Result<(), TrialError> {
     let snapshot = AddressTable::open()?.read()?;
     for (address, _) in &parameters.addresses {

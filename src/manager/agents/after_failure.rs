@@ -17,7 +17,7 @@ use super::AgentHost;
 use super::mount_users::process_name;
 use super::processes::{KILL_PAUSE, KILLS_MAX, is_in_daemon_scope};
 use super::unknown::Unknown;
-use shimai_cluster::agent::{AgentCall, AgentClass, Native};
+use shimai_cluster::agents::{AgentCall, AgentClass, Native};
 use shimai_io::process_handle::ProcessHandle;
 use shimai_io::task::spawn_blocking;
 use shimai_model::text::single_line;

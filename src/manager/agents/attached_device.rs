@@ -20,7 +20,7 @@ use super::local_devices::{fail_device, try_local_devices};
 use super::loop_device;
 use super::unknown::Unknown;
 use super::volume_mounts::is_probing;
-use shimai_cluster::agent::AgentResult;
+use shimai_cluster::agents::AgentResult;
 use shimai_io::files::{self, ReadError};
 
 /// The extension of the state file that marks the device of an attachment.
@@ -31,7 +31,6 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why the device of an attachment was not created, flushed or removed.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum AttachError {
     /// A front end has failed.
     #[error("{}", .0.reason)]
@@ -83,7 +82,6 @@ impl AttachedDevice {
     }
 
     /// Like [`Self::volumes`], with an error instead of an empty list if the state files cannot be listed.
-    #[doc(hidden)]
     pub fn try_volumes(run_dir: &Path) -> Result<Vec<String>, ReadError> {
         let volume = |marker: PathBuf| Some(marker.file_stem()?.to_str()?.strip_suffix(".0")?.to_owned());
         Ok(state_files(run_dir, MARKER)?.into_iter().filter_map(volume).collect())
@@ -121,7 +119,6 @@ impl AttachedDevice {
     }
 
     /// Like [`Self::create`], with another file name for the link.
-    #[doc(hidden)]
     pub async fn create_as(&self, name: &str) -> Result<(), AttachError> {
         let (disk, link) = (self.disk(), Path::new(LINK_DIRECTORY).join(name));
         self.discard().await?;

@@ -18,8 +18,6 @@ const KERNEL_CREDENTIALS_SYMBOL: &str = "nbd_cred";
 
 /// Why a request queue was not configured.
 #[derive(Debug, thiserror::Error)]
-#[doc(hidden)]
-#[non_exhaustive]
 pub enum QueueError {
     #[error("cannot configure {0}, so the device may need 30 s to continue after a crash")]
     Settings(PathBuf),
@@ -33,7 +31,6 @@ pub enum QueueError {
 ///
 /// # Errors
 /// A write has failed, or has not ended within `limit`.
-#[doc(hidden)]
 pub async fn configure_queue(device: &Path, settings: &[(&str, &str)], limit: Duration) -> Result<(), QueueError> {
     let queue = queue_of(device);
     let writes: Vec<String> =
@@ -48,7 +45,6 @@ pub async fn configure_queue(device: &Path, settings: &[(&str, &str)], limit: Du
 ///
 /// # Errors
 /// As for [`configure_queue`].
-#[doc(hidden)]
 pub async fn disable_scheduler(device: &Path, limit: Duration) -> Result<(), QueueError> {
     let file = queue_of(device).join("scheduler");
     let line = format!("read -r all <{0}; case $all in *'[none]'*) ;; *) echo none >{0} ;; esac", file.display());
@@ -69,7 +65,6 @@ async fn run_in_child(line: &str, limit: Duration) -> bool {
 /// another process's socket, and the driver drops the socket after such a refusal.
 ///
 /// The driver must be loaded. The first call on a machine that enforces SELinux reads all kernel symbols.
-#[doc(hidden)]
 #[must_use]
 pub fn selinux_breaks_nbd() -> bool {
     static USES_KERNEL_CREDENTIALS: LazyLock<bool> = LazyLock::new(|| {

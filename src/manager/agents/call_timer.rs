@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::device_users::sysfs_directory;
-use shimai_cluster::agent::AgentCall;
+use shimai_cluster::agents::AgentCall;
 use shimai_io::file_system::cached_status;
 
 /// The most time that progress adds. Related resources wait for the operation, and a shutdown waits for 20 minutes.

@@ -20,7 +20,7 @@ use super::leftovers::MARKER_VAR;
 use super::script::{plain_environment, program, run_for_output};
 use super::unknown::Unknown;
 use super::{AgentHost, http};
-use shimai_cluster::agent::{AgentCall, AgentClass, AgentName, AgentResult, Native};
+use shimai_cluster::agents::{AgentCall, AgentClass, AgentName, AgentResult, Native};
 use shimai_cluster::status::code;
 use shimai_io::files;
 use shimai_io::retry::{Importance, Retry};

@@ -25,7 +25,7 @@ use super::script::{plain_environment, run_for_result};
 use super::unknown::Unknown;
 use super::unused_devices::{ResourceDevices, STEP_TIMEOUT};
 use super::volume_device::{Attached, check_read, flush_device, no_nbd_driver, wait_until_free};
-use shimai_cluster::agent::AgentResult;
+use shimai_cluster::agents::AgentResult;
 use shimai_cluster::status::code;
 use shimai_io::files::{self, ReadError};
 
@@ -40,8 +40,6 @@ pub(super) const AUTOMATIC: &str = "automatic";
 
 /// The command that has created a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
-#[non_exhaustive]
 pub enum DeviceOrigin {
     /// `drbdadm primary`. The device gives way to any command while nothing uses it.
     Automatic,
@@ -78,7 +76,6 @@ impl Device {
     }
 
     /// Like [`Self::volumes`], with an error instead of an empty list if the state files cannot be listed.
-    #[doc(hidden)]
     pub fn try_volumes(run_dir: &Path, resource: &str) -> Result<Vec<u16>, ReadError> {
         let number = |file: &PathBuf| {
             file.file_name()?.to_str()?.strip_prefix(resource)?.strip_prefix('.')?.strip_suffix(".name")?.parse().ok()
@@ -87,7 +84,6 @@ impl Device {
     }
 
     /// The path of a volume's device, from the `device` statement of its configuration.
-    #[doc(hidden)]
     #[must_use]
     pub fn configured_name(name: Option<&str>, minor: u32) -> PathBuf {
         Path::new("/dev").join(name.map_or_else(|| format!("drbd{minor}"), str::to_owned))
@@ -97,7 +93,6 @@ impl Device {
     ///
     /// # Errors
     /// `name` belongs to another device, a failed device is still in use, or this node has no front end.
-    #[doc(hidden)]
     pub async fn attach_automatically(
         run_dir: &Path,
         resource: &str,

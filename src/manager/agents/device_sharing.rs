@@ -18,7 +18,7 @@ use super::device_users::DeviceTree;
 use super::disk::{VolumeDisk, create_link, unlink};
 use super::mount_table::mounts;
 use super::unknown::Unknown;
-use shimai_cluster::agent::{AgentCall, AgentResult};
+use shimai_cluster::agents::{AgentCall, AgentResult};
 use shimai_cluster::status::code;
 use shimai_io::files;
 use shimai_io::lock_file::Lock;

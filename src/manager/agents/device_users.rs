@@ -36,10 +36,8 @@ static SEARCHES: Semaphore = Semaphore::const_new(16);
 
 /// Something that uses a block device, or a file system on it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum DeviceUser {
     /// A process has the device open, or has a file, a mapping or its working directory on it.
-    #[non_exhaustive]
     Process {
         /// The process id.
         pid: i32,
@@ -49,7 +47,6 @@ pub enum DeviceUser {
         uses_files: bool,
     },
     /// A file system on the device is mounted.
-    #[non_exhaustive]
     Mount {
         /// The mount point, as its namespace sees it.
         directory: PathBuf,
@@ -57,13 +54,11 @@ pub enum DeviceUser {
         process: Option<(i32, String)>,
     },
     /// Another block device is built on the device: a logical volume, an array or a loop device.
-    #[non_exhaustive]
     Holder {
         /// The other device's name.
         name: String,
     },
     /// The kernel swaps to the device, or to a file on it.
-    #[non_exhaustive]
     Swap {
         /// The device or file.
         path: PathBuf,
@@ -109,7 +104,6 @@ pub(super) fn describe(users: &BTreeSet<DeviceUser>) -> String {
 
 /// The reason why the users of a device are unknown.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum UsersError {
     /// The search waits for the kernel.
     #[error("the search for users has not ended in time; a process may be waiting for a hung disk")]

@@ -33,7 +33,7 @@ use super::unknown::Unknown;
 use super::unused_devices::ResourceDevices;
 use super::volume_device::{flush_within, known_users, still_in_use};
 use super::{AgentHost, TENURE, loop_device};
-use shimai_cluster::agent::{AgentCall, AgentResult};
+use shimai_cluster::agents::{AgentCall, AgentResult};
 use shimai_cluster::status::code;
 use shimai_io::files;
 use shimai_io::shortage::ShortageWatch;

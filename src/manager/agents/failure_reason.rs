@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use shimai_cluster::agent::result::is_expected;
-use shimai_cluster::agent::{AgentCall, AgentResult};
+use shimai_cluster::agents::result::is_expected;
+use shimai_cluster::agents::{AgentCall, AgentResult};
 use shimai_cluster::report::health::SLOW_ACTION_AGE;
 use shimai_cluster::status::code;
 

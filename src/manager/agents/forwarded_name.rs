@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 /// A volume, and the id of one of its forwarded attachments.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[doc(hidden)]
 pub struct ForwardedName {
     pub volume: String,
     pub id: u64,

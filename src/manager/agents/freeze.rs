@@ -32,7 +32,6 @@ const FREEZABLE: [&str; 4] = ["ext2", "ext3", "ext4", "xfs"];
 
 /// The step of a freeze that has failed.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum FreezeError {
     /// The device or the run directory is not accessible.
     #[error("cannot prepare to freeze the file system: {0}")]

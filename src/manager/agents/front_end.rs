@@ -20,7 +20,6 @@ pub const DEVICE_SOCKET: &str = "devices.sock";
 /// The kernel driver that presents a volume as a block device.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum FrontEnd {
     /// The daemon's default.
     #[default]
@@ -55,7 +54,6 @@ impl FromStr for FrontEnd {
 
 /// The volume that a device presents, and the device's name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct DeviceTarget {
     /// The resource's name.
     pub resource: String,
@@ -70,7 +68,6 @@ pub struct DeviceTarget {
 /// A request to the daemon.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum DeviceRequest {
     /// Create a device.
     Attach {
@@ -92,7 +89,6 @@ pub enum DeviceRequest {
 /// The daemon's reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum DeviceReply {
     /// The device is served.
     Served,
@@ -112,7 +108,6 @@ pub enum DeviceReply {
 ///
 /// # Errors
 /// The daemon has not replied within `limit`, or does not know the request.
-#[doc(hidden)]
 pub async fn create_automatic_devices(
     run_dir: &Path,
     resource: Option<&str>,

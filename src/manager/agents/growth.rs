@@ -74,7 +74,7 @@ pub fn run_grow_devices(mut arguments: impl Iterator<Item = OsString>) -> ExitCo
 }
 
 async fn grow_all(run_dir: &Path, resource: &str, volume: u16) -> io::Result<()> {
-    let invalid = |why: shimai_cluster::agent::AgentResult| io::Error::other(why.reason);
+    let invalid = |why: shimai_cluster::agents::AgentResult| io::Error::other(why.reason);
     let attached = Device::new(run_dir, resource, volume, TIMEOUT).map_err(invalid)?;
     if super::ForwardedName::parse(resource).is_some() {
         return attached.grow().await;

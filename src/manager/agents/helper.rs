@@ -59,7 +59,6 @@ pub fn run_as_file_system_helper(program: &OsStr) -> Option<ExitCode> {
 
 /// The reason why a call on a device or file system has failed.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum FileSystemError {
     /// A system call has failed with this error number.
     #[error("{}", io::Error::from_raw_os_error(*.0))]

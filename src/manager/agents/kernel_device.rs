@@ -41,7 +41,6 @@ const FIRST_AUTOMATIC_NBD_INDEX: u32 = 15;
 
 /// The record of one device. Its methods block, but they never wait for the device's I/O.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct KernelDevice {
     #[serde(skip)]
     record: PathBuf,
@@ -100,7 +99,6 @@ impl KernelDevice {
     }
 
     /// Like [`Self::all`], with an error instead of an empty list if the records cannot be read.
-    #[doc(hidden)]
     pub fn try_all(run_dir: &Path) -> Result<Vec<Self>, ReadError> {
         state_files(run_dir, EXTENSION)?.iter().filter_map(|path| Self::read(path).transpose()).collect()
     }

@@ -12,7 +12,6 @@ use shimai_io::task::spawn_blocking;
 
 /// A block device that presents a volume on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LocalDevice {
     /// The resource's name.
     pub resource: String,
@@ -33,7 +32,6 @@ pub fn local_devices(run_dir: &Path) -> Vec<LocalDevice> {
 }
 
 /// Like [`local_devices`], with an error instead of an empty list if the devices are unknown.
-#[doc(hidden)]
 pub fn try_local_devices(run_dir: &Path) -> Result<Vec<LocalDevice>, ReadError> {
     let served =
         KernelDevice::try_all(run_dir)?.into_iter().filter(KernelDevice::is_usable).map(|device| LocalDevice {

@@ -12,7 +12,7 @@
 //! Every call returns, at the latest shortly after its timeout. Only an unkillable process delays it, and
 //! `cluster::execution::node` then abandons the call. `mount` and `disk` can extend their timeout (`call_timer`).
 //!
-//! Not here: when agents are called (`cluster::execution`), and their environment (`cluster::agent`).
+//! Not here: when agents are called (`cluster::execution`), and their environment (`cluster::agents`).
 
 mod after_failure;
 mod attached_device;
@@ -74,28 +74,22 @@ pub use front_end::{DEVICE_SOCKET, DeviceReply, DeviceRequest, DeviceTarget, Fro
 pub use growth::{GROW_DEVICES, grow_devices, run_grow_devices};
 pub use helper::{FileSystemError, run_as_file_system_helper, stop_file_system_calls};
 pub use kernel_device::KernelDevice;
-#[doc(hidden)]
 pub use local_devices::try_local_devices;
 pub use local_devices::{LocalDevice, check_devices_outlive_daemon, fail_device, fail_devices, local_devices};
 pub use processes::{IN_CGROUP, run_in_cgroup};
 pub(crate) use script::last_output;
 use script::may_be_program;
-use shimai_cluster::agent::metadata::AgentMetadataError;
-use shimai_cluster::agent::name::AgentNameError;
-use shimai_cluster::agent::tools::Invocation;
-use shimai_cluster::agent::{AgentCall, AgentClass, AgentMetadata, AgentName, AgentResult, Native, native};
+use shimai_cluster::agent_tools::Invocation;
+use shimai_cluster::agents::metadata::AgentMetadataError;
+use shimai_cluster::agents::name::AgentNameError;
+use shimai_cluster::agents::{AgentCall, AgentClass, AgentMetadata, AgentName, AgentResult, Native, native};
 use shimai_cluster::status::code;
 pub use thaw::thaw_leftovers;
 pub use unused_devices::{RemovedDevices, ResourceDevices};
 pub use volume_device::{device_contents, flush_device, sync_device};
 pub(crate) use volume_mounts::flush_volume;
-#[doc(hidden)]
 pub use volume_mounts::try_mounted_at;
 pub use volume_mounts::{mount_users, mounted_at, volume_users};
-
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{AgentBackend as Performer, AgentHost as Host, agent_backend as performer};
 
 /// The timeout for an agent's `meta-data` action.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(30);
@@ -114,7 +108,7 @@ pub struct AgentHost {
     pub ocf_root: PathBuf,
     /// shimai's own OCF agents, with a directory for each provider. Searched first.
     pub own_agents: PathBuf,
-    /// The directory with stand-ins for Pacemaker's tools (`cluster::agent::tools`), which agents call. See
+    /// The directory with stand-ins for Pacemaker's tools (`cluster::agent_tools`), which agents call. See
     /// [`AgentHost::provide_tools`].
     pub tools: PathBuf,
     /// The daemon's run directory, through which those tools reach it.
@@ -233,7 +227,7 @@ impl AgentHost {
     async fn run_timed(&self, call: &AgentCall, timer: &CallTimer) -> AgentResult {
         let mut result = self.dispatch(call, timer).await;
         // The reason becomes part of a line in the status and the timeline of every member.
-        result.reason = shimai_model::text::single_line(&shimai_cluster::agent::without_url_secrets(&result.reason));
+        result.reason = shimai_model::text::single_line(&shimai_cluster::agents::without_url_secrets(&result.reason));
         if call.is_stop_after_failure() && result.code == Some(code::OK) {
             Box::pin(self.end_remaining_processes(call)).await;
         }

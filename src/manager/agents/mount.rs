@@ -23,7 +23,7 @@ use super::mount_users::mount_id;
 use super::script::{plain_environment, run_for_result};
 use super::unknown::Unknown;
 use super::volume_device::device_contents;
-use shimai_cluster::agent::{AgentCall, AgentResult};
+use shimai_cluster::agents::{AgentCall, AgentResult};
 use shimai_cluster::catalog::VolumeContents;
 use shimai_cluster::status::code;
 use shimai_io::files::{self, mount_point};

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::call_timer::CallTimer;
 use super::unknown::Unknown;
-use shimai_cluster::agent::AgentResult;
+use shimai_cluster::agents::AgentResult;
 use shimai_io::mount_table::{self, DeviceNumber, MountEntry};
 
 /// The interval between attempts to read the table.

@@ -21,7 +21,7 @@ use super::leftovers::MARKER_VAR;
 use super::mount_users::{processes, read_of_process};
 use super::unknown::Unknown;
 use crate::program::Program;
-use shimai_cluster::agent::{AgentCall, AgentClass, AgentName};
+use shimai_cluster::agents::{AgentCall, AgentClass, AgentName};
 use shimai_cluster::status::code;
 use shimai_io::cgroup::Cgroup;
 use shimai_io::files;

@@ -11,7 +11,7 @@ use super::mount_table::mounts;
 use super::mount_users::users;
 use super::unknown::Unknown;
 use super::{AgentBackend, AgentHost, agent_backend};
-use shimai_cluster::agent::{AgentCall, result};
+use shimai_cluster::agents::{AgentCall, result};
 use shimai_cluster::status::code;
 use shimai_io::interfaces;
 use shimai_io::task::spawn_blocking;

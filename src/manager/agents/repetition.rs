@@ -6,8 +6,8 @@
 //! A failed stop of `mount` or `disk` is repeated a few times whatever its cause, because it would block the service or get
 //! the node fenced.
 
-use shimai_cluster::agent::result::is_expected;
-use shimai_cluster::agent::{AgentCall, AgentClass, AgentResult, Native};
+use shimai_cluster::agents::result::is_expected;
+use shimai_cluster::agents::{AgentCall, AgentClass, AgentResult, Native};
 use shimai_cluster::status::code;
 use shimai_io::retry::{Importance, Retry};
 use shimai_io::shortage::ShortageWatch;

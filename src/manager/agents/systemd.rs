@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use zbus::{Connection, DynamicType, OwnedObjectPath, OwnedVariant, Type};
 
 use super::AgentHost;
-use shimai_cluster::agent::{AgentCall, AgentResult};
+use shimai_cluster::agents::{AgentCall, AgentResult};
 use shimai_cluster::status::code;
 
 /// The bus name of systemd.

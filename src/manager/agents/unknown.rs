@@ -7,7 +7,7 @@ use std::io;
 use thiserror::Error;
 
 use super::{AttachError, FileSystemError, FreezeError, UsersError};
-use shimai_cluster::agent::AgentResult;
+use shimai_cluster::agents::AgentResult;
 use shimai_cluster::status::code;
 use shimai_io::files::ReadError;
 

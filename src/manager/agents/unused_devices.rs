@@ -20,7 +20,7 @@ use super::disk::{POLL_INTERVAL, VolumeDisk, cannot_be_claimed, create_link, unl
 use super::unknown::Unknown;
 use super::volume_device::flush_device;
 use super::volume_mounts::is_probing;
-use shimai_cluster::agent::AgentResult;
+use shimai_cluster::agents::AgentResult;
 use shimai_cluster::status::code;
 use shimai_io::task::spawn_blocking;
 
@@ -31,11 +31,9 @@ pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The devices of one resource that have the same origin. If they are unknown, there may be some, and none is removed.
-#[doc(hidden)]
 pub struct ResourceDevices(Result<Vec<Device>, Unknown>);
 
 /// Working devices that [`ResourceDevices::remove_if_unused`] has removed.
-#[doc(hidden)]
 #[derive(Default)]
 pub struct RemovedDevices(Vec<NamedDevice>);
 

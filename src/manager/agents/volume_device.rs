@@ -20,7 +20,7 @@ use super::local_devices::fail_device;
 use super::mount_table::mounts;
 use super::script::{plain_environment, run_for_output};
 use super::unknown::Unknown;
-use shimai_cluster::agent::AgentResult;
+use shimai_cluster::agents::AgentResult;
 use shimai_cluster::catalog::VolumeContents;
 use shimai_cluster::status::code;
 use shimai_io::task::spawn_blocking;

@@ -78,7 +78,6 @@ pub fn mounted_at(run_dir: &Path, resource: &str) -> Option<(PathBuf, PathBuf)> 
 }
 
 /// Like [`mounted_at`], with an error instead of `None` if the device or the mounts are unknown.
-#[doc(hidden)]
 pub fn try_mounted_at(run_dir: &Path, resource: &str) -> Result<Option<(PathBuf, PathBuf)>, ReadError> {
     let host = AgentHost { run: run_dir.join("agents"), daemon: run_dir.into(), ..AgentHost::default() };
     // The agents mount no resource whose name they refuse.

@@ -77,7 +77,6 @@ impl Consensus {
     ///
     /// # Errors
     /// This member cannot listen there, or cannot store the addresses.
-    #[doc(hidden)]
     pub fn use_addresses_at(&self, new: NewAddresses, local: Vec<SocketAddr>) -> Result<(), StartError> {
         let inner = self.inner();
         if new.0.contains_key(&inner.node) {

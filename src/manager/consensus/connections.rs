@@ -59,9 +59,9 @@ fn optional_peers(state: &ClusterState, core: &BTreeSet<u64>, own: u64) -> BTree
 #[cfg(test)]
 mod tests {
     use super::*;
+    use shimai_cluster::state::voting::VotingChange;
     use shimai_cluster::state::{Member, MemberKind};
     use shimai_cluster::status::NodeStatus;
-    use shimai_cluster::voting::VotingChange;
 
     #[test]
     fn only_online_learners_under_a_limit_need_no_connection_to_each_other() {

@@ -13,7 +13,7 @@ use openraft::{EmptyNode, RaftMetrics};
 use tokio::time::{sleep, timeout};
 
 use super::Inner;
-use shimai_cluster::limits;
+use shimai_cluster::commands::limits;
 use shimai_io::exit_helper::KeepLocks;
 use shimai_io::priority_thread::run_at_normal_priority;
 use shimai_io::task::spawn_blocking;

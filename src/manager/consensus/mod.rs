@@ -54,7 +54,6 @@ use super::joining::Invitations;
 pub use super::store::AppliedEntry;
 use super::store::{LogStore, StateMachine, Store, StoreError, Types};
 pub use super::transport::{CallError, DataConnection, PathState, PathStatus, RejectedCaller};
-#[doc(hidden)]
 pub use super::transport::{IncomingStream, MeasuredPath};
 use super::transport::{Lane, RequestFailure, StreamHandlers, Transport};
 use crate::Boxed;
@@ -70,13 +69,6 @@ use shimai_io::watched::Watched;
 use shimai_model::time::Instant;
 pub use term::{LeaderTerm, Leadership};
 pub use timing::RaftTiming;
-
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{
-    AppliedEntry as Followed, LeaderTerm as Reign, MemberCall as Call, RaftTiming as Timing,
-    RejectedCaller as TurnedAway,
-};
 
 /// The queue length for incoming calls to the manager.
 const CALLS_MAX: usize = 256;
@@ -464,7 +456,6 @@ impl Consensus {
     }
 
     /// Follows the paths to the members that have several addresses. The channel closes when the voter-set epoch changes.
-    #[doc(hidden)]
     #[must_use]
     pub fn measured_paths(&self) -> watch::Receiver<BTreeMap<String, Vec<MeasuredPath>>> {
         self.inner().transport.measured_paths()
@@ -485,7 +476,6 @@ impl Consensus {
     ///
     /// # Errors
     /// The member cannot be reached, or refuses the stream.
-    #[doc(hidden)]
     pub fn open_stream(
         &self,
         node: &str,
@@ -496,7 +486,6 @@ impl Consensus {
     }
 
     /// Returns the streams of `kind` that other members open from now on.
-    #[doc(hidden)]
     #[must_use]
     pub fn streams(&self, kind: &str) -> mpsc::UnboundedReceiver<IncomingStream> {
         self.inner().channels.streams.register(kind)

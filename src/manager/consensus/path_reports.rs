@@ -13,7 +13,6 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 
 impl Consensus {
     /// The paths to the members that have several addresses, or that this one cannot reach.
-    #[doc(hidden)]
     #[must_use]
     pub fn path_reports(&self) -> PathReports {
         let (inner, listening, links) =

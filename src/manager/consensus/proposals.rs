@@ -12,7 +12,7 @@ use tokio::time::{Instant as Deadline, timeout, timeout_at};
 
 use super::{CallError, Inner, StateMachine, Types, lane_for};
 use crate::panics::Panicked;
-use shimai_cluster::log_command::check_proposal;
+use shimai_cluster::state::log_command::check_proposal;
 use shimai_cluster::state::{Entry, LeaderId, Refusal};
 use shimai_io::clock;
 use shimai_io::task::boxed;

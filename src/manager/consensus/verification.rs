@@ -82,7 +82,6 @@ impl Verification {
 
 impl Consensus {
     /// Explains what this member waits for, while it has not compared its accepted store with the others.
-    #[doc(hidden)]
     #[must_use]
     pub fn pending_verification(&self) -> Option<String> {
         let Verification::Waiting { missing, .. } = self.inner().verification.current() else { return None };
@@ -96,7 +95,6 @@ impl Consensus {
     }
 
     /// Ends the wait for members that do not reply.
-    #[doc(hidden)]
     pub fn force_verification(&self) {
         self.inner().verification.send_modify(|verification| {
             if let Verification::Waiting { is_forced, .. } = verification {

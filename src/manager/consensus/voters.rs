@@ -1,4 +1,4 @@
-//! Reconciles Raft's voter set with the member list, and with the votes that `cluster::voting` chooses.
+//! Reconciles Raft's voter set with the member list, and with the votes that `cluster::state::voting` chooses.
 //!
 //! The leader repeatedly finds the first difference between the two, and removes it. A change in progress therefore
 //! needs no extra state, and the next leader resumes an interrupted one. A new member starts as a learner and gets its
@@ -17,8 +17,8 @@ use tokio::time::{sleep, timeout};
 use super::{Consensus, Inner, Leadership, ballots};
 use shimai_cluster::grants::LeaseTiming;
 use shimai_cluster::state::planned_stop::{ends_quorum, has_shut_down, is_stopping};
+use shimai_cluster::state::voting::{self, Votes};
 use shimai_cluster::state::{ClusterState, Entry, MemberKind};
-use shimai_cluster::voting::{self, Votes};
 use shimai_io::clock;
 use shimai_io::watched::{WatchReceiver, Watched};
 

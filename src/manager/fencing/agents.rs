@@ -19,10 +19,6 @@ use shimai_cluster::fencing::device::FenceDevice;
 use shimai_cluster::fencing::metadata::{FenceMetadata, FenceMetadataError};
 use shimai_cluster::fencing::parameters::{FenceParameters, is_secret, secret_file};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::FenceAgents as Agents;
-
 /// The directories that are searched for fence agents.
 const DIRECTORIES: &[&str] = &["/usr/sbin", "/sbin", "/usr/local/sbin"];
 

@@ -15,10 +15,6 @@ use shimai_cluster::fencing::hosts::{HostCheck, PlugList};
 use shimai_cluster::fencing::machine::Fencer;
 use shimai_cluster::fencing::parameters::secret_file;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::FencingFinding as Finding;
-
 /// The default timeout for a device action.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 

@@ -13,7 +13,3 @@ pub mod slot_watcher;
 pub(super) mod unfencing;
 pub(super) mod watchdog;
 pub mod watchdog_feeder;
-
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{slot_watcher as watcher, watchdog_feeder as keeper};

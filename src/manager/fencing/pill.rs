@@ -27,10 +27,6 @@ use shimai_io::task::spawn_blocking;
 use shimai_io::{clock, random};
 use shimai_model::time::Instant;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::PillDisk as Disk;
-
 /// The interval at which a node reads its slot.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 

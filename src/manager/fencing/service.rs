@@ -16,10 +16,6 @@ use shimai_io::clock;
 use shimai_io::task::spawn;
 use shimai_model::time::Instant;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::FencingService as Service;
-
 /// The longest sleep. A deadline that passes during a system suspend is noticed after at most this time.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 

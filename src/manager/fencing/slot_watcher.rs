@@ -20,10 +20,6 @@ use shimai_cluster::state::Incarnation;
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{SLOT_TIMEOUT as PATIENCE, SlotSettings as Listener, SlotWatcher as Watcher};
-
 /// How long a node without a lease may fail to reach its slot before it fences itself.
 pub const SLOT_TIMEOUT: Duration = Duration::from_secs(10);
 

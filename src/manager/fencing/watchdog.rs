@@ -20,7 +20,7 @@ use shimai_cluster::fencing::built_in::{
 };
 use shimai_cluster::fencing::call::{FenceCall, FenceResult};
 use shimai_cluster::fencing::device::{FenceDevice, FenceVerb};
-use shimai_cluster::history::Report;
+use shimai_cluster::state::history::Report;
 use shimai_cluster::state::{ClusterState, Entry, Refusal};
 use shimai_io::clock;
 use shimai_model::warning;

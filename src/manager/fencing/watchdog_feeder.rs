@@ -13,10 +13,6 @@ use shimai_io::clock;
 use shimai_io::watchdog::{Watchdog, WatchdogError};
 use shimai_model::time::Instant;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::WatchdogFeeder as Keeper;
-
 /// The number of feeds per watchdog timeout, so that some may be late.
 const FEEDS_PER_TIMEOUT: u32 = 5;
 

@@ -18,7 +18,6 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, Sign
 use super::{Authority, IdentityError, file_error, tls};
 
 /// The key and the certificates of a new client, as PEM.
-#[non_exhaustive]
 pub struct ClientCredentials {
     /// The client's private key.
     pub key: String,

@@ -51,10 +51,8 @@ pub(crate) enum StepReply {
 }
 
 /// Why an attempt to join has not created the store.
-#[doc(hidden)]
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
-#[non_exhaustive]
 pub struct JoinFailure {
     /// The cause.
     pub error: JoinError,
@@ -76,7 +74,6 @@ struct StoredJoin {
 }
 
 /// A stored join.
-#[doc(hidden)]
 pub struct JoinIntent {
     dir: PathBuf,
     token: JoinToken,

@@ -52,10 +52,6 @@ use shimai_cluster::state::{Charter, Entry, Incarnation, Member, MemberKind};
 use shimai_io::random::random_u64;
 pub use token::{JoinToken, TokenError};
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{JoinToken as Token, NewMember as Newcomer, create_cluster as found};
-
 /// The timeout for a member's reply, which needs a commit.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -205,7 +201,6 @@ pub async fn join(dir: &Path, token: &JoinToken, newcomer: &NewMember) -> Result
 }
 
 /// Like [`join`]. `translated` has advertised addresses, each with its local one. The cluster must reach them.
-#[doc(hidden)]
 pub fn join_behind_nat<'a>(
     dir: &'a Path,
     token: &'a JoinToken,
@@ -260,7 +255,6 @@ fn rejoin_boxed<'a>(
 ///
 /// # Errors
 /// A certificate cannot have it.
-#[doc(hidden)]
 pub fn check_node_name(name: &str) -> Result<(), IdentityError> {
     identity::check_name(name)
 }

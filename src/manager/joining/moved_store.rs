@@ -18,7 +18,6 @@ use shimai_io::task::boxed;
 pub(crate) const IS_ACTIVE: &str = "is-active";
 
 /// A locked, intact store that is refused as a copy.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct MovedStore(StoppedStore);
 

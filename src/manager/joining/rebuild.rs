@@ -18,7 +18,6 @@ use shimai_io::random::random_u64;
 
 /// The reason why a cluster was not rebuilt.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum RebuildError {
     /// The log does not have this member.
     #[error("this node has left the cluster, or has not received its log; use another member, or import the volumes")]

@@ -12,7 +12,7 @@ use crate::program::LastLine;
 use shimai_cluster::address::Lease;
 use shimai_cluster::address::monitor::OcfResult;
 use shimai_cluster::address::parameters::VipParameters;
-use shimai_cluster::agent::{AgentCall, AgentResult};
+use shimai_cluster::agents::{AgentCall, AgentResult};
 use shimai_cluster::controller;
 use shimai_cluster::grants::SELF_STOP_TIMEOUT;
 use shimai_cluster::report::finding::Finding;

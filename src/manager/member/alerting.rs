@@ -1,16 +1,16 @@
 //! Raises alerts on this node: for its own operation results immediately, even without quorum, and for new events in
 //! the log.
 //!
-//! Not here: choosing the alerts and their data (`cluster::alert`), and running the programs (`manager::alerts`).
+//! Not here: choosing the alerts and their data (`cluster::report::alert`), and running the programs (`manager::alerts`).
 
 use tokio::sync::watch;
 
 use super::MemberTask;
 use crate::alerts::{AlertFailures, Alerts, local_time};
-use shimai_cluster::alert::{AlertEvent, new_events};
-use shimai_cluster::history::Report;
-use shimai_cluster::log_command::is_reserved_attribute;
+use shimai_cluster::report::alert::{AlertEvent, new_events};
 use shimai_cluster::report::isolation::LocalResults;
+use shimai_cluster::state::history::Report;
+use shimai_cluster::state::log_command::is_reserved_attribute;
 use shimai_cluster::state::{ClusterState, MemberKind};
 
 /// Tracks which events this node has raised alerts for.

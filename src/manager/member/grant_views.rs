@@ -20,7 +20,6 @@ impl ViewReaders {
 
 impl Manager {
     /// A channel that changes after the entry of one resource in [`grant_views`](Self::grant_views) has changed.
-    #[doc(hidden)]
     #[must_use]
     pub fn grant_view_changes(&self, resource: &str) -> watch::Receiver<()> {
         let mut readers = self.view_readers.lock();

@@ -50,11 +50,11 @@ use shimai_cluster::controller::{
 };
 use shimai_cluster::execution;
 use shimai_cluster::fencing::report as fencing;
+use shimai_cluster::grants::quorum::TiebreakerState;
 use shimai_cluster::grants::{Grantee, LeaseTiming, QuorumMark, Renewal};
-use shimai_cluster::history::Report;
-use shimai_cluster::log_command::changes_timeouts;
-use shimai_cluster::quorum::TiebreakerState;
 use shimai_cluster::report::finding::Finding;
+use shimai_cluster::state::history::Report;
+use shimai_cluster::state::log_command::changes_timeouts;
 use shimai_cluster::state::planned_stop::is_active;
 use shimai_cluster::state::{ClusterState, Entry};
 use shimai_io::alarm::Alarm;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 
-use shimai_cluster::limits::STACK_BYTES;
+use shimai_cluster::commands::limits::STACK_BYTES;
 use shimai_io::alarm::Alarm;
 
 /// How long a stop waits for a controller that hangs.

@@ -17,13 +17,13 @@ use super::RequestRefusal;
 use super::{MemberTask, TaskEvent};
 use crate::fencing::pill::{PillDisk, PillError};
 use shimai_cluster::configuration::AbsolutePath;
-use shimai_cluster::effective;
 use shimai_cluster::fencing::machine::Event as FencingEvent;
 use shimai_cluster::fencing::report::FenceReport;
+use shimai_cluster::grants::quorum::TiebreakerState;
 use shimai_cluster::grants::{
     FailoverMethod, Grantee, QuorumMark, TwoNodeAction, TwoNodeEvent, TwoNodeFailover, TwoNodeView, Vote,
 };
-use shimai_cluster::quorum::TiebreakerState;
+use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::{Charter, Entry, MemberKind};
 use shimai_io::clock;
 use shimai_io::random::random_u64;

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use super::{MemberTask, TaskEvent};
 use crate::program;
 use shimai_cluster::configuration::Tiebreakers;
-use shimai_cluster::effective::VETO_ATTRIBUTE;
+use shimai_cluster::scheduler::effective::VETO_ATTRIBUTE;
 use shimai_cluster::state::MemberKind;
 use shimai_io::clock;
 use shimai_io::task::spawn;

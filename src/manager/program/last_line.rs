@@ -4,8 +4,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use shimai_cluster::agent::result::REASON_PREFIX;
-use shimai_cluster::agent::without_url_secrets;
+use shimai_cluster::agents::result::REASON_PREFIX;
+use shimai_cluster::agents::without_url_secrets;
 
 /// The most bytes that are kept of a line. They are its first ones, so that the start of a URL is never lost.
 const LINE_BYTES_MAX: usize = 2000;

@@ -15,7 +15,7 @@ use tracing::Level;
 
 use super::LastLine;
 use super::drain::Drain;
-use shimai_cluster::agent::result::REASON_PREFIX;
+use shimai_cluster::agents::result::REASON_PREFIX;
 use shimai_io::task::spawn;
 
 /// The most bytes kept of each stream, enough for any agent's metadata.

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::journal::{Journal, LogChange, LogEntry, VmGeneration};
 use super::{LogShared, Types, create_folder, directory, lock_folder, lock_ignoring_poison, vm_generation};
-use shimai_cluster::limits::element_count;
+use shimai_cluster::commands::limits::element_count;
 use shimai_cluster::state::Entry;
 use shimai_io::exit_helper::KeepLocks;
 use shimai_io::task::spawn_blocking;

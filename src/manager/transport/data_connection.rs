@@ -44,7 +44,6 @@ impl DataConnection {
 
     /// Like [`Consensus::open_stream`](crate::consensus::Consensus::open_stream), through a third member. `None` if no other member
     /// reaches this one.
-    #[doc(hidden)]
     pub fn into_stream_by_detour(
         mut self,
         kind: &'static str,
@@ -57,7 +56,6 @@ impl DataConnection {
     }
 
     /// Whether a direct connection to the member succeeds now.
-    #[doc(hidden)]
     pub fn is_reachable(&self) -> Boxed<'_, bool> {
         Box::pin(async { self.connect().await.is_ok() })
     }

@@ -26,7 +26,6 @@ const V08_STRIPING: Range<usize> = 0x58..0x60;
 
 /// Identifies the bytes of the bitmap of a cleanly detached disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct BitmapChecksum {
     pub pages: u32,
     crc: u32,
@@ -42,7 +41,6 @@ impl BitmapChecksum {
 
 /// What a valid copy holds besides DRBD's fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct SuperblockCopy {
     pub bitmap: Option<BitmapChecksum>,
 }

@@ -20,7 +20,6 @@ const CRC: Range<usize> = BODY.end..BODY.end + 4;
 
 /// A subset of the up to 64 regions of equal length into which the pages of a bitmap are divided.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct BitmapRegions {
     pages: u32,
     mask: u64,
@@ -66,7 +65,6 @@ impl BitmapRegions {
 
 /// Identifies the bytes of some regions of the bitmap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct IdleBitmapChecksum {
     pub regions: BitmapRegions,
     crc: u32,

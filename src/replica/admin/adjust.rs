@@ -142,7 +142,6 @@ impl Resource {
     }
 
     /// Replaces the digests that [`Resource::new`] derived from the settings, one for each peer.
-    #[doc(hidden)]
     pub fn set_digests(&mut self, digests: Vec<Digests>) {
         for (peer, digests) in self.peers.iter_mut().zip(digests) {
             peer.digests = digests;
@@ -150,13 +149,11 @@ impl Resource {
     }
 
     /// Supplies the digests for the `Adjust` command with this id, which must follow.
-    #[doc(hidden)]
     pub fn stage_digests(&mut self, adjust: CommandId, digests: Vec<Digests>) {
         self.commands.staged_digests.insert(adjust, digests);
     }
 
     /// Sets the NBD port offset that the handshake sends. Call it before the first event.
-    #[doc(hidden)]
     pub fn set_nbd_port_offset(&mut self, offset: Option<u32>) {
         self.connection.set_own_nbd_port(offset);
     }

@@ -23,7 +23,6 @@ struct ReportedState {
 
 impl Resource {
     /// True if the reported state may have changed since the last call.
-    #[doc(hidden)]
     #[inline]
     pub fn take_possible_change(&mut self) -> bool {
         std::mem::take(&mut self.out.may_have_changed) || self.connection.progress.next_tick.is_none()

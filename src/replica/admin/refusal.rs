@@ -29,12 +29,10 @@ impl Refusal {
         Self { code: Code::State(code), sentence: sentence.into(), next: None }
     }
 
-    #[doc(hidden)]
     pub fn configuration(code: ConfigurationRefusal, sentence: impl Into<String>) -> Self {
         Self { code: Code::Configuration(code), sentence: sentence.into(), next: None }
     }
 
-    #[doc(hidden)]
     pub fn next(mut self, command: impl Into<String>) -> Self {
         self.next = Some(command.into());
         self

@@ -25,7 +25,6 @@ const CONGESTED_BYTES: u64 = 1 << 20;
 
 /// The fields of a volume whose changes are reported to the cluster. Cheap enough to read after every event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct VolumeCondition {
     disk: DiskState,
     /// The connection state with each peer, in five bits each.
@@ -48,7 +47,6 @@ impl VolumeCondition {
 
 impl Resource {
     /// The condition of each volume.
-    #[doc(hidden)]
     pub fn conditions(&self) -> impl Iterator<Item = VolumeCondition> {
         self.volumes.entries().map(|(index, volume)| VolumeCondition {
             disk: volume.disk_state,
@@ -66,7 +64,6 @@ impl Resource {
     }
 
     /// The rules, and the causes of the reasons in [`Self::status`].
-    #[doc(hidden)]
     pub fn causes(&self) -> Causes {
         let of_peer = |peer: &Peer| Some((peer.settings.name.clone(), peer.connection.reason()?.cause()));
         let of_disk = |volume: &Volume| Some((volume.settings.number.0, volume.detach_reason()?.0));

@@ -59,7 +59,6 @@ impl Resource {
     }
 
     /// Whether `tenure_facts` would return these facts. It does not allocate.
-    #[doc(hidden)]
     pub fn has_tenure_facts(&self, facts: &TenureFacts) -> bool {
         let TenureFacts { is_primary, volumes } = facts;
         *is_primary == (self.role == Role::Primary)

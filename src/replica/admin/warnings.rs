@@ -18,7 +18,6 @@ const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 impl Resource {
     /// The warnings about one volume. Those about the whole resource are given for the first volume.
-    #[doc(hidden)]
     pub fn warnings(&self, now: Instant, volume: usize) -> Vec<Explanation> {
         let volume = VolumeIndex(volume);
         let of_peer = |peer| {

@@ -45,7 +45,6 @@ pub fn explain(status: &ResourceStatus) -> Vec<Explanation> {
 }
 
 /// As [`explain`], with the causes that the replica has reported, and the `copies` of a multi-copy resource.
-#[doc(hidden)]
 pub fn explain_with_causes(status: &ResourceStatus, causes: &Causes, copies: Option<&CopyStatus>) -> Vec<Explanation> {
     let is_multi_copy = copies.is_some() || causes.is_multi_copy;
     // Without the cluster's record of the copies, no host connects and none is promoted.

@@ -10,7 +10,6 @@ use crate::settings::PeerSettings;
 
 /// A hash function under its configured name. Peers compare the name, so `crc32c-intel` must be sent as written.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct NamedHash {
     pub name: String,
     pub(crate) hash: Hash,
@@ -29,7 +28,6 @@ impl NamedHash {
 
 /// The hash functions of the connection to one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Digests {
     /// The hash and the secret that authenticate the peer (`cram-hmac-alg` and `shared-secret`).
     pub authentication: Option<(Hash, Vec<u8>)>,

@@ -15,7 +15,6 @@
 //! queues packets, `reader` decodes and throttles them, and `keepalive` has the timeouts. `rejoin` tracks a deliberate
 //! reconnect. `traffic` counts what arrives, for the progress checks. `reason` says why a connection ends.
 
-#[doc(hidden)]
 pub mod digests;
 pub(super) mod establish;
 pub(super) mod handshake;

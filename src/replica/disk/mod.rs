@@ -47,7 +47,6 @@ pub(super) mod resize;
 pub(super) mod slots;
 pub(super) mod stall;
 pub(super) mod state;
-#[doc(hidden)]
 pub mod store;
 mod superblock;
 pub(super) mod timeout;

@@ -30,7 +30,6 @@ use crate::settings::VolumeSettings;
 
 /// What the disk that is being attached should be.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct ExpectedOwner {
     /// The label for a disk that is new here; its id is random.
     pub label: Label,

@@ -13,14 +13,12 @@ use shimai_model::units::SECTOR_BYTES;
 use super::attached::Disk;
 use super::contents::Contents;
 use super::io::LocalDisk;
-#[doc(hidden)]
 pub use super::owner::ExpectedOwner;
 use super::owner::Ownership;
 use crate::settings::VolumeSettings;
 
 /// An event about a volume's backing stores.
 #[derive(Debug)]
-#[doc(hidden)]
 pub enum StoreEvent {
     /// The stores are open, and `Command::Attach` follows.
     Opened(Box<OpenedStore>),
@@ -32,7 +30,6 @@ pub enum StoreEvent {
 
 /// What the engine found when it opened the stores.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct OpenedStore {
     pub expected: ExpectedOwner,
     /// The first `HEAD_BYTES` of the data; `None` if they cannot be read.
@@ -47,7 +44,6 @@ pub struct OpenedStore {
 
 /// Describes a store that has lost contents while it was attached.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Damage {
     /// The cause of the damage, including the store's path.
     pub reason: String,
@@ -57,7 +53,6 @@ pub struct Damage {
 
 /// The parts of its stores that an attached volume uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct StoreUse {
     /// The least size of the data store, including internal metadata.
     pub data_bytes: u64,

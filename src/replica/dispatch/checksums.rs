@@ -24,7 +24,6 @@ const ALLOCATED: &[u8] = &[1];
 impl Resource {
     /// Sets a volume's checksum options. Call it before the attach, which drops the table of a volume without checksums.
     /// Later calls turn the table of the attached disk on or off.
-    #[doc(hidden)]
     pub fn set_checksum_options(
         &mut self,
         now: Instant,
@@ -51,7 +50,6 @@ impl Resource {
 }
 
 /// Connects the checksum layer of one volume with the rest of the resource.
-#[doc(hidden)]
 pub struct ChecksumDriver<'a> {
     resource: &'a mut Resource,
     volume: VolumeIndex,

@@ -331,7 +331,6 @@ impl Resource {
 /// The backing stores, their owner and their contents.
 impl Resource {
     /// The entry point for a [`StoreEvent`]; otherwise like [`Resource::handle`].
-    #[doc(hidden)]
     pub fn handle_store(&mut self, now: Instant, volume: usize, event: StoreEvent, actions: &mut Vec<Action>) {
         let volume = VolumeIndex(volume);
         self.out.now = now;
@@ -346,26 +345,22 @@ impl Resource {
     }
 
     /// The parts of its stores that the volume uses; `None` without a disk. Every change is followed by a metadata write.
-    #[doc(hidden)]
     pub fn store_use(&self, volume: usize) -> Option<StoreUse> {
         self.volumes[VolumeIndex(volume)].disk.as_ref().map(Disk::store_use)
     }
 
     /// Lets the next attach of this volume take over a disk that carries the peer's node id.
-    #[doc(hidden)]
     pub fn permit_node_id_swap(&mut self, volume: usize) {
         self.volumes[VolumeIndex(volume)].backing.permit_node_id_swap();
     }
 
     /// The owner to record for the volume's minor, once, if an attach has changed it.
-    #[doc(hidden)]
     pub fn take_owner_to_record(&mut self, volume: usize) -> Option<Owner> {
         let state = &mut self.volumes[VolumeIndex(volume)];
         if state.has_disk() { state.store.take_owner_to_record() } else { None }
     }
 
     /// Describes contents that reach past the end of the volume.
-    #[doc(hidden)]
     pub fn contents_past_end(&self, volume: usize) -> Option<String> {
         let volume = VolumeIndex(volume);
         self.volumes[volume].store.contents_past_end(&self.disk_facts(volume), self.volumes[volume].device_sectors)

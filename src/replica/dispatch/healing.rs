@@ -25,14 +25,12 @@ use crate::rules::copy_reads;
 
 impl Resource {
     /// Makes new connections offer to heal blocks. A node needs that even without a disk or checksums of its own.
-    #[doc(hidden)]
     pub fn offer_healing(&mut self) {
         self.volumes.iter_mut().for_each(|volume| volume.healing.is_offered = true);
     }
 
     /// Sets a volume's scrub options and the time since 1970, as [`Self::handle`] takes an event. No periodic scrub runs
     /// before the first call.
-    #[doc(hidden)]
     pub fn set_scrub_options(
         &mut self,
         now: Instant,

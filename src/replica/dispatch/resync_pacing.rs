@@ -46,7 +46,6 @@ impl Resource {
 
     /// True if the read with this ticket only serves to find out whether its range is all zeroes. The engine may then
     /// complete it without reading: with no bytes if the range is a hole, and otherwise with one byte that is not zero.
-    #[doc(hidden)]
     pub fn is_hole_query(&self, ticket: Ticket) -> bool {
         let pending = self.pending.get(ticket).map(|it| &it.pending);
         matches!(pending, Some(Pending::SourceRead(key)) if self.resync.is_hole_query(*key))
@@ -54,19 +53,16 @@ impl Resource {
 
     /// The number of requests from applications so far, including the writes that peers have mirrored.
     #[inline]
-    #[doc(hidden)]
     pub fn application_requests(&self) -> u64 {
         self.resync.own_requests()
     }
 
     /// Sets the sum of `application_requests` over the node's other resources.
-    #[doc(hidden)]
     pub fn set_other_application_requests(&mut self, requests: u64) {
         self.resync.set_other_requests(requests);
     }
 
     /// The claim of each paced resync, and the place for the number of resyncs that yield if it is one of them.
-    #[doc(hidden)]
     pub fn paced_resyncs(&mut self) -> impl Iterator<Item = (Option<ResyncClaim>, &mut u32)> {
         let all = self.peers.iter_mut().flat_map(|peer| peer.volumes.iter_mut());
         all.filter_map(|at| at.resync.share_mut()).map(|share| (share.claim, &mut share.yielding))

@@ -285,7 +285,6 @@ impl Resource {
 
     /// The size of the differences of all volumes. `None` while it is changing or unknown: during a verify, a repair or a
     /// resync, or without the peer.
-    #[doc(hidden)]
     pub fn settled_difference_bytes(&self) -> Option<u64> {
         let marked =
             self.volumes.indices().filter(|volume| self.volumes[*volume].difference_state() != DifferenceState::None);

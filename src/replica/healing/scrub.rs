@@ -50,7 +50,6 @@ const UNDECIDED_MAX: usize = 4096;
 
 /// When and how fast a volume with block checksums is scrubbed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ScrubOptions {
     /// The time from the end of one scrub to the start of the next. `None` for no periodic scrub.
     pub interval: Option<Duration>,

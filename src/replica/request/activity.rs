@@ -108,7 +108,6 @@ impl Resource {
 /// The automatic activity log.
 impl Resource {
     /// For the simulators: makes the logs of later attaches automatic, with this tick and at most so many slots, or fixed.
-    #[doc(hidden)]
     pub fn scale_activity_logs(&mut self, automatic: Option<(Duration, u16)>) {
         self.out.automatic.al_extents = automatic.is_some();
         if let Some((tick, slots_max)) = automatic {

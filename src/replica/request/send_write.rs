@@ -18,7 +18,6 @@ static ZEROES: [u8; 1 << 20] = [0; 1 << 20];
 
 impl Resource {
     /// Whether no connected peer would write a trimmed range to a thin volume as data.
-    #[doc(hidden)]
     pub fn peers_stay_thin(&self) -> bool {
         self.peers.indices().all(|peer| {
             // A link has no features until its handshake has agreed on them.

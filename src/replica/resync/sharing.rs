@@ -20,7 +20,6 @@ const BACKLOG_MAX: u64 = 4 << 30;
 
 /// A resync's claim to run at full speed on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct ResyncClaim {
     /// The volume's UpToDate copies, and the binary logarithm of the blocks left. The lowest goes first.
     pub urgency: (u8, u8),

@@ -53,7 +53,6 @@ impl Resource {
     }
 
     /// True if the volume is known to be unable to serve without the local copy.
-    #[doc(hidden)]
     pub fn is_own_copy_needed(&self) -> bool {
         match self.rules {
             Rules::Pair(_) => {
@@ -68,7 +67,6 @@ impl Resource {
     }
 
     /// True if the local copy is needed, or too few others have a disk. Copies that fail together stay in the in-sync set.
-    #[doc(hidden)]
     pub fn lacks_other_disks(&self, volume: usize) -> bool {
         let may_serve = |peer: &PeerIndex| {
             let is_copy = match self.rules {
@@ -84,7 +82,6 @@ impl Resource {
 
     /// True if a connected copy of the in-sync set has an UpToDate disk, and so has every acknowledged write. Always false for a
     /// pair, which serves from that disk alone.
-    #[doc(hidden)]
     pub fn has_complete_peer(&self, volume: usize) -> bool {
         let Rules::MultiCopy(ref copies) = self.rules else { return false };
         self.peers.indices().any(|peer| {
@@ -95,7 +92,6 @@ impl Resource {
 
     /// True if the local copy has left the in-sync set, and a connected peer has an UpToDate disk. Its own disk then serves
     /// nothing before a resync.
-    #[doc(hidden)]
     pub fn is_behind_peer(&self, volume: usize) -> bool {
         let is_source = |peer: PeerIndex| {
             let view = self.view(VolumeIndex(volume), peer);

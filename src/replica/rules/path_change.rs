@@ -26,20 +26,17 @@ pub struct LinkFacts {
 
 impl Resource {
     /// Announces that the link to a peer is about to end, and that the peer already answers on another path.
-    #[doc(hidden)]
     pub fn expect_path_change(&mut self, now: Instant, peer: usize) {
         self.peers[PeerIndex(peer)].connection.changes_path_until = now + PATH_CHANGE_TIME;
     }
 
     /// True if the lost peer of a pair can still return without a resync.
-    #[doc(hidden)]
     #[must_use]
     pub fn keeps_writes(&self) -> bool {
         self.peers.keeps_writes()
     }
 
     /// Describes the link to a peer.
-    #[doc(hidden)]
     #[must_use]
     pub fn link_facts(&self, peer: usize) -> LinkFacts {
         use ConnectionState as C;

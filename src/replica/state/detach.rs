@@ -227,7 +227,6 @@ impl Resource {
     }
 
     /// True if the volume's former disk had unflushed writes when it was released.
-    #[doc(hidden)]
     pub fn may_have_lost_writes(&self, volume: usize) -> bool {
         self.volumes[VolumeIndex(volume)].backing.may_have_lost_writes
     }

@@ -17,7 +17,6 @@ impl Resource {
     ///
     /// # Errors
     /// [`StateRefusal::InTransientState`] while I/O is still in flight. Any other refusal is final.
-    #[doc(hidden)]
     pub fn hand_over(&mut self, now: Instant, actions: &mut Vec<Action>) -> Result<(), Refusal> {
         self.check_hand_over()?;
         self.enter(now, actions, |resource| {

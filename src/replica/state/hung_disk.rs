@@ -77,19 +77,16 @@ impl Resource {
     }
 
     /// True if a hung or slow disk is detached, and attached again, without an operator.
-    #[doc(hidden)]
     pub fn detects_faulty_disks(&self) -> bool {
         self.out.automatic.disk_timeout
     }
 
     /// Returns true, once, after a disk was detached that is to be attached again when it recovers.
-    #[doc(hidden)]
     pub fn take_disk_to_reattach(&mut self, volume: usize) -> bool {
         self.volumes[VolumeIndex(volume)].backing.take_may_return()
     }
 
     /// True if a volume is Diskless while its former disk still has requests.
-    #[doc(hidden)]
     pub fn has_abandoned_requests(&self, volume: usize) -> bool {
         self.volumes[VolumeIndex(volume)].backing.has_abandoned_requests()
     }

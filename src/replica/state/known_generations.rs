@@ -21,7 +21,6 @@ use crate::index::VolumeIndex;
 
 /// The generations that a node has last seen on its own disk and on the peer's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KnownGenerations {
     own: Option<Tuple>,
     peer: Option<Tuple>,

@@ -14,9 +14,11 @@ use std::process::Command;
 use std::thread;
 
 use shimai::cluster::cib::Cib;
+use shimai::cluster::commands;
 use shimai::cluster::configuration::Configuration;
+use shimai::cluster::scheduler::effective;
+use shimai::cluster::scheduler::schedule;
 use shimai::cluster::status::Timestamp;
-use shimai::cluster::{commands, effective, schedule};
 
 use crate::facts::PlanFacts;
 use crate::{compare, oracle};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use shimai_cluster::address::holder::{self, Action, AddressHolder};
 use shimai_cluster::address::{Lease, LinkState};
-use shimai_cluster::agent::{AgentCall, AgentResult};
+use shimai_cluster::agents::{AgentCall, AgentResult};
 use shimai_cluster::controller::Event;
 use shimai_cluster::grants::FailoverMethod;
 use shimai_cluster::status::code;

@@ -2,7 +2,9 @@
 //! cluster accepts.
 
 use shimai_cluster::configuration::Role;
-use shimai_cluster::{effective, schedule, why};
+use shimai_cluster::report::placement::why;
+use shimai_cluster::scheduler::effective;
+use shimai_cluster::scheduler::schedule;
 
 use super::simulation::{ClusterSimulation, DATA, NAMES};
 use crate::member::date;

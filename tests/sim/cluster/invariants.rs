@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use shimai_cluster::grants::{self, Record};
 use shimai_cluster::state::Entry;
-use shimai_cluster::voting::VotingChange;
+use shimai_cluster::state::voting::VotingChange;
 use shimai_model::state::{ConnectionState, DiskState, Role};
 
 use super::faults::Fault;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shimai_cluster::catalog::{Edit, is_online};
+use shimai_cluster::state::voting::{self, VotingChange};
 use shimai_cluster::state::{ClusterState, Entry};
 use shimai_cluster::status::Timestamp;
-use shimai_cluster::voting::{self, VotingChange};
 
 use super::faults::{Fault, Profile, cut_network};
 use super::process::{Input, Process};

@@ -4,7 +4,7 @@
 use shimai_cluster::commands;
 use shimai_cluster::commands::ConfigurationChange;
 use shimai_cluster::controller::FORCE_TIMEOUT;
-use shimai_cluster::effective;
+use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::{ClusterState, Entry, Revision};
 use shimai_cluster::status::Timestamp;
 use shimai_model::state::{ConnectionState, DiskState, Role};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use shimai_cluster::controller::{CRASH_RESUME_TIMEOUT, REPLACEMENT_TIMEOUT, ReplacementStep, Resumption};
 use shimai_cluster::grants::Permit;
-use shimai_cluster::history::Report;
 use shimai_cluster::state::Entry;
+use shimai_cluster::state::history::Report;
 use shimai_model::time::Instant;
 
 use super::faults::Profile;

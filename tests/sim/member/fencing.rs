@@ -10,8 +10,8 @@ use shimai_cluster::fencing::machine::{Action, Event, FenceRequest, Fencer, Fenc
 use shimai_cluster::fencing::metadata::{FenceMetadata, SupportedAction};
 use shimai_cluster::fencing::report::FenceReport;
 use shimai_cluster::fencing::steps::FenceAction;
-use shimai_cluster::history::Report;
 use shimai_cluster::state::Entry;
+use shimai_cluster::state::history::Report;
 use shimai_model::time::Instant;
 
 use super::{Environment, Member, date};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use shimai_cluster::history::Report;
+use shimai_cluster::state::history::Report;
 use shimai_cluster::state::{Charter, ClusterState, Entry, LeaderId, Member, MemberKind};
 
 use super::HostId;

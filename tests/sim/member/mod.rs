@@ -23,7 +23,7 @@ use shimai_cluster::execution::in_flight::LatestTransition;
 use shimai_cluster::fencing::call::FenceCall;
 use shimai_cluster::fencing::report::Confirmation;
 use shimai_cluster::grants::{FailoverMethod, TwoNodeAction, TwoNodeEvent};
-use shimai_cluster::log_command::changes_timeouts;
+use shimai_cluster::state::log_command::changes_timeouts;
 use shimai_cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId};
 use shimai_cluster::status::Timestamp;
 use shimai_model::time::Instant;

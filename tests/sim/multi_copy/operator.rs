@@ -5,11 +5,12 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use shimai_cluster::commands;
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::grants::Grantee;
+use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::{ClusterState, Entry, MemberKind, Revision};
 use shimai_cluster::status::Timestamp;
-use shimai_cluster::{commands, effective};
 use shimai_model::copies::CopySet;
 use shimai_model::ids::NodeId;
 use shimai_replica::DifferenceRequest;

@@ -1,6 +1,6 @@
 //! Runs the program under the name of one of Pacemaker's tools, which resource agents call.
 //!
-//! `cluster::agent::tools` parses the command line and formats the output. The daemon supplies the data.
+//! `cluster::agent_tools` parses the command line and formats the output. The daemon supplies the data.
 
 mod status_file;
 #[cfg_attr(not(feature = "full"), path = "demo_build/xpath.rs")]
@@ -10,7 +10,7 @@ use std::io::Write;
 
 use anyhow::{anyhow, bail};
 use serde::Serialize;
-use shimai_cluster::agent::tools::{BasicInvocation, Invocation, OutputStyle, ToolOutput, ToolReply, ToolRequest};
+use shimai_cluster::agent_tools::{BasicInvocation, Invocation, OutputStyle, ToolOutput, ToolReply, ToolRequest};
 use shimai_control::{self as control, Response, Verb};
 
 use super::arguments;
@@ -34,7 +34,6 @@ pub(super) fn run(program: &str, arguments: &[String]) -> u8 {
             failed => failed,
         },
         Ok(Invocation::StatusFile(file)) => status_file::run(program, arguments, &file),
-        Ok(other) => failure(format!("not supported: {other:?}"), EXIT_FAILED),
         Err(output) => output,
     };
     let _ = std::io::stdout().write_all(crate::administer::escaped_on_terminal(&output.text).as_bytes());

@@ -21,7 +21,6 @@ use crate::status::plan::{Assignment, Placement, Plan, Task};
 
 /// How a change alters the place of one cluster resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Effect {
     /// The primitive's name.
     pub service: String,
@@ -77,7 +76,6 @@ pub(super) fn between(before: &ClusterState, after: &ClusterState, now: Timestam
 
 /// What would follow from reports, which no review refuses. It compares with the present places, because the present plan may
 /// already count on such a report.
-#[doc(hidden)]
 #[must_use]
 pub fn effects_of_reports(state: &ClusterState, reports: Vec<Report>, now: Timestamp) -> Vec<Effect> {
     let mut changed = state.clone();

@@ -19,7 +19,6 @@ use crate::status::Timestamp;
 
 /// What a command would do on the node that runs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum LocalChange {
     /// One of DRBD's commands acts on this node's replica.
     Verb {
@@ -51,7 +50,6 @@ pub enum LocalChange {
 
 /// The commands of DRBD that can bypass the cluster manager, or take a copy out of use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ReplicaVerb {
     /// `up` of a replica that does not run.
     Up,

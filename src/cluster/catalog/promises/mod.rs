@@ -53,7 +53,6 @@ pub const USERS_REFUSAL: &str = "nothing was changed; stop these users first, or
 
 /// How much an operator has agreed to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Consent {
     /// Only to the change itself.
     #[default]
@@ -66,7 +65,6 @@ pub enum Consent {
 
 /// The parts of a request that concern its review.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ReviewOptions {
     /// What the operator has agreed to.
     pub consent: Consent,
@@ -103,7 +101,6 @@ impl ReviewOptions {
 
 /// The result of a review that accepts the change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Verdict {
     /// A sentence for each breach that the operator has agreed to.
     pub warnings: Vec<String>,
@@ -163,7 +160,6 @@ pub fn review(
 }
 
 /// Judges a command that changes nothing. It breaks no promise, but may still miss its goal.
-#[doc(hidden)]
 #[must_use]
 pub fn review_unchanged(state: &ClusterState, options: &ReviewOptions, now: Timestamp) -> Verdict {
     let mut verdict = Verdict::default();

@@ -126,9 +126,7 @@ impl Need {
 }
 
 /// A volume's acknowledged writes, or one of its snapshots.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LostData {
     /// The volume's name.
     pub volume: String,
@@ -137,7 +135,6 @@ pub struct LostData {
 }
 
 /// The data that the cluster would lose with `node`, if it could not count on the `absent` nodes either.
-#[doc(hidden)]
 #[must_use]
 pub fn lost_with(state: &ClusterState, node: &str, absent: &[String]) -> Vec<LostData> {
     let is_lost = |holding: Holding<'_, '_>| {

@@ -23,7 +23,6 @@ pub fn check_configuration(state: &ClusterState, after: &Configuration, now: Tim
 ///
 /// # Errors
 /// The node has an attachment, or data that no other node has, and the command is not forced.
-#[doc(hidden)]
 pub fn check_departure(state: &ClusterState, node: &str, is_forced: bool) -> Result<Vec<String>, CatalogError> {
     let entry = Entry::Leave { node: node.into() };
     // The removal itself reports an unknown or last member.

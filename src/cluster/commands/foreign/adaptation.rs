@@ -26,7 +26,6 @@ use crate::scheduler::{effective, volume_users};
 
 /// What the nodes report about the resources of their `.res` files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct DrbdSetup {
     /// The `RESOURCE/VOLUME` of each device path.
     pub devices: BTreeMap<String, String>,
@@ -68,7 +67,6 @@ impl DrbdSetup {
 
 /// Why a change that uses DRBD cannot work.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum AdaptationError {
     /// A resource runs in a way that the cluster cannot continue.
     #[error("the cluster cannot take over {resource} on {node}: {reason}")]

@@ -12,7 +12,6 @@ use crate::configuration::Configuration;
 
 /// What a command on a saved CIB yields.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct CibEdit {
     /// The file's new text. `None` for a query.
     pub cib: Option<String>,
@@ -22,7 +21,6 @@ pub struct CibEdit {
 
 /// Why a command on a saved CIB is refused.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum CibEditError {
     /// The file is invalid.
     #[error(transparent)]

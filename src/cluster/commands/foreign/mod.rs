@@ -39,12 +39,9 @@ mod transcript;
 mod typed;
 mod xml;
 
-#[doc(hidden)]
 pub use adaptation::{AdaptationError, DrbdSetup, adapt};
 pub(super) use agents::has_pacemaker_provider;
-#[doc(hidden)]
 pub use cib_file::{CibEdit, CibEditError, edit_cib};
-#[doc(hidden)]
 pub use typed::{TypedError, TypedFileError, import_typed, interpret_typed};
 
 use std::collections::BTreeSet;
@@ -179,13 +176,11 @@ fn convert_fence_action(primitive: &mut Primitive) {
 }
 
 /// Splits a statement of crmsh that was typed as one argument. The error is a quote that is not closed.
-#[doc(hidden)]
 pub fn split_statement(text: &str) -> Result<Vec<String>, char> {
     shell::plain_words(text)
 }
 
 /// Quotes a word for a shell, if it needs that.
-#[doc(hidden)]
 #[must_use]
 pub fn quote_word(word: &str) -> String {
     crate::configuration::option_value::quoted(word)

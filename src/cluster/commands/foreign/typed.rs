@@ -33,7 +33,6 @@ const SHELL_WORDS: [&str; 12] =
 
 /// Why a typed command is refused.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum TypedError {
     /// The command is invalid.
     #[error(transparent)]
@@ -54,7 +53,6 @@ impl From<Omission> for TypedError {
 
 /// Why a file of typed commands is refused.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum TypedFileError {
     /// The file or one of its commands is invalid.
     #[error(transparent)]

@@ -187,7 +187,6 @@ impl Controller {
     }
 
     /// Sets whether the quorum depends on members that are shutting down. While it does, the leader stops the services.
-    #[doc(hidden)]
     pub fn set_quorum_ending(&mut self, is_ending: bool) {
         let Some(LeaderState { plans, .. }) = &mut self.leader_state else { return };
         if std::mem::replace(&mut plans.is_quorum_ending, is_ending) == is_ending {
@@ -363,7 +362,6 @@ impl Controller {
     }
 
     /// Accepts the failure of a [`PlanRequest`]. Leases are still renewed, and nothing starts or stops until a later plan succeeds.
-    #[doc(hidden)]
     pub fn on_plan_failed(&mut self, term: LeaderTerm, why: &str) {
         let Some(LeaderState { plans, .. }) = self.leader_state.as_mut().filter(|it| it.term == term) else { return };
         (plans.planning, plans.is_stale) = (Planning::Idle, true);

@@ -16,7 +16,6 @@ use shimai_model::mutants::Mutant;
 
 /// A step of the daemon in the restart of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RestartStep {
     /// The replica is about to be stopped.
     Begin,

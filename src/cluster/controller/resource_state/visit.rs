@@ -14,7 +14,6 @@ impl ResourceState {
 
 impl Controller {
     /// Asserts that no audit has found work.
-    #[doc(hidden)]
     pub fn check_audits(&self) {
         assert_eq!(self.poll_scope.missed, None, "a resource must be due whenever it has work");
     }

@@ -240,7 +240,6 @@ pub fn start_replica_command(
 }
 
 /// As [`start_replica_command`], with the current plan. `is_in_catalog` says that the cluster can replace the disk.
-#[doc(hidden)]
 pub fn start_command(
     (written, configuration): (&Configuration, &Configuration),
     status: &Status,

@@ -26,10 +26,6 @@ use crate::state::{ClusterState, Incarnation};
 use crate::status::{OperationRecord, code};
 use timestamp::LocalTime;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{AlertCall as Call, AlertEvent as News, new_events as fresh};
-
 /// The value of `CRM_alert_version`, which scripts check for. Alerts follow Pacemaker 2.1.5.
 const VERSION: &str = "2.1.5";
 
@@ -151,7 +147,6 @@ impl AlertEvent {
     }
 
     /// The run of an alert agent for `alert test`. It is the successful operation `test` of a resource with the alert's name.
-    #[doc(hidden)]
     #[must_use]
     pub fn test_call(alert: &Alert, recipient: &str, node: &str, time: LocalTime) -> AlertCall {
         let variables = vec![

@@ -7,10 +7,6 @@ use calendar::Weekday;
 use crate::configuration::date::{Date, month_of};
 use crate::status::Timestamp;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::LocalTime as Time;
-
 /// A wall-clock time with its time zone offset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LocalTime {

@@ -84,7 +84,6 @@ fn by_reason<'a>(volumes: impl Iterator<Item = (&'a String, &'a String)>) -> Vec
 
 /// What an operator is about to do.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum PlannedChange<'a> {
     /// Put this configuration into force.
     Configure(&'a Configuration),

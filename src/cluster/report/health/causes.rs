@@ -13,7 +13,6 @@ const CONSEQUENCES_MAX: usize = 5;
 /// A problem that the operator has to solve, with the warnings that will end with it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Cause {
     /// The resources, services or members that have the problem.
     pub subjects: Vec<String>,
@@ -30,7 +29,6 @@ pub struct Cause {
 /// One effect of a [`Cause`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Consequence {
     /// The affected resources or services, or the cluster.
     pub subjects: Vec<String>,

@@ -5,7 +5,6 @@ use crate::catalog::{self, HostMove, MemberState};
 use crate::state::ClusterState;
 
 /// What replaces the advice to start a node, if an operator has declared it gone.
-#[doc(hidden)]
 #[must_use]
 pub fn gone_command(state: &ClusterState, node: &str) -> Option<String> {
     (catalog::member_state(state, node)? == MemberState::Gone).then(|| match catalog::is_evacuated(state, node) {
@@ -15,7 +14,6 @@ pub fn gone_command(state: &ClusterState, node: &str) -> Option<String> {
 }
 
 /// Replaces the commands of the findings that the start of a gone node would end.
-#[doc(hidden)]
 pub fn adapt_to_gone_nodes(state: &ClusterState, findings: &mut [Finding]) {
     for node in catalog::evacuated_nodes(state) {
         let Some(command) = gone_command(state, node) else { continue };
@@ -31,7 +29,6 @@ pub fn adapt_to_gone_nodes(state: &ClusterState, findings: &mut [Finding]) {
 }
 
 /// Warnings about the volumes that cannot leave an evacuated node, or about the node if only its snapshots cannot.
-#[doc(hidden)]
 #[must_use]
 pub fn of_evacuations(state: &ClusterState) -> Vec<Finding> {
     let mut found = Vec::new();

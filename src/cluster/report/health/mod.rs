@@ -25,23 +25,17 @@ use std::slice::from_ref;
 use serde::Serialize;
 
 pub use self::causes::{Cause, Consequence, causes, causes_first};
-#[doc(hidden)]
 pub use self::departures::{adapt_to_gone_nodes, gone_command, of_evacuations};
 pub use self::failover::of_failover;
-#[doc(hidden)]
 pub use self::paths::{PathReport, PathReports, is_on_cluster_network, of_paths};
-#[doc(hidden)]
 pub use self::promises::of_promises;
 pub use self::restores::of_restores;
 pub use self::schedules::of_schedules;
-#[doc(hidden)]
 pub use self::slow_actions::{SLOW_ACTION_AGE, of_running_call};
-#[doc(hidden)]
 pub use self::takeover::{StandbyService, VolumeServices};
 pub use super::finding::Finding as HealthWarning;
 use super::finding::{Code, Finding, why_on};
 use super::overview::{Overview, VolumeLine};
-#[doc(hidden)]
 pub use super::remedy::confirm_command;
 use crate::catalog::advice::{Advice, StorageAction};
 use crate::catalog::{PoolUsage, holder, is_online};
@@ -63,7 +57,6 @@ const POOL_ROOM_BYTES: u64 = 1 << 30;
 
 /// The verdict and its warnings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Health {
     /// The cluster's overall health: `OK`, `DEGRADED` or `NO QUORUM`.
     pub status: &'static str,
@@ -81,7 +74,6 @@ impl Health {
     }
 
     /// As [`new`](Self::new), with advice that respects the states of the nodes.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_state(state: &ClusterState, overview: &Overview, storage: Vec<Finding>) -> Self {
         let mut warnings = [of_overview(overview, &overview.seen_by), of_standby(overview, &storage), storage].concat();
@@ -96,7 +88,6 @@ impl Health {
     }
 
     /// Lets `review` replace the commands of the warnings.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_reviewed_advice(mut self, review: impl FnOnce(&mut [Finding])) -> Self {
         review(&mut self.warnings);
@@ -104,7 +95,6 @@ impl Health {
     }
 
     /// Advises a node without quorum to confirm that `peer`, which has the other half of the votes, is off.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_lost_peer(mut self, peer: &str) -> Self {
         for warning in self.warnings.iter_mut().filter(|it| it.code == Code::NoQuorum) {

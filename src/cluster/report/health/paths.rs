@@ -15,7 +15,6 @@ use crate::report::name_list;
 /// What one member knows about its path to one address of another.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[doc(hidden)]
 pub struct PathReport {
     pub is_up: bool,
     /// Whether the path has worked before, or the address is [on a network of the member](is_on_cluster_network).
@@ -23,11 +22,9 @@ pub struct PathReport {
 }
 
 /// One member's paths to those members that have several addresses, or that it cannot reach.
-#[doc(hidden)]
 pub type PathReports = BTreeMap<String, BTreeMap<SocketAddr, PathReport>>;
 
 /// Whether `address` is in the subnet of an address on which this member listens.
-#[doc(hidden)]
 #[must_use]
 pub fn is_on_cluster_network(address: IpAddr, listening: &[SocketAddr], interfaces: &[Interface]) -> bool {
     let mut networks = interfaces.iter().flat_map(|interface| &interface.networks);
@@ -35,7 +32,6 @@ pub fn is_on_cluster_network(address: IpAddr, listening: &[SocketAddr], interfac
 }
 
 /// `reports` has every reachable member, and `missing` the others. A member of an earlier release reports no paths.
-#[doc(hidden)]
 #[must_use]
 pub fn of_paths(reports: &BTreeMap<String, PathReports>, missing: &[String]) -> Vec<Finding> {
     let targets = reports.values().flatten().filter(|(member, _)| reports.contains_key(*member));

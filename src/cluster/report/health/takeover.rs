@@ -15,7 +15,6 @@ use crate::status::{Timestamp, is_active};
 
 /// A service that a failover would start on a node.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct StandbyService {
     pub id: String,
     pub agent: AgentName,
@@ -25,7 +24,6 @@ pub struct StandbyService {
 
 /// The services that must run with each volume. They are derived once for each revision.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct VolumeServices {
     source: (Option<Arc<Revision>>, Vec<String>),
     compiled: Configuration,

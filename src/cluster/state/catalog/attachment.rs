@@ -14,7 +14,6 @@ use shimai_model::mutants::Mutant;
 /// The reservation of a volume for a block device on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Attachment {
     /// The attachment's random id.
     pub id: u64,
@@ -41,7 +40,6 @@ pub struct Attachment {
 /// The state of an attachment that does not depend on the Primary role: a migratable one, or that of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Forwarding {
     /// The snapshot that the device presents in place of the volume.
     pub snapshot: Option<String>,
@@ -71,7 +69,6 @@ impl Attachment {
 /// An attachment whose device has failed without a request to detach it. Its user may not know that yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct LostAttachment {
     /// The attachment as it was.
     pub attachment: Attachment,
@@ -119,7 +116,6 @@ impl Volume {
 /// The request to a node to remove the device of its attachment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct DetachRequest {
     /// The request's random id, under which the volume records a refusal.
     pub id: u64,
@@ -134,7 +130,6 @@ pub fn attachment<'a>(state: &'a ClusterState, volume: &str) -> Option<&'a Attac
 }
 
 /// The attachment of a volume, if it needs the Primary role on its node.
-#[doc(hidden)]
 #[must_use]
 pub fn pinning_attachment<'a>(state: &'a ClusterState, volume: &str) -> Option<&'a Attachment> {
     attachment(state, volume).filter(|it| it.forwarding.is_none())

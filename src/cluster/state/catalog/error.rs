@@ -12,7 +12,6 @@ const NAME_BYTES_MAX: usize = 63;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Error, Serialize, Deserialize)]
 #[error("{message}")]
 #[serde(default)]
-#[non_exhaustive]
 pub struct CatalogError {
     /// What failed, and why.
     pub message: String,

@@ -14,7 +14,6 @@ pub const EXPORT_PORT: u16 = 10808;
 /// What one client may do with a volume, and where it connects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct VolumeExport {
     /// The SHA-256 of the client's certificate, in hexadecimal.
     pub fingerprint: String,
@@ -28,7 +27,6 @@ pub struct VolumeExport {
     pub port: u16,
     /// The connections that the client has not ended by a disconnect request, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[doc(hidden)]
     pub sessions: Vec<ExportSession>,
     /// The most connections that were open at once, if their sessions need more than the usual room. From catalog level 5 on.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -37,7 +35,6 @@ pub struct VolumeExport {
 
 /// A connection to an export that is open, or whose program may reconnect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ExportSession {
     /// A random id.
     pub id: u64,

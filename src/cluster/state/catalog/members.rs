@@ -50,7 +50,6 @@ pub(crate) enum Absence {
 }
 
 /// What the cluster does with the storage of a node.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberState {
     /// The node gets new copies.
@@ -86,7 +85,6 @@ impl MemberState {
 }
 
 /// The state of a node. `None` for an arbiter, and for a former member that is not being evacuated.
-#[doc(hidden)]
 #[must_use]
 pub fn member_state(state: &ClusterState, node: &str) -> Option<MemberState> {
     let record = current_record(state, node);
@@ -102,7 +100,6 @@ pub fn member_state(state: &ClusterState, node: &str) -> Option<MemberState> {
 }
 
 /// Whether the leader has to move the node's copies away.
-#[doc(hidden)]
 #[must_use]
 pub fn is_being_evacuated(state: &ClusterState, node: &str) -> bool {
     matches!(current_record(state, node).absence, Some(Absence::Leaving | Absence::Gone))
@@ -110,7 +107,6 @@ pub fn is_being_evacuated(state: &ClusterState, node: &str) -> bool {
 }
 
 /// Whether a member is offline, and another one has its address: an online one, or one that has joined later.
-#[doc(hidden)]
 #[must_use]
 pub fn has_lost_address(state: &ClusterState, node: &str) -> bool {
     let Some(member) = state.members.get(node).filter(|_| !is_online(state, node)) else { return false };
@@ -137,7 +133,6 @@ pub(crate) fn current_record(state: &ClusterState, node: &str) -> MemberRecord {
 }
 
 /// The requests that wait for an evacuation, each after its node.
-#[doc(hidden)]
 pub fn running_evacuations(state: &ClusterState) -> impl Iterator<Item = (&str, &RequestRecord)> {
     let running =
         state.catalog().requests.iter().filter(|it| it.ended.is_none() && matches!(it.goal, Goal::Evacuated { .. }));

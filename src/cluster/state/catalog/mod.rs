@@ -57,7 +57,6 @@ pub fn holder<'a>(state: &'a ClusterState, volume: &str) -> Option<&'a str> {
 }
 
 /// The daemon to which other nodes forward requests. They connect again when any field changes.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Route {
     pub node: String,
@@ -67,7 +66,6 @@ pub struct Route {
 }
 
 /// The route to the Primary of a volume.
-#[doc(hidden)]
 #[must_use]
 pub fn route(state: &ClusterState, volume: &str) -> Option<Route> {
     let (node, epoch) = (holder(state, volume)?, state.grants.record(volume)?.epoch);

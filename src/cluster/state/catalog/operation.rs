@@ -11,7 +11,6 @@ use shimai_model::error_kind::ErrorKind;
 /// The reason why an operation or a snapshot was undone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Failure {
     /// The id of the operation or snapshot.
     pub operation: u64,
@@ -25,7 +24,6 @@ pub struct Failure {
 /// A change of a volume that needs work on its nodes, and is not committed yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Operation {
     /// The operation's random id.
     pub id: u64,
@@ -57,7 +55,6 @@ pub struct Operation {
 /// The kind of an [`Operation`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum OperationKind {
     /// Builds the first copies, blank or from a snapshot.
     #[default]
@@ -98,7 +95,6 @@ pub enum OperationKind {
 /// The part of one node in an [`Operation`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Progress {
     /// The disk that the node builds.
     pub new_disk: Option<Disk>,
@@ -130,7 +126,6 @@ pub struct Progress {
 /// The metadata of a copy whose volume is stopped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct StoppedDisk {
     /// The current UUID, without the Primary flag.
     pub generation: u64,
@@ -141,7 +136,6 @@ pub struct StoppedDisk {
 /// How far a node has come in an [`Operation`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Stage {
     /// The node has to build or extend its disk.
     #[default]
@@ -155,7 +149,6 @@ pub enum Stage {
 /// The contents of a new disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Source {
     /// No data. The disk starts as UpToDate.
     #[default]
@@ -217,7 +210,6 @@ impl OperationKind {
     }
 
     /// Whether no client can continue after the operation, because its data or its export name is gone.
-    #[doc(hidden)]
     #[must_use]
     pub const fn ends_clients(&self) -> bool {
         self.replaces_data() || matches!(self, Self::Rename { .. })

@@ -9,7 +9,6 @@ use crate::status::Timestamp;
 /// An idempotency key, and the request that it belongs to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct RequestKey {
     /// The key that the caller has chosen.
     pub text: String,
@@ -20,7 +19,6 @@ pub struct RequestKey {
 /// One request for a change, while it runs and for some time afterwards.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct RequestRecord {
     /// The record's random id.
     pub id: u64,
@@ -52,7 +50,6 @@ pub struct RequestRecord {
 /// The condition under which a request has succeeded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Goal {
     /// The transaction of the request is all that it needs.
     #[default]

@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 /// A restore that has begun. While a volume has this record, only the restore can open it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Restore {
     /// The random id in the export name of the only allowed writer. Each new writer gets another.
     pub id: u64,
@@ -24,7 +23,6 @@ pub struct Restore {
 /// How far a [`Restore`] has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum RestoreStage {
     /// The data is unchanged, and its snapshot is being taken.
     Saving,
@@ -40,7 +38,6 @@ pub enum RestoreStage {
 /// The backup with the newest data of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct NewestBackup {
     /// The id of its checkpoint, which begins with its date.
     pub checkpoint: u64,
@@ -55,8 +52,6 @@ pub struct NewestBackup {
 /// It outlasts the [`Restore`]: until a new volume has its mount and its size, and after the undo of a restore in place.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
-#[doc(hidden)]
 pub struct RestoreIntent {
     /// The node on which the command ran last.
     pub node: String,
@@ -78,8 +73,6 @@ pub struct RestoreIntent {
 /// What a [`RestoreIntent`] has in addition for `volume create --from`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
-#[doc(hidden)]
 pub struct ImportIntent {
     /// The node that has the source. It need not have a copy.
     pub node: String,
@@ -98,8 +91,6 @@ impl ImportIntent {
 /// The checkpoints that the backups of a volume have registered. Each location has a series of its own. It needs catalog level 5.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
-#[doc(hidden)]
 pub struct BackupSeries {
     /// The highest checkpoint that was registered without a series, or whose series was dropped from the list.
     pub of_unknown_series: u64,
@@ -110,8 +101,6 @@ pub struct BackupSeries {
 /// The backup of another volume that a volume was filled from, before it had a backup of its own. It needs catalog level 5.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
-#[doc(hidden)]
 pub struct SourceBackup {
     /// The id of the other volume.
     pub volume_id: u64,

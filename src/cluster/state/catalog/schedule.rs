@@ -14,7 +14,6 @@ const DEFAULT_NAME: &str = "default";
 /// The kind of a recurring job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum JobKind {
     /// Takes a snapshot.
     #[default]
@@ -28,7 +27,6 @@ pub enum JobKind {
 /// A recurring job of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Schedule {
     /// The interval between two starts.
     pub every_seconds: u64,
@@ -77,7 +75,6 @@ pub struct Schedule {
 
 /// Identifies a schedule among those of its volume. It is displayed as `snapshot` or `snapshot:daily`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct ScheduleId {
     /// The job that the schedule runs.
     pub job: JobKind,
@@ -88,7 +85,6 @@ pub struct ScheduleId {
 /// The schedule that has taken a snapshot. Each schedule counts and deletes only its own series.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct SnapshotSeries {
     /// The volume that has the schedule, if that is not the snapshot's volume.
     pub volume: Option<String>,
@@ -99,7 +95,6 @@ pub struct SnapshotSeries {
 /// The snapshots of several volumes that show the same instant. All have the same name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct SnapshotGroup {
     /// The group's random id.
     pub id: u64,

@@ -13,7 +13,6 @@ use crate::status::Timestamp;
 /// A read-only image of a volume at one instant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Snapshot {
     /// The snapshot's random id.
     pub id: u64,
@@ -80,7 +79,6 @@ pub(crate) struct SnapshotHold {
 /// A clone of a volume, and the daemon that is creating it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct PendingClone {
     /// The clone's name.
     pub name: String,
@@ -93,7 +91,6 @@ pub struct PendingClone {
 /// Whether the instant of a [`Snapshot`] has been captured.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum SnapshotState {
     /// The Primary has not begun.
     #[default]
@@ -112,7 +109,6 @@ pub enum SnapshotState {
 /// The disk of a [`Snapshot`] on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct SnapshotPart {
     /// The disk with the data.
     pub disk: Disk,

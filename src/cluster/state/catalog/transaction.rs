@@ -47,7 +47,6 @@ const RECENT_MAX: usize = 256;
 /// A change of a grant record that is committed together with a change of the catalog.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum GrantChange {
     /// Starts the record again for new disks that were built equal.
     Seed {

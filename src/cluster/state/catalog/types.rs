@@ -36,7 +36,6 @@ impl fmt::Display for DiskId {
 /// All pools and volumes that the cluster log defines.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Catalog {
     /// The number of applied transactions. 0 means that the catalog was never used.
     pub version: u64,
@@ -82,7 +81,6 @@ pub struct Catalog {
 /// A place where nodes allocate disks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Pool {
     /// The kind of storage and its location, which are the same on each node.
     pub kind: PoolKind,
@@ -93,7 +91,6 @@ pub struct Pool {
 /// The kind of storage in a pool.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum PoolKind {
     /// Preallocated files under the state directory.
     #[default]
@@ -125,7 +122,6 @@ pub enum PoolKind {
 /// A file or block device on one node: a copy of a volume, or a part of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Disk {
     /// The disk's id, which is unique in the cluster.
     pub id: DiskId,
@@ -148,7 +144,6 @@ pub struct Disk {
 /// not stored them deletes its disk as release 0.3.0 does.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Tombstone {
     /// The node that has the disk, or may have a part of it.
     pub node: String,
@@ -171,7 +166,6 @@ pub struct Tombstone {
 /// A replicated volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Volume {
     /// A random id, which distinguishes the volume from an earlier one of the same name.
     pub id: u64,
@@ -266,7 +260,6 @@ pub struct Volume {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) source_backup: Option<super::SourceBackup>,
     /// The earlier names, oldest first, under which the volume may have backups. It needs catalog level 5.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub former_names: Vec<String>,
     /// Why the last operation or snapshot was undone.
@@ -289,7 +282,6 @@ pub struct Volume {
 /// The copy of a volume on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct VolumeCopy {
     /// The disk with the data.
     pub disk: Disk,
@@ -322,7 +314,6 @@ pub struct VolumeCopy {
 /// The effects of the operations that a host has missed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Backlog {
     /// Whether the node must stop the volume, and build or extend its disk. Until then it cannot join the in-sync set.
     pub needs_preparation: bool,
@@ -335,7 +326,6 @@ pub struct Backlog {
 /// The origin of data that is unrelated to the volume's grant record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum OldData {
     /// A rollback has replaced the data. The copy needs a new disk.
     BeforeRollback,
@@ -346,7 +336,6 @@ pub enum OldData {
 /// The file system on a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Mount {
     /// The mount point.
     pub directory: String,
@@ -368,7 +357,6 @@ pub struct Mount {
 /// What an operator allows for the contents of a volume that gets a mount.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ContentsCheck {
     /// The request's random id.
     pub id: u64,
@@ -381,7 +369,6 @@ pub struct ContentsCheck {
 /// The work that a file system still needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum MountState {
     /// The file system must be created. It was never mounted.
     #[default]
@@ -395,7 +382,6 @@ pub enum MountState {
 /// What a node replies about a pool. It is never stored in the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct PoolUsage {
     /// The capacity in bytes.
     pub total: u64,
@@ -414,7 +400,6 @@ pub struct PoolUsage {
 /// An NBD client that has opened a volume, and has not closed it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct VolumeClient {
     /// The client's address, or the node's name for a client on the unix socket.
     pub host: String,
@@ -526,7 +511,6 @@ impl PoolKind {
 
 impl Disk {
     /// The volume's name as it is in the name of the file or logical volume. That does not change when the volume is renamed.
-    #[doc(hidden)]
     #[must_use]
     pub fn file_label(&self) -> &str {
         self.label.as_deref().unwrap_or(&self.volume)

@@ -27,7 +27,6 @@ pub const COPIES_ATTRIBUTE: &str = "#copies";
 /// What the cluster log records about a multi-copy resource, beside its [`Record`]. Both share the record's version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct CopyRecord {
     /// The hosts, their sites and the minimums.
     pub set: CopySet,
@@ -51,7 +50,6 @@ pub struct CopyRecord {
 /// A log entry that only the record of a multi-copy resource accepts. The holder proposes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum CopyEntry {
     /// Begins a generation. Every disk with an earlier one must give each bitmap slot the union of all.
     MergeSlots {

@@ -15,7 +15,6 @@ const NEAR_SECONDS: u64 = 30;
 impl ClusterState {
     /// For each event that belongs to the incident of another: the number of the event that has begun the incident. That event may
     /// have left the timeline.
-    #[doc(hidden)]
     #[must_use]
     pub fn incidents(&self) -> BTreeMap<u64, u64> {
         let events = Vec::from_iter(self.timeline.after(0));

@@ -30,13 +30,6 @@ pub use phrases::{Language, Translator, format_event, format_events, format_with
 pub(crate) use stall::{STALL_ATTRIBUTE, Stall};
 pub use storage::StorageKind;
 
-// The names that release 0.1.0 used.
-#[doc(hidden)]
-pub use self::{
-    EventKind as Kind, FencingProgress as Fencing, FencingStage as Stage, TimelineEvent as Happening,
-    Translator as Wording, format_event as words, format_events as tell, format_with_causes as tell_with_causes,
-};
-
 /// The number of events that are kept: weeks for a stable cluster, and days for a failing one. The list is copied with
 /// the state for each reader.
 const EVENTS_MAX: usize = 300;

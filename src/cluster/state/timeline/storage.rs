@@ -13,7 +13,6 @@ use crate::status::Status;
 /// What happened to a replicated resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum StorageKind {
     /// A disk returned an error, or did not reply.
     DiskFailed,

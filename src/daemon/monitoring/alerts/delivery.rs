@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use shimai_cluster::alert::AlertEvent;
 use shimai_cluster::catalog::CatalogError;
 use shimai_cluster::configuration::Alert;
 use shimai_cluster::configuration::health_alert::{self, CA_BUNDLE_OPTION, Channel, FROM_OPTION};
+use shimai_cluster::report::alert::AlertEvent;
 use shimai_cluster::report::notification::Message;
 use shimai_manager::Manager;
 use shimai_manager::alerts::{self, ProgramError};

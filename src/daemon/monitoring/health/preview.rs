@@ -1,6 +1,6 @@
 //! Tells a client which volumes its command would stop, before the client sends that command.
 
-use shimai_cluster::promises::{Consent, LocalChange};
+use shimai_cluster::catalog::promises::{Consent, LocalChange};
 use shimai_cluster::report::forecast::PlannedChange;
 use shimai_control::Response;
 use shimai_manager::Manager;

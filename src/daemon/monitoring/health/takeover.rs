@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shimai_cluster::address::parameters::VipParameters;
-use shimai_cluster::agent::{AgentClass, AgentName, Native};
+use shimai_cluster::agents::{AgentClass, AgentName, Native};
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::report::health::{StandbyService, VolumeServices};
 use shimai_cluster::status::Timestamp;

@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use shimai_cluster::agent::tools::{AttributeScope, ToolReply, ToolRequest};
+use shimai_cluster::agent_tools::{AttributeScope, ToolReply, ToolRequest};
 use shimai_cluster::report::finding::Finding;
 use shimai_cluster::report::timeline::StorageKind;
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::state::changes::{ChangeCursor, ChangedKey};
+use shimai_cluster::state::storage::{self, StorageCondition, StorageEvent, StorageReport};
 use shimai_cluster::status::Timestamp;
-use shimai_cluster::storage::{self, StorageCondition, StorageEvent, StorageReport};
 use shimai_control::checksums::ChecksumStatus;
 use shimai_engine::ObserverCallback;
 use shimai_io::clock;

@@ -8,7 +8,7 @@
 use shimai_api::view::NodeState;
 use shimai_api::{Action, ErrorKind, Harm, Warning};
 use shimai_cluster::catalog::CatalogError;
-use shimai_cluster::promises::{Consent, USERS_REFUSAL};
+use shimai_cluster::catalog::promises::{Consent, USERS_REFUSAL};
 
 /// What a request agrees to.
 #[derive(Clone, Copy, Debug)]

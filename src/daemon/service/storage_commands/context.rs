@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use shimai_api::{Action, ApiError, Change, ChangeOptions, ErrorKind, Id, Note, Warning};
+use shimai_cluster::catalog::promises::{ReviewOptions, Verdict};
 use shimai_cluster::catalog::{CATALOG_LEVEL, CatalogError, Edit, Goal, SAFETY_LEVEL, Submission, request_outcome};
-use shimai_cluster::promises::{ReviewOptions, Verdict};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_manager::{Manager, SupportedLevel, export_tls};

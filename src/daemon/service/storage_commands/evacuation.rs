@@ -7,10 +7,10 @@ use shimai_api::action::SetNodeState;
 use shimai_api::view::NodeState;
 use shimai_api::{ErrorKind, Note, Warning};
 use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, HostMove, MemberState};
-use shimai_cluster::effective;
+use shimai_cluster::scheduler::effective;
+use shimai_cluster::state::storage::StorageReport;
 use shimai_cluster::state::{ClusterState, Incarnation};
 use shimai_cluster::status::Timestamp;
-use shimai_cluster::storage::StorageReport;
 use shimai_manager::Manager;
 use tokio::time::{Instant, sleep};
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use shimai_api::action::SetVolume;
 use shimai_api::{Note, Warning};
 use shimai_cluster::catalog::{self, CatalogError, Edit};
-use shimai_cluster::effective;
+use shimai_cluster::scheduler::effective;
 
 use super::volume::{Outcome, Run};
 use crate::storage::probe::{self, Needs};

@@ -21,7 +21,6 @@ use crate::storage::backups::worker_program;
 use crate::storage::node::Node;
 
 /// The name of the child process. Under this name, the program runs its arguments as a command of `shimai`.
-#[doc(hidden)]
 pub const RESTORE_WORKER: &str = "shimai-restore";
 
 pub(super) async fn run(node: &Node, job: &BackupJobView, reporter: &Reporter) -> Result<(), CatalogError> {

@@ -19,8 +19,6 @@ pub(crate) enum PoolError {
     NoManager,
     #[error("there is no pool {pool}")]
     Unknown { pool: String },
-    #[error("pool {name} needs a newer version of shimai on this node")]
-    UnknownKind { name: String },
     #[error(transparent)]
     Hung(#[from] HungPool),
     #[error("cannot {action} {}: {}", .path.display(), .source)]
@@ -105,7 +103,6 @@ impl PoolError {
     pub(crate) fn kind(&self) -> ErrorKind {
         match self {
             Self::Unknown { .. } => ErrorKind::NotFound,
-            Self::UnknownKind { .. } => ErrorKind::Unsupported,
             Self::NoManager | Self::Hung(_) | Self::NoMarker { .. } | Self::Lvm(LvmError::TimedOut { .. }) => {
                 ErrorKind::Unavailable
             }

@@ -142,7 +142,6 @@ impl PoolStorage {
             Some(PoolKind::ThinDirectory { path }) => directory(path.into(), true),
             Some(PoolKind::Lvm { group }) => Ok(Backend::Lvm(LvmPool { name, group, thin_pool: None })),
             Some(PoolKind::LvmThin { group, pool }) => Ok(Backend::Lvm(LvmPool { name, group, thin_pool: Some(pool) })),
-            Some(_) => Err(PoolError::UnknownKind { name: name.to_owned() }),
             None => Err(PoolError::Unknown { pool: name.to_owned() }),
         }
     }

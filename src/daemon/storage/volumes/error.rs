@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use shimai_cluster::catalog::{CatalogError, DiskId, Step};
+use shimai_cluster::catalog::{CatalogError, DiskId};
 use shimai_engine::offline::OfflineError;
 use shimai_io::files::ReadError;
 use shimai_manager::consensus::ProposeError;
@@ -67,8 +67,6 @@ pub(super) enum VolumeError {
     Metadata(#[from] OfflineError),
     #[error(transparent)]
     Resource(#[from] RequestError),
-    #[error("this version cannot perform the step {step:?}")]
-    UnknownStep { step: Box<Step> },
     #[error(transparent)]
     Unknown(#[from] ReadError),
     #[error("cannot write {}: {error}", .path.display())]

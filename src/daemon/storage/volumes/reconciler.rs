@@ -6,8 +6,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use shimai_cluster::catalog::{self, Step, StepResult};
-use shimai_cluster::history::Report;
 use shimai_cluster::reconciler::Outcome;
+use shimai_cluster::state::history::Report;
 use shimai_cluster::state::{ClusterState, Entry};
 use shimai_manager::Manager;
 

@@ -73,7 +73,6 @@ pub(super) fn label(step: &Step) -> &'static str {
         Step::PrepareHost { .. } => "prepare-host",
         Step::DiscardOldDisk { .. } => "discard-old-disk",
         Step::InvalidateCopy { .. } => "invalidate-copy",
-        _ => "unknown-step",
     }
 }
 
@@ -141,7 +140,6 @@ pub(super) async fn perform(
         Step::Resize { size } => resize(&task.node, state, &task.name, size).await?,
         Step::Format { fs } => file_system::format(task, state, &fs).await?,
         Step::GrowFileSystem { size } => file_system::grow(task, state, size).await?,
-        _ => return Err(VolumeError::UnknownStep { step: Box::new(step.clone()) }.into()),
     }
     Ok(StepResult::Done)
 }

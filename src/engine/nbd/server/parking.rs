@@ -24,7 +24,6 @@ use crate::nbd::snapshot_reader::SnapshotExport;
 
 /// The connections and listeners of a stopped resource. Dropping them closes them.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct ParkedClients {
     clients: Vec<NbdClient>,
     listeners: Vec<NbdListener>,

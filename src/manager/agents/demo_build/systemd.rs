@@ -1,6 +1,6 @@
 //! Replaces `systemd` in the build of `cargo demo`, and refuses every unit.
 
-use shimai_cluster::agent::{AgentCall, AgentResult};
+use shimai_cluster::agents::{AgentCall, AgentResult};
 use shimai_cluster::status::code;
 use shimai_model::demo_build::NotInDemoBuild;
 

@@ -26,7 +26,7 @@ use crate::agents::mount_table::{MountLocation, location, mounts, removable};
 use crate::agents::mount_users::{MountUser, users};
 use crate::agents::unknown::Unknown;
 use crate::agents::volume_device::flush_within;
-use shimai_cluster::agent::AgentResult;
+use shimai_cluster::agents::AgentResult;
 use shimai_cluster::status::code;
 
 /// The time that users get to exit between attempts to unmount.

@@ -11,7 +11,7 @@ use zbus::export::futures_core::Stream;
 use zbus::{Connection, Message, MessageStream, OwnedObjectPath, Variant};
 
 use super::{Fixture, call, wait};
-use shimai_cluster::agent::AgentResult;
+use shimai_cluster::agents::AgentResult;
 use shimai_io::task::spawn;
 
 /// A message bus that ends with the test.

@@ -51,7 +51,7 @@ fn token_does_not_replace_a_voter_that_the_quorum_needs() {
 #[test]
 fn standby_passes_to_a_replacement_but_not_to_a_new_member_of_the_same_name() {
     let nodes = cluster(&PAIR[..1]);
-    let written = || shimai_cluster::effective::written(&nodes[0].consensus().latest());
+    let written = || shimai_cluster::scheduler::effective::written(&nodes[0].consensus().latest());
     let join = |name| {
         let new = Node::new("b", MemberKind::Node);
         block_on(joining::join(new.dir.path(), &token(&nodes[0], name), &new.newcomer())).unwrap();

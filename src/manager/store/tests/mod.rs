@@ -37,7 +37,7 @@ fn store_passes_the_openraft_storage_suite() {
 #[test]
 fn state_machine_stops_at_a_transaction_of_a_later_release() {
     let (name, value) = ("#catalog".into(), Some(r#"{"id":1,"level":99}"#.into()));
-    let report = shimai_cluster::history::Report::Attribute { node: "a".into(), name, value };
+    let report = shimai_cluster::state::history::Report::Attribute { node: "a".into(), name, value };
     let later = LogEntry { log_id: log_id(1, 1), payload: EntryPayload::Normal(Entry::Report(report)) };
     run(async {
         let (_dir, _log, mut machine) = Builder.build().await.unwrap();

@@ -86,7 +86,6 @@ impl MultiCopyState {
 
 impl Resource {
     /// True if no request waits for the packets that are queued on this socket of a peer.
-    #[doc(hidden)]
     #[inline]
     pub fn may_delay_sends(&self, peer: usize, socket: SocketId) -> bool {
         self.is_asynchronous_link(peer)
@@ -95,7 +94,6 @@ impl Resource {
 
     /// True if the link to a peer joins the Primary and an asynchronous copy that needs no resync. Nothing waits for its
     /// packets, so a short delay only adds to the lag.
-    #[doc(hidden)]
     pub fn is_asynchronous_link(&self, peer: usize) -> bool {
         self.is_multi_copy() && self.rules.copies().is_asynchronous(self.role, PeerIndex(peer))
     }

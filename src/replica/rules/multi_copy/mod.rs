@@ -92,7 +92,6 @@ use crate::settings::Settings;
 
 /// The settings that only a multi-copy resource has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MultiCopyOptions {
     /// True if requests fail while too few copies are reachable (`on-no-quorum io-error`). Otherwise they wait.
     pub fails_without_quorum: bool,
@@ -137,7 +136,6 @@ impl Resource {
     }
 
     /// Changes `on-no-quorum`, as [`Self::handle`] takes an event. Whether the resource runs alone cannot change.
-    #[doc(hidden)]
     pub fn set_fails_without_quorum(&mut self, now: Instant, fails: bool, actions: &mut Vec<Action>) {
         self.handle_call(now, actions, |resource| {
             if let Rules::MultiCopy(copies) = &mut resource.rules {
@@ -147,7 +145,6 @@ impl Resource {
     }
 
     /// Notes that the pool has taken a snapshot during this run of `before-resync-target`, so no undo snapshot is needed.
-    #[doc(hidden)]
     pub fn note_pool_image(&mut self, id: HandlerId) {
         if let Rules::MultiCopy(copies) = &mut self.rules {
             copies.on_pool_image(id);

@@ -99,7 +99,6 @@ impl Resource {
     }
 
     /// Like [`Self::set_peer`], with hash functions that the settings cannot name.
-    #[doc(hidden)]
     pub fn set_peer_with_digests(
         &mut self,
         now: Instant,

@@ -2,9 +2,9 @@
 //! running replica. Also the node's storage report.
 
 use shimai_cluster::catalog::{self, Source, Step, StepResult, Volume};
-use shimai_cluster::history::Report;
+use shimai_cluster::state::history::Report;
+use shimai_cluster::state::storage::{self, StorageCondition, StorageProblem, StorageReport};
 use shimai_cluster::state::{ClusterState, Entry};
-use shimai_cluster::storage::{self, StorageCondition, StorageProblem, StorageReport};
 use shimai_model::build;
 use shimai_model::copies::{CopyHost, CopySet};
 use shimai_model::ids::Ticket;

@@ -1,6 +1,6 @@
 //! Replaces `xpath` in the build of `cargo demo`, and refuses every expression.
 
-use shimai_cluster::agent::tools::ToolOutput;
+use shimai_cluster::agent_tools::ToolOutput;
 use shimai_model::demo_build::NotInDemoBuild;
 
 use super::failure;

@@ -28,7 +28,6 @@ use crate::volume::Volume;
 
 /// An operator's request about the differences of one volume. It is answered with [`Action::Answer`](crate::action::Action::Answer).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DifferenceRequest {
     /// Waits for the running verify. Fails if that verify, or else the last one, found a difference or did not finish.
     WaitForVerify,
@@ -56,7 +55,6 @@ pub enum DifferenceRequest {
 
 /// The blocks of a volume that are marked as different although both copies are up to date.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Differences {
     /// The size of all marked blocks.
     pub bytes: u64,
@@ -70,7 +68,6 @@ pub struct Differences {
 
 /// Both versions of the start of one marked range.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DifferenceSample {
     /// The byte range that was compared.
     pub compared: Range<u64>,
