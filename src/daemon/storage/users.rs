@@ -92,7 +92,11 @@ pub(crate) async fn local(node: &Arc<Node>, name: &str) -> Result<LocalUsers, Ca
     let run_dir = std::path::absolute(node.run_dir()).unwrap_or_else(|_| node.run_dir().to_owned());
     let found = volume_users(&run_dir, name).await.map_err(|error| CatalogError::new(error.to_string()))?;
     users.processes = found.iter().map(ToString::to_string).collect();
-    users.login_processes = found.iter().filter(|it| it.belongs_to_login()).map(ToString::to_string).collect();
+    for user in &found {
+        if user.belongs_to_login().map_err(|error| CatalogError::new(error.to_string()))? {
+            users.login_processes.push(user.to_string());
+        }
+    }
     users.has_device = node.find(name).is_some()
         && !Device::try_volumes(&run_dir, name).map_err(|error| CatalogError::new(error.to_string()))?.is_empty();
     // Another program can open the export names that are meant for block devices.

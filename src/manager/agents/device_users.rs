@@ -20,7 +20,7 @@ use super::mount_table::{MountLocation, location, mounts};
 use super::mount_users::{file_links, mapping, mount_id, process_name, processes, read_of_process};
 use super::unknown::Unknown;
 use shimai_io::file_system::cached_status;
-use shimai_io::files;
+use shimai_io::files::{self, ReadError};
 use shimai_io::loop_device::backing_file;
 use shimai_io::mount_table::{self, DeviceNumber, MountEntry, parse_device, unescape};
 use shimai_io::netlink::socket_file_devices;
@@ -69,15 +69,20 @@ impl DeviceUser {
     /// Whether this is a process of a login or a cron job, and so of no service that the daemon has started.
     ///
     /// Linux gives each login an audit session, which its processes keep through `su`, `sudo` and `setsid`.
-    #[must_use]
-    pub fn belongs_to_login(&self) -> bool {
-        let Self::Process { pid, .. } = self else { return false };
-        let session = |process: &str| {
-            let text = std::fs::read_to_string(format!("/proc/{process}/sessionid")).ok()?;
-            text.parse::<u32>().ok().filter(|id| *id != u32::MAX)
-        };
-        session(&pid.to_string()).is_some_and(|id| Some(id) != session("self"))
+    ///
+    /// # Errors
+    /// The session of a running process cannot be read.
+    pub fn belongs_to_login(&self) -> Result<bool, ReadError> {
+        let Self::Process { pid, .. } = self else { return Ok(false) };
+        let session = audit_session(&pid.to_string())?;
+        Ok(session.is_some() && session != audit_session("self")?)
     }
+}
+
+/// `None` if the process has exited or has no session, or if the kernel has no auditing.
+fn audit_session(process: &str) -> Result<Option<u32>, ReadError> {
+    let text = files::of_process(files::read_attribute(format!("/proc/{process}/sessionid").as_ref()))?;
+    Ok(text.and_then(|text| text.parse().ok()).filter(|id| *id != u32::MAX))
 }
 
 impl fmt::Display for DeviceUser {
