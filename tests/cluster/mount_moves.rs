@@ -143,6 +143,19 @@ fn command_that_takes_the_primary_from_a_program_needs_force_and_standby_does_no
 }
 
 #[test]
+fn evacuation_waits_for_a_program_that_started_after_the_command_until_it_is_forced() {
+    let (cluster, primary) = mounted_volume("--nodes alpha,bravo");
+    let own = NAMES[primary];
+    cluster.sh(2, &format!("shimai node state charlie attach-only; shimai node state {own} leaving --no-wait"));
+    start_sleeper(&cluster, primary, "user", "env -C /srv/data");
+    cluster.sh(2, "shimai node state charlie storing");
+    cluster.wait(2, &format!("shimai node evacuate {own} 2>&1 | grep 'by user'"));
+    cluster.sh(primary, "pgrep -r S -x user; findmnt /srv/data");
+    cluster.sh(2, &format!("shimai node evacuate {own} --force"));
+    cluster.wait(primary, "! findmnt /srv/data");
+}
+
+#[test]
 fn move_of_a_volume_with_a_service_needs_force_only_for_the_programs_of_logins() {
     let (cluster, primary) = mounted_volume("--nodes alpha,bravo");
     let commands = "start='touch /run/app' stop='rm -f /run/app' monitor='test -e /run/app'";

@@ -177,6 +177,7 @@ impl Submission {
     fn add_record(&self, edit: &mut Edit<'_>, goal: &Goal, has_changes: bool) -> Result<Option<u64>, CatalogError> {
         let mut record =
             RequestRecord { id: edit.random(), goal: goal.clone(), started: edit.now, ..self.record.clone() };
+        record.spares_users &= matches!(goal, Goal::Evacuated { .. } | Goal::InPool | Goal::Balanced);
         if let Some(volume) = record.volume.as_ref().and_then(|name| edit.catalog.volumes.get_mut(name)) {
             record.work = super::goals::awaited_work(goal, volume);
             match (self.target, record.object.as_ref().and_then(|name| volume.snapshots.get_mut(name))) {

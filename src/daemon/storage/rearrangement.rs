@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use super::probe;
 use super::relocation::{TRANSIENT_TIMEOUT, offers_for_move, without_wait};
+use super::users::departures;
 use super::volumes::definition;
 
 /// The pause after a step that has to wait. Each attempt asks the nodes.
@@ -75,15 +76,10 @@ async fn continue_request(
     record: &RequestRecord,
     has_waited: bool,
 ) -> Result<(), CatalogError> {
-    let name = record.volume.as_deref().unwrap_or_default();
-    let pool = record.object.as_deref().unwrap_or_default();
     let result = match catalog::next_rearrangement(state, record) {
         Some(HostMove::Blocked(obstacle)) => return Err(obstacle),
         Some(HostMove::Running(_)) | None => return Ok(()),
-        Some(HostMove::Due) if record.goal == Goal::InPool => {
-            let offers = offers_for_pool(manager, state, name, pool).await;
-            begin_step(manager, record, |edit| catalog::plan_pool_step(edit, name, pool, &offers)).await
-        }
+        Some(HostMove::Due) if record.goal == Goal::InPool => move_one_copy(manager, state, record).await,
         Some(HostMove::Due) => balance_once(manager, state, record, has_waited).await,
     };
     match result {
@@ -97,6 +93,20 @@ async fn continue_request(
 fn transient(mut error: CatalogError) -> CatalogError {
     error.is_transient = true;
     error
+}
+
+async fn move_one_copy(
+    manager: &Arc<Manager>,
+    state: &ClusterState,
+    record: &RequestRecord,
+) -> Result<(), CatalogError> {
+    let name = record.volume.as_deref().unwrap_or_default();
+    let pool = record.object.as_deref().unwrap_or_default();
+    let offers = offers_for_pool(manager, state, name, pool).await;
+    if let Some(node) = catalog::copies_outside(state, name, pool).first() {
+        departures::check_step(manager, record, name, node).await?;
+    }
+    begin_step(manager, record, |edit| catalog::plan_pool_step(edit, name, pool, &offers)).await
 }
 
 async fn balance_once(
@@ -115,6 +125,7 @@ async fn balance_once(
             };
         }
     };
+    departures::check_step(manager, record, &found.volume, &found.old).await?;
     let plan = |edit: &mut Edit<'_>| {
         found.plan(edit, &mut Balance::of(edit.state))?;
         let own = edit.catalog.requests.iter_mut().filter(|it| it.id == record.id);

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 use super::lost_files::LostFiles;
 use super::probe::replacement_offers;
 use super::rearrangement::{self, Rearranger};
+use super::users::departures;
 use super::volumes::definition;
 
 /// How often the leader looks at the time while a copy waits.
@@ -108,18 +109,29 @@ pub(crate) struct Relocator {
 /// The last attempt to move a host.
 struct Attempt {
     at: Instant,
-    /// The result of [`circumstances`] at that time.
-    circumstances: (Vec<(u64, Option<MemberState>)>, Vec<u64>),
+    circumstances: Circumstances,
     /// The number of earlier attempts under those circumstances.
     repeats: u32,
     refusal: Option<CatalogError>,
 }
 
-/// The online nodes and the requests for evacuations. After a change of them, an earlier failure says nothing about the next attempt.
-fn circumstances(state: &ClusterState) -> (Vec<(u64, Option<MemberState>)>, Vec<u64>) {
-    let online = state.status.nodes.iter().filter(|(_, status)| status.is_member);
-    let nodes = online.map(|(node, status)| (status.joins, catalog::member_state(state, node))).collect();
-    (nodes, catalog::running_evacuations(state).map(|(_, request)| request.id).collect())
+/// After a change of these, an earlier failure says nothing about the next attempt.
+#[derive(PartialEq, Eq)]
+struct Circumstances {
+    /// How often each online node has joined, and its state.
+    nodes: Vec<(u64, Option<MemberState>)>,
+    /// The id of each request for an evacuation, and whether it spares users.
+    requests: Vec<(u64, bool)>,
+}
+
+impl Circumstances {
+    fn of(state: &ClusterState) -> Self {
+        let online = state.status.nodes.iter().filter(|(_, status)| status.is_member);
+        Self {
+            nodes: online.map(|(node, status)| (status.joins, catalog::member_state(state, node))).collect(),
+            requests: catalog::running_evacuations(state).map(|(_, it)| (it.id, it.spares_users)).collect(),
+        }
+    }
 }
 
 impl Attempt {
@@ -230,7 +242,7 @@ impl Relocator {
         if !is_due(&state) {
             return Ok(());
         }
-        let circumstances = circumstances(&state);
+        let circumstances = Circumstances::of(&state);
         let previous = self.attempts.get(&host).filter(|it| it.circumstances == circumstances);
         previous.map_or(Ok(()), |it| it.check_pause(&state, name))?;
         let refusal = match commit_move(manager, &state, (name, node), &is_due).await {
@@ -268,6 +280,11 @@ async fn commit_move(
     is_due: Condition<'_>,
 ) -> Result<bool, CatalogError> {
     let offers = offers_for_move(manager, state, name, node).await?;
+    if catalog::member_state(state, node) != Some(MemberState::Gone)
+        && let Some((_, request)) = catalog::running_evacuations(state).find(|(evacuated, _)| *evacuated == node)
+    {
+        departures::check_step(manager, request, name, node).await?;
+    }
     let plan = |edit: &mut Edit<'_>| {
         if !is_due(edit.state) {
             return Ok(false);

@@ -36,6 +36,9 @@ pub struct RequestRecord {
     pub work: Option<u64>,
     /// What ends the request.
     pub goal: Goal,
+    /// Whether a step that the leader begins must not move a Primary away from its users. `--force` turns that off.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub spares_users: bool,
     /// When the request was committed.
     pub started: Timestamp,
     /// When its end was recorded.

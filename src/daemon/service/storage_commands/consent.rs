@@ -15,7 +15,7 @@ use shimai_cluster::catalog::promises::{Consent, USERS_REFUSAL};
 pub(super) struct Agreement {
     /// The breaches of the cluster's promises that the review accepts.
     pub(super) breaches: Consent,
-    is_forced: bool,
+    pub(super) is_forced: bool,
     /// Whether the daemon has `--allow-unsafe-pools`.
     allows_unsafe_pools: bool,
 }

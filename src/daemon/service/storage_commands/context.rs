@@ -252,6 +252,10 @@ impl Context {
         self.lock().change.changed = changed;
     }
 
+    pub(super) fn is_forced(&self) -> bool {
+        self.agreement.is_forced
+    }
+
     pub(super) fn note(&self, note: Note) {
         self.lock().change.notes.push(note.into());
     }

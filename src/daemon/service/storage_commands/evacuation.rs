@@ -48,13 +48,17 @@ pub(super) async fn set_state(context: &Context, before: Arc<ClusterState>, requ
         true => Note::NodeStateSet { node: node.clone(), state: wanted.name().into() },
         false => Note::Unchanged,
     });
-    earlier.into_iter().for_each(|id| context.join(id));
+    if let Some(id) = earlier {
+        context.pass_on_force(id).await?;
+        context.join(id);
+    }
     if wanted.is_departing() && !context.options.no_wait { finish(context, before, node).await } else { Ok(()) }
 }
 
 /// Runs `node evacuate`, or waits for the evacuation that is running.
 pub(super) async fn evacuate(context: &Arc<Context>, before: Arc<ClusterState>, old: &str) -> Outcome {
     if let Some(earlier) = running_request(&before, old) {
+        context.pass_on_force(earlier).await?;
         return repetition::join(context, &before, Some(earlier)).await;
     }
     let has_work = !catalog::is_evacuated(&before, old);

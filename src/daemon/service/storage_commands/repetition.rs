@@ -48,6 +48,7 @@ pub(super) fn submission(
         volume: action.volume().map(str::to_owned),
         object: action.object().map(str::to_owned),
         caller: caller.name.clone(),
+        spares_users: !action.is_forced(),
         key: options.key.clone().map(|text| build!(RequestKey { text, digest: digest(action, options) })),
     });
     let snapshot = volume.zip(snapshot).zip(options.snapshot_id);

@@ -4,7 +4,7 @@
 
 use shimai_api::view::NodeState;
 use shimai_api::{Action, Note, Warning};
-use shimai_cluster::catalog;
+use shimai_cluster::catalog::{self, Edit};
 use shimai_cluster::state::ClusterState;
 
 use super::context::Context;
@@ -49,6 +49,21 @@ impl Context {
         let manager = self.manager().await?;
         users::departures::left_behind(&manager, volume).await.into_iter().for_each(|warning| self.warn(warning));
         Ok(())
+    }
+
+    /// Lets the running request `id` move Primaries away from their users, if this repetition of it has `--force`.
+    pub(super) async fn pass_on_force(&self, id: u64) -> Outcome {
+        if !self.is_forced() || self.options.dry_run {
+            return Ok(());
+        }
+        let consent = |edit: &mut Edit<'_>| {
+            for request in edit.catalog.requests.iter_mut().filter(|it| it.id == id && it.spares_users) {
+                request.spares_users = false;
+                request.obstacle = None;
+            }
+            Ok(())
+        };
+        self.manager().await?.update_catalog(consent).await
     }
 
     /// Call this before a change of the rules of a volume. Only a Primary of release 0.5.0 may restart its services for that.

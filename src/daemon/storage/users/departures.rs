@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use shimai_api::view::{UserKind, UserView};
-use shimai_api::{Warning, build};
-use shimai_cluster::catalog;
+use shimai_api::{ErrorKind, Warning, build};
+use shimai_cluster::catalog::{self, CatalogError, RequestRecord};
 use shimai_io::task::boxed;
 use shimai_manager::Manager;
 use tokio::task::JoinSet;
@@ -53,6 +53,25 @@ pub(crate) async fn left_behind(manager: &Manager, name: &str) -> Vec<Warning> {
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Refuses a step of `request` that removes the copy on `node`, if the Primary would then leave users behind. They can have
+/// started after the request.
+pub(crate) async fn check_step(
+    manager: &Manager,
+    request: &RequestRecord,
+    name: &str,
+    node: &str,
+) -> Result<(), CatalogError> {
+    if !request.spares_users || catalog::holder(&manager.consensus().latest(), name) != Some(node) {
+        return Ok(());
+    }
+    let mut lines = Vec::from_iter(left_behind(manager, name).await.iter().map(ToString::to_string));
+    if lines.is_empty() {
+        return Ok(());
+    }
+    lines.insert(0, format!("{name} is in use on {node}; stop these users, or repeat the command with --force"));
+    Err(CatalogError::of(ErrorKind::InUse, lines.join("\n")))
 }
 
 /// The warnings for several volumes, as a cluster command prints them.
