@@ -1,7 +1,6 @@
 //! Takes one backup. It creates a checkpoint and copies from its exports the data that changed since the last
 //! backup.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -22,7 +21,6 @@ use shimai_nbd::wire::OptionReplyKind;
 use super::directory::BackupDirectory;
 use super::encryption::check_recipients;
 use super::former_names::FormerNames;
-use super::mount_table::MountTable;
 use super::next_backup::{Destination, NextBackup, Written};
 use super::origin::Origin;
 use super::owner::DaemonUser;
@@ -34,7 +32,7 @@ use super::room::SharedRoom;
 use super::snapshot_changes::{ChangedSnapshot, Changes};
 use super::store::LockError;
 use super::watchdog::OpenCheckpoint;
-use super::{CopyIsBehind, Daemon, Job, Location, Output, activity, flush, mount_check};
+use super::{CopyIsBehind, Daemon, Job, Location, Output, activity, flush, mount_check, own_volume};
 
 /// How often a job that waits tries the lock of its directory.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -100,7 +98,7 @@ fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report:
         job.snapshot.as_ref().is_some_and(|it| identity.unformatted_snapshots.contains(it));
     let mounted = mount_check::check(daemon, &location.join(name))?;
     if let Some(target) = &mounted
-        && is_on_own_volume(&target.directory, &identity)?
+        && own_volume::holds(&target.directory, &identity)?
     {
         bail!(
             "{location} is on {name} itself, so the backup would be lost with the volume; choose a directory on another disk"
@@ -157,14 +155,6 @@ fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report:
     }
     retention::apply(&run.to, &written, &|| run.take_backup(true))?;
     former_names.expire(&run.to, &location)
-}
-
-/// Whether a mount point shows the cluster's mount of the volume, or any other file system on one of its block devices.
-fn is_on_own_volume(mount_point: &Path, identity: &DataIdentity) -> Result<bool> {
-    let table = MountTable::read()?;
-    let managed = identity.description.mount.as_deref();
-    Ok(managed.is_some_and(|own| table.is_same_file_system(Path::new(own), mount_point))
-        || table.is_on_any_device(mount_point, &identity.devices))
 }
 
 /// Whether the job may still delete old backups. If not, reports why.

@@ -34,6 +34,7 @@ pub mod named;
 mod names;
 mod next_backup;
 mod origin;
+mod own_volume;
 mod owner;
 mod pipeline;
 pub mod qcow2;

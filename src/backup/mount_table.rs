@@ -38,12 +38,11 @@ impl MountTable {
         self.devices.get(one).is_some_and(|device| self.devices.get(other) == Some(device))
     }
 
-    /// Whether a write below the mount point passes through one of the block devices with these kernel names.
-    pub(super) fn is_on_any_device(&self, mount_point: &Path, names: &[String]) -> bool {
+    /// The kernel's names of the block devices through which a write below the mount point passes.
+    pub(super) fn devices_below(&self, mount_point: &Path) -> Vec<String> {
         // The files of Btrfs do not have the number of their device.
         let source = self.sources.get(mount_point).map(PathBuf::as_path).filter(|it| it.starts_with("/dev"));
-        let mut layers = source.into_iter().chain([mount_point]).flat_map(device_stack::below);
-        !names.is_empty() && layers.any(|layer| names.contains(&layer.name))
+        source.into_iter().chain([mount_point]).flat_map(device_stack::below).map(|layer| layer.name).collect()
     }
 
     fn of(mounts: &[MountEntry]) -> Self {
