@@ -2,11 +2,12 @@
 //!
 //! A system call on a dead file system cannot be interrupted, so the backup runs on a thread that can be left behind.
 
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use parking_lot::Mutex;
 use shimai_control::{Request, Verb};
 
 use super::{Daemon, Job, Location, Output, activity, create, trial};
@@ -20,7 +21,7 @@ pub(super) struct OpenCheckpoint(Arc<Mutex<Option<String>>>);
 
 impl OpenCheckpoint {
     pub(super) fn replace(&self, name: Option<String>) -> Option<String> {
-        std::mem::replace(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner), name)
+        std::mem::replace(&mut self.0.lock(), name)
     }
 }
 

@@ -1,10 +1,11 @@
 //! What other threads need to notice that a resource's thread hangs, and to disconnect its clients then.
 
 use std::cell::Cell;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use nix::unistd::{Pid, gettid};
+use parking_lot::Mutex;
 use shimai_io::descriptor::{Descriptor, Identity};
 use shimai_io::{clock, tcp};
 use shimai_model::time::Instant;
@@ -49,7 +50,7 @@ impl Liveness {
     }
 
     pub(crate) fn add_socket(&self, socket: &Descriptor) {
-        let mut sockets = self.sockets();
+        let mut sockets = self.sockets.lock();
         if sockets.len() == sockets.capacity() {
             sockets.retain(|socket| socket.upgrade().is_some());
         }
@@ -58,13 +59,9 @@ impl Liveness {
 
     /// Disconnects all clients without a reply, and refuses new ones.
     pub(crate) fn shut_down_sockets(&self) {
-        for socket in self.sockets().drain(..).filter_map(|socket| socket.upgrade()) {
+        for socket in self.sockets.lock().drain(..).filter_map(|socket| socket.upgrade()) {
             // The client may have left already.
             let _ = tcp::shut_down(&socket);
         }
-    }
-
-    fn sockets(&self) -> MutexGuard<'_, Vec<Identity>> {
-        self.sockets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,10 +4,11 @@
 //! applications of the other resources make, because they may use the same disks and links.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shimai_model::time::Instant;
 use shimai_replica::{Resource, ResyncClaim};
 
@@ -35,8 +36,7 @@ impl ResyncBudget {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Entry>> {
-        // A panic cannot leave half an entry behind.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -6,8 +6,9 @@
 //! The replica's pause flags apply the result. `daemon` refuses cyclic configurations, which would only stall here.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use shimai_model::ids::VolumeNumber;
 use shimai_replica::settings::{ResyncAfter, VolumeSettings};
 
@@ -46,7 +47,7 @@ impl ResyncOrder {
 
     /// Registers a resource's volumes when it starts or its settings change.
     pub(super) fn register(&self, resource: &str, volumes: &[VolumeSettings], mailbox: &ResourceMailbox) {
-        let mut entries = self.lock();
+        let mut entries = self.0.lock();
         for (index, volume) in volumes.iter().enumerate() {
             let entry = entries.entry((resource.to_owned(), volume.number)).or_insert_with(|| Entry {
                 minor: volume.minor,
@@ -64,7 +65,7 @@ impl ResyncOrder {
 
     /// Records whether a volume blocks the resyncs that are ordered after it.
     pub(super) fn set_blocking(&self, resource: &str, volume: VolumeNumber, blocks_others: bool) {
-        let mut entries = self.lock();
+        let mut entries = self.0.lock();
         if let Some(entry) = entries.get_mut(&(resource.to_owned(), volume)) {
             entry.blocks_others = blocks_others;
             notify_changes(&mut entries);
@@ -73,7 +74,7 @@ impl ResyncOrder {
 
     /// Pauses or continues the resyncs of a running resource, for the sake of its pool.
     pub fn set_lacks_room(&self, resource: &str, lacks_room: bool) {
-        let mut entries = self.lock();
+        let mut entries = self.0.lock();
         entries.iter_mut().filter(|((name, _), _)| name == resource).for_each(|(_, it)| it.lacks_room = lacks_room);
         notify_changes(&mut entries);
     }
@@ -81,26 +82,21 @@ impl ResyncOrder {
     /// Whether [`Self::set_lacks_room`] has paused the resyncs of a resource since its start.
     #[must_use]
     pub fn lacks_room(&self, resource: &str) -> bool {
-        self.lock().iter().any(|((name, _), entry)| entry.lacks_room && name == resource)
+        self.0.lock().iter().any(|((name, _), entry)| entry.lacks_room && name == resource)
     }
 
     /// Removes a resource whose thread has exited.
     pub(super) fn unregister(&self, resource: &str) {
-        let mut entries = self.lock();
+        let mut entries = self.0.lock();
         entries.retain(|(name, _), _| name != resource);
         notify_changes(&mut entries);
     }
 
     /// Returns each of a resource's volume indexes, with whether its resync is blocked.
     pub(super) fn blocked_volumes(&self, resource: &str) -> Vec<(usize, bool)> {
-        let entries = self.lock();
+        let entries = self.0.lock();
         let own = entries.iter().filter(|((name, _), _)| name == resource);
         own.map(|(_, entry)| (entry.index, entry.is_blocked)).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<VolumeKey, Entry>> {
-        // A panic cannot leave half an entry behind.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

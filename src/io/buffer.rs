@@ -25,10 +25,11 @@ mod memory;
 
 use std::fmt;
 use std::ops::{Deref, DerefMut, Range};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use self::memory::Memory;
 
@@ -176,7 +177,7 @@ impl BufferPool {
 
 impl Shared {
     fn class(&self, class: usize) -> MutexGuard<'_, SizeClass> {
-        self.classes[class].lock().unwrap_or_else(PoisonError::into_inner)
+        self.classes[class].lock()
     }
 
     fn reuse(&self, class: usize) -> Option<Memory> {

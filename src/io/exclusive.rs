@@ -9,7 +9,9 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 
 use super::descriptor::checked;
 
@@ -30,7 +32,7 @@ pub(super) fn share(path: &Path) -> io::Result<Option<Exclusive>> {
     if !status.file_type().is_block_device() {
         return Ok(None);
     }
-    let mut claims = CLAIMS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut claims = CLAIMS.lock();
     claims.retain(|_, claim| claim.strong_count() > 0);
     if let Some(claim) = claims.get(&status.rdev()).and_then(Weak::upgrade) {
         return Ok(Some(Exclusive(claim)));

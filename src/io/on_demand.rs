@@ -4,11 +4,13 @@
 //! Invariants: jobs are performed in order, by one thread at a time. A queued job always has a thread. A failed start
 //! loses neither the worker's state nor any queued job.
 
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use std::{fmt, io};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::clock;
 
@@ -58,7 +60,7 @@ impl<W: Worker> OnDemandThread<W> {
 
     /// Returns the queue, and starts the thread if necessary. After an error, the next call tries again.
     pub fn queue(&mut self) -> io::Result<Queue<'_, W>> {
-        let mut stopped = lock(&self.stopped);
+        let mut stopped = self.stopped.lock();
         if stopped.is_some() {
             let builder = std::thread::Builder::new().name(self.name.clone());
             let builder = if self.fails_to_start { builder.stack_size(1 << 60) } else { builder };
@@ -90,7 +92,7 @@ impl<W: Worker> OnDemandThread<W> {
     }
 
     pub fn is_running(&self) -> bool {
-        lock(&self.stopped).is_none()
+        self.stopped.lock().is_none()
     }
 
     /// Blocks until the thread has ended, and panics after a minute.
@@ -123,7 +125,7 @@ fn run<W: Worker>(mut worker: W, jobs: mpsc::Receiver<W::Job>, place: &Mutex<Sto
             Err(RecvTimeoutError::Disconnected) => return,
             Err(RecvTimeoutError::Timeout) => {
                 // The owner sends under this lock. So its job is either in the queue now, or starts a new thread.
-                let mut stopped = lock(place);
+                let mut stopped = place.lock();
                 let Ok(job) = jobs.try_recv() else {
                     *stopped = Some((worker, jobs));
                     return;
@@ -133,11 +135,6 @@ fn run<W: Worker>(mut worker: W, jobs: mpsc::Receiver<W::Job>, place: &Mutex<Sto
         };
         worker.on_job(job, &jobs);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Poisoning is harmless: the value is only ever replaced whole.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

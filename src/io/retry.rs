@@ -12,9 +12,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shimai_model::backoff::Backoff;
 
 /// Most failures pass at once, and an attempt costs little.
@@ -48,7 +48,7 @@ pub fn failures() -> Vec<Failure> {
 }
 
 fn lock_failures() -> MutexGuard<'static, BTreeMap<u64, Failure>> {
-    FAILURES.lock().unwrap_or_else(PoisonError::into_inner)
+    FAILURES.lock()
 }
 
 /// The attempts of one step. Drop it when the step has succeeded, or is no longer wanted.

@@ -8,7 +8,9 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::descriptor::{Descriptor, owned};
 
@@ -89,7 +91,7 @@ impl<T> Mailbox<T> {
     /// # Errors
     /// Returns the message if the mailbox is full.
     pub fn post(&self, message: T) -> Result<(), T> {
-        let mut queue = self.queue();
+        let mut queue = self.shared.queue.lock();
         if queue.len() >= self.shared.capacity {
             return Err(message);
         }
@@ -105,7 +107,7 @@ impl<T> Mailbox<T> {
     /// Moves all messages to `into`, oldest first, and returns their number.
     pub fn drain(&self, into: &mut Vec<T>) -> usize {
         let _ = self.shared.waker.reset();
-        let mut queue = self.queue();
+        let mut queue = self.shared.queue.lock();
         let count = queue.len();
         into.extend(queue.drain(..));
         count
@@ -114,18 +116,13 @@ impl<T> Mailbox<T> {
     /// How many messages wait.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.queue().len()
+        self.shared.queue.lock().len()
     }
 
     /// Whether no message waits.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
-    }
-
-    fn queue(&self) -> MutexGuard<'_, VecDeque<T>> {
-        // Poisoning is harmless: a panic cannot leave a push or drain half done.
-        self.shared.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

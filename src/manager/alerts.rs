@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::program::{self, Program, ProgramExit};
@@ -66,27 +67,23 @@ type FailureTable = BTreeMap<(String, String), (Alert, String)>;
 impl AlertFailures {
     /// Keeps the reason, which viewers can read, until a delivery to this recipient succeeds or the alert is changed.
     pub fn record(&self, alert: &Alert, recipient: &str, reason: String) {
-        self.lock().insert((alert.id.clone(), recipient.to_owned()), (alert.clone(), reason));
+        self.0.lock().insert((alert.id.clone(), recipient.to_owned()), (alert.clone(), reason));
     }
 
     /// Notes a delivery that has succeeded.
     pub fn clear(&self, alert: &Alert, recipient: &str) {
-        self.lock().remove(&(alert.id.clone(), recipient.to_owned()));
+        self.0.lock().remove(&(alert.id.clone(), recipient.to_owned()));
     }
 
     /// Forgets the failures of the alerts that were changed or removed.
     pub fn retain_configured(&self, alerts: &[Alert]) {
-        self.lock().retain(|_, (failed, _)| alerts.contains(failed));
+        self.0.lock().retain(|_, (failed, _)| alerts.contains(failed));
     }
 
     /// The reason for the first recipient of the alert that fails.
     #[must_use]
     pub fn reason(&self, alert: &Alert) -> Option<String> {
-        self.lock().values().find(|(failed, _)| failed == alert).map(|(_, reason)| reason.clone())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, FailureTable> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().values().find(|(failed, _)| failed == alert).map(|(_, reason)| reason.clone())
     }
 }
 

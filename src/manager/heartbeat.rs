@@ -7,10 +7,11 @@
 //! Not here: deciding whether the cluster is idle (`consensus::election`).
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant as Deadline;
 
@@ -33,26 +34,22 @@ tokio::task_local! {
 }
 
 impl HeartbeatSignal {
-    fn sleepers(&self) -> MutexGuard<'_, Option<Vec<Sleeper>>> {
-        self.sleepers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sets whether heartbeats arrive regularly. If not, all waiters return to their own timers.
     pub(super) fn set_idle(&self, is_idle: bool) {
-        let mut sleepers = self.sleepers();
+        let mut sleepers = self.sleepers.lock();
         *sleepers = is_idle.then(|| sleepers.take().unwrap_or_default());
     }
 
     /// Wakes the waiters whose deadline has passed.
     pub(super) fn beat(&self) {
         let now = Deadline::now();
-        self.sleepers().iter_mut().for_each(|sleepers| sleepers.retain(|(from, _)| *from > now));
+        self.sleepers.lock().iter_mut().for_each(|sleepers| sleepers.retain(|(from, _)| *from > now));
     }
 
     /// Sleeps until `deadline` or, while the cluster is idle, until the first heartbeat after it.
     pub(super) async fn sleep_until(&self, deadline: Deadline) {
         let (sleeper, woken) = oneshot::channel();
-        match self.sleepers().as_mut() {
+        match self.sleepers.lock().as_mut() {
             Some(sleepers) => sleepers.push((deadline, sleeper)),
             None => drop(sleeper),
         }

@@ -2,10 +2,11 @@
 //!
 //! The leader's controller makes its own plans, and never reads this one.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use super::Manager;
 use super::status::now;
+use parking_lot::Mutex;
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::report::finding::Finding;
 use shimai_cluster::report::overview::Overview;
@@ -67,7 +68,7 @@ impl Manager {
         let (key, leader) = (Arc::downgrade(&state), self.consensus.leadership().current().leader);
         let contact = Contact { has_quorum: self.consensus.has_quorum().current(), leader, missing: self.missing() };
         // The scheduler runs without the lock, so that no async thread waits for another one's plan.
-        let cache = || self.plan_cache.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let cache = || self.plan_cache.0.lock();
         if let Some(known) = &*cache()
             && known.state.ptr_eq(&key)
             && known.contact == contact

@@ -2,12 +2,13 @@
 //!
 //! Predictions are made on request, by the caller's thread. The threads that renew leases never make one.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::Manager;
 use super::panics::{contain, or_empty};
 use super::status::now;
+use parking_lot::Mutex;
 use shimai_cluster::catalog::promises::Verdict;
 use shimai_cluster::commands::service_control;
 use shimai_cluster::commands::{self, AdminOperation, ConfigurationChange, ParsedCommand, StopObstacle};
@@ -38,7 +39,7 @@ impl Manager {
     /// What the loss of each node would stop. Only one caller computes at a time.
     pub(super) fn loss_risks(&self, state: &Arc<ClusterState>) -> Vec<LossRisk> {
         let (voting, key) = (self.electorate(state), Arc::downgrade(state));
-        let mut cache = self.risk_cache.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.risk_cache.0.lock();
         let at = clock::now();
         cache.take_if(|it| !it.state.ptr_eq(&key) || it.voting != voting || at.since(it.at) > REUSE_TIME);
         let compute =

@@ -5,8 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use shimai_model::destruction::{Proof, Reading, permit};
 use shimai_model::mutants::Mutant;
 
@@ -32,15 +33,15 @@ pub struct FamilyState {
 
 impl FamilyState {
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, u64> {
-        self.version.read().unwrap_or_else(PoisonError::into_inner)
+        self.version.read()
     }
 
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, u64> {
-        self.version.write().unwrap_or_else(PoisonError::into_inner)
+        self.version.write()
     }
 
     fn checked(&self) -> MutexGuard<'_, BTreeSet<(u64, u32)>> {
-        self.checked.lock().unwrap_or_else(PoisonError::into_inner)
+        self.checked.lock()
     }
 
     /// Has [`Family::is_whole`] read each index again.
@@ -223,11 +224,7 @@ impl Family {
         if self.is_unrelated(id)? {
             return Ok(Release::Free);
         }
-        let _turn = match self.state.merging.try_lock() {
-            Ok(turn) => turn,
-            Err(TryLockError::Poisoned(turn)) => turn.into_inner(),
-            Err(TryLockError::WouldBlock) => return Ok(Release::Waiting),
-        };
+        let Some(_turn) = self.state.merging.try_lock() else { return Ok(Release::Waiting) };
         self.settle()?;
         let result = self.merge_into_children(id, need).and_then(|release| {
             self.state.checked().retain(|(layer, _)| *layer != id);

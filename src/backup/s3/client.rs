@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use base64::Engine as _;
 use bytes::Bytes;
 use hyper::{Method, Request, Response};
 use md5::{Digest, Md5};
+use parking_lot::Mutex;
 use shimai_io::clock;
 
 use super::credentials::{Credentials, Source};
@@ -148,18 +149,14 @@ impl Client {
         !matches!(self.settings.credentials, Source::Variables(_))
     }
 
-    fn credentials(&self) -> MutexGuard<'_, Credentials> {
-        self.credentials.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sends a request, and once more if it is refused and there are new credentials.
     fn attempt(&self, call: &Call<'_>) -> Result<Reply, S3Error> {
-        let used = self.credentials().clone();
+        let used = self.credentials.lock().clone();
         let error = match self.exchange(call, &used) {
             Err(error) if error.may_be_of_credentials() && self.can_renew() => error,
             result => return result,
         };
-        let mut current = self.credentials();
+        let mut current = self.credentials.lock();
         // Another thread may have renewed them.
         if *current == used {
             match (self.renewal)() {

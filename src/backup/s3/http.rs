@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::io;
 use std::path::Path;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use hyper::client::conn::http1::SendRequest;
 use hyper::{Request, Response};
+use parking_lot::Mutex;
 use shimai_client::http::{NoTrustedCertificate, Server};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
@@ -65,7 +66,7 @@ impl HttpClient {
                 }
             }
         });
-        result.inspect_err(|_| self.idle().clear())
+        result.inspect_err(|_| self.idle.lock().clear())
     }
 
     async fn exchange(&self, request: Request<Payload>, progress: &Notify) -> io::Result<Response<Vec<u8>>> {
@@ -83,22 +84,18 @@ impl HttpClient {
                 activity::record();
             }
         }
-        self.idle().push(connection);
+        self.idle.lock().push(connection);
         Ok(Response::from_parts(head, bytes))
     }
 
     async fn connection(&self) -> io::Result<SendRequest<Payload>> {
-        let idle = self.idle().pop();
+        let idle = self.idle.lock().pop();
         if let Some(mut connection) = idle
             && connection.ready().await.is_ok()
         {
             return Ok(connection);
         }
         self.server.connect().await
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Vec<SendRequest<Payload>>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

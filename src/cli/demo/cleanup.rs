@@ -5,9 +5,10 @@
 
 use std::path::PathBuf;
 use std::process::Child;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use nix::sys::signal::{SigSet, Signal};
+use parking_lot::{Mutex, MutexGuard};
 use shimai_io::cgroup::Cgroup;
 
 /// The signals that a user, a shell or an init system sends to stop a program.
@@ -41,7 +42,7 @@ impl Cleanup {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, CleanupState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Starts a thread that cleans up and exits on an interrupt. Programs started later inherit the blocked signals;

@@ -1,9 +1,10 @@
 //! The plugin's requests to this node's daemon.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use shimai_api::view::{ClusterView, VolumeView};
 use shimai_api::{Action, ApiError, ChangeOptions, Client, ErrorKind, Reply, Request, Watch};
 use shimai_io::clock;
@@ -78,7 +79,7 @@ impl Daemon {
     }
 
     fn last_volumes(&self) -> Option<Arc<[VolumeView]>> {
-        self.last_volumes.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last_volumes.lock().clone()
     }
 
     /// This node's name, and the attachments.
@@ -108,7 +109,7 @@ impl Daemon {
             return Err(unexpected_reply());
         };
         let volumes: Arc<[VolumeView]> = view.volumes.into_iter().filter(|it| Name::of_volume(it).is_some()).collect();
-        let mut last = self.last_volumes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_volumes.lock();
         // A daemon that has just started may not have applied its whole log.
         let volumes = last.clone().filter(|_| view.is_stale).unwrap_or(volumes);
         *last = Some(Arc::clone(&volumes));

@@ -9,10 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::sys::statvfs::statvfs;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use serde_json::{Value, json};
 use shimai_api::action::{AttachVolume, DeleteVolume, DetachVolume, SetVolume};
 use shimai_api::view::{ClusterView, VolumeView};
@@ -71,8 +72,8 @@ impl Driver {
     /// Records a `Mount` or an `Unmount`, before it is performed. It does not block.
     pub(super) fn record(&self, call: &Call) {
         match call {
-            Call::Mount { name, id } => self.usage().add_mount(name, id, Instant::now()),
-            Call::Unmount { name, id } => self.usage().remove_mount(name, id),
+            Call::Mount { name, id } => self.usage.lock().add_mount(name, id, Instant::now()),
+            Call::Unmount { name, id } => self.usage.lock().remove_mount(name, id),
             _ => {}
         }
     }
@@ -105,16 +106,16 @@ impl Driver {
         let Ok(used) = (if mounts.is_empty() { Ok(BTreeSet::new()) } else { devices_of_containers() }) else { return };
         let attached = attachments(&cluster).map(|(name, _)| name);
         let names: BTreeSet<Name> = attached.chain(mounts.keys().cloned()).collect();
-        self.usage().retain(|name| names.contains(name));
+        self.usage.lock().retain(|name| names.contains(name));
         for name in names {
             let device = mounts.get(&name);
             if self.locked().contains(&name) || device.is_some_and(|it| used.contains(it)) {
-                self.usage().mark_used(&name, Instant::now());
+                self.usage.lock().mark_used(&name, Instant::now());
                 continue;
             }
             let status = device.and_then(|_| statvfs(&self.mount_point(&name)).ok());
             let free_space = status.map(|it| (it.blocks_free(), it.files_free()));
-            if self.usage().expire(&name, free_space, Instant::now(), self.release_after) {
+            if self.usage.lock().expire(&name, free_space, Instant::now(), self.release_after) {
                 // An unmount that hangs must not delay the other volumes.
                 let driver = Arc::clone(self);
                 let _ = std::thread::Builder::new().spawn(move || driver.release_if_unused(&driver.lock(&name)));
@@ -195,10 +196,10 @@ impl Driver {
         let result = self.daemon.retry(|| self.attach_and_mount(name));
         match &result {
             // The container gets the whole time to start, however long this call has taken.
-            Ok(()) => self.usage().mark_used(name, Instant::now()),
+            Ok(()) => self.usage.lock().mark_used(name, Instant::now()),
             Err(error) => {
                 remark!("cannot mount the volume {name}: {}", describe_error(error));
-                self.usage().remove_mount(name, id);
+                self.usage.lock().remove_mount(name, id);
                 self.release_if_unused(&lock);
             }
         }
@@ -288,7 +289,7 @@ impl Driver {
     /// [`Self::release_unused`] tries again after a failure.
     fn release_if_unused(&self, lock: &VolumeLock<'_>) {
         let name = lock.name;
-        if self.usage().has_mounts(name) {
+        if self.usage.lock().has_mounts(name) {
             return;
         }
         let released = self.has_container(name).and_then(|is_used| if is_used { Ok(()) } else { self.release(lock) });
@@ -350,17 +351,14 @@ impl Driver {
     }
 
     fn lock<'a>(&'a self, name: &'a Name) -> VolumeLock<'a> {
-        let locked = self.unlocked.wait_while(self.locked(), |locked| locked.contains(name));
-        locked.unwrap_or_else(PoisonError::into_inner).insert(name.clone());
+        let mut locked = self.locked.lock();
+        self.unlocked.wait_while(&mut locked, |locked| locked.contains(name));
+        locked.insert(name.clone());
         VolumeLock { driver: self, name }
     }
 
     fn locked(&self) -> MutexGuard<'_, BTreeSet<Name>> {
-        self.locked.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn usage(&self) -> MutexGuard<'_, Usage> {
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+        self.locked.lock()
     }
 }
 

@@ -6,11 +6,12 @@
 
 use std::io::{Read, Write};
 use std::str::FromStr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use parking_lot::Mutex;
 use shimai_io::clock::pause;
 use shimai_io::random::random_u64;
 use shimai_nbd::client::ClientEvent;
@@ -131,7 +132,7 @@ struct ClientState {
 
 impl ClientState {
     fn record_reply(&self) {
-        lock(&self.reply_gaps).record_reply(Instant::now());
+        self.reply_gaps.lock().record_reply(Instant::now());
     }
 
     fn is_stopping(&self) -> bool {
@@ -159,7 +160,7 @@ impl ClientState {
                 None => drop(read_block(&mut connection, 0, ENDPOINT_TIMEOUT)?),
                 Some(ledger) => {
                     let (seed, number) = {
-                        let mut ledger = lock(ledger);
+                        let mut ledger = ledger.lock();
                         ledger.last += 1;
                         (ledger.seed, ledger.last)
                     };
@@ -167,7 +168,7 @@ impl ClientState {
                     let (client, out) = connection.requests();
                     client.write(block, block * BLOCK_BYTES as u64, &block_contents(seed, block, number), false, out);
                     wait_for_reply(&mut connection, block, ENDPOINT_TIMEOUT)?;
-                    lock(ledger).acknowledge(block, number);
+                    ledger.lock().acknowledge(block, number);
                 }
             }
             self.record_reply();
@@ -212,7 +213,7 @@ fn read_back(address: &ExportAddress, ledger: &Mutex<WriteLedger>) -> anyhow::Re
     for block in 0..BLOCKS {
         // A read that starts now must see every write acknowledged so far.
         let (seed, known) = {
-            let ledger = lock(ledger);
+            let ledger = ledger.lock();
             (ledger.seed, ledger.acknowledged.get(block as usize).copied().unwrap_or_default())
         };
         if known > 0 {
@@ -267,10 +268,6 @@ fn fetch(host: &str, port: u16, path: &str) -> anyhow::Result<()> {
     }
 }
 
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The running test clients. Dropping this stops each of them within its timeout.
 pub(super) struct RunningClients(Vec<Arc<ClientState>>);
 
@@ -299,7 +296,7 @@ impl RunningClients {
     /// Resets the measurement of gaps between replies.
     pub(super) fn reset_gaps(&self) {
         for shared in &self.0 {
-            let mut reply_gaps = lock(&shared.reply_gaps);
+            let mut reply_gaps = shared.reply_gaps.lock();
             (reply_gaps.last, reply_gaps.longest) = (Instant::now(), Duration::ZERO);
         }
     }
@@ -307,7 +304,7 @@ impl RunningClients {
     /// Returns each client's longest time without a reply since the last `reset_gaps`.
     pub(super) fn gaps(&self) -> Vec<(String, Duration)> {
         let gap = |shared: &Arc<ClientState>| {
-            let reply_gaps = lock(&shared.reply_gaps);
+            let reply_gaps = shared.reply_gaps.lock();
             (shared.client.name.clone(), reply_gaps.longest.max(reply_gaps.last.elapsed()))
         };
         self.0.iter().map(gap).collect()
@@ -315,13 +312,13 @@ impl RunningClients {
 
     /// Returns the name of a client that has had no reply since `moment`, if any.
     pub(super) fn without_reply_since(&self, moment: Instant) -> Option<&str> {
-        let waits = |shared: &&Arc<ClientState>| lock(&shared.reply_gaps).last <= moment;
+        let waits = |shared: &&Arc<ClientState>| shared.reply_gaps.lock().last <= moment;
         self.0.iter().find(waits).map(|shared| shared.client.name.as_str())
     }
 
     /// How many writes were acknowledged so far.
     pub(super) fn acknowledged(&self) -> u64 {
-        self.0.iter().filter_map(|shared| shared.ledger.as_ref()).map(|ledger| lock(ledger).count).sum()
+        self.0.iter().filter_map(|shared| shared.ledger.as_ref()).map(|ledger| ledger.lock().count).sum()
     }
 
     /// How many blocks lack a write that was acknowledged.

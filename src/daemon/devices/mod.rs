@@ -26,10 +26,11 @@ pub(super) mod warnings;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shimai_io::files::retry_or_skip;
 use shimai_io::random::random_u64;
 use shimai_io::task::{spawn, spawn_blocking};
@@ -129,7 +130,7 @@ impl Devices {
     }
 
     fn served(&self) -> MutexGuard<'_, BTreeMap<u64, watch::Sender<Instruction>>> {
-        let mut served = self.served.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut served = self.served.lock();
         served.retain(|_, task| !task.is_closed());
         served
     }
@@ -296,7 +297,7 @@ pub(super) async fn shut_down(node: &Arc<Node>) {
 /// Starts the process that fails this daemon's devices after its death, unless it is running.
 fn ensure_timeout_process(node: &Node) -> io::Result<()> {
     let Devices { daemon, timeout, timeout_process, is_in_pod, .. } = &node.devices;
-    let mut process = timeout_process.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut process = timeout_process.lock();
     if !is_in_pod && !process.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None))) {
         *process = Some(start_device_timeout(node.run_dir(), *daemon, *timeout)?);
     }

@@ -7,9 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use shimai_cluster::controller::{CRASH_RESUME_TIMEOUT, REPLACEMENT_TIMEOUT, Resumption};
 use shimai_control::Verb;
@@ -121,7 +122,7 @@ struct Progress {
 
 impl Resumptions {
     fn for_manager(&self) -> MutexGuard<'_, Option<Resumption>> {
-        self.for_manager.lock().unwrap_or_else(PoisonError::into_inner)
+        self.for_manager.lock()
     }
 
     /// What the first cluster manager of this daemon continues.

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_io::task::spawn_blocking;
 use shimai_manager::agents::{ForwardedName, KernelDevice, selinux_breaks_nbd};
@@ -49,7 +49,7 @@ impl Reconnections {
     }
 
     fn recent(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Reconnection>> {
-        let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.0.lock();
         recent.retain(|_, last| last.at.elapsed() < REPORT_TIME);
         recent
     }

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use shimai_cluster::report::finding::{Code, Finding};
@@ -37,20 +37,20 @@ impl Expiries {
             Some(CertificateExpiry { interface, file: file.display().to_string(), at: first_expiry(file)? })
         };
         let found: Vec<CertificateExpiry> = files.iter().filter_map(expiry).collect();
-        let mut all = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.files.lock();
         all.retain(|known| known.interface != interface);
         all.extend(found);
     }
 
     pub(crate) fn record_reload(&self, group: &'static str, error: Option<String>) {
-        self.reload_errors.lock().unwrap_or_else(PoisonError::into_inner).insert(group, error);
+        self.reload_errors.lock().insert(group, error);
     }
 
     /// The warnings about failed reloads, and about certificates that expire soon after `now_s`.
     pub(crate) fn warnings(&self, node: &str, now_s: u64) -> Vec<Finding> {
         let command = format!("systemctl reload shimaid    (on {node}, after replacing the file)");
         let mut found = Vec::new();
-        for error in self.reload_errors.lock().unwrap_or_else(PoisonError::into_inner).values().flatten() {
+        for error in self.reload_errors.lock().values().flatten() {
             let rule = "the old files stay in use, but only until the daemon restarts";
             found.push(Code::Certificate.finding(node, format!("the last reload has failed: {error}"), rule, &command));
         }
@@ -70,7 +70,7 @@ impl Expiries {
     }
 
     pub(crate) fn all(&self) -> Vec<CertificateExpiry> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.files.lock().clone()
     }
 }
 

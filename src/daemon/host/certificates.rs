@@ -11,8 +11,9 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::{self, PemObject};
@@ -110,7 +111,7 @@ impl Certificates {
 
     /// Has each reload check the open connections of this resource.
     pub(crate) fn add_user(&self, registry: &Arc<ClientRegistry>) {
-        let mut users = self.users.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut users = self.users.lock();
         users.retain(|user| user.strong_count() > 0 && user.as_ptr() != Arc::as_ptr(registry));
         users.push(Arc::downgrade(registry));
     }
@@ -124,7 +125,7 @@ impl Certificates {
             Ok(Self { nbd, nbd_verifier, link, link_verifier, .. }) => {
                 self.nbd.iter().zip(nbd).for_each(|(old, new)| drop(old.send_replace(new.current())));
                 self.link.iter().zip(link).for_each(|(old, new)| drop(old.send_replace(new.current())));
-                for user in self.users.lock().unwrap_or_else(PoisonError::into_inner).iter().filter_map(Weak::upgrade) {
+                for user in self.users.lock().iter().filter_map(Weak::upgrade) {
                     user.on_certificates_reloaded(nbd_verifier.current(), link_verifier.clone());
                 }
                 self.record_expiries(arguments);

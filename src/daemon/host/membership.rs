@@ -5,8 +5,9 @@ use std::fs::DirBuilder;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shimai_io::files;
 use shimai_manager::Manager;
@@ -133,21 +134,17 @@ pub(crate) fn no_manager_message(node: &Node) -> String {
 pub(crate) struct StoreProblem(Mutex<Option<String>>);
 
 impl StoreProblem {
-    fn lock(&self) -> MutexGuard<'_, Option<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn get(&self) -> Option<String> {
-        self.lock().clone()
+        self.0.lock().clone()
     }
 
     pub(crate) fn clear(&self) {
-        *self.lock() = None;
+        *self.0.lock() = None;
     }
 
     /// Records the problem, and logs it if it is new.
     pub(crate) fn report(&self, problem: String) {
-        if self.lock().replace(problem.clone()).as_ref() != Some(&problem) {
+        if self.0.lock().replace(problem.clone()).as_ref() != Some(&problem) {
             tracing::error!("{problem}");
         }
     }

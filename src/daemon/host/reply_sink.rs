@@ -1,7 +1,8 @@
 //! Where a request's handler sends its output.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use shimai_control::{LINE_BYTES_MAX, Response};
 use tokio::sync::mpsc;
 
@@ -33,7 +34,7 @@ impl ReplySink {
     pub(crate) fn part(&self, what: impl Into<String>) -> (Arc<Self>, mpsc::Receiver<Response>) {
         let (lines, arrived) = mpsc::channel(LINES_MAX);
         let part = Arc::new(Self::new(lines, what));
-        self.parts.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&part));
+        self.parts.lock().push(Arc::downgrade(&part));
         (part, arrived)
     }
 
@@ -44,15 +45,15 @@ impl ReplySink {
 
     /// Records what the verb is now waiting for, for use in a timeout message.
     pub(crate) fn set_waiting_for(&self, what: impl Into<String>) {
-        *self.waited_for.lock().unwrap_or_else(PoisonError::into_inner) = what.into();
+        *self.waited_for.lock() = what.into();
     }
 
     /// Returns what each unfinished subtask is waiting for, or else what this verb itself is waiting for.
     pub(crate) fn waited_for(&self) -> String {
-        let parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
+        let parts = self.parts.lock();
         let parts: Vec<String> = parts.iter().filter_map(Weak::upgrade).map(|part| part.waited_for()).collect();
         if parts.is_empty() {
-            return self.waited_for.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            return self.waited_for.lock().clone();
         }
         parts.join("; ")
     }

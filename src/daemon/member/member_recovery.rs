@@ -15,9 +15,10 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shimai_cluster::grants::SELF_STOP_TIMEOUT;
 use shimai_cluster::report::timeline::format_event;
 use shimai_io::retry::{Importance, Retry};
@@ -87,7 +88,7 @@ struct Supervisor {
 impl StoreRecovery {
     /// Ends the current supervisor, and returns the number of the next one.
     pub(crate) fn next_supervisor_id(&self, store_error: &StoreProblem) -> u64 {
-        let mut supervisor = lock_ignoring_poison(&self.supervisor);
+        let mut supervisor = self.supervisor.lock();
         *supervisor = Supervisor { supervisor_id: supervisor.supervisor_id + 1, backup: None };
         store_error.clear();
         supervisor.supervisor_id
@@ -97,7 +98,7 @@ impl StoreRecovery {
 /// Restores damaged credentials from their copy, and updates the copy. A first copy is made only of files that the manager has
 /// accepted.
 pub(crate) fn repair_files(node: &Node, supervisor_id: u64, are_accepted: bool) -> io::Result<()> {
-    let mut supervisor = lock_ignoring_poison(&node.recovery.supervisor);
+    let mut supervisor = node.recovery.supervisor.lock();
     if supervisor.supervisor_id != supervisor_id {
         return Ok(());
     }
@@ -114,7 +115,7 @@ pub(crate) fn repair_files(node: &Node, supervisor_id: u64, are_accepted: bool) 
 
 /// Changes the member file while the supervisor does not.
 pub(super) fn edit_member_file(node: &Node, change: impl FnOnce(&mut MemberFile)) -> Result<(), RequestError> {
-    let _supervisor = lock_ignoring_poison(&node.recovery.supervisor);
+    let _supervisor = node.recovery.supervisor.lock();
     let mut file = MemberFile::read(node)?;
     change(&mut file);
     file.write(node)
@@ -123,7 +124,7 @@ pub(super) fn edit_member_file(node: &Node, change: impl FnOnce(&mut MemberFile)
 /// Restarts the manager as often as necessary. Ends when the manager is stopped on request.
 pub(crate) async fn supervise(node: Arc<Node>, supervisor_id: u64, mut outcome: StartOutcome) {
     let is_wanted = || {
-        lock_ignoring_poison(&node.recovery.supervisor).supervisor_id == supervisor_id
+        node.recovery.supervisor.lock().supervisor_id == supervisor_id
             && node.shutdown_phase.current() == ShutdownPhase::NotRequested
     };
     let mut restart_delays = RESTART_DELAYS;
@@ -293,7 +294,7 @@ fn update_files(node: &Node, supervisor_id: u64, others: Vec<SocketAddr>) -> Res
             .map_err(|source| RequestError::System { action: format!("write {}", directory(node).display()), source })
     };
     repair()?;
-    let supervisor = lock_ignoring_poison(&node.recovery.supervisor);
+    let supervisor = node.recovery.supervisor.lock();
     // A new store knows no members before it has received the log.
     if supervisor.supervisor_id != supervisor_id || others.is_empty() {
         return Ok(());
@@ -305,8 +306,4 @@ fn update_files(node: &Node, supervisor_id: u64, others: Vec<SocketAddr>) -> Res
     MemberFile { others, ..member_file }.write(node)?;
     drop(supervisor);
     repair()
-}
-
-fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

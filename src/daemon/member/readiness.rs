@@ -2,9 +2,9 @@
 //!
 //! A daemon that was ready stays ready, because an update of a DaemonSet deletes all its unready pods at once.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shimai_cluster::catalog;
 use shimai_cluster::state::ClusterState;
 use shimai_io::clock;
@@ -37,7 +37,7 @@ pub(crate) struct Readiness(Mutex<CatchUp>);
 
 impl Readiness {
     fn lock(&self) -> MutexGuard<'_, CatchUp> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -3,8 +3,7 @@
 //! A thread fails the check if it has ended, or has left a message unread for [`REPLY_TIMEOUT`]. Lease renewals and reports
 //! are such messages. An idle thread may get none, so each check also asks a few threads, in turn.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use shimai_io::clock;
 use shimai_watch::view::NodeView;
 use tokio::time::{Instant, timeout_at};
@@ -23,7 +22,7 @@ pub(crate) struct Rotation(Mutex<(Option<Instant>, usize)>);
 impl Rotation {
     /// The positions of the threads to ask now, out of `count`. However many clients check, there is one round per cache time.
     fn advance(&self, now: Instant, count: usize) -> Vec<usize> {
-        let (asked_at, next) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (asked_at, next) = &mut *self.0.lock();
         if asked_at.is_some_and(|at| now < at + REPORT_CACHE_TIME) {
             return Vec::new();
         }

@@ -9,9 +9,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shimai_cluster::catalog::{
     self, CatalogError, Edit, ExportSession, MEMBERS_LEVEL, NewSession, Volume, VolumeClient, VolumeMounts,
 };
@@ -45,7 +46,7 @@ pub(crate) struct Registries {
 pub(crate) fn registry_for_start(node: &Node, name: &str) -> Arc<ClientRegistry> {
     let all = &node.clients;
     let new = || Arc::new(ClientRegistry::new(all.changed.clone()));
-    let registry = Arc::clone(lock(&all.by_name).entry(name.to_owned()).or_insert_with(new));
+    let registry = Arc::clone(all.by_name.lock().entry(name.to_owned()).or_insert_with(new));
     node.certificates.add_user(&registry);
     match node.try_manager() {
         Some(manager) => apply_rules(node, &manager, Some(name)),
@@ -56,7 +57,7 @@ pub(crate) fn registry_for_start(node: &Node, name: &str) -> Arc<ClientRegistry>
 
 /// Returns the registry of a resource that runs, or has unrecorded changes.
 pub(crate) fn registry(node: &Node, name: &str) -> Option<Arc<ClientRegistry>> {
-    lock(&node.clients.by_name).get(name).cloned()
+    node.clients.by_name.lock().get(name).cloned()
 }
 
 /// Signals the changes in any registry.
@@ -67,13 +68,13 @@ pub(crate) fn watch_changes(node: &Node) -> watch::Receiver<()> {
 /// Gives one resource, or all, the rules of the latest cluster state.
 pub(crate) fn apply_rules(node: &Node, manager: &Manager, only: Option<&str>) {
     let all = &node.clients;
-    let mut cached = lock(&all.mounts);
+    let mut cached = all.mounts.lock();
     let state = manager.consensus().latest();
     cached.take_if(|(revision, _)| *revision != state.revision());
     let (_, mounts) = cached.get_or_insert_with(|| (state.revision(), VolumeMounts::of(&state)));
     let members: Arc<BTreeSet<_>> = Arc::new(state.members.values().map(|it| it.fingerprint.clone()).collect());
     let bound = only.map_or(Bound::Unbounded, Bound::Included);
-    for (name, registry) in lock(&all.by_name).range::<str, _>((bound, bound)) {
+    for (name, registry) in all.by_name.lock().range::<str, _>((bound, bound)) {
         let volume = state.catalog().volumes.get(name);
         let operation = volume.and_then(|volume| volume.operation.as_ref());
         registry.set_rules(ExportRules {
@@ -108,7 +109,7 @@ fn access_list(volume: &Volume) -> AccessList {
 
 /// Forgets the mounts of the previous manager, which may have belonged to another cluster with the same revision number.
 pub(crate) fn forget_mounts(node: &Node) {
-    *lock(&node.clients.mounts) = None;
+    *node.clients.mounts.lock() = None;
 }
 
 /// Records the clients, until the manager ends.
@@ -137,7 +138,7 @@ pub(crate) async fn record(node: &Node, manager: &Manager) -> Result<(), Catalog
     let all = &node.clients;
     let _turn = all.recording.lock().await;
     let reports: Vec<Report> = {
-        let mut by_name = lock(&all.by_name);
+        let mut by_name = all.by_name.lock();
         by_name.retain(|_, registry| {
             Arc::strong_count(registry) > 1 || !registry.changes().is_empty() || !registry.session_ends().is_empty()
         });
@@ -183,7 +184,7 @@ pub(crate) fn session_of(connection: ExportConnection) -> NewSession {
 
 /// The ids of the sessions that clients of this node's addresses have with this node's resources.
 pub(crate) fn direct_sessions(node: &Node) -> BTreeSet<u64> {
-    let registries = lock(&node.clients.by_name);
+    let registries = node.clients.by_name.lock();
     let connections = registries.values().flat_map(|registry| registry.export_connections());
     connections.filter(|it| it.peer.via.is_none()).map(|it| it.peer.session).collect()
 }
@@ -240,8 +241,4 @@ impl Report {
         updated.clients = catalog::updated_clients(&updated.clients, &changes, &present);
         Some(updated).filter(|updated| updated != volume)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::Weak;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shimai_cluster::catalog::has_lost_address;
 use shimai_cluster::configuration::replication_network::{ReplicationNetwork, difference};
 use shimai_cluster::state::ClusterState;
@@ -28,19 +29,15 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct VolumePaths(Mutex<BTreeMap<String, NetworkPaths>>);
 
 impl VolumePaths {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, NetworkPaths>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Gives a resource that has just been listed as running its paths.
     pub(super) fn apply(&self, running: &RunningResource) {
-        if let Some(paths) = self.lock().get(running.name()) {
+        if let Some(paths) = self.0.lock().get(running.name()) {
             running.set_paths(paths.clone());
         }
     }
 
     fn replace(&self, node: &Node, new: BTreeMap<String, NetworkPaths>) {
-        let mut known = self.lock();
+        let mut known = self.0.lock();
         let names = new.keys().chain(known.keys().filter(|name| !new.contains_key(*name)));
         for running in names.filter(|name| known.get(*name) != new.get(*name)).filter_map(|name| node.find(name)) {
             running.set_paths(new.get(running.name()).cloned().unwrap_or_default());

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shimai_config::{Config, ResolveError, Resource};
 use shimai_control::status::events::HandlerCall;
 use shimai_engine::shared_port::ExportSource;
@@ -118,38 +119,30 @@ impl Node {
         self.handler_calls.subscribe()
     }
 
-    fn running(&self) -> MutexGuard<'_, BTreeMap<String, Arc<RunningResource>>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn managed(&self) -> MutexGuard<'_, BTreeMap<String, ManagerLink>> {
-        self.managed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Puts a resource under the cluster manager's control from its next start. The resource reports to the manager
     /// through `manager_link`.
     pub(crate) fn manage(&self, name: &str, manager_link: ManagerLink) {
-        self.managed().insert(name.to_owned(), manager_link);
+        self.managed.lock().insert(name.to_owned(), manager_link);
     }
 
     /// Removes a resource from the cluster manager's control, after the manager has brought it down.
     pub(crate) fn unmanage_one(&self, name: &str) {
-        self.managed().remove(name);
+        self.managed.lock().remove(name);
     }
 
     /// The resources that the cluster manager has started.
     pub(crate) fn managed_names(&self) -> Vec<String> {
-        self.managed().keys().cloned().collect()
+        self.managed.lock().keys().cloned().collect()
     }
 
     /// Whether grants control promotion of the resource. Returns `None` unless the cluster manager runs it.
     pub(crate) fn has_grants(&self, name: &str) -> Option<bool> {
-        self.managed().get(name).map(|manager_link| manager_link.has_grants)
+        self.managed.lock().get(name).map(|manager_link| manager_link.has_grants)
     }
 
     /// Returns the named resource if it is up.
     pub(crate) fn find(&self, name: &str) -> Option<Arc<RunningResource>> {
-        self.running().get(name).cloned()
+        self.running.lock().get(name).cloned()
     }
 
     /// Returns the named resource, or an error if it is not up.
@@ -184,18 +177,18 @@ impl Node {
 
     /// Returns the sorted names of all resources that are up.
     pub(crate) fn names(&self) -> Vec<String> {
-        self.running().keys().cloned().collect()
+        self.running.lock().keys().cloned().collect()
     }
 
     /// The resources that are up, in the order of their names.
     pub(crate) fn all_running(&self) -> Vec<Arc<RunningResource>> {
-        self.running().values().cloned().collect()
+        self.running.lock().values().cloned().collect()
     }
 
     /// The resources that are up or restarting, for the shared NBD port.
     pub(crate) fn export_sources(&self) -> Vec<ExportSource> {
         let mut sources = self.restarts.export_sources();
-        for (name, running) in self.running().iter() {
+        for (name, running) in self.running.lock().iter() {
             sources.entry(name.clone()).or_insert_with(|| running.export_source());
         }
         sources.into_values().collect()
@@ -203,7 +196,7 @@ impl Node {
 
     /// Removes a resource whose thread has ended, unless a newer one with the same name has replaced it.
     pub(crate) fn forget(&self, ended: &Arc<RunningResource>) {
-        let mut running = self.running();
+        let mut running = self.running.lock();
         if running.get(ended.name()).is_some_and(|running| Arc::ptr_eq(running, ended)) {
             running.remove(ended.name());
             // The resource was up, so an earlier attach or connect error does not explain why it is down now.
@@ -213,12 +206,12 @@ impl Node {
 
     /// Keeps a resource from starting again before this thread has exited.
     pub(super) fn remember_hung(&self, running: &Arc<RunningResource>) {
-        self.hung.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(running));
+        self.hung.lock().push(Arc::clone(running));
     }
 
     /// Fails while a thread of the resource that was given up still exists.
     pub(crate) fn refuse_hung(&self, name: &str) -> Result<(), RequestError> {
-        let mut hung = self.hung.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hung = self.hung.lock();
         hung.retain(|running| !running.has_exited());
         match hung.iter().any(|running| running.name() == name) {
             true => Err(RequestError::ThreadHangs { name: name.to_owned() }),
@@ -233,7 +226,7 @@ impl Node {
 
     /// Records the error of a failed `up`, or clears it on success.
     pub(crate) fn record_up_result(&self, name: &str, result: &Result<(), RequestError>) {
-        let mut failures = self.up_failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.up_failures.lock();
         match result {
             Ok(()) => {
                 failures.remove(name);
@@ -244,16 +237,16 @@ impl Node {
     }
 
     pub(crate) fn settle(&self, name: &str) {
-        self.settled.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
+        self.settled.lock().insert(name.to_owned());
     }
 
     pub(crate) fn is_settled(&self, name: &str) -> bool {
-        self.settled.lock().unwrap_or_else(PoisonError::into_inner).contains(name)
+        self.settled.lock().contains(name)
     }
 
     /// Returns the error of the resource's last `up`, if that failed.
     pub(crate) fn up_failure(&self, name: &str) -> Option<String> {
-        self.up_failures.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+        self.up_failures.lock().get(name).cloned()
     }
 
     /// Resolves a resource's configuration for this node. The definition of a catalog volume takes precedence over
@@ -335,7 +328,7 @@ impl Node {
                 state_dir,
                 direct,
                 resync_order,
-                manager: self.managed().get(&resource.name).cloned(),
+                manager: self.managed.lock().get(&resource.name).cloned(),
                 handler_calls: self.handler_calls.clone(),
                 seed,
             },
@@ -365,7 +358,7 @@ impl Node {
         let (run_dir, sizes) = (self.run_dir().to_owned(), running.watch_sizes());
         super::multi_copy::forward_views(self, &running, sizes.clone());
         spawn(super::local_devices::grow_on_resize(run_dir, Arc::downgrade(&running), sizes));
-        self.running().insert(name, Arc::clone(&running));
+        self.running.lock().insert(name, Arc::clone(&running));
         self.network_paths.apply(&running);
         self.timeout_extension.apply(&running);
         self.resource_started.notify_one();

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use shimai_engine::{Predecessor, ResumeFile, ResumeSpec};
 
 #[derive(Debug, Default)]
@@ -20,21 +20,17 @@ struct Pending {
 }
 
 impl Predecessors {
-    fn pending(&self) -> MutexGuard<'_, Pending> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn insert(&self, name: String, predecessor: Predecessor) {
-        self.pending().predecessors.insert(name, predecessor);
+        self.pending.lock().predecessors.insert(name, predecessor);
     }
 
     pub(crate) fn remove(&self, name: &str) -> Option<Predecessor> {
-        self.pending().predecessors.remove(name)
+        self.pending.lock().predecessors.remove(name)
     }
 
     /// What the thread of a starting resource needs. Only its first start can continue a promotion.
     pub(crate) fn spec_for(&self, run_dir: &Path, name: &str, configuration: &Path) -> ResumeSpec {
-        let mut pending = self.pending();
+        let mut pending = self.pending.lock();
         pending.configurations.insert(name.to_owned(), configuration.to_owned());
         let predecessor = pending.predecessors.remove(name);
         ResumeSpec { path: ResumeFile::path(run_dir, name), configuration: configuration.to_owned(), predecessor }
@@ -42,6 +38,6 @@ impl Predecessors {
 
     /// The file that a running resource was started from.
     pub(crate) fn configuration_of(&self, name: &str) -> Option<PathBuf> {
-        self.pending().configurations.get(name).cloned()
+        self.pending.lock().configurations.get(name).cloned()
     }
 }

@@ -5,8 +5,9 @@
 //! done, even if the client has stopped waiting.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use shimai_control::Verb;
 use tokio::sync::OwnedMutexGuard;
 
@@ -37,16 +38,16 @@ impl ResourceLocks {
         let guard = if let Ok(guard) = Arc::clone(&resource_lock.mutex).try_lock_owned() {
             guard
         } else {
-            let current_verb = resource_lock.verb.lock().unwrap_or_else(PoisonError::into_inner).name();
+            let current_verb = resource_lock.verb.lock().name();
             out.set_waiting_for(format!("the running command `{current_verb} {name}` to finish"));
             Arc::clone(&resource_lock.mutex).lock_owned().await
         };
-        *resource_lock.verb.lock().unwrap_or_else(PoisonError::into_inner) = verb;
+        *resource_lock.verb.lock() = verb;
         ResourceGuard { _guard: guard, _lock: resource_lock }
     }
 
     fn lock_for(&self, name: &str, verb: Verb) -> Arc<ResourceLock> {
-        let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = self.0.lock();
         if let Some(resource_lock) = locks.get(name).and_then(Weak::upgrade) {
             return resource_lock;
         }

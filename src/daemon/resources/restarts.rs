@@ -1,8 +1,8 @@
 //! The resources that this daemon is restarting, and the NBD clients that wait for them.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use shimai_engine::ParkedClients;
 use shimai_engine::shared_port::ExportSource;
 
@@ -22,39 +22,35 @@ struct Restart {
 }
 
 impl Restarts {
-    fn by_name(&self) -> MutexGuard<'_, BTreeMap<String, Restart>> {
-        self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn begin(&self, running: &RunningResource) {
         let mut source = running.export_source();
         source.is_restarting = true;
-        self.by_name().insert(running.name().to_owned(), Restart { source, parked: None });
+        self.by_name.lock().insert(running.name().to_owned(), Restart { source, parked: None });
     }
 
     /// Keeps the clients for the next start of the resource, or disconnects them if the restart has ended.
     pub(crate) fn park(&self, name: &str, clients: ParkedClients) {
-        if let Some(restart) = self.by_name().get_mut(name) {
+        if let Some(restart) = self.by_name.lock().get_mut(name) {
             restart.parked = Some(clients);
         }
     }
 
     pub(super) fn take_parked(&self, name: &str) -> Option<ParkedClients> {
-        self.by_name().get_mut(name)?.parked.take()
+        self.by_name.lock().get_mut(name)?.parked.take()
     }
 
     /// Ends a restart, and disconnects the clients that no thread has taken.
     pub(crate) fn end(&self, name: &str) {
-        self.by_name().remove(name);
+        self.by_name.lock().remove(name);
     }
 
     /// The placeholder of a resource that is restarting.
     pub(crate) fn export_source(&self, name: &str) -> Option<ExportSource> {
-        self.by_name().get(name).map(|restart| restart.source.clone())
+        self.by_name.lock().get(name).map(|restart| restart.source.clone())
     }
 
     /// The placeholders of all of them, by name.
     pub(super) fn export_sources(&self) -> BTreeMap<String, ExportSource> {
-        self.by_name().iter().map(|(name, restart)| (name.clone(), restart.source.clone())).collect()
+        self.by_name.lock().iter().map(|(name, restart)| (name.clone(), restart.source.clone())).collect()
     }
 }

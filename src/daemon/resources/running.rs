@@ -2,10 +2,11 @@
 //! abandon the command.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shimai_config::{ChecksumConfig, OptionOverride, Peer, Resource, Rules};
 use shimai_control::checkpoint::CheckpointStatus;
 use shimai_control::copies::CopyStatus;
@@ -103,7 +104,7 @@ impl RunningResource {
     /// Records that the replica has accepted new options. Volumes in `attached` keep their attach-time options until
     /// their next attach.
     pub(crate) fn on_options_accepted(&self, sent: Resource, attached: &[usize]) {
-        let mut configured = self.configured();
+        let mut configured = self.configured.lock();
         let before = std::mem::replace(&mut configured.used, sent.clone());
         for &index in attached {
             if let (Some(volume), Some(before)) = (configured.used.volumes.get_mut(index), before.volumes.get(index)) {
@@ -115,17 +116,17 @@ impl RunningResource {
 
     /// Options that an operator has set since the last `adjust`.
     pub(crate) fn overrides(&self) -> Vec<OptionOverride> {
-        self.configured().overrides.clone()
+        self.configured.lock().overrides.clone()
     }
 
     /// Replaces the operator's option overrides.
     pub(crate) fn set_overrides(&self, overrides: Vec<OptionOverride>) {
-        self.configured().overrides = overrides;
+        self.configured.lock().overrides = overrides;
     }
 
     /// Records that a disk was attached, so the volume's most recently sent options are now in effect.
     pub(crate) fn on_attached(&self, index: usize) {
-        let mut configured = self.configured();
+        let mut configured = self.configured.lock();
         let Configured { used, sent, .. } = &mut *configured;
         if let (Some(volume), Some(sent)) = (used.volumes.get_mut(index), sent.volumes.get(index)) {
             volume.options = sent.options.clone();
@@ -134,16 +135,11 @@ impl RunningResource {
 
     /// Records a volume's configured size after a resize. 0 means as large as the disks allow.
     pub(crate) fn on_resized(&self, index: usize, size_sectors: u64) {
-        let mut configured = self.configured();
+        let mut configured = self.configured.lock();
         let Configured { used, sent, .. } = &mut *configured;
         for volume in [used, sent].into_iter().filter_map(|resource| resource.volumes.get_mut(index)) {
             volume.options.size_sectors = size_sectors;
         }
-    }
-
-    fn configured(&self) -> MutexGuard<'_, Configured> {
-        // A panic cannot leave a half-assigned value behind.
-        self.configured.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The resource's name.
@@ -157,17 +153,17 @@ impl RunningResource {
 
     /// Returns the configuration in effect.
     pub(crate) fn resource(&self) -> Resource {
-        self.configured().used.clone()
+        self.configured.lock().used.clone()
     }
 
     /// Reads the configuration in effect without copying it. `read` runs under its lock.
     pub(crate) fn with_resource<T>(&self, read: impl FnOnce(&Resource) -> T) -> T {
-        read(&self.configured().used)
+        read(&self.configured.lock().used)
     }
 
     /// Returns the index of volume `number`, or of all volumes if it is `None`.
     pub(crate) fn volumes(&self, number: Option<u16>) -> Result<Vec<usize>, RequestError> {
-        volumes(&self.configured().used, number)
+        volumes(&self.configured.lock().used, number)
     }
 
     /// Runs a command on the replica, and retries while it is refused because of a transient state.
@@ -303,12 +299,12 @@ impl RunningResource {
     }
 
     pub(super) fn checksum_options(&self) -> Vec<ChecksumConfig> {
-        self.configured().checksums.clone()
+        self.configured.lock().checksums.clone()
     }
 
     /// Sets the options of the checksums and of the scrub, by volume.
     pub(crate) fn set_checksum_options(&self, volumes: &[ChecksumConfig]) -> Result<(), RequestError> {
-        self.configured().checksums = volumes.to_vec();
+        self.configured.lock().checksums = volumes.to_vec();
         let sent = self.handle.set_scrub_options(volumes.iter().map(checksums::scrub_options).collect());
         sent.and_then(|()| self.handle.set_checksums(volumes.iter().map(checksums::spec).collect()))
             .map_err(|error| self.unreachable(error))
@@ -597,7 +593,7 @@ impl RunningResource {
 
     /// Records that the replica has accepted these peers.
     pub(crate) fn on_peers_accepted(&self, peers: &[Peer]) {
-        let mut configured = self.configured();
+        let mut configured = self.configured.lock();
         (configured.used.peers, configured.sent.peers) = (peers.to_vec(), peers.to_vec());
     }
 }

@@ -1,9 +1,10 @@
 //! Gives the managed volumes, and the next daemon, the time by which the cluster's timeouts are longer than the default.
 
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::Weak;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shimai_cluster::grants::LeaseTiming;
 use shimai_io::files;
 use shimai_io::watched::WatchReceiver;
@@ -21,20 +22,16 @@ const LONG_LEASE_MARKER: &str = "long-lease";
 pub(crate) struct TimeoutExtension(Mutex<Duration>);
 
 impl TimeoutExtension {
-    fn lock(&self) -> MutexGuard<'_, Duration> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Gives a resource that has just been listed as running its extension.
     pub(super) fn apply(&self, running: &RunningResource) {
-        let extension = self.lock();
+        let extension = self.0.lock();
         if !extension.is_zero() {
             running.set_timeout_extension(*extension);
         }
     }
 
     fn replace(&self, node: &Node, new: Duration) {
-        let mut extension = self.lock();
+        let mut extension = self.0.lock();
         if std::mem::replace(&mut *extension, new) != new {
             node.all_running().iter().for_each(|running| running.set_timeout_extension(new));
         }

@@ -1,8 +1,9 @@
 //! Handles the requests of a backup that is starting, whether an operator or a schedule runs it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shimai_backup::mount_table::MountTable;
 use shimai_control::Response;
 use shimai_control::backup::{BackupRequest, FlushedCheckpoint};
@@ -108,7 +109,7 @@ fn expected_mount_points(node: &Node, current: &str) -> Result<Vec<String>, file
 
 /// Records the mount point of a backup directory, and returns all recorded ones. It blocks.
 fn record_mount_point(node: &Node, current: &str) -> Result<Vec<String>, files::ReadError> {
-    let _turn = node.backup_requests.mount_points_file.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = node.backup_requests.mount_points_file.lock();
     let path = node.state_dir().join(MOUNT_POINTS_FILE);
     let mut known: Vec<String> =
         files::read_optional_text(&path)?.unwrap_or_default().lines().map(str::to_owned).collect();

@@ -9,9 +9,9 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::{ExitCode, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use shimai_backup::named::Task;
 use shimai_backup::{self as backup, Daemon, Job, Location, Output};
@@ -79,7 +79,7 @@ pub(super) struct HungBackups(Mutex<Vec<(PathBuf, Child)>>);
 
 impl HungBackups {
     fn remaining(&self) -> MutexGuard<'_, Vec<(PathBuf, Child)>> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain_mut(|(_, child)| matches!(child.try_wait(), Ok(None)));
         all
     }

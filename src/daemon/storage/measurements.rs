@@ -3,9 +3,9 @@
 //! Invariants: an object has at most one measurement running. No caller waits for one that is overdue.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shimai_io::task::spawn_blocking;
 use shimai_io::watched::Watched;
 use tokio::sync::watch;
@@ -76,7 +76,7 @@ impl<T: Clone + Send + Sync + 'static> Measurements<T> {
         names: &[&str],
         prepare: impl Fn(&str) -> W,
     ) -> BTreeMap<String, Entry<T>> {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         let now = Instant::now();
         let mut known = std::mem::take(&mut *entries);
         for &name in names {

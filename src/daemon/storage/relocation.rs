@@ -3,9 +3,10 @@
 //! It keeps only timers in memory. Not here: what is due, and how a move is planned (`catalog::evacuation`).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shimai_cluster::catalog::promises::ReviewOptions;
 use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, HostMove, MemberState, NodeOffers, OperationKind};
 use shimai_cluster::report::finding::{Code, Finding};
@@ -48,11 +49,11 @@ pub(crate) struct BlockedRebuilds(Arc<Mutex<Vec<Finding>>>);
 
 impl BlockedRebuilds {
     pub(crate) fn warnings(&self) -> Vec<Finding> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     fn set(&self, warnings: Vec<Finding>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = warnings;
+        *self.0.lock() = warnings;
     }
 }
 

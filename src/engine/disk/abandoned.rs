@@ -4,9 +4,9 @@
 //! locked, so no attach, in this process or another, precedes their completion.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shimai_io::clock;
 use shimai_io::ring::Ring;
 
@@ -17,7 +17,7 @@ const WAIT_TIME: Duration = Duration::from_secs(60);
 static BUSY_DISKS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 fn busy_disks() -> MutexGuard<'static, Vec<PathBuf>> {
-    BUSY_DISKS.lock().unwrap_or_else(PoisonError::into_inner)
+    BUSY_DISKS.lock()
 }
 
 /// True if a stopped resource still has requests on this disk. A caller can then avoid waiting for its lock.

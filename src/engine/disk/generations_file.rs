@@ -9,11 +9,12 @@
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shimai_io::files;
 use shimai_io::wake::Waker;
 use shimai_model::ids::CommandId;
@@ -93,7 +94,7 @@ impl GenerationsFiles {
         let results = Arc::new(Mutex::new(results));
         let prepared = self.prepared_sender.clone();
         let wait = move || {
-            let result = wait_for_all(&results.lock().unwrap_or_else(PoisonError::into_inner));
+            let result = wait_for_all(&results.lock());
             // The resource may have stopped meanwhile.
             let _ = prepared.send((id, result));
             waker.wake();

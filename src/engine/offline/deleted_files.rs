@@ -10,10 +10,10 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nix::fcntl::{FallocateFlags, fallocate};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use shimai_io::block_file::BlockFile;
 use shimai_io::{file_system_kind, files, reflink};
 use shimai_model::zeroes::is_zero;
@@ -33,7 +33,7 @@ static PATHS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 static PROGRESS: Condvar = Condvar::new();
 
 fn paths() -> MutexGuard<'static, Vec<PathBuf>> {
-    PATHS.lock().unwrap_or_else(PoisonError::into_inner)
+    PATHS.lock()
 }
 
 /// Whether a deleted file is about to return at this path.
@@ -46,13 +46,13 @@ pub fn wait_for_deleted_files(on_progress: impl Fn()) {
     let mut pending = paths();
     while !pending.is_empty() {
         on_progress();
-        pending = PROGRESS.wait(pending).unwrap_or_else(PoisonError::into_inner);
+        PROGRESS.wait(&mut pending);
     }
 }
 
 /// Blocks while a deleted file is about to return at this path.
 pub(crate) fn wait_until_saved(path: &Path) {
-    drop(PROGRESS.wait_while(paths(), |pending| pending.iter().any(|it| it == path)));
+    PROGRESS.wait_while(&mut paths(), |pending| pending.iter().any(|it| it == path));
 }
 
 /// Begins to save a store that the replica no longer writes, if it was deleted.

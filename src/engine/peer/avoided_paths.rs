@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use shimai_model::time::Instant;
 
 /// Until when each address is avoided.
@@ -20,5 +20,5 @@ pub fn avoided_paths(now: Instant) -> Vec<IpAddr> {
 }
 
 fn avoided() -> MutexGuard<'static, BTreeMap<IpAddr, Instant>> {
-    AVOIDED.lock().unwrap_or_else(PoisonError::into_inner)
+    AVOIDED.lock()
 }

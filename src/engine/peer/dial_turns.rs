@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shimai_io::wake::Waker;
 use shimai_model::time::Instant;
 
@@ -90,14 +90,14 @@ impl Drop for DialTurn {
 pub(super) fn take_return_turn(now: Instant) -> Instant {
     const INTERVAL: Duration = Duration::from_millis(100);
     static NEXT: Mutex<Instant> = Mutex::new(Instant::from_nanos(0));
-    let mut next = NEXT.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut next = NEXT.lock();
     let turn = now.max(*next);
     *next = turn + INTERVAL;
     turn
 }
 
 fn queues() -> MutexGuard<'static, BTreeMap<IpAddr, Queue>> {
-    QUEUES.lock().unwrap_or_else(PoisonError::into_inner)
+    QUEUES.lock()
 }
 
 #[cfg(test)]

@@ -5,7 +5,9 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError, Weak, mpsc};
+use std::sync::{Arc, Weak, mpsc};
+
+use parking_lot::Mutex;
 
 use super::calls::zeroes;
 use super::operation::{OpKey, Outcome};
@@ -79,8 +81,7 @@ impl Helper {
 
     /// Gives this helper the reserve, and starts that if necessary.
     pub(super) fn add_reserve(&mut self) -> io::Result<()> {
-        // Poisoning is harmless: the value is only ever replaced whole.
-        let mut shared = RESERVE.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = RESERVE.lock();
         let reserve = shared.upgrade().map_or_else(start_reserve, Ok)?;
         *shared = Arc::downgrade(self.reserve.insert(reserve));
         Ok(())

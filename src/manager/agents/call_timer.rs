@@ -6,9 +6,9 @@
 
 use std::path::Path;
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
@@ -52,7 +52,7 @@ impl CallTimer {
     }
 
     pub(super) fn used(&self) -> Duration {
-        self.started_at.elapsed().saturating_sub(*self.extension())
+        self.started_at.elapsed().saturating_sub(*self.extension.lock())
     }
 
     pub(super) fn is_used_up(&self) -> bool {
@@ -99,7 +99,7 @@ impl CallTimer {
             }
             let has_progressed = std::mem::replace(&mut completed, count()) != completed;
             if has_progressed && self.may_take_time().await {
-                let mut extension = self.extension();
+                let mut extension = self.extension.lock();
                 *extension = (*extension + since.elapsed()).min(EXTENSION_MAX);
                 since = Instant::now();
             }
@@ -114,10 +114,6 @@ impl CallTimer {
         let text = std::fs::read_to_string(sysfs_directory(number).join("stat")).ok()?;
         let columns = [WRITES, DISCARDS].into_iter().chain(self.counts_reads.then_some(READS));
         Some(columns.filter_map(|column| text.split_whitespace().nth(column)?.parse::<u64>().ok()).sum())
-    }
-
-    fn extension(&self) -> MutexGuard<'_, Duration> {
-        self.extension.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

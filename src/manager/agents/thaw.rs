@@ -9,8 +9,9 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
@@ -32,7 +33,7 @@ impl Marker {
     /// Waits until the file system has been thawed after the previous freeze.
     pub(super) async fn lock(path: PathBuf) -> Self {
         let lock = {
-            let mut locks = LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut locks = LOCKS.lock();
             locks.retain(|_, lock| Arc::strong_count(lock) > 1);
             Arc::clone(locks.entry(path.clone()).or_default())
         };

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -91,7 +91,7 @@ impl Consensus {
 impl Inner {
     /// Changes the file, and then the value in memory. It blocks.
     fn change_new_addresses(&self, change: impl FnOnce(&mut NewAddresses)) -> Result<(), StoreError> {
-        let _turn = self.channels.address_file.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.channels.address_file.lock();
         let mut addresses = self.channels.new_addresses.current();
         change(&mut addresses);
         if addresses != self.channels.new_addresses.current() {

@@ -4,9 +4,9 @@
 //! votes have already shown both.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use openraft::{LogId, Vote};
+use parking_lot::Mutex;
 
 use shimai_model::time::Instant;
 
@@ -27,7 +27,7 @@ struct Election {
 impl Candidacy {
     /// Records that a vote request is about to be sent.
     pub(super) fn on_request(&self, term: u64, now: Instant) {
-        let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.0.lock();
         if latest.as_ref().is_none_or(|election| election.term < term) {
             *latest =
                 Some(Election { term, started_at: now, last_entries: BTreeMap::new(), outdated_rivals: Vec::new() });
@@ -47,7 +47,7 @@ impl Candidacy {
 
     /// Whether `vote` is for a candidate with an older log, which has refused this member in its latest election.
     pub(super) fn is_outdated_rival(&self, vote: Vote<u64>) -> bool {
-        let latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let latest = self.0.lock();
         latest.as_ref().is_some_and(|election| election.outdated_rivals.contains(&vote))
     }
 
@@ -62,7 +62,7 @@ impl Candidacy {
     }
 
     fn in_term<T>(&self, term: u64, work: impl FnOnce(&mut Election) -> Option<T>) -> Option<T> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).as_mut().filter(|it| it.term == term).and_then(work)
+        self.0.lock().as_mut().filter(|it| it.term == term).and_then(work)
     }
 }
 

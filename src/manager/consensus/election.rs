@@ -5,8 +5,8 @@
 //! affect safety; it only delays elections.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::ServerState;
@@ -25,14 +25,10 @@ use shimai_model::time::Instant;
 /// The most idle heartbeat intervals for which lease renewals may replace heartbeats.
 const SKIPPED_HEARTBEATS_MAX: u32 = 4;
 
-fn lock_time(last: &Mutex<Option<Instant>>) -> MutexGuard<'_, Option<Instant>> {
-    last.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Inner {
     /// Records an accepted message from the leader. A leader without a majority keeps sending, but counts as no leader.
     pub(super) fn on_leader_message(&self, node: &str, has_majority: bool, received_at: Instant) {
-        *lock_time(&self.leader_contact) = has_majority.then_some(received_at);
+        *self.leader_contact.lock() = has_majority.then_some(received_at);
         if has_majority {
             self.record_majority_contact(Some(received_at));
             self.transport.on_leader_message(node);
@@ -57,13 +53,13 @@ impl Inner {
 
     /// Records a confirmation time, and returns the latest one known.
     fn record_majority_contact(&self, started_at: Option<Instant>) -> Option<Instant> {
-        let mut confirmed = lock_time(&self.confirmed);
+        let mut confirmed = self.confirmed.lock();
         *confirmed = confirmed.max(started_at);
         *confirmed
     }
 
     pub(super) fn last_majority_contact(&self) -> Option<Instant> {
-        *lock_time(&self.confirmed)
+        *self.confirmed.lock()
     }
 
     /// Drives the heartbeats while this member leads, since it receives none itself. Lease renewal rounds postpone the
@@ -151,7 +147,7 @@ impl Inner {
                 true if is_alone => self.record_majority_contact(Some(now)),
                 true => self
                     .record_majority_contact(acknowledged.map(|ago| published_at.before(Duration::from_millis(ago)))),
-                false => *lock_time(&self.leader_contact),
+                false => *self.leader_contact.lock(),
             };
             let leader_timeout = self.timing().silence;
             let left = last_contact.and_then(|last_contact| leader_timeout.checked_sub(now.since(last_contact)));

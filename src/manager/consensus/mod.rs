@@ -38,11 +38,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use openraft::Raft;
+use parking_lot::{Mutex, RwLock};
 use thiserror::Error;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -183,7 +184,7 @@ struct ConsensusShared {
 
 impl Drop for ConsensusShared {
     fn drop(&mut self) {
-        let instance = self.instance.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let instance = self.instance.get_mut();
         instance.tasks.abort_all();
         let inner = Arc::clone(&instance.inner);
         self.runtime.spawn(boxed(async move { inner.stop().await }));
@@ -286,7 +287,7 @@ impl Consensus {
 
     async fn stop_instance(&self) -> Arc<Inner> {
         let inner = {
-            let mut instance = self.0.instance.write().unwrap_or_else(PoisonError::into_inner);
+            let mut instance = self.0.instance.write();
             instance.tasks.abort_all();
             Arc::clone(&instance.inner)
         };
@@ -316,7 +317,7 @@ impl Consensus {
         let store = Store::rewrite(&former.settings.folder, epoch, dead, former.machine.clone())?;
         let instance =
             RaftInstance::start(former.settings.clone(), store, former.channels.clone(), Some(since)).await?;
-        *self.0.instance.write().unwrap_or_else(PoisonError::into_inner) = instance;
+        *self.0.instance.write() = instance;
         Ok(())
     }
 
@@ -326,7 +327,7 @@ impl Consensus {
     }
 
     pub(super) fn inner(&self) -> Arc<Inner> {
-        Arc::clone(&self.0.instance.read().unwrap_or_else(PoisonError::into_inner).inner)
+        Arc::clone(&self.0.instance.read().inner)
     }
 
     /// This member's name.

@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use thiserror::Error;
 
 use super::{pill, watchdog};
@@ -117,7 +118,7 @@ impl FenceAgents {
     /// # Errors
     /// If the agent is missing, or returns no valid metadata.
     pub async fn describe(&self, agent: &str) -> Result<FenceMetadata, AgentError> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner).get(agent).cloned();
+        let known = self.known.lock().get(agent).cloned();
         if let Some(metadata) = known.or_else(|| FenceDevice::read("", agent, &BTreeMap::new()).ok()?.metadata) {
             return Ok(metadata);
         }
@@ -128,7 +129,7 @@ impl FenceAgents {
             result => return Err(AgentError::Silent { agent: name(), answer: result }),
         };
         let metadata = FenceMetadata::parse(&text).map_err(|source| AgentError::Metadata { agent: name(), source })?;
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).insert(name(), metadata.clone());
+        self.known.lock().insert(name(), metadata.clone());
         Ok(metadata)
     }
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::time::timeout;
 
@@ -123,7 +123,7 @@ struct OpenInvitation {
 impl Invitations {
     fn open(&self, secret: &str, invitation: Invitation) -> Result<(), AdmissionError> {
         let now = clock::now();
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|_, open| open.until > now);
         if all.len() >= INVITATIONS_MAX {
             return Err(AdmissionError::TooMany);
@@ -135,7 +135,7 @@ impl Invitations {
 
     /// Redeems an invitation. `is_member` says whether the node would replace a member of the same name.
     fn redeem(&self, secret: &str, node: &str, key: &str, is_member: bool) -> Result<(), AdmissionError> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let open = all.get_mut(&fingerprint(secret.as_bytes())).filter(|open| open.until > clock::now());
         let open = open.filter(|open| open.used_by.as_deref().is_none_or(|used| used == key));
         let open = open.ok_or(AdmissionError::Uninvited)?;

@@ -1,8 +1,9 @@
 //! Publishes the grant views of the multi-copy resources, and wakes only the readers of those that have changed.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::MemberTask;
@@ -14,7 +15,7 @@ pub(crate) struct ViewReaders(Arc<Mutex<BTreeMap<String, watch::Sender<()>>>>);
 
 impl ViewReaders {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, watch::Sender<()>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

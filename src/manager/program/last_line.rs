@@ -2,8 +2,9 @@
 //!
 //! A call can run several programs from deep inside its agent, so the line belongs to the task that runs the call.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use shimai_cluster::agents::result::REASON_PREFIX;
 use shimai_cluster::agents::without_url_secrets;
 
@@ -59,20 +60,16 @@ impl LastLine {
 
     pub(super) fn push(&self, output: &[u8]) {
         if let Some(line) = self.0.upgrade() {
-            lock(&line).push(output);
+            line.lock().push(output);
         }
     }
 
     /// The line without the credentials in URLs, or `None` if nothing was printed. It may have control characters.
     pub(crate) fn text(&self) -> Option<String> {
         let line = self.0.upgrade()?;
-        let text = without_url_secrets(String::from_utf8_lossy(&lock(&line).bytes).trim());
+        let text = without_url_secrets(String::from_utf8_lossy(&line.lock().bytes).trim());
         Some(text.strip_prefix(REASON_PREFIX).unwrap_or(&text).to_owned()).filter(|it| !it.is_empty())
     }
-}
-
-fn lock(line: &Mutex<Line>) -> MutexGuard<'_, Line> {
-    line.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::journal::{Journal, LogChange, LogEntry, VmGeneration};
-use super::{LogShared, Types, create_folder, directory, lock_folder, lock_ignoring_poison, vm_generation};
+use super::{LogShared, Types, create_folder, directory, lock_folder, vm_generation};
 use shimai_cluster::commands::limits::element_count;
 use shimai_cluster::state::Entry;
 use shimai_io::exit_helper::KeepLocks;
@@ -47,13 +47,13 @@ impl LogStore {
 
     /// Waits for a write in progress, refuses further ones, and unlocks the directory.
     pub(crate) fn close(&self) {
-        lock_ignoring_poison(&self.shared.journal).close();
-        lock_ignoring_poison(&self.shared.lock).take();
+        self.shared.journal.lock().close();
+        self.shared.lock.lock().take();
     }
 
     /// Whether the stored vote is for the leader in `vote`, and `entry` is durable here.
     pub(crate) fn has(&self, vote: &Vote<u64>, entry: Option<LogId<u64>>) -> bool {
-        let log = lock_ignoring_poison(&self.shared.log);
+        let log = self.shared.log.lock();
         let is_durable =
             |id: LogId<u64>| Some(id) <= log.purged || log.entries.get(&id.index).is_some_and(|it| it.log_id == id);
         log.vote.is_some_and(|own| own.leader_id() == vote.leader_id()) && entry.is_none_or(is_durable)
@@ -61,17 +61,17 @@ impl LogStore {
 
     /// The last durable entry.
     pub(crate) fn last(&self) -> Option<LogId<u64>> {
-        lock_ignoring_poison(&self.shared.log).last()
+        self.shared.log.lock().last()
     }
 
     /// Whether the log has this entry, and has not purged it.
     pub(crate) fn contains(&self, entry: LogId<u64>) -> bool {
-        lock_ignoring_poison(&self.shared.log).entries.get(&entry.index).is_some_and(|it| it.log_id == entry)
+        self.shared.log.lock().entries.get(&entry.index).is_some_and(|it| it.log_id == entry)
     }
 
     /// Whether any entry from `index` on matches `matches`.
     pub(crate) fn any_since(&self, index: u64, matches: impl Fn(&Entry) -> bool) -> bool {
-        let log = lock_ignoring_poison(&self.shared.log);
+        let log = self.shared.log.lock();
         log.entries.range(index..).any(|(_, it)| matches!(&it.payload, EntryPayload::Normal(entry) if matches(entry)))
     }
 
@@ -81,10 +81,10 @@ impl LogStore {
         let written = spawn_blocking(move || {
             let _locks = KeepLocks::begin();
             let is_purge = matches!(changes[..], [LogChange::Purge(_)]);
-            let mut journal = lock_ignoring_poison(&shared.journal);
+            let mut journal = shared.journal.lock();
             shared.repair(&mut journal)?;
             journal.append(&changes)?;
-            let mut log = lock_ignoring_poison(&shared.log);
+            let mut log = shared.log.lock();
             changes.into_iter().for_each(|change| log.apply(change));
             // Readers on Raft's thread must not wait while the file is rewritten.
             let copy = (is_purge && journal.is_rewrite_due()).then(|| log.clone());
@@ -130,7 +130,7 @@ impl LogStore {
 
     /// Rewrites the log from memory if another process has removed or changed it. Blocks.
     pub(crate) fn repair(&self) -> io::Result<()> {
-        self.shared.repair(&mut lock_ignoring_poison(&self.shared.journal))
+        self.shared.repair(&mut self.shared.journal.lock())
     }
 }
 
@@ -139,7 +139,7 @@ impl LogShared {
         let path = self.dir.join("log");
         // The next write tries again to read the ID.
         let current = vm_generation::current().unwrap_or_default();
-        let generation = lock_ignoring_poison(&self.log).vm_generation(current.as_ref());
+        let generation = self.log.lock().vm_generation(current.as_ref());
         if generation == VmGeneration::Changed {
             // The memory was reverted too, so it lacks the same votes and entries as the file.
             journal.close();
@@ -156,12 +156,12 @@ impl LogShared {
         }
         create_folder(&self.dir)?;
         // The lock may be on a directory that was removed.
-        let mut lock = lock_ignoring_poison(&self.lock);
+        let mut lock = self.lock.lock();
         *lock = None;
         *lock = Some(lock_folder(&self.dir)?);
-        let mut copy = lock_ignoring_poison(&self.log).clone();
+        let mut copy = self.log.lock().clone();
         journal.repair(&mut copy)?;
-        lock_ignoring_poison(&self.log).header = copy.header;
+        self.log.lock().header = copy.header;
         Ok(())
     }
 }
@@ -190,14 +190,14 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<LogEntry>, StorageError<u64>> {
-        let log = lock_ignoring_poison(&self.shared.log);
+        let log = self.shared.log.lock();
         // The end is checked separately, because `BTreeMap::range` can panic on an empty range.
         let entries = log.entries.range((range.start_bound().cloned(), Bound::Unbounded));
         Ok(entries.take_while(|(index, _)| range.contains(*index)).map(|(_, entry)| LogEntry::clone(entry)).collect())
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, StorageError<u64>> {
-        let log = lock_ignoring_poison(&self.shared.log);
+        let log = self.shared.log.lock();
         let (mut batch, mut bytes) = (Vec::new(), 0);
         let known_sizes = std::mem::take(&mut self.batch_sizes);
         for (_, entry) in log.entries.range(start..end.max(start)) {
@@ -220,7 +220,7 @@ impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError<u64>> {
-        let log = lock_ignoring_poison(&self.shared.log);
+        let log = self.shared.log.lock();
         Ok(LogState { last_purged_log_id: log.purged, last_log_id: log.last() })
     }
 
@@ -236,7 +236,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError<u64>> {
-        Ok(lock_ignoring_poison(&self.shared.log).vote)
+        Ok(self.shared.log.lock().vote)
     }
 
     async fn save_committed(&mut self, committed: Option<LogId<u64>>) -> Result<(), StorageError<u64>> {
@@ -244,7 +244,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId<u64>>, StorageError<u64>> {
-        Ok(lock_ignoring_poison(&self.shared.log).committed)
+        Ok(self.shared.log.lock().committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError<u64>>

@@ -23,10 +23,11 @@ mod vm_generation;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft::{CommittedLeaderId, EmptyNode, EntryPayload, LogId, Membership, Vote};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 use tokio::sync::watch;
@@ -317,9 +318,4 @@ fn lock_directory(dir: &Path) -> Result<DirectoryLock, StoreError> {
         io::ErrorKind::NotFound => StoreError::Missing { path: dir.display().to_string() },
         _ => StoreError::at(dir, "lock")(error),
     })
-}
-
-/// Locks a mutex, ignoring poisoning. The protected data changes in one step, so it stays consistent.
-fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

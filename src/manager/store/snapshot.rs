@@ -5,15 +5,16 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use openraft::{EmptyNode, LogId, SnapshotMeta};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::directory;
 use super::directory::FileStamp;
-use super::{lock_ignoring_poison, record};
+use super::record;
 use shimai_io::watched::Watched;
 
 /// A serialized state, and the log position that it belongs to.
@@ -61,7 +62,7 @@ impl SnapshotFile {
 
     /// Reads the file. Damage is reported as [`io::ErrorKind::InvalidData`].
     pub(super) fn load(&self) -> io::Result<Option<Arc<SnapshotImage>>> {
-        lock_ignoring_poison(&self.writer).stamp = FileStamp::of(&self.path);
+        self.writer.lock().stamp = FileStamp::of(&self.path);
         let bytes = match std::fs::read(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             bytes => bytes?,
@@ -78,12 +79,12 @@ impl SnapshotFile {
     }
 
     pub(super) fn latest(&self) -> Option<Arc<SnapshotImage>> {
-        lock_ignoring_poison(&self.latest).clone()
+        self.latest.lock().clone()
     }
 
     /// Stores a snapshot, unless a later one has arrived from the leader meanwhile.
     pub(super) fn save(&self, image: &Arc<SnapshotImage>) -> io::Result<()> {
-        let mut writer = lock_ignoring_poison(&self.writer);
+        let mut writer = self.writer.lock();
         if self.latest().is_some_and(|latest| latest.0.last_log_id > image.0.last_log_id) {
             return Ok(());
         }
@@ -94,7 +95,7 @@ impl SnapshotFile {
 
     fn set_latest(&self, image: Arc<SnapshotImage>) {
         let last = image.0.last_log_id;
-        *lock_ignoring_poison(&self.latest) = Some(image);
+        *self.latest.lock() = Some(image);
         self.mark_covered(last);
     }
 
@@ -125,7 +126,7 @@ impl SnapshotFile {
 
     /// Rewrites the file if another process has removed or changed it.
     pub(super) fn repair(&self) -> io::Result<()> {
-        let mut writer = lock_ignoring_poison(&self.writer);
+        let mut writer = self.writer.lock();
         let Some(latest) = self.latest().filter(|_| writer.stamp != FileStamp::of(&self.path)) else { return Ok(()) };
         tracing::error!("{} was removed or changed; rewriting it from memory", self.path.display());
         self.write(&mut writer, &latest)
@@ -133,12 +134,12 @@ impl SnapshotFile {
 
     /// Waits for a write in progress and refuses later ones, which could overwrite the snapshot of the next store.
     pub(super) fn close(&self) {
-        lock_ignoring_poison(&self.writer).is_closed = true;
+        self.writer.lock().is_closed = true;
         self.fail_waits();
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        lock_ignoring_poison(&self.writer).is_closed
+        self.writer.lock().is_closed
     }
 
     fn write(&self, writer: &mut Writer, (meta, data): &SnapshotImage) -> io::Result<()> {

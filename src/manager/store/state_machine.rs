@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, Cursor};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::storage::RaftStateMachine;
@@ -14,12 +14,13 @@ use openraft::{
     EmptyNode, EntryPayload, ErrorSubject, ErrorVerb, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta,
     StorageError, StoredMembership,
 };
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use super::journal::LogEntry;
 use super::snapshot::{SnapshotFile, SnapshotImage};
 use super::trial::Trial;
-use super::{StoreError, Types, from_json, lock_ignoring_poison};
+use super::{StoreError, Types, from_json};
 use crate::panics::{Panicked, contain};
 use shimai_cluster::state::writer::StateWriter;
 use shimai_cluster::state::{ClusterState, Entry, LeaderId, Refusal};
@@ -48,12 +49,12 @@ impl Subscribers {
     /// Subscribes to all entries applied from now on. Each is delivered after its resulting state is visible.
     pub(crate) fn subscribe(&self) -> mpsc::UnboundedReceiver<AppliedEntry> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        lock_ignoring_poison(&self.0).push(sender);
+        self.0.lock().push(sender);
         receiver
     }
 
     fn notify(&self, all: Vec<AppliedEntry>) {
-        let mut subscribers = lock_ignoring_poison(&self.0);
+        let mut subscribers = self.0.lock();
         for applied in all {
             subscribers.retain(|subscriber| subscriber.send(applied.clone()).is_ok());
         }
@@ -132,12 +133,12 @@ impl StateMachine {
 
     /// Fails if applying an entry would panic. `leader` appends the entries in the order of these calls.
     pub(crate) fn try_entry(&self, leader: LeaderId, entry: &Entry) -> Result<(), Panicked> {
-        lock_ignoring_poison(&self.trial).run(&self.state.current(), leader, entry)
+        self.trial.lock().run(&self.state.current(), leader, entry)
     }
 
     /// Removes old revisions of the configuration from the history. No log entry's result depends on them.
     pub(crate) fn drop_revisions(&self, numbers: &BTreeSet<u64>) {
-        let mut writer = lock_ignoring_poison(&self.writer);
+        let mut writer = self.writer.lock();
         let mut state = writer.begin(self.state.current());
         state.revisions.retain(|it| !numbers.contains(&it.number));
         self.state.send_replace(Arc::new(state));
@@ -158,8 +159,8 @@ impl StateMachine {
         &self,
         entries: &mut dyn Iterator<Item = LogEntry>,
     ) -> Result<Vec<Result<(), Refusal>>, StorageError<u64>> {
-        let mut kept_writer = lock_ignoring_poison(&self.writer);
-        let mut trial = lock_ignoring_poison(&self.trial);
+        let mut kept_writer = self.writer.lock();
+        let mut trial = self.trial.lock();
         // After an error, the writer would repeat entries that were never published.
         let mut writer = std::mem::take(&mut *kept_writer);
         let (mut position, mut state) = (self.position(), writer.begin(self.state.current()));
@@ -196,20 +197,20 @@ impl StateMachine {
     }
 
     fn position(&self) -> AppliedPosition {
-        lock_ignoring_poison(&self.position).clone()
+        self.position.lock().clone()
     }
 
     fn publish(&self, position: AppliedPosition, state: Arc<ClusterState>) {
         let index = position.last.map(|last| last.index);
-        *lock_ignoring_poison(&self.position) = position;
+        *self.position.lock() = position;
         self.state.send_replace(state);
         self.index.send_replace(index);
     }
 
     fn publish_snapshot(&self, meta: &SnapshotMeta<u64, EmptyNode>, state: ClusterState) {
         let position = AppliedPosition { last: meta.last_log_id, membership: meta.last_membership.clone() };
-        let mut writer = lock_ignoring_poison(&self.writer);
-        let mut trial = lock_ignoring_poison(&self.trial);
+        let mut writer = self.writer.lock();
+        let mut trial = self.trial.lock();
         (*writer, *trial) = Default::default();
         self.publish(position, Arc::new(state));
     }

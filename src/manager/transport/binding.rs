@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 
-use super::{Transport, TransportShared, listener, lock_ignoring_poison};
+use super::{Transport, TransportShared, listener};
 use shimai_io::task::boxed;
 use shimai_io::tcp::{self, SocketError, StreamOptions};
 
@@ -18,7 +18,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 impl Transport {
     /// Listens on these addresses too.
     pub(crate) fn listen_on(&self, addresses: &[SocketAddr]) -> Result<(), SocketError> {
-        let mut listening = lock_ignoring_poison(&self.listening);
+        let mut listening = self.listening.lock();
         for address in addresses {
             if !listening.contains_key(address) {
                 let task = listener::listen(Arc::clone(&self.shared), bind(*address)?);
@@ -31,7 +31,7 @@ impl Transport {
     /// Listens on the addresses that can be bound now, and keeps trying the others. Fails if none can be bound.
     pub(super) fn listen_on_any(&self, addresses: &[SocketAddr]) -> Result<(), SocketError> {
         let failures = Vec::from_iter(addresses.iter().filter_map(|it| Some((*it, self.listen_on(&[*it]).err()?))));
-        let mut listening = lock_ignoring_poison(&self.listening);
+        let mut listening = self.listening.lock();
         for (address, error) in failures {
             if listening.is_empty() {
                 return Err(error);
@@ -44,7 +44,7 @@ impl Transport {
 
     /// The addresses that are bound or being retried.
     pub(crate) fn listening_addresses(&self) -> Vec<SocketAddr> {
-        lock_ignoring_poison(&self.listening).keys().copied().collect()
+        self.listening.lock().keys().copied().collect()
     }
 }
 

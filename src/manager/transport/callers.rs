@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Lane, Peer, Transport, lock_ignoring_poison};
+use super::{Lane, Peer, Transport};
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
@@ -38,18 +38,18 @@ impl Callers {
 impl Transport {
     /// The members that this one reaches, but that have long sent no request. The time before `since` does not count.
     pub(crate) fn one_way_peers(&self, since: Instant) -> BTreeSet<String> {
-        let (now, peers) = (clock::now(), lock_ignoring_poison(&self.peers));
+        let (now, peers) = (clock::now(), self.peers.lock());
         let is_one_way = |name: &str, peer: &Peer| {
             let links = peer.links.iter().filter(|link| link.lane == Lane::Urgent);
             let up_since = links.filter_map(|link| link.up_since()).min();
-            up_since.is_some_and(|up| lock_ignoring_poison(&self.shared.callers).is_overdue(name, since.max(up), now))
+            up_since.is_some_and(|up| self.shared.callers.lock().is_overdue(name, since.max(up), now))
         };
         peers.iter().filter(|(name, peer)| is_one_way(name, peer)).map(|(name, _)| name.clone()).collect()
     }
 
     /// Stops counting the replies of exactly these members as contact, each until its next request.
     pub(crate) fn ignore_replies_of(&self, nodes: BTreeSet<String>) {
-        let mut callers = lock_ignoring_poison(&self.shared.callers);
+        let mut callers = self.shared.callers.lock();
         callers.ignored_since.retain(|node, _| nodes.contains(node));
         for node in nodes {
             callers.ignored_since.entry(node).or_insert_with_key(|node| {

@@ -4,9 +4,10 @@
 //! then would fence it after its exit.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 
-use super::{Transport, TransportShared, lock_ignoring_poison};
+use parking_lot::Mutex;
+
+use super::{Transport, TransportShared};
 
 /// A member stays in this set after its connections have closed, until its next daemon replies.
 #[derive(Debug, Default)]
@@ -14,12 +15,12 @@ pub(super) struct ExitingMembers(Mutex<BTreeSet<String>>);
 
 impl ExitingMembers {
     pub(super) fn note(&self, node: &str, is_exiting: bool) {
-        let mut members = lock_ignoring_poison(&self.0);
+        let mut members = self.0.lock();
         _ = if is_exiting { members.insert(node.to_owned()) } else { members.remove(node) };
     }
 
     fn contains(&self, node: &str) -> bool {
-        lock_ignoring_poison(&self.0).contains(node)
+        self.0.lock().contains(node)
     }
 }
 

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use thiserror::Error;
 use tokio::net::TcpStream;
@@ -22,7 +23,7 @@ use super::ping::{self, PingReply};
 use super::round_trip::RoundTrips;
 use super::{
     Frame, FrameKind, HANDSHAKE_TIMEOUT, Lane, PathState, PathStatus, PeerLinkStatus, TransportShared,
-    connect_as_member, frame, lock_ignoring_poison,
+    connect_as_member, frame,
 };
 use crate::identity::fingerprint;
 use shimai_io::clock;
@@ -143,15 +144,13 @@ impl MemberLink {
     /// Whether a request has gone unanswered for longer than `reply_timeout`, so that another path is preferable.
     pub(super) fn is_stalled(&self, reply_timeout: Duration) -> bool {
         let reply_timeout = reply_timeout + self.round_trip().unwrap_or_default();
-        lock_ignoring_poison(&self.link_state)
-            .requested_at
-            .is_some_and(|requested_at| clock::now().since(requested_at) > reply_timeout)
+        self.link_state.lock().requested_at.is_some_and(|requested_at| clock::now().since(requested_at) > reply_timeout)
     }
 
     /// Notes that the peer sent a message on its own connection. That proves nothing about this one, which is still
     /// pinged if a request is unanswered or its round-trip time is stale.
     pub(super) fn on_peer_message(&self) {
-        let mut link_state = lock_ignoring_poison(&self.link_state);
+        let mut link_state = self.link_state.lock();
         if link_state.queue.is_some() && link_state.requested_at.is_none() {
             link_state.last_contact = Some(clock::now());
         }
@@ -159,33 +158,33 @@ impl MemberLink {
 
     /// The estimated round-trip time, if the link has ever been up.
     pub(super) fn round_trip(&self) -> Option<Duration> {
-        lock_ignoring_poison(&self.link_state).round_trips.as_ref().map(RoundTrips::estimate)
+        self.link_state.lock().round_trips.as_ref().map(RoundTrips::estimate)
     }
 
     pub(super) fn is_connected(&self) -> bool {
-        lock_ignoring_poison(&self.link_state).queue.is_some()
+        self.link_state.lock().queue.is_some()
     }
 
     /// Whether the link is down because the peer does not list this node as a member.
     pub(super) fn denies_membership(&self) -> bool {
-        let link_state = lock_ignoring_poison(&self.link_state);
+        let link_state = self.link_state.lock();
         link_state.queue.is_none() && link_state.denies_membership
     }
 
     pub(super) fn up_since(&self) -> Option<Instant> {
-        let link_state = lock_ignoring_poison(&self.link_state);
+        let link_state = self.link_state.lock();
         link_state.queue.is_some().then_some(link_state.since)
     }
 
     /// Whether the first attempt to connect is still in progress.
     pub(super) fn is_untried(&self) -> bool {
-        let link_state = lock_ignoring_poison(&self.link_state);
+        let link_state = self.link_state.lock();
         link_state.queue.is_none() && !link_state.has_failed
     }
 
     /// Queues a request, or returns it if the link is down or its queue is full.
     pub(super) fn send(&self, request: Outgoing) -> Result<(), Outgoing> {
-        let mut link_state = lock_ignoring_poison(&self.link_state);
+        let mut link_state = self.link_state.lock();
         let Some(queue) = &link_state.queue else { return Err(request) };
         queue.try_send(request).map_err(mpsc::error::TrySendError::into_inner)?;
         link_state.requested_at.get_or_insert_with(clock::now);
@@ -193,7 +192,7 @@ impl MemberLink {
     }
 
     pub(super) fn add_to(&self, status: &mut PeerLinkStatus) {
-        let link_state = lock_ignoring_poison(&self.link_state);
+        let link_state = self.link_state.lock();
         status.paths.push(PathStatus {
             address: self.address,
             state: link_state.state.clone(),
@@ -233,7 +232,7 @@ impl MemberLink {
                     shared.dismissed.notify_waiters();
                 }
             }
-            lock_ignoring_poison(&self.link_state).denies_membership =
+            self.link_state.lock().denies_membership =
                 matches!(&reason, LinkError::RejectedByPeer(rejection) if rejection.denies_membership());
             let was_up = self.set_down(&node, reason.to_string());
             if was_up {
@@ -256,7 +255,7 @@ impl MemberLink {
     }
 
     fn set_down(&self, node: &str, why: String) -> bool {
-        let mut link_state = lock_ignoring_poison(&self.link_state);
+        let mut link_state = self.link_state.lock();
         let was_up = matches!(link_state.state, PathState::Up { .. });
         let state = PathState::Down { why };
         if link_state.state != state {
@@ -274,7 +273,7 @@ impl MemberLink {
     }
 
     fn set_up(&self, node: &str, queue: mpsc::Sender<Outgoing>, round_trip: Duration) {
-        let mut link_state = lock_ignoring_poison(&self.link_state);
+        let mut link_state = self.link_state.lock();
         if self.lane == Lane::Urgent {
             tracing::info!(node, address = %self.address, "path: up");
         }
@@ -297,7 +296,7 @@ impl MemberLink {
             loop {
                 let response = Frame::read(&mut reader, frame::MESSAGE_BYTES_MAX).await?;
                 self.on_reply();
-                let reply = lock_ignoring_poison(&pending).remove(&response.id);
+                let reply = pending.lock().remove(&response.id);
                 let body = match response.kind {
                     FrameKind::Reply => Ok(response.body),
                     FrameKind::Failure => {
@@ -321,7 +320,7 @@ impl MemberLink {
                 }
                 id += 1;
                 {
-                    let mut pending = lock_ignoring_poison(&pending);
+                    let mut pending = pending.lock();
                     if pending.len() >= PENDING_SWEEP_THRESHOLD {
                         pending.retain(|_, reply| !reply.is_closed());
                     }
@@ -366,7 +365,7 @@ impl MemberLink {
     }
 
     fn on_reply(&self) {
-        let mut link_state = lock_ignoring_poison(&self.link_state);
+        let mut link_state = self.link_state.lock();
         (link_state.requested_at, link_state.last_contact) = (None, Some(clock::now()));
     }
 
@@ -440,7 +439,7 @@ impl MemberLink {
     }
 
     fn on_ping_reply(&self, reply: PingReply, round_trip: Duration) {
-        let mut link_state = lock_ignoring_poison(&self.link_state);
+        let mut link_state = self.link_state.lock();
         (link_state.state, link_state.reported) = (PathState::Up { round_trip }, Some(reply));
         link_state.round_trips.iter_mut().for_each(|round_trips| round_trips.record(round_trip));
     }
@@ -448,7 +447,7 @@ impl MemberLink {
     /// How much longer the next ping can wait, given the last one at `requested_at`. Replies to other requests also count as
     /// signs of life.
     fn ping_delay(&self, requested_at: Instant, pause: Duration) -> Option<Duration> {
-        let link_state = lock_ignoring_poison(&self.link_state);
+        let link_state = self.link_state.lock();
         let due = (link_state.last_contact? + pause).min(requested_at + ROUND_TRIP_AGE_MAX);
         let is_rising = link_state.round_trips.as_ref().is_some_and(RoundTrips::is_rising);
         let has_leader = link_state.reported?.has_leader;

@@ -18,9 +18,7 @@ use super::RequestFailure;
 use super::handshake::{Hello, Rejection};
 use super::link::LinkError;
 use super::ping::PingReply;
-use super::{
-    Caller, Frame, FrameKind, HANDSHAKE_TIMEOUT, IncomingRequest, TransportShared, frame, lock_ignoring_poison,
-};
+use super::{Caller, Frame, FrameKind, HANDSHAKE_TIMEOUT, IncomingRequest, TransportShared, frame};
 use crate::identity::{fingerprint, is_valid_for};
 use shimai_io::clock;
 use shimai_io::task::{boxed, spawn};
@@ -175,7 +173,7 @@ async fn serve_member(
     }
     is_member.store(true, Ordering::Relaxed);
     shared.member_connected.notify_waiters();
-    lock_ignoring_poison(&shared.rejected_callers).remove(&hello.node);
+    shared.rejected_callers.lock().remove(&hello.node);
     let mut directory = shared.directory.subscribe();
     let body = serde_json::to_vec(&shared.hello()).map_err(std::io::Error::from)?;
     reply(first.id, Ok(body)).write(&mut stream).await?;
@@ -216,10 +214,10 @@ async fn serve_requests(
                 Some(request) => request,
                 None => Frame::read(&mut reader, frame::MESSAGE_BYTES_MAX).await?,
             };
-            lock_ignoring_poison(&shared.callers).on_request(node, clock::now());
+            shared.callers.lock().on_request(node, clock::now());
             if request.topic == "ping" {
                 let has_leader = shared.has_leader.current();
-                let distance = *lock_ignoring_poison(&shared.distance);
+                let distance = *shared.distance.lock();
                 let body = PingReply { has_leader, distance, is_exiting: shared.is_exiting() }.encode(&request.body);
                 let _ = replies.send(reply(request.id, Ok(body)));
                 continue;

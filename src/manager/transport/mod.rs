@@ -25,9 +25,10 @@ mod streams;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -298,8 +299,8 @@ impl Transport {
 
     /// Closes all connections, and releases the listening addresses.
     pub(super) async fn close(&self) {
-        lock_ignoring_poison(&self.peers).clear();
-        let listening = std::mem::take(&mut *lock_ignoring_poison(&self.listening));
+        self.peers.lock().clear();
+        let listening = std::mem::take(&mut *self.listening.lock());
         for mut task in listening.into_values() {
             task.shutdown().await;
         }
@@ -317,7 +318,7 @@ impl Transport {
         let is_same = |old: &Member, new: &Member| {
             (old.number, &old.addresses, &old.fingerprint) == (new.number, &new.addresses, &new.fingerprint)
         };
-        let mut peers = lock_ignoring_poison(&self.peers);
+        let mut peers = self.peers.lock();
         peers.retain(|name, peer| members.get(name).is_some_and(|member| is_same(&peer.member, member)));
         self.shared.measured_paths.send_if_modified(|all| {
             let before = all.len();
@@ -379,7 +380,7 @@ impl Transport {
     /// Raft's short messages also take a second path, whose reply is returned here. They may arrive twice, and one lost heartbeat
     /// of an idle leader would start an election.
     fn send(&self, node: &str, lane: Lane, mut request: Outgoing) -> Result<Option<ReplyReceiver>, CallError> {
-        let peers = lock_ignoring_poison(&self.peers);
+        let peers = self.peers.lock();
         let unreachable = |why: String| CallError::Unreachable { node: node.to_owned(), why };
         let peer = peers.get(node).ok_or_else(|| unreachable("it is not a member".into()))?;
         if self.shared.is_stalled.current() {
@@ -414,20 +415,17 @@ impl Transport {
 
     /// The status of all other members, by name.
     pub(super) fn peers(&self) -> BTreeMap<String, PeerLinkStatus> {
-        lock_ignoring_poison(&self.peers)
-            .iter()
-            .map(|(name, peer)| (name.clone(), self.status_of(name, peer)))
-            .collect()
+        self.peers.lock().iter().map(|(name, peer)| (name.clone(), self.status_of(name, peer))).collect()
     }
 
     fn status_of(&self, node: &str, peer: &Peer) -> PeerLinkStatus {
         let mut status = peer.status();
-        status.last_contact = lock_ignoring_poison(&self.shared.callers).last_contact(node, status.last_contact);
+        status.last_contact = self.shared.callers.lock().last_contact(node, status.last_contact);
         status
     }
 
     pub(super) fn catalog_level_of(&self, node: &str) -> Option<u32> {
-        lock_ignoring_poison(&self.shared.catalog_levels).get(node).copied()
+        self.shared.catalog_levels.lock().get(node).copied()
     }
 
     pub(super) fn measured_paths(&self) -> watch::Receiver<BTreeMap<String, Vec<MeasuredPath>>> {
@@ -440,42 +438,38 @@ impl Transport {
             let measured = peer.links.iter().filter(|link| link.lane == Lane::Urgent && link.round_trip().is_some());
             Some((peer.member.number, measured.min_by_key(|link| !link.is_connected())?.round_trip()?))
         };
-        lock_ignoring_poison(&self.peers).values().filter_map(round_trip).collect()
+        self.peers.lock().values().filter_map(round_trip).collect()
     }
 
     /// Whether the path to this address of a member has ever been up.
     pub(super) fn has_reached(&self, node: &str, address: SocketAddr) -> bool {
         let was_up = |link: &Arc<MemberLink>| link.address == address && link.round_trip().is_some();
-        lock_ignoring_poison(&self.peers).get(node).is_some_and(|peer| peer.links.iter().any(was_up))
+        self.peers.lock().get(node).is_some_and(|peer| peer.links.iter().any(was_up))
     }
 
     /// Sets the distance that ping replies report to the peers.
     pub(super) fn set_distance(&self, distance: Option<Duration>) {
-        *lock_ignoring_poison(&self.shared.distance) = distance;
+        *self.shared.distance.lock() = distance;
     }
 
     /// Whether any connection to a member is up, in either lane. If none is, a request fails without being sent.
     pub(super) fn is_connected(&self, node: &str) -> bool {
-        lock_ignoring_poison(&self.peers)
-            .get(node)
-            .is_some_and(|peer| peer.links.iter().any(|link| link.is_connected()))
+        self.peers.lock().get(node).is_some_and(|peer| peer.links.iter().any(|link| link.is_connected()))
     }
 
     /// Whether a member refuses this node because it does not list it as a member.
     pub(super) fn denies_membership(&self, node: &str) -> bool {
-        lock_ignoring_poison(&self.peers)
-            .get(node)
-            .is_some_and(|peer| peer.links.iter().any(|link| link.denies_membership()))
+        self.peers.lock().get(node).is_some_and(|peer| peer.links.iter().any(|link| link.denies_membership()))
     }
 
     /// When a member last replied, on any path.
     pub(super) fn last_contact(&self, node: &str) -> Option<Instant> {
-        self.status_of(node, lock_ignoring_poison(&self.peers).get(node)?).last_contact
+        self.status_of(node, self.peers.lock().get(node)?).last_contact
     }
 
     /// The incarnation in a member's most recent handshake.
     pub(super) fn incarnation_of(&self, number: u64) -> Option<Incarnation> {
-        lock_ignoring_poison(&self.shared.incarnations).get(&number).copied()
+        self.shared.incarnations.lock().get(&number).copied()
     }
 
     /// Returns when a peer that once accepted this member rejects it as no member.
@@ -485,7 +479,7 @@ impl Transport {
 
     /// The recently refused callers, by name or address.
     pub(super) fn rejected_callers(&self) -> BTreeMap<String, RejectedCaller> {
-        lock_ignoring_poison(&self.shared.rejected_callers).clone()
+        self.shared.rejected_callers.lock().clone()
     }
 
     /// Sets whether this member is, or follows, a healthy leader. Ping replies report that to the peers.
@@ -497,7 +491,7 @@ impl Transport {
     /// Counts a healthy leader's message as a sign of life, which saves pinging it. If it has several addresses, each
     /// is still pinged.
     pub(super) fn on_leader_message(&self, node: &str) {
-        let peers = lock_ignoring_poison(&self.peers);
+        let peers = self.peers.lock();
         let peer = peers.get(node).filter(|peer| peer.member.addresses.len() == 1);
         let links = peer.into_iter().flat_map(|peer| &peer.links);
         links.filter(|link| link.lane == Lane::Urgent).for_each(|link| link.on_peer_message());
@@ -567,15 +561,15 @@ impl TransportShared {
 
     /// Validates a peer's handshake, and records its incarnation.
     fn validate_hello(&self, hello: &Hello, fingerprint: &str) -> Result<(), Rejection> {
-        let seen = lock_ignoring_poison(&self.incarnations).get(&hello.number).copied();
+        let seen = self.incarnations.lock().get(&hello.number).copied();
         let verdict = self.directory.with_current(|directory| directory.validate(hello, fingerprint, seen));
         if let Err(Rejection::Epoch { expected, found, .. }) = verdict {
             self.supersede(found.number > expected.number);
         }
         verdict?;
-        lock_ignoring_poison(&self.catalog_levels).insert(hello.node.clone(), hello.catalog_level.unwrap_or(0));
+        self.catalog_levels.lock().insert(hello.node.clone(), hello.catalog_level.unwrap_or(0));
         if let Some(latest) = hello.latest() {
-            lock_ignoring_poison(&self.incarnations).insert(hello.number, latest);
+            self.incarnations.lock().insert(hello.number, latest);
         }
         Ok(())
     }
@@ -585,7 +579,7 @@ impl TransportShared {
     }
 
     fn record_rejection(&self, caller_name: String, why: String) {
-        let mut all = lock_ignoring_poison(&self.rejected_callers);
+        let mut all = self.rejected_callers.lock();
         if all.get(&caller_name).is_none_or(|known| known.why != why) {
             tracing::warn!(caller = caller_name, "rejected a connection: {why}");
         }
@@ -595,9 +589,4 @@ impl TransportShared {
             oldest.map(|caller_name| all.remove(&caller_name));
         }
     }
-}
-
-/// Locks a mutex, ignoring poisoning. The protected data changes in one step, so it stays consistent.
-fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

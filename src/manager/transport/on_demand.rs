@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant as Deadline, timeout_at};
 
-use super::{Lane, Peer, Transport, lock_ignoring_poison};
+use super::{Lane, Peer, Transport};
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
@@ -42,7 +42,7 @@ impl Peer {
 impl Transport {
     /// Closes the idle connections to the `optional` members, and connects to all others.
     pub(crate) fn connect_on_demand(&self, optional: &BTreeSet<String>) {
-        for (name, peer) in lock_ignoring_poison(&self.peers).iter_mut() {
+        for (name, peer) in self.peers.lock().iter_mut() {
             if !optional.contains(name) {
                 peer.connect(&self.shared, name);
             } else if peer.usage.is_idle() {
@@ -59,7 +59,7 @@ impl Transport {
         loop {
             let attempt_ended = self.shared.attempt_ended.notified();
             {
-                let mut peers = lock_ignoring_poison(&self.peers);
+                let mut peers = self.peers.lock();
                 let peer = peers.get_mut(node)?;
                 peer.usage.last_request = Some(clock::now());
                 peer.connect(&self.shared, node);

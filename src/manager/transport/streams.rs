@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_rustls::server::TlsStream;
 
-use super::{Frame, FrameKind, lock_ignoring_poison};
+use super::{Frame, FrameKind};
 
 /// The start of the topic that opens a stream.
 pub(super) const TOPIC_PREFIX: &str = "stream ";
@@ -54,14 +55,14 @@ pub(crate) struct StreamHandlers(Arc<Mutex<BTreeMap<String, mpsc::UnboundedSende
 impl StreamHandlers {
     pub(crate) fn register(&self, kind: &str) -> mpsc::UnboundedReceiver<IncomingStream> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        lock_ignoring_poison(&self.0).insert([TOPIC_PREFIX, kind].concat(), sender);
+        self.0.lock().insert([TOPIC_PREFIX, kind].concat(), sender);
         receiver
     }
 
     /// Passes a connection to its handler, or closes it if there is none yet.
     pub(super) fn deliver(&self, from: &str, request: Frame, stream: TlsStream<TcpStream>) {
         let Frame { id, topic, body, .. } = request;
-        if let Some(handler) = lock_ignoring_poison(&self.0).get(&topic) {
+        if let Some(handler) = self.0.lock().get(&topic) {
             let _ = handler.send(IncomingStream { from: from.to_owned(), body, id, stream: Box::new(stream) });
         }
     }

@@ -1,8 +1,8 @@
 //! The warning that no CSI driver runs the Kubernetes controllers. The driver that does sends heartbeats to its daemon.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::{ClusterState, MemberKind};
 use tokio::time::Instant;
@@ -18,11 +18,11 @@ pub(crate) struct Heartbeat(Mutex<Option<Instant>>);
 
 impl Heartbeat {
     pub(crate) fn record(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.0.lock() = Some(Instant::now());
     }
 
     pub(super) fn is_recent(&self) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < HEARTBEAT_TIMEOUT)
+        self.0.lock().is_some_and(|at| at.elapsed() < HEARTBEAT_TIMEOUT)
     }
 }
 

@@ -11,8 +11,9 @@ mod status;
 mod verify;
 mod views;
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use shimai_config::{Config, OnNoData, Resource};
 use shimai_engine::{MultiCopySpec, PeerSpec};
 use shimai_manager::Manager;
@@ -36,11 +37,11 @@ pub(crate) struct ManagerSlot(Arc<Mutex<Weak<Manager>>>);
 
 impl ManagerSlot {
     pub(crate) fn set(&self, manager: &Arc<Manager>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(manager);
+        *self.0.lock() = Arc::downgrade(manager);
     }
 
     pub(super) fn get(&self) -> Weak<Manager> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 }
 

@@ -7,9 +7,10 @@ mod changes;
 mod checksums;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shimai_cluster::agent_tools::{AttributeScope, ToolReply, ToolRequest};
 use shimai_cluster::report::finding::Finding;
 use shimai_cluster::report::timeline::StorageKind;
@@ -116,7 +117,7 @@ fn now() -> Timestamp {
 
 impl StorageReports {
     fn resources(&self) -> MutexGuard<'_, BTreeMap<String, Queue>> {
-        self.resources.lock().unwrap_or_else(PoisonError::into_inner)
+        self.resources.lock()
     }
 
     fn update(&self, resource: &str, change: impl FnOnce(&mut Queue)) {

@@ -1,8 +1,9 @@
 //! One request for a change while its handler runs: commits it, and collects the reply.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use shimai_api::{Action, ApiError, Change, ChangeOptions, ErrorKind, Id, Note, Warning};
 use shimai_cluster::catalog::promises::{ReviewOptions, Verdict};
 use shimai_cluster::catalog::{CATALOG_LEVEL, CatalogError, Edit, Goal, SAFETY_LEVEL, Submission, request_outcome};
@@ -70,10 +71,6 @@ impl Context {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Collected> {
-        self.result.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) async fn manager(&self) -> Result<Arc<Manager>, CatalogError> {
         Ok(membership::manager(&self.node).await?)
     }
@@ -132,13 +129,13 @@ impl Context {
             false => self.admit(&manager, &goal, &mut plan).await?,
         };
         verdict.warnings.iter().for_each(|breach| self.report(Warning::BrokenPromise { breach: breach.clone() }));
-        self.lock().change.changed |= has_changes;
+        self.result.lock().change.changed |= has_changes;
         if self.options.dry_run {
-            self.lock().verdict = verdict;
+            self.result.lock().verdict = verdict;
             self.detached.notify_one();
             return std::future::pending().await;
         }
-        let mut result = self.lock();
+        let mut result = self.result.lock();
         (result.is_admitted, result.record) = (true, result.record.or(record));
         if record.is_some() && goal != Goal::Saved && self.options.no_wait {
             self.detached.notify_one();
@@ -164,7 +161,7 @@ impl Context {
                 let places = places::added_by(edit);
                 let is_covered = |harms: &Vec<Warning>| harms.iter().all(|it| self.agreement.covers(it));
                 let harms =
-                    inspections.harms(&places).filter(|harms| is_covered(harms) && self.lock().harms.is_empty());
+                    inspections.harms(&places).filter(|harms| is_covered(harms) && self.result.lock().harms.is_empty());
                 let Some(harms) = harms else {
                     held_back = Some(places);
                     // The loop replaces this error.
@@ -202,24 +199,24 @@ impl Context {
     /// Refuses the request for the warnings so far that it does not cover. The first commit does that, so a handler calls this only
     /// before it changes something outside the catalog.
     pub(super) fn check_consent(&self) -> Result<(), CatalogError> {
-        let mut result = self.lock();
+        let mut result = self.result.lock();
         result.lacks_consent = !result.harms.is_empty();
         if result.lacks_consent { Err(consent::refusal(&result.harms)) } else { Ok(()) }
     }
 
     /// Makes this request a part of an operation that has a record already.
     pub(super) fn join(&self, record: u64) {
-        let mut result = self.lock();
+        let mut result = self.result.lock();
         (result.is_admitted, result.record) = (true, Some(record));
     }
 
     /// Whether the request has passed its first commit, or has joined another.
     pub(super) fn is_admitted(&self) -> bool {
-        self.lock().is_admitted
+        self.result.lock().is_admitted
     }
 
     pub(super) fn record(&self) -> Option<u64> {
-        self.lock().record
+        self.result.lock().record
     }
 
     /// Corrects the result of a handler that has seen only a later state than the one in which its request ended.
@@ -244,12 +241,12 @@ impl Context {
     }
 
     pub(super) fn has_changed(&self) -> bool {
-        self.lock().change.changed
+        self.result.lock().change.changed
     }
 
     /// Overrides what the commits have shown, for a change outside the catalog or a commit that only repeats a check.
     pub(super) fn set_changed(&self, changed: bool) {
-        self.lock().change.changed = changed;
+        self.result.lock().change.changed = changed;
     }
 
     pub(super) fn is_forced(&self) -> bool {
@@ -257,20 +254,20 @@ impl Context {
     }
 
     pub(super) fn note(&self, note: Note) {
-        self.lock().change.notes.push(note.into());
+        self.result.lock().change.notes.push(note.into());
     }
 
     /// Adds a warning to the reply. One with a harm refuses the request's first commit, unless the request agrees to it.
     pub(super) fn warn(&self, warning: Warning) {
-        if !self.agreement.covers(&warning) && !self.lock().harms.contains(&warning) {
-            self.lock().harms.push(warning.clone());
+        if !self.agreement.covers(&warning) && !self.result.lock().harms.contains(&warning) {
+            self.result.lock().harms.push(warning.clone());
         }
         self.report(warning);
     }
 
     /// Adds a warning whose harm the review or an earlier request has accepted.
     pub(super) fn report(&self, warning: Warning) {
-        let warnings = &mut self.lock().change.warnings;
+        let warnings = &mut self.result.lock().change.warnings;
         if warnings.iter().all(|earlier| earlier.fact != warning) {
             warnings.push(warning.into());
         }
@@ -281,15 +278,15 @@ impl Context {
         let record = self.record();
         if let Err(mut error) = result.map_err(api_error) {
             error.operation = record.map(Id);
-            let collected = self.lock();
+            let collected = self.result.lock();
             if collected.lacks_consent {
                 error.harms = collected.harms.iter().cloned().map(Into::into).collect();
             }
             return Err(error);
         }
-        let mut change = self.lock().change.clone();
+        let mut change = self.result.lock().change.clone();
         if self.options.dry_run {
-            let verdict = &self.lock().verdict;
+            let verdict = &self.result.lock().verdict;
             let mut lines = verdict.dry_run_lines(change.changed);
             let is_restart =
                 |note: &Note| matches!(note, Note::PrimaryWillMove { .. } | Note::ServicesWillRestart { .. });

@@ -13,9 +13,10 @@ pub(crate) mod listing;
 pub(crate) mod locations;
 mod restore;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use shimai_api::view::{BackupJobView, BackupJobsView, OperationState};
@@ -91,7 +92,7 @@ impl Default for Jobs {
 
 impl Jobs {
     fn lock(&self) -> MutexGuard<'_, Vec<watch::Receiver<BackupJobView>>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+        self.all.lock()
     }
 }
 

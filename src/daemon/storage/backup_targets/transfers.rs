@@ -1,8 +1,9 @@
 //! Runs this node's uploads and restores. Each continues without its caller, and ends when its snapshot or volume is deleted.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use shimai_api::action::SnapshotName;
 use shimai_api::backup_target::Transfer;
@@ -78,7 +79,7 @@ impl Default for Transfers {
 
 impl Transfers {
     fn attempts(&self) -> MutexGuard<'_, Attempts> {
-        self.attempts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.attempts.lock()
     }
 }
 

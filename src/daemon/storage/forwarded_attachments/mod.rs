@@ -19,9 +19,10 @@ mod upstream;
 mod wire;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shimai_cluster::catalog::Edit;
 use shimai_cluster::catalog::forwarded_attachments::attached_name;
 use shimai_cluster::catalog::forwarding_gate::{Access, Gate};
@@ -62,11 +63,11 @@ pub(crate) struct Forwarding {
 
 impl Forwarding {
     fn statuses(&self) -> MutexGuard<'_, BTreeMap<ForwardedName, watch::Receiver<Status>>> {
-        self.statuses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.statuses.lock()
     }
 
     fn failed_devices(&self) -> MutexGuard<'_, BTreeMap<ForwardedName, Finding>> {
-        self.failed_devices.lock().unwrap_or_else(PoisonError::into_inner)
+        self.failed_devices.lock()
     }
 }
 

@@ -7,13 +7,13 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::statvfs;
 use nix::unistd::{AccessFlags, access, geteuid};
+use parking_lot::Mutex;
 use shimai_cluster::catalog::{DEFAULT_POOL, Disk, DiskId, PoolUsage};
 use shimai_engine::pool_file::{DEFAULT_DIRECTORY, MARKER, THIN_SEPARATOR, id_in_name};
 use shimai_io::descriptor::Descriptor;
@@ -341,7 +341,7 @@ impl DirectoryPool<'_> {
                 return Ok(path);
             }
         };
-        let allocation = ALLOCATION.lock().unwrap_or_else(PoisonError::into_inner);
+        let allocation = ALLOCATION.lock();
         let room = self.check_room(bytes)?.bulk_room();
         let file = create_new(&path)?;
         file_system_kind::set_copy_on_write(&file, false).map_err(failed("create", &path))?;
@@ -420,7 +420,7 @@ impl DirectoryPool<'_> {
         let file = File::options().write(true).open(&path).map_err(failed("open", &path))?;
         let current = file.metadata().map_err(failed("read", &path))?.len();
         if let Some(bytes) = extended_bytes(current, bytes) {
-            let _allocation = ALLOCATION.lock().unwrap_or_else(PoisonError::into_inner);
+            let _allocation = ALLOCATION.lock();
             self.check_room(bytes - current)?;
             self.lengthen(&file, current, bytes).map_err(failed("allocate", &path))?;
         }

@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use shimai_cluster::catalog::{Disk, DiskId, PoolUsage};
 use shimai_io::block_file::{BlockFile, Mode};
 use shimai_io::buffer::BufferPool;
@@ -46,7 +47,7 @@ impl PoolStorage {
 
     pub(super) fn family_for(&self, disk: &Disk, purpose: Purpose) -> Result<Family, PoolError> {
         let files = self.files_of(disk, purpose)?;
-        let mut states = STATES.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut states = STATES.lock();
         states.retain(|_, state| Arc::strong_count(state) > 1 || !state.is_blank());
         let state = Arc::clone(states.entry(files.path(Form::Image.of(0))).or_default());
         Ok(Family::new(Arc::new(files), state))

@@ -1,9 +1,9 @@
 //! Keeps a hung pool from collecting blocked threads, and from being given new work.
 
 use std::fs::File;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
@@ -26,18 +26,14 @@ pub(crate) struct PoolCalls(Mutex<Vec<(String, Instant)>>);
 impl PoolCalls {
     /// Runs a blocking call that a working pool completes quickly, unless an earlier one is overdue.
     pub(crate) fn run<T>(&self, pool: &str, now: Instant, call: impl FnOnce() -> T) -> Result<T, HungPool> {
-        if self.running().iter().any(|(other, since)| other == pool && now.since(*since) >= RESPONSE_TIMEOUT) {
+        if self.0.lock().iter().any(|(other, since)| other == pool && now.since(*since) >= RESPONSE_TIMEOUT) {
             return Err(HungPool { pool: pool.to_owned() });
         }
         let entry = (pool.to_owned(), now);
-        self.running().push(entry.clone());
+        self.0.lock().push(entry.clone());
         let result = call();
-        self.running().retain(|other| *other != entry);
+        self.0.lock().retain(|other| *other != entry);
         Ok(result)
-    }
-
-    fn running(&self) -> MutexGuard<'_, Vec<(String, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

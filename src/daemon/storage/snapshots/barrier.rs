@@ -3,9 +3,10 @@
 //! Invariant: if every party passes a barrier, there was an instant at which all were waiting at it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shimai_io::watched::Watched;
 use shimai_manager::Manager;
@@ -13,7 +14,7 @@ use shimai_manager::consensus::MemberCall;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{Question, SnapshotError, ask_online, lock};
+use super::{Question, SnapshotError, ask_online};
 use crate::host::member_calls::reply;
 use crate::storage::node::Node;
 
@@ -60,7 +61,7 @@ impl Barriers {
         Arrival { id, stage, party, mut parties, limit }: Arrival,
     ) -> Result<(), SnapshotError> {
         let mut arrived = {
-            let mut all = lock(&self.0);
+            let mut all = self.0.lock();
             all.retain(|_, barrier| !barrier.is_closed());
             let barrier = all.entry((id, stage)).or_default();
             barrier.send_modify(|arrived| _ = arrived.insert(party));

@@ -9,7 +9,7 @@ use shimai_engine::{SnapshotExport, SnapshotRequest};
 use shimai_io::task::spawn;
 use tokio::sync::oneshot;
 
-use super::{SnapshotError, blocking, caught_up, lock};
+use super::{SnapshotError, blocking, caught_up};
 use crate::resources::running::RunningResource;
 use crate::storage::node::Node;
 use crate::storage::pools::PoolStorage;
@@ -52,7 +52,7 @@ pub(super) async fn update(
     let (sender, uris) = oneshot::channel();
     {
         // Reading the state and sending under one lock keeps an older list from overtaking a newer one.
-        let _turn = lock(&node.snapshots.export_turn);
+        let _turn = node.snapshots.export_turn.lock();
         let state = manager.upgrade().ok_or(SnapshotError::ManagerStopped)?.consensus().latest();
         let export = |(name, snapshot, disk): (&String, &Snapshot, &Disk)| SnapshotExport {
             id: disk.id.0,

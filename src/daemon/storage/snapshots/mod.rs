@@ -39,9 +39,10 @@ mod verify;
 mod wait;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use shimai_cluster::catalog::{self, DiskId, Edit};
@@ -161,17 +162,17 @@ pub(crate) enum Question {
 
 /// Why a snapshot of a volume cannot be copied to this node, if so.
 pub(crate) fn transfer_problem(node: &Node, volume: &str) -> Option<String> {
-    lock(&node.snapshots.transfer_problems).get(volume).cloned()
+    node.snapshots.transfer_problems.lock().get(volume).cloned()
 }
 
 /// The progress of the snapshot of a volume that is being copied to this node.
 pub(crate) fn transfer_percent(node: &Node, volume: &str) -> Option<u8> {
-    lock(&node.snapshots.transfer_percents).get(volume).copied()
+    node.snapshots.transfer_percents.lock().get(volume).copied()
 }
 
 /// Whether a task may still create or write this disk, or builds a layer on it, so that it must not be removed yet.
 pub(crate) fn is_busy(node: &Node, disk: DiskId) -> bool {
-    lock(&node.snapshots.parts).contains_key(&disk) || lock(&node.snapshots.parents).contains_key(&disk)
+    node.snapshots.parts.lock().contains_key(&disk) || node.snapshots.parents.lock().contains_key(&disk)
 }
 
 /// Runs until the manager ends.
@@ -324,8 +325,4 @@ fn blocking<T: Send + 'static, E: Into<SnapshotError> + Send + 'static>(
 ) -> impl Future<Output = Result<T, SnapshotError>> + Send {
     let task = spawn_blocking(work);
     async move { task.await?.map_err(Into::into) }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -13,8 +13,8 @@ use shimai_engine::offline::read_found_metadata;
 use shimai_snapshot_chain::{Chain, Need};
 
 use super::exports::ready_parts;
+use super::scrub_records;
 use super::transfer::snapshots_of;
-use super::{lock, scrub_records};
 use crate::storage::node::Node;
 use crate::storage::pools::PoolStorage;
 
@@ -28,14 +28,14 @@ pub(super) struct Pin(Arc<Node>, DiskId);
 
 impl Pin {
     fn set(node: &Arc<Node>, disk: DiskId) -> Self {
-        *lock(&node.snapshots.parents).entry(disk).or_default() += 1;
+        *node.snapshots.parents.lock().entry(disk).or_default() += 1;
         Self(Arc::clone(node), disk)
     }
 }
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        let mut parents = lock(&self.0.snapshots.parents);
+        let mut parents = self.0.snapshots.parents.lock();
         parents.entry(self.1).and_modify(|count| *count -= 1);
         parents.retain(|_, count| *count > 0);
     }
@@ -93,7 +93,7 @@ fn ancestors_of(parents: &BTreeMap<u64, u64>, ids: impl Iterator<Item = u64>) ->
 
 /// The parts on which layers are being built.
 pub(crate) fn pinned_parts(node: &Node) -> BTreeSet<DiskId> {
-    lock(&node.snapshots.parents).keys().copied().collect()
+    node.snapshots.parents.lock().keys().copied().collect()
 }
 
 /// Whether the part `id` must stay readable while the disk `removed`, which has a tombstone, goes.

@@ -25,9 +25,7 @@ use shimai_snapshot_chain::LayerBuilder;
 use tokio::sync::oneshot;
 
 use super::parents::{self, Parent};
-use super::{
-    SnapshotError, blocking, caught_up, close_checksums, commit, engine_reply, lock, scrub_records, wait_for_state,
-};
+use super::{SnapshotError, blocking, caught_up, close_checksums, commit, engine_reply, scrub_records, wait_for_state};
 use crate::host::crash_point::crash_point;
 use crate::host::error::RequestError;
 use crate::host::member_calls::reply;
@@ -44,7 +42,7 @@ pub(super) struct PartEntry {
 
 /// Passes the coordinator's `Capture` to the part's task.
 pub(super) fn capture(node: &Node, disk: DiskId, call: MemberCall) {
-    let task = lock(&node.snapshots.parts).get_mut(&disk).and_then(|entry| entry.capture.take());
+    let task = node.snapshots.parts.lock().get_mut(&disk).and_then(|entry| entry.capture.take());
     let unsent = match task {
         Some(task) => task.send(call).err(),
         None => Some(call),
@@ -55,7 +53,7 @@ pub(super) fn capture(node: &Node, disk: DiskId, call: MemberCall) {
 }
 
 pub(super) fn copied_bytes(node: &Node, disk: DiskId) -> Option<u64> {
-    lock(&node.snapshots.parts).get(&disk).map(|entry| entry.copied.load(Ordering::Relaxed))
+    node.snapshots.parts.lock().get(&disk).map(|entry| entry.copied.load(Ordering::Relaxed))
 }
 
 /// The task of one part. `call` is the coordinator's `Prepare`.
@@ -99,7 +97,7 @@ pub(super) struct BusyMark(Arc<Node>, DiskId);
 
 impl BusyMark {
     pub(super) fn set(node: &Arc<Node>, disk: DiskId) -> Option<(Self, oneshot::Receiver<MemberCall>, Arc<AtomicU64>)> {
-        let mut parts = lock(&node.snapshots.parts);
+        let mut parts = node.snapshots.parts.lock();
         if parts.contains_key(&disk) {
             return None;
         }
@@ -111,7 +109,7 @@ impl BusyMark {
 
 impl Drop for BusyMark {
     fn drop(&mut self) {
-        lock(&self.0.snapshots.parts).remove(&self.1);
+        self.0.snapshots.parts.lock().remove(&self.1);
     }
 }
 

@@ -18,9 +18,9 @@ use tokio::time::Instant;
 use super::chunk::Chunk;
 use super::entries::{self, ENTRIES_MAX};
 use super::fetch::{Fetcher, READ_ATTEMPTS, READ_RETRY_DELAY, Source};
+use super::part_table;
 use super::part_table::TableState;
 use super::transfer::{TransferError, ready_part};
-use super::{lock, part_table};
 use crate::storage::node::Node;
 use crate::storage::probe::node_list;
 
@@ -126,7 +126,7 @@ impl PartReader {
             wait(&self.runtime, async move { fetcher.table_state(&mut *source.lock().await, blocks).await }).ok()
         };
         let states =
-            Vec::from_iter(self.parts.iter().filter(|it| !lock(silent).contains_key(&it.disk)).filter_map(ask));
+            Vec::from_iter(self.parts.iter().filter(|it| !silent.lock().contains_key(&it.disk)).filter_map(ask));
         states.contains(&TableState::Lost) && !states.contains(&TableState::Intact)
     }
 
@@ -134,9 +134,9 @@ impl PartReader {
     /// sent entries.
     pub(super) fn complete(&self, skipped: usize, blocks: &Range<u64>, entries: &mut [Entry]) -> bool {
         let (silent, mut has_received) = (&self.fetcher.node.snapshots.silent_parts, false);
-        lock(silent).retain(|_, since| since.elapsed() < SILENT_TIME);
+        silent.lock().retain(|_, since| since.elapsed() < SILENT_TIME);
         for part in self.parts.iter().skip(skipped) {
-            if Entries::are_complete(entries) || lock(silent).contains_key(&part.disk) {
+            if Entries::are_complete(entries) || silent.lock().contains_key(&part.disk) {
                 continue;
             }
             match self.entries_of(part, blocks.clone()) {
@@ -145,7 +145,7 @@ impl PartReader {
                     has_received |= found != entries::NO_TABLE;
                 }
                 Err(TransferError::Call(CallError::TimedOut { .. })) => {
-                    _ = lock(silent).insert(part.disk, Instant::now())
+                    _ = silent.lock().insert(part.disk, Instant::now())
                 }
                 Err(error) => tracing::debug!(resource = self.fetcher.volume, "{error}"),
             }

@@ -14,7 +14,6 @@ use shimai_manager::Manager;
 use shimai_manager::consensus::CallError;
 use tokio::time::Instant;
 
-use super::lock;
 use super::transfer::{Transfer, TransferError, pool_of};
 use crate::storage::node::Node;
 use crate::storage::volumes::VolumeTask;
@@ -33,14 +32,14 @@ const TRANSFER_DELAY_MAX: Duration = Duration::from_secs(3600);
 pub(crate) async fn keep_parts(VolumeTask { node, manager, name }: VolumeTask) -> Outcome {
     let applies =
         manager.upgrade().is_some_and(|it| Duty::SnapshotParts.applies(&it.consensus().latest(), node.name(), &name));
-    let attempts = lock(&node.snapshots.transfer_attempts).remove(&name).unwrap_or_default();
+    let attempts = node.snapshots.transfer_attempts.lock().remove(&name).unwrap_or_default();
     let mut task = PartsTask { node, manager, name, attempts };
     if !applies {
         task.set_problem(None);
         return Outcome::Done;
     }
     let delay = task.run_once().await.unwrap_or(RETRY_DELAY);
-    lock(&task.node.snapshots.transfer_attempts).insert(task.name, task.attempts);
+    task.node.snapshots.transfer_attempts.lock().insert(task.name, task.attempts);
     Outcome::RepeatAfter(delay)
 }
 
@@ -138,7 +137,7 @@ impl PartsTask {
     }
 
     fn set_problem(&self, problem: Option<String>) {
-        let mut problems = lock(&self.node.snapshots.transfer_problems);
+        let mut problems = self.node.snapshots.transfer_problems.lock();
         let Some(problem) = problem else { return drop(problems.remove(&self.name)) };
         if problems.insert(self.name.clone(), problem.clone()).as_ref() != Some(&problem) {
             tracing::warn!(resource = self.name, "{problem}; trying again");

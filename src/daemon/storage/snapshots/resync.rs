@@ -12,7 +12,7 @@ use shimai_io::task::spawn;
 use shimai_manager::Manager;
 
 use super::part::{BusyMark, check_room_for_fast_snapshot};
-use super::{SnapshotError, blocking, commit, lock};
+use super::{SnapshotError, blocking, commit};
 use crate::host::error::RequestError;
 use crate::storage::node::Node;
 use crate::storage::pools::PoolStorage;
@@ -52,7 +52,7 @@ pub(crate) async fn perform_resync_handler(
     // A recorded part must be finished even if the handler is killed.
     let task = spawn(async move {
         if has_finished {
-            lock(&node.snapshots.resync_problems).remove(&volume);
+            node.snapshots.resync_problems.lock().remove(&volume);
             let ended = manager.consensus().latest();
             if catalog::has_resync_to_finish(&ended, &volume, node.name()) {
                 let weak = Arc::downgrade(&manager);
@@ -65,8 +65,8 @@ pub(crate) async fn perform_resync_handler(
         let result =
             result.map_err(|why| format!("the resync of {volume} waits for a snapshot of the old data: {why}"));
         match &result {
-            Ok(()) => lock(&node.snapshots.resync_problems).remove(&volume),
-            Err(problem) => lock(&node.snapshots.resync_problems).insert(volume, problem.clone()),
+            Ok(()) => node.snapshots.resync_problems.lock().remove(&volume),
+            Err(problem) => node.snapshots.resync_problems.lock().insert(volume, problem.clone()),
         };
         result
     });
@@ -75,7 +75,7 @@ pub(crate) async fn perform_resync_handler(
 
 /// Why the last snapshot before a resync of a running volume has failed, if it has.
 pub(crate) fn resync_problem(node: &Node, volume: &str) -> Option<String> {
-    let problem = lock(&node.snapshots.resync_problems).get(volume).cloned();
+    let problem = node.snapshots.resync_problems.lock().get(volume).cloned();
     problem.filter(|_| node.find(volume).is_some())
 }
 

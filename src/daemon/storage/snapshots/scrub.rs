@@ -204,7 +204,7 @@ pub(super) async fn on_part<T: Send + 'static>(
 ) -> Option<T> {
     let _turn = node.snapshots.check_turns.take(&disk.id.to_string()).await;
     // The task that has built the part keeps its mark for a moment after the part is ready.
-    if super::lock(&node.snapshots.parts).contains_key(&disk.id) {
+    if node.snapshots.parts.lock().contains_key(&disk.id) {
         sleep(SEARCH_INTERVAL_MIN).await;
     }
     let ((busy, ..), node, disk) = (BusyMark::set(node, disk.id)?, Arc::clone(node), disk.clone());

@@ -5,8 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shimai_cluster::catalog::{Disk, DiskId};
 use shimai_cluster::report::finding::Finding;
@@ -16,7 +17,6 @@ use shimai_model::units::BLOCK_BYTES;
 use shimai_watch::checksums::{SnapshotDamage, snapshot_healing_warning};
 
 use super::exports::ready_parts;
-use super::lock;
 use crate::storage::node::Node;
 
 /// The file in the state directory.
@@ -118,11 +118,11 @@ impl ScrubRecord {
 }
 
 pub(super) fn of(node: &Node, disk: DiskId) -> ScrubRecord {
-    lock(&node.snapshots.scrubs.records).get(&disk.to_string()).cloned().unwrap_or_default()
+    node.snapshots.scrubs.records.lock().get(&disk.to_string()).cloned().unwrap_or_default()
 }
 
 pub(super) fn change<T>(node: &Node, disk: DiskId, change: impl FnOnce(&mut ScrubRecord) -> T) -> T {
-    change(lock(&node.snapshots.scrubs.records).entry(disk.to_string()).or_default())
+    change(node.snapshots.scrubs.records.lock().entry(disk.to_string()).or_default())
 }
 
 /// Adds the records of the file to those in memory, once. It blocks.
@@ -135,9 +135,9 @@ pub(super) fn load(node: &Node) -> Result<(), ReadError> {
 }
 
 fn add_saved(node: &Node, bytes: &[u8]) {
-    let mut saved = lock(&node.snapshots.scrubs.saved);
+    let mut saved = node.snapshots.scrubs.saved.lock();
     *saved = serde_json::from_slice(bytes).unwrap_or_default();
-    let mut records = lock(&node.snapshots.scrubs.records);
+    let mut records = node.snapshots.scrubs.records.lock();
     for (disk, record) in saved.iter() {
         records.entry(disk.clone()).or_insert_with(|| record.clone());
     }
@@ -149,12 +149,12 @@ pub(super) fn save(node: &Node) {
     if let Err(error) = load(node) {
         return tracing::warn!("{error}");
     }
-    let mut saved = lock(&node.snapshots.scrubs.saved);
+    let mut saved = node.snapshots.scrubs.saved.lock();
     if let Some(state) = node.try_manager().and_then(|manager| manager.current_state()) {
         let disks: BTreeSet<String> = state.catalog().disks().map(|(_, disk)| disk.id.to_string()).collect();
-        lock(&node.snapshots.scrubs.records).retain(|disk, _| disks.contains(disk));
+        node.snapshots.scrubs.records.lock().retain(|disk, _| disks.contains(disk));
     }
-    let (path, records) = (node.state_dir().join(FILE), lock(&node.snapshots.scrubs.records).clone());
+    let (path, records) = (node.state_dir().join(FILE), node.snapshots.scrubs.records.lock().clone());
     if records != *saved {
         match write_file(&path, &records) {
             Ok(()) => *saved = records,
@@ -174,12 +174,12 @@ fn write_file(path: &Path, records: &BTreeMap<String, ScrubRecord>) -> io::Resul
 
 /// True if there is a record of a disk that is not among these parts.
 pub(super) fn has_others_than(node: &Node, parts: &BTreeSet<String>) -> bool {
-    lock(&node.snapshots.scrubs.records).keys().any(|disk| !parts.contains(disk))
+    node.snapshots.scrubs.records.lock().keys().any(|disk| !parts.contains(disk))
 }
 
 /// This node's parts in which damage was found.
 pub(crate) fn damaged_snapshots(node: &Node, state: &ClusterState) -> Vec<SnapshotDamage> {
-    let records = lock(&node.snapshots.scrubs.records);
+    let records = node.snapshots.scrubs.records.lock();
     let parts = state.catalog().volumes.keys().flat_map(|volume| ready_parts(state, volume, node.name()));
     let damaged = parts.filter_map(|(name, _, disk)| {
         let record = records.get(&disk.id.to_string()).filter(|it| it.healed > 0 || it.is_damaged())?;

@@ -9,9 +9,10 @@
 
 use std::collections::VecDeque;
 use std::path::Path;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::{fmt, io};
 
+use parking_lot::Mutex;
 use shimai_cluster::catalog::{self, Disk, DiskId, PoolUsage, Snapshot};
 use shimai_cluster::state::ClusterState;
 use shimai_engine::offline::{NewTable, erase_stale_anchor, is_medium_error};
@@ -29,7 +30,7 @@ use super::fetch::{Fetched, Fetcher};
 use super::parents::{self, Parent};
 use super::part::BusyMark;
 use super::received_layer::{self, Chunks};
-use super::{commit, lock, wait_for_state};
+use super::{commit, wait_for_state};
 use crate::host::crash_point::crash_point;
 use crate::storage::node::Node;
 use crate::storage::pools::{Contents, PoolError, PoolStorage, from_chain, part_bytes};
@@ -113,13 +114,13 @@ pub(super) fn read_part(node: &Node, volume: &str, disk: DiskId, offset: u64) ->
     let (disk, size) = ready_part(node, volume, disk)?;
     let failed = |source| TransferError::Read { path: disk.path.clone(), source };
     let recent = {
-        let mut chains = lock(&node.snapshots.recent_chains.0);
+        let mut chains = node.snapshots.recent_chains.0.lock();
         chains.iter().position(|chain| chain.id() == disk.id.0).and_then(|index| chains.remove(index))
     };
     let chain = recent.map_or_else(|| open_chain(node, &disk, size), Ok).map_err(failed)?;
     let chunk = Chunk::read(&chain, offset).map_err(failed)?;
     if !chain.ancestors().is_empty() && chunk.end() < size {
-        let mut chains = lock(&node.snapshots.recent_chains.0);
+        let mut chains = node.snapshots.recent_chains.0.lock();
         chains.push_front(chain);
         chains.truncate(RECENT_CHAINS_MAX);
     }
@@ -193,7 +194,7 @@ impl Transfer<'_> {
     }
 
     fn set_percent(&self, percent: u8) {
-        lock(&self.node.snapshots.transfer_percents).insert(self.volume.to_owned(), percent);
+        self.node.snapshots.transfer_percents.lock().insert(self.volume.to_owned(), percent);
     }
 
     /// Returns the path of the finished disk.
@@ -233,7 +234,7 @@ impl Transfer<'_> {
 
 impl Drop for Transfer<'_> {
     fn drop(&mut self) {
-        lock(&self.node.snapshots.transfer_percents).remove(self.volume);
+        self.node.snapshots.transfer_percents.lock().remove(self.volume);
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::reconciler::VolumeTask;
 use super::steps::{Unfinished, build_empty, confirm_stopped, in_pool, require_responsive_pool, serving};
-use super::{VolumeError, files, lock, start};
+use super::{VolumeError, files, start};
 use crate::storage::pools::{PoolError, PoolStorage, disk_bytes};
 use crate::storage::probe::probe;
 
@@ -120,14 +120,14 @@ pub(super) async fn repeat_missed_growth(task: &VolumeTask, state: &ClusterState
 pub(super) async fn reconnect_prepared_hosts(task: &VolumeTask, state: &ClusterState) -> Result<(), VolumeError> {
     let (awaiting, name) = (&task.node.volumes.awaiting_hosts, &task.name);
     if state.catalog().volumes.get(name).is_some_and(|it| it.hosts().any(|(node, _)| it.is_unprepared(node))) {
-        lock(awaiting).insert(name.clone());
+        awaiting.lock().insert(name.clone());
         return Ok(());
     }
-    if let Some(running) = task.node.find(name).filter(|_| lock(awaiting).contains(name))
+    if let Some(running) = task.node.find(name).filter(|_| awaiting.lock().contains(name))
         && running.status().await?.peers.iter().any(|peer| peer.connection <= ConnectionState::Disconnecting)
     {
         running.command(Command::Connect { discard_my_data: false, without_undo: false }).await?;
     }
-    lock(awaiting).remove(name);
+    awaiting.lock().remove(name);
     Ok(())
 }

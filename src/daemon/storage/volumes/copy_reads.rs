@@ -20,7 +20,7 @@ use shimai_replica::DifferenceRequest;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{VolumeError, blocking, lock};
+use super::{VolumeError, blocking};
 use crate::storage::node::Node;
 
 /// The topic of a [`CopyRead`]. Members up to 0.3.0 refuse it.
@@ -64,7 +64,7 @@ impl CopyRead {
             receiver
         };
         let mut reply = {
-            let mut reads = lock(&node.volumes.copy_reads);
+            let mut reads = node.volumes.copy_reads.lock();
             reads.retain(|(disk, _), _| catalog.tombstones.contains_key(disk));
             reads.entry((discarded, copy.disk.id)).or_insert_with(begin).clone()
         };
@@ -89,7 +89,7 @@ impl Reader {
         drop((self, reply.send(result)));
         if !is_intact {
             sleep((began.elapsed() * RETRY_FACTOR).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX)).await;
-            node.upgrade().iter().for_each(|node| _ = lock(&node.volumes.copy_reads).remove(&key));
+            node.upgrade().iter().for_each(|node| _ = node.volumes.copy_reads.lock().remove(&key));
         }
     }
 

@@ -1,9 +1,10 @@
 //! Keeps the descriptions of this node's disks current. Each pool has its own task, so one that hangs delays no other.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shimai_cluster::catalog::{self, DiskDescription};
 use shimai_cluster::state::ClusterState;
 use shimai_io::task::boxed;
@@ -12,8 +13,8 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::VolumeError;
 use super::steps::in_pool;
-use super::{VolumeError, lock};
 use crate::storage::node::Node;
 
 /// The shortest time between two passes over a pool, so that the entries of one operation share a write.
@@ -50,7 +51,7 @@ impl Descriptions {
             });
         }
         for (pool, pending) in &self.pools {
-            lock(&pending.volumes).insert(name.to_owned(), wanted.extract_if(.., |it| it.disk.pool == *pool).collect());
+            pending.volumes.lock().insert(name.to_owned(), wanted.extract_if(.., |it| it.disk.pool == *pool).collect());
             pending.changed.notify_one();
         }
     }
@@ -60,7 +61,7 @@ async fn describe_pool(node: Weak<Node>, states: watch::Receiver<Arc<ClusterStat
     let mut stored = BTreeMap::<String, Vec<DiskDescription>>::new();
     let mut failed = BTreeSet::new();
     loop {
-        let (volumes, failed_before) = (std::mem::take(&mut *lock(&pending.volumes)), std::mem::take(&mut failed));
+        let (volumes, failed_before) = (std::mem::take(&mut *pending.volumes.lock()), std::mem::take(&mut failed));
         for (name, wanted) in volumes {
             let before = stored.remove(&name).unwrap_or_default();
             for description in &wanted {
@@ -68,7 +69,7 @@ async fn describe_pool(node: Weak<Node>, states: watch::Receiver<Arc<ClusterStat
                 let is_stored = before.iter().any(|known| known.disk.id == id && known.has_same_facts(description));
                 let Some(node) = node.upgrade() else { return };
                 if !is_stored && let Err(error) = store(&node, &states.current(), description.clone()).await {
-                    lock(&pending.volumes).entry(name.clone()).or_insert_with(|| wanted.clone());
+                    pending.volumes.lock().entry(name.clone()).or_insert_with(|| wanted.clone());
                     failed.insert(id);
                     if !failed_before.contains(&id) {
                         tracing::warn!(resource = name, "{error}; trying again");

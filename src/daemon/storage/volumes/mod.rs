@@ -29,11 +29,11 @@ mod steps;
 mod superblock;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub(crate) use descriptions::Descriptions;
 pub(crate) use file_system::format_for_import;
 pub(crate) use files::mark_promoted_alone;
+use parking_lot::Mutex;
 pub(crate) use reconciler::VolumeTask;
 use shimai_cluster::catalog::DiskId;
 use shimai_control::Verb;
@@ -67,7 +67,7 @@ pub(crate) struct LocalVolumes {
 
 /// Returns the last error of a step that this node is retrying.
 pub(crate) fn problem(node: &Node, name: &str) -> Option<String> {
-    let problem = lock(&node.volumes.problems).get(name).cloned();
+    let problem = node.volumes.problems.lock().get(name).cloned();
     problem
         .or_else(|| super::snapshots::resync_problem(node, name))
         .or_else(|| super::pools::resync_problem(node, name))
@@ -75,16 +75,12 @@ pub(crate) fn problem(node: &Node, name: &str) -> Option<String> {
 
 /// Returns the progress of the disk that this node is copying for a volume.
 pub(crate) fn percent(node: &Node, name: &str) -> Option<u8> {
-    lock(&node.volumes.build_percents).get(name).copied()
+    node.volumes.build_percents.lock().get(name).copied()
 }
 
 /// Waits for the work on a disk, and excludes any other, including its removal.
 pub(crate) async fn lock_disk(node: &Node, disk: DiskId) -> ResourceGuard {
     node.volumes.disk_locks.acquire(&disk.to_string(), Verb::Adjust, &ReplySink::discarding()).await
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Runs work that blocks on a thread of its own.

@@ -12,7 +12,7 @@ use shimai_cluster::state::{ClusterState, Entry};
 use shimai_manager::Manager;
 
 use super::steps::{self, Unfinished};
-use super::{VolumeError, backlog, checksums, file_system, lock, start, superblock};
+use super::{VolumeError, backlog, checksums, file_system, start, superblock};
 use crate::host::crash_point::crash_point;
 use crate::storage::node::Node;
 
@@ -96,10 +96,10 @@ impl VolumeTask {
     async fn clear_obsolete_failure(&self, state: &ClusterState) -> Result<(), VolumeError> {
         let (node, name) = (&self.node, &self.name);
         let Some(copy) = start::local_copy(state, node, name) else {
-            lock(&node.volumes.last_starts).remove(name);
+            node.volumes.last_starts.lock().remove(name);
             return Ok(());
         };
-        let is_obsolete = || lock(&node.volumes.last_starts).get(name).is_some_and(|disk| *disk != Some(copy.disk.id));
+        let is_obsolete = || node.volumes.last_starts.lock().get(name).is_some_and(|disk| *disk != Some(copy.disk.id));
         let may_run = state.catalog().volumes.get(name).is_some_and(|volume| volume.may_run_on(node.name()));
         if !(may_run && has_failed(state, node, name) && is_obsolete()) {
             return Ok(());
@@ -110,7 +110,7 @@ impl VolumeTask {
     }
 
     fn set_problem(&self, problem: Option<&VolumeError>) {
-        let mut problems = lock(&self.node.volumes.problems);
+        let mut problems = self.node.volumes.problems.lock();
         let Some(problem) = problem else { return drop(problems.remove(&self.name)) };
         if problems.insert(self.name.clone(), problem.to_string()) != Some(problem.to_string()) {
             tracing::warn!(resource = self.name, "{problem}; trying again");

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 
 use super::reconciler::VolumeTask;
 use super::steps::{Unfinished, in_pool};
-use super::{VolumeError, blocking, files, former_copies, lock};
+use super::{VolumeError, blocking, files, former_copies};
 use crate::host::node::ShutdownPhase;
 use crate::resources::running::RunningResource;
 use crate::storage::pools::{PoolError, PoolStorage};
@@ -51,17 +51,17 @@ pub(super) async fn remove(task: &VolumeTask, state: &Arc<ClusterState>, disk: D
         return Err(Unfinished::Waiting);
     }
     let id = disk.id;
-    let begun = lock(&task.node.volumes.removals).remove(&id);
+    let begun = task.node.volumes.removals.lock().remove(&id);
     let wait = if begun.is_some() { Duration::ZERO } else { REMOVAL_WAIT };
     let begin = || spawn(prove_and_delete(task.clone(), Arc::clone(state), disk.clone()));
     let mut removal = begun.unwrap_or_else(begin);
     let Ok(ended) = timeout(wait, &mut removal).await else {
-        lock(&task.node.volumes.removals).insert(id, removal);
+        task.node.volumes.removals.lock().insert(id, removal);
         return Err(Unfinished::Waiting);
     };
     if wait.is_zero() && matches!(ended, Ok(Err(Unfinished::Failed(_)))) {
         // With a slow pool, only every second pass would have a result, and the warning would come and go.
-        lock(&task.node.volumes.removals).insert(id, begin());
+        task.node.volumes.removals.lock().insert(id, begin());
     }
     ended.unwrap_or(Err(Unfinished::Waiting))
 }
@@ -91,7 +91,7 @@ async fn prove_and_delete(task: VolumeTask, state: Arc<ClusterState>, disk: Disk
     if !in_pool(&task.node, &state, disk.clone(), delete).await? {
         return Err(Unfinished::Waiting);
     }
-    lock(&task.node.volumes.needed_spares).remove(&disk.id);
+    task.node.volumes.needed_spares.lock().remove(&disk.id);
     Ok(former_copies::forget(&task, &disk).await?)
 }
 
@@ -128,7 +128,7 @@ async fn has_pending_descendant(
 
 /// Performs the checks that the catalog asks for.
 async fn obtain_permit(task: &VolumeTask, state: &Arc<ClusterState>, disk: &Disk) -> Result<Permit<Disk>, Unfinished> {
-    let known = lock(&task.node.volumes.needed_spares).get(&disk.id).copied();
+    let known = task.node.volumes.needed_spares.lock().get(&disk.id).copied();
     let damaged_snapshot = known.filter(|(_, at)| at.elapsed() < RECHECK_DELAY).map(|(id, _)| id);
     let was_written_alone = files::was_written_alone(task.node.state_dir(), disk.id)?;
     let mut found = RemovalFindings { damaged_snapshot, was_written_alone, ..Default::default() };
@@ -155,7 +155,7 @@ async fn obtain_permit(task: &VolumeTask, state: &Arc<ClusterState>, disk: &Disk
         }
     };
     if let Some((_, id)) = damaged.filter(|(_, id)| Some(*id) != damaged_snapshot) {
-        lock(&task.node.volumes.needed_spares).insert(disk.id, (id, Instant::now()));
+        task.node.volumes.needed_spares.lock().insert(disk.id, (id, Instant::now()));
     }
     let name = match catalog::successor_of(state, disk) {
         Some(Successor::Copies { name, .. } | Successor::Snapshots { name, .. }) => name.to_owned(),

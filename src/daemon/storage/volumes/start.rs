@@ -15,7 +15,7 @@ use shimai_io::task::spawn_blocking;
 use shimai_metadata::layout::Placement;
 use tokio::time::Instant;
 
-use super::{VolumeError, blocking, definition, files, left_disks, lock, new_peer};
+use super::{VolumeError, blocking, definition, files, left_disks, new_peer};
 use crate::host::error::RequestError;
 use crate::host::membership::cluster_error;
 use crate::host::reply_sink::ReplySink;
@@ -38,13 +38,13 @@ pub(crate) async fn before_start(node: &Node, name: &str) -> Result<(), RequestE
     if !is_listed && volume_files::definition_path(node, name).is_none() {
         return Ok(());
     }
-    lock(&node.volumes.last_starts).insert(name.to_owned(), None);
+    node.volumes.last_starts.lock().insert(name.to_owned(), None);
     let state = state_that_allows_start(node, name).await?;
     let copy = local_copy(&state, node, name).cloned();
     if let Some(copy) = &copy {
-        lock(&node.volumes.last_starts).insert(name.to_owned(), Some(copy.disk.id));
+        node.volumes.last_starts.lock().insert(name.to_owned(), Some(copy.disk.id));
     } else {
-        lock(&node.volumes.last_starts).remove(name);
+        node.volumes.last_starts.lock().remove(name);
     }
     write_definition(node, &state, name).await?;
     let Some(copy) = copy.filter(|copy| !copy.disk.path.is_empty() && node.find(name).is_none()) else { return Ok(()) };

@@ -24,8 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::checksums::NewDisk;
 use super::reconciler::VolumeTask;
 use super::{
-    VolumeError, backlog, blocking, file_system, files, in_place, lock, lock_disk, removal, source_check, start,
-    superblock,
+    VolumeError, backlog, blocking, file_system, files, in_place, lock_disk, removal, source_check, start, superblock,
 };
 use crate::host::crash_point::crash_point;
 use crate::host::node::ShutdownPhase;
@@ -286,7 +285,7 @@ async fn build_once(
         };
         let progress = |written: u64| {
             let percent = (written.saturating_mul(100) / size.max(1)).min(100);
-            lock(&node.volumes.build_percents).insert(name.clone(), u8::try_from(percent).unwrap_or(100));
+            node.volumes.build_percents.lock().insert(name.clone(), u8::try_from(percent).unwrap_or(100));
             let state = states.current();
             let is_wanted = state.catalog().volumes.get(&name).is_some_and(|volume| match operation {
                 Some(id) => volume.operation.as_ref().is_some_and(|it| it.id == id),
@@ -307,7 +306,7 @@ async fn build_once(
             Ok(())
         };
         let built = pool.build(disk, disk_bytes(size, has_table), contents, &progress, &mut prepare);
-        lock(&node.volumes.build_percents).remove(&name);
+        node.volumes.build_percents.lock().remove(&name);
         built
     })
     .await

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shimai_io::clock;
 use shimai_replica::store::StoreUse;
 
@@ -38,8 +39,7 @@ impl Registration {
     pub(super) fn new(file_systems: &BTreeSet<u64>, disk: WatchedDisk) -> io::Result<Self> {
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         let mut message = Message::Add(id, Box::new(disk));
-        // Poisoning is harmless: each change of the map is one call.
-        let mut threads = THREADS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut threads = THREADS.lock();
         if let Some(queue) = threads.get(file_systems).and_then(Weak::upgrade) {
             match queue.send(message) {
                 Ok(()) => return Ok(Self { id, queue }),

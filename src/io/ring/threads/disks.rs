@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use nix::fcntl::{FcntlArg, fcntl};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::pool::Pool;
 use super::{Results, syscalls};
@@ -207,7 +208,6 @@ impl Finished {
     }
 
     fn state(&self) -> MutexGuard<'_, FinishedState> {
-        // No panic can leave the list half changed.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

@@ -7,8 +7,10 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::ring::worker;
 
@@ -83,8 +85,7 @@ impl<J> Drop for Pool<J> {
 
 impl<J> Shared<J> {
     fn state(&self) -> MutexGuard<'_, State<J>> {
-        // Jobs run outside the lock, so no panic can leave the state half changed.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -131,9 +132,7 @@ impl<J: Send + 'static> Shared<J> {
                 break;
             }
             state.idle += 1;
-            let (woken, waited) =
-                self.has_work.wait_timeout(state, IDLE_TIMEOUT).unwrap_or_else(PoisonError::into_inner);
-            state = woken;
+            let waited = self.has_work.wait_for(&mut state, IDLE_TIMEOUT);
             state.idle -= 1;
             state.is_waking = false;
             // Another idle thread proves that one stays: `threads` also counts a thread whose start may yet fail.
