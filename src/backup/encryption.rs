@@ -9,6 +9,8 @@ use std::process::{Command, Stdio};
 use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor, Identity, Recipient, pq, x25519};
 use anyhow::{Context, Result, anyhow, ensure};
+use shimai_io::files;
+use shimai_model::encoding::decode;
 
 use super::key_file;
 use super::store::Input;
@@ -20,7 +22,7 @@ const RECIPIENTS_MAX: usize = 16;
 pub fn read_recipients(argument: &str) -> Result<Vec<String>> {
     let is_key = argument.trim().starts_with("age1") || is_ssh(argument) || is_secret(argument);
     // The error of a lookup would print the argument, which may be a secret key.
-    let text = match is_key && !shimai_io::files::exists(argument.as_ref()).unwrap_or(false) {
+    let text = match is_key && !files::exists(argument.as_ref()).unwrap_or(false) {
         true => argument.to_owned(),
         false => {
             key_file::read(argument.as_ref()).context("--encrypt-to needs an age public key, or a file of such keys")?
@@ -72,17 +74,17 @@ fn is_ssh(text: &str) -> bool {
 /// Reads a file of secret keys, or standard input for `-`. The program `age` asks for the passphrase of an encrypted file.
 fn read_identity_file(path: &Path) -> Result<String> {
     if path == Path::new("-") {
-        return Ok(key_file::read_from(&mut io::stdin())?);
+        return Ok(key_file::text_of(&decode(&files::read_standard_input()?))?);
     }
-    let text = key_file::read(path)?;
-    let words = Vec::from_iter(text.split_whitespace().take(2));
+    let decoded = decode(&files::read(path)?);
+    let words = Vec::from_iter(decoded.lossy().split_whitespace().take(2));
     if !matches!(words[..], ["age-encryption.org/v1", _] | ["-----BEGIN", "AGE"]) {
-        return Ok(text);
+        return Ok(key_file::text_of(&decoded)?);
     }
     let output = Command::new("age").args(["--decrypt", "--"]).arg(path).stderr(Stdio::inherit()).output();
     let output = output.context("the file has a passphrase, which needs the program age; install it")?;
     ensure!(output.status.success(), "age has not decrypted the file; enter its passphrase on a terminal");
-    Ok(key_file::decode(&output.stdout))
+    Ok(key_file::text_of(&decode(&output.stdout))?)
 }
 
 fn is_secret(text: &str) -> bool {
@@ -97,7 +99,7 @@ impl Identities {
     pub(crate) fn read(path: Option<&Path>) -> Result<Self> {
         let Some(path) = path else { return Ok(Self::default()) };
         ensure!(
-            shimai_io::files::exists(path).unwrap_or(false) || !is_secret(&path.to_string_lossy()),
+            files::exists(path).unwrap_or(false) || !is_secret(&path.to_string_lossy()),
             "--identity needs the path of a file, and not the key itself"
         );
         let name = || path.display().to_string();

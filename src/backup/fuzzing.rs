@@ -38,7 +38,8 @@ fn fuzz_keys_and_s3(bytes: &[u8]) {
     use super::s3::settings::{Settings, parse_profiles};
     use super::s3::xml::{field, parse_page};
 
-    let (text, mut profiles) = (super::key_file::decode(bytes), std::collections::BTreeMap::new());
+    let Ok(text) = super::key_file::text_of(&shimai_model::encoding::decode(bytes)) else { return };
+    let mut profiles = std::collections::BTreeMap::new();
     let _ = parse_profiles(&text, &mut profiles).and_then(|()| Settings::resolve("bucket", profiles, &|_| None));
     let _ = (Identities::parse(&text), parse_recipient(&text), field(&text, "Code"), parse_content_range(&text));
     let _ = parse_page(&text, 0);

@@ -1,35 +1,21 @@
 //! Reads the small text files that hold keys and credentials, as editors and shells of any system save them.
 
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 
-const BYTES_MAX: u64 = 1 << 20;
+use shimai_io::files;
+use shimai_model::encoding::{self, Decoded};
 
-/// Reads a file as UTF-8 with Unix line ends. Bytes that cannot be decoded become U+FFFD.
+/// Reads a file as text with Unix line ends. Its comments may have any bytes.
 pub fn read(path: &Path) -> io::Result<String> {
-    read_from(&mut File::open(path)?)
+    text_of(&encoding::decode(&files::read(path)?))
 }
 
-pub(super) fn read_from(input: &mut dyn Read) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    if input.take(BYTES_MAX).read_to_end(&mut bytes)? as u64 == BYTES_MAX {
-        return Err(io::ErrorKind::FileTooLarge.into());
-    }
-    Ok(decode(&bytes))
-}
-
-/// Decodes UTF-8, or UTF-16 with a byte order mark. Keys are ASCII, so another encoding can only garble comments.
-pub(super) fn decode(bytes: &[u8]) -> String {
-    let wide = |unit: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] => wide(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => wide(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
-    text.replace('\u{feff}', "").replace("\r\n", "\n").replace('\r', "\n")
+pub(super) fn text_of(decoded: &Decoded) -> io::Result<String> {
+    // Files that were joined with `cat` have a byte order mark in the middle.
+    let text = decoded.lossy().replace('\u{feff}', "").replace("\r\n", "\n").replace('\r', "\n");
+    decoded.check(lines(&text)).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+    Ok(text)
 }
 
 /// The lines that have more than a comment, without it and with their numbers.
@@ -49,7 +35,15 @@ mod tests {
     fn encodings_line_ends_and_comments_do_not_change_the_lines() {
         let text = "\u{feff}# note\r\n a#b ; note\r\rc";
         for bytes in [text.as_bytes().to_vec(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
-            assert_eq!(lines(&decode(&bytes)).collect::<Vec<_>>(), [(2, "a#b"), (4, "c")]);
+            let text = text_of(&encoding::decode(&bytes)).unwrap();
+            assert_eq!(lines(&text).collect::<Vec<_>>(), [(2, "a#b"), (4, "c")]);
         }
+    }
+
+    #[test]
+    fn latin_1_is_allowed_only_in_comments() {
+        assert!(text_of(&encoding::decode(b"# \xe4\na ; \xe4")).is_ok());
+        let error = text_of(&encoding::decode(b"# \xe4\na\xe4")).unwrap_err();
+        assert_eq!(error.to_string(), "line 2 is not UTF-8 text; save the file as UTF-8");
     }
 }

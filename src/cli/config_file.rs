@@ -54,9 +54,7 @@ fn save(common: &Common, file: &str, is_xml: bool, is_json: bool) -> anyhow::Res
 }
 
 fn load(arguments: &Arguments, command_line: &[String], file: &str) -> anyhow::Result<Option<u8>> {
-    let bytes = if file == "-" { files::read_standard_input() } else { files::read(file) };
-    let bytes = bytes.with_context(|| format!("cannot read {file}"))?;
-    let text = String::from_utf8(bytes).with_context(|| format!("{file} is not a text file"))?;
+    let text = files::read_argument(file).with_context(|| format!("cannot read {file}"))?;
     let mut request = manager_request(command_line.iter().map(String::as_str));
     request.options.words.push(format!("{}{text}", commands::TEXT_PREFIX));
     ensure!(

@@ -1,11 +1,13 @@
 //! Parses the command line and dispatches it to the module that implements the command.
 
 use std::ffi::OsString;
+use std::io::BufRead;
 use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Parser;
 use clap::error::ErrorKind;
+use shimai_model::encoding::decode;
 
 use super::arguments::{Arguments, Command};
 use super::backup::{self, BackupCommand};
@@ -182,8 +184,7 @@ fn execute_resolved(arguments: &Arguments) -> anyhow::Result<u8> {
             && (cluster.as_str(), join.as_str()) == ("cluster", "join")
         {
             // Read the token from standard input, because arguments are visible in the process list.
-            let mut token = String::new();
-            std::io::stdin().read_line(&mut token).context("cannot read the token from standard input")?;
+            let token = read_line().context("cannot read the token from standard input")?;
             request.options.words.insert(2, token.trim().to_owned());
         }
         super::interrupt::explain_if_waiting(&request);
@@ -238,6 +239,12 @@ fn is_unreachable(error: &anyhow::Error) -> bool {
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
     let io = error.downcast_ref::<std::io::Error>();
     io.is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
+}
+
+/// Reads one line of standard input, without waiting for the end of the input.
+fn read_line() -> anyhow::Result<String> {
+    let line = std::io::stdin().lock().split(b'\n').next().transpose()?.unwrap_or_default();
+    Ok(decode(&line).into_text()?)
 }
 
 #[cfg(test)]

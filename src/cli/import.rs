@@ -15,6 +15,7 @@ use shimai_cluster::commands::foreign::Importer;
 use shimai_config::{Config, MemoryFiles, lint_foreign};
 use shimai_io::files;
 use shimai_manager::agents::AgentHost;
+use shimai_model::encoding::decode;
 
 use super::arguments::Common;
 use super::configuration::{load, node, supported_limits};
@@ -41,9 +42,10 @@ pub(super) fn import(common: &Common, options: &Import) -> anyhow::Result<u8> {
     let (mut importer, mut volumes, mut hosts, mut others) =
         (Importer::default(), String::new(), Vec::new(), Vec::new());
     for file in &options.files {
-        let text = decode(file, files::read(file).with_context(|| format!("cannot read {file}"))?)?;
-        if !is_drbd_configuration(file, &text) {
-            others.push((file, text));
+        let unreadable = || format!("cannot read {file}");
+        let decoded = decode(&files::read(file).with_context(unreadable)?);
+        if !is_drbd_configuration(file, decoded.lossy()) {
+            others.push((file, decoded.into_text().with_context(unreadable)?));
             continue;
         }
         let Ok(config) = load(&Common { config: Some(file.into()), ..common.clone() }) else {
@@ -89,28 +91,6 @@ pub(super) fn import(common: &Common, options: &Import) -> anyhow::Result<u8> {
     Ok(0)
 }
 
-/// Reads UTF-8, UTF-16 with a byte order mark, or else Windows-1252, which editors on Windows also write.
-fn decode(file: &str, bytes: Vec<u8>) -> anyhow::Result<String> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        String::from_utf16(&bytes[2..].chunks_exact(2).map(|it| unit([it[0], it[1]])).collect::<Vec<_>>()).ok()
-    };
-    let text = match bytes[..] {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        _ if bytes.contains(&0) => None,
-        _ => Some(String::from_utf8(bytes).unwrap_or_else(|error| {
-            remark!("{file}: warning: the file is not UTF-8, and is read as Windows-1252");
-            error.into_bytes().into_iter().map(windows_1252).collect()
-        })),
-    };
-    text.with_context(|| format!("{file} is not a text file; save it as UTF-8"))
-}
-
-fn windows_1252(byte: u8) -> char {
-    let special: Vec<char> = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ".chars().collect();
-    usize::from(byte).checked_sub(0x80).and_then(|index| special.get(index).copied()).unwrap_or(char::from(byte))
-}
-
 /// Calls `convert` with the names of this machine's OCF agents, and a function that reads their metadata. `pcs` does the same.
 pub(super) fn with_installed_agents<T>(
     convert: impl FnOnce(&[String], &mut dyn FnMut(&str) -> Option<AgentMetadata>) -> T,
@@ -122,12 +102,7 @@ pub(super) fn with_installed_agents<T>(
 }
 
 fn is_drbd_configuration(file: &str, text: &str) -> bool {
-    let first = text
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .map(str::trim)
-        .find(|line| !line.is_empty() && !line.starts_with('#'))
-        .unwrap_or_default();
+    let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#')).unwrap_or_default();
     let is_statement =
         matches!(first.split([' ', '\t', '{']).next(), Some("resource" | "global" | "common" | "include"));
     file.ends_with(".res") || is_statement && text.contains(';') && !text.contains("vrrp_instance")

@@ -110,8 +110,8 @@ fn lint(common: &Common, target: &Target, findings: &mut Findings) -> anyhow::Re
 fn lint_files(common: &Common, paths: &[String], findings: &mut Findings) -> anyhow::Result<u8> {
     let hosts = read(common).map(|config| config.hosts()).unwrap_or_default();
     for path in paths {
-        let bytes = files::read(path).with_context(|| format!("cannot read {path}"))?;
-        lint_foreign(path, &String::from_utf8_lossy(&bytes), &hosts).iter().for_each(|lint| findings.add(lint));
+        let text = files::read_text(path).with_context(|| format!("cannot read {path}"))?;
+        lint_foreign(path, &text, &hosts).iter().for_each(|lint| findings.add(lint));
     }
     Ok(0)
 }

@@ -60,10 +60,9 @@ impl Simulate {
 /// Reads the CIB, runs the scheduler and prints the plan.
 pub(super) fn simulate(options: &Simulate, is_json: bool) -> anyhow::Result<u8> {
     let path = options.cib.as_ref().context("without a file, the daemon runs the simulation")?.to_string_lossy();
-    let bytes = if path == "-" { files::read_standard_input() } else { files::read(&path) };
-    let bytes = bytes.with_context(|| format!("cannot read {path}"))?;
+    let text = files::read_argument(&path).with_context(|| format!("cannot read {path}"))?;
     let now = Timestamp(clock::time_of_day().as_secs());
-    let cib = match Cib::read(&String::from_utf8_lossy(&bytes), now) {
+    let cib = match Cib::read(&text, now) {
         Ok(reading) => {
             reading.warnings.iter().for_each(|warning| remark!("{path}: {warning}"));
             reading.cib

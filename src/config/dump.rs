@@ -1,6 +1,6 @@
 //! Prints a configuration in the format of `drbdadm dump`. The output parses back to the same configuration.
 
-use super::lexer::{WORD_LIMIT, is_word_byte};
+use super::lexer::{WORD_LIMIT, is_word_character};
 use super::options::{Kind, Section};
 use super::syntax::{
     ConnectionConfig, Document, EndpointConfig, HostConfig, HostKind, HostProxy, MeshConfig, MetaConfig, Options,
@@ -28,7 +28,7 @@ pub(super) fn document(document: &Document, main_file: &str, describe: impl Fn(&
 
 /// Quotes and escapes `word` if the syntax requires it.
 pub(super) fn quoted(word: &str) -> String {
-    if !word.is_empty() && word.len() <= WORD_LIMIT && word.bytes().all(is_word_byte) {
+    if !word.is_empty() && word.len() <= WORD_LIMIT && word.chars().all(is_word_character) {
         return word.to_owned();
     }
     format!("\"{}\"", word.replace('\\', "\\\\").replace('"', "\\\""))

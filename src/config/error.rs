@@ -85,7 +85,7 @@ pub enum ConfigErrorKind {
     #[error("the quoted string does not end on its line")]
     OpenString,
     /// A quoted string is not valid UTF-8.
-    #[error("the quoted string is not UTF-8")]
+    #[error("the quoted string is not UTF-8; save the file as UTF-8")]
     NotText,
     /// A word or quoted string exceeds the length limit.
     #[error("the {what} is longer than {limit} characters")]

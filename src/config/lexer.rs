@@ -1,10 +1,14 @@
 //! Splits a file into tokens, each with its position.
 //!
 //! A lexical error, such as a stray character or an unterminated string, becomes a token and is reported only if the
-//! parser reaches it. A `skip` block may therefore contain anything with balanced braces.
+//! parser reaches it. A `skip` block may therefore contain anything with balanced braces. A comment may have
+//! any bytes, as in DRBD.
 
 use std::fmt;
+use std::str::Chars;
 use std::sync::Arc;
+
+use shimai_model::encoding::{Decoded, decode};
 
 use super::error::{ConfigError, ConfigErrorKind, Place};
 
@@ -69,14 +73,15 @@ impl fmt::Display for TokenKind {
     }
 }
 
-/// True if `byte` is allowed in an unquoted word.
-pub(super) fn is_word_byte(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || matches!(byte, b'/' | b'.' | b'_' | b'-')
+/// True if `character` is allowed in an unquoted word.
+pub(super) fn is_word_character(character: char) -> bool {
+    character.is_ascii_alphanumeric() || matches!(character, '/' | '.' | '_' | '-')
 }
 
 /// All tokens of a file; the last one is [`TokenKind::End`].
 pub(super) fn tokens(file: &Arc<str>, bytes: &[u8]) -> Vec<Token> {
-    let mut lexer = Lexer { file, bytes, at: 0, line: 1, column: 1 };
+    let decoded = decode(bytes);
+    let mut lexer = Lexer { file, decoded: &decoded, rest: decoded.lossy().chars(), line: 1, column: 1 };
     let mut tokens = Vec::new();
     loop {
         lexer.skip_blank();
@@ -92,38 +97,34 @@ pub(super) fn tokens(file: &Arc<str>, bytes: &[u8]) -> Vec<Token> {
 
 struct Lexer<'a> {
     file: &'a Arc<str>,
-    bytes: &'a [u8],
-    at: usize,
+    decoded: &'a Decoded,
+    rest: Chars<'a>,
     line: u32,
     column: u32,
 }
 
 impl Lexer<'_> {
-    fn peek(&self) -> Option<u8> {
-        self.bytes.get(self.at).copied()
+    fn peek(&self) -> Option<char> {
+        self.rest.clone().next()
     }
 
-    fn advance(&mut self) -> Option<u8> {
-        let byte = self.peek()?;
-        self.at += 1;
-        if byte == b'\n' {
-            self.line = self.line.saturating_add(1);
-            self.column = 1;
-        } else if byte & 0xc0 != 0x80 {
-            // Bytes that continue a character of UTF-8 do not move the column.
-            self.column = self.column.saturating_add(1);
+    fn advance(&mut self) {
+        match self.rest.next() {
+            Some('\n') => {
+                self.line = self.line.saturating_add(1);
+                self.column = 1;
+            }
+            Some(_) => self.column = self.column.saturating_add(1),
+            None => {}
         }
-        Some(byte)
     }
 
     fn skip_blank(&mut self) {
-        while let Some(byte) = self.peek() {
-            match byte {
-                b' ' | b'\t' | b'\r' | b'\n' => {
-                    self.advance();
-                }
-                b'#' => {
-                    while self.peek().is_some_and(|byte| byte != b'\n') {
+        while let Some(character) = self.peek() {
+            match character {
+                ' ' | '\t' | '\r' | '\n' => self.advance(),
+                '#' => {
+                    while self.peek().is_some_and(|character| character != '\n') {
                         self.advance();
                     }
                 }
@@ -135,20 +136,23 @@ impl Lexer<'_> {
     fn token(&mut self) -> TokenKind {
         match self.peek() {
             None => TokenKind::End,
-            Some(b'"') => self.quoted(),
-            Some(byte) if is_word_byte(byte) => self.word(),
-            Some(byte @ (b';' | b'{' | b'}' | b'[' | b']' | b':')) => {
+            Some('"') => self.quoted(),
+            Some(character) if is_word_character(character) => self.word(),
+            Some(sign @ (';' | '{' | '}' | '[' | ']' | ':')) => {
                 self.advance();
-                TokenKind::Punctuation(char::from(byte))
+                TokenKind::Punctuation(sign)
             }
-            Some(_) => self.unexpected_character(),
+            Some(character) => {
+                self.advance();
+                TokenKind::LexError(LexError::UnexpectedCharacter(character))
+            }
         }
     }
 
     fn word(&mut self) -> TokenKind {
         let mut word = String::new();
-        while let Some(byte) = self.peek().filter(|byte| is_word_byte(*byte)) {
-            word.push(char::from(byte));
+        while let Some(character) = self.peek().filter(|character| is_word_character(*character)) {
+            word.push(character);
             self.advance();
         }
         if word.len() > WORD_LIMIT { TokenKind::LexError(LexError::LongWord) } else { TokenKind::Word(word, false) }
@@ -156,38 +160,30 @@ impl Lexer<'_> {
 
     fn quoted(&mut self) -> TokenKind {
         self.advance();
-        let mut text = Vec::new();
+        let mut text = String::new();
         loop {
             match self.peek() {
-                None | Some(b'\n') => return TokenKind::LexError(LexError::UnterminatedString),
-                Some(b'"') => break,
-                Some(b'\\') => {
+                None | Some('\n') => return TokenKind::LexError(LexError::UnterminatedString),
+                Some('"') => break,
+                Some('\\') => {
                     self.advance();
                     match self.peek() {
-                        None | Some(b'\n') => return TokenKind::LexError(LexError::UnterminatedString),
-                        Some(byte) => text.push(byte),
+                        None | Some('\n') => return TokenKind::LexError(LexError::UnterminatedString),
+                        Some(character) => text.push(character),
                     }
                 }
-                Some(byte) => text.push(byte),
+                Some(character) => text.push(character),
             }
             self.advance();
         }
         self.advance();
-        match String::from_utf8(text) {
-            Ok(text) if text.len() > STRING_LIMIT => TokenKind::LexError(LexError::LongString),
-            Ok(text) => TokenKind::Word(text, true),
-            Err(_) => TokenKind::LexError(LexError::NotText),
+        if self.decoded.has_errors_in(&text) {
+            TokenKind::LexError(LexError::NotText)
+        } else if text.len() > STRING_LIMIT {
+            TokenKind::LexError(LexError::LongString)
+        } else {
+            TokenKind::Word(text, true)
         }
-    }
-
-    fn unexpected_character(&mut self) -> TokenKind {
-        let rest = self.bytes.get(self.at..self.at.saturating_add(4).min(self.bytes.len())).unwrap_or_default();
-        let character = String::from_utf8_lossy(rest).chars().next().unwrap_or(char::REPLACEMENT_CHARACTER);
-        self.advance();
-        while self.peek().is_some_and(|byte| byte & 0xc0 == 0x80) {
-            self.advance();
-        }
-        TokenKind::LexError(LexError::UnexpectedCharacter(character))
     }
 }
 
@@ -223,6 +219,14 @@ mod tests {
         let tokens = tokens(&Arc::from("f"), "\"同期\" x\n  y".as_bytes());
         assert_eq!(tokens[1].place.to_string(), "f:1:6");
         assert_eq!(tokens[2].place.to_string(), "f:2:3");
+    }
+
+    #[test]
+    fn latin_1_is_allowed_in_a_comment_but_not_in_a_string() {
+        let tokens = tokens(&Arc::from("f"), b"\xef\xbb\xbf# K\xe4se \xe4\n\"a\" \"\xe4\" b");
+        let kinds = Vec::from_iter(tokens.into_iter().map(|token| token.kind));
+        let string = TokenKind::Word("a".to_owned(), true);
+        assert_eq!(kinds, [string, TokenKind::LexError(LexError::NotText), word("b"), TokenKind::End]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Parses addresses, connections, paths, meshes and proxies.
 
 use super::error::{ConfigError, ConfigErrorKind, Place};
-use super::lexer::{TokenKind, is_word_byte};
+use super::lexer::{TokenKind, is_word_character};
 use super::options::Section;
 use super::parse::{Cursor, unknown};
 use super::parse_host::VOLUME_MAX;
@@ -35,7 +35,7 @@ impl Cursor {
         let is_valid = match family {
             Family::Ipv6 => {
                 let (address, zone) = address.host.split_once('%').unwrap_or((&address.host, ""));
-                let is_zone = zone.len() <= ZONE_BYTES_MAX && zone.bytes().all(is_word_byte);
+                let is_zone = zone.len() <= ZONE_BYTES_MAX && zone.chars().all(is_word_character);
                 is_zone && address.parse::<core::net::Ipv6Addr>().is_ok()
             }
             _ => address.ip().is_some_and(|ip| ip.is_ipv4()),

@@ -9,7 +9,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use shimai_model::wildcard;
+use shimai_model::{encoding, wildcard};
 
 pub use background_write::BackgroundWrite;
 pub use lookup::{
@@ -24,7 +24,7 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 ///
 /// # Errors
 /// It cannot be read, or has more than 16 MiB.
-pub fn read(path: &str) -> io::Result<Vec<u8>> {
+pub fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
     read_all(fs::File::open(path)?)
 }
 
@@ -34,6 +34,26 @@ pub fn read(path: &str) -> io::Result<Vec<u8>> {
 /// It cannot be read, or has more than 16 MiB.
 pub fn read_standard_input() -> io::Result<Vec<u8>> {
     read_all(io::stdin().lock())
+}
+
+/// The text of a file that a user has saved.
+///
+/// # Errors
+/// It cannot be read, has more than 16 MiB, or is [not text](encoding::NotText).
+pub fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
+    text_of(&read(path)?)
+}
+
+/// Like [`read_text`], for a command-line argument in which `-` names standard input.
+///
+/// # Errors
+/// Those of [`read_text`].
+pub fn read_argument(path: &str) -> io::Result<String> {
+    if path == "-" { text_of(&read_standard_input()?) } else { read_text(path) }
+}
+
+fn text_of(bytes: &[u8]) -> io::Result<String> {
+    encoding::decode(bytes).into_text().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 fn read_all(from: impl Read) -> io::Result<Vec<u8>> {

@@ -6,6 +6,7 @@ mod build;
 pub mod copies;
 pub mod demo_build;
 pub mod destruction;
+pub mod encoding;
 pub mod error_kind;
 pub mod generation_id;
 pub mod ids;

@@ -11,7 +11,7 @@ const PARTS: &[(&str, &str, &[&str])] = &[
     // algorithm names, and `manager` for block devices and agent metadata, none of which need a daemon.
     ("cli", "engine", &["offline"]),
     ("cli", "wire", &["auth"]),
-    ("cli", "model", &["demo_build", "state", "generation_id", "text", "warning"]),
+    ("cli", "model", &["demo_build", "encoding", "state", "generation_id", "text", "warning"]),
     (
         "cli",
         "manager",

@@ -49,6 +49,7 @@ const PURE_CRATES: &[&str] = &[
     "calendar",
     "crc",
     "crc32c",
+    "encoding_rs",
     "glob",
     "hmac",
     "lz4_flex",

@@ -7,6 +7,7 @@ use shimai_api::ErrorKind;
 use shimai_cluster::commands::DRY_RUN;
 use shimai_cluster::commands::foreign::edit_cib;
 use shimai_io::files;
+use shimai_model::encoding::decode;
 
 use crate::arguments::Common;
 use crate::client::run_manager_command;
@@ -17,7 +18,7 @@ use crate::json;
 fn read(file: &str) -> anyhow::Result<String> {
     let bytes =
         files::read(file).with_context(|| format!("cannot read {file}; create it with `shimai cluster cib {file}`"))?;
-    String::from_utf8(bytes).with_context(|| format!("{file} is not a text file"))
+    decode(&bytes).into_text().with_context(|| format!("cannot read {file}"))
 }
 
 /// Runs a command on a saved CIB, and returns the exit code.

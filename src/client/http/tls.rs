@@ -7,7 +7,6 @@ use std::sync::Arc;
 use anyhow::{Context, ensure};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
@@ -21,9 +20,7 @@ pub struct NoTrustedCertificate;
 /// Trusts the certificates in `ca_bundle`, or else those of the system.
 pub(super) fn connector(ca_bundle: Option<&Path>) -> anyhow::Result<TlsConnector> {
     let trusted: Vec<_> = match ca_bundle {
-        Some(path) => CertificateDer::pem_file_iter(path)
-            .and_then(Iterator::collect)
-            .with_context(|| path.display().to_string())?,
+        Some(path) => crate::pem::sections::<CertificateDer>(path).with_context(|| path.display().to_string())?,
         None => rustls_native_certs::load_native_certs().certs,
     };
     let mut roots = RootCertStore::empty();

@@ -18,10 +18,11 @@ use anyhow::{Context, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use shimai_nbd::wire::{Greeting, OptionHeader, OptionKind, OptionReplyHeader, OptionReplyKind};
+
+use crate::pem;
 
 /// The files of a client's directory, named as QEMU and libnbd expect them.
 pub const AUTHORITIES: &str = "ca-cert.pem";
@@ -35,7 +36,7 @@ const RELAY_BYTES: usize = 128 << 10;
 pub(super) fn read_config(directory: &Path) -> anyhow::Result<Arc<ClientConfig>> {
     let unusable = |name: &str| format!("cannot use {} for TLS", directory.join(name).display());
     let certificates = |name: &str| -> anyhow::Result<Vec<CertificateDer<'static>>> {
-        CertificateDer::pem_file_iter(directory.join(name)).and_then(Iterator::collect).with_context(|| unusable(name))
+        pem::sections(&directory.join(name)).with_context(|| unusable(name))
     };
     let mut roots = RootCertStore::empty();
     for authority in certificates(AUTHORITIES)? {
@@ -48,7 +49,7 @@ pub(super) fn read_config(directory: &Path) -> anyhow::Result<Arc<ClientConfig>>
     if !shimai_io::files::may_exist(&directory.join(CERTIFICATE)) {
         return Ok(Arc::new(builder.with_no_client_auth()));
     }
-    let key = PrivateKeyDer::from_pem_file(directory.join(KEY)).with_context(|| unusable(KEY))?;
+    let key = pem::private_key(&directory.join(KEY)).with_context(|| unusable(KEY))?;
     Ok(Arc::new(builder.with_client_auth_cert(certificates(CERTIFICATE)?, key).with_context(|| unusable(KEY))?))
 }
 

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_io::date::date;
 use shimai_watch::metrics::CertificateExpiry;
@@ -80,7 +79,7 @@ fn first_expiry(file: &Path) -> Option<u64> {
         let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
         Some(u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0))
     };
-    CertificateDer::pem_file_iter(file).ok()?.map_while(Result::ok).filter_map(expiry).min()
+    shimai_client::pem::sections(file).ok()?.into_iter().filter_map(expiry).min()
 }
 
 #[cfg(test)]

@@ -16,8 +16,8 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateRevocationListDer, PrivateKeyDer};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{
     ClientHello, NoServerSessionStorage, ResolvesServerCert, ResolvesServerCertUsingSni, WebPkiClientVerifier,
@@ -204,7 +204,7 @@ fn read(dir: &Path, mode: TlsMode) -> Result<ServerTls, CertificateError> {
 
 fn identity(dir: &Path, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, CertificateError> {
     let (chain, key) = (dir.join(CERTIFICATE), dir.join("server-key.pem"));
-    let secret = PrivateKeyDer::from_pem_file(&key).map_err(file_error(&key))?;
+    let secret = shimai_client::pem::private_key(&key).map_err(file_error(&key))?;
     CertifiedKey::from_der(sections(&chain)?, secret, provider).map(Arc::new).map_err(file_error(&chain))
 }
 
@@ -229,7 +229,7 @@ fn authorities(
 
 /// Reads all PEM sections of type `T` from a file. Fails if there are none.
 fn sections<T: PemObject>(path: &Path) -> Result<Vec<T>, CertificateError> {
-    let found: Vec<T> = T::pem_file_iter(path).and_then(Iterator::collect).map_err(file_error(path))?;
+    let found: Vec<T> = shimai_client::pem::sections(path).map_err(file_error(path))?;
     if found.is_empty() { Err(file_error(path)(pem::Error::NoItemsFound)) } else { Ok(found) }
 }
 

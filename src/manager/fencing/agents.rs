@@ -210,7 +210,7 @@ fn input(parameters: &FenceParameters) -> Result<(Vec<u8>, Vec<String>), InputEr
         let value = match secret_file(value) {
             None => value.clone(),
             Some(path) => {
-                let text = std::fs::read_to_string(path).map_err(|error| InputError::SecretFile {
+                let text = shimai_io::files::read_text(path).map_err(|error| InputError::SecretFile {
                     name: name.clone(),
                     path: path.into(),
                     error,

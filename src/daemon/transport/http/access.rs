@@ -8,6 +8,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper::http::uri::Authority;
 use sha2::{Digest, Sha256};
 use shimai_backup::key_file;
+use shimai_model::encoding::NotText;
 use subtle::ConstantTimeEq;
 
 /// The minimum password length. Failed attempts are not limited, because that would let an attacker lock out an
@@ -24,8 +25,8 @@ pub(super) enum UsersError {
     Line(usize),
     #[error("line {0}: a password must have at least {PASSWORD_CHARACTERS_MIN} characters")]
     Short(usize),
-    #[error("line {0}: the encoding is unknown; save the file as UTF-8")]
-    Encoding(usize),
+    #[error(transparent)]
+    Encoding(#[from] NotText),
 }
 
 #[derive(Clone, Debug)]
@@ -50,9 +51,9 @@ impl HttpUsers {
         let lines =
             (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
         let users = lines.map(|(number, line)| {
-            // A password with replaced characters would be easier to guess than the one in the file.
+            // `key_file` has not checked what follows ` #`, but here that is a part of the password.
             if line.contains([char::REPLACEMENT_CHARACTER, '\0']) {
-                return Err(UsersError::Encoding(number));
+                return Err(NotText { line: number }.into());
             }
             let (role, rest) = line.split_once(char::is_whitespace).ok_or(UsersError::Line(number))?;
             let is_operator = role.eq_ignore_ascii_case("operator");
@@ -115,7 +116,9 @@ mod tests {
                 assert!(user.is_some_and(|it| it.is_operator && it.name == "otto"), "{text:?}");
             }
         }
-        assert!(matches!(read(b"# \xe4\nviewer a:sixteen-characters-\xe4"), Err(UsersError::Encoding(2))));
+        for bytes in [b"# \xe4\nviewer a:sixteen-characters--\xe4", b"# \xe4\nviewer a:sixteen-characters #\xe4"] {
+            assert_eq!(read(bytes).err().unwrap().to_string(), NotText { line: 2 }.to_string());
+        }
     }
 
     #[test]
