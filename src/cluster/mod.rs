@@ -25,6 +25,7 @@ pub mod report;
 pub mod scheduler;
 pub mod state;
 pub mod status;
+pub mod xml;
 
 #[cfg(test)]
 mod sample;

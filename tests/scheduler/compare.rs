@@ -4,8 +4,9 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use shimai::cluster;
-use shimai::cluster::cib::{Cib, Element};
+use shimai::cluster::cib::Cib;
 use shimai::cluster::status::Timestamp;
+use shimai::cluster::xml::Element;
 
 use crate::facts::PlanFacts;
 use crate::forms;

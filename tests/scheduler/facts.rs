@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-use shimai::cluster::cib::Element;
 use shimai::cluster::status::plan::{Plan, Task};
+use shimai::cluster::xml::Element;
 
 /// An action as (service, task with its interval, node).
 pub(crate) type Action = (String, String, String);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use shimai::cluster::cib::Element;
+use shimai::cluster::xml::Element;
 
 use crate::generator::UNIQUE;
 use crate::random::Random;

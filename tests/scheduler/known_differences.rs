@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use shimai::cluster::cib::Element;
+use shimai::cluster::xml::Element;
 
 use crate::facts::PlanFacts;
 use crate::generator::primitive_of;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
-use shimai::cluster::cib::Element;
+use shimai::cluster::xml::Element;
 
 use crate::facts::{Action, PlanFacts, reachable};
 use crate::generator::UNIQUE;

@@ -6,7 +6,7 @@ use crate::rust_text::{code_of, imports};
 
 /// The top-level modules, lowest first. Those in one row do not import each other.
 const LAYERS: &[&[&str]] = &[
-    &["configuration"],
+    &["configuration", "xml"],
     &["status"],
     &["address", "agents", "fencing"],
     &["state"],

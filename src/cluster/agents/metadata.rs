@@ -6,13 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quick_xml::Reader;
-use quick_xml::XmlVersion;
-use quick_xml::events::{BytesStart, Event};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::configuration::values::duration;
+use crate::xml::{Element, XmlError};
 
 /// The parsed OCF metadata of a resource agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,8 +87,8 @@ pub struct AdvisedOperation {
 #[derive(Debug, Error)]
 pub enum AgentMetadataError {
     /// The text is not valid XML.
-    #[error("the agent's meta-data is not valid XML: {0}")]
-    Xml(#[from] Box<quick_xml::Error>),
+    #[error("cannot parse the agent's meta-data: {0}")]
+    Xml(XmlError),
     /// The XML has no `resource-agent` element.
     #[error("the agent's meta-data has no element `resource-agent`")]
     Other,
@@ -140,110 +138,18 @@ impl AgentMetadata {
     /// # Errors
     /// If it is not XML, or has no `resource-agent` element.
     pub fn parse(text: &str) -> Result<Self, AgentMetadataError> {
-        let mut reader = Reader::from_str(text);
-        let (mut metadata, mut open, mut is_agent) = (Self::default(), Vec::new(), false);
-        loop {
-            match reader.read_event().map_err(Box::new)? {
-                Event::Start(tag) => {
-                    is_agent |= metadata.on_start_tag(&tag)?;
-                    open.push(tag.name().as_ref().to_owned());
-                }
-                Event::Empty(tag) => {
-                    is_agent |= metadata.on_start_tag(&tag)?;
-                }
-                Event::End(_) => {
-                    open.pop();
-                }
-                Event::Text(content) => metadata.append_text(&open, &content.xml10_content()),
-                Event::CData(content) => metadata.append_text(&open, &content.xml10_content()),
-                Event::GeneralRef(reference) => {
-                    let named = quick_xml::escape::resolve_xml_entity(&reference).map(str::to_owned);
-                    let numbered = || reference.resolve_char_ref().ok().flatten().map(String::from);
-                    metadata.append_text(&open, &named.or_else(numbered).unwrap_or_default());
-                }
-                Event::Eof => break,
-                _ => {}
-            }
-        }
-        let texts = metadata.parameters.iter_mut().flat_map(|it| [&mut it.summary, &mut it.description]);
-        texts.chain([&mut metadata.summary, &mut metadata.description]).for_each(unwrap_lines);
-        if is_agent { Ok(metadata) } else { Err(AgentMetadataError::Other) }
-    }
-
-    /// Records the attributes of an opening tag. Returns true for the root element, `resource-agent`.
-    fn on_start_tag(&mut self, tag: &BytesStart<'_>) -> Result<bool, AgentMetadataError> {
-        let mut attributes = BTreeMap::new();
-        for attribute in tag.attributes() {
-            let attribute = attribute.map_err(|error| Box::new(error.into()))?;
-            let value = attribute.normalized_value(XmlVersion::Implicit1_0).map_err(Box::new)?;
-            attributes.insert(attribute.key.as_ref().to_owned(), value.into_owned());
-        }
-        let mut take = |name: &str| attributes.remove(name).filter(|value| !value.is_empty());
-        let is_true = |value: Option<String>| value.is_some_and(|value| matches!(value.as_str(), "1" | "true"));
-        match tag.name().as_ref() {
-            "resource-agent" => {
-                self.name = take("name").unwrap_or_default();
-                return Ok(true);
-            }
-            "parameter" => {
-                let name = take("name").unwrap_or_default();
-                let alone = is_true(take("unique")).then(|| name.clone());
-                self.parameters.push(AgentParameter {
-                    unique_group: take("unique-group").or(alone),
-                    is_required: is_true(take("required")),
-                    is_reloadable: is_true(take("reloadable")),
-                    is_deprecated: is_true(take("deprecated")),
-                    name,
-                    ..AgentParameter::default()
-                });
-            }
-            "content" => {
-                if let Some(parameter) = self.parameters.last_mut() {
-                    parameter.default = take("default");
-                    parameter.kind = match take("type").as_deref() {
-                        Some("integer") => ParameterType::Integer,
-                        Some("boolean") => ParameterType::Boolean,
-                        Some("time" | "second") => ParameterType::Time,
-                        Some("select") => ParameterType::Select(Vec::new()),
-                        _ => ParameterType::Text,
-                    };
-                }
-            }
-            "option" => {
-                if let Some(AgentParameter { kind: ParameterType::Select(values), .. }) = self.parameters.last_mut() {
-                    values.extend(take("value"));
-                }
-            }
-            "action" => {
-                let mut time = |name| take(name).and_then(|text| duration(&text));
-                let (timeout, interval, start_delay) = (time("timeout"), time("interval"), time("start-delay"));
-                let interval = interval.filter(|interval| !interval.is_zero());
-                let name = take("name").unwrap_or_default();
-                let (role, depth) = (take("role"), take("depth").filter(|depth| depth != "0"));
-                self.operations.push(AdvisedOperation { name, timeout, interval, start_delay, role, depth });
-            }
-            "deprecated" => {
-                if let Some(parameter) = self.parameters.last_mut() {
-                    parameter.is_deprecated = true;
-                }
-            }
-            _ => {}
-        }
-        Ok(false)
-    }
-
-    /// Appends XML text to the description that the open elements select.
-    fn append_text(&mut self, open: &[String], content: &str) {
-        let is_in = |name: &str| open.iter().any(|tag| tag == name);
-        let parameter = self.parameters.last_mut().filter(|_| is_in("parameter"));
-        let target = match (open.last().map(String::as_str), parameter) {
-            (Some("shortdesc"), Some(parameter)) => &mut parameter.summary,
-            (Some("longdesc"), Some(parameter)) => &mut parameter.description,
-            (Some("shortdesc"), None) => &mut self.summary,
-            (Some("longdesc"), None) => &mut self.description,
-            _ => return,
+        let root = match Element::parse(text) {
+            Ok(root) if root.name == "resource-agent" => root,
+            Ok(_) | Err(XmlError::NoRoot) => return Err(AgentMetadataError::Other),
+            Err(error) => return Err(AgentMetadataError::Xml(error)),
         };
-        target.push_str(content);
+        Ok(Self {
+            name: value(&root, "name").unwrap_or_default(),
+            summary: unwrap_lines(&root.text_of("shortdesc")),
+            description: unwrap_lines(&root.text_of("longdesc")),
+            parameters: root.descendants("parameter").into_iter().map(parameter_of).collect(),
+            operations: root.descendants("action").into_iter().map(operation_of).collect(),
+        })
     }
 
     /// Validates a service's parameters, and returns all faults.
@@ -339,10 +245,51 @@ impl ParameterType {
     }
 }
 
+fn parameter_of(element: &Element) -> AgentParameter {
+    let is_true = |name| matches!(element.attribute(name), Some("1" | "true"));
+    let name = value(element, "name").unwrap_or_default();
+    let content = element.child("content");
+    let options = element.descendants("option").into_iter().filter_map(|option| value(option, "value"));
+    AgentParameter {
+        summary: unwrap_lines(&element.text_of("shortdesc")),
+        description: unwrap_lines(&element.text_of("longdesc")),
+        kind: match content.and_then(|content| content.attribute("type")) {
+            Some("integer") => ParameterType::Integer,
+            Some("boolean") => ParameterType::Boolean,
+            Some("time" | "second") => ParameterType::Time,
+            Some("select") => ParameterType::Select(options.collect()),
+            _ => ParameterType::Text,
+        },
+        default: content.and_then(|content| value(content, "default")),
+        is_required: is_true("required"),
+        unique_group: value(element, "unique-group").or_else(|| is_true("unique").then(|| name.clone())),
+        is_reloadable: is_true("reloadable"),
+        is_deprecated: is_true("deprecated") || element.child("deprecated").is_some(),
+        name,
+    }
+}
+
+fn operation_of(element: &Element) -> AdvisedOperation {
+    let time = |name| value(element, name).and_then(|text| duration(&text));
+    AdvisedOperation {
+        name: value(element, "name").unwrap_or_default(),
+        timeout: time("timeout"),
+        interval: time("interval").filter(|interval| !interval.is_zero()),
+        start_delay: time("start-delay"),
+        role: value(element, "role"),
+        depth: value(element, "depth").filter(|depth| depth != "0"),
+    }
+}
+
+/// The value of an attribute, unless it is empty.
+fn value(element: &Element, name: &str) -> Option<String> {
+    element.attribute(name).filter(|value| !value.is_empty()).map(str::to_owned)
+}
+
 /// Joins hard-wrapped lines and keeps paragraph breaks.
-fn unwrap_lines(text: &mut String) {
+fn unwrap_lines(text: &str) -> String {
     let paragraphs = text.split("\n\n").map(|paragraph| paragraph.split_whitespace().collect::<Vec<_>>().join(" "));
-    *text = paragraphs.filter(|paragraph| !paragraph.is_empty()).collect::<Vec<_>>().join("\n\n");
+    paragraphs.filter(|paragraph| !paragraph.is_empty()).collect::<Vec<_>>().join("\n\n")
 }
 
 #[cfg(test)]

@@ -31,11 +31,11 @@ mod xml;
 pub(crate) mod xml_builder;
 
 pub use write::write;
-pub use xml::Element;
 
 use super::configuration::{Configuration, Service, ServiceKind};
 use super::status::{Status, Timestamp};
 use crate::configuration::tree::all;
+use crate::xml::{Element, XmlError};
 use simulation::SimulationFeatures;
 use thiserror::Error;
 use warning::Warning;
@@ -148,6 +148,16 @@ pub enum CibError {
         /// The name that the CIB defines twice.
         name: String,
     },
+}
+
+impl From<XmlError> for CibError {
+    fn from(error: XmlError) -> Self {
+        match error {
+            XmlError::Syntax { line, source } => Self::Xml { line, source },
+            XmlError::Depth { line } => Self::Depth { line },
+            XmlError::NoRoot => Self::NoRoot,
+        }
+    }
 }
 
 /// Runs the stages that simulation and import share on `section`, the `<configuration>` of the document `root`.

@@ -34,12 +34,18 @@ struct ReferenceResolver<'a> {
 
 impl<'a> ReferenceResolver<'a> {
     fn copy(&mut self, element: &'a Element, depth: usize) -> Result<Element, CibError> {
-        let Element { name, line, attributes, children } = element;
+        let Element { name, line, attributes, children, .. } = element;
         let bytes = name.len() + attributes.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
         self.count += 1 + bytes / ELEMENT_BYTES;
         let Some(id) = element.attribute("id-ref") else {
             let children = children.iter().map(|child| self.copy(child, depth)).collect::<Result<_, _>>()?;
-            return Ok(Element { name: name.clone(), line: *line, attributes: attributes.clone(), children });
+            return Ok(Element {
+                name: name.clone(),
+                line: *line,
+                attributes: attributes.clone(),
+                children,
+                ..Element::default()
+            });
         };
         if depth == DEPTH_MAX || self.count > ELEMENTS_MAX {
             return Err(CibError::Depth { line: *line });

@@ -100,7 +100,7 @@ fn make_set(constraint: &mut Element, (service, detail, detail_in_set): Constrai
 fn set_of<'a>(services: impl IntoIterator<Item = &'a String>, line: usize) -> Element {
     let element = |name: &str, (attribute, value): (&str, &str), children| {
         let attributes = BTreeMap::from([(attribute.to_owned(), value.to_owned())]);
-        Element { name: name.to_owned(), line, attributes, children }
+        Element { name: name.to_owned(), line, attributes, children, ..Element::default() }
     };
     let members = services.into_iter().map(|service| element("resource_ref", ("id", service), Vec::new()));
     element("resource_set", ("sequential", "false"), members.collect())

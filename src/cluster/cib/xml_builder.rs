@@ -65,7 +65,7 @@ impl fmt::Display for XmlBuilder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cib::Element;
+    use crate::xml::Element;
 
     #[test]
     fn any_value_stays_one_attribute_on_one_line() {

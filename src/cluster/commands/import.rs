@@ -12,12 +12,13 @@ use super::draft::Draft;
 use super::{
     CommandError, ConfigurationChange, ConfigurationError, LineError, finish, hazards, render, run_lines, table, text,
 };
+use crate::cib::CibError;
 use crate::cib::import::CibSource;
-use crate::cib::{CibError, Element};
 use crate::configuration::options::{self, PROPERTIES};
 use crate::configuration::tree::{all, find};
 use crate::configuration::{ClusterOptions, Configuration, Meta, Node};
 use crate::scheduler::{effective, is_true};
+use crate::xml::Element;
 use shimai_model::error_kind::ErrorKind;
 
 /// The prefix of the argument that carries a file's text to the daemon.

@@ -15,7 +15,6 @@ use super::constraint::{constrained_service, role};
 use super::draft::Draft;
 use super::error::CommandError;
 use super::repeats::add_once;
-use crate::cib::Element;
 use crate::cib::rules::add_duration;
 use crate::configuration::date::Date;
 use crate::configuration::rule::{Range, Rule};
@@ -23,6 +22,7 @@ use crate::configuration::rule_text::{FIELDS, KINDS, RELATIONS, default_value_ki
 use crate::configuration::score::Score;
 use crate::configuration::{Discovery, LocationRule, Role, ScoreSource};
 use crate::status::Timestamp;
+use crate::xml::Element;
 
 /// The maximum nesting depth of conditions, so that no input can overflow the stack.
 const DEPTH_MAX: usize = 32;

@@ -2,24 +2,18 @@
 //!
 //! Unused elements are ignored, because agents from different authors vary.
 
-use quick_xml::events::{BytesStart, Event};
-use quick_xml::{Reader, XmlVersion};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::parameters::normalize;
+use crate::xml::{Element, XmlError};
 
 /// Why a fence agent's metadata cannot be parsed.
 #[derive(Debug, Error)]
 pub enum FenceMetadataError {
     /// The text is not valid XML.
-    #[error("byte {at}: invalid XML: {source}")]
-    Xml {
-        /// The byte offset of the error.
-        at: u64,
-        /// The XML parser's error.
-        source: Box<quick_xml::Error>,
-    },
+    #[error(transparent)]
+    Xml(XmlError),
     /// The named required element is missing.
     #[error("there is no <{0}>")]
     Missing(&'static str),
@@ -70,29 +64,17 @@ impl FenceMetadata {
     /// # Errors
     /// If it is not XML, or has no `resource-agent` or `action` element.
     pub fn parse(text: &str) -> Result<Self, FenceMetadataError> {
-        let mut reader = Reader::from_str(text);
-        // The only element text that is kept is the `shortdesc` of a parameter.
-        let (mut found, mut is_description) = (None, false);
-        loop {
-            let at = reader.buffer_position();
-            let fail = |source: quick_xml::Error| FenceMetadataError::Xml { at, source: Box::new(source) };
-            match reader.read_event().map_err(fail)? {
-                Event::Start(tag) | Event::Empty(tag) => {
-                    is_description = tag.name().as_ref() == "shortdesc";
-                    read_tag(&mut found, &tag).map_err(fail)?;
-                }
-                Event::End(_) => is_description = false,
-                Event::Text(text) if is_description => append_description(&mut found, &text.xml10_content()),
-                Event::GeneralRef(entity) if is_description => {
-                    let known = quick_xml::escape::resolve_xml_entity(&entity).map(str::to_owned);
-                    let character = entity.resolve_char_ref().map_err(fail)?.map(String::from);
-                    append_description(&mut found, &known.or(character).unwrap_or_default());
-                }
-                Event::Eof => break,
-                _ => {}
-            }
-        }
-        let found: Self = found.ok_or(FenceMetadataError::Missing("resource-agent"))?;
+        let root = match Element::parse(text) {
+            Ok(root) if root.name == "resource-agent" => root,
+            Ok(_) | Err(XmlError::NoRoot) => return Err(FenceMetadataError::Missing("resource-agent")),
+            Err(error) => return Err(FenceMetadataError::Xml(error)),
+        };
+        let found = Self {
+            name: root.attribute("name").unwrap_or_default().into(),
+            words: root.attribute("shortdesc").unwrap_or_default().into(),
+            parameters: root.descendants("parameter").into_iter().map(parameter_of).collect(),
+            actions: root.descendants("action").into_iter().map(action_of).collect(),
+        };
         if found.actions.is_empty() { Err(FenceMetadataError::Missing("action")) } else { Ok(found) }
     }
 
@@ -115,48 +97,21 @@ impl FenceMetadata {
     }
 }
 
-fn read_tag(found: &mut Option<FenceMetadata>, tag: &BytesStart<'_>) -> Result<(), quick_xml::Error> {
-    let name = String::from(tag.name().as_ref());
-    if name == "resource-agent" {
-        *found = Some(FenceMetadata {
-            name: value(tag, "name")?.unwrap_or_default(),
-            words: value(tag, "shortdesc")?.unwrap_or_default(),
-            ..FenceMetadata::default()
-        });
-        return Ok(());
+fn parameter_of(element: &Element) -> FenceParameter {
+    FenceParameter {
+        name: element.attribute("name").unwrap_or_default().into(),
+        is_required: element.attribute("required") == Some("1"),
+        obsoletes: element.attribute("obsoletes").map(str::to_owned),
+        is_deprecated: element.attribute("deprecated") == Some("1"),
+        default: element.child("content").and_then(|content| content.attribute("default")).map(str::to_owned),
+        words: element.text_of("shortdesc"),
     }
-    let Some(found) = found else { return Ok(()) };
-    let is_set = |name| Ok::<_, quick_xml::Error>(value(tag, name)?.is_some_and(|value| value == "1"));
-    match name.as_str() {
-        "parameter" => found.parameters.push(FenceParameter {
-            name: value(tag, "name")?.unwrap_or_default(),
-            is_required: is_set("required")?,
-            obsoletes: value(tag, "obsoletes")?,
-            is_deprecated: is_set("deprecated")?,
-            ..FenceParameter::default()
-        }),
-        "content" => {
-            if let Some(parameter) = found.parameters.last_mut() {
-                parameter.default = value(tag, "default")?;
-            }
-        }
-        "action" => found.actions.push(SupportedAction {
-            name: value(tag, "name")?.unwrap_or_default(),
-            is_automatic: is_set("automatic")?,
-        }),
-        _ => {}
-    }
-    Ok(())
 }
 
-fn value(tag: &BytesStart<'_>, name: &str) -> Result<Option<String>, quick_xml::Error> {
-    let Some(attribute) = tag.try_get_attribute(name)? else { return Ok(None) };
-    Ok(Some(attribute.normalized_value(XmlVersion::Implicit1_0)?.into_owned()))
-}
-
-fn append_description(found: &mut Option<FenceMetadata>, description: &str) {
-    if let Some(parameter) = found.as_mut().and_then(|found| found.parameters.last_mut()) {
-        parameter.words.push_str(description);
+fn action_of(element: &Element) -> SupportedAction {
+    SupportedAction {
+        name: element.attribute("name").unwrap_or_default().into(),
+        is_automatic: element.attribute("automatic") == Some("1"),
     }
 }
 

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use super::*;
-use crate::cib::{Cib, Element};
+use crate::cib::Cib;
 use crate::scheduler::effective::tests::state;
 use crate::scheduler::schedule;
+use crate::xml::Element;
 
 const CONFIGURATION: &str = "property set stonith-enabled=false
 resource create db ocf:heartbeat:Stateful promotable

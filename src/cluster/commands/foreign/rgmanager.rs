@@ -8,9 +8,9 @@ use super::step::{
     ImportStep, ImportSteps, MemberDefinition, OperationDefinition, Pairs, ResourceDefinition, SourceTool, Words, at,
     command, identifier, joined, membership, pair,
 };
-use crate::cib::Element;
 use crate::configuration::option_value::quoted;
 use crate::configuration::values::boolean;
+use crate::xml::Element;
 
 const MOUNT: ParameterRenames =
     &[("device", "device"), ("mountpoint", "directory"), ("fstype", "fstype"), ("options", "options")];

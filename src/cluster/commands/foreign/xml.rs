@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::step::{ImportStep, ImportSteps};
 use super::{cib, rgmanager};
-use crate::cib::Element;
 use crate::configuration::option_value::is_name;
+use crate::xml::Element;
 
 /// The sections of a CIB's configuration, each with the elements that it holds.
 const SECTIONS: [(&str, &[&str]); 8] = [
