@@ -12,10 +12,11 @@ use shimai_api::view::{
 use shimai_api::{ApiError, ErrorKind, Reply, Request, build};
 use shimai_cluster::catalog::{format_age, format_size};
 use shimai_cluster::report::health::{Cause, Consequence};
+use shimai_model::text::table;
 
 use super::arguments::{Arguments, Command};
 use super::language::translated;
-use super::storage::{call, table};
+use super::storage::call;
 
 /// Returns the text, or `None` if the command line or the daemon calls for the detailed status.
 pub(super) fn fetch(arguments: &Arguments, timeout: Option<Duration>) -> Result<Option<String>, ApiError> {

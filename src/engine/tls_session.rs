@@ -51,7 +51,7 @@ pub(super) fn is_valid_for(certificate: &CertificateDer<'_>, name: &ServerName<'
 
 /// The SHA-256 of a certificate in hexadecimal, by which the cluster log identifies members and clients.
 pub fn fingerprint(certificate: &CertificateDer<'_>) -> String {
-    Sha256::digest(&certificate[..]).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(&certificate[..]))
 }
 
 impl TlsSession {

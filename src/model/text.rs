@@ -1,8 +1,11 @@
-//! Escapes text from agents, attributes and names, so that a terminal, a log or an XML parser takes it as text.
+//! Escapes text from agents, attributes and names, so that a terminal, a log or an XML parser takes it as text,
+//! and lays it out in tables.
 //!
 //! An unsafe character is written as `\u001b`. JSON has the same notation, so escaping a JSON document keeps its meaning.
 
 use std::fmt::Write;
+
+use unicode_width::UnicodeWidthStr;
 
 /// True for a character that a terminal or a log viewer acts on: a control character other than the tab, a Unicode line
 /// separator, or a change of the writing direction.
@@ -48,6 +51,21 @@ pub fn xml(text: &str) -> String {
     escaped
 }
 
+/// Aligns rows under a header. Control characters in the cells are escaped.
+#[must_use]
+pub fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    let escape = |cell: String| printable(&cell).replace('\n', " ");
+    let rows: Vec<[String; N]> =
+        std::iter::once(header.map(str::to_owned)).chain(rows).map(|row| row.map(escape)).collect();
+    let widths: [usize; N] =
+        std::array::from_fn(|column| rows.iter().map(|row| row[column].width()).max().unwrap_or(0));
+    let line = |row: &[String; N]| {
+        let cells = row.iter().zip(widths).map(|(cell, width)| cell.clone() + &" ".repeat(width + 2 - cell.width()));
+        cells.collect::<String>().trim_end().to_owned()
+    };
+    rows.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
 fn escape_if(text: &str, needs_escape: impl Fn(char) -> bool) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
@@ -84,5 +102,13 @@ mod tests {
         assert!(!line.contains(is_unsafe) && !xml(&all).contains(is_unsafe));
         assert_eq!(single_line(&line), line);
         assert_eq!(printable(&all).matches(is_unsafe).collect::<String>(), "\n");
+    }
+
+    #[test]
+    fn table_aligns_wide_characters_and_escapes_control_characters() {
+        let rows = [["日本", "a"], ["x", "\x1b[2J"]].map(|row| row.map(str::to_owned));
+        let text = table(["A", "B"], rows.into_iter());
+        assert!(text.starts_with("A     B\n日本  a\nx     "), "{text}");
+        assert!(!text.contains('\x1b'), "{text}");
     }
 }

@@ -51,6 +51,7 @@ const PURE_CRATES: &[&str] = &[
     "crc32c",
     "encoding_rs",
     "glob",
+    "hex",
     "hmac",
     "lz4_flex",
     "md-5",
@@ -67,7 +68,9 @@ const PURE_CRATES: &[&str] = &[
     // For its views. Only its client does I/O.
     "shimai-api",
     "slab",
+    "strsim",
     "thiserror",
+    "unicode-width",
 ];
 
 /// The words forbidden in pure code, each with advice on the alternative.

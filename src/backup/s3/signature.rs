@@ -31,7 +31,7 @@ pub(super) fn sign(
     let (day, time_of_day) = digits.split_at(8);
     let (time, scope) = (format!("{day}T{time_of_day}Z"), [day, region, "s3", "aws4_request"]);
     let is_hashed = call.body.len() <= HASHED_BYTES_MAX || !call.headers.contains_key("content-md5");
-    let payload = if is_hashed { hex(&Sha256::digest(&call.body)) } else { "UNSIGNED-PAYLOAD".into() };
+    let payload = if is_hashed { hex::encode(Sha256::digest(&call.body)) } else { "UNSIGNED-PAYLOAD".into() };
 
     let mut headers = call.headers.clone();
     headers.extend([
@@ -47,9 +47,9 @@ pub(super) fn sign(
     let query = Vec::from_iter(pairs).join("&");
 
     let canonical = [call.method.as_str(), &path, &query, &lines, &names, &payload].join("\n");
-    let text = [ALGORITHM, &time, &scope.join("/"), &hex(&Sha256::digest(canonical))].join("\n");
+    let text = [ALGORITHM, &time, &scope.join("/"), &hex::encode(Sha256::digest(canonical))].join("\n");
     let key = scope.iter().fold(format!("AWS4{}", credentials.secret).into_bytes(), |key, part| hmac(&key, part));
-    let (signature, scope) = (hex(&hmac(&key, &text)), scope.join("/"));
+    let (signature, scope) = (hex::encode(hmac(&key, &text)), scope.join("/"));
     let fields = format!("Credential={}/{scope},SignedHeaders={names},Signature={signature}", credentials.key);
     headers.insert("authorization", [ALGORITHM, &fields].join(" "));
     if matches!(call.method, Method::PUT | Method::POST) {
@@ -64,10 +64,6 @@ pub(super) fn sign(
 fn hmac(key: &[u8], text: &str) -> Vec<u8> {
     let mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes a key of any length");
     mac.chain_update(text).finalize().into_bytes().to_vec()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    Vec::from_iter(bytes.iter().map(|byte| format!("{byte:02x}"))).concat()
 }
 
 #[cfg(test)]

@@ -8,10 +8,11 @@ use shimai_backup::former_names::FormerNames;
 use shimai_backup::listing::{self, Entry};
 use shimai_cluster::catalog::format_size;
 use shimai_io::date::date;
+use shimai_model::text::table;
 
 use super::arguments::Format;
 use super::fetch_view;
-use super::output::{print_error, print_json, table};
+use super::output::{print_error, print_json};
 use crate::arguments::Common;
 
 /// How long `backups --check` waits for the schedules. It also works without a daemon.

@@ -32,7 +32,6 @@ use shimai_watch::storage_query;
 pub(super) use self::arguments::StorageArguments;
 use self::arguments::{Format, SnapshotArguments, SnapshotName, VolumeArguments};
 use self::flags::{ChangeFlags, Invocation};
-pub(super) use self::output::table;
 use super::administer::width;
 use super::arguments::{Arguments, Common};
 use super::client::connect;

@@ -8,8 +8,7 @@ use shimai_api::view::{
 use shimai_api::{Action, ApiError, OperationQuery, Reply, Request};
 use shimai_cluster::catalog::{format_interval, format_size};
 use shimai_io::date::date;
-use shimai_model::text::printable;
-use unicode_width::UnicodeWidthStr;
+use shimai_model::text::table;
 
 use super::arguments::Format;
 use crate::language::translated;
@@ -300,31 +299,4 @@ fn bytes(value: Option<u64>) -> String {
 
 pub(super) fn or_none(value: &Option<impl ToString>) -> String {
     value.as_ref().map_or_else(|| NONE.to_owned(), ToString::to_string)
-}
-
-/// Aligns rows under a header. Control characters in the cells are escaped.
-pub(crate) fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
-    let escape = |cell: String| printable(&cell).replace('\n', " ");
-    let rows: Vec<[String; N]> =
-        std::iter::once(header.map(str::to_owned)).chain(rows).map(|row| row.map(escape)).collect();
-    let widths: [usize; N] =
-        std::array::from_fn(|column| rows.iter().map(|row| row[column].width()).max().unwrap_or(0));
-    let line = |row: &[String; N]| {
-        let cells = row.iter().zip(widths).map(|(cell, width)| cell.clone() + &" ".repeat(width + 2 - cell.width()));
-        cells.collect::<String>().trim_end().to_owned()
-    };
-    rows.iter().map(line).collect::<Vec<_>>().join("\n")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn table_aligns_wide_characters_and_escapes_control_characters() {
-        let rows = [["日本", "a"], ["x", "\x1b[2J"]].map(|row| row.map(str::to_owned));
-        let text = table(["A", "B"], rows.into_iter());
-        assert!(text.starts_with("A     B\n日本  a\nx     "), "{text}");
-        assert!(!text.contains('\x1b'), "{text}");
-    }
 }

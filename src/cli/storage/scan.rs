@@ -7,10 +7,11 @@ use serde::Serialize;
 use shimai_api::{ApiError, ErrorKind, Id};
 use shimai_cluster::catalog::{DiskRole, format_size};
 use shimai_io::date::date;
+use shimai_model::text::table;
 use shimai_pool_disks::{self as pool_disks, Condition, FoundDisk, condition, is_newest};
 
 use super::arguments::Format;
-use super::output::{or_none, print_error, print_json, table};
+use super::output::{or_none, print_error, print_json};
 
 /// One disk in the output.
 #[derive(Serialize)]

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use shimai_model::text::table;
+
 use super::admin_operation::AdminOperation;
 use super::arguments::ArgumentCursor;
 use super::draft::Draft;
@@ -89,7 +91,7 @@ pub fn node_list_with(
     is_reachable: &dyn Fn(&str) -> bool,
     versions: &BTreeMap<String, String>,
 ) -> String {
-    let mut rows = vec![["NODE", "STATE", "STORAGE", "VERSION", "RESOURCES", "ATTRIBUTES"].map(str::to_owned)];
+    let mut rows = Vec::new();
     let mut notes = Vec::new();
     let listed = |items: Vec<String>, separator| if items.is_empty() { "-".to_owned() } else { items.join(separator) };
     for (name, member) in &state.members {
@@ -121,12 +123,8 @@ pub fn node_list_with(
             .flat_map(|it| volume_definitions::undefined_resources(&it.attributes));
         notes.extend(undefined.map(|resource| format!("the volume {resource} is not defined for {name}")));
     }
-    let widths = [0, 1, 2, 3, 4].map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
-    let lines = rows.iter().map(|[padded @ .., attributes]| {
-        let cells = padded.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}"));
-        cells.chain([attributes.clone()]).collect::<Vec<_>>().join("  ")
-    });
-    lines.chain(notes).collect::<Vec<_>>().join("\n")
+    let header = ["NODE", "STATE", "STORAGE", "VERSION", "RESOURCES", "ATTRIBUTES"];
+    std::iter::once(table(header, rows.into_iter())).chain(notes).collect::<Vec<_>>().join("\n")
 }
 
 #[cfg(test)]

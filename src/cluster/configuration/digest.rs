@@ -19,10 +19,7 @@ pub fn of(parameters: &BTreeMap<String, String>, timeout: Option<Duration>) -> S
         let _ = write!(text, " {name}=\"{}\"", escape(value));
     }
     text.push_str("/>\n");
-    Md5::digest(text.as_bytes()).iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    hex::encode(Md5::digest(text.as_bytes()))
 }
 
 fn escape(value: &str) -> String {

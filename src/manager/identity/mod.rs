@@ -124,18 +124,13 @@ impl Identity {
 
 /// SHA-256 of a certificate, in hexadecimal.
 pub(super) fn fingerprint(certificate: &[u8]) -> String {
-    hexadecimal(&Sha256::digest(certificate))
+    hex::encode(Sha256::digest(certificate))
 }
 
 /// The SHA-256 of a certificate given as PEM.
 pub(super) fn fingerprint_of_pem(text: &str) -> Result<String, IdentityError> {
     let certificate = CertificateDer::from_pem_slice(text.as_bytes());
     certificate.map(|certificate| fingerprint(&certificate)).map_err(|_| IdentityError::Text)
-}
-
-/// Encodes bytes as lowercase hexadecimal.
-pub(super) fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Checks that a node name is a valid DNS name, as certificates require.

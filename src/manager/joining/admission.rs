@@ -11,9 +11,7 @@ use tokio::time::timeout;
 use super::intent::{JoinStep, StepReply};
 use super::{JoinReply, JoinRequest, JoinToken, MemberCertificates, NewMember, RejoinRequest};
 use crate::consensus::{Consensus, Inner, ProposeError, RaftTiming};
-use crate::identity::{
-    Authority, IdentityError, fingerprint, fingerprint_of_pem, hexadecimal, is_issued_for, key_fingerprint,
-};
+use crate::identity::{Authority, IdentityError, fingerprint, fingerprint_of_pem, is_issued_for, key_fingerprint};
 use crate::transport::{HANDSHAKE_TIMEOUT, connect_as_member};
 use shimai_cluster::state::{Entry, Member, MemberKind, Refusal, Revision};
 use shimai_io::clock;
@@ -162,7 +160,7 @@ impl Consensus {
         let authority = Authority::read(&inner.settings.folder)?;
         let mut secret = [0; 16];
         fill_random(&mut secret)?;
-        let secret = hexadecimal(&secret);
+        let secret = hex::encode(secret);
         let state = inner.state.current();
         let addresses = state.members.get(&inner.node).map(|member| member.addresses.clone()).unwrap_or_default();
         inner.channels.invitations.open(&secret, invitation)?;

@@ -80,5 +80,5 @@ fn read_volume_start(socket: &Path) -> anyhow::Result<String> {
     });
     connection.close();
     let bytes = bytes.context("the server did not reply")?;
-    Ok(bytes.iter().take(24).map(|byte| format!("{byte:02x}")).collect())
+    Ok(hex::encode(&bytes[..bytes.len().min(24)]))
 }

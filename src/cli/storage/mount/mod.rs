@@ -28,13 +28,14 @@ use shimai_io::loop_device::TemporaryDevice;
 use shimai_io::{file_system, files, mount_table};
 use shimai_manager::agents::mount_users;
 use shimai_model::text::printable;
+use shimai_model::text::table;
 use shimai_model::warning;
 
 use self::record::{Record, StateDirectory};
 use super::arguments::Format;
 use super::backups::fail;
 use super::fetch_view;
-use super::output::{print_json, table};
+use super::output::print_json;
 use crate::arguments::Common;
 
 /// How long the checks wait for the catalog. A backup can also be mounted without a daemon.
