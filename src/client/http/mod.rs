@@ -1,4 +1,4 @@
-//! Opens HTTP connections to one server, with or without TLS, for buckets and webhooks. It uses no proxy.
+//! Opens HTTP connections to one server, with or without TLS, for buckets, webhooks and OTLP. It uses no proxy.
 
 mod tls;
 

@@ -1,11 +1,9 @@
 //! The address of an OpenTelemetry collector, and the request that delivers metrics to it.
 
 use anyhow::{Context, ensure};
-use hyper::client::conn::http1;
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::{Request, Uri};
-use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
+use shimai_client::http::Server;
 
 /// The metrics endpoint of an OpenTelemetry collector.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,12 +27,9 @@ impl OtlpEndpoint {
 
     pub(crate) async fn post(&self, body: String) -> anyhow::Result<()> {
         let request = Request::post(&self.path).header(HOST, &self.address).header(CONTENT_TYPE, "application/json");
-        let (mut sender, connection) = http1::handshake(TokioIo::new(TcpStream::connect(&self.address).await?)).await?;
-        let response = sender.send_request(request.body(body)?);
-        let status = tokio::select! {
-            response = response => response?.status(),
-            Err(error) = connection => return Err(error.into()),
-        };
+        let (host, port) = self.address.rsplit_once(':').expect("the address has a port");
+        let mut connection = Server::new(host, port.parse()?).connect().await?;
+        let status = connection.send_request(request.body(body)?).await?.status();
         ensure!(status.is_success(), "the collector replied {status}");
         Ok(())
     }

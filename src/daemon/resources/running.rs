@@ -231,9 +231,9 @@ impl RunningResource {
 
     /// Puts a Primary under the cluster manager. It must be suspended and disconnected.
     pub(super) async fn hand_over(&self, link: &ManagerLink, checks_members: bool) -> Result<(), RequestError> {
-        let (reply, outcome) = channel();
-        self.handle.hand_over(link.words.clone(), checks_members, reply).map_err(|error| self.unreachable(error))?;
-        self.reply(outcome).await?.map_err(RequestError::Refused)
+        self.ask(|reply| self.handle.hand_over(link.words.clone(), checks_members, reply))
+            .await?
+            .map_err(RequestError::Refused)
     }
 
     /// Replaces the link's certificates, and ends the connections that were opened with another setting of `tls`.
@@ -247,9 +247,7 @@ impl RunningResource {
 
     /// Sets the addresses and socket options for future peer connections.
     pub(crate) async fn set_peer_addresses(&self, peers: Vec<PeerAddresses>) -> Result<(), RequestError> {
-        let (reply, outcome) = channel();
-        self.handle.tune(peers, reply).map_err(|error| self.unreachable(error))?;
-        self.reply(outcome).await?.map_err(RequestError::Refused)
+        self.ask(|reply| self.handle.tune(peers, reply)).await?.map_err(RequestError::Refused)
     }
 
     /// Opens, locks and attaches a volume's backing store.
@@ -259,9 +257,7 @@ impl RunningResource {
 
     /// As [`Self::attach`]; with `force` the disk's owner label is not checked.
     pub(crate) async fn attach_with(&self, volume: usize, force: bool) -> Result<(), RequestError> {
-        let (reply, outcome) = channel();
-        let id = self.handle.attach_with(volume, force, reply).map_err(|error| self.unreachable(error))?;
-        match self.outcome(id, outcome).await {
+        match self.command_once(|reply| self.handle.attach_with(volume, force, reply)).await {
             Err(RequestError::Refused(refusal)) => {
                 return Err(RequestError::Refused(self.explain_attach(volume, refusal).await));
             }
@@ -331,6 +327,16 @@ impl RunningResource {
         result?.map_err(RequestError::Refused)
     }
 
+    /// Sends a request with a reply callback, and waits for the reply.
+    async fn ask<T: Send + 'static, Queued>(
+        &self,
+        send: impl FnOnce(Box<dyn FnOnce(T) + Send>) -> Result<Queued, EngineError>,
+    ) -> Result<T, RequestError> {
+        let (reply, receiver) = channel();
+        send(reply).map_err(|error| self.unreachable(error))?;
+        self.reply(receiver).await
+    }
+
     /// Waits for a reply of the thread, until the thread exits or is given up.
     async fn reply<T>(&self, receiver: oneshot::Receiver<T>) -> Result<T, RequestError> {
         let mut is_abandoned = self.is_abandoned.subscribe();
@@ -353,18 +359,12 @@ impl RunningResource {
 
     /// Returns the resource's status.
     pub(crate) async fn status(&self) -> Result<ResourceStatus, RequestError> {
-        let (sender, receiver) = oneshot::channel();
-        let requested = self.handle.status(Box::new(move |status| drop(sender.send(status))));
-        requested.map_err(|error| self.unreachable(error))?;
-        self.reply(receiver).await
+        self.ask(|reply| self.handle.status(reply)).await
     }
 
     /// What is notable about the attached stores, of one volume or all. Empty if the resource has ended.
     pub(crate) async fn store_notes(&self, number: Option<u16>) -> Vec<shimai_engine::StoreNote> {
-        let (sender, receiver) = oneshot::channel();
-        // A thread that has ended drops the sender.
-        let _ = self.handle.store_notes(Box::new(move |notes| drop(sender.send(notes))));
-        let mut notes = receiver.await.unwrap_or_default();
+        let mut notes = self.ask(|reply| self.handle.store_notes(reply)).await.unwrap_or_default();
         notes.retain(|note| number.is_none_or(|number| number == note.volume));
         notes
     }
@@ -372,9 +372,9 @@ impl RunningResource {
     /// Requests the resource's status and vitals for monitoring. Unlike with [`Self::status`], the request is already
     /// sent when this returns, so that many resources reply at once.
     pub(crate) fn inspect(&self) -> oneshot::Receiver<Inspection> {
-        let (sender, receiver) = oneshot::channel();
+        let (reply, receiver) = channel();
         // A thread that has ended drops the sender.
-        let _ = self.handle.inspect(Box::new(move |found| drop(sender.send(found))));
+        let _ = self.handle.inspect(reply);
         receiver
     }
 
@@ -388,10 +388,7 @@ impl RunningResource {
         &self,
         request: fn(Box<dyn FnOnce(T) + Send>) -> shimai_engine::ResumeRequest,
     ) -> Result<T, RequestError> {
-        let (sender, receiver) = oneshot::channel();
-        let requested = self.handle.request_resume(request(Box::new(move |reply| drop(sender.send(reply)))));
-        requested.map_err(|error| self.unreachable(error))?;
-        self.reply(receiver).await
+        self.ask(|reply| self.handle.request_resume(request(reply))).await
     }
 
     /// The id of this node's unbroken period as Primary, under which local block devices may be served.
@@ -401,10 +398,7 @@ impl RunningResource {
 
     /// Returns the split-brain report, with at most `ranges_max` ranges per volume.
     pub(crate) async fn split_brain(&self, ranges_max: usize) -> Result<SplitBrainReport, RequestError> {
-        let (sender, receiver) = oneshot::channel();
-        let requested = self.handle.split_brain(ranges_max, Box::new(move |report| drop(sender.send(report))));
-        requested.map_err(|error| self.unreachable(error))?;
-        self.reply(receiver).await
+        self.ask(|reply| self.handle.split_brain(ranges_max, reply)).await
     }
 
     /// Waits for a volume's verify, or inspects or repairs what it found.
@@ -413,17 +407,12 @@ impl RunningResource {
         volume: usize,
         request: DifferenceRequest,
     ) -> Result<(), RequestError> {
-        let (reply, outcome) = channel();
-        let id = self.handle.request_difference(volume, request, reply).map_err(|error| self.unreachable(error))?;
-        self.outcome(id, outcome).await
+        self.command_once(|reply| self.handle.request_difference(volume, request, reply)).await
     }
 
     /// The differences of each volume, with at most so many ranges.
     pub(crate) async fn differences(&self, ranges_max: usize) -> Result<Vec<Option<Differences>>, RequestError> {
-        let (sender, receiver) = oneshot::channel();
-        let requested = self.handle.differences(ranges_max, Box::new(move |all| drop(sender.send(all))));
-        requested.map_err(|error| self.unreachable(error))?;
-        self.reply(receiver).await
+        self.ask(|reply| self.handle.differences(ranges_max, reply)).await
     }
 
     /// Follows the size of the differences in bytes. The channel closes when the resource's thread ends.
@@ -448,9 +437,7 @@ impl RunningResource {
 
     /// Starts exporting a volume's undo snapshot if `show` is set, and otherwise stops the export.
     pub(crate) async fn undo(&self, volume: usize, show: bool) -> Result<(), RequestError> {
-        let (reply, outcome) = channel();
-        self.handle.undo(volume, show, reply).map_err(|error| self.unreachable(error))?;
-        self.reply(outcome).await?.map_err(RequestError::Refused)
+        self.ask(|reply| self.handle.undo(volume, show, reply)).await?.map_err(RequestError::Refused)
     }
 
     /// Makes a checkpoint and exports its images.
@@ -459,17 +446,11 @@ impl RunningResource {
         id: CheckpointId,
         since: Option<CheckpointId>,
     ) -> Result<(), RequestError> {
-        let (reply, outcome) = channel();
-        self.handle.make_checkpoint(id, since, reply).map_err(|error| self.unreachable(error))?;
-        self.reply(outcome).await?.map_err(RequestError::Refused)
+        self.ask(|reply| self.handle.make_checkpoint(id, since, reply)).await?.map_err(RequestError::Refused)
     }
 
     pub(crate) async fn checkpoints(&self) -> Result<Vec<CheckpointStatus>, RequestError> {
-        let (sender, receiver) = oneshot::channel();
-        self.handle
-            .checkpoints(Box::new(move |all| drop(sender.send(all))))
-            .map_err(|error| self.unreachable(error))?;
-        self.reply(receiver).await
+        self.ask(|reply| self.handle.checkpoints(reply)).await
     }
 
     pub(crate) fn release_images(&self, id: CheckpointId) -> Result<(), RequestError> {
@@ -580,9 +561,7 @@ impl RunningResource {
         if self.rules == Rules::Pair {
             return Ok(None);
         }
-        let (sender, receiver) = oneshot::channel();
-        self.request_copies(CopyRequest::Status(Box::new(move |status| drop(sender.send(status)))))?;
-        self.reply(receiver).await
+        self.ask(|reply| self.handle.request_copies(CopyRequest::Status(reply))).await
     }
 
     /// Adds new peers, gives the others their options, and sets `on-no-quorum`.
@@ -611,7 +590,7 @@ pub(crate) fn volumes(resource: &Resource, number: Option<u16>) -> Result<Vec<us
 }
 
 /// Returns a reply callback, and the receiver on which its result arrives.
-fn channel() -> (ReplyCallback, oneshot::Receiver<Result<(), Refusal>>) {
+fn channel<T: Send + 'static>() -> (Box<dyn FnOnce(T) + Send>, oneshot::Receiver<T>) {
     let (sender, receiver) = oneshot::channel();
     (Box::new(move |result| drop(sender.send(result))), receiver)
 }
