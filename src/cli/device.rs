@@ -93,7 +93,7 @@ async fn operate(common: &Common, run_dir: &Path, command: &DeviceCommand) -> Re
     let resource =
         target.resource.as_deref().ok_or_else(|| AgentResult::because(code::NOT_CONFIGURED, "name one resource"))?;
     let of = |volume| Device::new(run_dir, resource, volume, common.deadline(false).unwrap_or_default());
-    let present = target.volume.map_or_else(|| Device::try_volumes(run_dir, resource), |volume| Ok(vec![volume]));
+    let present = target.volume.map_or_else(|| Device::volumes(run_dir, resource), |volume| Ok(vec![volume]));
     let present = present.map_err(|error| AgentResult::because(code::FAILED, error.to_string()))?;
     match command {
         DeviceCommand::Attach { device, front_end, .. } => {

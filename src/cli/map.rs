@@ -90,10 +90,10 @@ pub(super) fn map(options: &Map) -> anyhow::Result<u8> {
     // The device must outlive the terminal from which it was created.
     SigSet::from(Signal::SIGHUP).thread_block()?;
     let mut first = None;
-    if device.bytes().is_none() {
+    if device.bytes()?.is_none() {
         let opened = open_with_retries(&address, &device, Duration::from_secs(options.open_timeout))?;
         device.connect(first.insert(opened)).map_err(|error| device_error(&device, error))?;
-        ensure!(device.bytes().is_some(), "this needs Linux 5.14; next: nbd-client -d /dev/nbd{}", device.index);
+        ensure!(device.bytes()?.is_some(), "this needs Linux 5.14; next: nbd-client -d /dev/nbd{}", device.index);
     }
     prepare_for_users(&device)?;
     let _ = sd_notify::notify(&[NotifyState::Ready]);
@@ -151,8 +151,9 @@ fn open_with_retries(address: &ExportAddress, device: &NbdDevice, timeout: Durat
 /// errors.
 fn keep_connected(address: &ExportAddress, device: &NbdDevice, mut opened: Option<NbdConnection>) {
     let mut last_message = String::new();
-    while let Some(bytes) = device.bytes() {
-        let message = match reconnect_if_needed(address, device, bytes, &mut opened) {
+    while let Some(bytes) = device.bytes().transpose() {
+        let connected = bytes.map_err(Into::into).and_then(|it| reconnect_if_needed(address, device, it, &mut opened));
+        let message = match connected {
             Ok(()) => format!("connected to {}", device.backend),
             Err(error) => format!("{error:#}"),
         };
@@ -183,7 +184,7 @@ fn reconnect_if_needed(
     };
     // Check the device again: opening takes time, and the driver does not protect a device that another program has
     // since created without a backend name.
-    device.bytes().map_or(Ok(()), |_| device.offer(opened)).map_err(|error| device_error(device, error))
+    device.bytes()?.map_or(Ok(()), |_| device.offer(opened)).map_err(|error| device_error(device, error))
 }
 
 fn open(address: &ExportAddress, device: &NbdDevice, bytes_min: u64) -> anyhow::Result<NbdConnection> {

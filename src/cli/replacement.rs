@@ -63,31 +63,30 @@ pub(super) fn replace_daemon(common: &Common, is_dry_run: bool) -> anyhow::Resul
 
 pub(super) fn wait_resume(common: &Common, resource: Option<&str>) -> anyhow::Result<u8> {
     let words: Vec<&str> = [WAIT].into_iter().chain(resource).collect();
-    let has_waiting_device = || {
-        let mut devices = local_devices(&common.run_dir).into_iter();
-        devices.any(|device| device.promotion_id.is_some() && resource.is_none_or(|name| name == device.resource))
+    let has_waiting_device = || -> anyhow::Result<bool> {
+        let mut devices = local_devices(&common.run_dir)?.into_iter();
+        Ok(devices.any(|device| device.promotion_id.is_some() && resource.is_none_or(|name| name == device.resource)))
     };
-    let failed_devices = || -> Vec<KernelDevice> {
-        let devices = KernelDevice::all(&common.run_dir).into_iter();
-        devices
-            .filter(|device| device.has_failed && resource.is_none_or(|name| name == device.target.resource))
-            .collect()
+    let failed_devices = || -> anyhow::Result<Vec<KernelDevice>> {
+        let mut devices = KernelDevice::all(&common.run_dir)?;
+        devices.retain(|device| device.has_failed && resource.is_none_or(|name| name == device.target.resource));
+        Ok(devices)
     };
-    if !is_handover_pending(common) && !has_waiting_device() {
+    if !is_handover_pending(common) && !has_waiting_device()? {
         // Nothing is left to wait for, but a running daemon knows whether its takeover has failed.
         let is_known = matches!(request(common, &[PROBE], Some(QUERY_TIMEOUT)), Ok(Ok(_)));
         let failure = is_known.then(|| request(common, &words, Some(QUERY_TIMEOUT)).ok()?.err()).flatten();
-        return failure.map_or_else(|| report_failed(failed_devices().first()), |failure| Ok(exit_code(failure)));
+        return failure.map_or_else(|| report_failed(failed_devices()?.first()), |failure| Ok(exit_code(failure)));
     }
-    let failed_earlier = failed_devices();
+    let failed_earlier = failed_devices()?;
     match wait(common, &words, |waited| is_handover_pending(common) || waited < RESTART_TIMEOUT)? {
         Ok(true) => {
             // Pacemaker's agent must learn of the takeover, which a device that had failed before it was no part of.
-            report_failed(failed_devices().iter().find(|device| !failed_earlier.contains(device)))?;
+            report_failed(failed_devices()?.iter().find(|device| !failed_earlier.contains(device)))?;
             tell!("the new daemon has taken over");
             Ok(0)
         }
-        Ok(false) => report_failed(failed_devices().first()),
+        Ok(false) => report_failed(failed_devices()?.first()),
         Err(failure) => Ok(exit_code(failure)),
     }
 }

@@ -56,20 +56,14 @@ impl Cgroup {
     }
 
     /// The processes in the cgroup that are visible in this PID namespace.
-    #[must_use]
-    pub fn processes(&self) -> Vec<Pid> {
-        self.try_processes().unwrap_or_default()
-    }
-
-    /// Like [`Self::processes`], with an error if the list cannot be read.
-    pub fn try_processes(&self) -> Result<Vec<Pid>, files::ReadError> {
+    pub fn processes(&self) -> Result<Vec<Pid>, files::ReadError> {
         let lines = files::read_attribute(&self.0.join(PROCESSES))?.unwrap_or_default();
         Ok(lines.lines().filter_map(|line| line.parse().ok()).filter(|number| *number > 0).map(Pid::from_raw).collect())
     }
 
-    /// Sends SIGKILL to every process currently in the cgroup.
+    /// Sends SIGKILL to every process currently in the cgroup, if their list can be read.
     pub fn kill(&self) {
-        self.processes().into_iter().for_each(|process| _ = kill(process, Signal::SIGKILL));
+        self.processes().into_iter().flatten().for_each(|process| _ = kill(process, Signal::SIGKILL));
     }
 
     /// Removes the cgroup unless it contains processes.

@@ -63,13 +63,7 @@ pub struct NbdDevice {
 
 impl NbdDevice {
     /// The device size in bytes, if the device is configured with this backend identifier.
-    #[must_use]
-    pub fn bytes(&self) -> Option<u64> {
-        self.try_bytes().ok()?
-    }
-
-    /// Like [`Self::bytes`], with an error if sysfs cannot be read.
-    pub fn try_bytes(&self) -> Result<Option<u64>, ReadError> {
+    pub fn bytes(&self) -> Result<Option<u64>, ReadError> {
         let read = |name| files::read_attribute(format!("/sys/block/nbd{}/{name}", self.index).as_ref());
         if read("backend")?.as_ref() != Some(&self.backend) {
             return Ok(None);
@@ -110,7 +104,7 @@ impl NbdDevice {
     /// # Errors
     /// The driver refused. A device with another backend identifier is left alone, which is no error.
     pub fn disconnect(&self) -> io::Result<()> {
-        self.try_bytes()?.map_or(Ok(()), |_| disconnect(self.index))
+        self.bytes()?.map_or(Ok(()), |_| disconnect(self.index))
     }
 
     fn identity(&self) -> Vec<u8> {

@@ -46,7 +46,7 @@ pub(super) fn run(mut arguments: Arguments) -> u8 {
 fn with_manual_devices(common: &Common, only: Option<&str>) -> Vec<String> {
     let mut names: Vec<String> = match only {
         Some(name) => vec![name.to_owned()],
-        None => local_devices(&common.run_dir).into_iter().map(|device| device.resource).collect(),
+        None => local_devices(&common.run_dir).into_iter().flatten().map(|device| device.resource).collect(),
     };
     names.sort();
     names.dedup();

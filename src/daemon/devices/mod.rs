@@ -213,7 +213,7 @@ pub(super) async fn take_over(
             && device.is_usable()
             && !node.devices.is_served(device.token)
     };
-    for device in retry_or_skip(|| KernelDevice::try_all(node.run_dir())).await.into_iter().filter(is_waiting) {
+    for device in retry_or_skip(|| KernelDevice::all(node.run_dir())).await.into_iter().filter(is_waiting) {
         continue_device(node, &Server::Resource(Arc::clone(running)), device, is_planned).await?;
     }
     Ok(())
@@ -277,7 +277,7 @@ pub(super) async fn shut_down(node: &Arc<Node>) {
     removing.join_all().await;
     let mut stopping = tokio::task::JoinSet::new();
     for device in
-        retry_or_skip(|| KernelDevice::try_all(node.run_dir())).await.into_iter().filter(|device| !device.has_failed)
+        retry_or_skip(|| KernelDevice::all(node.run_dir())).await.into_iter().filter(|device| !device.has_failed)
     {
         let node = Arc::clone(node);
         stopping.spawn(async move {

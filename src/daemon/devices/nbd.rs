@@ -212,7 +212,7 @@ impl Connection {
         let device = self.device.nbd();
         let opened = Arc::clone(&self.opened);
         // The driver would give the socket to a later device with this number, if that has no backend identifier.
-        blocking(move || device.bytes().map_or(Err(ErrorKind::NotFound.into()), |_| device.offer(&opened))).await
+        blocking(move || device.bytes()?.map_or(Err(ErrorKind::NotFound.into()), |_| device.offer(&opened))).await
     }
 }
 

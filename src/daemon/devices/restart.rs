@@ -36,7 +36,7 @@ pub(crate) struct PausedPromotion {
 pub(crate) async fn stop(node: &Node, name: &str, limit: Duration) -> Option<PausedPromotion> {
     let _guard = node.resource_locks.acquire(name, Verb::Down, &ReplySink::discarding()).await;
     let running = node.find(name)?;
-    let devices = retry_or_skip(|| KernelDevice::try_all(node.run_dir())).await;
+    let devices = retry_or_skip(|| KernelDevice::all(node.run_dir())).await;
     let devices = devices.into_iter().filter(|device| device.target.resource == name);
     let tasks: Vec<_> = devices.filter_map(|device| node.devices.instruct(device.token, Instruction::Keep)).collect();
     if !matches!(timeout(STEP_TIMEOUT, pause_and_stop(node, &running)).await, Ok(Ok(()))) {

@@ -20,7 +20,7 @@ use shimai_io::files::retry_or_skip;
 use shimai_io::task::boxed;
 use shimai_io::watched::Watched;
 use shimai_io::{clock, sync_witness};
-use shimai_manager::agents::{ForwardedName, KernelDevice, fail_devices, try_local_devices};
+use shimai_manager::agents::{ForwardedName, KernelDevice, fail_devices, local_devices};
 use shimai_model::time::Instant;
 use shimai_replica::ResumeRefusal;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
@@ -164,7 +164,7 @@ pub(crate) async fn prepare(node: &Node) -> Takeover {
     let crash_timeout = CRASH_RESUME_TIMEOUT + crate::resources::timeouts::extra_wait_for_previous_daemon(run_dir);
     let deadline_for =
         |is_managed| planned_deadline.unwrap_or(now + if is_managed { crash_timeout } else { REPLACEMENT_TIMEOUT });
-    let found = retry_or_skip(|| try_local_devices(run_dir)).await;
+    let found = retry_or_skip(|| local_devices(run_dir)).await;
     let of_resources = found.into_iter().filter(|it| ForwardedName::parse(&it.resource).is_none());
     let devices: Vec<(String, u64)> =
         of_resources.filter_map(|device| Some((device.resource, device.promotion_id?))).collect();
@@ -302,7 +302,7 @@ pub(crate) async fn wait(node: &Node, resource: Option<&str>) -> Result<bool, Re
         && node.resumptions.has_failed(running.name())
         && let promotion @ Some(_) = running.promotion_id().await
         // A promotion continues although its device could not.
-        && KernelDevice::try_all(node.run_dir()).is_ok_and(|all| !all.iter().any(|it| it.has_failed && it.promotion_id == promotion))
+        && KernelDevice::all(node.run_dir()).is_ok_and(|all| !all.iter().any(|it| it.has_failed && it.promotion_id == promotion))
     {
         // The node has been promoted again since the failure.
         node.resumptions.progress.send_modify(|progress| _ = progress.results.remove(running.name()));

@@ -11,7 +11,7 @@ use shimai_io::clock;
 use shimai_io::files::retry_or_skip;
 use shimai_io::task::boxed;
 use shimai_manager::Manager;
-use shimai_manager::agents::{flush_device, stop_file_system_calls, try_local_devices};
+use shimai_manager::agents::{flush_device, local_devices, stop_file_system_calls};
 use shimai_model::time::Instant;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -55,10 +55,8 @@ pub(crate) async fn prepare(node: &Node) {
 /// Writes the dirty pages of the devices that end with this daemon.
 async fn flush_failing_devices(node: &Node) {
     let mut flushes = JoinSet::new();
-    for device in retry_or_skip(|| try_local_devices(node.run_dir()))
-        .await
-        .into_iter()
-        .filter(|device| device.promotion_id.is_none())
+    for device in
+        retry_or_skip(|| local_devices(node.run_dir())).await.into_iter().filter(|device| device.promotion_id.is_none())
     {
         tracing::warn!(
             resource = device.resource,

@@ -5,7 +5,7 @@ use std::sync::Weak;
 
 use shimai_io::retry::{Importance, Retry};
 use shimai_io::task::spawn_blocking;
-use shimai_manager::agents::{ForwardedName, LocalDevice, grow_devices, local_devices, try_local_devices};
+use shimai_manager::agents::{ForwardedName, LocalDevice, grow_devices, local_devices};
 use shimai_model::state::Role;
 use tokio::sync::watch;
 
@@ -48,15 +48,15 @@ pub(crate) async fn grow(run_dir: &Path, running: &RunningResource, volume: u16)
 pub(crate) async fn kernel_names(node: &Node, resource: &str) -> Result<Vec<String>, RequestError> {
     let run_dir = node.run_dir().to_owned();
     let mut devices =
-        spawn_blocking(move || try_local_devices(&run_dir)).await.map_err(|_| RequestError::Interrupted)??;
+        spawn_blocking(move || local_devices(&run_dir)).await.map_err(|_| RequestError::Interrupted)??;
     devices.retain(|device| {
         device.resource == resource || ForwardedName::parse(&device.resource).is_some_and(|it| it.volume == resource)
     });
     Ok(devices.iter().filter_map(|device| Some(device.path.file_name()?.to_str()?.to_owned())).collect())
 }
 
-/// The node's working devices.
+/// The node's working devices, for display. The list is empty if they cannot be read.
 pub(crate) async fn list(node: &Node) -> Vec<LocalDevice> {
     let run_dir = node.run_dir().to_owned();
-    spawn_blocking(move || local_devices(&run_dir)).await.unwrap_or_default()
+    spawn_blocking(move || local_devices(&run_dir).unwrap_or_default()).await.unwrap_or_default()
 }

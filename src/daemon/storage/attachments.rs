@@ -41,7 +41,7 @@ const LAST_FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Writes the dirty pages of all attached devices, before a shutdown takes their volumes away.
 pub(crate) async fn flush_all(node: &Node) {
     let mut flushes = JoinSet::new();
-    for name in retry_or_skip(|| AttachedDevice::try_volumes(node.run_dir())).await {
+    for name in retry_or_skip(|| AttachedDevice::volumes(node.run_dir())).await {
         let Ok(device) = AttachedDevice::new(node.run_dir(), &name) else { continue };
         flushes.spawn(boxed(async move {
             tracing::warn!(resource = name, "the volume is still attached, and its device fails with this shutdown");

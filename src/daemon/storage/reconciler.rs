@@ -25,7 +25,7 @@ const AUDIT_INTERVAL: Duration = Duration::from_secs(10);
 /// Wakes the volumes that this node has files of. One may have been deleted or detached while the node was down.
 fn wake_leftovers(node: &Node, reconciler: &mut Reconciler) -> Result<(), ReadError> {
     volume_files::defined_names(node)?.iter().for_each(|name| reconciler.wake(name, Duty::Steps));
-    let attached = AttachedDevice::try_volumes(node.run_dir())?.into_iter();
+    let attached = AttachedDevice::volumes(node.run_dir())?.into_iter();
     attached
         .filter(|name| ForwardedName::parse(name).is_none())
         .for_each(|name| reconciler.wake(&name, Duty::Attachment));

@@ -16,7 +16,7 @@ use shimai_io::file_system::cached_status;
 use shimai_io::files::ReadError;
 use shimai_io::mount_table::{self, MountEntry};
 use shimai_io::task::spawn_blocking;
-use shimai_manager::agents::{ForwardedName, try_local_devices};
+use shimai_manager::agents::{ForwardedName, local_devices};
 use shimai_watch::space::{VolumeSpace, file_system_warning};
 
 use super::measurements::Measurements;
@@ -145,7 +145,7 @@ async fn measure_file_systems(node: &Node, catalog: &Catalog) -> BTreeMap<String
 
 /// The first mount of each local block device, with the device's resource. It reads only the kernel's tables.
 fn mounted_devices(run_dir: &Path) -> Result<Vec<(String, MountEntry)>, ReadError> {
-    let devices = try_local_devices(run_dir)?;
+    let devices = local_devices(run_dir)?;
     let mounts = mount_table::read()?;
     let mount_of = |device: &Path| {
         let number = cached_status(device).ok()?.block_device;

@@ -98,7 +98,7 @@ pub(crate) async fn local(node: &Arc<Node>, name: &str) -> Result<LocalUsers, Ca
         }
     }
     users.has_device = node.find(name).is_some()
-        && !Device::try_volumes(&run_dir, name).map_err(|error| CatalogError::new(error.to_string()))?.is_empty();
+        && !Device::volumes(&run_dir, name).map_err(|error| CatalogError::new(error.to_string()))?.is_empty();
     // Another program can open the export names that are meant for block devices.
     users.has_client |= serves_device(node, name) && !is_device_expected && !users.has_device;
     Ok(users)

@@ -16,7 +16,7 @@ use super::device_users::{DeviceTree, UsersError, describe, search};
 use super::disk::{LINK_DIRECTORY, VolumeDisk, create_link, is_free, unlink};
 use super::helper::{self, FileSystemError, Request};
 use super::kernel_device::{create_state_directory, state_files};
-use super::local_devices::{fail_device, try_local_devices};
+use super::local_devices::{fail_device, local_devices};
 use super::loop_device;
 use super::unknown::Unknown;
 use super::volume_mounts::is_probing;
@@ -76,13 +76,7 @@ impl AttachedDevice {
     }
 
     /// The volumes that have such a device, or the remains of one.
-    #[must_use]
-    pub fn volumes(run_dir: &Path) -> Vec<String> {
-        Self::try_volumes(run_dir).unwrap_or_default()
-    }
-
-    /// Like [`Self::volumes`], with an error instead of an empty list if the state files cannot be listed.
-    pub fn try_volumes(run_dir: &Path) -> Result<Vec<String>, ReadError> {
+    pub fn volumes(run_dir: &Path) -> Result<Vec<String>, ReadError> {
         let volume = |marker: PathBuf| Some(marker.file_stem()?.to_str()?.strip_suffix(".0")?.to_owned());
         Ok(state_files(run_dir, MARKER)?.into_iter().filter_map(volume).collect())
     }
@@ -123,7 +117,7 @@ impl AttachedDevice {
         let (disk, link) = (self.disk(), Path::new(LINK_DIRECTORY).join(name));
         self.discard().await?;
         if let Some(other) =
-            try_local_devices(&disk.run_dir).map_err(Unknown)?.into_iter().find(|it| it.resource == disk.resource)
+            local_devices(&disk.run_dir).map_err(Unknown)?.into_iter().find(|it| it.resource == disk.resource)
         {
             return Err(AttachError::OtherDevice(other.path));
         }

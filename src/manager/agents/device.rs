@@ -19,7 +19,7 @@ use super::disk::{VolumeDisk, create_link, unlink};
 use super::front_end::FrontEnd;
 use super::helper::Request;
 use super::kernel_device::create_state_directory;
-use super::local_devices::try_local_devices;
+use super::local_devices::local_devices;
 use super::loop_device;
 use super::script::{plain_environment, run_for_result};
 use super::unknown::Unknown;
@@ -70,13 +70,7 @@ impl Device {
     }
 
     /// The volumes of a resource that have a device, or the state files of one.
-    #[must_use]
-    pub fn volumes(run_dir: &Path, resource: &str) -> Vec<u16> {
-        Self::try_volumes(run_dir, resource).unwrap_or_default()
-    }
-
-    /// Like [`Self::volumes`], with an error instead of an empty list if the state files cannot be listed.
-    pub fn try_volumes(run_dir: &Path, resource: &str) -> Result<Vec<u16>, ReadError> {
+    pub fn volumes(run_dir: &Path, resource: &str) -> Result<Vec<u16>, ReadError> {
         let number = |file: &PathBuf| {
             file.file_name()?.to_str()?.strip_prefix(resource)?.strip_prefix('.')?.strip_suffix(".name")?.parse().ok()
         };
@@ -111,7 +105,7 @@ impl Device {
             }
             (Some(_), _) => drop(ResourceDevices::of_volume(&device.disk)?.remove_if_unused().await?),
             // The cluster's agents have created it.
-            _ if try_local_devices(run_dir)
+            _ if local_devices(run_dir)
                 .map_err(Unknown)?
                 .iter()
                 .any(|it| it.resource == resource && it.volume == volume) =>
@@ -379,7 +373,7 @@ mod tests {
             fs::create_dir(device.state_file(extension)).unwrap();
             let failure = device.detach().await.unwrap_err();
             assert!(failure.reason.contains(&format!("data.0.{extension}")), "{}", failure.reason);
-            assert_eq!(Device::volumes(run_dir, "data"), [0]);
+            assert_eq!(Device::volumes(run_dir, "data").unwrap(), [0]);
         }
     }
 
@@ -390,6 +384,6 @@ mod tests {
         let device = Device::new(run_dir, "data", 0, Duration::from_secs(600)).unwrap().with_front_end(FrontEnd::Ublk);
         let refusal = device.attach(&run_dir.join("link")).await.unwrap_err();
         assert!(refusal.reason.contains("shimaid is not running"), "{}", refusal.reason);
-        assert!(Device::volumes(run_dir, "data").is_empty());
+        assert!(Device::volumes(run_dir, "data").unwrap().is_empty());
     }
 }

@@ -59,7 +59,7 @@ async fn watch(run_dir: &Path, limit: Duration) -> io::Result<Infallible> {
 
 /// The devices of the daemons that serve none of theirs. A daemon that serves one also decides about its others.
 async fn unserved_devices(run_dir: &Path) -> io::Result<Vec<KernelDevice>> {
-    let mut devices = shimai_io::files::retry_or_skip(|| KernelDevice::try_all(run_dir)).await;
+    let mut devices = shimai_io::files::retry_or_skip(|| KernelDevice::all(run_dir)).await;
     let mut serving = None;
     devices.retain(|device| !device.has_failed);
     for device in &devices {

@@ -75,14 +75,14 @@ async fn fail_after_timeout(run_dir: &Path, daemon: u64, limit: Duration) -> io:
     }
     let deadline = Instant::now() + limit;
     let is_waiting = |device: &KernelDevice| device.daemon == daemon && !device.has_failed;
-    let may_wait = || KernelDevice::try_all(run_dir).map_or(true, |devices| devices.iter().any(is_waiting));
+    let may_wait = || KernelDevice::all(run_dir).map_or(true, |devices| devices.iter().any(is_waiting));
     while may_wait() && Instant::now() < deadline {
         tokio::select! {
             () = sleep(CHECK_INTERVAL) => {}
             _ = terminate.recv() => break,
         }
     }
-    let devices = retry_or_skip(|| KernelDevice::try_all(run_dir)).await;
+    let devices = retry_or_skip(|| KernelDevice::all(run_dir)).await;
     let results: Vec<_> = devices.into_iter().filter(is_waiting).map(fail_abandoned).collect();
     results.into_iter().collect()
 }

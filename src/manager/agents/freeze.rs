@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::device_users::search;
 use super::helper::{self, FileSystemError, Helper, MountPoint, Reply, Request};
 use super::thaw::{Marker, markers};
-use super::{AttachedDevice, try_mounted_at};
+use super::{AttachedDevice, mounted_at};
 use shimai_io::task::{boxed, spawn_blocking};
 
 /// How long the file system may take to write its dirty pages before the freeze.
@@ -70,7 +70,7 @@ impl MountedFileSystem {
     pub async fn find(run_dir: &Path, volume: &str) -> Result<Option<Self>, FreezeError> {
         let (run_dir, volume) = (run_dir.to_owned(), volume.to_owned());
         let find = move || -> Result<Option<Self>, FreezeError> {
-            let Some((device, directory)) = try_mounted_at(&run_dir, &volume).map_err(io::Error::from)? else {
+            let Some((device, directory)) = mounted_at(&run_dir, &volume).map_err(io::Error::from)? else {
                 return Ok(None);
             };
             let mount = MountPoint { directory, device: fs::metadata(&device)?.rdev() };

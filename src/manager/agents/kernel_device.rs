@@ -93,13 +93,7 @@ impl KernelDevice {
     }
 
     /// The records of all devices in a daemon's run directory, also of failed ones.
-    #[must_use]
-    pub fn all(run_dir: &Path) -> Vec<Self> {
-        Self::try_all(run_dir).unwrap_or_default()
-    }
-
-    /// Like [`Self::all`], with an error instead of an empty list if the records cannot be read.
-    pub fn try_all(run_dir: &Path) -> Result<Vec<Self>, ReadError> {
+    pub fn all(run_dir: &Path) -> Result<Vec<Self>, ReadError> {
         state_files(run_dir, EXTENSION)?.iter().filter_map(|path| Self::read(path).transpose()).collect()
     }
 
@@ -124,7 +118,7 @@ impl KernelDevice {
                 FrontEnd::Ublk => {
                     self.ublk().map_or_else(|error| error.kind() != io::ErrorKind::NotFound, UblkDevice::is_started)
                 }
-                _ => !matches!(self.nbd().try_bytes(), Ok(None)),
+                _ => !matches!(self.nbd().bytes(), Ok(None)),
             }
     }
 
@@ -257,7 +251,7 @@ mod tests {
         fs::create_dir_all(run_dir.path().join("agents/disks")).unwrap();
         let record = include_str!("../../../tests/compat/run_directory/data.0.device");
         fs::write(run_dir.path().join("agents/disks/data.0.device"), record).unwrap();
-        let [device] = &KernelDevice::all(run_dir.path())[..] else { panic!("one record is expected") };
+        let [device] = &KernelDevice::all(run_dir.path()).unwrap()[..] else { panic!("one record is expected") };
         assert_eq!((device.path(), device.promotion_id), ("/dev/ublkb3".into(), Some(u64::MAX)));
         assert_eq!(serde_json::to_string(device).unwrap(), record.trim_end());
     }
@@ -271,7 +265,10 @@ mod tests {
         assert!(!earlier.has_been_stopped());
         device.fail().unwrap();
         assert!(earlier.has_been_stopped());
-        assert!(KernelDevice::all(run_dir.path())[0].has_failed && run_dir.path().join("link").read_link().is_err());
+        assert!(
+            KernelDevice::all(run_dir.path()).unwrap()[0].has_failed
+                && run_dir.path().join("link").read_link().is_err()
+        );
         assert_eq!(create(run_dir.path()).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
     }
 
@@ -298,7 +295,7 @@ mod tests {
         let device = create(run_dir.path()).unwrap();
         fs::remove_file(&device.record).unwrap();
         fs::create_dir(&device.record).unwrap();
-        assert_eq!(KernelDevice::try_all(run_dir.path()).unwrap_err().path, device.record);
+        assert_eq!(KernelDevice::all(run_dir.path()).unwrap_err().path, device.record);
         assert!(!device.has_been_stopped());
         assert!(device.remove().is_err());
     }
@@ -311,7 +308,7 @@ mod tests {
         let new = create(run_dir.path()).unwrap();
         std::os::unix::fs::symlink(new.path(), run_dir.path().join("link")).unwrap();
         old.remove().unwrap();
-        assert_eq!(KernelDevice::all(run_dir.path()), [new]);
+        assert_eq!(KernelDevice::all(run_dir.path()).unwrap(), [new]);
         assert!(run_dir.path().join("link").read_link().is_ok());
     }
 }

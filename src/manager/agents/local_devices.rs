@@ -26,21 +26,14 @@ pub struct LocalDevice {
 }
 
 /// Returns the devices that exist in the kernel and have not been failed. It does not wait for any of them.
-#[must_use]
-pub fn local_devices(run_dir: &Path) -> Vec<LocalDevice> {
-    try_local_devices(run_dir).unwrap_or_default()
-}
-
-/// Like [`local_devices`], with an error instead of an empty list if the devices are unknown.
-pub fn try_local_devices(run_dir: &Path) -> Result<Vec<LocalDevice>, ReadError> {
-    let served =
-        KernelDevice::try_all(run_dir)?.into_iter().filter(KernelDevice::is_usable).map(|device| LocalDevice {
-            path: device.path(),
-            resource: device.target.resource,
-            volume: device.target.volume,
-            promotion_id: device.promotion_id,
-            front_end: device.front_end,
-        });
+pub fn local_devices(run_dir: &Path) -> Result<Vec<LocalDevice>, ReadError> {
+    let served = KernelDevice::all(run_dir)?.into_iter().filter(KernelDevice::is_usable).map(|device| LocalDevice {
+        path: device.path(),
+        resource: device.target.resource,
+        volume: device.target.volume,
+        promotion_id: device.promotion_id,
+        front_end: device.front_end,
+    });
     let mut devices = Vec::from_iter(served);
     for (extension, front_end) in [("nbd", FrontEnd::Nbd), ("loop", FrontEnd::Fuse)] {
         let find = if front_end == FrontEnd::Nbd { nbd_client_device } else { loop_device::recorded };
@@ -67,7 +60,7 @@ fn volume_of(file: &Path) -> Option<(String, u16)> {
 /// # Errors
 /// The message names a device that would fail, and says what to do.
 pub fn check_devices_outlive_daemon(run_dir: &Path) -> Result<(), String> {
-    let devices = try_local_devices(run_dir).map_err(|error| error.to_string())?;
+    let devices = local_devices(run_dir).map_err(|error| error.to_string())?;
     let found = devices.into_iter().find(|device| device.promotion_id.is_none());
     let Some(LocalDevice { resource, volume, .. }) = found else { return Ok(()) };
     if let Some(super::ForwardedName { volume, .. }) = super::ForwardedName::parse(&resource) {
@@ -89,7 +82,7 @@ pub fn check_devices_outlive_daemon(run_dir: &Path) -> Result<(), String> {
 /// Fails the waiting and all later requests of a resource's devices that outlive a daemon, except those that belong to the
 /// promotion `keep`. Their records stay until they are detached.
 pub async fn fail_devices(run_dir: &Path, resource: &str, keep: Option<u64>) {
-    for device in retry_or_skip(|| KernelDevice::try_all(run_dir)).await {
+    for device in retry_or_skip(|| KernelDevice::all(run_dir)).await {
         let is_kept = keep.is_some() && device.promotion_id == keep;
         if device.target.resource == resource && !device.has_failed && !is_kept {
             fail_device(device).await;

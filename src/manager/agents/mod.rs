@@ -74,7 +74,6 @@ pub use front_end::{DEVICE_SOCKET, DeviceReply, DeviceRequest, DeviceTarget, Fro
 pub use growth::{GROW_DEVICES, grow_devices, run_grow_devices};
 pub use helper::{FileSystemError, run_as_file_system_helper, stop_file_system_calls};
 pub use kernel_device::KernelDevice;
-pub use local_devices::try_local_devices;
 pub use local_devices::{LocalDevice, check_devices_outlive_daemon, fail_device, fail_devices, local_devices};
 pub use processes::{IN_CGROUP, run_in_cgroup};
 pub(crate) use script::last_output;
@@ -88,7 +87,6 @@ pub use thaw::thaw_leftovers;
 pub use unused_devices::{RemovedDevices, ResourceDevices};
 pub use volume_device::{device_contents, flush_device, sync_device};
 pub(crate) use volume_mounts::flush_volume;
-pub use volume_mounts::try_mounted_at;
 pub use volume_mounts::{mount_users, mounted_at, volume_users};
 
 /// The timeout for an agent's `meta-data` action.

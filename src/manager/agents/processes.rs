@@ -109,7 +109,7 @@ impl AgentHost {
     }
 
     pub(super) fn processes_in_cgroup(&self, service: &str) -> Result<BTreeSet<Pid>, Unknown> {
-        let processes = self.cgroup(service).map(|group| group.try_processes()).transpose()?;
+        let processes = self.cgroup(service).map(|group| group.processes()).transpose()?;
         Ok(processes.into_iter().flatten().collect())
     }
 

@@ -56,7 +56,7 @@ impl ResourceDevices {
     }
 
     fn list(run_dir: &Path, resource: &str, origin: DeviceOrigin) -> Result<Vec<Device>, Unknown> {
-        let mut volumes = Device::try_volumes(run_dir, resource)?;
+        let mut volumes = Device::volumes(run_dir, resource)?;
         volumes.sort_unstable();
         let mut found = Vec::new();
         for device in volumes.into_iter().filter_map(|volume| Device::new(run_dir, resource, volume, STEP_TIMEOUT).ok())

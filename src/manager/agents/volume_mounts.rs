@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::device_users::{DeviceTree, DeviceUser, UsersError, search};
 use super::disk::VolumeDisk;
 use super::helper::{self, HELPER_NAME, Request};
-use super::local_devices::try_local_devices;
+use super::local_devices::local_devices;
 use super::mount_table::{location, mounts};
 use super::mount_users::users;
 use super::unknown::Unknown;
@@ -25,7 +25,7 @@ const PROBING_PROCESSES: [&str; 3] = [HELPER_NAME, "systemd-udevd", "(udev-worke
 pub async fn volume_users(run_dir: &Path, resource: &str) -> Result<Vec<DeviceUser>, UsersError> {
     let (run_dir, resource) = (run_dir.to_owned(), resource.to_owned());
     search(move || {
-        let managed = try_mounted_at(&run_dir, &resource)?.map(|(device, _)| device);
+        let managed = mounted_at(&run_dir, &resource)?.map(|(device, _)| device);
         let table = mounts()?;
         let mut users = BTreeSet::new();
         for device in devices_of(&run_dir, &resource, managed.clone())? {
@@ -43,7 +43,7 @@ pub async fn volume_users(run_dir: &Path, resource: &str) -> Result<Vec<DeviceUs
 pub(crate) async fn flush_volume(run_dir: &Path, resource: &str) -> Result<(), AttachError> {
     let (run_dir, resource) = (run_dir.to_owned(), resource.to_owned());
     let found = search(move || {
-        let managed = try_mounted_at(&run_dir, &resource)?.map(|(device, _)| device);
+        let managed = mounted_at(&run_dir, &resource)?.map(|(device, _)| device);
         let mut found = Vec::new();
         for device in devices_of(&run_dir, &resource, managed)? {
             if let Some(tree) = DeviceTree::of(&device)? {
@@ -62,7 +62,7 @@ pub(crate) async fn flush_volume(run_dir: &Path, resource: &str) -> Result<(), A
 
 /// The local block devices of a resource. `managed` is the one that the cluster has mounted.
 fn devices_of(run_dir: &Path, resource: &str, managed: Option<PathBuf>) -> Result<BTreeSet<PathBuf>, Unknown> {
-    let devices = try_local_devices(run_dir)?.into_iter().filter(|device| device.resource == resource);
+    let devices = local_devices(run_dir)?.into_iter().filter(|device| device.resource == resource);
     Ok(devices.map(|device| device.path).chain(managed).collect())
 }
 
@@ -72,13 +72,7 @@ pub(super) fn is_probing(user: &DeviceUser) -> bool {
 
 /// Returns the block device and the mount point of a resource's volume 0, if the cluster has mounted it on this node.
 /// `run_dir` is the daemon's run directory. It blocks.
-#[must_use]
-pub fn mounted_at(run_dir: &Path, resource: &str) -> Option<(PathBuf, PathBuf)> {
-    try_mounted_at(run_dir, resource).ok()?
-}
-
-/// Like [`mounted_at`], with an error instead of `None` if the device or the mounts are unknown.
-pub fn try_mounted_at(run_dir: &Path, resource: &str) -> Result<Option<(PathBuf, PathBuf)>, ReadError> {
+pub fn mounted_at(run_dir: &Path, resource: &str) -> Result<Option<(PathBuf, PathBuf)>, ReadError> {
     let host = AgentHost { run: run_dir.join("agents"), daemon: run_dir.into(), ..AgentHost::default() };
     // The agents mount no resource whose name they refuse.
     let Ok(disk) = host.disk(resource, None) else { return Ok(None) };

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::POLL_INTERVAL;
 use crate::Manager;
-use crate::agents::{AgentHost, AttachError, flush_volume, try_local_devices};
+use crate::agents::{AgentHost, AttachError, flush_volume, local_devices};
 use crate::consensus::MemberCall;
 use crate::member::message;
 use shimai_cluster::catalog::{holder, is_in_sync, is_online};
@@ -160,7 +160,7 @@ impl Manager {
     pub(super) async fn flush_own_volumes(&self) {
         let state = self.consensus.latest();
         let flush = async {
-            let devices = retry_or_skip(|| try_local_devices(&self.host.daemon)).await;
+            let devices = retry_or_skip(|| local_devices(&self.host.daemon)).await;
             let resources = devices.into_iter().map(|device| device.resource);
             let served = resources.filter(|name| holder(&state, name) == Some(self.consensus.node())).collect();
             flush_volumes(&self.host.daemon, served).await

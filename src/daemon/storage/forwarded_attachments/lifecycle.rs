@@ -110,7 +110,7 @@ impl Task<'_> {
     /// Serves the device that the previous daemon has left, if there is one. That needs no quorum.
     async fn take_over(&mut self, is_planned: bool) -> Result<(), Failure> {
         let (run_dir, resource) = (self.node.run_dir(), self.name.to_string());
-        let devices = retry_or_skip(|| KernelDevice::try_all(run_dir)).await;
+        let devices = retry_or_skip(|| KernelDevice::all(run_dir)).await;
         let found = devices.into_iter().find(|it| it.target.resource == resource && !it.has_failed);
         let Some((bytes, device)) = found.and_then(|device| Some((device.bytes()?, device))) else {
             return Ok(());

@@ -79,11 +79,11 @@ pub(crate) fn take_over(node: &Arc<Node>, is_planned: bool) {
             .filter_map(|name| ForwardedName::parse(name))
             .for_each(|name| ensure_task(node, name, is_planned));
     };
-    match AttachedDevice::try_volumes(node.run_dir()) {
+    match AttachedDevice::volumes(node.run_dir()) {
         Ok(volumes) => start(node, volumes),
         Err(_) => {
             let node = Arc::clone(node);
-            spawn(async move { start(&node, retry_or_skip(|| AttachedDevice::try_volumes(node.run_dir())).await) });
+            spawn(async move { start(&node, retry_or_skip(|| AttachedDevice::volumes(node.run_dir())).await) });
         }
     }
 }

@@ -10,7 +10,7 @@ use shimai_cluster::catalog;
 use shimai_cluster::catalog::CatalogError;
 use shimai_cluster::state::ClusterState;
 use shimai_manager::Device;
-use shimai_manager::agents::{FileSystemError, device_contents, sync_device, try_mounted_at};
+use shimai_manager::agents::{FileSystemError, device_contents, mounted_at, sync_device};
 use shimai_manager::program::{self, Program, ProgramExit};
 use shimai_model::destruction::{Permit, Proof, permit};
 use shimai_model::text::single_line;
@@ -183,7 +183,7 @@ pub(super) async fn grow(task: &VolumeTask, state: &ClusterState, size: u64) -> 
     let mount = state.catalog().volumes.get(name).and_then(|volume| volume.mount.as_ref());
     let mount = mount.filter(|_| bytes >= size).ok_or(Unfinished::Waiting)?;
     let (run_dir, resource) = (absolute(node.run_dir()), name.clone());
-    let Some((device, directory)) = blocking(move || Ok(try_mounted_at(&run_dir, &resource)?)).await? else {
+    let Some((device, directory)) = blocking(move || Ok(mounted_at(&run_dir, &resource)?)).await? else {
         return Err(VolumeError::NotMounted { name: name.clone(), directory: mount.directory.clone() }.into());
     };
     if device_bytes(&device) < size {
