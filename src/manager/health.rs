@@ -22,6 +22,7 @@ use shimai_cluster::report::isolation::Isolation;
 use shimai_cluster::report::overview::Overview;
 use shimai_cluster::report::status_text;
 use shimai_cluster::scheduler::effective;
+use shimai_cluster::state::ClusterState;
 use shimai_io::clock;
 use shimai_io::watched::Watched;
 
@@ -63,7 +64,7 @@ format!("the scheduler has failed: {why}"),
 "resources keep running, but none starts, stops or fails over; report this bug, and undo the last change",
 "shimai config history",
 );
-            Health::new(&self.glance(), [vec![failure], reported].concat())
+            Health::new(&ClusterState::default(), &self.glance(), [vec![failure], reported].concat())
         })
     }
 
@@ -89,7 +90,7 @@ format!("the scheduler has failed: {why}"),
             warnings.extend(health::of_restores(&state));
             warnings.extend(health::of_schedules(&state, now()));
         }
-        let health = Health::with_state(&self.consensus().latest(), &overview, warnings)
+        let health = Health::new(&self.consensus().latest(), &overview, warnings)
             .with_reviewed_advice(|findings| self.review_findings(findings, focus));
         match self.lost_peer() {
             Some(peer) => health.with_lost_peer(&peer),

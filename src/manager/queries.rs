@@ -75,8 +75,7 @@ impl Manager {
     pub fn placement(&self, service: &str) -> Option<PlacementReport> {
         let (state, planned) = self.planned();
         let configurations = (&effective::written(&state), &*planned.configuration);
-        let report =
-            PlacementReport::with_state(&state, configurations, &planned.status, now(), &planned.plan, service)?;
+        let report = PlacementReport::new(&state, configurations, &planned.status, now(), &planned.plan, service)?;
         if self.isolation().is_none() {
             return Some(self.with_reviewed_remedy(report));
         }
@@ -180,7 +179,7 @@ impl Manager {
         }
         let ((state, configuration, plan), missing) = (self.plan(), self.missing());
         let is_reachable = |name: &str| missing.iter().all(|it| it != name);
-        let table = commands::node_list_with(&state, &configuration, &plan, &is_reachable, versions);
+        let table = commands::node_list(&state, &configuration, &plan, &is_reachable, versions);
         match self.consensus.has_quorum().current() {
             true => table,
             false => format!("warning: this node has no quorum, so this is the last known state\n{table}"),

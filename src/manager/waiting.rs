@@ -105,7 +105,7 @@ impl Manager {
             service_control::settle(&effective::written(&state), &status, now(), &plan).map(|change| change.hints);
         let obstacles = StopObstacle::all(&configuration, &status, now());
         let lines = wait
-            .outcome_with(&configuration, &status, &plan, &obstacles)
+            .outcome(&configuration, &status, &plan, &obstacles)
             .map_err(|unmet| no_effect(ErrorKind::Failed, &unmet.to_string()))?;
         Ok(Activity::Idle([lines, hints.unwrap_or_default()].concat()))
     }

@@ -72,19 +72,9 @@ pub(super) fn device_configuration(
 
 /// A table of the members with their state, their resources and their permanent attributes. `is_reachable` tells the
 /// state of arbiters, which a plan does not have.
+/// `versions` has the versions of the members' daemons.
 #[must_use]
 pub fn node_list(
-    state: &ClusterState,
-    configuration: &Configuration,
-    plan: &Plan,
-    is_reachable: impl Fn(&str) -> bool,
-) -> String {
-    node_list_with(state, configuration, plan, &is_reachable, &BTreeMap::new())
-}
-
-/// Like [`node_list`], with the versions of the members' daemons.
-#[must_use]
-pub fn node_list_with(
     state: &ClusterState,
     configuration: &Configuration,
     plan: &Plan,
@@ -151,7 +141,7 @@ NODE  STATE    STORAGE  VERSION  RESOURCES             ATTRIBUTES
 a     online   storing  0.5.0    data (Promoted), web  rack=7
 b     standby  storing  -        -                     standby=on";
         let versions = BTreeMap::from([("a".to_owned(), "0.5.0".to_owned())]);
-        assert_eq!(node_list_with(&state, &configuration, &plan, &|_| true, &versions), expected);
+        assert_eq!(node_list(&state, &configuration, &plan, &|_| true, &versions), expected);
     }
 
     #[test]

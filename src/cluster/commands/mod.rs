@@ -67,7 +67,7 @@ pub(crate) use hazard::ADDRESS_AGENTS;
 pub use hazard::{Hazard, hazards};
 pub use import::{ImportError, TEXT_PREFIX, import, maintenance_warnings};
 pub use json::query_json;
-pub use listing::{NODE_LIST, node_list, node_list_with};
+pub use listing::{NODE_LIST, node_list};
 pub use membership::{MembershipCommand, stops_cluster, voting_change};
 pub use recovery::{AcceptStore, RecoveryCommand, recovery_command};
 pub use render::render;
@@ -133,22 +133,11 @@ enum HandlerOutcome {
 /// # Errors
 /// If the arguments or the resulting configuration are invalid.
 pub fn read(configuration: &Configuration, arguments: &[String]) -> Result<ParsedCommand, CommandError> {
-    read_with_catalogue(configuration, &AgentCatalogue::new(), arguments)
+    interpret(configuration, &AgentCatalogue::new(), arguments).map(|(command, _)| command)
 }
 
-/// Like [`read`], but new operations get the timeouts that their agents advise in `catalogue`.
-///
-/// # Errors
-/// As [`read`].
-pub fn read_with_catalogue(
-    configuration: &Configuration,
-    catalogue: &AgentCatalogue,
-    arguments: &[String],
-) -> Result<ParsedCommand, CommandError> {
-    interpret(configuration, catalogue, arguments).map(|(command, _)| command)
-}
-
-/// Like [`read_with_catalogue`], and also returns whether the command was skipped, which its summary then says.
+/// Like [`read`], but new operations get the timeouts that their agents advise in `catalogue`. Also returns whether the
+/// command was skipped, which its summary then says.
 pub fn interpret(
     configuration: &Configuration,
     catalogue: &AgentCatalogue,

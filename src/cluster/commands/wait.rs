@@ -121,7 +121,7 @@ impl WaitGoal {
         let mut finished = Plan { fates: plan.fates.clone(), ..Plan::default() };
         finished.fates.iter_mut().for_each(|placement| placement.before = placement.after.clone());
         let condition = WaitCondition { timeout: Duration::ZERO, goal: self.clone() };
-        condition.outcome_with(configuration, status, &finished, &[]).map(drop)
+        condition.outcome(configuration, status, &finished, &[]).map(drop)
     }
 }
 
@@ -201,13 +201,8 @@ impl WaitCondition {
     /// Checks an idle cluster, and returns a line for each resource that the command is about.
     ///
     /// # Errors
-    /// The command did not have its effect; the text says why.
-    pub fn outcome(&self, configuration: &Configuration, status: &Status, plan: &Plan) -> Result<Vec<String>, String> {
-        self.outcome_with(configuration, status, plan, &[]).map_err(|unmet| unmet.to_string())
-    }
-
-    /// As [`outcome`](Self::outcome). The error also has a line for each of the `obstacles` that is a cause.
-    pub fn outcome_with(
+    /// The command did not have its effect. The error has a line for each of the `obstacles` that is a cause.
+    pub fn outcome(
         &self,
         configuration: &Configuration,
         status: &Status,
@@ -417,9 +412,9 @@ mod tests {
             ("service relocate web a", Ok("web: Started on a")),
         ] {
             let wait = WaitCondition::of(&split_arguments(&format!("{line} --wait")), cluster).expect(line);
-            match (wait.outcome(&configuration, &Status::default(), &plan), expected) {
+            match (wait.outcome(&configuration, &Status::default(), &plan, &[]), expected) {
                 (Ok(lines), Ok(expected)) => assert!(lines.join("; ").starts_with(expected), "{line}: {lines:?}"),
-                (Err(why), Err(expected)) => assert!(why.starts_with(expected), "{line}: {why}"),
+                (Err(why), Err(expected)) => assert!(why.to_string().starts_with(expected), "{line}: {why}"),
                 (found, _) => panic!("{line}: {found:?}"),
             }
         }

@@ -206,13 +206,8 @@ impl VoterSet {
     }
 
     /// The quorum status text, followed by the effect of losing each reachable member.
-    #[must_use]
-    pub fn explain(&self) -> String {
-        self.explain_with(BTreeMap::new())
-    }
-
-    /// As [`Self::explain`]. `effects` has the text for each member whose loss costs more than the votes show.
-    pub(crate) fn explain_with(&self, mut effects: BTreeMap<String, String>) -> String {
+    /// `effects` has the text for each member whose loss costs more than the votes show.
+    pub(crate) fn explain(&self, mut effects: BTreeMap<String, String>) -> String {
         let mut text = self.status();
         let (all, needed) = (self.all(), self.needed());
         let _ = write!(
@@ -355,12 +350,12 @@ Quorum needs 2 of 3 votes, so 1 may be missing. If one more member is lost:
   * a: 2 votes are left, and 2 are needed: the other nodes take over its services. It has the only in-sync copy of data, which stays unavailable until a is back
   * b: 2 votes are left, and 2 are needed: the other nodes take over its services
   * c: 2 votes are left, and 2 are needed: nothing stops";
-        assert_eq!(three.explain(), expected);
+        assert_eq!(three.explain(BTreeMap::new()), expected);
     }
 
     #[test]
     fn two_votes_without_a_third_give_a_warning() {
-        let text = voter_set("a b").explain();
+        let text = voter_set("a b").explain(BTreeMap::new());
         for expected in [
             "so it cannot fail over automatically if one member is lost.\nThe surviving node cannot know",
             "`shimai cluster join --arbiter`",

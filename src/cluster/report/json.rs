@@ -1,16 +1,12 @@
-//! The `--json` output of the queries about placement, plans and agents.
+//! The `--json` output of the queries about plans and agents.
 
 use serde_json::{Value, json};
 
 use super::overview::{ServiceLine, service_line};
-use super::placement::PlacementReport;
 use crate::commands::catalogue::Description;
 use crate::commands::json::list;
-use crate::configuration::Configuration;
 use crate::configuration::option_value::OptionValue;
-use crate::scheduler::schedule;
 use crate::status::plan::{Action, Plan, Task};
-use crate::status::{Status, Timestamp};
 
 /// The state of one instance of a resource, and where it goes next.
 #[must_use]
@@ -50,18 +46,6 @@ pub(super) fn action(action: &Action) -> Value {
     };
     let resource = (!matches!(action.task, Task::Fence | Task::Shutdown)).then_some(&action.service);
     json!({ "action": name, "resource": resource, "node": action.node, "message": action.to_string() })
-}
-
-/// Why a service runs where it does, given the written and the effective configuration; `None` if there is no such service.
-#[must_use]
-pub fn placement(
-    (written, configuration): (&Configuration, &Configuration),
-    status: &Status,
-    now: Timestamp,
-    service: &str,
-) -> Option<Value> {
-    let plan = schedule(configuration, status, now);
-    PlacementReport::new((written, configuration), status, now, &plan, service).map(|it| it.json)
 }
 
 /// The parameters and actions of an agent. Both are null if it has no metadata.

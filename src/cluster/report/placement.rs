@@ -17,22 +17,17 @@ use crate::status::plan::{Assignment, Placement, Plan};
 use crate::status::{Status, Timestamp};
 
 /// Explains why a service runs where it does, or is stopped; `None` if there is no such service.
+/// It takes the configuration both as it was written and in its effective form.
 #[must_use]
-pub fn why(configuration: &Configuration, status: &Status, now: Timestamp, service: &str) -> Option<String> {
-    why_as_written((configuration, configuration), status, now, service)
-}
-
-/// As [`why`], given the configuration both as it was written and in its effective form. The advice then names only what
-/// commands can change, and no constraint that the cluster has derived.
-#[must_use]
-pub fn why_as_written(
+pub fn why(
     (written, configuration): (&Configuration, &Configuration),
     status: &Status,
     now: Timestamp,
     service: &str,
 ) -> Option<String> {
     let plan = schedule(configuration, status, now);
-    PlacementReport::new((written, configuration), status, now, &plan, service).map(|it| it.text)
+    PlacementReport::new(&ClusterState::default(), (written, configuration), status, now, &plan, service)
+        .map(|it| it.text)
 }
 
 /// Why a service runs where it does, in both output forms.
@@ -44,18 +39,8 @@ pub struct PlacementReport {
 
 impl PlacementReport {
     /// `None` if there is no such service.
+    /// The advice names only what commands can change in `written`, and respects what the catalog knows about the disks.
     pub fn new(
-        configurations: (&Configuration, &Configuration),
-        status: &Status,
-        now: Timestamp,
-        plan: &Plan,
-        service: &str,
-    ) -> Option<Self> {
-        Self::with_state(&ClusterState::default(), configurations, status, now, plan, service)
-    }
-
-    /// As [`new`](Self::new), with advice that respects what the catalog knows about the disks.
-    pub fn with_state(
         state: &ClusterState,
         (written, configuration): (&Configuration, &Configuration),
         status: &Status,

@@ -283,8 +283,13 @@ mod tests {
                 ("monitor".into(), code::NOT_INSTALLED, code::NOT_RUNNING);
         }
         let nodes = [("a".to_owned(), probed), ("b".to_owned(), node(None))].into();
-        why(&configuration, &Status { has_quorum: true, had_quorum: true, nodes }, Timestamp(0), "web")
-            .expect("the service exists")
+        why(
+            (&configuration, &configuration),
+            &Status { has_quorum: true, had_quorum: true, nodes },
+            Timestamp(0),
+            "web",
+        )
+        .expect("the service exists")
     }
 
     #[test]
@@ -309,7 +314,8 @@ mod tests {
             commands::load(&Configuration::default(), text).expect("the configuration parses").configuration;
         let nodes = [("a".to_owned(), node(Some("web"))), ("b".to_owned(), node(None))].into();
         let status = Status { has_quorum: true, had_quorum: true, nodes };
-        let explanation = why(&configuration, &status, Timestamp(0), "web").expect("the service exists");
+        let explanation =
+            why((&configuration, &configuration), &status, Timestamp(0), "web").expect("the service exists");
         for line in [
             "web: Started on a",
             "  a: 50: location-web-a-50 says 50; it is running there (resource-stickiness 0)",
@@ -318,10 +324,10 @@ mod tests {
         ] {
             assert!(explanation.lines().any(|found| found == line), "{line:?} is missing in\n{explanation}");
         }
-        assert_eq!(why(&configuration, &status, Timestamp(0), "nothing"), None);
+        assert_eq!(why((&configuration, &configuration), &status, Timestamp(0), "nothing"), None);
 
         let disabled = commands::load(&configuration, "resource disable web").unwrap().configuration;
-        let explanation = why(&disabled, &status, Timestamp(0), "web").expect("the service exists");
+        let explanation = why((&disabled, &disabled), &status, Timestamp(0), "web").expect("the service exists");
         assert!(
             explanation.contains("  a: never: location-web-a-50 says 50; it has not stopped there yet"),
             "{explanation}"

@@ -40,7 +40,7 @@ impl ClusterSimulation {
             return;
         }
         self.pair.count("checks: the manager's advice");
-        let text = why(&configuration, &status, date(self.now), "data").unwrap_or_default();
+        let text = why((&configuration, &configuration), &status, date(self.now), "data").unwrap_or_default();
         let next = text.lines().find_map(|line| line.trim().strip_prefix("next: ")).unwrap_or_default();
         // No constraint in these runs blocks the volume, so advice to inspect constraints is not a remedy.
         let remedies = match self.record() {

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use crate::report::placement::why_as_written;
+use crate::report::placement;
 use crate::sample::Sample;
 
 const SERVICES: &str = "\
@@ -80,7 +80,7 @@ fn sample_with(obstacles: &[&str]) -> Sample {
 
 fn why(sample: &Sample, service: &str) -> String {
     let (written, configuration) = (effective::written(&sample.state), effective::configuration(&sample.state));
-    why_as_written((&written, &configuration), &effective::status(&sample.state, true), Timestamp(0), service).unwrap()
+    placement::why((&written, &configuration), &effective::status(&sample.state, true), Timestamp(0), service).unwrap()
 }
 
 fn advice_for_replica(sample: &Sample, node: &str) -> Option<String> {

@@ -72,7 +72,7 @@ pub fn explain_losses(voting: &VoterSet, risks: &[LossRisk]) -> String {
         }
         (node.clone(), text)
     };
-    voting.explain_with(risks.iter().map(describe).collect())
+    voting.explain(risks.iter().map(describe).collect())
 }
 
 /// Returns each reason with the list of its volumes.

@@ -68,14 +68,9 @@ pub struct Health {
 
 impl Health {
     /// Combines what the overview shows with the findings of [`of_storage`].
+    /// The advice respects the states of the nodes.
     #[must_use]
-    pub fn new(overview: &Overview, storage: Vec<Finding>) -> Self {
-        Self::with_state(&ClusterState::default(), overview, storage)
-    }
-
-    /// As [`new`](Self::new), with advice that respects the states of the nodes.
-    #[must_use]
-    pub fn with_state(state: &ClusterState, overview: &Overview, storage: Vec<Finding>) -> Self {
+    pub fn new(state: &ClusterState, overview: &Overview, storage: Vec<Finding>) -> Self {
         let mut warnings = [of_overview(overview, &overview.seen_by), of_standby(overview, &storage), storage].concat();
         adapt_to_gone_nodes(state, &mut warnings);
         pools::link_failed_copies(state, overview, &mut warnings);

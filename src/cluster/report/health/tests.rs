@@ -13,7 +13,11 @@ use crate::status::Timestamp;
 fn health(sample: &Sample) -> Health {
     let storage = of_storage(&sample.state, &effective::configuration(&sample.state), &|_, _| None);
     let (configuration, status) = (effective::configuration(&sample.state), effective::status(&sample.state, true));
-    Health::new(&sample.overview().without_past_failures(&configuration, &status, Timestamp(0)), storage)
+    Health::new(
+        &ClusterState::default(),
+        &sample.overview().without_past_failures(&configuration, &status, Timestamp(0)),
+        storage,
+    )
 }
 
 fn warning_texts(sample: &Sample) -> Vec<String> {
@@ -138,7 +142,7 @@ fn cluster_that_would_not_fail_over_has_one_cause() {
         let voting = sample.add_arbiter();
         let risks = crate::report::forecast::loss_risks(&sample.state, &voting, Default::default());
         let warnings = of_failover(&sample.state, &effective::configuration(&sample.state), &risks);
-        let health = Health::new(&sample.overview(), warnings);
+        let health = Health::new(&ClusterState::default(), &sample.overview(), warnings);
         assert!(health.causes.iter().map(|it| it.fact.as_str()).eq([expected]), "{health}");
         assert!(health.to_string().contains("data: it would stop if a were lost"), "{health}");
     }

@@ -47,7 +47,12 @@ impl Sender {
     fn observe(&mut self, findings: &[Finding]) -> Vec<Notification> {
         let overview = Overview { has_quorum: true, survives_any_loss: true, ..Overview::default() };
         let origin = Origin { cluster: "lab".into(), node: "a".into(), time: "noon".into() };
-        self.notifier.observe(self.now, &self.state, &Health::new(&overview, findings.to_vec()), &origin)
+        self.notifier.observe(
+            self.now,
+            &self.state,
+            &Health::new(&ClusterState::default(), &overview, findings.to_vec()),
+            &origin,
+        )
     }
 
     /// Lets the health have these findings for a time, and returns the messages that arrive.

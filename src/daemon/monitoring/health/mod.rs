@@ -15,6 +15,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::report::health::{self, Health, PathReports};
+use shimai_cluster::state::ClusterState;
 use shimai_control::{LINE_BYTES_MAX, Response, encode};
 use shimai_io::task::{boxed, spawn, spawn_blocking};
 use shimai_manager::Manager;
@@ -107,7 +108,9 @@ pub(super) async fn as_members_report(manager: &Arc<Manager>) -> Health {
 async fn compute(manager: &Arc<Manager>, reported: Vec<Finding>, focus: Option<&str>) -> Health {
     let (shared, focus) = (Arc::clone(manager), focus.map(str::to_owned));
     let computed = spawn_blocking(move || shared.health_with(reported, focus.as_deref())).await;
-    computed.unwrap_or_else(|error| Health::new(&manager.glance(), vec![unknown(manager.consensus().node(), &error)]))
+    computed.unwrap_or_else(|error| {
+        Health::new(&ClusterState::default(), &manager.glance(), vec![unknown(manager.consensus().node(), &error)])
+    })
 }
 
 /// A member's reply, or the warning that it has given none.

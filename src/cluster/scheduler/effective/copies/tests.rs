@@ -36,8 +36,9 @@ fn bar(sample: &mut Sample, node: &str) {
 }
 
 fn why(sample: &Sample) -> String {
+    let configuration = configuration(&sample.state);
     crate::report::placement::why(
-        &configuration(&sample.state),
+        (&configuration, &configuration),
         &effective::status(&sample.state, true),
         Timestamp(0),
         "data",
