@@ -307,11 +307,7 @@ impl Manager {
     ///
     /// # Errors
     /// There is no quorum, or a member does not support the catalog.
-    pub async fn writable_state(&self) -> Result<Arc<ClusterState>, CatalogError> {
-        self.writable_state_boxed().await
-    }
-
-    fn writable_state_boxed(&self) -> Boxed<'_, Result<Arc<ClusterState>, CatalogError>> {
+    pub fn writable_state(&self) -> Boxed<'_, Result<Arc<ClusterState>, CatalogError>> {
         Box::pin(async move {
             let state = self.wait_for_current_state().await?;
             self.check_members_support_catalog(&state, 1).await?;

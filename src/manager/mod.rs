@@ -1,7 +1,7 @@
 //! The I/O layer for `cluster`: the Raft log, resource agents, virtual IPs and fencing.
 //!
 //! ```text
-//! let manager = Manager::start(settings, errands, words, …).await?;   // once the node belongs to a cluster (`joining`)
+//! let manager = Manager::start(settings, resumption, …).await?;       // once the node belongs to a cluster (`joining`)
 //! manager.perform(&["resource", "create", …], "root", &tell).await?;  // an admin command
 //! ```
 //!
@@ -151,20 +151,11 @@ pub struct Manager {
 impl Manager {
     /// Starts the manager. It sends volume requests to `volume_requests` and calls of the kind [`ROLLOUT`] to `rollouts`, both
     /// for the component that runs the replicated volumes. That component sends replica events through `replica_events`.
+    /// With `resumption`, the manager continues the work of the previous daemon.
     ///
     /// # Errors
     /// The directory or the addresses cannot be used.
-    pub async fn start(
-        settings: Settings,
-        volume_requests: mpsc::UnboundedSender<VolumeRequest>,
-        replica_events: mpsc::UnboundedReceiver<ReplicaEvent>,
-        rollouts: mpsc::UnboundedSender<consensus::MemberCall>,
-    ) -> Result<Self, StartError> {
-        Self::start_resuming(settings, None, volume_requests, replica_events, rollouts).await
-    }
-
-    /// Like [`Self::start`]. With `resumption`, the manager continues the work of the previous daemon.
-    pub fn start_resuming(
+    pub fn start(
         settings: Settings,
         resumption: Option<Resumption>,
         volume_requests: mpsc::UnboundedSender<VolumeRequest>,

@@ -20,11 +20,7 @@ use shimai_io::watched::Watched;
 
 impl Manager {
     /// Executes a tool's request, and returns the reply.
-    pub async fn answer_tool(self: &Arc<Self>, request: ToolRequest) -> ToolReply {
-        self.answer_tool_boxed(request).await
-    }
-
-    fn answer_tool_boxed(self: &Arc<Self>, request: ToolRequest) -> Boxed<'_, ToolReply> {
+    pub fn answer_tool(self: &Arc<Self>, request: ToolRequest) -> Boxed<'_, ToolReply> {
         crate::panics::request(async move {
             let done = |result: Result<(), AdminError>| match result {
                 Ok(()) => ToolReply::Done,

@@ -166,7 +166,7 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
         false => (consensus::RaftTiming::default(), LeaseTiming::ORDINARY),
     };
     let settings = Settings { folder: dir, listen, patience: raft_timing, timing, host };
-    let manager = match Manager::start_resuming(settings, resumption, volume_requests, replica_events, rollouts).await {
+    let manager = match Manager::start(settings, resumption, volume_requests, replica_events, rollouts).await {
         Ok(manager) => Arc::new(manager),
         Err(StartError::Store(StoreError::Missing { path })) => {
             return Ok(StartOutcome::Damaged(format!("{path} is missing")));

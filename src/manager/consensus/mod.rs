@@ -413,11 +413,7 @@ impl Consensus {
     ///
     /// # Errors
     /// There is no leader, or no reply.
-    pub async fn propose(&self, entry: Entry) -> Result<Result<(), Refusal>, ProposeError> {
-        self.propose_boxed(entry).await
-    }
-
-    fn propose_boxed(&self, entry: Entry) -> Boxed<'_, Result<Result<(), Refusal>, ProposeError>> {
+    pub fn propose(&self, entry: Entry) -> Boxed<'_, Result<Result<(), Refusal>, ProposeError>> {
         Box::pin(async move { self.inner().propose(entry).await })
     }
 
@@ -443,17 +439,6 @@ impl Consensus {
     /// The runtime that runs Raft. A task there that waits only for Raft avoids waking another thread.
     pub(super) fn runtime(&self) -> &Handle {
         &self.0.runtime
-    }
-
-    /// Sends a request to the manager on another member or on this one, and returns the reply.
-    ///
-    /// With a `limit` of at most two seconds, a short request uses the heartbeat lane, where no long message delays it.
-    /// Its reply must be short too.
-    ///
-    /// # Errors
-    /// There is no reply within `limit`. Only [`CallError::Unreachable`] guarantees that the request was not delivered.
-    pub async fn call(&self, node: &str, kind: &str, body: Vec<u8>, limit: Duration) -> Result<Vec<u8>, CallError> {
-        self.call_boxed(node, kind, body, limit).await
     }
 
     /// Follows the paths to the members that have several addresses. The channel closes when the voter-set epoch changes.
@@ -492,7 +477,14 @@ impl Consensus {
         self.inner().channels.streams.register(kind)
     }
 
-    fn call_boxed<'a>(
+    /// Sends a request to the manager on another member or on this one, and returns the reply.
+    ///
+    /// With a `limit` of at most two seconds, a short request uses the heartbeat lane, where no long message delays it.
+    /// Its reply must be short too.
+    ///
+    /// # Errors
+    /// There is no reply within `limit`. Only [`CallError::Unreachable`] guarantees that the request was not delivered.
+    pub fn call<'a>(
         &'a self,
         node: &'a str,
         kind: &'a str,

@@ -206,7 +206,7 @@ fn cluster_of(mut nodes: Vec<Node>) -> Vec<Node> {
     for node in others {
         let token = first.consensus().invite(Invitation { node: None, lasts: LONG_TIMEOUT }).unwrap();
         let token = token.to_string().parse().unwrap();
-        block_on(joining::join(node.dir.path(), &token, &node.newcomer())).unwrap();
+        block_on(join(node.dir.path(), &token, &node.newcomer())).unwrap();
         node.start();
     }
     for node in &nodes {
@@ -237,6 +237,12 @@ fn leader_of(nodes: &[Node]) -> usize {
 
 const TRIO: [(&str, MemberKind); 3] = [("a", MemberKind::Node), ("b", MemberKind::Node), ("c", MemberKind::Arbiter)];
 const PAIR: [(&str, MemberKind); 2] = [("a", MemberKind::Node), ("b", MemberKind::Node)];
+
+/// Joins a node to the cluster that issued the token, in one attempt.
+async fn join(dir: &std::path::Path, token: &joining::JoinToken, node: &NewMember) -> Result<(), joining::JoinError> {
+    joining::JoinIntent::store(dir, token, node, &[])?.attempt().await.map_err(|failure| failure.error)?;
+    joining::JoinIntent::remove(dir)
+}
 
 #[test]
 fn three_members_keep_one_log_when_the_leader_is_killed() {
@@ -371,21 +377,21 @@ fn join_refuses_a_foreign_authority_a_wrong_name_and_a_used_token() {
     let foreign = non_member.consensus().invite(Invitation { node: None, lasts: LONG_TIMEOUT }).unwrap();
     let own = nodes[0].consensus().invite(Invitation { node: Some("c".into()), lasts: LONG_TIMEOUT }).unwrap();
     let joiner = Node::new("b", MemberKind::Node);
-    let join =
-        |token: &joining::JoinToken, newcomer: NewMember| block_on(joining::join(joiner.dir.path(), token, &newcomer));
+    let join_new =
+        |token: &joining::JoinToken, newcomer: NewMember| block_on(join(joiner.dir.path(), token, &newcomer));
     // The right address, with another cluster's certificate authority.
     let (place, authority) = (own.to_string(), foreign.to_string());
     let (place, authority): (Vec<_>, Vec<_>) = (place.split('/').collect(), authority.split('/').collect());
     let mixed = [&place[..3], &authority[3..6]].concat().join("/");
     let mixed = format!("{mixed}/{:08x}", crc32c::crc32c(mixed.as_bytes())).parse().unwrap();
-    let error = join(&mixed, joiner.newcomer()).unwrap_err();
+    let error = join_new(&mixed, joiner.newcomer()).unwrap_err();
     assert!(matches!(error, joining::JoinError::Unreachable(_)), "{error}");
-    let error = join(&own, joiner.newcomer()).unwrap_err();
+    let error = join_new(&own, joiner.newcomer()).unwrap_err();
     assert!(error.to_string().contains("the token is for c, not for b"), "{error}");
     let newcomer = NewMember { node: "c".into(), ..joiner.newcomer() };
-    join(&own, newcomer).unwrap();
+    join_new(&own, newcomer).unwrap();
     let again = Node::new("c", MemberKind::Node);
-    let error = block_on(joining::join(again.dir.path(), &own, &again.newcomer())).unwrap_err();
+    let error = block_on(join(again.dir.path(), &own, &again.newcomer())).unwrap_err();
     assert!(error.to_string().contains("already used"), "{error}");
 }
 
@@ -575,7 +581,7 @@ fn new_member_gets_a_snapshot_after_the_log_is_purged() {
     drop(raft);
     let mut late = Node::new("c", MemberKind::Arbiter);
     let token = nodes[leader].consensus().invite(Invitation { node: None, lasts: LONG_TIMEOUT }).unwrap();
-    block_on(joining::join(late.dir.path(), &token, &late.newcomer())).unwrap();
+    block_on(join(late.dir.path(), &token, &late.newcomer())).unwrap();
     nodes[leader].commit(&Entry::Votes { node: "c".into(), votes: 2 });
     late.start();
     late.wait_for_marker("early");

@@ -192,27 +192,6 @@ pub fn create_cluster(dir: &Path, cluster: &str, founder: &NewMember) -> Result<
     Ok(Store::create(dir, head, entries)?)
 }
 
-/// Joins this node to the cluster that issued the token. It receives the log after `Consensus::start`.
-///
-/// # Errors
-/// The node belongs to a cluster, or the cluster does not admit it.
-pub async fn join(dir: &Path, token: &JoinToken, newcomer: &NewMember) -> Result<(), JoinError> {
-    join_behind_nat(dir, token, newcomer, &[]).await
-}
-
-/// Like [`join`]. `translated` has advertised addresses, each with its local one. The cluster must reach them.
-pub fn join_behind_nat<'a>(
-    dir: &'a Path,
-    token: &'a JoinToken,
-    newcomer: &'a NewMember,
-    translated: &'a [(SocketAddr, SocketAddr)],
-) -> Boxed<'a, Result<(), JoinError>> {
-    Box::pin(async move {
-        JoinIntent::store(dir, token, newcomer, translated)?.attempt().await.map_err(|failure| failure.error)?;
-        JoinIntent::remove(dir)
-    })
-}
-
 /// Gives a member a new store, because its own is lost, damaged, restored from a backup, or from an old membership
 /// epoch. `through` has addresses of other members; `addresses` has its own, if they have changed.
 ///
@@ -220,11 +199,7 @@ pub fn join_behind_nat<'a>(
 ///
 /// # Errors
 /// The node is no longer a member, or no other member can be reached.
-pub async fn rejoin(dir: &Path, through: &[SocketAddr], addresses: Option<Vec<SocketAddr>>) -> Result<(), JoinError> {
-    rejoin_boxed(dir, through, addresses).await
-}
-
-fn rejoin_boxed<'a>(
+pub fn rejoin<'a>(
     dir: &'a Path,
     through: &'a [SocketAddr],
     addresses: Option<Vec<SocketAddr>>,

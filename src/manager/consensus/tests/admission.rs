@@ -43,7 +43,7 @@ fn late_rejoins_never_make_the_stores_of_two_of_three_voters_obsolete() {
 #[test]
 fn token_does_not_replace_a_voter_that_the_quorum_needs() {
     let (nodes, new) = (steady_cluster(&PAIR), Node::new("b", MemberKind::Node));
-    let error = block_on(joining::join(new.dir.path(), &token(&nodes[0], Some("b")), &new.newcomer())).unwrap_err();
+    let error = block_on(join(new.dir.path(), &token(&nodes[0], Some("b")), &new.newcomer())).unwrap_err();
     assert!(error.to_string().contains("no quorum without the vote of b"), "{error}");
     nodes[1].commit_marker("both still vote");
 }
@@ -54,7 +54,7 @@ fn standby_passes_to_a_replacement_but_not_to_a_new_member_of_the_same_name() {
     let written = || shimai_cluster::scheduler::effective::written(&nodes[0].consensus().latest());
     let join = |name| {
         let new = Node::new("b", MemberKind::Node);
-        block_on(joining::join(new.dir.path(), &token(&nodes[0], name), &new.newcomer())).unwrap();
+        block_on(join(new.dir.path(), &token(&nodes[0], name), &new.newcomer())).unwrap();
         written().nodes.iter().map(|node| node.attributes.len()).collect::<Vec<_>>()
     };
     join(None);
@@ -104,7 +104,7 @@ fn committed_join_is_repeated_with_any_token_but_only_by_its_own_key_and_kind() 
     let mut new = Node::new("b", MemberKind::Arbiter);
     interrupt_join(&nodes[0], &new);
     let join = |node: &Node, kind| {
-        block_on(joining::join(node.dir.path(), &token(&nodes[0], None), &NewMember { kind, ..node.newcomer() }))
+        block_on(join(node.dir.path(), &token(&nodes[0], None), &NewMember { kind, ..node.newcomer() }))
     };
     let other = Node::new("b", MemberKind::Arbiter);
     std::fs::copy(new.dir.path().join("join.json"), other.dir.path().join("join.json")).unwrap();
