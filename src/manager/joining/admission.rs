@@ -63,36 +63,29 @@ pub enum AdmissionError {
     /// The kernel gave no random bytes for the secret.
     #[error("cannot get random bytes: {0}")]
     Random(#[from] std::io::Error),
-}
-
-/// An [`AdmissionError`], or a reason that the released type cannot express.
-#[derive(Debug, Error)]
-pub(crate) enum AdmissionFailure {
-    #[error(transparent)]
-    Released(AdmissionError),
+    /// The member that is to be replaced has a vote that the quorum needs.
     #[error(
         "the other members have no quorum without the vote of {0}; start the missing ones, or remove it with `shimai cluster leave {0}` while it still runs"
     )]
     NeededForQuorum(String),
+    /// This member cannot connect to an address that the new node advertises.
     #[error(
         "{node} cannot connect to the advertised address {address}: {error}; correct it, or the rules of the NAT and the firewall"
     )]
-    Unreachable { node: String, address: SocketAddr, error: std::io::Error },
+    Unreachable {
+        /// This member.
+        node: String,
+        /// The advertised address.
+        address: SocketAddr,
+        /// The error of the connection.
+        error: std::io::Error,
+    },
 }
 
-impl AdmissionFailure {
+impl AdmissionError {
     /// Whether the same request may succeed later, or has an unknown outcome.
     const fn may_pass(&self) -> bool {
-        matches!(
-            self,
-            Self::Released(AdmissionError::Proposal(_) | AdmissionError::Identity(IdentityError::File { .. }))
-        )
-    }
-}
-
-impl<E: Into<AdmissionError>> From<E> for AdmissionFailure {
-    fn from(error: E) -> Self {
-        Self::Released(error.into())
+        matches!(self, Self::Proposal(_) | Self::Identity(IdentityError::File { .. }))
     }
 }
 
@@ -180,7 +173,7 @@ impl Consensus {
 
 impl Inner {
     /// Performs the step that a new node asks for. Only a request without a step gets an error.
-    pub(crate) async fn admit(&self, join_request: &JoinRequest) -> Result<StepReply, AdmissionFailure> {
+    pub(crate) async fn admit(&self, join_request: &JoinRequest) -> Result<StepReply, AdmissionError> {
         match self.perform_step(join_request).await {
             Err(failure) if join_request.step.is_some() => {
                 Ok(if failure.may_pass() || self.has_admitted(join_request) {
@@ -203,7 +196,7 @@ impl Inner {
         presented.as_ref() == Some(&member.fingerprint) && member.kind == *kind && member.incarnation.is_none()
     }
 
-    async fn perform_step(&self, join_request: &JoinRequest) -> Result<StepReply, AdmissionFailure> {
+    async fn perform_step(&self, join_request: &JoinRequest) -> Result<StepReply, AdmissionError> {
         let JoinRequest { newcomer, secret, request, behind_nat, step, certificate } = join_request;
         let authority = Authority::read(&self.settings.folder)?;
         if certificate.is_some() {
@@ -224,7 +217,7 @@ impl Inner {
         for &address in newcomer.addresses.iter().filter(|address| behind_nat.contains(address)) {
             let connected = timeout(HANDSHAKE_TIMEOUT, connect_as_member(&self.settings.listen, address, None)).await;
             let connected = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
-            connected.map_err(|error| AdmissionFailure::Unreachable { node: self.node.clone(), address, error })?;
+            connected.map_err(|error| AdmissionError::Unreachable { node: self.node.clone(), address, error })?;
         }
         self.forget_former_node(&newcomer.node).await?;
         let number = self.add_member(newcomer, fingerprint_of_pem(&certificate)?).await?;
@@ -240,12 +233,12 @@ impl Inner {
         &self,
         node: &str,
         rejoin_request: &RejoinRequest,
-    ) -> Result<JoinReply, AdmissionFailure> {
+    ) -> Result<JoinReply, AdmissionError> {
         if let Some(known) = rejoin_request.epoch.filter(|known| known.number > self.epoch.number) {
-            return Err(AdmissionError::Behind(known.number).into());
+            return Err(AdmissionError::Behind(known.number));
         }
         if node == self.node || self.is_reachable(node) {
-            return Err(AdmissionError::Alive(node.to_owned()).into());
+            return Err(AdmissionError::Alive(node.to_owned()));
         }
         if rejoin_request.lost_in == Some(self.epoch) && self.record_lost_store(node) {
             // This member is about to become the only voter, and admits the other one at its next attempt.
@@ -284,7 +277,7 @@ impl Inner {
     }
 
     /// Commits a member under a number that was never used, and returns that number.
-    async fn add_member(&self, newcomer: &NewMember, fingerprint: String) -> Result<u64, AdmissionFailure> {
+    async fn add_member(&self, newcomer: &NewMember, fingerprint: String) -> Result<u64, AdmissionError> {
         let (kind, addresses) = (newcomer.kind, newcomer.addresses.clone());
         let mut member = Member { number: 0, kind, addresses, fingerprint, incarnation: None };
         let mut attempt = 0;
@@ -294,8 +287,8 @@ impl Inner {
             match self.propose(entry).await? {
                 Ok(()) => return Ok(member.number),
                 Err(Refusal::Number(_)) if attempt < ATTEMPTS_MAX => attempt += 1,
-                Err(Refusal::Staying(node)) => return Err(AdmissionError::Alive(node).into()),
-                Err(Refusal::Last(node)) => return Err(AdmissionFailure::NeededForQuorum(node)),
+                Err(Refusal::Staying(node)) => return Err(AdmissionError::Alive(node)),
+                Err(Refusal::Last(node)) => return Err(AdmissionError::NeededForQuorum(node)),
                 Err(refusal) => return Err(refusal.into()),
             }
         }
