@@ -26,7 +26,7 @@ fn main() -> ExitCode {
     if first == "manuals"
         && let Some(dir) = command_line.next()
     {
-        return cli::write_manuals(dir.as_ref(), daemon::Invocation::command());
+        return cli::write_manuals(dir.as_ref(), daemon::Arguments::command());
     }
     if first == "daemon" {
         return entry::run_daemon(program.into_iter().chain(command_line));

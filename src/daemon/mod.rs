@@ -32,12 +32,12 @@ mod storage;
 mod tests;
 mod transport;
 
-pub use host::arguments::{Arguments, Invocation, TlsMode};
+pub use host::arguments::{Arguments, TlsMode};
 pub use shimai_manager::agents::{
     DEVICE_TIMEOUT, GROW_DEVICES, IN_CGROUP, run_as_file_system_helper, run_device_timeout, run_grow_devices,
     run_in_cgroup,
 };
 pub use shimai_orders as indices;
-pub use start::{run, run_invocation};
+pub use start::run;
 pub use storage::backup_jobs::RESTORE_WORKER;
 pub use storage::backups::run_as_backup_worker;

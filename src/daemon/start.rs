@@ -24,7 +24,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::devices::{self, Devices};
 use super::member;
-use crate::host::arguments::{Arguments, Invocation};
+use crate::host::arguments::Arguments;
 use crate::host::certificates::Certificates;
 use crate::host::instance_lock::take_instance_lock;
 use crate::host::journald::{JournaldFormat, JournaldWriter};
@@ -45,16 +45,10 @@ const FINAL_REPLY_DELAY: Duration = Duration::from_millis(100);
 /// Runs the daemon until it is told to end.
 #[must_use]
 pub fn run(arguments: Arguments) -> ExitCode {
-    run_invocation(arguments.into())
-}
-
-/// As [`run`], with all options of `shimaid`.
-#[must_use]
-pub fn run_invocation(invocation: Invocation) -> ExitCode {
-    if invocation.check_replacement {
-        return check_start(&invocation).map_or_else(|error| report(&error), |()| ExitCode::SUCCESS);
+    if arguments.check_replacement {
+        return check_start(&arguments).map_or_else(|error| report(&error), |()| ExitCode::SUCCESS);
     }
-    if invocation.pod_mode && std::process::id() == 1 {
+    if arguments.pod_mode && std::process::id() == 1 {
         return host::init_process::run()
             .context("cannot run the daemon as a child process")
             .unwrap_or_else(|error| report(&error));
@@ -74,19 +68,19 @@ pub fn run_invocation(invocation: Invocation) -> ExitCode {
         if is_journal { log.event_format(JournaldFormat).try_init() } else { log.fmt_fields(EscapedFields).try_init() };
     // The signal mask is inherited from the parent, and must not block termination signals.
     let _ = SigSet::all().thread_unblock();
-    serve(invocation).map_or_else(|error| report(&error), |()| ExitCode::SUCCESS)
+    serve(arguments).map_or_else(|error| report(&error), |()| ExitCode::SUCCESS)
 }
 
 /// Checks what a daemon with these options reads at its start, so that a replacement closes nothing that works now.
-fn check_start(Invocation { arguments, io_backend, .. }: &Invocation) -> anyhow::Result<()> {
+fn check_start(arguments: &Arguments) -> anyhow::Result<()> {
     Certificates::of(arguments)?;
     HttpServer::check_files(arguments)?;
     prepare_state_dir(&arguments.state_dir)?;
-    select_backend(arguments, *io_backend)
+    select_backend(arguments)
 }
 
-fn select_backend(arguments: &Arguments, preference: Option<backend::Preference>) -> anyhow::Result<()> {
-    preference.into_iter().for_each(backend::prefer);
+fn select_backend(arguments: &Arguments) -> anyhow::Result<()> {
+    arguments.io_backend.into_iter().for_each(backend::prefer);
     // An arbiter has no data path.
     if !arguments.arbiter {
         backend::select().context("io_uring cannot be set up")?;
@@ -134,14 +128,12 @@ fn exit_with_process(process: i32) -> anyhow::Result<()> {
         .context("cannot watch the parent process")
 }
 
-fn serve(invocation: Invocation) -> anyhow::Result<()> {
-    if invocation.no_programs {
+fn serve(arguments: Arguments) -> anyhow::Result<()> {
+    if arguments.no_programs {
         shimai_io::configured_programs::forbid();
     }
-    crate::storage::pools::PoolLimits::new(&invocation).install();
-    invocation.checksum_memory.into_iter().for_each(|mib| shimai_engine::set_checksum_cache_bytes(mib << 20));
-    let Invocation { arguments, nbd_shared_listen, io_backend, device_front_end, device_timeout, pod_mode, .. } =
-        invocation;
+    crate::storage::pools::PoolLimits::new(&arguments).install();
+    arguments.checksum_memory.into_iter().for_each(|mib| shimai_engine::set_checksum_cache_bytes(mib << 20));
     let activated_sockets = listeners::passed().context("the sockets of LISTEN_FDS cannot be used")?;
     match arguments.parent {
         Some(parent) if files::may_exist(&arguments.run_dir.join(HANDOVER_FILE)) && getppid().as_raw() != parent => {
@@ -154,7 +146,7 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
     if let Err(error) = descriptor_limit::raise() {
         tracing::warn!("cannot raise the limit of open files: {error}");
     }
-    select_backend(&arguments, io_backend)?;
+    select_backend(&arguments)?;
     let name = match &arguments.node {
         Some(name) => name.clone(),
         None => nix::unistd::gethostname().context("cannot get the host name")?.to_string_lossy().into_owned(),
@@ -180,15 +172,15 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
         .build()
         .context("cannot start the control threads")?;
     runtime.spawn(shimai_io::task::boxed(shimai_io::task::keep_blocking_thread()));
-    let shared_port = runtime.block_on(async { nbd_shared_listen.and_then(|address| SharedPort::open(address).ok()) });
-    let shared_address = shared_port.as_ref().map(|port| port.address).or(nbd_shared_listen);
+    let shared_port =
+        runtime.block_on(async { arguments.nbd_shared_listen.and_then(|address| SharedPort::open(address).ok()) });
+    let shared_address = shared_port.as_ref().map(|port| port.address).or(arguments.nbd_shared_listen);
     let mut host = host::node::Node::new(arguments, name, certificates);
     host.unused_name = unused_name;
     let resources = resources::node::Node::new(host, activated_sockets, shared_address);
-    let node = super::node::assemble(
-        resources,
-        Devices::new(device_front_end, Duration::from_secs(device_timeout), pod_mode)?,
-    );
+    let Arguments { device_front_end, device_timeout, pod_mode, .. } = *resources.arguments();
+    let devices = Devices::new(device_front_end, Duration::from_secs(device_timeout), pod_mode)?;
+    let node = super::node::assemble(resources, devices);
     runtime.block_on(resources::network_nbd::open(&node, shared_port));
     if !node.arguments().arbiter
         && let Err(problem) = node.config(None).and_then(|config| node.configured(&config))

@@ -12,7 +12,7 @@ const REQUIRES: &str = " requires ";
 #[test]
 fn released_commands_and_flags_are_still_accepted() {
     let mut current = BTreeSet::new();
-    for mut program in [shimai::cli::arguments::Arguments::command(), shimai::daemon::Invocation::command()] {
+    for mut program in [shimai::cli::arguments::Arguments::command(), shimai::daemon::Arguments::command()] {
         program.build();
         add_command(program.get_name(), &program, &mut current);
     }

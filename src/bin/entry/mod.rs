@@ -34,5 +34,5 @@ pub(crate) fn run_as_helper() -> Option<ExitCode> {
 }
 
 pub(crate) fn run_daemon(arguments: impl Iterator<Item = OsString>) -> ExitCode {
-    cli::parse_arguments(arguments).map_or_else(|exit| exit, daemon::run_invocation)
+    cli::parse_arguments(arguments).map_or_else(|exit| exit, daemon::run)
 }

@@ -104,16 +104,6 @@ pub struct Arguments {
     /// Bring up all resources at start
     #[arg(long)]
     pub up: bool,
-}
-
-/// Runs replicated volumes and serves them over NBD.
-#[derive(Clone, Debug, Parser)]
-#[command(name = "shimaid", version, max_term_width = 100)]
-pub struct Invocation {
-    // Callers build `Arguments` by literal, so further options are added to this struct.
-    /// The other options.
-    #[command(flatten)]
-    pub arguments: Arguments,
     /// Serve all resources over NBD on this one TCP port, each by its export name (recommended over --nbd-listen)
     #[arg(long, value_name = "ADDRESS:PORT", env = "SHIMAI_NBD_SHARED_LISTEN", conflicts_with = "arbiter")]
     pub nbd_shared_listen: Option<SocketAddr>,
@@ -150,25 +140,6 @@ pub struct Invocation {
     /// Only check the options, and exit; `shimai replace-daemon` asks the installed program this way
     #[arg(long, hide = true)]
     pub check_replacement: bool,
-}
-
-impl From<Arguments> for Invocation {
-    fn from(arguments: Arguments) -> Self {
-        Self {
-            arguments,
-            nbd_shared_listen: None,
-            io_backend: None,
-            checksum_memory: None,
-            no_programs: false,
-            keep_free: Vec::new(),
-            dedicated_pool: Vec::new(),
-            allow_unsafe_pools: false,
-            check_replacement: false,
-            device_front_end: FrontEnd::Auto,
-            pod_mode: false,
-            device_timeout: DEVICE_TIMEOUT_SECONDS,
-        }
-    }
 }
 
 impl Arguments {
@@ -220,7 +191,7 @@ mod tests {
 
     #[test]
     fn the_definitions_are_consistent() {
-        Invocation::command().debug_assert();
+        Arguments::command().debug_assert();
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use shimai_io::file_system_kind::FileSystemId;
 
 use super::PoolError;
-use crate::host::arguments::{Invocation, KeepFree};
+use crate::host::arguments::{Arguments, KeepFree};
 
 /// The system's root directory. In a container that shares the host's processes, only the second path leads there.
 const SYSTEM_ROOTS: [&str; 2] = ["/", "/proc/1/root"];
@@ -21,7 +21,7 @@ pub(crate) struct PoolLimits {
 }
 
 impl PoolLimits {
-    pub(crate) fn new(options: &Invocation) -> Self {
+    pub(crate) fn new(options: &Arguments) -> Self {
         Self {
             keep_free: options.keep_free.clone(),
             dedicated: options.dedicated_pool.clone(),
