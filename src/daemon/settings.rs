@@ -17,8 +17,10 @@ use std::time::Duration;
 use shimai_config::{OnNoData, Quorum, Resource};
 use shimai_control::status::events::HandlerCall;
 use shimai_engine::specification::LOCK_TIMEOUT;
-use shimai_engine::{LinkTls, ManagerEvent, NbdLimits, NbdListen, NbdTls, ResourceSpec, ResyncOrder, UndoSpec};
+use shimai_engine::{LinkTls, NbdLimits, NbdListen, NbdTls, ResourceSpec, ResyncOrder, UndoSpec};
 use shimai_io::descriptor::Descriptor;
+use shimai_model::replica_event::ReplicaEvent;
+use shimai_replica::TenureFacts;
 use shimai_replica::handler::Handler;
 use shimai_replica::settings::{Fencing, PEERS_MAX, Settings};
 use tokio::sync::mpsc::UnboundedSender;
@@ -72,7 +74,7 @@ pub struct ResourceContext {
 #[derive(Clone, Debug)]
 pub struct ManagerLink {
     /// The channel on which the resource sends events to the manager.
-    pub words: UnboundedSender<ManagerEvent>,
+    pub words: UnboundedSender<ReplicaEvent<TenureFacts>>,
     /// Whether grants control promotion. Otherwise DRBD's own rules do.
     pub has_grants: bool,
 }

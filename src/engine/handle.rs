@@ -23,10 +23,11 @@ use shimai_io::ring::RingError;
 use shimai_io::tcp::SocketError;
 use shimai_io::wake::Mailbox;
 use shimai_model::ids::{CheckpointId, CommandId, HandlerId, Ticket};
+use shimai_model::replica_event::ReplicaEvent;
 use shimai_replica::digests::Digests;
 use shimai_replica::event::{Command, DiskError, Event};
 use shimai_replica::refusal::Refusal;
-use shimai_replica::{DifferenceRequest, Differences};
+use shimai_replica::{DifferenceRequest, Differences, TenureFacts};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::disk::backing::OpenStores;
@@ -138,7 +139,7 @@ pub(super) enum Control {
     TimeoutExtension(Duration),
     /// Put the running Primary under the cluster manager.
     HandOver {
-        manager: UnboundedSender<super::ManagerEvent>,
+        manager: UnboundedSender<ReplicaEvent<TenureFacts>>,
         checks_members: bool,
         callback: ReplyCallback,
     },
@@ -446,7 +447,7 @@ impl ResourceHandle {
     /// Puts a suspended, disconnected Primary under the cluster manager, which then receives its events.
     pub fn hand_over(
         &self,
-        manager: UnboundedSender<super::ManagerEvent>,
+        manager: UnboundedSender<ReplicaEvent<TenureFacts>>,
         checks_members: bool,
         callback: ReplyCallback,
     ) -> Result<(), EngineError> {

@@ -5,46 +5,13 @@
 
 use std::time::Duration;
 
+use shimai_model::replica_event::ReplicaEvent;
 use shimai_replica::{LostCopy, TenureFacts};
 
 use super::resource::ResourceLoop;
 
 /// How long a moving link may take before its copy is dropped.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// An event from a resource to the cluster manager. The daemon converts it into the controller's `ReplicaEvent`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ManagerEvent {
-    /// The resource's state has changed.
-    Facts {
-        /// The resource name.
-        resource: String,
-        /// The current state, as far as the manager needs it.
-        facts: TenureFacts,
-    },
-    /// A node's copy will miss all further writes. Application I/O waits until that node is removed from the in-sync
-    /// set.
-    Lost {
-        /// The resource name.
-        resource: String,
-        /// The node whose copy was lost.
-        node: String,
-    },
-    /// The most recently lost copy has returned without having missed any write.
-    Back {
-        /// The resource name.
-        resource: String,
-        /// The node whose copy has returned.
-        node: String,
-    },
-    /// A peer no longer accepts data under this node's grant.
-    Overtaken {
-        /// The resource name.
-        resource: String,
-        /// The lowest grant epoch whose data the peer accepts.
-        floor: u64,
-    },
-}
 
 impl ResourceLoop {
     /// Sends the resource's facts to the manager if they have changed since the last pass.
@@ -58,12 +25,12 @@ impl ResourceLoop {
             let facts = self.resource.tenure_facts();
             // If the manager has stopped, it renews nothing, and the lease expires by itself.
             let _ =
-                manager.send(ManagerEvent::Facts { resource: self.spec.settings.name.clone(), facts: facts.clone() });
+                manager.send(ReplicaEvent::Facts { resource: self.spec.settings.name.clone(), facts: facts.clone() });
             self.reported_facts = Some(facts);
         }
     }
 
-    fn notify_manager(&self, event: impl FnOnce(String) -> ManagerEvent) {
+    fn notify_manager(&self, event: impl FnOnce(String) -> ReplicaEvent<TenureFacts>) {
         if let Some(manager) = &self.spec.manager {
             let _ = manager.send(event(self.spec.settings.name.clone()));
         }
@@ -71,14 +38,14 @@ impl ResourceLoop {
 
     pub(super) fn report_overtaken(&mut self, floor: u64) {
         self.report_delayed_loss();
-        self.notify_manager(|resource| ManagerEvent::Overtaken { resource, floor });
+        self.notify_manager(|resource| ReplicaEvent::Overtaken { resource, floor });
     }
 
     pub(super) fn report_peer_return(&mut self, peer: usize) {
         if self.delayed_loss.take().is_some() {
             return;
         }
-        self.notify_manager(|resource| ManagerEvent::Back {
+        self.notify_manager(|resource| ReplicaEvent::Back {
             resource,
             node: self.spec.settings.peers[peer].name.clone(),
         });
@@ -107,6 +74,6 @@ impl ResourceLoop {
             LostCopy::Own => settings.node_name.clone(),
             LostCopy::Peer(peer) => settings.peers[peer].name.clone(),
         };
-        self.notify_manager(|resource| ManagerEvent::Lost { resource, node });
+        self.notify_manager(|resource| ReplicaEvent::Lost { resource, node });
     }
 }

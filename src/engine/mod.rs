@@ -61,7 +61,6 @@ pub use disk::snapshot_store::SnapshotHeader;
 pub use handle::Inspection;
 pub use handle::{EngineError, ReplyCallback, ResourceHandle};
 pub use liveness::is_resource_thread;
-pub use manager_events::ManagerEvent;
 pub use nbd::access::{AllowedClient, AllowedClientError, NbdTls};
 pub use nbd::export_connections::{AccessList, ClientAccess, ExportConnection, ExportPeer};
 pub use nbd::forwarded::{Admission, ForwardedClient};

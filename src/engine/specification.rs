@@ -9,13 +9,14 @@ use rustls::{ClientConfig, ServerConfig};
 use shimai_control::status::events::HandlerCall;
 use shimai_io::descriptor::Descriptor;
 use shimai_io::tcp::StreamOptions;
+use shimai_model::replica_event::ReplicaEvent;
 use shimai_nbd::uri;
+use shimai_replica::TenureFacts;
 use shimai_replica::digests::Digests;
 use shimai_replica::settings::Settings;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{broadcast, watch};
 
-use super::manager_events::ManagerEvent;
 use super::nbd::access::NbdTls;
 use super::resync_order::ResyncOrder;
 
@@ -60,7 +61,7 @@ pub struct ResourceSpec {
     /// The `resync-after` ordering, shared by all resources of the daemon.
     pub resync_order: ResyncOrder,
     /// The channel for events to the cluster manager, if it manages this resource.
-    pub manager: Option<UnboundedSender<ManagerEvent>>,
+    pub manager: Option<UnboundedSender<ReplicaEvent<TenureFacts>>>,
     /// The channel that reports handler calls to `events` clients. Sending never blocks.
     pub handler_calls: broadcast::Sender<HandlerCall>,
     /// The timeout for locking a disk during an attach, usually [`LOCK_TIMEOUT`].

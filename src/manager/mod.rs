@@ -71,7 +71,7 @@ pub use identity::exports as export_tls;
 pub use member::message::ROLLOUT;
 use member::{ControllerThread, MemberContext, MemberRequest, MemberTask, RequestRefusal};
 pub use reply::{AdminFailure, AdminReply};
-use shimai_cluster::controller::volumes::{Order, ReplicaEvent};
+use shimai_cluster::controller::volumes::{Order, ReplicaStatus};
 use shimai_cluster::controller::{FORCE_TIMEOUT, Resumption};
 use shimai_cluster::grants::quorum::TiebreakerState;
 use shimai_cluster::grants::{Grantee, LeaseTiming};
@@ -80,6 +80,7 @@ use shimai_cluster::state::ClusterState;
 use shimai_io::priority_thread::PriorityThread;
 use shimai_io::task::boxed;
 use shimai_model::copies::{CopyReport, GrantView};
+use shimai_model::replica_event::ReplicaEvent;
 
 pub use configuration_changes::LEFT_BEHIND_REQUEST;
 pub use versions::VERSION_REQUEST;
@@ -159,7 +160,7 @@ impl Manager {
         settings: Settings,
         resumption: Option<Resumption>,
         volume_requests: mpsc::UnboundedSender<VolumeRequest>,
-        replica_events: mpsc::UnboundedReceiver<ReplicaEvent>,
+        replica_events: mpsc::UnboundedReceiver<ReplicaEvent<ReplicaStatus>>,
         rollouts: mpsc::UnboundedSender<consensus::MemberCall>,
     ) -> Boxed<'static, Result<Self, StartError>> {
         Box::pin(async move {

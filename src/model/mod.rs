@@ -14,6 +14,7 @@ pub mod interval;
 pub mod member;
 pub mod mutants;
 pub mod names;
+pub mod replica_event;
 pub mod state;
 pub mod text;
 pub mod time;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::volumes::{Order, ReplicaEvent};
+use super::volumes::{Order, ReplicaStatus};
 use crate::agents::{self, AgentCall};
 use crate::commands::policy::PolicyInput;
 use crate::execution::in_flight::{InFlight, LatestTransition};
@@ -14,6 +14,7 @@ use crate::grants::{self, Renewal};
 use crate::state::history::Report;
 use crate::state::{Charter, Entry, Incarnation, LeaderId};
 use shimai_model::ids::Ticket;
+use shimai_model::replica_event::ReplicaEvent;
 use shimai_model::time::Instant;
 
 /// An input to the controller.
@@ -80,7 +81,7 @@ pub enum Event<'a> {
     /// The result of [`Action::Consult`]: the program's output, or the reason why it failed.
     Policy(Result<Vec<u8>, String>),
     /// A local replica reports an event.
-    Word(ReplicaEvent),
+    Word(ReplicaEvent<ReplicaStatus>),
     /// Sets a transient attribute of this node. The log clears it whenever the node joins, so it is reported
     /// repeatedly.
     Attribute {

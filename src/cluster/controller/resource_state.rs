@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::orders::{OrderPurpose, WaitingCall};
-use super::volumes::{HandshakeData, Order, ReplicaEvent, ReplicaStatus};
+use super::volumes::{HandshakeData, Order, ReplicaStatus};
 use super::{Action, Controller, ForceRequest, LogLevel};
 use crate::agents::{AgentCall, AgentResult};
 use crate::grants::{self, Grantee, HolderAction, HolderEvent, Permit, RoleStep};
@@ -21,6 +21,7 @@ use crate::status::code;
 use shimai_model::ids::Ticket;
 use shimai_model::member::Introduction;
 use shimai_model::mutants::Mutant;
+use shimai_model::replica_event::ReplicaEvent;
 use shimai_model::time::Instant;
 
 /// How long a Primary without a disk keeps its grant while it cannot reach the copy of an online peer. A mount that waits
@@ -413,7 +414,7 @@ impl Controller {
         self.send_tracked_order(OrderPurpose::Release, resource, Order::Abdicate);
     }
 
-    pub(super) fn on_replica_event(&mut self, event: ReplicaEvent) {
+    pub(super) fn on_replica_event(&mut self, event: ReplicaEvent<ReplicaStatus>) {
         let (ReplicaEvent::Lost { resource, .. }
         | ReplicaEvent::Back { resource, .. }
         | ReplicaEvent::Overtaken { resource, .. }

@@ -58,39 +58,6 @@ pub struct HandshakeData {
     pub counted: BTreeSet<String>,
 }
 
-/// An event from a local replica to the controller.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ReplicaEvent {
-    /// A copy misses all writes from now on. Replies wait until it has left the in-sync set.
-    Lost {
-        /// The resource's name.
-        resource: String,
-        /// The node whose copy was lost, which may be this node.
-        node: String,
-    },
-    /// The copy that was lost last has reconnected without missing any write.
-    Back {
-        /// The resource's name.
-        resource: String,
-        /// The node whose copy is back.
-        node: String,
-    },
-    /// The peer refuses data under this node's grant, because a newer grant exists.
-    Overtaken {
-        /// The resource's name.
-        resource: String,
-        /// The lowest grant epoch that the peer accepts.
-        floor: u64,
-    },
-    /// The current state of the replica.
-    Facts {
-        /// The resource's name.
-        resource: String,
-        /// The replica's state.
-        facts: ReplicaStatus,
-    },
-}
-
 /// The state of a resource's replica on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaStatus {

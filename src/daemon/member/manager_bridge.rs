@@ -7,13 +7,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shimai_cluster::controller::volumes::{Order, ReplicaEvent};
+use shimai_cluster::controller::volumes::{Order, ReplicaStatus};
 use shimai_control::Verb;
-use shimai_engine::ManagerEvent;
 use shimai_io::shortage::ShortageWatch;
 use shimai_io::task::spawn;
 use shimai_manager::VolumeRequest;
+use shimai_model::replica_event::ReplicaEvent;
 use shimai_orders::{Indices, VolumeAction};
+use shimai_replica::TenureFacts;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -32,15 +33,16 @@ const SHORTAGE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) async fn run(
     node: Arc<Node>,
     mut requests: UnboundedReceiver<VolumeRequest>,
-    events: UnboundedSender<ReplicaEvent>,
+    events: UnboundedSender<ReplicaEvent<ReplicaStatus>>,
 ) {
-    let (sender, mut receiver) = unbounded_channel();
+    let (sender, mut receiver) = unbounded_channel::<ReplicaEvent<TenureFacts>>();
     let (ping_sender, mut pings) = unbounded_channel();
     node.order_pings.send_replace(Some(ping_sender));
     loop {
         tokio::select! {
             Some(event) = receiver.recv() => {
-                if events.send(to_replica_event(&node, event)).is_err() {
+                let event = event.map_facts(|resource, facts| indices(&node, resource).facts(&facts));
+                if events.send(event).is_err() {
                     return;
                 }
             }
@@ -58,7 +60,7 @@ pub(crate) async fn run(
 fn start_request(
     node: &Arc<Node>,
     VolumeRequest { resource, order, done }: VolumeRequest,
-    events: &UnboundedSender<ManagerEvent>,
+    events: &UnboundedSender<ReplicaEvent<TenureFacts>>,
 ) {
     if matches!(order, Order::Stop | Order::StepDown | Order::Abdicate) {
         // No replica can close the clients of a restart, and a mount cannot stop while its device waits among them.
@@ -157,17 +159,4 @@ fn indices(node: &Node, resource: &str) -> Indices {
         peers: resource.peers.iter().map(|peer| peer.name.clone()).collect(),
         volumes: resource.volumes.iter().map(|volume| volume.number.0).collect(),
     })
-}
-
-/// Converts the engine's event into the controller's. The two enums differ only in the payload of `Facts`. Both shapes
-/// are released, so they cannot be one type, and this is the only conversion.
-fn to_replica_event(node: &Node, event: ManagerEvent) -> ReplicaEvent {
-    match event {
-        ManagerEvent::Lost { resource, node } => ReplicaEvent::Lost { resource, node },
-        ManagerEvent::Back { resource, node } => ReplicaEvent::Back { resource, node },
-        ManagerEvent::Overtaken { resource, floor } => ReplicaEvent::Overtaken { resource, floor },
-        ManagerEvent::Facts { resource, facts } => {
-            ReplicaEvent::Facts { facts: indices(node, &resource).facts(&facts), resource }
-        }
-    }
 }

@@ -7,7 +7,9 @@ use shimai_control::status::{PathStatus, ResourceStatus};
 use shimai_control::vitals::Vitals;
 use shimai_io::ring::Operation;
 use shimai_model::ids::CommandId;
+use shimai_model::replica_event::ReplicaEvent;
 use shimai_model::state::{DiskState, Role};
+use shimai_replica::TenureFacts;
 use shimai_replica::event::{Command, Event};
 use shimai_replica::refusal::Refusal;
 use shimai_replica::settings::{Fencing, Settings};
@@ -17,12 +19,12 @@ use tokio::sync::watch;
 
 use super::shutdown::stopping_refusal;
 use super::{ResourceLoop, differences, observer, require_certificates, sizes};
+use crate::ResyncHook;
 use crate::disk::diskless_reasons::DiskCommand;
 use crate::handle::{Control, Inspection, ReplyCallback};
 use crate::nbd::exports::export_names;
 use crate::specification::{LinkTls, PeerAddresses};
 use crate::tag::Tag;
-use crate::{ManagerEvent, ResyncHook};
 
 impl ResourceLoop {
     /// Submits a poll of the mailbox. If the ring is full, the next pass tries again.
@@ -88,7 +90,11 @@ impl ResourceLoop {
     }
 
     /// Gives a running resource what a managed one gets at its start.
-    fn hand_over(&mut self, manager: UnboundedSender<ManagerEvent>, checks_members: bool) -> Result<(), Refusal> {
+    fn hand_over(
+        &mut self,
+        manager: UnboundedSender<ReplicaEvent<TenureFacts>>,
+        checks_members: bool,
+    ) -> Result<(), Refusal> {
         self.handle_events();
         self.call_replica(|replica, now, actions| replica.hand_over(now, actions))?;
         self.resource.offer_healing();

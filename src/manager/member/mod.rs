@@ -44,7 +44,7 @@ use super::program::LastLine;
 pub(super) use grant_views::ViewReaders;
 pub(super) use refusal::RequestRefusal;
 pub(super) use replacement::ReplacementRequest;
-use shimai_cluster::controller::volumes::ReplicaEvent;
+use shimai_cluster::controller::volumes::ReplicaStatus;
 use shimai_cluster::controller::{
     self, ComputedPlan, Contact, Controller, LeaderTerm, MembershipView, POLL_INTERVAL, SelfStopOutcome,
 };
@@ -62,6 +62,7 @@ use shimai_io::clock;
 use shimai_io::task::spawn;
 use shimai_io::watched::{WatchReceiver, Watched};
 use shimai_model::copies::{CopyReport, GrantView};
+use shimai_model::replica_event::ReplicaEvent;
 use shimai_model::time::Instant;
 pub(super) use thread::ControllerThread;
 
@@ -206,7 +207,7 @@ impl MemberTask {
         consensus: Consensus,
         mut calls: mpsc::Receiver<MemberCall>,
         mut entries: mpsc::UnboundedReceiver<AppliedEntry>,
-        mut replica_events: mpsc::UnboundedReceiver<ReplicaEvent>,
+        mut replica_events: mpsc::UnboundedReceiver<ReplicaEvent<ReplicaStatus>>,
         context: MemberContext,
         mut alarm: Alarm,
     ) {
@@ -339,7 +340,7 @@ impl MemberTask {
         &mut self,
         entries: &mut mpsc::UnboundedReceiver<AppliedEntry>,
         inbox: &mut mpsc::UnboundedReceiver<TaskEvent>,
-        replica_events: &mut mpsc::UnboundedReceiver<ReplicaEvent>,
+        replica_events: &mut mpsc::UnboundedReceiver<ReplicaEvent<ReplicaStatus>>,
         calls: &mut VecDeque<MemberCall>,
     ) -> bool {
         let (applied, event) = (entries.try_recv().ok(), inbox.try_recv().ok());

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 
 use shimai_cluster::controller::Event;
-use shimai_cluster::controller::volumes::{Order, ReplicaEvent};
+use shimai_cluster::controller::volumes::{Order, ReplicaStatus};
 use shimai_cluster::grants::Permit;
 use shimai_model::ids::{CommandId, Ticket};
+use shimai_model::replica_event::ReplicaEvent;
 use shimai_model::state::{ConnectionState, DiskState};
 use shimai_orders::{Indices, VolumeAction};
 use shimai_replica::action::Action;
@@ -194,7 +195,7 @@ impl ClusterSimulation {
         }
     }
 
-    fn report_event(&mut self, host: HostId, replica_event: ReplicaEvent) {
+    fn report_event(&mut self, host: HostId, replica_event: ReplicaEvent<ReplicaStatus>) {
         self.send_to_controller(host, Input::Event(Event::Word(replica_event)));
     }
 

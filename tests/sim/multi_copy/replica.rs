@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use shimai_cluster::catalog;
 use shimai_cluster::controller::Event as ManagerEvent;
-use shimai_cluster::controller::volumes::{Order, ReplicaEvent};
+use shimai_cluster::controller::volumes::Order;
 use shimai_cluster::grants::Permit;
 use shimai_model::copies::{CopyReport, CopySet, GrantView};
 use shimai_model::ids::{CommandId, NodeId, Ticket, VolumeNumber};
+use shimai_model::replica_event::ReplicaEvent;
 use shimai_model::state::{DiskState, Role};
 use shimai_model::time::Instant;
 use shimai_orders::{Indices, VolumeAction};

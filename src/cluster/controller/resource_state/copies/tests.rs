@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use super::*;
 use crate::catalog::GrantChange;
-use crate::controller::volumes::{Order, ReplicaEvent, ReplicaStatus, VolumeStatus};
+use crate::controller::volumes::{Order, ReplicaStatus, VolumeStatus};
 use crate::controller::{Event, MembershipView, POLL_INTERVAL};
 use crate::grants::{LeaseTiming, RenewalReply};
 use crate::sample::Sample;
 use crate::status::Timestamp;
 use shimai_model::copies::CopyState;
+use shimai_model::replica_event::ReplicaEvent;
 
 const SECOND: Duration = Duration::from_secs(1);
 
