@@ -75,7 +75,7 @@ impl Server {
             manager: None,
         };
         let server = Self { directory: dir, handle: ResourceHandle::spawn(spec).expect("a resource can run") };
-        server.request(|reply| drop(server.handle.attach(0, reply)));
+        server.request(|reply| drop(server.handle.attach(0, false, reply)));
         server.request(|reply| drop(server.handle.command(Command::Primary { force: true }, reply)));
         server
     }

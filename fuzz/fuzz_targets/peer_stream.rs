@@ -115,8 +115,20 @@ fn command(number: u8) -> Command {
         17 => Command::WaitConnect,
         18 => Command::WaitSync { volume: 0 },
         19 => Command::Verify { volume: 0, start: None, stop: None },
-        20 => Command::Resize { volume: 0, sectors: None, assume_peer_has_space: false, assume_clean: false },
-        21 => Command::Resize { volume: 0, sectors: Some(1024), assume_peer_has_space: false, assume_clean: false },
+        20 => Command::Resize {
+            volume: 0,
+            sectors: None,
+            assume_peer_has_space: false,
+            assume_clean: false,
+            force: false,
+        },
+        21 => Command::Resize {
+            volume: 0,
+            sectors: Some(1024),
+            assume_peer_has_space: false,
+            assume_clean: false,
+            force: false,
+        },
         _ => Command::Down,
     }
 }

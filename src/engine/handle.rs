@@ -182,13 +182,6 @@ pub(super) enum Control {
         force: bool,
         callback: ReplyCallback,
     },
-    /// A `Command::Resize` that may cut off the volume's contents.
-    ForcedResize {
-        id: CommandId,
-        volume: usize,
-        command: Command,
-        callback: ReplyCallback,
-    },
     /// From the thread that watches a volume's stores.
     StoreFinding {
         volume: usize,
@@ -497,25 +490,13 @@ impl ResourceHandle {
     }
 
     /// Opens and locks the volume's backing store and attaches it.
+    /// With `force`, the disk's owner label is not checked.
     ///
     /// # Errors
     /// As for `command`.
-    pub fn attach(&self, volume: usize, callback: ReplyCallback) -> Result<CommandId, EngineError> {
-        self.attach_with(volume, false, callback)
-    }
-
-    /// As [`Self::attach`]; with `force` the disk's owner label is not checked.
-    pub fn attach_with(&self, volume: usize, force: bool, callback: ReplyCallback) -> Result<CommandId, EngineError> {
+    pub fn attach(&self, volume: usize, force: bool, callback: ReplyCallback) -> Result<CommandId, EngineError> {
         let id = self.next_id();
         self.mailbox.try_send(Control::Attach { id, volume, force, callback })?;
-        Ok(id)
-    }
-
-    /// As [`Self::command`]; a `Command::Resize` may cut off the volume's contents.
-    pub fn forced_command(&self, command: Command, callback: ReplyCallback) -> Result<CommandId, EngineError> {
-        let Command::Resize { volume, .. } = command else { return self.command(command, callback) };
-        let id = self.next_id();
-        self.mailbox.try_send(Control::ForcedResize { id, volume, command, callback })?;
         Ok(id)
     }
 

@@ -355,6 +355,8 @@ pub enum Command {
         assume_peer_has_space: bool,
         /// Assume that the added space is identical on both disks, and do not resync it.
         assume_clean: bool,
+        /// Allow a size that cuts off the volume's contents.
+        force: bool,
     },
     /// Mark the local data as older than the peer's.
     Outdate {

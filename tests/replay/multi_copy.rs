@@ -191,7 +191,13 @@ impl Trio {
         let command = match number % 10 {
             0 => Command::Verify { volume, start: None, stop: None },
             1 => return host.call(|resource, now, actions| resource.handle_repair(now, CommandId(0), volume, actions)),
-            2 => Command::Resize { volume, sectors: None, assume_peer_has_space: false, assume_clean: false },
+            2 => Command::Resize {
+                volume,
+                sectors: None,
+                assume_peer_has_space: false,
+                assume_clean: false,
+                force: false,
+            },
             3 => Command::Invalidate { volume },
             4 => Command::PauseSync { volume },
             5 => Command::ResumeSync { volume },

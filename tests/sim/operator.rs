@@ -331,7 +331,10 @@ impl Simulation {
         let node = self.rng.operator.below(2) as usize;
         self.count("resizes");
         let assume_clean = false;
-        self.command(node, Command::Resize { volume, sectors: None, assume_peer_has_space: false, assume_clean });
+        self.command(
+            node,
+            Command::Resize { volume, sectors: None, assume_peer_has_space: false, assume_clean, force: false },
+        );
     }
 
     /// Starts using the space that both nodes have added: the invariants cover it, and the load writes to it,
@@ -398,7 +401,13 @@ impl Simulation {
         let node = self.rng.operator.below(2) as usize;
         let is_in_sync = self.facts(node, volume).is_some_and(|facts| facts.is_in_sync());
         if self.operator.growing.is_none() && is_in_sync {
-            let resize = Command::Resize { volume, sectors: None, assume_peer_has_space: false, assume_clean: false };
+            let resize = Command::Resize {
+                volume,
+                sectors: None,
+                assume_peer_has_space: false,
+                assume_clean: false,
+                force: false,
+            };
             self.operator.growing = Some((CommandId(self.next_command), volume));
             self.command(node, resize);
         }

@@ -432,7 +432,7 @@ async fn apply(
             applied.and(running.command(connect).await)
         }
         AdjustStep::Options(_) | AdjustStep::Deferred(..) => apply_options(running, wanted, target, attached).await,
-        AdjustStep::Attach(volume) => running.attach(*volume).await,
+        AdjustStep::Attach(volume) => running.attach(*volume, false).await,
         AdjustStep::Connect => running.command(connect).await,
         AdjustStep::Up | AdjustStep::Restart(_) | AdjustStep::Checksums(_) => Ok(()),
     }

@@ -265,7 +265,7 @@ async fn resize(
         status.volumes.iter().find(|volume| volume.number == number).map(|volume| volume.size_sectors * SECTOR_BYTES)
     };
     let before = bytes().await;
-    running.resize(Command::Resize { volume, sectors, assume_peer_has_space, assume_clean }, force).await?;
+    running.command(Command::Resize { volume, sectors, assume_peer_has_space, assume_clean, force }).await?;
     if let Some((old, new)) = before.zip(bytes().await).filter(|(old, new)| new < old) {
         out.send(Response::Text(format!("{name}/{number} has shrunk from {} to {}", size(old), size(new)))).await;
     }
@@ -428,7 +428,7 @@ fn number(running: &RunningResource, volume: usize) -> u16 {
 async fn attach(running: &RunningResource, volume: usize, force: bool, out: &ReplySink) -> Result<(), RequestError> {
     let name = running.name();
     out.set_waiting_for(format!("the disk of {name}/{} to be attached", number(running, volume)));
-    running.attach_with(volume, force).await
+    running.attach(volume, force).await
 }
 
 /// Disconnects, detaches the disks and stops the resource's thread. Refused while an application has the resource open.

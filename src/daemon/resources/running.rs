@@ -176,15 +176,6 @@ impl RunningResource {
         self.retry(|reply| self.handle.adjust(command.clone(), digests.clone(), reply)).await
     }
 
-    /// Runs a `Resize` command on the replica like [`Self::command`]. With `force` it may cut off the volume's
-    /// contents.
-    pub(crate) async fn resize(&self, command: Command, force: bool) -> Result<(), RequestError> {
-        if !force {
-            return self.command(command).await;
-        }
-        self.retry(|reply| self.handle.forced_command(command.clone(), reply)).await
-    }
-
     /// Sends a command again while its refusal is transient.
     async fn retry(&self, send: impl Fn(ReplyCallback) -> Result<CommandId, EngineError>) -> Result<(), RequestError> {
         let mut attempts = 1;
@@ -251,13 +242,9 @@ impl RunningResource {
     }
 
     /// Opens, locks and attaches a volume's backing store.
-    pub(crate) async fn attach(&self, volume: usize) -> Result<(), RequestError> {
-        self.attach_with(volume, false).await
-    }
-
-    /// As [`Self::attach`]; with `force` the disk's owner label is not checked.
-    pub(crate) async fn attach_with(&self, volume: usize, force: bool) -> Result<(), RequestError> {
-        match self.command_once(|reply| self.handle.attach_with(volume, force, reply)).await {
+    /// With `force`, the disk's owner label is not checked.
+    pub(crate) async fn attach(&self, volume: usize, force: bool) -> Result<(), RequestError> {
+        match self.command_once(|reply| self.handle.attach(volume, force, reply)).await {
             Err(RequestError::Refused(refusal)) => {
                 return Err(RequestError::Refused(self.explain_attach(volume, refusal).await));
             }

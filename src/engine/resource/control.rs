@@ -13,7 +13,6 @@ use shimai_replica::TenureFacts;
 use shimai_replica::event::{Command, Event};
 use shimai_replica::refusal::Refusal;
 use shimai_replica::settings::{Fencing, Settings};
-use shimai_replica::store::StoreEvent;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
@@ -134,10 +133,6 @@ impl ResourceLoop {
             }
             Control::Manager(event) => self.events.push_back(event),
             Control::Attach { id, volume, force, callback } => self.begin_attach(id, volume, force, callback),
-            Control::ForcedResize { id, volume, command, callback } => {
-                self.handle_store(volume, StoreEvent::ResizeForced(id));
-                self.on_command(id, command, callback);
-            }
             Control::StoreFinding { volume, finding } => self.on_store_finding(volume, finding),
             Control::StoreNotes(callback) => callback(self.store_notes()),
             Control::Opened { id, volume, opened } => self.on_opened(id, volume, opened),

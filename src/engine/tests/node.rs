@@ -103,7 +103,7 @@ impl TestNode {
     }
 
     pub(super) fn attach(&self) -> Result<(), Refusal> {
-        self.request(|callback| self.handle.attach(0, callback).map(|_| ()).unwrap())
+        self.request(|callback| self.handle.attach(0, false, callback).map(|_| ()).unwrap())
     }
 
     pub(super) fn command(&self, command: Command) -> Result<(), Refusal> {

@@ -119,7 +119,7 @@ fn disk_still_being_opened_is_reported_and_can_be_detached() {
     disk.lock().unwrap();
     let attach = || {
         let (sender, receiver) = mpsc::channel();
-        let id = node.handle.attach(0, Box::new(move |result| drop(sender.send(result)))).unwrap();
+        let id = node.handle.attach(0, false, Box::new(move |result| drop(sender.send(result)))).unwrap();
         (id, receiver)
     };
     let message = || node.attach().unwrap_err().sentence;

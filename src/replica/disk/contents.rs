@@ -12,7 +12,7 @@ use shimai_control::split_brain::size;
 use shimai_metadata::flags::DeviceFlags;
 use shimai_metadata::probe::{self, Extent};
 use shimai_metadata::superblock::Superblock;
-use shimai_model::ids::{CommandId, VolumeNumber};
+use shimai_model::ids::VolumeNumber;
 use shimai_model::state::DiskState;
 use shimai_model::units::SECTOR_BYTES;
 use shimai_wire::packet::Sizes;
@@ -34,8 +34,6 @@ pub(super) struct Contents {
     head: Option<Vec<u8>>,
     /// For a disk with new metadata that has not been written to: the sectors that it had room for when it was attached.
     capacity_when_new: Option<u64>,
-    /// The coming resize command that was given with `--force`.
-    forced_resize: Option<CommandId>,
 }
 
 impl Contents {
@@ -130,11 +128,6 @@ impl Contents {
         ))
     }
 
-    /// True, once, if this resize command was given with `--force`.
-    pub(super) fn take_force(&mut self, command: CommandId) -> bool {
-        self.forced_resize.take_if(|forced| *forced == command).is_some()
-    }
-
     /// Checks a `resize` without `--force` that was given on this node.
     pub(super) fn check_resize(&self, cx: &Context<'_>, sectors: u64) -> Result<(), Refusal> {
         if sectors >= cx.disk.sectors || self.head.is_none() {
@@ -180,11 +173,6 @@ impl Contents {
 
 /// What the rest of the resource reports and asks about the contents.
 impl Store {
-    /// Notes that the coming resize command with this id was given with `--force`.
-    pub(crate) fn force_resize(&mut self, command: CommandId) {
-        self.contents.forced_resize = Some(command);
-    }
-
     /// Notes that a resync is replacing the contents, so that they no longer prevent a promotion.
     pub(crate) fn on_resync_started(&mut self) {
         self.contents.accept_size();

@@ -7,7 +7,6 @@
 use shimai_metadata::METADATA_BLOCK_BYTES;
 use shimai_metadata::flags::DeviceFlags;
 use shimai_metadata::layout::Placement;
-use shimai_model::ids::CommandId;
 use shimai_model::units::SECTOR_BYTES;
 
 use super::attached::Disk;
@@ -24,8 +23,6 @@ pub enum StoreEvent {
     Opened(Box<OpenedStore>),
     /// Another program has truncated or overwritten a store.
     Damaged(Damage),
-    /// The `Command::Resize` with this id, which follows, was given with `--force`.
-    ResizeForced(CommandId),
 }
 
 /// What the engine found when it opened the stores.

@@ -338,7 +338,6 @@ impl Resource {
         match event {
             StoreEvent::Opened(opened) => self.volumes[volume].store = Store::new(*opened),
             StoreEvent::Damaged(damage) => self.on_store_damaged(volume, &damage),
-            StoreEvent::ResizeForced(id) => self.volumes[volume].store.force_resize(id),
         }
         self.settle();
         std::mem::swap(&mut self.out.actions, actions);

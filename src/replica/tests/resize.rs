@@ -18,15 +18,21 @@ fn layout_of(bytes: usize) -> Layout {
 }
 
 fn resize() -> Command {
-    Command::Resize { volume: 0, sectors: None, assume_peer_has_space: false, assume_clean: false }
+    Command::Resize { volume: 0, sectors: None, assume_peer_has_space: false, assume_clean: false, force: false }
 }
 
 fn resize_to(sectors: u64) -> Command {
-    Command::Resize { volume: 0, sectors: Some(sectors), assume_peer_has_space: false, assume_clean: false }
+    Command::Resize {
+        volume: 0,
+        sectors: Some(sectors),
+        assume_peer_has_space: false,
+        assume_clean: false,
+        force: false,
+    }
 }
 
 fn resize_alone() -> Command {
-    Command::Resize { volume: 0, sectors: None, assume_peer_has_space: true, assume_clean: false }
+    Command::Resize { volume: 0, sectors: None, assume_peer_has_space: true, assume_clean: false, force: false }
 }
 
 fn old_size() -> u64 {
@@ -391,7 +397,8 @@ fn assume_clean_neither_marks_nor_resyncs_the_added_space() {
     fixture.complete_handshake(&EQUAL);
     fixture.promote();
     fixture.grow_disk(GROWN);
-    let command = Command::Resize { volume: 0, sectors: None, assume_peer_has_space: false, assume_clean: true };
+    let command =
+        Command::Resize { volume: 0, sectors: None, assume_peer_has_space: false, assume_clean: true, force: false };
     let id = fixture.command(command);
     assert_eq!(fixture.last_sent(sizes_of).flags, Sizes::NO_RESYNC);
     fixture.peer_sends_sizes(new_size(), 0, new_size(), Sizes::NO_RESYNC);

@@ -17,7 +17,13 @@ fn xfs_head() -> Vec<u8> {
 }
 
 fn shrink_to(sectors: u64) -> Command {
-    Command::Resize { volume: 0, sectors: Some(sectors), assume_peer_has_space: false, assume_clean: false }
+    Command::Resize {
+        volume: 0,
+        sectors: Some(sectors),
+        assume_peer_has_space: false,
+        assume_clean: false,
+        force: false,
+    }
 }
 
 impl Fixture {
@@ -72,8 +78,13 @@ fn forced_shrink_is_flagged_and_accepted_by_the_peer() {
     requester.promote();
     let refused = requester.command(shrink_to(8));
     assert!(requester.refusals[&refused].sentence.contains("an XFS file system of 2 MiB"));
-    requester.store_event(StoreEvent::ResizeForced(CommandId(requester.last_id + 1)));
-    requester.command(shrink_to(8));
+    requester.command(Command::Resize {
+        volume: 0,
+        sectors: Some(8),
+        assume_peer_has_space: false,
+        assume_clean: false,
+        force: true,
+    });
     let mut peer = Fixture::on_xfs_file(settings());
     peer.complete_handshake(&EQUAL);
     peer.peer_requests_shrink(8, requester.last_sent(sizes_of).flags);

@@ -764,6 +764,7 @@ fn resize_is_refused_while_only_the_secondary_is_in_sync() {
         sectors: None,
         assume_peer_has_space: false,
         assume_clean: false,
+        force: false,
     });
     assert_eq!(fixture.command_results.get(&id), Some(&false));
 }

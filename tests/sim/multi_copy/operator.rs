@@ -195,7 +195,8 @@ impl Simulation {
         if let Some(holder) = self.log.holder().filter(is_idle).filter(|_| self.must_resize()) {
             self.count("resize commands");
             let assume_peer_has_space = self.profile.grows_without_absent_copies;
-            let resize = Command::Resize { volume: 0, sectors: None, assume_peer_has_space, assume_clean: false };
+            let resize =
+                Command::Resize { volume: 0, sectors: None, assume_peer_has_space, assume_clean: false, force: false };
             self.admin_command(holder, resize);
         }
     }

@@ -29,7 +29,8 @@ impl Scenario {
     }
 
     fn resize(&mut self, node: usize, sectors: Option<u64>) {
-        let command = Command::Resize { volume: 0, sectors, assume_peer_has_space: false, assume_clean: false };
+        let command =
+            Command::Resize { volume: 0, sectors, assume_peer_has_space: false, assume_clean: false, force: false };
         self.command(node, command);
     }
 

@@ -373,7 +373,7 @@ fn a_shrink_whose_reply_is_lost_is_undone_whatever_happens_to_the_requester() {
         let (before, smaller) = (scenario.facts(0).device_sectors, 16_000);
         scenario.sim.network.blocked = [true, false];
         let (sectors, assume_peer_has_space, assume_clean) = (Some(smaller), false, false);
-        scenario.command(1, Command::Resize { volume: 0, sectors, assume_peer_has_space, assume_clean });
+        scenario.command(1, Command::Resize { volume: 0, sectors, assume_peer_has_space, assume_clean, force: false });
         scenario.run_for(SECOND);
         scenario.expect(scenario.facts(0).device_sectors == smaller, "the Primary has shrunk");
         scenario.sim.invariants.full_sync_was_due[0] = true;
@@ -406,7 +406,7 @@ fn a_shrink_whose_reply_is_lost_is_undone_whatever_happens_to_the_requester() {
 fn a_completed_shrink_is_not_undone_for_a_new_disk() {
     let mut scenario = serving(790, Fencing::DontCare);
     let (sectors, assume_peer_has_space, assume_clean) = (Some(16_000), false, false);
-    scenario.command(1, Command::Resize { volume: 0, sectors, assume_peer_has_space, assume_clean });
+    scenario.command(1, Command::Resize { volume: 0, sectors, assume_peer_has_space, assume_clean, force: false });
     scenario.run_for(SECOND);
     scenario.sim.layouts[0].usable_sectors = 16_000;
     scenario.lose_power(1);

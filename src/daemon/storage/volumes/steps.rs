@@ -403,7 +403,7 @@ async fn resize(node: &Node, state: &ClusterState, name: &str, size: u64) -> Res
         // Each copy zeroes the added range. A pair with a node of release 0.2.0 resyncs it instead.
         let sectors = Some(size / SECTOR_BYTES);
         let assume_peer_has_space = volume.copies.keys().any(|node| is_left_out(node));
-        let resize = Command::Resize { volume: 0, sectors, assume_peer_has_space, assume_clean: false };
+        let resize = Command::Resize { volume: 0, sectors, assume_peer_has_space, assume_clean: false, force: false };
         running.command(resize).await.map_err(|error| VolumeError::Resize { name: name.to_owned(), error })?;
     }
     if let Some(warning) = local_devices::grow(node.run_dir(), &running, 0).await {

@@ -25,6 +25,8 @@ pub(crate) struct ResizeOptions {
     pub(crate) sectors: Option<u64>,
     pub(crate) assume_peer_has_space: bool,
     pub(crate) assume_clean: bool,
+    /// The new size may cut off the contents.
+    pub(crate) force: bool,
 }
 
 impl ResizeOptions {
@@ -44,8 +46,6 @@ impl ResizeOptions {
 pub(super) struct Resize {
     id: CommandId,
     options: ResizeOptions,
-    /// The new size may cut off the contents.
-    force: bool,
     stage: Stage,
     /// For a shrink, the previous size limit.
     limit_before: Option<u64>,
@@ -65,8 +65,7 @@ impl Backing {
     /// Starts a resize command, or replies to it at once.
     pub(crate) fn begin_resize(&mut self, cx: &mut Context<'_>, id: CommandId, options: ResizeOptions) {
         let store = &mut *cx.disk.store;
-        let force = store.contents.take_force(id);
-        if force && store.check_contents_for_promotion(&cx.resource.name, &cx.facts, cx.disk.sectors).is_err() {
+        if options.force && store.check_contents_for_promotion(&cx.resource.name, &cx.facts, cx.disk.sectors).is_err() {
             store.contents.accept_size();
             // The volume has this size already, and no node may be Primary yet.
             if options.sectors.is_none_or(|sectors| sectors == cx.disk.sectors) {
@@ -76,7 +75,7 @@ impl Backing {
         if let Err(refusal) = self.check_resize(cx, options) {
             return cx.out.reply_to_command(id, Err(refusal));
         }
-        self.resize.command = Some(Resize { id, options, force, stage: Stage::Measuring, limit_before: None });
+        self.resize.command = Some(Resize { id, options, stage: Stage::Measuring, limit_before: None });
         measure(cx);
     }
 
@@ -126,7 +125,7 @@ impl Backing {
     pub(super) fn size_to_zero(&self, cx: &Context<'_>) -> Option<u64> {
         let resize = self.resize.command.as_ref().filter(|resize| resize.stage == Stage::Measuring)?;
         let zeroes = cx.out.automatic.size && cx.facts.has_disk && !resize.options.assume_clean;
-        if zeroes { target_size(cx, resize.options, resize.force).ok() } else { None }
+        if zeroes { target_size(cx, resize.options).ok() } else { None }
     }
 
     /// Continues a command that waited for the devices to be measured and the metadata to be in place.
@@ -134,10 +133,9 @@ impl Backing {
         let Some(mut resize) = self.resize.command.take_if(|resize| resize.stage == Stage::Measuring) else {
             return Outcome::Continue;
         };
-        let Resize { options, force, .. } = resize;
+        let options = resize.options;
         // Check again: the state may have changed while the metadata moved.
-        let checked =
-            placed.and_then(|()| self.check_resize(cx, options)).and_then(|()| target_size(cx, options, force));
+        let checked = placed.and_then(|()| self.check_resize(cx, options)).and_then(|()| target_size(cx, options));
         let sectors = match checked {
             Ok(sectors) => sectors,
             Err(refusal) => {
@@ -161,7 +159,10 @@ impl Backing {
             return Outcome::Continue;
         };
         let zeroed = if is_zeroed && peer.zeroes_added_space { ZEROED | Sizes::NO_RESYNC } else { 0 };
-        Outcome::RequestResize(peer.index, options.flags() | zeroed | cx.disk.store.contents.checked_flag(&peer, force))
+        Outcome::RequestResize(
+            peer.index,
+            options.flags() | zeroed | cx.disk.store.contents.checked_flag(&peer, options.force),
+        )
     }
 
     /// The command, if it waits for this peer's P_SIZES.
@@ -246,7 +247,7 @@ impl Backing {
 }
 
 /// The new size in sectors as far as this node can determine it, or why the resize is refused.
-fn target_size(cx: &Context<'_>, options: ResizeOptions, force: bool) -> Result<u64, Refusal> {
+fn target_size(cx: &Context<'_>, options: ResizeOptions) -> Result<u64, Refusal> {
     use ConfigurationRefusal as C;
     let disk = cx.disk.attached.as_ref().expect("`check_resize` has found a disk");
     let (room, limit, number) = (disk.capacity(), options.limit(), cx.facts.number);
@@ -284,7 +285,7 @@ fn target_size(cx: &Context<'_>, options: ResizeOptions, force: bool) -> Result<
             );
         }
     }
-    if !force {
+    if !options.force {
         cx.disk.store.contents.check_resize(cx, sectors)?;
     }
     Ok(sectors)

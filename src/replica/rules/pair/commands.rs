@@ -34,11 +34,11 @@ impl Resource {
             Command::Verify { volume, start, stop } => {
                 return self.verify(id, VolumeIndex(volume), VerifyRange { start, stop });
             }
-            Command::Resize { volume, sectors, assume_peer_has_space, assume_clean } => {
+            Command::Resize { volume, sectors, assume_peer_has_space, assume_clean, force } => {
                 return self.resize(
                     id,
                     VolumeIndex(volume),
-                    ResizeOptions { sectors, assume_peer_has_space, assume_clean },
+                    ResizeOptions { sectors, assume_peer_has_space, assume_clean, force },
                 );
             }
             Command::Outdate { volume } => return self.outdate(id, VolumeIndex(volume)),

@@ -144,7 +144,7 @@ impl Simulation {
                 (Some(size / SECTOR), volume.copies.keys().any(|it| is_left_out(it)));
             self.admin_command(
                 host,
-                Command::Resize { volume: 0, sectors, assume_peer_has_space, assume_clean: false },
+                Command::Resize { volume: 0, sectors, assume_peer_has_space, assume_clean: false, force: false },
             );
         }
         None

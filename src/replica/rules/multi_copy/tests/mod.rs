@@ -41,7 +41,8 @@ fn verify(lab: &mut Lab) -> VerifyStatus {
 }
 
 fn resize(lab: &mut Lab, sectors: Option<u64>) -> Result<(), String> {
-    let command = Command::Resize { volume: 0, sectors, assume_peer_has_space: false, assume_clean: false };
+    let command =
+        Command::Resize { volume: 0, sectors, assume_peer_has_space: false, assume_clean: false, force: false };
     lab.command(lab.holder(), command).map_err(|refusal| refusal.sentence)
 }
 
