@@ -9,10 +9,11 @@ use libfuzzer_sys::fuzz_target;
 use shimai::metadata::flags::DeviceFlags;
 use shimai::model::generation_id::GenerationId;
 use shimai::model::member::{Charter, Incarnation, Introduction};
+use shimai::replica::digests::NamedHash;
 use shimai::replica::event::{Command, Event};
 use shimai::replica::settings::{Congestion, Fencing, OnCongestion};
 use shimai::replica::{Expectation, Precedence};
-use shimai::wire::auth::{DigestAlgorithm, HmacAlgorithm};
+use shimai::wire::auth::Hash;
 use shimai::wire::packet::ReplicationProtocol;
 use shimai_fuzz::disk::Disk;
 use shimai_fuzz::host::{Host, settings};
@@ -48,9 +49,10 @@ fuzz_target!(|input: &[u8]| {
 fn configured(options: u16) -> Host {
     let has = |bit: u8| options >> bit & 1 == 1;
     let mut settings = settings(0, 1 + u16::from(has(0)));
-    let (peer, digest) = (&mut settings.peers[0], DigestAlgorithm::from_name("crc32c"));
-    peer.authentication = HmacAlgorithm::from_name("sha256").filter(|_| has(1)).map(|it| (it, b"sesame".to_vec()));
-    (peer.csums, peer.integrity) = (digest.filter(|_| has(2)), digest.filter(|_| has(3)));
+    let peer = &mut settings.peers[0];
+    peer.digests.authentication = Hash::from_name("sha256").filter(|_| has(1)).map(|it| (it, b"sesame".to_vec()));
+    peer.digests.csums = NamedHash::from_name("crc32c").filter(|_| has(2));
+    peer.digests.integrity = NamedHash::from_name("crc32c").filter(|_| has(3));
     if has(4) {
         peer.verify_alg = "crc32c".to_owned();
     }

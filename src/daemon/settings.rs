@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use shimai_config::{OnNoData, Quorum, Resource};
+use shimai_config::{OnNoData, Resource};
 use shimai_control::status::events::HandlerCall;
 use shimai_engine::specification::LOCK_TIMEOUT;
 use shimai_engine::{LinkTls, NbdLimits, NbdListen, NbdTls, ResourceSpec, ResyncOrder, UndoSpec};
@@ -22,15 +22,14 @@ use shimai_io::descriptor::Descriptor;
 use shimai_model::replica_event::ReplicaEvent;
 use shimai_replica::TenureFacts;
 use shimai_replica::handler::Handler;
-use shimai_replica::settings::{Fencing, PEERS_MAX, Settings};
+use shimai_replica::settings::{Fencing, Settings};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{broadcast, watch};
 
 pub(super) use self::addresses::{connections, stream_options};
 pub use self::error::SettingsError;
+pub(super) use self::peer::digest;
 pub use self::peer::peer_settings;
-pub(super) use self::peer::{digest, digests};
-use self::peer::{extended_peer_settings, require_public_digests};
 pub(super) use self::volume::resync_after;
 use self::volume::volume_settings;
 pub use self::volume::{backing_paths, placement};
@@ -99,23 +98,13 @@ impl ManagerLink {
 /// # Errors
 /// The resource uses an unsupported setting.
 pub fn specification(resource: &Resource, context: ResourceContext) -> Result<ResourceSpec, SettingsError> {
-    require_two_copies(resource)?;
-    resource.peers.iter().try_for_each(|peer| require_public_digests(resource, peer))?;
-    extended_specification(resource, context)
-}
-
-/// As [`specification`], for a caller that also gives the engine the [`digests`].
-pub(super) fn extended_specification(
-    resource: &Resource,
-    context: ResourceContext,
-) -> Result<ResourceSpec, SettingsError> {
     let tool_environment = [
         ("SHIMAI_CONFIG", context.configuration.display().to_string()),
         ("SHIMAI_NODE", context.node),
         ("SHIMAI_RUN_DIR", context.run_dir.display().to_string()),
     ];
     let is_managed = context.manager.as_ref().is_some_and(|manager_link| manager_link.has_grants);
-    let settings = Settings { is_managed, ..extended_settings(resource, context.seed)? };
+    let settings = Settings { is_managed, ..settings(resource, context.seed)? };
     context.manager.iter().try_for_each(|manager_link| manager_link.validate(&settings))?;
     Ok(ResourceSpec {
         settings,
@@ -148,41 +137,12 @@ pub(super) fn extended_specification(
 /// # Errors
 /// The resource uses an unsupported setting.
 pub fn settings(resource: &Resource, seed: [u8; 32]) -> Result<Settings, SettingsError> {
-    require_two_copies(resource)?;
-    resource.peers.iter().try_for_each(|peer| require_public_digests(resource, peer))?;
-    extended_settings(resource, seed)
-}
-
-/// Refuses a multi-copy resource. A caller with only the settings would run it under the two-copy rules.
-fn require_two_copies(resource: &Resource) -> Result<(), SettingsError> {
-    if resource.peers.len() > PEERS_MAX {
-        let names: Vec<&str> = resource.peers.iter().map(|peer| peer.name.as_str()).collect();
-        return Err(SettingsError::TooManyPeers {
-            resource: resource.name.clone(),
-            peers: names.len(),
-            names: names.join(", "),
-        });
-    }
-    if !resource.peers.is_empty() && resource.options.quorum != Quorum::Off {
-        return Err(SettingsError::Unkept {
-            resource: resource.name.clone(),
-            option: "quorum",
-            value: "other than off",
-            danger: "both nodes would keep writing when they lose their connection",
-            instead: "off, and fencing resource-and-stonith with a handler fence-peer",
-        });
-    }
-    Ok(())
-}
-
-/// As [`settings`], for a caller that also gives the machine the [`digests`], and chooses its rules.
-pub(super) fn extended_settings(resource: &Resource, seed: [u8; 32]) -> Result<Settings, SettingsError> {
     Ok(Settings {
         name: resource.name.clone(),
         node_name: resource.me.name.clone(),
         node_id: resource.me.node_id,
         volumes: resource.volumes.iter().map(|volume| volume_settings(resource, volume)).collect(),
-        peers: resource.peers.iter().map(|peer| extended_peer_settings(resource, peer)).collect::<Result<_, _>>()?,
+        peers: resource.peers.iter().map(|peer| peer_settings(resource, peer)).collect::<Result<_, _>>()?,
         suspend_without_data: resource.options.on_no_data_accessible == OnNoData::SuspendIo,
         is_managed: false,
         handlers: handlers(resource),

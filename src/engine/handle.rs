@@ -24,7 +24,6 @@ use shimai_io::tcp::SocketError;
 use shimai_io::wake::Mailbox;
 use shimai_model::ids::{CheckpointId, CommandId, HandlerId, Ticket};
 use shimai_model::replica_event::ReplicaEvent;
-use shimai_replica::digests::Digests;
 use shimai_replica::event::{Command, DiskError, Event};
 use shimai_replica::refusal::Refusal;
 use shimai_replica::{DifferenceRequest, Differences, TenureFacts};
@@ -128,11 +127,6 @@ pub(super) enum Control {
         id: CommandId,
         command: Command,
         callback: ReplyCallback,
-    },
-    /// The digests that go with the `Adjust` command of this id, which follows.
-    Digests {
-        id: CommandId,
-        digests: Vec<Digests>,
     },
     /// The options that the replica may choose by itself.
     Automatic(shimai_replica::AutomaticOptions),
@@ -405,19 +399,6 @@ impl ResourceHandle {
     /// The resource cannot be reached; `callback` is dropped.
     pub fn command(&self, command: Command, callback: ReplyCallback) -> Result<CommandId, EngineError> {
         let id = self.next_id();
-        self.mailbox.try_send(Control::Command { id, command, callback })?;
-        Ok(id)
-    }
-
-    /// As [`Self::command`] for `Adjust`, with the digests that its settings cannot name.
-    pub fn adjust(
-        &self,
-        command: Command,
-        digests: Vec<Digests>,
-        callback: ReplyCallback,
-    ) -> Result<CommandId, EngineError> {
-        let id = self.next_id();
-        self.mailbox.try_send(Control::Digests { id, digests })?;
         self.mailbox.try_send(Control::Command { id, command, callback })?;
         Ok(id)
     }

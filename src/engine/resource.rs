@@ -183,7 +183,6 @@ impl ResourceLoop {
         links.member_links.clone_from(&extensions.member_links);
         links.is_managed = spec.settings.is_managed;
         let mut resource = copies::new_replica(&spec.settings, extensions.multi_copy.as_ref());
-        resource.set_digests(extensions.digests);
         resource.set_nbd_port_offset(extensions.nbd_port_offset);
         extensions.swapped_node_ids.into_iter().for_each(|volume| resource.permit_node_id_swap(volume));
         extensions.resume.iter().for_each(|resume| resume.apply(&mut resource));

@@ -12,7 +12,6 @@ use shimai_io::tcp::StreamOptions;
 use shimai_model::replica_event::ReplicaEvent;
 use shimai_nbd::uri;
 use shimai_replica::TenureFacts;
-use shimai_replica::digests::Digests;
 use shimai_replica::settings::Settings;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{broadcast, watch};
@@ -74,8 +73,6 @@ pub struct ResourceSpec {
 /// What the daemon gives a resource besides its [`ResourceSpec`], which is public and cannot gain fields.
 #[derive(Debug, Default)]
 pub struct Extensions {
-    /// One for each peer. If empty, the algorithms of the settings are used.
-    pub digests: Vec<Digests>,
     /// Volumes, by index, that this node last attached under the id that its peer has now.
     pub swapped_node_ids: Vec<usize>,
     /// The port that serves all resources by export name, for the status.

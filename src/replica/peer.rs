@@ -21,8 +21,6 @@ use crate::state::tracking::{PeerChanges, PeerVolumeHandshake};
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) settings: PeerSettings,
-    /// Used in place of the algorithms in `settings`.
-    pub(super) digests: Digests,
     /// The connection state up to WFReportParams. Above that, each volume has its own.
     pub(super) conn: ConnectionState,
     pub(super) connection: Connection,
@@ -39,7 +37,6 @@ pub(super) struct Peer {
 impl Peer {
     pub(super) fn new(settings: PeerSettings, volumes: usize) -> Self {
         Self {
-            digests: Digests::of(&settings),
             settings,
             conn: ConnectionState::StandAlone,
             connection: Connection::default(),
@@ -164,7 +161,7 @@ impl Peer {
         let link = self.connection.link_mut();
         PeerParts {
             settings: &self.settings,
-            digests: &self.digests,
+            digests: &self.settings.digests,
             sender: Sender { link, number, connection: &mut at.connection, must_throttle },
             receiver: &mut self.receiver,
             counters: &mut at.counters,

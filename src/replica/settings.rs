@@ -6,10 +6,10 @@ use std::time::Duration;
 pub use shimai_generation::RoleConflict;
 use shimai_metadata::layout::Placement;
 use shimai_model::ids::{NodeId, VolumeNumber};
-use shimai_wire::auth::{DigestAlgorithm, HmacAlgorithm};
 use shimai_wire::packet::{AfterSplitBrain, ReplicationProtocol};
 
 use super::admin::handler::Handler;
+use crate::connection::digests::Digests;
 
 /// The most peers a resource may have. Protocols 86 to 101 support one; the state is kept in lists so that more can be
 /// added without restructuring.
@@ -227,15 +227,11 @@ pub struct PeerSettings {
     pub protocol: ReplicationProtocol,
     /// Highest protocol version to offer (86..=101).
     pub version_max: u32,
-    /// The algorithm and the secret that authenticate the peer (`cram-hmac-alg` and `shared-secret`).
-    pub authentication: Option<(HmacAlgorithm, Vec<u8>)>,
-    /// The digest that protects data packets in transit (`data-integrity-alg`).
-    pub integrity: Option<DigestAlgorithm>,
+    /// The hash functions for authentication, data integrity and checksum-based resync.
+    pub digests: Digests,
     /// `verify-alg`, compared at connect.
     pub verify_alg: String,
-    /// The digest with which a resync skips equal blocks (`csums-alg`).
-    pub csums: Option<DigestAlgorithm>,
-    /// `csums-after-crash-only`: use `csums` only in the resync after a Primary's crash.
+    /// `csums-after-crash-only`: use `csums-alg` only in the resync after a Primary's crash.
     pub csums_after_crash_only: bool,
     /// Whether the bitmap is sent with run-length encoding (`use-rle`).
     pub use_rle: bool,
@@ -290,10 +286,8 @@ impl PeerSettings {
             address_is_lower: true,
             protocol: ReplicationProtocol::C,
             version_max: VERSION_MAX,
-            authentication: None,
-            integrity: None,
+            digests: Digests::default(),
             verify_alg: String::new(),
-            csums: None,
             csums_after_crash_only: false,
             use_rle: true,
             timeout: Duration::from_secs(6),

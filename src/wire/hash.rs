@@ -10,7 +10,7 @@ use sha1::Sha1;
 use sha2::digest::block_api::BlockSizeUser;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 
-use super::auth::{DigestAlgorithm, HmacAlgorithm, KEY_BYTES_MAX};
+use super::auth::KEY_BYTES_MAX;
 
 static T10_DIF: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_T10_DIF);
 
@@ -18,7 +18,7 @@ static T10_DIF: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_T10_DIF
 const KERNEL_CRC32: crc::Algorithm<u32> = crc::Algorithm { init: 0, check: 0x2dfd_2d88, ..CRC_32_JAMCRC };
 static CRC32: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&KERNEL_CRC32);
 
-/// A hash function. Unlike the public [`DigestAlgorithm`] and [`HmacAlgorithm`], this list can grow.
+/// A hash function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hash {
     Crc32c,
@@ -117,27 +117,6 @@ impl Hash {
             Self::Sha384 => compute::<Sha384>(key, message),
             Self::Sha512 => compute::<Sha512>(key, message),
             Self::Crc32c | Self::Crc32 | Self::CrcT10Dif => panic!("a CRC cannot be used for an HMAC"),
-        }
-    }
-}
-
-impl From<DigestAlgorithm> for Hash {
-    fn from(algorithm: DigestAlgorithm) -> Self {
-        match algorithm {
-            DigestAlgorithm::Crc32c => Self::Crc32c,
-            DigestAlgorithm::Md5 => Self::Md5,
-            DigestAlgorithm::Sha1 => Self::Sha1,
-            DigestAlgorithm::Sha256 => Self::Sha256,
-        }
-    }
-}
-
-impl From<HmacAlgorithm> for Hash {
-    fn from(algorithm: HmacAlgorithm) -> Self {
-        match algorithm {
-            HmacAlgorithm::Md5 => Self::Md5,
-            HmacAlgorithm::Sha1 => Self::Sha1,
-            HmacAlgorithm::Sha256 => Self::Sha256,
         }
     }
 }

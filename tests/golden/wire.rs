@@ -7,7 +7,7 @@ use crate::capture::{FILES, Flow, flows, negotiated_protocol, stream_of};
 use bytes::{Bytes, BytesMut};
 use shimai::model::ids::VolumeNumber;
 use shimai::model::units::Sector;
-use shimai::wire::auth::{DigestAlgorithm, HmacAlgorithm, digest, hmac};
+use shimai::wire::auth::Hash;
 use shimai::wire::bitmap_rle::BitSource;
 use shimai::wire::bitmap_transfer::{BitSink, BitmapReceiver, BitmapSender, WordSource};
 use shimai::wire::command::Command;
@@ -86,8 +86,8 @@ fn drain(reader: &mut PacketReader, flow: &Flow, written: &mut BytesMut, capture
         match &packet {
             Packet::InitialMeta | Packet::ConnectionFeatures(_) => reader.agree(*version, *features),
             Packet::Protocol(protocol) | Packet::ProtocolUpdate(protocol) => {
-                let algorithm = DigestAlgorithm::from_name(&protocol.integrity_alg);
-                reader.set_digest_bytes(algorithm.map_or(0, DigestAlgorithm::bytes));
+                let algorithm = Hash::from_name(&protocol.integrity_alg);
+                reader.set_digest_bytes(algorithm.map_or(0, Hash::bytes));
             }
             _ => {}
         }
@@ -228,10 +228,9 @@ fn every_captured_packet_is_read_in_any_chunks_and_written_back_alike() {
 
 #[test]
 fn both_nodes_sign_with_the_shared_secret() {
-    for (file, algorithm) in [
-        ("01-handshake-auth-full-sync.pcap", HmacAlgorithm::Sha1),
-        ("19-two-volumes-sha256.pcap", HmacAlgorithm::Sha256),
-    ] {
+    for (file, algorithm) in
+        [("01-handshake-auth-full-sync.pcap", Hash::Sha1), ("19-two-volumes-sha256.pcap", Hash::Sha256)]
+    {
         let capture = read(file);
         let of = |sender, pick: fn(&Packet) -> Option<Bytes>| capture.from(sender).find_map(pick).unwrap();
         for (node, peer) in [(2, 3), (3, 2)] {
@@ -243,7 +242,7 @@ fn both_nodes_sign_with_the_shared_secret() {
                 Packet::AuthResponse(bytes) => Some(bytes.clone()),
                 _ => None,
             });
-            assert_eq!(hmac(algorithm, b"tandem", &challenge), response, "{file}, node {node}");
+            assert_eq!(algorithm.hmac(b"tandem", &challenge), response, "{file}, node {node}");
         }
     }
 }
@@ -305,7 +304,7 @@ fn integrity_digests_cover_the_payload() {
     let mut writes = 0;
     for packet in capture.from(2) {
         if let Packet::Data(data) = packet {
-            assert_eq!(data.digest, digest(DigestAlgorithm::Crc32c, &data.payload));
+            assert_eq!(data.digest, Hash::Crc32c.digest(&data.payload));
             assert_eq!(data.payload.len(), 4096);
             writes += 1;
         }

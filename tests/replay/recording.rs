@@ -6,8 +6,9 @@ use shimai::metadata::layout::Layout;
 use shimai::metadata::superblock::Superblock;
 use shimai::model::ids::VolumeNumber;
 use shimai::model::state::DiskState;
+use shimai::replica::digests::NamedHash;
 use shimai::replica::settings::Settings;
-use shimai::wire::auth::DigestAlgorithm;
+use shimai::wire::auth::Hash;
 use shimai::wire::command::Command;
 use shimai::wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, PacketReader, Stream};
 use shimai::wire::packet::{AfterSplitBrain, Packet, Protocol, ReplicationProtocol, Uuids};
@@ -128,8 +129,8 @@ impl Recording {
                 reader.agree(self.version, self.features);
             }
             if let Packet::Protocol(protocol) = &packet {
-                let algorithm = DigestAlgorithm::from_name(&protocol.integrity_alg);
-                reader.set_digest_bytes(algorithm.map_or(0, DigestAlgorithm::bytes));
+                let algorithm = Hash::from_name(&protocol.integrity_alg);
+                reader.set_digest_bytes(algorithm.map_or(0, Hash::bytes));
                 self.protocol = Protocol { discard_my_data: false, dry_run: false, ..protocol.clone() };
             }
             let end = flow.bytes.len() - reader.buffered();
@@ -171,7 +172,7 @@ impl Recording {
         peer.protocol = common.protocol;
         peer.after_split_brain = [common.after_sb_0pri, common.after_sb_1pri, common.after_sb_2pri];
         peer.allow_two_primaries = common.allow_two_primaries;
-        peer.integrity = DigestAlgorithm::from_name(&common.integrity_alg);
+        peer.digests.integrity = NamedHash::from_name(&common.integrity_alg);
         settings
     }
 

@@ -126,7 +126,7 @@ impl Pair {
         theirs.protocol = ours.protocol;
         theirs.after_split_brain = ours.after_split_brain;
         theirs.allow_two_primaries = ours.allow_two_primaries;
-        theirs.integrity = ours.integrity;
+        theirs.digests.integrity.clone_from(&ours.digests.integrity);
         let mut peer = Host::new(peer_settings, disks);
         peer.now = host.now;
         peer.is_reachable = true;

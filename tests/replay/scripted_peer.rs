@@ -7,7 +7,7 @@ use shimai::model::ids::{SocketId, VolumeNumber};
 use shimai::model::state::ConnectionState;
 use shimai::model::units::Sector;
 use shimai::replica::event::RequestKind;
-use shimai::wire::auth::DigestAlgorithm;
+use shimai::wire::auth::Hash;
 use shimai::wire::framing::{Features, PacketReader, Stream};
 use shimai::wire::packet::{BlockAck, BlockRequest, ConnectionFeatures, Packet, ReadReply};
 
@@ -289,5 +289,5 @@ impl Fixture {
 }
 
 fn digest_bytes(algorithm: &str) -> usize {
-    DigestAlgorithm::from_name(algorithm).map_or(0, DigestAlgorithm::bytes)
+    Hash::from_name(algorithm).map_or(0, Hash::bytes)
 }

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use shimai_metadata::layout::{Format, Layout, Placement, Striping};
 use shimai_model::ids::{NodeId, VolumeNumber};
+use shimai_replica::digests::{Digests, NamedHash};
 use shimai_replica::handler::Handler;
 use shimai_replica::settings::{
     Congestion, Fencing, OnCongestion, OnIoError, PeerSettings, ReadBalancing, ResyncSettings, Settings, VolumeSettings,
 };
-use shimai_wire::auth::{DigestAlgorithm, HmacAlgorithm};
+use shimai_wire::auth::Hash;
 use shimai_wire::framing::Features;
 use shimai_wire::packet::{AfterSplitBrain, ReplicationProtocol};
 
@@ -503,7 +504,7 @@ impl Profile {
     /// Makes resyncs use large requests. After a crash, a large volume resyncs hundreds of MiB, which in small pieces
     /// takes as long as a hundred other runs.
     fn resync_in_bulk(&mut self) {
-        (self.peer.csums, self.peer.integrity, self.second_resync) = (None, None, None);
+        (self.peer.digests.csums, self.peer.digests.integrity, self.second_resync) = (None, None, None);
         (self.wire.window, self.wire.piece_max) = (self.wire.window.max(2 << 20), 1 << 20);
         self.volume.discard_granularity = 0;
         self.volume.resync.fill_target = 0;
@@ -625,9 +626,7 @@ impl Profile {
         };
         profile.peer = PeerSettings {
             version_max: 101,
-            authentication: None,
-            integrity: None,
-            csums: None,
+            digests: Digests::default(),
             csums_after_crash_only: false,
             timeout: Duration::from_secs(6),
             ko_count: 7,
@@ -833,9 +832,11 @@ fn draw_peer(several_volumes: bool, rng: &mut Rng) -> PeerSettings {
         // Older versions know one volume; before 95 both ends of an empty resync finish by
         // themselves, and before 91 an interrupted resync may end in a refusal.
         version_max: if several_volumes { 101 } else { *rng.pick(&[101, 101, 101, 101, 100, 96, 95, 95]) },
-        authentication: HmacAlgorithm::from_name("sha1").filter(|_| rng.chance(200)).map(|it| (it, b"secret".to_vec())),
-        integrity: DigestAlgorithm::from_name("crc32c").filter(|_| rng.chance(150)),
-        csums: DigestAlgorithm::from_name("crc32c").filter(|_| rng.chance(150)),
+        digests: Digests {
+            authentication: Hash::from_name("sha1").filter(|_| rng.chance(200)).map(|it| (it, b"secret".to_vec())),
+            integrity: NamedHash::from_name("crc32c").filter(|_| rng.chance(150)),
+            csums: NamedHash::from_name("crc32c").filter(|_| rng.chance(150)),
+        },
         use_rle: rng.coin(),
         timeout: Duration::from_nanos(rng.spread(500 * MILLISECOND, 3 * SECOND)),
         ko_count: rng.within(2, 7) as u32,

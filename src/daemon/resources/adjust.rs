@@ -28,7 +28,7 @@ use super::{attach, generation_ids, multi_copy, operate};
 use crate::host::error::RequestError;
 use crate::host::reply_sink::ReplySink;
 use crate::resources::managed;
-use crate::settings::{connections, digests, extended_settings, stream_options};
+use crate::settings::{connections, settings, stream_options};
 
 /// The timeout for reading a disk's metadata before a restart takes the running resource down.
 const DISK_READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -185,11 +185,11 @@ fn common_rules(now: &Resource, wanted: &Resource) -> Rules {
 /// Returns the sections with changes that can be applied online. Options without effect do not count (`lint` reports
 /// them), nor do options that a volume in `attached` applies only at its next attach.
 fn changed_options(now: &Resource, wanted: &Resource, attached: &[usize]) -> Vec<&'static str> {
-    let (Ok(before), Ok(after)) = (extended_settings(now, [0; 32]), extended_settings(wanted, [0; 32])) else {
+    let (Ok(before), Ok(after)) = (settings(now, [0; 32]), settings(wanted, [0; 32])) else {
         return Vec::new();
     };
     let volumes = || before.volumes.iter().zip(&after.volumes).enumerate();
-    let net = before.peers != after.peers || digests(now) != digests(wanted) || streams(now) != streams(wanted);
+    let net = before.peers != after.peers || streams(now) != streams(wanted);
     let disk = volumes().any(|(index, (before, after))| {
         let mut before = before.clone();
         (before.resync, before.split_brain_undo) = (after.resync, after.split_brain_undo);
@@ -327,7 +327,7 @@ pub(crate) async fn plan_and_report(
 }
 
 pub(crate) async fn compare(node: &Node, wanted: Resource) -> Result<AdjustPlan, RequestError> {
-    let target = extended_settings(&wanted, [0; 32])?;
+    let target = settings(&wanted, [0; 32])?;
     let running = match node.find(&wanted.name).filter(|running| !running.is_finished()) {
         Some(running) => {
             let status = running.status().await?;
@@ -451,16 +451,14 @@ pub(crate) async fn apply_options(
         Rules::Pair => {
             running.set_peer_addresses(connections(wanted)?).await?;
             let command = Command::Adjust { peers, volumes, handlers, suspend_without_data };
-            if let Err(error) = running.adjust(command, digests(wanted)?).await {
+            if let Err(error) = running.command(command).await {
                 running.set_peer_addresses(connections(&running.resource())?).await?;
                 return Err(error);
             }
         }
         Rules::MultiCopy => {
             multi_copy::apply_peers(running, wanted).await?;
-            running
-                .adjust(Command::Adjust { peers: Vec::new(), volumes, handlers, suspend_without_data }, Vec::new())
-                .await?;
+            running.command(Command::Adjust { peers: Vec::new(), volumes, handlers, suspend_without_data }).await?;
         }
     }
     running.on_options_accepted(wanted.clone(), attached);

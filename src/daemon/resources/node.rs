@@ -29,7 +29,7 @@ use crate::host::bind_addresses::BindAddresses;
 use crate::host::error::RequestError;
 use crate::host::node::ShutdownPhase;
 use crate::host::{config_files, volume_files};
-use crate::settings::{ManagerLink, ResourceContext, digests, extended_specification};
+use crate::settings::{ManagerLink, ResourceContext, specification};
 
 /// The number of handler start and exit events buffered for `events` clients. An incident causes a few per resource,
 /// and may hit a hundred resources at once.
@@ -313,7 +313,7 @@ impl Node {
         let run_dir = std::path::absolute(run_dir).unwrap_or_else(|_| run_dir.clone());
         let node = self.name().to_owned();
         let resume = self.predecessors.spec_for(&run_dir, &resource.name, &configuration);
-        let spec = extended_specification(
+        let spec = specification(
             &resource,
             ResourceContext {
                 nbd,
@@ -340,7 +340,6 @@ impl Node {
         let clients = super::clients::registry_for_start(self, &name);
         let extensions = Extensions {
             checksums: checksums.iter().map(super::checksums::spec).collect(),
-            digests: digests(&resource)?,
             swapped_node_ids: node_ids::swapped(config, &resource, self.state_dir())?,
             shared_port: self.shared_port,
             nbd_port_offset,

@@ -17,7 +17,7 @@ use super::node::Node;
 use super::operate::for_each_locked;
 use crate::host::error::RequestError;
 use crate::host::reply_sink::ReplySink;
-use crate::settings::extended_settings;
+use crate::settings::settings;
 
 /// Returns the group of options that the verb can set.
 fn settable(verb: Verb) -> Settable {
@@ -55,7 +55,7 @@ async fn change_one(node: &Node, name: &str, request: &Request, out: &ReplySink)
     let status = running.status().await?;
     refuse(&now, &wanted)?;
     node.refuse_resync_cycle(&config, &wanted)?;
-    let target = extended_settings(&wanted, [0; 32])?;
+    let target = settings(&wanted, [0; 32])?;
     let attached = adjust::attached(&status, &wanted);
     for &index in &attached {
         if now.volumes[index].options.al_extents != wanted.volumes[index].options.al_extents {

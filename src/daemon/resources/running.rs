@@ -21,7 +21,6 @@ use shimai_engine::{
 };
 use shimai_io::task::spawn_blocking;
 use shimai_model::ids::{CheckpointId, CommandId};
-use shimai_replica::digests::Digests;
 use shimai_replica::event::{Command, Event};
 use shimai_replica::refusal::{Code, Refusal};
 use shimai_replica::{AutomaticOptions, DifferenceRequest, Differences};
@@ -169,11 +168,6 @@ impl RunningResource {
     /// Runs a command on the replica, and retries while it is refused because of a transient state.
     pub(crate) async fn command(&self, command: Command) -> Result<(), RequestError> {
         self.retry(|reply| self.handle.command(command.clone(), reply)).await
-    }
-
-    /// Runs an `Adjust` command on the replica like [`Self::command`], with the digests that its settings cannot name.
-    pub(crate) async fn adjust(&self, command: Command, digests: Vec<Digests>) -> Result<(), RequestError> {
-        self.retry(|reply| self.handle.adjust(command.clone(), digests.clone(), reply)).await
     }
 
     /// Sends a command again while its refusal is transient.

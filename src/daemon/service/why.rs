@@ -122,7 +122,7 @@ fn why_not_up(node: &Node, name: &str, volume: Option<u16>) -> Result<Finding, R
     volumes(&resource, volume)?;
     let here = format!("{name} is configured for node {} but not up", node.name());
     let random = [0; 32];
-    let settings = crate::settings::extended_settings(&resource, random).map_err(RequestError::from);
+    let settings = crate::settings::settings(&resource, random).map_err(RequestError::from);
     if let Err(error) = multi_copy::check_configuration(node, &config, &resource).and(settings) {
         let rule = "a resource with an unsupported setting is not started at all";
         return Ok(Code::Configuration.finding(name, error.to_string(), rule, format!("shimai dump {name}")));

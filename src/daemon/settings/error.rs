@@ -1,24 +1,10 @@
 //! The reasons why a valid configuration cannot run.
 
 use shimai_config::{Family, OnCongestion};
-use shimai_replica::settings::PEERS_MAX;
 
 /// The reason why a configured resource cannot be run.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
-    /// The resource has more peers than the protocol supports.
-    #[error(
-        "resource {resource} has {peers} peers ({names}), but this version supports {PEERS_MAX}; give the resource \
-         two hosts"
-    )]
-    TooManyPeers {
-        /// The resource name.
-        resource: String,
-        /// The number of peers.
-        peers: usize,
-        /// The peers' names.
-        names: String,
-    },
     /// An address is not a valid IP address.
     #[error("resource {resource}: {address:?} is not an IP address; write the address, not a name")]
     Address {
@@ -81,20 +67,6 @@ pub enum SettingsError {
         why: &'static str,
         /// The setting that the configuration must have instead.
         wanted: &'static str,
-    },
-    /// A safety option is set that shimai does not implement.
-    #[error("resource {resource}: {option} {value} is not supported, and without it {danger}; set {option} {instead}")]
-    Unkept {
-        /// The resource name.
-        resource: String,
-        /// The option's name.
-        option: &'static str,
-        /// The configured value.
-        value: &'static str,
-        /// What could silently go wrong if the option were ignored.
-        danger: &'static str,
-        /// The supported value, and any recommended alternative.
-        instead: &'static str,
     },
     /// Only one of two options that require each other is set.
     #[error("resource {resource}: {present} is set but {missing} is not; peer authentication needs both")]

@@ -8,7 +8,7 @@ use shimai_replica::digests::{Digests, NamedHash};
 use shimai_replica::settings::{
     self as replica_settings, Congestion, Fencing, PeerSettings, RoleConflict, VERSION_MAX,
 };
-use shimai_wire::auth::{DigestAlgorithm, Hash, HmacAlgorithm};
+use shimai_wire::auth::Hash;
 use shimai_wire::packet::{AfterSplitBrain, ReplicationProtocol};
 
 use super::SettingsError;
@@ -19,12 +19,6 @@ use super::addresses::{advertised_address, peer_address};
 /// # Errors
 /// The connection uses an unsupported setting.
 pub fn peer_settings(resource: &Resource, peer: &Peer) -> Result<PeerSettings, SettingsError> {
-    require_public_digests(resource, peer)?;
-    extended_peer_settings(resource, peer)
-}
-
-/// An algorithm that [`PeerSettings`] cannot name is left out here, and is in the [`digests`].
-pub(super) fn extended_peer_settings(resource: &Resource, peer: &Peer) -> Result<PeerSettings, SettingsError> {
     let net = &peer.net;
     let own_end = advertised_address(resource, peer)?;
     let peer_end = peer_address(resource, peer)?;
@@ -34,7 +28,6 @@ pub(super) fn extended_peer_settings(resource: &Resource, peer: &Peer) -> Result
     if net.protocol != ConfiguredProtocol::A && net.on_congestion != OnCongestion::Block {
         return Err(SettingsError::Congestion { resource: resource.name.clone(), policy: net.on_congestion });
     }
-    let Digests { authentication, integrity, csums } = peer_digests(resource, net)?;
     Ok(PeerSettings {
         name: peer.name.clone(),
         node_id: peer.node_id,
@@ -45,11 +38,8 @@ pub(super) fn extended_peer_settings(resource: &Resource, peer: &Peer) -> Result
             ConfiguredProtocol::C => ReplicationProtocol::C,
         },
         version_max: VERSION_MAX,
-        authentication: authentication
-            .and_then(|(hash, secret)| Some((HmacAlgorithm::from_name(hash.name())?, secret))),
-        integrity: integrity.and_then(|named| DigestAlgorithm::from_name(&named.name)),
+        digests: digests(resource, net)?,
         verify_alg: net.verify_alg.clone().unwrap_or_default(),
-        csums: csums.and_then(|named| DigestAlgorithm::from_name(&named.name)),
         csums_after_crash_only: net.csums_after_crash_only,
         use_rle: net.use_rle,
         timeout: net.timeout,
@@ -100,33 +90,12 @@ fn role_conflict(keyword: RrConflict) -> RoleConflict {
     }
 }
 
-/// The hash functions of each connection.
-pub(crate) fn digests(resource: &Resource) -> Result<Vec<Digests>, SettingsError> {
-    resource.peers.iter().map(|peer| peer_digests(resource, &peer.net)).collect()
-}
-
-fn peer_digests(resource: &Resource, net: &NetOptions) -> Result<Digests, SettingsError> {
+fn digests(resource: &Resource, net: &NetOptions) -> Result<Digests, SettingsError> {
     Ok(Digests {
         authentication: authentication(resource, net)?,
         integrity: digest(resource, "data-integrity-alg", net.data_integrity_alg.as_deref())?,
         csums: digest(resource, "csums-alg", net.csums_alg.as_deref())?,
     })
-}
-
-/// Refuses an algorithm that [`PeerSettings`] cannot name. A caller with only the settings would run without it.
-pub(super) fn require_public_digests(resource: &Resource, peer: &Peer) -> Result<(), SettingsError> {
-    let macs: Vec<_> = HmacAlgorithm::ALL.iter().map(|algorithm| algorithm.name()).collect();
-    let digests: Vec<_> = DigestAlgorithm::ALL.iter().map(|algorithm| algorithm.name()).collect();
-    for (option, name, known) in [
-        ("cram-hmac-alg", &peer.net.cram_hmac_alg, &macs),
-        ("data-integrity-alg", &peer.net.data_integrity_alg, &digests),
-        ("csums-alg", &peer.net.csums_alg, &digests),
-    ] {
-        if let Some(name) = name.as_deref().filter(|name| !name.is_empty() && !known.contains(name)) {
-            return Err(unknown_algorithm(resource, option, name, known.iter().copied()));
-        }
-    }
-    Ok(())
 }
 
 fn authentication(resource: &Resource, net: &NetOptions) -> Result<Option<(Hash, Vec<u8>)>, SettingsError> {

@@ -3,8 +3,9 @@
 use shimai_config::{Config, MemoryFiles};
 use shimai_metadata::layout::Placement;
 use shimai_model::ids::VolumeNumber;
+use shimai_replica::digests::NamedHash;
 use shimai_replica::settings::{PeerSettings, ResyncSettings, VolumeSettings};
-use shimai_wire::auth::{DigestAlgorithm, HmacAlgorithm};
+use shimai_wire::auth::Hash;
 
 use super::peer::after_split_brain;
 use super::*;
@@ -107,14 +108,6 @@ fn unsupported_settings_are_refused_with_a_message() {
     assert_eq!(found, "resource data: fencing resource-and-stonith only works with protocol B or C");
     let found = error(&resource("on-congestion pull-ahead;", "", ""));
     assert_eq!(found, "resource data: on-congestion pull-ahead only works with protocol A");
-    let mut three = resource("", "", "");
-    let mut third = three.peers[0].clone();
-    third.name = "charlie".into();
-    three.peers.push(third);
-    assert_eq!(
-        error(&three),
-        "resource data has 2 peers (bravo, charlie), but this version supports 1; give the resource two hosts"
-    );
     let mut named = resource("", "", "");
     named.peers[0].address.host = "bravo.example".into();
     assert!(error(&named).contains("is not an IP address"));
@@ -156,19 +149,15 @@ fn strictest_fencing_policy_applies_and_handlers_are_passed_on() {
 }
 
 #[test]
-fn quorum_option_is_refused_if_there_is_a_peer() {
-    let mut unsafe_alone = resource("", "", "");
-    unsafe_alone.options.quorum = Quorum::Majority;
-    let message = settings(&unsafe_alone, [0; 32]).unwrap_err().to_string();
-    assert!(message.contains("quorum") && message.contains("fence-peer"), "{message}");
-    unsafe_alone.peers.clear();
-    assert!(settings(&unsafe_alone, [0; 32]).is_ok(), "no other node has a vote");
-}
-
-#[test]
 fn authentication_needs_algorithm_and_secret() {
     let resource = resource("cram-hmac-alg sha256; shared-secret \"a b\"; data-integrity-alg crc32c;", "", "");
     let settings = settings(&resource, [0; 32]).unwrap();
-    assert_eq!(settings.peers[0].authentication, Some((HmacAlgorithm::Sha256, b"a b".to_vec())));
-    assert_eq!(settings.peers[0].integrity, Some(DigestAlgorithm::Crc32c));
+    assert_eq!(settings.peers[0].digests.authentication, Some((Hash::Sha256, b"a b".to_vec())));
+    assert_eq!(settings.peers[0].digests.integrity, NamedHash::from_name("crc32c"));
+}
+
+#[test]
+fn settings_keep_the_kernels_name_of_a_hash() {
+    let settings = settings(&resource("csums-alg sha512-generic;", "", ""), [0; 32]).unwrap();
+    assert_eq!(settings.peers[0].digests.csums.as_ref().unwrap().name, "sha512-generic");
 }

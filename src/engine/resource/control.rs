@@ -114,7 +114,6 @@ impl ResourceLoop {
     fn on_control(&mut self, message: Control) {
         match message {
             Control::Command { id, command, callback } => self.on_command(id, command, callback),
-            Control::Digests { id, digests } => self.resource.stage_digests(id, digests),
             Control::Scrub(options) => self.set_scrub_options(options),
             Control::TimeoutExtension(extension) => self.resource.set_timeout_extension(extension),
             Control::Automatic(automatic) => self.resource.set_automatic_options(automatic),

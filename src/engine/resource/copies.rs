@@ -12,7 +12,6 @@ use shimai_control::status::ResourceStatus;
 use shimai_model::copies::{CopyReport, GrantView};
 use shimai_model::time::Instant;
 use shimai_replica::action::Action;
-use shimai_replica::digests::Digests;
 use shimai_replica::refusal::Refusal;
 use shimai_replica::settings::{PeerSettings, Settings};
 use shimai_replica::{MultiCopyOptions, Resource};
@@ -41,7 +40,6 @@ impl fmt::Debug for MultiCopySpec {
 #[derive(Clone, Debug)]
 pub struct PeerSpec {
     pub settings: PeerSettings,
-    pub digests: Digests,
     pub addresses: PeerAddresses,
 }
 
@@ -135,8 +133,8 @@ impl ResourceLoop {
             let (before, mut addresses) = (self.spec.peers.clone(), self.spec.peers.clone());
             put(&mut addresses, index, peer.addresses.clone());
             self.set_peer_addresses(addresses)?;
-            let (settings, digests, mut actions) = (peer.settings.clone(), peer.digests.clone(), Vec::new());
-            let result = self.resource.set_peer_with_digests(self.now, index, settings, digests, &mut actions);
+            let mut actions = Vec::new();
+            let result = self.resource.set_peer(self.now, index, peer.settings.clone(), &mut actions);
             if result.is_ok() {
                 put(&mut self.spec.settings.peers, index, peer.settings.clone());
                 self.links
@@ -194,7 +192,6 @@ mod tests {
         let address = "127.0.0.1:1".parse().unwrap();
         let settings = PeerSettings::with_defaults(name, NodeId::new(id).unwrap());
         PeerSpec {
-            digests: Digests::of(&settings),
             settings,
             addresses: PeerAddresses {
                 mine: address,

@@ -6,10 +6,11 @@ use std::time::Duration;
 use shimai_control::refusal::StateRefusal;
 use shimai_control::status::ResourceStatus;
 use shimai_model::state::{ConnectionState, DiskState, Role};
+use shimai_replica::digests::NamedHash;
 use shimai_replica::event::Command;
 use shimai_replica::refusal::Code;
 use shimai_replica::settings::PeerSettings;
-use shimai_wire::auth::{DigestAlgorithm, HmacAlgorithm};
+use shimai_wire::auth::Hash;
 use shimai_wire::packet::ReplicationProtocol;
 
 use super::node::{TestNode, addresses};
@@ -347,9 +348,9 @@ fn protocols_a_and_b_replicate() {
 #[test]
 fn peers_that_authenticate_and_check_digests_replicate() {
     check_replicates(|peer| {
-        peer.authentication = Some((HmacAlgorithm::Sha1, b"secret".to_vec()));
-        peer.integrity = Some(DigestAlgorithm::Sha1);
-        peer.csums = Some(DigestAlgorithm::Md5);
+        peer.digests.authentication = Some((Hash::Sha1, b"secret".to_vec()));
+        peer.digests.integrity = NamedHash::from_name("sha1");
+        peer.digests.csums = NamedHash::from_name("md5");
     });
 }
 

@@ -11,14 +11,12 @@
 use std::time::Duration;
 
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
-use shimai_model::ids::CommandId;
 use shimai_model::state::{ConnectionState, Role};
 use shimai_wire::framing::Stream;
 use shimai_wire::packet::{Packet, ReplicationProtocol};
 
 use super::refusal::Refusal;
 use crate::Resource;
-use crate::connection::digests::Digests;
 use crate::index::PeerIndex;
 use crate::peer::Peer;
 use crate::settings::{PeerSettings, VolumeSettings};
@@ -28,23 +26,23 @@ use crate::settings::{PeerSettings, VolumeSettings};
 const VERSION_MIN: u32 = 100;
 
 /// True if the current and the wanted settings are equal in everything that a handshake compares.
-fn has_same_handshake_options(now: &Peer, wanted: &PeerSettings, digests: &Digests) -> bool {
+fn has_same_handshake_options(now: &Peer, wanted: &PeerSettings) -> bool {
     let compared = |settings: &PeerSettings| {
         (settings.protocol, settings.allow_two_primaries, settings.after_split_brain, settings.verify_alg.clone())
     };
-    compared(&now.settings) == compared(wanted) && now.digests == *digests
+    compared(&now.settings) == compared(wanted) && now.settings.digests == wanted.digests
 }
 
 impl Resource {
     /// Applies new peer and volume settings, or refuses and changes nothing.
     pub(crate) fn adjust(
         &mut self,
-        peers: Vec<(PeerSettings, Digests)>,
+        peers: Vec<PeerSettings>,
         volumes: Vec<VolumeSettings>,
         suspend_without_data: bool,
     ) -> Result<(), Refusal> {
-        for (peer, (wanted, digests)) in self.peers.indices().zip(peers.iter()) {
-            self.refuse_net_options(peer, wanted, digests)?;
+        for (peer, wanted) in self.peers.indices().zip(peers.iter()) {
+            self.refuse_net_options(peer, wanted)?;
         }
         // I/O that is suspended for lack of data stays so until data is reachable or an operator resumes it.
         self.settings.suspend_without_data = suspend_without_data;
@@ -53,8 +51,8 @@ impl Resource {
             state.settings = settings;
         }
         let mut sends_all_parameters = false;
-        for (peer, (wanted, digests)) in self.peers.indices().zip(peers) {
-            sends_all_parameters |= self.apply_net_options(peer, wanted, digests);
+        for (peer, wanted) in self.peers.indices().zip(peers) {
+            sends_all_parameters |= self.apply_net_options(peer, wanted);
         }
         for (volume, before) in self.volumes.indices().zip(paces) {
             if sends_all_parameters || before != self.volumes[volume].settings.resync {
@@ -65,10 +63,9 @@ impl Resource {
     }
 
     /// Stores a peer's new net options. Returns true if an option that the handshake compares has changed.
-    pub(crate) fn apply_net_options(&mut self, peer: PeerIndex, wanted: PeerSettings, digests: Digests) -> bool {
+    pub(crate) fn apply_net_options(&mut self, peer: PeerIndex, wanted: PeerSettings) -> bool {
         let before = self.peers[peer].own_protocol();
-        let is_same = has_same_handshake_options(&self.peers[peer], &wanted, &digests);
-        self.peers[peer].digests = digests;
+        let is_same = has_same_handshake_options(&self.peers[peer], &wanted);
         self.peers[peer].settings = wanted;
         if is_same {
             return false;
@@ -85,15 +82,9 @@ impl Resource {
         true
     }
 
-    pub(crate) fn refuse_net_options(
-        &self,
-        peer: PeerIndex,
-        wanted: &PeerSettings,
-        digests: &Digests,
-    ) -> Result<(), Refusal> {
-        let (now, in_use) = (&self.peers[peer].settings, &self.peers[peer].digests);
-        let Some(link) =
-            self.peers[peer].link().filter(|_| !has_same_handshake_options(&self.peers[peer], wanted, digests))
+    pub(crate) fn refuse_net_options(&self, peer: PeerIndex, wanted: &PeerSettings) -> Result<(), Refusal> {
+        let now = &self.peers[peer].settings;
+        let Some(link) = self.peers[peer].link().filter(|_| !has_same_handshake_options(&self.peers[peer], wanted))
         else {
             return Ok(());
         };
@@ -110,7 +101,7 @@ impl Resource {
         let rows = [
             (
                 link.version() < VERSION_MIN
-                    && (sent_options(now) != sent_options(wanted) || in_use.integrity != digests.integrity),
+                    && (sent_options(now) != sent_options(wanted) || now.digests.integrity != wanted.digests.integrity),
                 ConfigurationRefusal::OnlineChangeNeedsPeer,
                 format!("disconnect {name}    (then adjust on both nodes)"),
             ),
@@ -130,7 +121,7 @@ impl Resource {
                 format!("wait-sync {name}"),
             ),
             (
-                is_resyncing && in_use.csums != digests.csums,
+                is_resyncing && now.digests.csums != wanted.digests.csums,
                 ConfigurationRefusal::CsumsDuringResync,
                 format!("wait-sync {name}"),
             ),
@@ -139,18 +130,6 @@ impl Resource {
             Some((_, code, next)) => Err(Refusal::configuration(code, code.text()).next(next)),
             None => Ok(()),
         }
-    }
-
-    /// Replaces the digests that [`Resource::new`] derived from the settings, one for each peer.
-    pub fn set_digests(&mut self, digests: Vec<Digests>) {
-        for (peer, digests) in self.peers.iter_mut().zip(digests) {
-            peer.digests = digests;
-        }
-    }
-
-    /// Supplies the digests for the `Adjust` command with this id, which must follow.
-    pub fn stage_digests(&mut self, adjust: CommandId, digests: Vec<Digests>) {
-        self.commands.staged_digests.insert(adjust, digests);
     }
 
     /// Sets the NBD port offset that the handshake sends. Call it before the first event.

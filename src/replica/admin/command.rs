@@ -9,7 +9,6 @@ use shimai_model::state::{ConnectionState, DiskState, Role};
 use super::handler::Handler;
 use super::refusal::Refusal;
 use crate::Resource;
-use crate::connection::digests::Digests;
 use crate::index::{PeerIndex, VolumeIndex};
 use crate::lease::state::LeaseState;
 use crate::output::Output;
@@ -51,8 +50,6 @@ pub(crate) struct Commands {
     disconnect_requested: bool,
     /// Peers to disconnect at the end of this event.
     pub(crate) disconnect_now: Vec<PeerIndex>,
-    /// Digests for `Adjust` commands that have not arrived yet.
-    pub(super) staged_digests: BTreeMap<CommandId, Vec<Digests>>,
 }
 
 impl Commands {
@@ -120,16 +117,13 @@ impl Commands {
 impl Resource {
     pub(crate) fn on_adjust(
         &mut self,
-        id: CommandId,
         peers: Vec<PeerSettings>,
         volumes: Vec<VolumeSettings>,
         handlers: BTreeMap<Handler, String>,
         suspend_without_data: bool,
     ) -> Result<(), Refusal> {
-        let staged = self.commands.staged_digests.remove(&id);
-        let digests = staged.unwrap_or_else(|| peers.iter().map(Digests::of).collect());
         // Peers that follow the view change through `set_peer`.
-        let peers = peers.into_iter().zip(digests).filter(|_| !self.rules.follow_view()).collect();
+        let peers = peers.into_iter().filter(|_| !self.rules.follow_view()).collect();
         let result = self.adjust(peers, volumes, suspend_without_data);
         if result.is_ok() {
             self.settings.handlers = handlers;

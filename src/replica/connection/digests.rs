@@ -1,12 +1,7 @@
 //! The hash functions of a connection: authentication, data integrity and checksum-based resync.
-//!
-//! [`PeerSettings`] can name only the algorithms of the public enums. The machine therefore works from [`Digests`], which
-//! is derived from the settings unless the owner supplies it.
 
 use bytes::Bytes;
 use shimai_wire::auth::Hash;
-
-use crate::settings::PeerSettings;
 
 /// A hash function under its configured name. Peers compare the name, so `crc32c-intel` must be sent as written.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +22,7 @@ impl NamedHash {
 }
 
 /// The hash functions of the connection to one peer.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Digests {
     /// The hash and the secret that authenticate the peer (`cram-hmac-alg` and `shared-secret`).
     pub authentication: Option<(Hash, Vec<u8>)>,
@@ -43,14 +38,6 @@ impl Digests {
         match &self.integrity {
             Some(integrity) if version >= 87 => integrity.hash.digest(payload),
             _ => Bytes::new(),
-        }
-    }
-
-    pub fn of(settings: &PeerSettings) -> Self {
-        Self {
-            authentication: settings.authentication.clone().map(|(algorithm, secret)| (algorithm.into(), secret)),
-            integrity: settings.integrity.and_then(|algorithm| NamedHash::from_name(algorithm.name())),
-            csums: settings.csums.and_then(|algorithm| NamedHash::from_name(algorithm.name())),
         }
     }
 }

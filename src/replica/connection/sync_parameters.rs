@@ -12,7 +12,7 @@ use shimai_control::causes::DisconnectCause;
 use shimai_wire::packet::SyncParam;
 
 use super::Failure;
-use super::digests::{Digests, NamedHash};
+use super::digests::NamedHash;
 use super::state::PeerVolumeConnection;
 use crate::action::LogLevel;
 use crate::connection::reason::DisconnectReason;
@@ -43,11 +43,11 @@ fn overridden_by(own: ResyncSettings, theirs: &SyncParam, version: u32) -> Resyn
 }
 
 /// The parameters that this node sends.
-pub(crate) fn own_parameters(resync: &ResyncSettings, settings: &PeerSettings, digests: &Digests) -> SyncParam {
+pub(crate) fn own_parameters(resync: &ResyncSettings, settings: &PeerSettings) -> SyncParam {
     SyncParam {
         resync_rate: resync.rate_kib,
         verify_alg: settings.verify_alg.clone(),
-        csums_alg: NamedHash::wire_name(digests.csums.as_ref()),
+        csums_alg: NamedHash::wire_name(settings.digests.csums.as_ref()),
         c_plan_ahead: resync.plan_ahead,
         c_delay_target: resync.delay_target,
         c_fill_target: resync.fill_target,
@@ -60,14 +60,14 @@ pub(crate) fn own_parameters(resync: &ResyncSettings, settings: &PeerSettings, d
 /// then changes nothing.
 pub(crate) fn on_peer_algorithms(
     out: &mut Output,
-    (settings, digests): (&mut PeerSettings, &mut Digests),
+    settings: &mut PeerSettings,
     theirs: &SyncParam,
     version: u32,
     is_connected: bool,
 ) -> Result<(), Failure> {
     let rows = [
         ("verify-alg", settings.verify_alg.clone(), &theirs.verify_alg, 88),
-        ("csums-alg", NamedHash::wire_name(digests.csums.as_ref()), &theirs.csums_alg, 89),
+        ("csums-alg", NamedHash::wire_name(settings.digests.csums.as_ref()), &theirs.csums_alg, 89),
     ];
     for (option, own, theirs, since) in rows {
         if version < since || own == *theirs {
@@ -85,7 +85,7 @@ pub(crate) fn on_peer_algorithms(
             return Err(Failure::Fatal(reason.into()));
         };
         match option {
-            "csums-alg" => digests.csums = Some(algorithm),
+            "csums-alg" => settings.digests.csums = Some(algorithm),
             _ => settings.verify_alg.clone_from(theirs),
         }
         let (peer, name) = (&settings.name, theirs);

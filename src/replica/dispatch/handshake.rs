@@ -43,8 +43,13 @@ impl Resource {
         let (own_features, volumes) = (self.own_features(peer), self.volumes.len());
         let state = &mut self.peers[peer];
         let Some(link) = state.connection.link_mut() else { return };
-        let mut context =
-            Context { out: &mut self.out, random: &mut self.random, digests: &state.digests, own_features, volumes };
+        let mut context = Context {
+            out: &mut self.out,
+            random: &mut self.random,
+            digests: &state.settings.digests,
+            own_features,
+            volumes,
+        };
         match link.on_handshake_packet(&mut context, packet) {
             Ok(Outcome::Continue) => {}
             Ok(Outcome::Authenticated) => self.send_configuration(peer),
@@ -202,8 +207,7 @@ impl Resource {
 
     fn send_sync_parameters(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let state = &self.peers[peer];
-        let own =
-            sync_parameters::own_parameters(&self.volumes[volume].settings.resync, &state.settings, &state.digests);
+        let own = sync_parameters::own_parameters(&self.volumes[volume].settings.resync, &state.settings);
         self.send(peer, Stream::Data, volume, &Packet::SyncParam(own));
     }
 
@@ -211,8 +215,9 @@ impl Resource {
         let (version, is_connected) =
             (self.peers[peer].version(), self.view(volume, peer).conn >= ConnectionState::Connected);
         let (out, state) = (&mut self.out, &mut self.peers[peer]);
-        let options = (&mut state.settings, &mut state.digests);
-        if let Err(failure) = sync_parameters::on_peer_algorithms(out, options, theirs, version, is_connected) {
+        if let Err(failure) =
+            sync_parameters::on_peer_algorithms(out, &mut state.settings, theirs, version, is_connected)
+        {
             return self.fail_link(peer, failure);
         }
         let (settings, name) = (&self.volumes[volume].settings, &state.settings.name);
@@ -269,7 +274,7 @@ impl Peer {
     pub(crate) fn own_protocol(&self) -> Protocol {
         handshake::own_protocol(
             &self.settings,
-            &self.digests,
+            &self.settings.digests,
             self.split_brain.discards_my_data(),
             self.own_resolution_field(),
         )

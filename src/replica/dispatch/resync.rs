@@ -214,7 +214,7 @@ impl Resource {
             self.with_syncer(volume, peer, |syncer, context| syncer.on_checksum_read(context, number, first, own));
         }
         // A comparison that no option asks for must not fail the disk: writing the range may repair it.
-        let has_csums = self.sole_peer().is_some_and(|peer| self.peers[peer].digests.csums.is_some());
+        let has_csums = self.sole_peer().is_some_and(|peer| self.peers[peer].settings.digests.csums.is_some());
         if let Some(error) = result.err().filter(|_| has_csums) {
             self.on_data_error(volume, &error, Attempt::Read);
         }

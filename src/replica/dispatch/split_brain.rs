@@ -200,9 +200,8 @@ impl Resource {
         let (own_features, own_protocol) = (self.own_features(peer), self.peers[peer].own_protocol());
         let may_discard = self.commands.may_discard_own_data(&self.volumes);
         let (out, random, state) = (&mut self.out, &mut self.random, &mut self.peers[peer]);
-        let (settings, digests) = (&state.settings, &state.digests);
-        let mut context =
-            listener::Context { out, random, peer, settings, digests, own_features, own_protocol, may_discard };
+        let settings = &state.settings;
+        let mut context = listener::Context { out, random, peer, settings, own_features, own_protocol, may_discard };
         let Some(accepted) = state.split_brain.on_received(&mut context, socket, bytes.clone()) else { return };
         self.peers[peer].connection.set_reason(None);
         self.start_connecting(peer, RECONNECT_PAUSE);

@@ -22,7 +22,7 @@ impl Resource {
         self.peers.indices().all(|peer| {
             // A link has no features until its handshake has agreed on them.
             let is_negotiated = self.peers[peer].has_feature(Features::TRIM);
-            self.peers[peer].digests.integrity.is_none()
+            self.peers[peer].settings.digests.integrity.is_none()
                 && (!is_negotiated || self.peers[peer].has_feature(Features::THIN_ZEROES))
         })
     }
@@ -105,7 +105,7 @@ impl Peer {
     /// Chooses the packet type for zeroes. Both replicas must read as zeroes afterwards, so a discard is sent as
     /// write-zeroes with unmap. Kernel DRBD cannot accept that packet with `data-integrity-alg`, and gets data.
     fn zero_packet(&self, unmap: bool) -> ZeroPacket {
-        let integrity = self.digests.integrity.is_some();
+        let integrity = self.settings.digests.integrity.is_some();
         if self.has_feature(Features::WZEROES) && !integrity {
             ZeroPacket::Zeroes
         } else if self.has_feature(Features::TRIM) && unmap && !self.has_feature(Features::WZEROES) {
@@ -140,7 +140,7 @@ impl Peer {
                 }
             },
         };
-        let digest = self.digests.of_payload(self.version(), &payload);
+        let digest = self.settings.digests.of_payload(self.version(), &payload);
         Packet::Data(Data { sector: range.start, block_id, sequence, flags, digest, payload })
     }
 

@@ -153,7 +153,7 @@ impl Resource {
     /// cannot make this node StandAlone.
     fn refuse_remote(&mut self, peer: PeerIndex, reason: DisconnectReason) {
         let state = &self.peers[peer];
-        let is_unauthenticated = state.link().is_some_and(|link| link.awaits_authentication(&state.digests));
+        let is_unauthenticated = state.link().is_some_and(|link| link.awaits_authentication(&state.settings.digests));
         self.stand_alone(peer, reason.clone());
         if is_unauthenticated && !self.going_down {
             self.peers[peer].connection.record_refusal(reason);

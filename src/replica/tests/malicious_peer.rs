@@ -1,19 +1,19 @@
 //! Tests against a malicious peer, before and after authentication.
 
-use shimai_wire::auth::{HmacAlgorithm, hmac};
+use shimai_wire::auth::Hash;
 
 use super::*;
 use crate::connection::reader::{FLOOD_BYTES, FLOOD_PACKETS, META_BACKLOG_MAX};
 
 const SECRET: &[u8] = b"sesame";
 
-fn algorithm() -> HmacAlgorithm {
-    HmacAlgorithm::from_name("sha256").expect("a known algorithm")
+fn algorithm() -> Hash {
+    Hash::from_name("sha256").expect("a known algorithm")
 }
 
 fn with_authentication() -> Fixture {
     let mut settings = settings();
-    settings.peers[0].authentication = Some((algorithm(), SECRET.to_vec()));
+    settings.peers[0].digests.authentication = Some((algorithm(), SECRET.to_vec()));
     settings.peers[0].ping_timeout = Duration::from_millis(500);
     Fixture::with_settings(settings)
 }
@@ -68,13 +68,13 @@ fn unauthenticated_host_cannot_make_the_node_standalone() {
 #[test]
 fn replayed_or_truncated_auth_response_is_rejected() {
     let mut fixture = with_authentication();
-    let first = hmac(algorithm(), SECRET, &challenge(&mut fixture));
+    let first = algorithm().hmac(SECRET, &challenge(&mut fixture));
     assert!(is_authenticated(&mut fixture, &first));
     fixture.run_command(Command::Disconnect { force: true });
     challenge(&mut fixture);
     assert!(!is_authenticated(&mut fixture, &first), "it is replayed");
     fixture.run_command(Command::Disconnect { force: true });
-    let third = hmac(algorithm(), SECRET, &challenge(&mut fixture));
+    let third = algorithm().hmac(SECRET, &challenge(&mut fixture));
     assert!(!is_authenticated(&mut fixture, &third[..16]), "it is cut short");
 }
 

@@ -1,11 +1,12 @@
 //! Tests of disk, resync and net options, and of changing them at run time.
 
 use shimai_control::refusal::ConfigurationRefusal;
-use shimai_wire::auth::DigestAlgorithm;
+use shimai_wire::auth::Hash;
 use shimai_wire::packet::{AfterSplitBrain, ReplicationProtocol};
 
 use super::*;
 use crate::admin::refusal::Code;
+use crate::digests::NamedHash;
 use crate::event::DiskError;
 use crate::index::PeerIndex;
 use crate::settings::ReadBalancing;
@@ -118,7 +119,7 @@ fn csums_after_crash_only_limits_checksums_to_crash_resyncs() {
         [(false, false, true), (true, false, false), (true, true, true), (false, true, true)]
     {
         let mut settings = settings();
-        settings.peers[0].csums = DigestAlgorithm::from_name("crc32c");
+        settings.peers[0].digests.csums = NamedHash::from_name("crc32c");
         settings.peers[0].csums_after_crash_only = only_after_crash;
         let mut fixture = Fixture::with_settings(settings);
         fixture.begin_handshake(&NEWER);
@@ -318,7 +319,7 @@ fn handshake_options_can_change_while_connected() {
     let mut fixture = Fixture::serving(settings());
     let change = |settings: &mut Settings| {
         settings.peers[0].protocol = ReplicationProtocol::A;
-        settings.peers[0].integrity = DigestAlgorithm::from_name("crc32c");
+        settings.peers[0].digests.integrity = NamedHash::from_name("crc32c");
         settings.peers[0].after_split_brain[0] = AfterSplitBrain::DiscardZeroChanges;
     };
     assert!(fixture.adjust(change));
@@ -342,7 +343,7 @@ fn peers_new_integrity_digest_applies_to_its_following_packets() {
     let protocol = Protocol { integrity_alg: "crc32c".into(), ..fixture.last_sent(protocol_of) };
     fixture.peer_sends(Stream::Data, &Packet::ProtocolUpdate(protocol));
     let payload = Bytes::from(vec![7; 4096]);
-    let digest = shimai_wire::auth::digest(DigestAlgorithm::Crc32c, &payload);
+    let digest = Hash::Crc32c.digest(&payload);
     let data = shimai_wire::packet::Data {
         sector: BlockIndex(9).sector(),
         block_id: BlockId::from_u64(9),

@@ -1,6 +1,6 @@
 //! Tests of split-brain resolution requested on one node: what a peer may send to a StandAlone node, and its effects.
 
-use shimai_wire::auth::{HmacAlgorithm, hmac};
+use shimai_wire::auth::Hash;
 use shimai_wire::packet::ResolutionField;
 
 use super::*;
@@ -44,7 +44,7 @@ impl Fixture {
     }
 
     fn find_split(&mut self) {
-        if self.resource.settings.peers[0].authentication.is_some() {
+        if self.resource.settings.peers[0].digests.authentication.is_some() {
             self.sent.clear();
             self.run_command(Command::Connect { discard_my_data: false, without_undo: false });
             self.exchange_features();
@@ -73,7 +73,7 @@ impl Fixture {
         let theirs = Bytes::from_static(&[7; 64]);
         let own = self.last_sent(challenge_of);
         self.peer_sends(Stream::Data, &Packet::AuthChallenge(theirs));
-        let response = hmac(HmacAlgorithm::Sha256, secret, &own);
+        let response = Hash::Sha256.hmac(secret, &own);
         self.peer_sends(Stream::Data, &Packet::AuthResponse(response.into()));
     }
 
@@ -173,7 +173,7 @@ fn split_brain_with_a_kernel_peer_accepts_no_resolution() {
 fn unauthenticated_peer_cannot_resolve_a_split_brain() {
     for secret in [b"something else".as_slice(), SECRET] {
         let mut settings = settings();
-        settings.peers[0].authentication = Some((HmacAlgorithm::Sha256, SECRET.to_vec()));
+        settings.peers[0].digests.authentication = Some((Hash::Sha256, SECRET.to_vec()));
         let mut fixture = Fixture::split(settings);
         fixture.accept_peer(ConnectionFeatures::OURS);
         if secret == SECRET {

@@ -1,9 +1,9 @@
 //! Tests of resyncs that finish, abort and restart, with packets in awkward orders.
 
-use shimai_wire::auth::DigestAlgorithm;
 use shimai_wire::packet::{BlockRequest, ReadReply};
 
 use super::*;
+use crate::digests::NamedHash;
 use crate::index::{PeerIndex, VolumeIndex};
 
 /// Resync UUIDs.
@@ -36,7 +36,7 @@ fn request(block: u64) -> Packet {
 fn blocks_with_equal_checksums_stay_marked_until_they_are_durable() {
     for flushed in [false, true] {
         let mut settings = settings();
-        settings.peers[0].csums = DigestAlgorithm::from_name("crc32c");
+        settings.peers[0].digests.csums = NamedHash::from_name("crc32c");
         let mut fixture = Fixture::with_settings(settings);
         fixture.become_target(&[3]);
         fixture.peer_sends(Stream::Data, &Packet::SyncUuid(UUID));
@@ -318,7 +318,7 @@ fn block_with_a_pending_peer_write_is_not_compared_by_checksum() {
     sender.promote();
     sender.write(3, 1);
     let mut settings = settings();
-    settings.peers[0].csums = shimai_wire::auth::DigestAlgorithm::from_name("crc32c");
+    settings.peers[0].digests.csums = NamedHash::from_name("crc32c");
     let mut fixture = Fixture::with_settings(settings);
     fixture.complete_handshake(&NEWER);
     fixture.peer_sends_bitmap(&[3, 9]);

@@ -1,7 +1,7 @@
 //! Tests of online verify: what source and target send, what they mark, and how concurrent writes are ordered.
 
 use shimai_control::refusal::StateRefusal;
-use shimai_wire::auth::{self, DigestAlgorithm};
+use shimai_wire::auth::Hash;
 use shimai_wire::packet::{BlockRequest, Data, DataFlags, StateChange};
 
 use super::handlers::with;
@@ -14,7 +14,7 @@ fn verifying_settings() -> Settings {
 }
 
 fn digest_of(byte: u8) -> Bytes {
-    auth::digest(DigestAlgorithm::Crc32c, &[byte; 4096])
+    Hash::Crc32c.digest(&[byte; 4096])
 }
 
 fn block_request(block: u64) -> BlockRequest {

@@ -32,7 +32,7 @@ impl Profile {
     pub(crate) fn rounds(seed: u64, kind: Option<Round>) -> Self {
         let (drawn, mut profile) = (Self::from_seed(seed), Self::plain(seed, 1));
         profile.peer.barrier_delay = drawn.peer.barrier_delay;
-        profile.peer.csums = drawn.peer.csums;
+        profile.peer.digests.csums = drawn.peer.digests.csums;
         profile.volume.read_balancing = drawn.volume.read_balancing;
         profile.volume.discard_granularity = drawn.volume.discard_granularity;
         profile.volume.placement = drawn.volume.placement;
@@ -169,7 +169,7 @@ fn invariants_hold_for_seeds_with_rare_checksum_situations() {
 fn checksum_invariants_hold_while_a_crashed_node_is_compared_by_digest() {
     for (seed, round) in super::rounds::comparison_cases() {
         let mut profile = Profile { has_automatic_resync: true, ..Profile::rounds(seed, Some(round)) };
-        profile.peer.csums = None;
+        profile.peer.digests.csums = None;
         let failure = crate::runner::run(profile, false).failure;
         assert!(failure.is_none(), "seed {seed}: {failure:?}");
     }

@@ -3,7 +3,7 @@
 
 use shimai_model::state::{ConnectionState, DiskState};
 use shimai_model::units::Sector;
-use shimai_wire::auth::DigestAlgorithm;
+use shimai_replica::digests::NamedHash;
 use shimai_wire::command::Command;
 use shimai_wire::packet::{BlockAck, BlockId, Packet};
 
@@ -96,7 +96,7 @@ fn source_restarts_a_resync_only_after_the_old_acks_arrive() {
 fn target_requests_again_only_after_the_old_replies_arrive() {
     for seed in sample(360..364) {
         let mut profile = Profile::plain(seed, 16);
-        profile.peer.csums = DigestAlgorithm::from_name("crc32c");
+        profile.peer.digests.csums = NamedHash::from_name("crc32c");
         let mut scenario = Scenario::serving(profile);
         scenario.write(0, 0, 8);
         scenario.until_requests_done();

@@ -1,8 +1,8 @@
 //! Scenarios for a running resync: interruptions, late packets and the rate.
 
 use shimai_model::state::{ConnectionState, DiskState};
+use shimai_replica::digests::NamedHash;
 use shimai_replica::settings::ResyncSettings;
-use shimai_wire::auth::DigestAlgorithm;
 use shimai_wire::command::Command;
 
 use super::Scenario;
@@ -89,7 +89,7 @@ fn equal_blocks_count_only_once_they_are_durable() {
     let sectors = [0, 64, 128, 192, 256, 320];
     for seed in sample(140..146) {
         let mut profile = Profile::plain(seed, 16);
-        profile.peer.csums = DigestAlgorithm::from_name("crc32c");
+        profile.peer.digests.csums = NamedHash::from_name("crc32c");
         let mut scenario = Scenario::with_outdated_peer(profile, &sectors);
         scenario.start(1);
         scenario.until("all blocks are requested", |sim| sim.filter.sent(1, Command::ChecksumResyncRequest) > 0);
@@ -125,7 +125,7 @@ const RESYNC: ResyncSettings = ResyncSettings {
 fn resync_after_a_crash_sends_only_the_range_whose_digest_differs() {
     for seed in sample(700..708) {
         let mut profile = Profile { has_automatic_resync: true, ..Profile::plain(seed, 16) };
-        (profile.peer.csums, profile.peer.compresses_resync) = (None, false);
+        (profile.peer.digests.csums, profile.peer.compresses_resync) = (None, false);
         let mut scenario = Scenario::serving(profile);
         // Every request for the first extent finds data.
         for number in 0..64 {

@@ -29,7 +29,7 @@ use super::running::RunningResource;
 use crate::host::error::RequestError;
 use crate::host::membership::MemberFile;
 use crate::host::volume_files;
-use crate::settings::{connections, digests, extended_settings};
+use crate::settings::{connections, settings};
 
 /// The manager that starts this node's resources. Unlike `Node::manager`, it is set before that manager's first order.
 #[derive(Clone, Debug, Default)]
@@ -117,9 +117,8 @@ fn fails_without_quorum(resource: &Resource) -> bool {
 /// It fails while a peer that has left still uses a new peer's node id, so the caller should retry.
 pub(crate) async fn apply_peers(running: &RunningResource, wanted: &Resource) -> Result<(), RequestError> {
     wanted.check_multi_copy()?;
-    let parts = extended_settings(wanted, [0; 32])?.peers.into_iter().zip(digests(wanted)?).zip(connections(wanted)?);
-    let peers: Vec<_> =
-        parts.map(|((settings, digests), addresses)| PeerSpec { settings, digests, addresses }).collect();
+    let parts = settings(wanted, [0; 32])?.peers.into_iter().zip(connections(wanted)?);
+    let peers: Vec<_> = parts.map(|(settings, addresses)| PeerSpec { settings, addresses }).collect();
     running.set_peers(&peers, fails_without_quorum(wanted)).await?;
     running.on_peers_accepted(&wanted.peers);
     Ok(())

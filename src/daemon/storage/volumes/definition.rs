@@ -15,7 +15,7 @@ use shimai_model::units::SECTOR_BYTES;
 use shimai_watch::storage_view::SECRET_MASK;
 
 use crate::host::volume_files::MEMBER_TLS_LINE;
-use crate::settings::{digest, extended_settings};
+use crate::settings::{digest, settings};
 
 /// The path of a disk that its node has yet to build. No file can have it.
 const UNBUILT_DISK: &str = "/dev/null/not-built-yet";
@@ -135,7 +135,7 @@ pub(crate) fn check(name: &str, volume: &Volume) -> Result<(), CatalogError> {
     if volume.is_multi_copy {
         resource.check_multi_copy().map_err(|error| invalid(error.to_string()))?;
     }
-    extended_settings(&resource, [0; 32])
+    settings(&resource, [0; 32])
         .and_then(|_| digest(&resource, "verify-alg", volume.options.get("net.verify-alg").map(String::as_str)))
         .map(drop)
         .map_err(|error| invalid(error.to_string()))

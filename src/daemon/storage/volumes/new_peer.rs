@@ -33,6 +33,6 @@ pub(super) async fn connect(
         return Ok(());
     }
     let attached = adjust::attached(&running.status().await?, wanted);
-    adjust::apply_options(running, wanted, &settings::extended_settings(wanted, [0; 32])?, &attached).await?;
+    adjust::apply_options(running, wanted, &settings::settings(wanted, [0; 32])?, &attached).await?;
     running.command(Command::Connect { discard_my_data: false, without_undo: false }).await
 }

@@ -221,6 +221,6 @@ async fn adjust_running(node: &Node, state: &ClusterState, name: &str, out: &Rep
         adjust::run_plan(node, &config, &adjust::compare(node, wanted.clone()).await?, out).await?;
     }
     let attached = adjust::attached(&running.status().await?, &wanted);
-    adjust::apply_options(&running, &wanted, &settings::extended_settings(&wanted, [0; 32])?, &attached).await?;
+    adjust::apply_options(&running, &wanted, &settings::settings(&wanted, [0; 32])?, &attached).await?;
     managed::apply_tls_change(node, &running, &now)
 }

@@ -127,7 +127,7 @@ impl Resource {
                 C::WaitConnect => return self.commands.wait_connect.push(id),
                 C::WaitSync { volume } => return self.commands.wait_sync.push((VolumeIndex(volume), id)),
                 C::Adjust { peers, volumes, handlers, suspend_without_data } => {
-                    self.on_adjust(id, peers, volumes, handlers, suspend_without_data)
+                    self.on_adjust(peers, volumes, handlers, suspend_without_data)
                 }
                 C::Connect { discard_my_data: true, .. } | C::InvalidateRemote { .. } | C::Resolve { .. } => {
                     return self.refuse_two_copy_command(id, "invalidate");

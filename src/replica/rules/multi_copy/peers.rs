@@ -14,7 +14,6 @@ use super::members::node_id_of;
 use super::state::{CopyPeer, MultiCopyState};
 use crate::action::Action;
 use crate::admin::refusal::Refusal;
-use crate::connection::digests::Digests;
 use crate::index::{PEER_SLOTS, PeerIndex};
 use crate::lease::state::LeaseState;
 use crate::peer::{Peer, Peers};
@@ -36,9 +35,8 @@ impl MultiCopyState {
         peers: &mut Peers,
         peer: PeerIndex,
         settings: PeerSettings,
-        digests: Digests,
     ) {
-        let mut state = Peer { digests, ..Peer::new(settings, self.volumes.len()) };
+        let mut state = Peer::new(settings, self.volumes.len());
         let mut copy = CopyPeer::new(&state.settings, self.volumes.len());
         for volume in self.volumes.indices() {
             copy.volumes[volume].required_since = self.volumes[volume].writes.next_number();
@@ -91,25 +89,12 @@ impl Resource {
         &mut self,
         now: Instant,
         index: usize,
-        settings: PeerSettings,
-        actions: &mut Vec<Action>,
-    ) -> Result<(), Refusal> {
-        let digests = Digests::of(&settings);
-        self.set_peer_with_digests(now, index, settings, digests, actions)
-    }
-
-    /// Like [`Self::set_peer`], with hash functions that the settings cannot name.
-    pub fn set_peer_with_digests(
-        &mut self,
-        now: Instant,
-        index: usize,
         mut settings: PeerSettings,
-        digests: Digests,
         actions: &mut Vec<Action>,
     ) -> Result<(), Refusal> {
         drop_two_copy_options(&mut settings);
         self.handle_call(now, actions, |resource| {
-            resource.place_peer(PeerIndex(index), settings, digests)?;
+            resource.place_peer(PeerIndex(index), settings)?;
             resource.settings.peers = resource.peers.iter().map(|peer| peer.settings.clone()).collect();
             resource.rules.copies_mut().find_member_peers();
             resource.connect_members();
@@ -128,24 +113,17 @@ impl Resource {
             && self.receiver.is_drained(&self.peers[peer], peer)
     }
 
-    fn place_peer(&mut self, peer: PeerIndex, settings: PeerSettings, digests: Digests) -> Result<(), Refusal> {
+    fn place_peer(&mut self, peer: PeerIndex, settings: PeerSettings) -> Result<(), Refusal> {
         let is_same = |it: &Peer| it.settings.name == settings.name && it.settings.node_id == settings.node_id;
         if !self.is_multi_copy() || peer.0 > self.peers.len() || peer.0 >= PEER_SLOTS {
             let message = format!("cannot add the peer {}: the resource has no room for another one", settings.name);
             return Err(Refusal::configuration(ConfigurationRefusal::InvalidRequest, message));
         }
         if self.peers.get(peer).is_some_and(is_same) {
-            self.refuse_net_options(peer, &settings, &digests)?;
-            self.apply_net_options(peer, settings, digests);
+            self.refuse_net_options(peer, &settings)?;
+            self.apply_net_options(peer, settings);
         } else if peer.0 == self.peers.len() || self.is_peer_unused(peer.0) {
-            self.rules.copies_mut().install_peer(
-                &mut self.lease,
-                &mut self.requests,
-                &mut self.peers,
-                peer,
-                settings,
-                digests,
-            );
+            self.rules.copies_mut().install_peer(&mut self.lease, &mut self.requests, &mut self.peers, peer, settings);
         } else {
             let message =
                 format!("cannot replace the peer {}: it is still in use; try again", self.peers[peer].settings.name);

@@ -67,7 +67,7 @@ impl Resource {
             Command::Abdicate => return self.revoke_tenure(id),
             Command::Down => return self.commands.begin_down(&mut self.out, self.role, &self.lease, &self.volumes, id),
             Command::Adjust { peers, volumes, handlers, suspend_without_data } => {
-                self.on_adjust(id, peers, volumes, handlers, suspend_without_data)
+                self.on_adjust(peers, volumes, handlers, suspend_without_data)
             }
         };
         self.out.reply_to_command(id, result);

@@ -14,7 +14,6 @@ use shimai_wire::packet::{ConnectionFeatures, Packet, Protocol, ResolutionField}
 
 use super::state::PeerSplitBrain;
 use crate::action::{Action, Closing, LogLevel};
-use crate::connection::digests::Digests;
 use crate::connection::establish::{Establish, Pair, Timeouts, perform};
 use crate::connection::link::Phase;
 use crate::connection::reason::DisconnectReason;
@@ -34,7 +33,6 @@ pub(crate) struct Context<'a> {
     pub(crate) random: &'a mut Random,
     pub(crate) peer: PeerIndex,
     pub(crate) settings: &'a PeerSettings,
-    pub(crate) digests: &'a Digests,
     pub(crate) own_features: ConnectionFeatures,
     pub(crate) own_protocol: Protocol,
     /// True if this node's data can be discarded now.
@@ -99,7 +97,7 @@ impl Session {
 
     /// Negotiates features and authenticates, in the same steps as `connection::handshake`.
     fn on_packet(&mut self, context: &mut Context<'_>, packet: Packet) -> Result<(), &'static str> {
-        let authentication = context.digests.authentication.as_ref();
+        let authentication = context.settings.digests.authentication.as_ref();
         match (&self.phase, packet) {
             (_, Packet::InitialData | Packet::InitialMeta) => {}
             (Phase::Features, Packet::ConnectionFeatures(theirs)) => {
