@@ -73,6 +73,16 @@ impl Server {
             lock_patience: Duration::from_secs(10),
             undo: None,
             manager: None,
+            swapped_node_ids: Vec::new(),
+            shared_port: None,
+            nbd_port_offset: None,
+            resume: None,
+            parked_clients: None,
+            multi_copy: None,
+            clients: Default::default(),
+            checks_members: false,
+            member_links: None,
+            checksums: Vec::new(),
         };
         let server = Self { directory: dir, handle: ResourceHandle::spawn(spec).expect("a resource can run") };
         server.request(|reply| drop(server.handle.attach(0, false, reply)));

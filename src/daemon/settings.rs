@@ -93,7 +93,8 @@ impl ManagerLink {
     }
 }
 
-/// Builds the specification that the engine needs to run the resource.
+/// Builds the specification that the engine needs to run the resource. The caller adds what depends on the state of
+/// the node, such as the parked clients.
 ///
 /// # Errors
 /// The resource uses an unsupported setting.
@@ -129,6 +130,16 @@ pub fn specification(resource: &Resource, context: ResourceContext) -> Result<Re
             reserve_bytes: resource.options.split_brain_undo_reserve,
         }),
         state_dir: context.state_dir,
+        swapped_node_ids: Vec::new(),
+        shared_port: None,
+        nbd_port_offset: None,
+        resume: None,
+        parked_clients: None,
+        multi_copy: None,
+        clients: Default::default(),
+        checks_members: false,
+        member_links: None,
+        checksums: Vec::new(),
     })
 }
 

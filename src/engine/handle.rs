@@ -35,7 +35,7 @@ use super::disk::snapshot_store::BatchResults;
 use super::disk::store_watch::StoreFinding;
 use super::resource::{ResourceLoop, SnapshotMessage, SnapshotRequest, StoreNote};
 use super::shared_port::{ExportSource, SharedPortMessage};
-use super::specification::{Extensions, PeerAddresses, ResourceSpec};
+use super::specification::{PeerAddresses, ResourceSpec};
 
 /// The capacity of a resource's mailbox: far more than operators generate, but small enough to reveal a hung thread.
 const MESSAGES_MAX: usize = 1024;
@@ -343,11 +343,6 @@ impl ResourceHandle {
     /// # Errors
     /// The ring or the thread cannot be created, an address is in use, or the specification is inconsistent.
     pub fn spawn(spec: ResourceSpec) -> Result<Self, EngineError> {
-        Self::spawn_extended(spec, Extensions::default())
-    }
-
-    /// As [`Self::spawn`], with what the specification has no fields for.
-    pub fn spawn_extended(spec: ResourceSpec, extensions: Extensions) -> Result<Self, EngineError> {
         let mismatch = |what, found, expected| EngineError::Mismatch { what, found, expected };
         if spec.peers.len() != spec.settings.peers.len() {
             return Err(mismatch("addresses of peers", spec.peers.len(), spec.settings.peers.len()));
@@ -368,7 +363,7 @@ impl ResourceHandle {
         let theirs = resource_mailbox.clone();
         let thread = std::thread::Builder::new()
             .name(format!("data-{name}"))
-            .spawn(move || run(spec, extensions, theirs, &ready))
+            .spawn(move || run(spec, theirs, &ready))
             .inspect_err(shimai_io::shortage::record_error)
             .map_err(system("start a thread"))?;
         // A `recv` error means that the thread died before it reported its startup result.
@@ -689,12 +684,7 @@ impl Drop for ResourceHandle {
 }
 
 /// The main function of a resource's thread. `ResourceMailbox::close` also runs on a panic, so that no caller waits forever.
-fn run(
-    spec: ResourceSpec,
-    extensions: Extensions,
-    resource_mailbox: ResourceMailbox,
-    ready: &mpsc::Sender<Result<Backend, EngineError>>,
-) {
+fn run(spec: ResourceSpec, resource_mailbox: ResourceMailbox, ready: &mpsc::Sender<Result<Backend, EngineError>>) {
     struct CloseOnDrop(ResourceMailbox);
     impl Drop for CloseOnDrop {
         fn drop(&mut self) {
@@ -712,7 +702,7 @@ fn run(
     if let Err(error) = set_io_flusher(true) {
         tracing::debug!(%error, "cannot set PR_SET_IO_FLUSHER");
     }
-    let mut resource = match ResourceLoop::new(spec, extensions, resource_mailbox) {
+    let mut resource = match ResourceLoop::new(spec, resource_mailbox) {
         Ok(resource) => resource,
         Err(error) => return drop(ready.send(Err(error))),
     };

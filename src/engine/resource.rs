@@ -73,7 +73,7 @@ use super::nbd::exports::Exports;
 use super::nbd::server::NbdServer;
 use super::nbd::server::parking::ParkedClients;
 use super::peer::link::PeerLinks;
-use super::specification::{Extensions, PeerAddresses, ResourceSpec};
+use super::specification::{PeerAddresses, ResourceSpec};
 use super::stream::{QUIET_CHECK_INTERVAL, ReceiveEnd, Stream};
 use super::tag::Tag;
 use super::tls_handshakes::HandshakeThread;
@@ -153,12 +153,8 @@ pub(super) struct ResourceLoop {
 }
 
 impl ResourceLoop {
-    pub(super) fn new(
-        spec: ResourceSpec,
-        extensions: Extensions,
-        mailbox: ResourceMailbox,
-    ) -> Result<Self, EngineError> {
-        let mut parked_clients = extensions.parked_clients;
+    pub(super) fn new(mut spec: ResourceSpec, mailbox: ResourceMailbox) -> Result<Self, EngineError> {
+        let mut parked_clients = spec.parked_clients.take();
         let pool = parked_clients.as_ref().map_or_else(BufferPool::new, |parked| parked.pool.clone());
         let timeout = spec.settings.peers.iter().map(|peer| peer.connect_interval).collect();
         require_certificates(&spec, &spec.peers)?;
@@ -176,16 +172,16 @@ impl ResourceLoop {
             volume_snapshots.exports = std::mem::take(&mut parked.snapshots);
         }
         nbd.share_sockets(mailbox.liveness.clone());
-        nbd.shared_port = extensions.shared_port;
-        nbd.registry.clone_from(&extensions.clients);
+        nbd.shared_port = spec.shared_port;
+        nbd.registry.clone_from(&spec.clients);
         nbd.registry.set_waker(mailbox.mailbox.waker().clone());
-        links.members = extensions.checks_members.then(|| extensions.clients.clone());
-        links.member_links.clone_from(&extensions.member_links);
+        links.members = spec.checks_members.then(|| spec.clients.clone());
+        links.member_links.clone_from(&spec.member_links);
         links.is_managed = spec.settings.is_managed;
-        let mut resource = copies::new_replica(&spec.settings, extensions.multi_copy.as_ref());
-        resource.set_nbd_port_offset(extensions.nbd_port_offset);
-        extensions.swapped_node_ids.into_iter().for_each(|volume| resource.permit_node_id_swap(volume));
-        extensions.resume.iter().for_each(|resume| resume.apply(&mut resource));
+        let mut resource = copies::new_replica(&spec.settings, spec.multi_copy.as_ref());
+        resource.set_nbd_port_offset(spec.nbd_port_offset);
+        spec.swapped_node_ids.iter().for_each(|&volume| resource.permit_node_id_swap(volume));
+        spec.resume.iter().for_each(|resume| resume.apply(&mut resource));
         let generations = GenerationsFiles::restore(&spec, &mut resource)
             .map_err(|error| EngineError::System { action: "start the resource", source: error.into() })?;
         let volumes = spec.settings.volumes.len();
@@ -217,7 +213,7 @@ impl ResourceLoop {
             is_polling: false,
             alarm: DeadlineTimers::default(),
             disks: LocalDisks::new(volumes, pool.clone()),
-            checksums: checksums::Checksums::new(extensions.checksums),
+            checksums: checksums::Checksums::new(std::mem::take(&mut spec.checksums)),
             pool,
             trim_at: clock::now() + TRIM_INTERVAL,
             links,
@@ -234,12 +230,12 @@ impl ResourceLoop {
             difference_watcher: None,
             size_watcher: None,
             observer: None,
-            resume: extensions.resume,
-            multi_copy: extensions.multi_copy,
+            resume: spec.resume.take(),
+            multi_copy: spec.multi_copy.take(),
             is_paused: false,
             on_clients_held: None,
             parked_clients,
-            registry: extensions.clients,
+            registry: spec.clients.clone(),
             ring,
             mailbox,
             spec,

@@ -28,7 +28,7 @@ pub const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 pub const HANDLER_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Everything that the engine needs to run one resource.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct ResourceSpec {
     /// The replica's settings. Volumes and peers are identified by their index in these.
     pub settings: Settings,
@@ -68,11 +68,6 @@ pub struct ResourceSpec {
     /// The settings for split-brain undo snapshots. With `None`, none can be saved, and a resync that would need one
     /// does not start.
     pub undo: Option<UndoSpec>,
-}
-
-/// What the daemon gives a resource besides its [`ResourceSpec`], which is public and cannot gain fields.
-#[derive(Debug, Default)]
-pub struct Extensions {
     /// Volumes, by index, that this node last attached under the id that its peer has now.
     pub swapped_node_ids: Vec<usize>,
     /// The port that serves all resources by export name, for the status.
@@ -81,12 +76,12 @@ pub struct Extensions {
     pub nbd_port_offset: Option<u32>,
     /// Where the resource stores its record for the next daemon.
     pub resume: Option<super::ResumeSpec>,
-    /// The NBD clients and listeners of the resource's previous thread. They replace the listeners of the specification.
+    /// The NBD clients and listeners of the resource's previous thread. They replace `nbd` and `nbd_passed`.
     pub parked_clients: Option<super::ParkedClients>,
     /// Set if the resource follows the multi-copy rules.
     pub multi_copy: Option<super::MultiCopySpec>,
     /// Where the resource registers its NBD clients, and finds the cluster's rules for them.
-    pub clients: std::sync::Arc<super::ClientRegistry>,
+    pub clients: Arc<super::ClientRegistry>,
     /// Whether a peer's certificate must be in the member list of those rules.
     pub checks_members: bool,
     /// Decides about TLS for the links without the option `tls`.

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use shimai_config::{Config, ResolveError, Resource};
 use shimai_control::status::events::HandlerCall;
 use shimai_engine::shared_port::ExportSource;
-use shimai_engine::specification::Extensions;
+use shimai_engine::specification::ResourceSpec;
 use shimai_engine::{NbdListen, ResyncHook, ResyncOrder};
 use shimai_io::descriptor::Descriptor;
 use shimai_io::random::fill_random;
@@ -338,7 +338,7 @@ impl Node {
         warnings.iter().for_each(|warning| tracing::warn!(resource = name, "{warning}"));
         let checksums = super::automatic_options::defining_config(self, config, &name)?.checksums(&resource);
         let clients = super::clients::registry_for_start(self, &name);
-        let extensions = Extensions {
+        let spec = ResourceSpec {
             checksums: checksums.iter().map(super::checksums::spec).collect(),
             swapped_node_ids: node_ids::swapped(config, &resource, self.state_dir())?,
             shared_port: self.shared_port,
@@ -349,8 +349,9 @@ impl Node {
             clients,
             checks_members: managed::checks_members(self, &name),
             parked_clients: self.restarts.take_parked(&name),
+            ..spec
         };
-        let running = Arc::new(RunningResource::start(spec, extensions, resource).await?);
+        let running = Arc::new(RunningResource::start(spec, resource).await?);
         running.observe(self.storage_reports.observer(&name));
         let sizes = running.watch_differences();
         spawn(super::differences::report_to_cluster(Arc::clone(&self.manager), name.clone(), sizes));

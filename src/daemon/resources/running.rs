@@ -14,7 +14,6 @@ use shimai_control::refusal::StateRefusal;
 use shimai_control::split_brain::SplitBrainReport;
 use shimai_control::status::ResourceStatus;
 use shimai_engine::shared_port::ExportSource;
-use shimai_engine::specification::Extensions;
 use shimai_engine::{
     CopyRequest, EngineError, Inspection, PeerAddresses, PeerSpec, ReplyCallback, ResourceHandle, ResourceSpec,
     SnapshotRequest,
@@ -72,14 +71,10 @@ struct Configured {
 
 impl RunningResource {
     /// Starts the resource's thread.
-    pub(crate) async fn start(
-        spec: ResourceSpec,
-        extensions: Extensions,
-        resource: Resource,
-    ) -> Result<Self, RequestError> {
+    pub(crate) async fn start(spec: ResourceSpec, resource: Resource) -> Result<Self, RequestError> {
         let (name, state_dir) = (resource.name.clone(), spec.state_dir.clone());
-        let rules = if extensions.multi_copy.is_some() { Rules::MultiCopy } else { Rules::Pair };
-        let spawned = spawn_blocking(move || ResourceHandle::spawn_extended(spec, extensions)).await;
+        let rules = if spec.multi_copy.is_some() { Rules::MultiCopy } else { Rules::Pair };
+        let spawned = spawn_blocking(move || ResourceHandle::spawn(spec)).await;
         let handle = spawned.map_err(|_| EngineError::NotRunning)??;
         tracing::info!(resource = %name, "up");
         let configured = Mutex::new(Configured {

@@ -18,7 +18,6 @@ use tokio::sync::broadcast;
 
 use super::client::TestClient;
 use crate::offline::{MetadataLocation, NewMetadata, create_md};
-use crate::specification::Extensions;
 use crate::{
     BackingPaths, NbdLimits, NbdListen, ParkedClients, PeerAddresses, ReplyCallback, ResourceHandle, ResourceSpec,
     ResumeRequest, ResyncOrder,
@@ -62,7 +61,7 @@ impl TestNode {
         create_md(&location, &new).unwrap();
         let mut spec = spec(&directory, number, addresses);
         tune(&mut spec);
-        let handle = ResourceHandle::spawn(spec.clone()).unwrap();
+        let handle = ResourceHandle::spawn(duplicate(&spec)).unwrap();
         Self { directory, spec, handle }
     }
 
@@ -80,13 +79,13 @@ impl TestNode {
     }
 
     pub(super) fn start(&mut self) {
-        self.handle = ResourceHandle::spawn(self.spec.clone()).unwrap();
+        self.handle = ResourceHandle::spawn(duplicate(&self.spec)).unwrap();
     }
 
     /// Starts the stopped thread again, without a promotion to continue.
     pub(super) fn start_with(&mut self, parked: ParkedClients) {
-        let extensions = Extensions { parked_clients: Some(parked), ..Extensions::default() };
-        self.handle = ResourceHandle::spawn_extended(self.spec.clone(), extensions).unwrap();
+        let spec = ResourceSpec { parked_clients: Some(parked), ..duplicate(&self.spec) };
+        self.handle = ResourceHandle::spawn(spec).unwrap();
     }
 
     pub(super) fn request_resume<T: Send + 'static>(
@@ -187,6 +186,44 @@ fn spec(directory: &tempfile::TempDir, number: u8, addresses: [SocketAddr; 2]) -
         handler_calls: broadcast::Sender::new(1),
         lock_patience: EVENT_TIMEOUT,
         undo: None,
+        swapped_node_ids: Vec::new(),
+        shared_port: None,
+        nbd_port_offset: None,
+        resume: None,
+        parked_clients: None,
+        multi_copy: None,
+        clients: Default::default(),
+        checks_members: false,
+        member_links: None,
+        checksums: Vec::new(),
+    }
+}
+
+/// Copies a specification for one run of the thread. Parked clients cannot be copied, and each run has its own registry.
+fn duplicate(spec: &ResourceSpec) -> ResourceSpec {
+    ResourceSpec {
+        settings: spec.settings.clone(),
+        peers: spec.peers.clone(),
+        backing: spec.backing.clone(),
+        state_dir: spec.state_dir.clone(),
+        nbd: spec.nbd.clone(),
+        nbd_passed: spec.nbd_passed.clone(),
+        nbd_tls: spec.nbd_tls.clone(),
+        link_tls: spec.link_tls.clone(),
+        configuration: spec.configuration.clone(),
+        tool_environment: spec.tool_environment.clone(),
+        resync_order: spec.resync_order.clone(),
+        manager: spec.manager.clone(),
+        handler_calls: spec.handler_calls.clone(),
+        undo: spec.undo.clone(),
+        swapped_node_ids: spec.swapped_node_ids.clone(),
+        resume: spec.resume.clone(),
+        multi_copy: spec.multi_copy.clone(),
+        member_links: spec.member_links.clone(),
+        checksums: spec.checksums.clone(),
+        parked_clients: None,
+        clients: Default::default(),
+        ..*spec
     }
 }
 
