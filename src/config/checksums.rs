@@ -1,17 +1,13 @@
-//! The options of block checksums. They are resolved apart, because the released `DiskOptions` cannot gain fields.
+//! The options of block checksums.
 
 use std::time::Duration;
 
 use shimai_model::interval::parse_interval;
 
-use super::check::volumes_of;
 use super::merged_options::MergedOptions;
+use super::number;
 use super::options::{self, Section, Unit};
 use super::syntax::{Options, ResourceConfig, Sections, VolumeConfig};
-use super::{Config, Resource, number};
-
-/// The option whose value is an interval such as `30d`. The released `Kind` has no variant for that.
-pub(super) const SCRUB_INTERVAL: &str = "scrub-interval";
 
 /// How one copy of a volume keeps and checks its block checksums.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,23 +33,9 @@ impl ChecksumConfig {
             is_enabled: text("checksums") == "on",
             disk: Some(text("checksum-disk").to_owned()).filter(|path| !path.is_empty()),
             cache_bytes: bytes("checksum-cache", Unit::Byte),
-            scrub_interval: scrub_interval(text(SCRUB_INTERVAL)),
+            scrub_interval: scrub_interval(text("scrub-interval")),
             scrub_rate: bytes("scrub-rate", Unit::KibibytePerSecond),
         }
-    }
-}
-
-impl Config {
-    /// Returns the checksum options of each volume of a resource that was resolved from this configuration.
-    pub fn checksums(&self, resolved: &Resource) -> Vec<ChecksumConfig> {
-        let Some(resource) = self.lookup(&resolved.name) else { return Vec::new() };
-        let host = resource.hosts.iter().find(|host| host.name() == resolved.me.name);
-        let written = host.map(|host| volumes_of(resource, host)).unwrap_or_default();
-        let merge = |own: Option<&VolumeConfig>| {
-            let disk = disk_options(self.document.common.as_ref(), resource, own);
-            ChecksumConfig::parse(|name| disk.explicit(name))
-        };
-        resolved.volumes.iter().map(|volume| merge(written.iter().find(|it| it.number == volume.number.0))).collect()
     }
 }
 
@@ -77,7 +59,7 @@ pub(super) fn scrub_interval(text: &str) -> Option<Duration> {
 mod tests {
     use super::*;
     use crate::options::Settable;
-    use crate::{MemoryFiles, OptionOverride};
+    use crate::{Config, MemoryFiles, OptionOverride};
 
     fn load(common: &str, on_a: &str) -> Option<Config> {
         let text = format!(
@@ -88,7 +70,7 @@ mod tests {
     }
 
     fn on(config: &Config, node: &str) -> ChecksumConfig {
-        config.checksums(&config.resolve("r0", node).unwrap()).remove(0)
+        config.resolve("r0", node).unwrap().volumes.remove(0).options.checksums
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::checksums::ChecksumConfig;
 use super::legacy;
 use super::number;
 use super::options::{self, Kind, Section, Unit};
@@ -161,6 +162,7 @@ pub(super) fn disk(disk: &MergedOptions) -> DiskOptions {
             Some(_) => disk.bytes("rs-discard-granularity"),
             None => DiskOptions::AUTOMATIC_DISCARD,
         },
+        checksums: ChecksumConfig::parse(|name| disk.explicit(name)),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Parses numbers with suffixes, and validates option values.
 
-use super::checksums::{SCRUB_INTERVAL, scrub_interval};
+use super::checksums::scrub_interval;
 use super::error::ConfigErrorKind;
 use super::options::{Kind, OptionSpec, Unit};
 
@@ -55,12 +55,10 @@ pub(super) fn check(spec: &OptionSpec, value: &str) -> Result<(), ConfigErrorKin
         },
         Kind::Choice(words) if words.contains(&value) => Ok(()),
         Kind::Boolean if value == "yes" || value == "no" => Ok(()),
-        Kind::Text(_) if spec.name == SCRUB_INTERVAL && value != "off" && scrub_interval(value).is_none() => {
-            Err(not_allowed(spec, value))
-        }
+        Kind::Interval if value == "off" || scrub_interval(value).is_some() => Ok(()),
         Kind::Text(limit) if value.len() <= limit => Ok(()),
         Kind::Words | Kind::Flag => Ok(()),
-        Kind::Choice(_) | Kind::Boolean | Kind::Text(_) => Err(not_allowed(spec, value)),
+        Kind::Choice(_) | Kind::Boolean | Kind::Interval | Kind::Text(_) => Err(not_allowed(spec, value)),
     }
 }
 

@@ -4,7 +4,6 @@
 //! it. The parser, range errors, the dump, `lint` and the sample file read this table; no other code defines option
 //! names or limits.
 
-use super::checksums::SCRUB_INTERVAL;
 use super::value::{
     AfterSb0Pri, AfterSb1Pri, AfterSb2Pri, Fencing, OnCongestion, OnIoError, OnNoData, OnSuspendedPrimaryOutdated,
     ReadBalancing, ReplicationProtocol, RrConflict,
@@ -107,7 +106,7 @@ impl Settable {
 /// Whether an option can go from one cluster to another: it is no program or path, and no part of the authentication.
 pub fn is_portable(name: &str) -> bool {
     let spec = [Section::Net, Section::Disk, Section::Options].into_iter().find_map(|section| find(section, name));
-    spec.is_some_and(|spec| !matches!(spec.kind, Kind::Text(_)) || name.ends_with("-alg") || name == "scrub-interval")
+    spec.is_some_and(|spec| !matches!(spec.kind, Kind::Text(_)) || name.ends_with("-alg"))
         && !["tls", "cram-hmac-alg"].contains(&name)
 }
 
@@ -214,6 +213,8 @@ pub enum Kind {
     Choice(&'static [&'static str]),
     /// `yes` or `no`; bare means yes, `no-NAME` means no.
     Boolean,
+    /// `off`, or an interval such as `30d`.
+    Interval,
     /// Text of at most that many bytes.
     Text(usize),
     /// The option takes no value.
@@ -256,7 +257,7 @@ impl OptionSpec {
             Kind::NumberOr { min, max, words } => format!("{}, {min} to {max}", words.join(", ")),
             Kind::Choice(words) => words.join(", "),
             Kind::Boolean => "yes, no".to_owned(),
-            Kind::Text(_) if self.name == SCRUB_INTERVAL => "off, or an interval such as 12h or 30d".to_owned(),
+            Kind::Interval => "off, or an interval such as 12h or 30d".to_owned(),
             Kind::Text(limit) => format!("text of at most {limit} bytes"),
             Kind::Flag => "no value".to_owned(),
             Kind::Words => "names".to_owned(),
@@ -468,7 +469,7 @@ table! {
             "File or device for the checksums; auto is a file in the state directory. Unset: the space behind the data.";
         "checksum-cache" number(Unit::Byte, 0, 1 << 40), Some("0"), Ours, true, []
             "Memory for the cached checksums of this volume; 0 chooses it by the memory of the machine.";
-        "scrub-interval" Kind::Text(16), Some("30d"), Ours, true, []
+        "scrub-interval" Kind::Interval, Some("30d"), Ours, true, []
             "Time between two checks of all blocks against their checksums.";
         "scrub-rate" number(Unit::KibibytePerSecond, 0, 4_194_304), Some("0"), Ours, true, []
             "Highest rate of a scheduled scrub; 0 lets it pace itself.";

@@ -428,6 +428,7 @@ pub struct DiskOptions {
     pub disable_write_same: bool,
     /// Bytes; [`Self::AUTOMATIC_DISCARD`] where the option is not written.
     pub rs_discard_granularity: u64,
+    pub checksums: super::ChecksumConfig,
 }
 
 impl DiskOptions {

@@ -316,8 +316,7 @@ pub(crate) async fn plan_and_report(
     node.refuse_resync_cycle(config, &wanted)?;
     let mut adjust_plan = compare(node, wanted).await?;
     if let Some((running, _)) = &adjust_plan.running {
-        let wanted = super::automatic_options::defining_config(node, config, name)?.checksums(&adjust_plan.wanted);
-        let changed = super::checksums::changed_options(&running.checksum_options(), &wanted);
+        let changed = super::checksums::changed_options(&running.resource(), &adjust_plan.wanted);
         adjust_plan.steps.extend((!changed.is_empty()).then_some(AdjustStep::Checksums(changed)));
     }
     for line in adjust_plan.lines() {
@@ -373,6 +372,7 @@ pub(crate) async fn run_plan(
         running.set_overrides(Vec::new());
         if !running.is_finished() {
             super::automatic_options::apply(node, config, running)?;
+            running.set_checksum_options(wanted)?;
         }
     }
     Ok(())

@@ -15,21 +15,16 @@ use crate::host::volume_files;
 /// The options that select DRBD's resync rate controller.
 const RESYNC_OPTIONS: [&str; 5] = ["resync-rate", "c-plan-ahead", "c-delay-target", "c-fill-target", "c-min-rate"];
 
-/// Gives a running resource the automatic options and the checksum options of `config`, which includes the operator's overrides.
+/// Gives a running resource the automatic options of `config`, which includes the operator's overrides.
 pub(crate) fn apply(node: &Node, config: &Config, running: &RunningResource) -> Result<(), RequestError> {
     let name = running.name();
     let (config, is_in_catalog) =
         (defining_config(node, config, name)?, volume_files::definition_path(node, name).is_some());
-    running.set_automatic_options(choose(&config, name, node.has_grants(name) == Some(true), is_in_catalog))?;
-    running.set_checksum_options(&config.checksums(&running.resource()))
+    running.set_automatic_options(choose(&config, name, node.has_grants(name) == Some(true), is_in_catalog))
 }
 
 /// Returns `config`, unless the definition of a catalog volume takes precedence as in `Node::resolve`.
-pub(super) fn defining_config<'a>(
-    node: &Node,
-    config: &'a Config,
-    name: &str,
-) -> Result<Cow<'a, Config>, RequestError> {
+fn defining_config<'a>(node: &Node, config: &'a Config, name: &str) -> Result<Cow<'a, Config>, RequestError> {
     let is_other_file =
         volume_files::definition_path(node, name).is_some_and(|path| path != Path::new(config.main_file()));
     Ok(if is_other_file { Cow::Owned(node.config_for(name)?) } else { Cow::Borrowed(config) })

@@ -124,6 +124,7 @@ pub(crate) async fn perform(
     }
     tracing::info!(resource = name, "the cluster has taken over the running Primary");
     automatic_options::apply(node, config, &running)?;
+    running.set_checksum_options(&node.resolve(config, name)?)?;
     Ok(true)
 }
 

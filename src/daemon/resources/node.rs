@@ -336,10 +336,9 @@ impl Node {
         let name = resource.name.clone();
         let warnings = resource.link_warnings(self.has_grants(&name) == Some(true));
         warnings.iter().for_each(|warning| tracing::warn!(resource = name, "{warning}"));
-        let checksums = super::automatic_options::defining_config(self, config, &name)?.checksums(&resource);
         let clients = super::clients::registry_for_start(self, &name);
         let spec = ResourceSpec {
-            checksums: checksums.iter().map(super::checksums::spec).collect(),
+            checksums: resource.volumes.iter().map(super::checksums::spec).collect(),
             swapped_node_ids: node_ids::swapped(config, &resource, self.state_dir())?,
             shared_port: self.shared_port,
             nbd_port_offset,
@@ -363,6 +362,7 @@ impl Node {
         self.timeout_extension.apply(&running);
         self.resource_started.notify_one();
         super::automatic_options::apply(self, config, &running)?;
+        running.set_checksum_options(&running.resource())?;
         Ok(running)
     }
 

@@ -51,7 +51,8 @@ async fn change_one(node: &Node, name: &str, request: &Request, out: &ReplySink)
     let config = node.config_of_request(request, Some(name))?;
     let config = config.with(name, &overrides).map_err(|error| RequestError::Unknown { message: error.to_string() })?;
     let now = running.resource();
-    let wanted = only(of, &now, &node.resolve(&config, name)?);
+    let configured = node.resolve(&config, name)?;
+    let wanted = only(of, &now, &configured);
     let status = running.status().await?;
     refuse(&now, &wanted)?;
     node.refuse_resync_cycle(&config, &wanted)?;
@@ -66,7 +67,8 @@ async fn change_one(node: &Node, name: &str, request: &Request, out: &ReplySink)
     }
     adjust::apply_options(&running, &wanted, &target, &attached).await?;
     running.set_overrides(overrides);
-    super::automatic_options::apply(node, &config, &running)
+    super::automatic_options::apply(node, &config, &running)?;
+    running.set_checksum_options(&configured)
 }
 
 /// Merges the request's options into the earlier overrides, and returns the overrides that now apply.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use shimai_config::{ChecksumConfig, OptionOverride, Peer, Resource, Rules};
+use shimai_config::{OptionOverride, Peer, Resource, Rules};
 use shimai_control::checkpoint::CheckpointStatus;
 use shimai_control::copies::CopyStatus;
 use shimai_control::refusal::StateRefusal;
@@ -65,8 +65,6 @@ struct Configured {
     sent: Resource,
     /// Options that an operator has set since the last `adjust`.
     overrides: Vec<OptionOverride>,
-    /// The checksum options that the resource was last given, by volume.
-    checksums: Vec<ChecksumConfig>,
 }
 
 impl RunningResource {
@@ -77,12 +75,7 @@ impl RunningResource {
         let spawned = spawn_blocking(move || ResourceHandle::spawn(spec)).await;
         let handle = spawned.map_err(|_| EngineError::NotRunning)??;
         tracing::info!(resource = %name, "up");
-        let configured = Mutex::new(Configured {
-            sent: resource.clone(),
-            used: resource,
-            overrides: Vec::new(),
-            checksums: Vec::new(),
-        });
+        let configured = Mutex::new(Configured { sent: resource.clone(), used: resource, overrides: Vec::new() });
         Ok(Self {
             handle,
             state_dir,
@@ -270,16 +263,16 @@ impl RunningResource {
         let _ = self.handle.set_paths(paths);
     }
 
-    pub(super) fn checksum_options(&self) -> Vec<ChecksumConfig> {
-        self.configured.lock().checksums.clone()
-    }
-
-    /// Sets the options of the checksums and of the scrub, by volume.
-    pub(crate) fn set_checksum_options(&self, volumes: &[ChecksumConfig]) -> Result<(), RequestError> {
-        self.configured.lock().checksums = volumes.to_vec();
+    /// Gives each volume the options of the checksums and of the scrub that it has in `wanted`.
+    pub(crate) fn set_checksum_options(&self, wanted: &Resource) -> Result<(), RequestError> {
+        let mut configured = self.configured.lock();
+        checksums::copy_options(wanted, &mut configured.used);
+        checksums::copy_options(wanted, &mut configured.sent);
+        let volumes = &configured.used.volumes;
         let sent = self.handle.set_scrub_options(volumes.iter().map(checksums::scrub_options).collect());
-        sent.and_then(|()| self.handle.set_checksums(volumes.iter().map(checksums::spec).collect()))
-            .map_err(|error| self.unreachable(error))
+        let sent = sent.and_then(|()| self.handle.set_checksums(volumes.iter().map(checksums::spec).collect()));
+        drop(configured);
+        sent.map_err(|error| self.unreachable(error))
     }
 
     /// Serves or closes a ublk device.

@@ -306,7 +306,7 @@ fn check_value(spec: &OptionSpec, value: &str) -> Result<(), CatalogError> {
         return Err(CatalogError::usage(format!("the value of {name} contains a control character")));
     }
     // `check` validates text. Its errors do not quote a secret.
-    let is_text = matches!(spec.kind, options::Kind::Text(_));
+    let is_text = matches!(spec.kind, options::Kind::Text(_) | options::Kind::Interval);
     match Settable::ALL.into_iter().find(|group| group.section() == spec.section).filter(|_| !is_text) {
         Some(group) => check_override(group, name, value).map_err(|error| CatalogError::usage(error.to_string())),
         None => Ok(()),
@@ -492,7 +492,7 @@ mod tests {
         volume.copies.values_mut().for_each(|copy| copy.address = Some(([192, 0, 2, 1 + copy.node_id], 7788).into()));
         let files = MemoryFiles::single("t.res", render(&ClusterState::default(), "data", &volume));
         let config = Config::load("t.res", &files).unwrap();
-        let disk = |node| config.checksums(&config.resolve("data", node).unwrap()).remove(0).disk;
+        let disk = |node| config.resolve("data", node).unwrap().volumes.remove(0).options.checksums.disk;
         assert_eq!(["alpha", "bravo"].map(disk), [Some("/sums".to_owned()), None]);
     }
 

@@ -203,8 +203,10 @@ async fn adjust_running(node: &Node, state: &ClusterState, name: &str, out: &Rep
     let config = node.config_for(name)?;
     // Options that an operator has set on this node with `net-options` and the like stay in effect.
     let config = config.with(name, &running.overrides()).unwrap_or(config);
-    let (now, mut wanted) = (running.resource(), node.resolve(&config, name)?);
+    let mut wanted = node.resolve(&config, name)?;
     automatic_options::apply(node, &config, &running)?;
+    running.set_checksum_options(&wanted)?;
+    let now = running.resource();
     // An adopted volume may have been started with a device name, which the catalog does not keep.
     for (wanted, now) in wanted.volumes.iter_mut().zip(&now.volumes) {
         wanted.device_name.clone_from(&now.device_name);
