@@ -247,6 +247,7 @@ impl<'a> Resolver<'a> {
             name: host.name(),
             node_id: self.id(Some(link.peer)),
             my_address,
+            advertised_host: None,
             address,
             more_paths: paths.collect(),
             net: merged_options::net(&MergedOptions::new(Section::Net, &net), &disks),

@@ -314,6 +314,8 @@ pub struct Peer {
     pub node_id: NodeId,
     /// Our end of the connection.
     pub my_address: Address,
+    /// Behind NAT, the host by which the peer knows our end. `my_address` then has the local one.
+    pub advertised_host: Option<String>,
     /// The peer's end of the connection.
     pub address: Address,
     /// The address pairs (local, peer) of further paths, in file order.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
-use shimai_config::Resource;
+use shimai_config::{Address, Resource};
 
 use super::membership::MemberFile;
 use super::node::Node;
@@ -33,17 +33,20 @@ impl BindAddresses {
         advertised.iter().map(|address| self.local(*address)).collect()
     }
 
-    /// Translates this node's end of each replication path. The host's address, which no socket uses, becomes
-    /// `PUBLIC-IP,bind=LOCAL-IP`: the two ends break ties by their advertised addresses, and the public `Peer` cannot gain a field.
+    /// Translates this node's end of each replication path. The advertised host is kept, because the two ends break ties by it.
     pub(crate) fn apply(&self, resource: &mut Resource) {
         for peer in &mut resource.peers {
-            for own in peer.more_paths.iter_mut().map(|(own, _)| own).chain([&mut peer.my_address]) {
-                if let Some(local) = own.ip().and_then(|ip| self.0.get(&ip)) {
-                    resource.me.address.host = format!("{},bind={local}", own.host);
-                    own.host = local.to_string();
-                }
+            peer.advertised_host = self.translate(&mut peer.my_address);
+            for (own, _) in &mut peer.more_paths {
+                self.translate(own);
             }
         }
+    }
+
+    /// Replaces an advertised host with its local one, if it has one, and returns the replaced host.
+    fn translate(&self, address: &mut Address) -> Option<String> {
+        let local = self.0.get(&address.ip()?)?;
+        Some(std::mem::replace(&mut address.host, local.to_string()))
     }
 }
 

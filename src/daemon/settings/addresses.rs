@@ -50,14 +50,11 @@ pub(super) fn own_address(resource: &Resource, peer: &Peer) -> Result<SocketAddr
     Ok(address)
 }
 
-/// Our end of the connection as the peer knows it. Behind NAT, the connection has the local address, and the host has both in the
-/// form `PUBLIC-IP,bind=LOCAL-IP`.
+/// Our end of the connection as the peer knows it.
 pub(super) fn advertised_address(resource: &Resource, peer: &Peer) -> Result<SocketAddr, SettingsError> {
-    match resource.me.address.host.split_once(",bind=") {
-        Some((public, local)) if local == peer.my_address.host => {
-            socket_address(resource, &Address { host: public.into(), ..peer.my_address.clone() })
-        }
-        _ => own_address(resource, peer),
+    match &peer.advertised_host {
+        Some(host) => socket_address(resource, &Address { host: host.clone(), ..peer.my_address.clone() }),
+        None => own_address(resource, peer),
     }
 }
 
