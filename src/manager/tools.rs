@@ -10,7 +10,7 @@ use super::Manager;
 use super::admin::{AdminError, Progress};
 use super::status::now;
 use crate::Boxed;
-use shimai_cluster::agent_tools::{AttributeScope, ClusterView, MemberInfo, Query, ToolReply, ToolRequest};
+use shimai_cluster::agent_tools::{AttributeScope, ClusterView, MemberInfo, ToolReply, ToolRequest};
 use shimai_cluster::commands;
 use shimai_cluster::configuration::{Configuration, Role};
 use shimai_cluster::scheduler::effective;
@@ -22,6 +22,7 @@ impl Manager {
     /// Executes a tool's request, and returns the reply.
     pub fn answer_tool(self: &Arc<Self>, request: ToolRequest) -> Boxed<'_, ToolReply> {
         crate::panics::request(async move {
+            let own = self.consensus().node();
             let done = |result: Result<(), AdminError>| match result {
                 Ok(()) => ToolReply::Done,
                 Err(error) => ToolReply::Refused(error.to_string()),
@@ -41,41 +42,31 @@ impl Manager {
                 ToolRequest::Cib => ToolReply::Text(self.with_view(|view| view.cib())),
                 ToolRequest::Parameter { service, name } => {
                     let written = effective::written(&self.consensus().latest());
-                    match effective::manual_call(&written, &service, "monitor", self.consensus().node()) {
+                    match effective::manual_call(&written, &service, "monitor", own) {
                         Some(call) => ToolReply::Values(
                             call.parameters.get(&name).map(|it| (String::new(), it.clone())).into_iter().collect(),
                         ),
                         None => ToolReply::Unknown(format!("resource {service}")),
                     }
                 }
-            }
-        })
-    }
-
-    /// Replies to a tool's query.
-    pub fn answer_query(self: &Arc<Self>, query: Query) -> impl Future<Output = ToolReply> + Send {
-        let own = self.consensus().node();
-        let reply: Boxed<'_, ToolReply> = crate::panics::request(async move {
-            match query {
-                Query::LegacyStatusXml => ToolReply::Text(self.with_view(|view| view.legacy_status_xml())),
-                Query::Transition => ToolReply::Text(self.with_view(|view| view.transition())),
-                Query::Operations { service, node } => {
+                ToolRequest::LegacyStatusXml => ToolReply::Text(self.with_view(|view| view.legacy_status_xml())),
+                ToolRequest::Transition => ToolReply::Text(self.with_view(|view| view.transition())),
+                ToolRequest::Operations { service, node } => {
                     ToolReply::Text(self.with_view(|view| view.operations(service.as_deref(), node.as_deref())))
                 }
-                Query::Capacity { node, name } => {
+                ToolRequest::Capacity { node, name } => {
                     self.with_view(|view| view.capacity(node.as_deref().unwrap_or(own), &name))
                 }
-                Query::SetCapacity { node, name, value } => {
+                ToolRequest::SetCapacity { node, name, value } => {
                     let pair = format!("{name}={}", value.unwrap_or_default());
                     let arguments = ["node", "utilization", node.as_deref().unwrap_or(own), &pair];
                     self.run_command(&arguments.map(str::to_owned)).await
                 }
-                Query::Utilization { service, name } => self.with_view(|view| view.utilization(&service, &name)),
-                Query::Meta { service, name } => self.with_view(|view| view.meta(&service, &name)),
-                Query::Command { words: arguments } => self.run_command(&arguments).await,
+                ToolRequest::Utilization { service, name } => self.with_view(|view| view.utilization(&service, &name)),
+                ToolRequest::Meta { service, name } => self.with_view(|view| view.meta(&service, &name)),
+                ToolRequest::Command { words: arguments } => self.run_command(&arguments).await,
             }
-        });
-        reply
+        })
     }
 
     fn with_view<T>(&self, read: impl FnOnce(&ClusterView<'_>) -> T) -> T {

@@ -105,7 +105,7 @@ fn calls_between_members_keep_every_field() {
 #[test]
 fn storage_commands_and_device_requests_keep_every_field() {
     assert_samples_survive::<catalog::StorageCommand>("0.2.0/control/storage-command");
-    assert_samples_survive::<tools::Query>("0.2.0/control/agent-query");
+    assert_samples_survive::<tools::ToolRequest>("0.2.0/control/agent-query");
     assert_samples_survive::<agents::DeviceRequest>("0.2.0/control/device-request");
     assert_samples_survive::<agents::DeviceReply>("0.2.0/control/device-reply");
 }

@@ -59,7 +59,7 @@ impl Tool {
         let command_to_run = match self {
             Self::Drbdadm => drbdadm::parse(&command_line),
             Self::Drbdsetup => drbdsetup::parse(&command_line),
-            Self::OfManager(tool) => return ExitCode::from(pacemaker::run(tool.name(), &command_line)),
+            Self::OfManager(tool) => return ExitCode::from(pacemaker::run(tool, &command_line)),
         };
         match command_to_run.and_then(ToolCommand::run) {
             Ok(exit) => ExitCode::from(exit),
@@ -76,13 +76,7 @@ impl Tool {
 /// Runs the program as a tool of DRBD or Pacemaker, if it was started under the name of one.
 #[must_use]
 pub fn run_as_tool(program: &OsStr, command_line: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
-    if let Some(tool) = Tool::named(program) {
-        return Some(tool.run(command_line));
-    }
-    let name = agent_tools::Invocation::programs().find(|name| Path::new(program).ends_with(name))?;
-    let command_line: Vec<String> =
-        command_line.into_iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
-    Some(ExitCode::from(pacemaker::run(name, &command_line)))
+    Tool::named(program).map(|tool| tool.run(command_line))
 }
 
 /// A parsed command line of an emulated tool.

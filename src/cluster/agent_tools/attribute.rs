@@ -2,7 +2,7 @@
 
 use super::error::UsageError;
 use super::options::{self, TakesValue, ToolOption};
-use super::{AttributeScope, BasicInvocation, Invocation, OutputStyle, Query, ToolRequest};
+use super::{AttributeScope, Invocation, OutputStyle, ToolRequest};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flag {
@@ -122,7 +122,7 @@ pub(super) fn parse_crm_attribute(arguments: &[String], instance: Option<&str>) 
         Some(other) => return Err(UsageError::AttributeType { other: other.into() }),
     };
     let name = promotion.or_else(|| options.value(Flag::Name)).ok_or(UsageError::NoName)?;
-    Ok(Invocation::Basic(build_request(&options, subject, name)))
+    Ok(build_request(&options, subject, name))
 }
 
 /// Parses the options of `crm_attribute --utilization`.
@@ -130,14 +130,17 @@ fn parse_utilization(options: &AttributeOptions) -> Result<Invocation, UsageErro
     let (node, name) = (options.node(), options.value(Flag::Name).ok_or(UsageError::NoName)?);
     if options.has(Flag::Delete) || options.has(Flag::Update) {
         let value = options.value(Flag::Update).filter(|_| !options.has(Flag::Delete));
-        return Ok(Invocation::Query(Query::SetCapacity { node, name, value }, OutputStyle::Silent));
+        return Ok(Invocation::Request(ToolRequest::SetCapacity { node, name, value }, OutputStyle::Silent));
     }
     let (scope, default) = (Some("nodes").filter(|_| !options.has(Flag::Quiet)), options.value(Flag::Default));
-    Ok(Invocation::Query(Query::Capacity { node, name: name.clone() }, OutputStyle::Value { scope, name, default }))
+    Ok(Invocation::Request(
+        ToolRequest::Capacity { node, name: name.clone() },
+        OutputStyle::Value { scope, name, default },
+    ))
 }
 
 /// Parses a `crm_master` command line. The default lifetime is `forever`.
-pub(super) fn parse_crm_master(arguments: &[String], instance: Option<&str>) -> Result<BasicInvocation, UsageError> {
+pub(super) fn parse_crm_master(arguments: &[String], instance: Option<&str>) -> Result<Invocation, UsageError> {
     let options = AttributeOptions::parse(arguments, MASTER_OPTIONS)?;
     let service =
         options.value(Flag::Resource).or_else(|| instance.map(str::to_owned)).ok_or(UsageError::NoPromotedResource)?;
@@ -145,12 +148,12 @@ pub(super) fn parse_crm_master(arguments: &[String], instance: Option<&str>) -> 
     Ok(build_request(&options, subject, format!("master-{service}")))
 }
 
-fn build_request(options: &AttributeOptions, subject: AttributeScope, name: String) -> BasicInvocation {
+fn build_request(options: &AttributeOptions, subject: AttributeScope, name: String) -> Invocation {
     if options.has(Flag::Delete) {
-        return BasicInvocation::Request(ToolRequest::Write { subject, name, value: None }, OutputStyle::Silent);
+        return Invocation::Request(ToolRequest::Write { subject, name, value: None }, OutputStyle::Silent);
     }
     if let Some(value) = options.value(Flag::Update) {
-        return BasicInvocation::Request(ToolRequest::Write { subject, name, value: Some(value) }, OutputStyle::Silent);
+        return Invocation::Request(ToolRequest::Write { subject, name, value: Some(value) }, OutputStyle::Silent);
     }
     let scope = match &subject {
         AttributeScope::Node { is_for_good: true, .. } => "nodes",
@@ -159,26 +162,26 @@ fn build_request(options: &AttributeOptions, subject: AttributeScope, name: Stri
     };
     let (scope, default) = (Some(scope).filter(|_| !options.has(Flag::Quiet)), options.value(Flag::Default));
     let style = OutputStyle::Value { scope, name: name.clone(), default };
-    BasicInvocation::Request(ToolRequest::Read { subject, name }, style)
+    Invocation::Request(ToolRequest::Read { subject, name }, style)
 }
 
 /// Parses an `attrd_updater` command line. The dampening delay is ignored: each change goes to the cluster log
 /// immediately.
-pub(super) fn parse_attrd_updater(arguments: &[String]) -> Result<BasicInvocation, UsageError> {
+pub(super) fn parse_attrd_updater(arguments: &[String]) -> Result<Invocation, UsageError> {
     let options = AttributeOptions::parse(arguments, UPDATER_OPTIONS)?;
     let name = options.value(Flag::Name).ok_or(UsageError::NoUpdaterName)?;
     let subject = AttributeScope::Node { name: options.node(), is_for_good: false };
     let value = options.value(Flag::Update).or_else(|| options.value(Flag::UpdateBoth));
     if options.has(Flag::Query) {
         let subject = if options.has(Flag::All) { AttributeScope::AllNodes } else { subject };
-        return Ok(BasicInvocation::Request(
+        return Ok(Invocation::Request(
             ToolRequest::Read { subject, name: name.clone() },
             OutputStyle::NodeValues(name),
         ));
     }
     if value.is_none() && !options.has(Flag::Delete) {
         // The command only changes the delay, which is ignored.
-        return Ok(BasicInvocation::Text(String::new()));
+        return Ok(Invocation::Text(String::new()));
     }
-    Ok(BasicInvocation::Request(ToolRequest::Write { subject, name, value }, OutputStyle::Silent))
+    Ok(Invocation::Request(ToolRequest::Write { subject, name, value }, OutputStyle::Silent))
 }

@@ -2,7 +2,7 @@
 
 use super::error::UsageError;
 use super::options::{ParsedOptions, TakesValue, ToolOption};
-use super::{BasicInvocation, Invocation, OutputStyle, ToolRequest};
+use super::{Invocation, OutputStyle, ToolRequest};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flag {
@@ -55,7 +55,7 @@ pub(super) fn parse(arguments: &[String]) -> Result<Invocation, UsageError> {
     let xpath = match (options.value(Flag::XPath), options.value(Flag::Scope).as_deref()) {
         (Some(xpath), _) => xpath,
         (None, None) if has_children => {
-            return Ok(Invocation::Basic(BasicInvocation::Request(ToolRequest::Cib, OutputStyle::Whole)));
+            return Ok(Invocation::Request(ToolRequest::Cib, OutputStyle::Whole));
         }
         (None, None) => "/cib".into(),
         (None, Some(scope @ ("configuration" | "status"))) => format!("/cib/{scope}"),

@@ -3,8 +3,6 @@
 /// Why a tool's command line is refused.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UsageError {
-    #[error("shimai does not provide {program}")]
-    UnknownProgram { program: String },
     #[error("unknown option --{name}")]
     UnknownOption { name: String },
     #[error("unknown option -{letter}")]

@@ -1,7 +1,7 @@
 //! Replacements for the Pacemaker command-line tools that agents call.
 //!
 //! Agents set promotion scores (`crm_attribute --promotion -v 100`), set node attributes (`attrd_updater`) and query
-//! the membership (`crm_node`). This module parses such a command line into a [`Request`] to the daemon. It formats the
+//! the membership (`crm_node`). This module parses such a command line into a [`ToolRequest`] to the daemon. It formats the
 //! [`ToolReply`] as the original tool would, because agents parse the output.
 //!
 //! The socket to the daemon is handled elsewhere.
@@ -19,7 +19,7 @@ mod view;
 use serde::{Deserialize, Serialize};
 
 pub use cibadmin::CibSelection;
-pub use invocation::{Invocation, Query};
+pub use invocation::Invocation;
 pub use monitor::StatusFile;
 pub use view::ClusterView;
 
@@ -45,6 +45,8 @@ pub enum Tool {
     Cib,
     /// `pacemakerd`: only `--version` is supported.
     Daemon,
+    /// `crm_simulate`: the planned actions.
+    Simulate,
 }
 
 /// Each program with its name.
@@ -57,6 +59,7 @@ const TOOLS: &[(Tool, &str)] = &[
     (Tool::Monitor, "crm_mon"),
     (Tool::Cib, "cibadmin"),
     (Tool::Daemon, "pacemakerd"),
+    (Tool::Simulate, "crm_simulate"),
 ];
 
 /// A request from one of the tools to the daemon.
@@ -113,6 +116,52 @@ pub enum ToolRequest {
         /// The parameter's name.
         name: String,
     },
+    /// The status in the XML format of `crm_mon --as-xml`.
+    LegacyStatusXml,
+    /// The actions that the scheduler plans.
+    Transition,
+    /// Asks for the recorded operations of services.
+    Operations {
+        /// Only those of this resource.
+        service: Option<String>,
+        /// Only those on this node.
+        node: Option<String>,
+    },
+    /// A utilization attribute of a node.
+    Capacity {
+        /// The node; `None` is the local node.
+        node: Option<String>,
+        /// The name of the node's utilization attribute to read.
+        name: String,
+    },
+    /// Sets or removes a utilization attribute of a node.
+    SetCapacity {
+        /// The node; `None` is the local node.
+        node: Option<String>,
+        /// The name of the node's utilization attribute to set.
+        name: String,
+        /// The new value; `None` removes the attribute.
+        value: Option<String>,
+    },
+    /// A utilization attribute of a resource.
+    Utilization {
+        /// The service whose utilization attribute is meant.
+        service: String,
+        /// The name of the utilization attribute.
+        name: String,
+    },
+    /// A meta attribute of a resource.
+    Meta {
+        /// The service whose meta attribute is meant.
+        service: String,
+        /// The name of the meta attribute.
+        name: String,
+    },
+    /// Runs a configuration command.
+    Command {
+        /// The arguments of `shimai`.
+        words: Vec<String>,
+    },
 }
 
 /// The scope of an attribute: one node, all nodes, or the cluster.
@@ -166,15 +215,6 @@ pub struct MemberInfo {
     pub number: u64,
     /// Whether the member is online.
     pub is_member: bool,
-}
-
-/// A parsed command line: either fixed output or a request to the daemon.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BasicInvocation {
-    /// Text to print without contacting the daemon.
-    Text(String),
-    /// A request to the daemon, and the format of its reply.
-    Request(ToolRequest, OutputStyle),
 }
 
 /// The output format for the daemon's reply.
@@ -268,20 +308,6 @@ impl Tool {
     #[must_use]
     pub fn name(self) -> &'static str {
         TOOLS.iter().find(|(tool, _)| *tool == self).expect("every tool has a table entry").1
-    }
-
-    /// Like [`Invocation::parse`], for the command lines that [`BasicInvocation`] can express.
-    ///
-    /// # Errors
-    /// The usage error to print.
-    pub fn understand(self, arguments: &[String], instance: Option<&str>) -> Result<BasicInvocation, ToolOutput> {
-        match Invocation::parse(self.name(), arguments, instance)? {
-            Invocation::Basic(invocation) => Ok(invocation),
-            Invocation::Query(Query::LegacyStatusXml, style) => {
-                Ok(BasicInvocation::Request(ToolRequest::Status { is_xml: true }, style))
-            }
-            _ => Err(ToolOutput::failed("not supported by Tool::understand; use Invocation::parse", exit::USAGE)),
-        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::error::UsageError;
 use super::options::{ParsedOptions, TakesValue, ToolOption};
-use super::{BasicInvocation, Invocation, OutputStyle, Query, ToolRequest};
+use super::{Invocation, OutputStyle, ToolRequest};
 use crate::configuration::option_value::OptionValue;
 
 /// How often `crm_mon --daemonize` rewrites its file unless `--interval` is given.
@@ -74,13 +74,13 @@ pub(super) fn parse(arguments: &[String]) -> Result<Invocation, UsageError> {
     }
     let is_xml = match format.as_deref() {
         None if options.has(Flag::LegacyXml) => {
-            return Ok(Invocation::Query(Query::LegacyStatusXml, OutputStyle::Whole));
+            return Ok(Invocation::Request(ToolRequest::LegacyStatusXml, OutputStyle::Whole));
         }
         None | Some("text") => false,
         Some("xml") => true,
         Some(other) => return Err(UsageError::OutputFormat { other: other.into() }),
     };
-    Ok(Invocation::Basic(BasicInvocation::Request(ToolRequest::Status { is_xml }, OutputStyle::Whole)))
+    Ok(Invocation::Request(ToolRequest::Status { is_xml }, OutputStyle::Whole))
 }
 
 fn interval(options: &ParsedOptions<Flag>) -> Result<Duration, UsageError> {
@@ -92,7 +92,7 @@ fn interval(options: &ParsedOptions<Flag>) -> Result<Duration, UsageError> {
 /// `crm_simulate`, which agents call to learn whether actions are pending.
 pub(super) fn parse_simulate(arguments: &[String]) -> Result<Invocation, UsageError> {
     match ParsedOptions::parse(arguments, SIMULATE_OPTIONS)?.has(Flag::Live) {
-        true => Ok(Invocation::Query(Query::Transition, OutputStyle::Whole)),
+        true => Ok(Invocation::Request(ToolRequest::Transition, OutputStyle::Whole)),
         false => Err(UsageError::OnlyLiveCheck),
     }
 }

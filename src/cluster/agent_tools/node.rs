@@ -2,7 +2,7 @@
 
 use super::error::UsageError;
 use super::options::{TakesValue, ToolOption, parse};
-use super::{BasicInvocation, MemberInfo, NodeQuery, OutputStyle, ToolOutput, ToolRequest, VERSION, exit};
+use super::{Invocation, MemberInfo, NodeQuery, OutputStyle, ToolOutput, ToolRequest, VERSION, exit};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flag {
@@ -27,7 +27,7 @@ const NODE_OPTIONS: &[ToolOption<Flag>] = &[
 ];
 
 /// Parses a `crm_node` command line. If it has several commands, the last one wins.
-pub(super) fn parse_crm_node(arguments: &[String]) -> Result<BasicInvocation, UsageError> {
+pub(super) fn parse_crm_node(arguments: &[String]) -> Result<Invocation, UsageError> {
     let mut members = None;
     for (flag, value) in parse(arguments, NODE_OPTIONS)? {
         members = match flag {
@@ -44,7 +44,7 @@ pub(super) fn parse_crm_node(arguments: &[String]) -> Result<BasicInvocation, Us
         };
     }
     let members = members.ok_or(UsageError::NoNodeQuery)?;
-    Ok(BasicInvocation::Request(ToolRequest::Members, OutputStyle::Members(members)))
+    Ok(Invocation::Request(ToolRequest::Members, OutputStyle::Members(members)))
 }
 
 impl NodeQuery {
@@ -75,12 +75,12 @@ impl NodeQuery {
 }
 
 /// Parses a `pacemakerd` command line. Agents check the version before they call the other tools.
-pub(super) fn parse_pacemakerd(arguments: &[String]) -> Result<BasicInvocation, UsageError> {
+pub(super) fn parse_pacemakerd(arguments: &[String]) -> Result<Invocation, UsageError> {
     version(arguments).ok_or(UsageError::OnlyVersion)
 }
 
 /// The reply to `--version`, which every tool accepts. Agents take the second word.
-pub(super) fn version(arguments: &[String]) -> Option<BasicInvocation> {
+pub(super) fn version(arguments: &[String]) -> Option<Invocation> {
     matches!(arguments, [argument] if argument == "-$" || argument == "--version")
-        .then(|| BasicInvocation::Text(format!("Pacemaker {VERSION} compatible tools, provided by shimai\n")))
+        .then(|| Invocation::Text(format!("Pacemaker {VERSION} compatible tools, provided by shimai\n")))
 }

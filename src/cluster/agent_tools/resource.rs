@@ -2,7 +2,7 @@
 
 use super::error::UsageError;
 use super::options::{ParsedOptions, TakesValue, ToolOption};
-use super::{BasicInvocation, Invocation, OutputStyle, Query, ToolOutput, ToolRequest};
+use super::{Invocation, OutputStyle, ToolOutput, ToolRequest};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flag {
@@ -52,13 +52,13 @@ pub(super) fn parse(arguments: &[String], instance: Option<&str>) -> Result<Invo
     let options = ParsedOptions::parse(arguments, OPTIONS)?;
     let (named, node) = (options.value(Flag::Resource), options.value(Flag::Node));
     let service = || named.clone().or_else(|| instance.map(str::to_owned)).ok_or(UsageError::NoResource);
-    let basic = |request, style| Ok(Invocation::Basic(BasicInvocation::Request(request, style)));
+    let request_with = |request, style| Ok(Invocation::Request(request, style));
     if options.has(Flag::Locate) {
         let style = OutputStyle::Places { service: service()?, is_plain: options.has(Flag::Quiet) };
-        return basic(ToolRequest::Locate { service: service()? }, style);
+        return request_with(ToolRequest::Locate { service: service()? }, style);
     }
     if options.has(Flag::Ban) {
-        return basic(ToolRequest::Ban { service: service()?, node }, OutputStyle::Silent);
+        return request_with(ToolRequest::Ban { service: service()?, node }, OutputStyle::Silent);
     }
     if options.has(Flag::Move) || options.has(Flag::Clear) {
         return Ok(command(if options.has(Flag::Move) { "move" } else { "clear" }, service()?, node));
@@ -74,10 +74,10 @@ pub(super) fn parse(arguments: &[String], instance: Option<&str>) -> Result<Invo
         return Ok(set(&options, service()?, &name, ""));
     }
     if options.has(Flag::Operations) {
-        return Ok(Invocation::Query(Query::Operations { service: named, node }, OutputStyle::Whole));
+        return Ok(Invocation::Request(ToolRequest::Operations { service: named, node }, OutputStyle::Whole));
     }
     if options.has(Flag::Cleanup) {
-        return basic(ToolRequest::Cleanup { service: named, node }, OutputStyle::Silent);
+        return request_with(ToolRequest::Cleanup { service: named, node }, OutputStyle::Silent);
     }
     Err(UsageError::NoCommand)
 }
@@ -86,12 +86,15 @@ fn get(options: &ParsedOptions<Flag>, service: String, name: String) -> Invocati
     let style = |default| OutputStyle::Value { scope: None, name: name.clone(), default };
     // Pacemaker exits with 0 if the attribute is not set.
     if options.has(Flag::Utilization) {
-        return Invocation::Query(Query::Utilization { service, name: name.clone() }, style(Some(String::new())));
+        return Invocation::Request(
+            ToolRequest::Utilization { service, name: name.clone() },
+            style(Some(String::new())),
+        );
     }
     if options.has(Flag::Meta) {
-        return Invocation::Query(Query::Meta { service, name: name.clone() }, style(Some(String::new())));
+        return Invocation::Request(ToolRequest::Meta { service, name: name.clone() }, style(Some(String::new())));
     }
-    Invocation::Basic(BasicInvocation::Request(ToolRequest::Parameter { service, name: name.clone() }, style(None)))
+    Invocation::Request(ToolRequest::Parameter { service, name: name.clone() }, style(None))
 }
 
 /// An empty value removes the attribute.
@@ -106,7 +109,7 @@ fn set(options: &ParsedOptions<Flag>, service: String, name: &str, value: &str) 
 
 fn command(verb: &str, service: String, argument: Option<String>) -> Invocation {
     let arguments = ["resource".into(), verb.into(), service].into_iter().chain(argument).collect();
-    Invocation::Query(Query::Command { words: arguments }, OutputStyle::Silent)
+    Invocation::Request(ToolRequest::Command { words: arguments }, OutputStyle::Silent)
 }
 
 /// Formats the reply to `--locate`.

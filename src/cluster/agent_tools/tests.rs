@@ -2,14 +2,14 @@
 
 use super::*;
 
-fn parse_basic(line: &str) -> Result<BasicInvocation, ToolOutput> {
+fn parse_line(line: &str) -> Result<Invocation, ToolOutput> {
     let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-    Tool::named(&arguments[0]).unwrap().understand(&arguments[1..], Some("db"))
+    Invocation::parse(Tool::named(&arguments[0]).unwrap(), &arguments[1..], Some("db"))
 }
 
 /// The output and exit code of the command `line` if the daemon sends `reply`.
 fn output_for_reply(line: &str, reply: &ToolReply) -> (String, u8) {
-    let Ok(BasicInvocation::Request(_, style)) = parse_basic(line) else { panic!("{line}") };
+    let Ok(Invocation::Request(_, style)) = parse_line(line) else { panic!("{line}") };
     let output = style.print(reply);
     (output.text, output.exit)
 }
@@ -51,7 +51,7 @@ fn attributes_are_written_as_agents_do_it() {
     ];
     for (line, subject, name, value) in cases {
         let request = ToolRequest::Write { subject, name: name.into(), value: value.map(str::to_owned) };
-        assert_eq!(parse_basic(line), Ok(BasicInvocation::Request(request, OutputStyle::Silent)), "{line}");
+        assert_eq!(parse_line(line), Ok(Invocation::Request(request, OutputStyle::Silent)), "{line}");
     }
 }
 
@@ -108,13 +108,14 @@ fn membership_and_locations_are_printed_in_pacemakers_format() {
 
 #[test]
 fn status_and_cib_are_printed_unchanged() {
-    let parse_request = |line: &str| match parse_basic(line) {
-        Ok(BasicInvocation::Request(request, OutputStyle::Whole)) => request,
+    let parse_request = |line: &str| match parse_line(line) {
+        Ok(Invocation::Request(request, OutputStyle::Whole)) => request,
         other => panic!("{line}: {other:?}"),
     };
-    for line in ["crm_mon -1X", "crm_mon -1 --output-as=xml", "crm_mon -1 --as-xml", "crm_mon -r --output-as xml"] {
+    for line in ["crm_mon -1X", "crm_mon -1 --output-as=xml", "crm_mon -r --output-as xml"] {
         assert_eq!(parse_request(line), ToolRequest::Status { is_xml: true }, "{line}");
     }
+    assert_eq!(parse_request("crm_mon -1 --as-xml"), ToolRequest::LegacyStatusXml);
     assert_eq!(parse_request("crm_mon -1"), ToolRequest::Status { is_xml: false });
     assert_eq!(parse_request("cibadmin -Q"), ToolRequest::Cib);
     assert_eq!(output_for_reply("cibadmin -Q", &ToolReply::Text("<cib/>\n".into())), ("<cib/>\n".into(), 0));
@@ -139,24 +140,19 @@ fn invalid_command_lines_give_usage_errors() {
         ("crm_attribute x", "unexpected argument"),
     ];
     for (line, arguments) in cases {
-        let output = parse_basic(line).expect_err(line);
+        let output = parse_line(line).expect_err(line);
         assert!(output.complaint.contains(arguments), "{line}: {}", output.complaint);
         assert_eq!(output.exit, 64);
     }
-    let no_instance = Tool::Attribute.understand(&["-p".into(), "-G".into()], None);
+    let no_instance = Invocation::parse(Tool::Attribute, &["-p".into(), "-G".into()], None);
     assert_eq!(no_instance.map_err(|output| output.exit), Err(64));
 }
 
 /// The OCF shell library takes the second word of the line that starts with `Pacemaker`.
 #[test]
 fn the_version_is_the_second_word() {
-    let Ok(BasicInvocation::Text(text)) = parse_basic("pacemakerd -$") else { panic!() };
+    let Ok(Invocation::Text(text)) = parse_line("pacemakerd -$") else { panic!() };
     assert_eq!(text.split_whitespace().take(2).collect::<Vec<_>>(), ["Pacemaker", "2.1.5"]);
-}
-
-fn parsed(line: &str) -> Result<Invocation, ToolOutput> {
-    let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-    Invocation::parse(&arguments[0], &arguments[1..], Some("db"))
 }
 
 #[test]
@@ -172,8 +168,8 @@ fn changes_to_a_resource_become_configuration_commands() {
     for (line, command) in cases {
         let arguments = command.split(' ').map(str::to_owned).collect();
         assert_eq!(
-            parsed(line),
-            Ok(Invocation::Query(Query::Command { words: arguments }, OutputStyle::Silent)),
+            parse_line(line),
+            Ok(Invocation::Request(ToolRequest::Command { words: arguments }, OutputStyle::Silent)),
             "{line}"
         );
     }
@@ -184,7 +180,7 @@ fn both_cluster_mon_agents_ask_for_a_file_that_is_kept_current() {
     for line in ["crm_mon -p /p -d -i 15 -n -h /f", "crm_mon -p /p -d -i 15s --output-as=html --output-to=/f"] {
         let interval = Some(std::time::Duration::from_secs(15));
         let file = StatusFile { path: "/f".into(), interval, pid_file: Some("/p".into()) };
-        assert_eq!(parsed(line), Ok(Invocation::StatusFile(file)), "{line}");
+        assert_eq!(parse_line(line), Ok(Invocation::StatusFile(file)), "{line}");
     }
 }
 
@@ -198,8 +194,8 @@ proptest::proptest! {
     fn any_command_line_is_parsed_or_refused_as_a_usage_error(
         arguments in proptest::collection::vec("-[a-zA-Z1$-]{0,3}|--(xpath|scope|output-as|interval)(=.{0,4})?|.{0,5}", 0..6),
     ) {
-        for program in Invocation::programs() {
-            if let Err(output) = Invocation::parse(program, &arguments, None) {
+        for program in Tool::names() {
+            if let Err(output) = Invocation::parse(Tool::named(program).unwrap(), &arguments, None) {
                 proptest::prop_assert!(output.exit == exit::USAGE && !output.complaint.is_empty());
             }
         }

@@ -219,13 +219,9 @@ pub(crate) async fn reply_to_tool(node: &Arc<Node>, request: &Request, out: &Rep
     let [encoded] = &request.options.words[..] else {
         return Err(RequestError::Unknown { message: "a tool request must have exactly one argument".into() });
     };
-    let reply = match (serde_json::from_str(encoded), serde_json::from_str(encoded)) {
-        (Ok(request), _) => manager(node).await?.answer_tool(request).await,
-        (_, Ok(query)) => manager(node).await?.answer_query(query).await,
-        (Err(error), Err(_)) => {
-            return Err(RequestError::Unknown { message: format!("invalid tool request: {error}") });
-        }
-    };
+    let request = serde_json::from_str(encoded)
+        .map_err(|error| RequestError::Unknown { message: format!("invalid tool request: {error}") })?;
+    let reply = manager(node).await?.answer_tool(request).await;
     out.send(Response::Text(serde_json::to_string(&reply).expect("replies have only string keys"))).await;
     Ok(())
 }

@@ -78,7 +78,7 @@ pub use local_devices::{LocalDevice, check_devices_outlive_daemon, fail_device, 
 pub use processes::{IN_CGROUP, run_in_cgroup};
 pub(crate) use script::last_output;
 use script::may_be_program;
-use shimai_cluster::agent_tools::Invocation;
+use shimai_cluster::agent_tools::Tool;
 use shimai_cluster::agents::metadata::AgentMetadataError;
 use shimai_cluster::agents::name::AgentNameError;
 use shimai_cluster::agents::{AgentCall, AgentClass, AgentMetadata, AgentName, AgentResult, Native, native};
@@ -207,7 +207,7 @@ impl AgentHost {
     /// The directory cannot be written.
     pub fn provide_tools(&self, program: &Path) -> io::Result<()> {
         std::fs::create_dir_all(&self.tools)?;
-        for name in Invocation::programs().chain([IN_CGROUP]) {
+        for name in Tool::names().chain([IN_CGROUP]) {
             let link = self.tools.join(name);
             match std::fs::remove_file(&link) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

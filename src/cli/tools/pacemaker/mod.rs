@@ -9,8 +9,7 @@ mod xpath;
 use std::io::Write;
 
 use anyhow::{anyhow, bail};
-use serde::Serialize;
-use shimai_cluster::agent_tools::{BasicInvocation, Invocation, OutputStyle, ToolOutput, ToolReply, ToolRequest};
+use shimai_cluster::agent_tools::{Invocation, OutputStyle, Tool, ToolOutput, ToolReply, ToolRequest};
 use shimai_control::{self as control, Response, Verb};
 
 use super::arguments;
@@ -22,18 +21,17 @@ const EXIT_FAILED: u8 = 1;
 /// Pacemaker's exit code for an unreachable daemon. Agents conclude that the cluster is not running.
 const EXIT_DISCONNECTED: u8 = 102;
 
-/// Runs the tool `program` and returns its exit code.
-pub(super) fn run(program: &str, arguments: &[String]) -> u8 {
+/// Runs the tool and returns its exit code.
+pub(super) fn run(tool: Tool, arguments: &[String]) -> u8 {
     let instance = std::env::var("OCF_RESOURCE_INSTANCE").ok();
-    let output = match Invocation::parse(program, arguments, instance.as_deref()) {
-        Ok(Invocation::Basic(BasicInvocation::Text(text))) => success(text),
-        Ok(Invocation::Basic(BasicInvocation::Request(request, style))) => call(&request, &style),
-        Ok(Invocation::Query(query, style)) => call(&query, &style),
+    let output = match Invocation::parse(tool, arguments, instance.as_deref()) {
+        Ok(Invocation::Text(text)) => success(text),
+        Ok(Invocation::Request(request, style)) => call(&request, &style),
         Ok(Invocation::CibSelection(selection)) => match call(&ToolRequest::Cib, &OutputStyle::Whole) {
             ToolOutput { text, exit: 0, .. } => xpath::select(&text, &selection.xpath, selection.has_children),
             failed => failed,
         },
-        Ok(Invocation::StatusFile(file)) => status_file::run(program, arguments, &file),
+        Ok(Invocation::StatusFile(file)) => status_file::run(tool.name(), arguments, &file),
         Err(output) => output,
     };
     let _ = std::io::stdout().write_all(crate::administer::escaped_on_terminal(&output.text).as_bytes());
@@ -52,7 +50,7 @@ fn failure(error_message: String, exit: u8) -> ToolOutput {
 }
 
 /// Sends a request to the daemon and formats the reply.
-fn call(request: &impl Serialize, style: &OutputStyle) -> ToolOutput {
+fn call(request: &ToolRequest, style: &OutputStyle) -> ToolOutput {
     match call_daemon(request) {
         Ok(response) => style.print(&response),
         // Agents search the error for these two words.
@@ -60,7 +58,7 @@ fn call(request: &impl Serialize, style: &OutputStyle) -> ToolOutput {
     }
 }
 
-fn call_daemon(request: &impl Serialize) -> anyhow::Result<ToolReply> {
+fn call_daemon(request: &ToolRequest) -> anyhow::Result<ToolReply> {
     const NO_REPLY: &str = "shimaid closed the connection without a reply";
     let common = arguments(Vec::new()).map_err(|error| anyhow!(error.message))?.common;
     let mut admin_request = control::Request::new(Verb::AgentTool, None);

@@ -108,7 +108,7 @@ impl<'a> ClusterView<'a> {
         text
     }
 
-    /// The reply to [`super::Query::Capacity`].
+    /// The reply to [`super::ToolRequest::Capacity`].
     #[must_use]
     pub fn capacity(&self, node: &str, name: &str) -> ToolReply {
         match self.configuration.nodes.iter().find(|known| known.name == node) {
@@ -117,7 +117,7 @@ impl<'a> ClusterView<'a> {
         }
     }
 
-    /// The reply to [`super::Query::Utilization`].
+    /// The reply to [`super::ToolRequest::Utilization`].
     #[must_use]
     pub fn utilization(&self, service: &str, name: &str) -> ToolReply {
         match tree::find(&self.configuration.services, service).map(|found| &found.kind) {
@@ -126,7 +126,7 @@ impl<'a> ClusterView<'a> {
         }
     }
 
-    /// The reply to [`super::Query::Meta`].
+    /// The reply to [`super::ToolRequest::Meta`].
     #[must_use]
     pub fn meta(&self, service: &str, name: &str) -> ToolReply {
         let services = &self.configuration.services;
