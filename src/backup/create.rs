@@ -126,7 +126,7 @@ fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report:
         Some(_) if has_series => {
             daemon.require::<()>(&job.resource, &DaemonRequest::RegisterInSeries { series, checkpoint }).is_ok()
         }
-        Some(_) => daemon.step(&job.resource, &Step::Register { checkpoint }).is_ok(),
+        Some(_) => daemon.step(&job.resource, Step::Register { checkpoint }).is_ok(),
     };
     let to = Destination {
         directory: &backup_dir,
@@ -161,7 +161,7 @@ fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report:
 fn confirm_keep(daemon: &Daemon, job: &Job, report: &dyn Fn(Output)) -> bool {
     let Some(keep) = job.keep.filter(|_| job.is_scheduled) else { return true };
     let (name, location) = (&job.resource, job.directory.display().to_string());
-    let Err(why) = daemon.step(name, &Step::ConfirmKeep { location, keep }) else { return true };
+    let Err(why) = daemon.step(name, Step::ConfirmKeep { location, keep }) else { return true };
     report(Output::Summary(format!("{name}: --keep deletes nothing this time: {why:#}")));
     false
 }
@@ -294,7 +294,7 @@ impl Run<'_> {
         let taken =
             BackupSummary { location: place.absolute().to_string(), checkpoint, volume_id, ..BackupSummary::default() };
         if volume_id.is_some()
-            && let Err(error) = self.daemon.step(&self.status.name, &Step::Taken(taken))
+            && let Err(error) = self.daemon.step(&self.status.name, Step::Taken(taken))
         {
             (self.report)(Output::Note(format!(
                 "the backup is complete, but the cluster has not recorded it: {error}"

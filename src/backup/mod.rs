@@ -54,10 +54,9 @@ mod watchdog;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
-use shimai_client::admin::{collect_responses, run_manager_command};
-use shimai_control::backup_record::{self, Step, StepReply};
+use shimai_client::admin::collect_responses;
 use shimai_control::status::ResourceStatus;
 use shimai_control::{Request, Response, Verb};
 
@@ -155,19 +154,6 @@ pub struct Daemon {
 impl Daemon {
     pub fn send(&self, request: Request) -> Result<Vec<Response>> {
         collect_responses(&self.socket, request, self.timeout)
-    }
-
-    pub fn step(&self, resource: &str, step: &Step) -> Result<StepReply> {
-        // A snapshot takes as long as there is data to copy.
-        let timeout = Some(self.timeout).filter(|_| !matches!(step, Step::Save { .. }));
-        match run_manager_command(
-            &self.socket,
-            [backup_record::COMMAND, resource, &serde_json::to_string(step)?],
-            timeout,
-        )? {
-            Ok(json) => serde_json::from_str(&json).context("cannot decode shimaid's reply"),
-            Err(refusal) => Err(anyhow!("{}", refusal.complaint().unwrap_or_default())),
-        }
     }
 
     pub fn status(&self, resource: &str) -> Result<ResourceStatus> {

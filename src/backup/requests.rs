@@ -1,4 +1,4 @@
-//! The requests of backups and restores that were added from release 0.5.0 on. They are sent like a `Step`.
+//! The requests of backups and restores to the daemon.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use shimai_client::admin::{ResponseStream, manager_request, run_manager_command, send_request};
 use shimai_control::Response;
-use shimai_control::backup_record::{COMMAND, Step};
+use shimai_control::backup_record::{COMMAND, Step, StepReply};
 use shimai_model::warning;
 
 use super::import::OpenImport;
@@ -52,6 +52,9 @@ pub enum DaemonRequest {
     OpenImport(OpenImport),
     /// Records that the imported data is complete, durable and verified.
     FinishImport { id: u64 },
+    /// Replies with a [`StepReply`]. The JSON is that of the step alone.
+    #[serde(untagged)]
+    Step(Step),
 }
 
 /// The backup of another volume, from which a volume has got its data.
@@ -157,11 +160,19 @@ impl Daemon {
         self.exchange(resource, request)?.map_err(|refusal| anyhow!("{}", refusal.complaint().unwrap_or_default()))
     }
 
+    /// Has the daemon check or record one step of a backup or a restore.
+    pub fn step(&self, resource: &str, step: Step) -> Result<StepReply> {
+        self.require(resource, &DaemonRequest::Step(step))
+    }
+
     fn exchange<T: DeserializeOwned>(&self, resource: &str, request: &DaemonRequest) -> Result<Result<T, Response>> {
         let json = serde_json::to_string(request)?;
         // A snapshot takes as long as there is data to copy.
-        let saves =
-            matches!(request, DaemonRequest::OnPrimary { request: PrimaryRequest::Step(Step::Save { .. }), .. });
+        let saves = matches!(
+            request,
+            DaemonRequest::Step(Step::Save { .. })
+                | DaemonRequest::OnPrimary { request: PrimaryRequest::Step(Step::Save { .. }), .. }
+        );
         match run_manager_command(&self.socket, [COMMAND, resource, &json], Some(self.timeout).filter(|_| !saves))? {
             Ok(reply) => serde_json::from_str(&reply).map(Ok).context("cannot decode shimaid's reply"),
             Err(refusal) => Ok(Err(refusal)),
@@ -196,5 +207,18 @@ impl Daemon {
             )));
         }
         Ok(connection)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn step_is_sent_without_a_tag_of_its_own() {
+        let json = r#"{"Register":{"checkpoint":7}}"#;
+        let request: DaemonRequest = serde_json::from_str(json).unwrap();
+        assert!(matches!(request, DaemonRequest::Step(Step::Register { checkpoint: 7 })));
+        assert_eq!(serde_json::to_string(&request).unwrap(), json);
     }
 }

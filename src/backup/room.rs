@@ -27,7 +27,7 @@ pub struct PoolIsFull {
 /// The thin pools of a volume, or `pool` on this node if there is no such volume.
 pub fn measure(daemon: &Daemon, name: &str, pool: Option<String>) -> Vec<PoolRoom> {
     // An older daemon refuses the request. Without any daemon, the next write fails.
-    daemon.step(name, &Step::Room { pool }).map(|reply| reply.rooms).unwrap_or_default()
+    daemon.step(name, Step::Room { pool }).map(|reply| reply.rooms).unwrap_or_default()
 }
 
 /// Returns the bytes that a restore may write before it calls this again.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The first argument of a cluster request whose other arguments are a resource, and a [`Step`] in JSON.
+/// The first argument of a cluster request whose other arguments are a resource, and a request such as a [`Step`] in JSON.
 pub const COMMAND: &str = "backup-step";
 
 /// What the daemon needs to know about one backup.

@@ -25,12 +25,12 @@ pub(super) fn fill(
     let permit = backup.permit_for_new_volume(&|warning| report(Output::Note(warning.into())))?;
     let (new_volume, awaits_format) = (Some(volume.id), backup.description.awaits_format);
     let summary = BackupSummary { new_volume, awaits_format, ..backup.summary.clone() };
-    let id = daemon.step(name, &Step::Begin(summary.clone()))?.id;
+    let id = daemon.step(name, Step::Begin(summary.clone()))?.id;
     let id = id.with_context(|| format!("{name} was restored or replaced in the meantime"))?;
     let mut target = Target::open_exclusively(status.nbd.first().context("it is not exported")?, Some(id), report)?;
-    daemon.step(name, &Step::Save { id, takes_snapshot: false })?;
+    daemon.step(name, Step::Save { id, takes_snapshot: false })?;
     target.write_backup(&permit, &mut backup.volumes[0], &|| Ok(room::allowance(daemon, name, false)?))?;
-    daemon.step(name, &Step::Finish { id: Some(id), backup: summary })?;
+    daemon.step(name, Step::Finish { id: Some(id), backup: summary })?;
     target.close();
     report(Output::Summary(format!("{name} was restored from {backup}")));
     Ok(())

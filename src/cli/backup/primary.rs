@@ -57,7 +57,7 @@ impl<'a> Primary<'a> {
                 let request = DaemonRequest::OnPrimary { node: node.clone(), request: PrimaryRequest::Step(step) };
                 self.daemon.require(self.name, &request)
             }
-            None => self.daemon.step(self.name, &step),
+            None => self.daemon.step(self.name, step),
         }
     }
 

@@ -95,7 +95,7 @@ fn report_unused_space(common: &Common, name: &str, backup: &OpenBackup) {
 fn warn_of_newer_backup(common: &Common, name: &str, backup: &OpenBackup) {
     if backup.summary.is_latest
         && Restoration::new(common, name).is_ok_and(|run| !run.has_old_daemon)
-        && let Err(why) = daemon(common).step(name, &Step::Check(backup.summary.clone()))
+        && let Err(why) = daemon(common).step(name, Step::Check(backup.summary.clone()))
     {
         remark!("{}", warning!(Cost, "WARNING: a restore from this location would fail: {why:#}"));
     }
@@ -133,7 +133,7 @@ impl<'a> Restoration<'a> {
         if self.has_old_daemon {
             return Ok(false);
         }
-        let obstacle = daemon(self.common).step(self.name, &Step::Check(backup.summary.clone()))?.obstacle;
+        let obstacle = daemon(self.common).step(self.name, Step::Check(backup.summary.clone()))?.obstacle;
         let takes_snapshot = !self.common.added.no_snapshot;
         if let Some(why) = obstacle.filter(|_| takes_snapshot) {
             let name = self.name;

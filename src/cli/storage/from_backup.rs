@@ -122,11 +122,11 @@ impl Creation<'_> {
         let exists =
             progress.as_ref().map_or(view.volumes.iter().any(|it| it.name == name), |it| it.volume_id.is_some());
         let earlier = progress.as_ref().and_then(|it| it.command.as_ref()).filter(|it| it.is_new_volume);
-        if !exists || daemon.step(&name, &Step::Check(Default::default()))?.awaits_backup {
+        if !exists || daemon.step(&name, Step::Check(Default::default()))?.awaits_backup {
             self.filled = None;
             let (wanted, settings) = self.plan(&view, earlier, progress.is_some())?;
             self.backup.check_is_unambiguous()?;
-            let node = daemon.step(&name, &Step::Check(self.backup.summary.clone()))?.node;
+            let node = daemon.step(&name, Step::Check(self.backup.summary.clone()))?.node;
             if self.options.dry_run {
                 return self.dry_run(wanted, exists.then_some(node));
             }

@@ -258,7 +258,7 @@ class Sampler:
                 name, shape = renamed(variant, rule), variant["inner"]["variant"]["kind"]
                 if serde_attribute(variant, "other") is not None:
                     continue
-                if serde_attribute(item, "untagged") is not None:
+                if any(serde_attribute(it, "untagged") is not None for it in (item, variant)):
                     samples += self.of_fields(shape, None, name)
                     continue
                 if tag := serde_attribute(item, "tag"):

@@ -30,13 +30,10 @@ use crate::resources::clients;
 use crate::storage::node::Node;
 use crate::storage::{probe, snapshots};
 
-/// Performs the [`Step`] or the later request in `json` for the resource `name`.
+/// Performs the `DaemonRequest` in `json` for the resource `name`.
 pub(crate) async fn perform(node: &Arc<Node>, name: &str, json: &str, out: &ReplySink) -> Result<(), RequestError> {
-    if let Ok(request) = serde_json::from_str(json) {
-        return requests::perform(node, name, request, out).await;
-    }
-    let step = serde_json::from_str(json).map_err(|error| CatalogError::usage(error.to_string()))?;
-    perform_step(node, name, step, out).await
+    let request = serde_json::from_str(json).map_err(|error| CatalogError::usage(error.to_string()))?;
+    requests::perform(node, name, request, out).await
 }
 
 async fn perform_step(node: &Arc<Node>, name: &str, step: Step, out: &ReplySink) -> Result<(), RequestError> {

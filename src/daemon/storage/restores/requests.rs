@@ -52,6 +52,7 @@ pub(super) async fn perform(
         DaemonRequest::CheckFormat { fs } => encode(&probe::check_can_format(node, fs).await?),
         DaemonRequest::OpenImport(request) => return imports::open(node, name, request, out).await,
         DaemonRequest::FinishImport { id } => encode(&imports::finish(node, name, id).await?),
+        DaemonRequest::Step(step) => return super::perform_step(node, name, step, out).await,
     };
     out.send(reply).await;
     Ok(())
