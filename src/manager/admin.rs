@@ -38,7 +38,6 @@ use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::history::Report;
 use shimai_cluster::state::voting::VotingChange;
 use shimai_cluster::state::{ClusterState, Entry, Refusal};
-use shimai_cluster::status::NodeState;
 use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
 use shimai_io::watched::Watched;
@@ -535,8 +534,7 @@ impl Manager {
 
     /// True if the scheduler keeps the node's services stopped elsewhere until the node is fenced.
     fn awaits_fencing(&self, node: &str) -> bool {
-        let is_unclean = |state: &str| NodeState::named(state).is_some_and(NodeState::is_unclean);
-        contain(|| self.plan().2.nodes.iter().any(|(name, state)| name == node && is_unclean(state))).unwrap_or(false)
+        contain(|| self.plan().2.nodes.iter().any(|(name, state)| name == node && state.is_unclean())).unwrap_or(false)
     }
 
     /// The services that are known to run on a node.

@@ -233,7 +233,7 @@ fn nodes(state: &ClusterState, overview: &Overview) -> Value {
     let nodes = overview.members.iter().map(|member| {
         let storage = shimai_cluster::catalog::member_state(state, &member.name).map(|it| it.name());
         let contact = if member.is_heard { "online" } else { "offline" };
-        let state = overview.nodes.iter().find(|it| it.name == member.name).map_or(contact, |it| it.state.as_str());
+        let state = overview.nodes.iter().find(|it| it.name == member.name).map_or(contact, |it| it.state.name());
         let here = overview.services.iter().filter(|it| it.nodes.contains(&member.name));
         let resources: Value = here.map(|it| json!({ "id": it.service, "role": it.role })).collect();
         let attributes = configured.iter().find(|it| it.name == member.name).map(|it| it.attributes.clone());

@@ -189,8 +189,7 @@ pub fn agent_reply(view: &NodeView, resource: Option<&str>) -> String {
     let report = &view.report;
     let evaluate = |check| evaluate(view, check, CheckScope { resource, lag_bytes: None });
     let mut nodes = report.cluster.iter().flat_map(|cluster| &cluster.nodes);
-    let is_leaving =
-        report.is_ending || nodes.any(|node| node.name == report.node && node.state == NodeState::Standby.name());
+    let is_leaving = report.is_ending || nodes.any(|node| node.name == report.node && node.state == NodeState::Standby);
     match (evaluate(Check::Health), evaluate(Check::Replica)) {
         (None, _) if is_leaving => "up drain\n".into(),
         (None, _) => "up ready 100%\n".into(),

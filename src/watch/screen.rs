@@ -63,7 +63,7 @@ fn cluster(report: &Report) -> Vec<String> {
     let Some(cluster) = &report.cluster else { return Vec::new() };
     let members = cluster.members.iter().map(|member| {
         let node = cluster.nodes.iter().find(|node| node.name == member.name);
-        let state = if member.is_heard { node.map_or("arbiter", |node| &node.state) } else { "UNREACHABLE" };
+        let state = if member.is_heard { node.map_or("arbiter", |node| node.state.name()) } else { "UNREACHABLE" };
         let services = cluster.services.iter().filter(|it| it.nodes.contains(&member.name));
         let services: Vec<String> = services.map(|it| format!("{} ({})", it.service, it.role)).collect();
         format!("  {:12} {state:12} {}", member.name, services.join(", "))

@@ -85,7 +85,7 @@ fn event(TimelineEntry { number, cause, at_s, sentence }: TimelineEntry) -> Even
 fn node(cluster: &Overview, member: &MemberLine) -> NodeSummary {
     let state = match cluster.nodes.iter().find(|node| node.name == member.name) {
         _ if !member.is_heard => "unreachable",
-        Some(node) => node.state.as_str(),
+        Some(node) => node.state.name(),
         None => "online",
     };
     build!(NodeSummary {

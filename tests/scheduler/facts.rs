@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
+use shimai::cluster::status::NodeState;
 use shimai::cluster::status::plan::{Plan, Task};
 use shimai::cluster::xml::Element;
 
@@ -63,7 +64,7 @@ impl PlanFacts {
                 order.insert((actions[begin].clone(), actions[end].clone()));
             }
         }
-        let is_offline = |(_, state): &&(String, &str)| state.contains("offline");
+        let is_offline = |(_, state): &&(String, NodeState)| state.is_offline();
         let offline = plan.nodes.iter().filter(is_offline).map(|(name, _)| name.clone()).collect();
         Self { after, actions: actions.into_iter().collect(), offline, report: Element::default(), order }
     }

@@ -157,7 +157,7 @@ impl Baseline {
         if let Some(name) = self.members.iter().find(|name| !is_reachable(overview, name)) {
             return Some(format!("member {name} is unreachable"));
         }
-        if let Some(node) = overview.nodes.iter().find(|node| node.state != NodeState::Online.name()) {
+        if let Some(node) = overview.nodes.iter().find(|node| node.state != NodeState::Online) {
             return Some(format!("{} is {}", node.name, node.state));
         }
         let volume = overview.volumes.iter().find(|volume| volume.resource == resource);
@@ -237,7 +237,7 @@ stonith create power fence_ipmilan ip=192.0.2.9 username=ha pcmk_host_list=a,b
             next_nodes: Vec::new(),
             reason: None,
         };
-        let node = |name: &str| NodeLine { name: name.into(), state: "online".into() };
+        let node = |name: &str| NodeLine { name: name.into(), state: NodeState::Online };
         Overview {
             cluster: "lab".into(),
             seen_by: "a".into(),
@@ -280,7 +280,7 @@ stonith create power fence_ipmilan ip=192.0.2.9 username=ha pcmk_host_list=a,b
         };
         assert_eq!(deviation(|_| ()), "");
         assert_eq!(deviation(|seen| seen.members[2].is_heard = false), "member c is unreachable");
-        assert_eq!(deviation(|seen| seen.nodes[1].state = "standby".into()), "b is standby");
+        assert_eq!(deviation(|seen| seen.nodes[1].state = NodeState::Standby), "b is standby");
         assert_eq!(deviation(|seen| drop(seen.volumes[0].current_on.pop())), "the copy of data on b is not in sync");
         assert_eq!(deviation(|seen| seen.volumes[0].granted_to = None), "no node serves data");
         assert_eq!(deviation(|seen| seen.services[1].nodes.clear()), "web is not running");

@@ -62,8 +62,7 @@ impl NotifyLists {
                 note("inactive", "");
             }
         }
-        let is_online =
-            |state: &str| NodeState::named(state).is_some_and(|it| !it.is_offline() && it != NodeState::Pending);
+        let is_online = |state: &NodeState| !state.is_offline() && *state != NodeState::Pending;
         lists.nodes = plan.nodes.iter().map(|(name, _)| name.clone()).collect();
         lists.available =
             plan.nodes.iter().filter(|(_, state)| is_online(state)).map(|(name, _)| name.clone()).collect();
@@ -158,7 +157,11 @@ mod tests {
         };
         let action = |task, node: &str| Action { service: "db".into(), task, node: node.into() };
         let plan = Plan {
-            nodes: vec![("a".into(), "online"), ("b".into(), "online"), ("c".into(), "offline")],
+            nodes: vec![
+                ("a".into(), NodeState::Online),
+                ("b".into(), NodeState::Online),
+                ("c".into(), NodeState::Offline),
+            ],
             fates: vec![result("a", Role::Promoted, Role::Unpromoted), result("b", Role::Unpromoted, Role::Promoted)],
             actions: vec![action(Task::Demote, "a"), action(Task::Promote, "b")],
             order: vec![(0, 1)],

@@ -88,7 +88,7 @@ pub fn node_list(
         let node_state = match member.kind {
             MemberKind::Arbiter if is_reachable(name) => "online (arbiter)",
             MemberKind::Arbiter => "offline (arbiter)",
-            MemberKind::Node => plan.nodes.iter().find(|(node, _)| node == name).map_or("offline", |(_, it)| it),
+            MemberKind::Node => plan.nodes.iter().find(|(node, _)| node == name).map_or("offline", |(_, it)| it.name()),
         };
         let here = plan.fates.iter().filter(|result| result.before.nodes.contains(name));
         let resources = here.map(|result| match result.before.role {

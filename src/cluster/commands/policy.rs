@@ -16,8 +16,8 @@ use super::ConfigurationChange;
 use crate::configuration::score::Score;
 use crate::configuration::{Configuration, Location, Role, Service, ServiceKind, tree};
 use crate::scheduler::effective;
-use crate::status::Status;
 use crate::status::plan::Plan;
+use crate::status::{NodeState, Status};
 
 /// The timeout of the program. Planning waits for it.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
@@ -85,8 +85,8 @@ impl PolicyInput {
     /// Builds the program's input from the plan that would run now and the `status` that it was computed from.
     #[must_use]
     pub fn new(cluster: &str, written: &Configuration, status: &Status, plan: &Plan) -> Self {
-        let node = |(name, state): &(String, &'static str)| {
-            (name.clone(), NodeInput { state, attributes: attributes(written, status, name) })
+        let node = |(name, state): &(String, NodeState)| {
+            (name.clone(), NodeInput { state: state.name(), attributes: attributes(written, status, name) })
         };
         let service = |service: &Service| {
             (service.id.clone(), ServiceInput::new(status, plan, &effective::primitives(written, &service.id)))

@@ -304,6 +304,7 @@ mod tests {
     use crate::commands::table::{COMMANDS, SAMPLE};
     use crate::commands::{AdminOperation, MembershipCommand, ParsedCommand, load, read, stops_cluster};
     use crate::scheduler::effective::tests::state;
+    use crate::status::NodeState;
     use crate::status::plan::{Action, Assignment};
 
     /// `web` runs on a, `mail` nowhere, and `db` is promoted on a and unpromoted on b.
@@ -322,7 +323,7 @@ mod tests {
         ];
         (
             effective::written(&state(text)),
-            Plan { fates: results, nodes: vec![("a".into(), "online")], ..Plan::default() },
+            Plan { fates: results, nodes: vec![("a".into(), NodeState::Online)], ..Plan::default() },
         )
     }
 

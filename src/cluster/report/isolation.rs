@@ -14,8 +14,8 @@ use crate::configuration::{Configuration, tree};
 use crate::scheduler::effective;
 use crate::state::history;
 use crate::state::history::Report;
-use crate::status::code;
 use crate::status::plan::Plan;
+use crate::status::{NodeState, code};
 
 /// The role of a service whose state is not known.
 pub const UNKNOWN: &str = "Unknown";
@@ -91,7 +91,7 @@ impl Isolation {
     pub fn mask(&self, overview: &mut Overview, configuration: &Configuration) {
         overview.leader = None;
         for line in overview.nodes.iter_mut().filter(|line| line.name != self.node) {
-            line.state = "unknown".into();
+            line.state = NodeState::Unknown;
         }
         for volume in &mut overview.volumes {
             (volume.granted_to, volume.current_on) = (None, Vec::new());
@@ -247,7 +247,7 @@ Replicated Volumes:
             let (placed, unknown): (Vec<_>, Vec<_>) = overview.services.iter().partition(|it| !it.nodes.is_empty());
             assert_eq!(placed.iter().map(|it| (it.service.as_str(), it.role.as_str())).collect::<Vec<_>>(), expected);
             assert_eq!(unknown.iter().map(|it| it.role.as_str()).collect::<Vec<_>>(), [UNKNOWN; 2]);
-            assert_eq!((overview.nodes[1].state.as_str(), &overview.volumes[0].granted_to), ("unknown", &None));
+            assert_eq!((overview.nodes[1].state.name(), &overview.volumes[0].granted_to), ("unknown", &None));
         }
     }
 }

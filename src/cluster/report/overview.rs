@@ -12,6 +12,7 @@ pub use crate::controller::LeaderActivity;
 use crate::scheduler::effective;
 use crate::scheduler::past_failures::past_failures;
 use crate::state::ClusterState;
+use crate::status::NodeState;
 use crate::status::plan::{Assignment, Placement, Plan};
 use crate::status::{Status, Timestamp};
 
@@ -102,8 +103,8 @@ pub struct RejectedPeer {
 pub struct NodeLine {
     /// The node's name.
     pub name: String,
-    /// `online`, `standby` and so on.
-    pub state: String,
+    /// The node's state.
+    pub state: NodeState,
 }
 
 /// The current and planned placement of a service or clone instance.
@@ -157,7 +158,7 @@ impl Overview {
     pub fn describe(&mut self, state: &ClusterState, plan: &Plan) {
         self.cluster.clone_from(&state.name);
         self.revision = state.revision();
-        let node = |(name, state): &(String, &str)| NodeLine { name: name.clone(), state: (*state).to_owned() };
+        let node = |(name, state): &(String, NodeState)| NodeLine { name: name.clone(), state: *state };
         self.nodes = plan.nodes.iter().map(node).collect();
         self.services = plan.fates.iter().map(service_line).collect();
         let mut dependents = effective::dependents(&effective::configuration(state));

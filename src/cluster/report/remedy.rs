@@ -89,10 +89,10 @@ pub(crate) fn remedy(
         Some(Reason::NoNode | Reason::EnoughInstances | Reason::NoQuorum) | None => match volume {
             Some(volume) => in_sync_replica_command(status, plan, service, &volume).unwrap_or_else(otherwise),
             None => {
-                let present = [NodeState::Standby, NodeState::Maintenance].map(NodeState::name);
+                let present = [NodeState::Standby, NodeState::Maintenance];
                 let mut absent =
                     plan.nodes.iter().filter(|(name, state)| !present.contains(state) && !is_gone(status, name));
-                absent.find_map(|(name, state)| node_online_command(name, state)).unwrap_or_else(otherwise)
+                absent.find_map(|(name, state)| node_online_command(name, *state)).unwrap_or_else(otherwise)
             }
         },
     })
@@ -121,7 +121,7 @@ fn in_sync_replica_command(status: &Status, plan: &Plan, service: &str, volume: 
         return Some(with_last_resort("shimai node list", volume));
     }
     let options: Vec<String> =
-        fit.into_iter().map(|(name, state)| node_online_command(name, state)).collect::<Option<_>>()?;
+        fit.into_iter().map(|(name, state)| node_online_command(name, *state)).collect::<Option<_>>()?;
     let option = options.into_iter().next();
     let option = option
         .unwrap_or_else(|| format!("shimai why {volume}    (on the node that `shimai status` lists as up to date)"));
@@ -140,7 +140,7 @@ fn missing_copy_command(status: &Status, plan: &Plan, service: &str) -> Option<S
         .nodes
         .iter()
         .filter(|(name, _)| status.nodes.get(name).is_some_and(is_offline_host) && !is_gone(status, name));
-    hosts.find_map(|(name, state)| node_online_command(name, state))
+    hosts.find_map(|(name, state)| node_online_command(name, *state))
 }
 
 fn is_gone(status: &Status, node: &str) -> bool {
@@ -155,11 +155,11 @@ fn with_last_resort(advice: &str, volume: &str) -> String {
 }
 
 /// The command that lets a node in `state` run services again; `None` if it is online.
-fn node_online_command(name: &str, state: &str) -> Option<String> {
-    match NodeState::named(state) {
-        Some(NodeState::Online) => None,
-        Some(NodeState::Standby) => Some(format!("shimai node unstandby {name}")),
-        Some(NodeState::Maintenance) => Some(format!("shimai node unmaintenance {name}")),
+fn node_online_command(name: &str, state: NodeState) -> Option<String> {
+    match state {
+        NodeState::Online => None,
+        NodeState::Standby => Some(format!("shimai node unstandby {name}")),
+        NodeState::Maintenance => Some(format!("shimai node unmaintenance {name}")),
         _ => Some(format!("shimai cluster status    ({name} is {state}: start shimaid there)")),
     }
 }

@@ -98,11 +98,11 @@ pub(crate) fn write_summary(text: &mut String, header: &StatusHeader, configurat
 
 fn write_nodes(text: &mut String, header: &StatusHeader, plan: &Plan) {
     let _ = writeln!(text, "\nNode List:");
-    let [online, offline] = [NodeState::Online, NodeState::Offline].map(NodeState::name);
-    for (name, state) in plan.nodes.iter().filter(|(_, state)| ![online, offline].contains(state)) {
-        let _ = writeln!(text, "  * Node {name}: {}", state.replace("unclean", "UNCLEAN"));
+    for (name, state) in plan.nodes.iter().filter(|(_, state)| !matches!(state, NodeState::Online | NodeState::Offline))
+    {
+        let _ = writeln!(text, "  * Node {name}: {}", state.name().replace("unclean", "UNCLEAN"));
     }
-    for (state, title) in [(online, "Online"), (offline, "OFFLINE")] {
+    for (state, title) in [(NodeState::Online, "Online"), (NodeState::Offline, "OFFLINE")] {
         let there: Vec<&str> =
             plan.nodes.iter().filter(|(_, found)| *found == state).map(|(name, _)| name.as_str()).collect();
         write_list(text, "  ", title, &there);

@@ -77,7 +77,7 @@ impl Scheduler<'_> {
         let is_excluded = !self[node].is_available() && !self[node].is_in_maintenance;
         let score = if is_excluded { Some(&Score::NEVER) } else { scores.get(&node) };
         let mut reasons = Vec::new();
-        if state != NodeState::Online.name() {
+        if state != NodeState::Online {
             reasons.push(format!("the node is {state}"));
         }
         let constraint_names = self.constraint_names(part);

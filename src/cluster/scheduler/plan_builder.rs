@@ -180,8 +180,8 @@ fn topological_sort(before: &BTreeMap<StepIndex, BTreeSet<StepIndex>>) -> Vec<St
     order
 }
 
-/// A node's name, and its state as text.
-pub(super) fn describe_node(node_info: &NodeInfo) -> (String, &'static str) {
+/// A node's name, and its state.
+pub(super) fn describe_node(node_info: &NodeInfo) -> (String, NodeState) {
     let state = match node_info {
         NodeInfo { is_unclean: true, is_online: true, .. } => NodeState::UncleanOnline,
         NodeInfo { is_unclean: true, .. } => NodeState::UncleanOffline,
@@ -192,5 +192,5 @@ pub(super) fn describe_node(node_info: &NodeInfo) -> (String, &'static str) {
         NodeInfo { is_standby: true, .. } => NodeState::Standby,
         _ => NodeState::Online,
     };
-    (node_info.name.clone(), state.name())
+    (node_info.name.clone(), state)
 }

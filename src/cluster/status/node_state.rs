@@ -1,39 +1,43 @@
-//! The state of a node in a plan. The released `Plan` and `Overview` carry only its name.
+//! The state of a node in a plan or an overview.
 
-/// What the scheduler may do with a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// What the scheduler may do with a node. It is serialized as its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum NodeState {
     Online,
     Standby,
     Maintenance,
+    #[serde(rename = "shutting down")]
     ShuttingDown,
     /// The node is joining.
     Pending,
     Offline,
     /// The node must be fenced, although it is a member.
+    #[serde(rename = "unclean (online)")]
     UncleanOnline,
+    #[serde(rename = "unclean (offline)")]
     UncleanOffline,
+    /// Only in the overview of a member without quorum.
+    Unknown,
 }
 
-const NAMES: [(NodeState, &str); 8] = [
-    (NodeState::Online, "online"),
-    (NodeState::Standby, "standby"),
-    (NodeState::Maintenance, "maintenance"),
-    (NodeState::ShuttingDown, "shutting down"),
-    (NodeState::Pending, "pending"),
-    (NodeState::Offline, "offline"),
-    (NodeState::UncleanOnline, "unclean (online)"),
-    (NodeState::UncleanOffline, "unclean (offline)"),
-];
-
 impl NodeState {
-    pub fn name(self) -> &'static str {
-        NAMES.iter().find(|(state, _)| *state == self).expect("every state has a name").1
-    }
-
-    /// `None` for the `unknown` of a member without quorum.
-    pub fn named(name: &str) -> Option<Self> {
-        NAMES.iter().find(|(_, known)| *known == name).map(|(state, _)| *state)
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Online => "online",
+            Self::Standby => "standby",
+            Self::Maintenance => "maintenance",
+            Self::ShuttingDown => "shutting down",
+            Self::Pending => "pending",
+            Self::Offline => "offline",
+            Self::UncleanOnline => "unclean (online)",
+            Self::UncleanOffline => "unclean (offline)",
+            Self::Unknown => "unknown",
+        }
     }
 
     pub const fn is_unclean(self) -> bool {
@@ -42,5 +46,25 @@ impl NodeState {
 
     pub const fn is_offline(self) -> bool {
         matches!(self, Self::Offline | Self::UncleanOffline)
+    }
+}
+
+impl fmt::Display for NodeState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::NodeState::*;
+
+    #[test]
+    fn state_is_serialized_as_its_name() {
+        for state in
+            [Online, Standby, Maintenance, ShuttingDown, Pending, Offline, UncleanOnline, UncleanOffline, Unknown]
+        {
+            assert_eq!(serde_json::to_value(state).unwrap(), state.name());
+        }
     }
 }

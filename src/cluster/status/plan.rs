@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use super::Timestamp;
+use super::{NodeState, Timestamp};
 use crate::configuration::Role;
 
 /// The result of one scheduler run: the placement of each service, and the actions that lead there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// The nodes by name, each with its state as text.
-    pub nodes: Vec<(String, &'static str)>,
+    /// The nodes by name, each with its state.
+    pub nodes: Vec<(String, NodeState)>,
     /// The placement of every primitive, in configuration order. A clone has one entry per running or planned instance.
     pub fates: Vec<Placement>,
     /// The actions, in a valid execution order.

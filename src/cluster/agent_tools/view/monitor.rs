@@ -13,7 +13,7 @@ use crate::configuration::rule_text::format_moment;
 use crate::configuration::{Meta, Node, Role, Service, ServiceKind, tree};
 use crate::state::history::SHUTDOWN_ATTRIBUTE;
 use crate::status::plan::Reason;
-use crate::status::{JoinState, NodeState, OperationRecord};
+use crate::status::{JoinState, OperationRecord};
 
 /// The version of the output schema in Pacemaker 2.1.5.
 const API_VERSION: &str = "2.25";
@@ -98,11 +98,7 @@ impl ClusterView<'_> {
         let status = self.status.nodes.get(&node.name);
         let attribute = |name: &str| status.and_then(|it| it.attributes.get(name)).or(node.attributes.get(name));
         let is_on = |name: &str| attribute(name).and_then(|value| bool::read(value)).unwrap_or(false);
-        let is_unclean = self
-            .plan
-            .nodes
-            .iter()
-            .any(|(name, state)| *name == node.name && NodeState::named(state).is_some_and(NodeState::is_unclean));
+        let is_unclean = self.plan.nodes.iter().any(|(name, state)| *name == node.name && state.is_unclean());
         let running = self.roles.values().filter(|roles| roles.contains_key(node.name.as_str())).count();
         XmlBuilder::new("node")
             .with("name", &node.name)

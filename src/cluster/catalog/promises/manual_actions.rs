@@ -16,7 +16,7 @@ use crate::configuration::{ServiceKind, tree};
 use crate::scheduler::volume_users;
 use crate::state::ClusterState;
 use crate::state::history::is_failure;
-use crate::status::{NodeState, NodeStatus, code, last_action};
+use crate::status::{NodeStatus, code, last_action};
 
 pub(super) fn review(
     before: &PlannedState<'_>,
@@ -95,7 +95,7 @@ fn surplus_instance(planned: &PlannedState<'_>, node: &str, service: &str, actio
     // A lost node runs its services until it is fenced.
     let is_unclean = |other: &str| {
         let mut nodes = planned.plan().nodes.iter();
-        nodes.any(|(name, state)| name == other && NodeState::named(state).is_some_and(NodeState::is_unclean))
+        nodes.any(|(name, state)| name == other && state.is_unclean())
     };
     let mut others = Vec::new();
     for (other, status) in planned.state.status.nodes.iter().filter(|(other, _)| *other != node) {

@@ -181,9 +181,8 @@ fn obstacle(after: &PlannedState<'_>, service: &str, locations: &[&Location]) ->
     }
     let reason = placements.iter().find_map(|it| it.reason.as_ref());
     let target = target.map(|it| &it.node);
-    let is_unavailable = |state: &str| NodeState::named(state).is_some_and(|it| it != NodeState::Online);
     if let Some((target, state)) =
-        after.plan().nodes.iter().find(|(node, it)| Some(node) == target && is_unavailable(it))
+        after.plan().nodes.iter().find(|(node, it)| Some(node) == target && *it != NodeState::Online)
         && is_online(after.state, target)
     {
         return Some(format!("cannot move {service} to {target}, whose state is {state}"));

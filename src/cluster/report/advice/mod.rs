@@ -14,7 +14,7 @@ use crate::configuration::{Configuration, Location, LocationRule, Role, ScoreSou
 use crate::scheduler::{effective, schedule, volume_definitions};
 use crate::state::history::{self, Report};
 use crate::status::plan::{Placement, Plan, Reason};
-use crate::status::{NodeState, Status, Timestamp};
+use crate::status::{Status, Timestamp};
 
 /// Candidates that are tried. Each costs a run of the scheduler.
 const CANDIDATES_MAX: usize = 48;
@@ -253,7 +253,7 @@ pub fn start_command(
     if !status.has_quorum {
         return Some("shimai quorum explain".into());
     }
-    if NodeState::named(state).is_some_and(NodeState::is_offline) {
+    if state.is_offline() {
         return Some(format!("systemctl start shimaid    (on {node}; if it runs there, check the network)"));
     }
     if let Some(advice) = definition_advice(status, resource, node) {

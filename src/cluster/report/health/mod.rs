@@ -147,10 +147,10 @@ fn of_members(cluster: &Overview, node: &str) -> Vec<Finding> {
     }
     for member in &cluster.members {
         let name = &member.name;
-        let state = cluster.nodes.iter().find(|it| it.name == *name).map_or("", |it| &it.state);
+        let state = cluster.nodes.iter().find(|it| it.name == *name).map_or(NodeState::Unknown, |it| it.state);
         let start = format!("systemctl start shimaid    (on {name}; if it runs there, check the network)");
         let only_online = "only an online node can take services over";
-        let is_offline = NodeState::named(state).is_some_and(|it| it.is_offline() || it.is_unclean());
+        let is_offline = state.is_offline() || state.is_unclean();
         // The leader declares a node lost before it counts as missing here.
         let is_silent = !member.is_heard || is_offline && member.silent_for_s.is_some_and(|seconds| seconds > 0.5);
         let fault = if is_silent && member.is_voter {
@@ -160,7 +160,7 @@ fn of_members(cluster: &Overview, node: &str) -> Vec<Finding> {
             Code::NodeUnreachable.finding(name, "it is unreachable", only_online, start)
         } else if is_offline {
             Code::NodeOffline.finding(name, format!("the node sends heartbeats, but is {state}"), only_online, status)
-        } else if state == NodeState::Maintenance.name() {
+        } else if state == NodeState::Maintenance {
             let rule = "the cluster does not start, stop or monitor the services of a node in maintenance";
             Code::NodeMaintenance.finding(
                 name,
@@ -178,7 +178,7 @@ fn of_members(cluster: &Overview, node: &str) -> Vec<Finding> {
 
 /// Warnings about the nodes in standby that explain one of `others`. Standby alone is no problem.
 fn of_standby(cluster: &Overview, others: &[Finding]) -> Vec<Finding> {
-    let names = cluster.nodes.iter().filter(|node| node.state == NodeState::Standby.name()).map(|node| &node.name);
+    let names = cluster.nodes.iter().filter(|node| node.state == NodeState::Standby).map(|node| &node.name);
     let rule = "a node in standby runs no services, and its copies receive no writes";
     names
         .filter(|name| others.iter().any(|it| it.nodes.contains(name)))
