@@ -104,8 +104,11 @@ impl Alerts {
     /// Queues a run of the program of `alert`, or drops it with a warning if the queue is full.
     pub(super) fn run(&self, alert: &Alert, call: AlertCall) {
         if self.calls.try_send((alert.clone(), call)).is_err() {
-            let Alert { id: alert, path, .. } = alert;
-            tracing::warn!(alert, "dropped an event for {path}: {WAITING_MAX} alert programs are already queued");
+            let path = alert.channel.path();
+            tracing::warn!(
+                alert = alert.id,
+                "dropped an event for {path}: {WAITING_MAX} alert programs are already queued"
+            );
         }
     }
 }
@@ -234,7 +237,7 @@ mod tests {
         failures.clear(&alert, "first");
         assert_eq!(failures.reason(&alert), None);
         failures.record(&alert, "first", "refused".into());
-        failures.retain_configured(&[Alert { path: "/bin/other".into(), ..alert.clone() }]);
+        failures.retain_configured(&[Alert { channel: "/bin/other".to_owned().into(), ..alert.clone() }]);
         assert_eq!(failures.reason(&alert), None);
     }
 }

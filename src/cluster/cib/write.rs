@@ -373,7 +373,7 @@ fn alert(alert: &Alert) -> XmlBuilder {
         |it: &crate::configuration::Recipient| XmlBuilder::new("recipient").with("id", &it.id).with("value", &it.value);
     XmlBuilder::new("alert")
         .with("id", &alert.id)
-        .with("path", &alert.path)
+        .with("path", alert.channel.path())
         .with_children((alert.kinds != default.kinds).then(|| XmlBuilder::new("select").with_children(kinds)))
         .with_children(set("meta_attributes", &format!("{}-meta_attributes", alert.id), meta))
         .with_children(attributes("instance_attributes", &alert.id, &alert.variables))

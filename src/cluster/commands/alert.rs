@@ -1,6 +1,7 @@
 //! The `alert` commands, which configure health alerts, and programs to run on cluster events.
 
 use std::collections::BTreeSet;
+use std::mem::discriminant;
 
 use super::arguments::{Argument, ArgumentCursor, Pair};
 use super::draft::Draft;
@@ -17,50 +18,46 @@ use crate::configuration::{Alert, Configuration, Recipient};
 pub(super) fn create(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let mut alert = Alert::default();
     let mut values = Vec::new();
+    let mut chosen = None;
     for pair in cursor.pairs() {
-        let path = match pair.name {
+        let channel = match pair.name {
             "id" => {
                 alert.id = draft.new_name(Argument { index: pair.index, text: pair.value })?;
                 continue;
             }
-            "path" => path(pair)?,
+            "path" => channel_of_path(pair)?,
             "mail" => {
                 for value in pair.value.split(',') {
-                    values.push(recipient_value(Some(Channel::Mail), Pair { value, ..pair })?);
+                    values.push(recipient_value(&Channel::Mail, Pair { value, ..pair })?);
                 }
-                Channel::Mail.path().to_owned()
+                Channel::Mail
             }
             "webhook" => {
-                values.push(recipient_value(Some(Channel::Webhook), pair)?);
-                Channel::Webhook.path().to_owned()
+                values.push(recipient_value(&Channel::Webhook, pair)?);
+                Channel::Webhook
             }
             _ => return Err(pair.unknown("option here", ["mail", "webhook", "path", "id"])),
         };
-        if !alert.path.is_empty() && Channel::of(&alert) != Channel::of_path(&path) {
+        if chosen.as_ref().is_some_and(|earlier| discriminant(earlier) != discriminant(&channel)) {
             return Err(cursor.surplus(Argument { index: pair.index, text: pair.name }));
         }
-        alert.path = path;
+        chosen = Some(channel);
     }
-    if alert.path.is_empty() {
-        return Err(cursor.missing("mail=ADDRESS, webhook=URL or path=PATH"));
-    }
+    alert.channel = chosen.ok_or_else(|| cursor.missing("mail=ADDRESS, webhook=URL or path=PATH"))?;
     parse_details(&mut alert, cursor)?;
-    if let Some(channel) = Channel::of(&alert) {
-        return Ok(add_health_alert(draft, alert, channel, values));
-    }
-    let path = alert.path.clone();
+    let Channel::Program(path) = alert.channel.clone() else { return Ok(add_health_alert(draft, alert, values)) };
     Ok(add_once(draft, alert, "alert", |id| format!("{path} will be run for cluster events, as alert {id}")))
 }
 
 /// Adds a health alert with its recipients, unless the command has no id and repeats an earlier one.
-fn add_health_alert(draft: &mut Draft, mut alert: Alert, channel: Channel, values: Vec<String>) -> HandlerOutcome {
+fn add_health_alert(draft: &mut Draft, mut alert: Alert, values: Vec<String>) -> HandlerOutcome {
     if alert.id.is_empty() {
         let has_values =
             |stored: &Alert| values.iter().all(|value| stored.recipients.iter().any(|it| it.value == *value));
         if let Some(stored) = draft.configuration.alerts.iter().find(|it| alert.repeats(it) && has_values(it)) {
             return exists(&stored.id);
         }
-        alert.id = draft.unused(if channel == Channel::Mail { "mail-alert" } else { "webhook-alert" });
+        alert.id = draft.unused(if alert.channel == Channel::Mail { "mail-alert" } else { "webhook-alert" });
     }
     let id = alert.id.clone();
     let position = draft.configuration.alerts.len();
@@ -77,8 +74,9 @@ fn add_health_alert(draft: &mut Draft, mut alert: Alert, channel: Channel, value
     ))
 }
 
-fn path(pair: Pair<'_>) -> Result<String, CommandError> {
-    if Channel::of_path(pair.value).is_some() { Ok(pair.value.to_owned()) } else { absolute_path(pair) }
+fn channel_of_path(pair: Pair<'_>) -> Result<Channel, CommandError> {
+    let channel = Channel::from(pair.value.to_owned());
+    if channel.is_program() { absolute_path(pair).map(Channel::Program) } else { Ok(channel) }
 }
 
 fn absolute_path(pair: Pair<'_>) -> Result<String, CommandError> {
@@ -86,13 +84,13 @@ fn absolute_path(pair: Pair<'_>) -> Result<String, CommandError> {
 }
 
 /// Checks a recipient of an alert that has this channel. A program takes any text.
-fn recipient_value(channel: Option<Channel>, pair: Pair<'_>) -> Result<String, CommandError> {
+fn recipient_value(channel: &Channel, pair: Pair<'_>) -> Result<String, CommandError> {
     match channel {
-        Some(Channel::Mail) if !is_mail_address(pair.value) => {
+        Channel::Mail if !is_mail_address(pair.value) => {
             pair.read(None, "a mail address such as ops@example.org, or a local user")
         }
         // The error does not repeat the URL, because scripts log their errors.
-        Some(Channel::Webhook) if pair.value != SECRET_MASK && !is_webhook_url(pair.value) => {
+        Channel::Webhook if pair.value != SECRET_MASK && !is_webhook_url(pair.value) => {
             Pair { value: SECRET_MASK, ..pair }
                 .read(None, "a URL such as https://HOST/PATH, in ASCII and without spaces")
         }
@@ -101,13 +99,13 @@ fn recipient_value(channel: Option<Channel>, pair: Pair<'_>) -> Result<String, C
 }
 
 /// Checks an option of an alert that has this channel. A program takes any option.
-fn option_value(channel: Option<Channel>, pair: Pair<'_>) -> Result<String, CommandError> {
+fn option_value(channel: &Channel, pair: Pair<'_>) -> Result<String, CommandError> {
     match (channel, pair.name) {
-        (None, _) => Ok(pair.value.to_owned()),
-        (Some(Channel::Mail), FROM_OPTION) => recipient_value(channel, pair),
-        (Some(Channel::Mail), SENDMAIL_OPTION) | (Some(Channel::Webhook), CA_BUNDLE_OPTION) => absolute_path(pair),
-        (Some(Channel::Mail), _) => Err(pair.unknown("option here", [FROM_OPTION, SENDMAIL_OPTION])),
-        (Some(Channel::Webhook), _) => Err(pair.unknown("option here", [CA_BUNDLE_OPTION])),
+        (Channel::Program(_), _) => Ok(pair.value.to_owned()),
+        (Channel::Mail, FROM_OPTION) => recipient_value(channel, pair),
+        (Channel::Mail, SENDMAIL_OPTION) | (Channel::Webhook, CA_BUNDLE_OPTION) => absolute_path(pair),
+        (Channel::Mail, _) => Err(pair.unknown("option here", [FROM_OPTION, SENDMAIL_OPTION])),
+        (Channel::Webhook, _) => Err(pair.unknown("option here", [CA_BUNDLE_OPTION])),
     }
 }
 
@@ -122,9 +120,9 @@ pub(super) fn update(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resu
     let alert = alert(draft, argument)?;
     for pair in cursor.pairs() {
         match pair.name {
-            "path" if Channel::of(alert).is_none() => alert.path = absolute_path(pair)?,
+            "path" if alert.channel.is_program() => alert.channel = Channel::Program(absolute_path(pair)?),
             // The recipients of one channel are invalid in another, and a program would show a webhook's secret.
-            "path" if pair.value != alert.path => {
+            "path" if pair.value != alert.channel.path() => {
                 return pair.read(None, "the present path; create another alert to replace a mail or a webhook");
             }
             "path" => {}
@@ -141,7 +139,7 @@ fn parse_details(alert: &mut Alert, cursor: &mut ArgumentCursor<'_>) -> Result<(
             for pair in cursor.pairs() {
                 match pair.value {
                     "" => alert.variables.remove(pair.name),
-                    _ => alert.variables.insert(pair.name.to_owned(), option_value(Channel::of(alert), pair)?),
+                    _ => alert.variables.insert(pair.name.to_owned(), option_value(&alert.channel, pair)?),
                 };
             }
         } else if cursor.take_if("meta") {
@@ -156,7 +154,7 @@ fn set(alert: &mut Alert, pair: Pair<'_>) -> Result<(), CommandError> {
     match pair.name {
         "timeout" => alert.timeout = pair.parse()?,
         "enabled" => alert.is_enabled = pair.parse()?,
-        _ if Channel::of(alert).is_some() => return Err(pair.unknown("alert option", ["timeout", "enabled"])),
+        _ if !alert.channel.is_program() => return Err(pair.unknown("alert option", ["timeout", "enabled"])),
         "timestamp-format" => alert.timestamp_format = pair.value.to_owned(),
         "kinds" => {
             let kind = |name: &str| ALERT_KINDS.iter().find(|(known, _)| *known == name).map(|(_, kind)| *kind);
@@ -184,12 +182,12 @@ pub(super) fn recipient_add(
     cursor: &mut ArgumentCursor<'_>,
 ) -> Result<HandlerOutcome, CommandError> {
     let argument = cursor.next("an alert")?;
-    let channel = Channel::of(alert(draft, argument)?);
+    let channel = alert(draft, argument)?.channel.clone();
     let (mut id, mut value) = (None, None);
     for pair in cursor.pairs() {
         match pair.name {
             "id" => id = Some(draft.new_name(Argument { index: pair.index, text: pair.value })?),
-            "value" => value = Some(recipient_value(channel, pair)?),
+            "value" => value = Some(recipient_value(&channel, pair)?),
             _ => return Err(pair.unknown("option here", ["value", "id"])),
         }
     }
@@ -199,8 +197,8 @@ pub(super) fn recipient_add(
     }
     let id = id.unwrap_or_else(|| draft.unused(&format!("{}-recipient", argument.text)));
     let message = match channel {
-        Some(_) => format!("alert {} will also send to recipient {id}", argument.text),
-        None => format!("{} will be run for {value}, as recipient {id}", argument.text),
+        Channel::Mail | Channel::Webhook => format!("alert {} will also send to recipient {id}", argument.text),
+        Channel::Program(_) => format!("{} will be run for {value}, as recipient {id}", argument.text),
     };
     alert(draft, argument)?.recipients.push(Recipient { id, value });
     Ok(HandlerOutcome::Changed(message))

@@ -292,7 +292,7 @@ fn alert(alert: &Alert) -> Value {
     let kinds = list(ALERT_KINDS.iter().filter(|(_, kind)| alert.kinds.contains(kind)), |(name, _)| json!(name));
     let recipients = list(&alert.recipients, |it| json!({ "id": it.id, "value": it.value }));
     json!({
-        "id": alert.id, "path": alert.path, "options": alert.variables, "kinds": kinds, "timeout": alert.timeout.show(),
+        "id": alert.id, "path": alert.channel.path(), "options": alert.variables, "kinds": kinds, "timeout": alert.timeout.show(),
         "timestamp-format": alert.timestamp_format, "enabled": alert.is_enabled, "recipients": recipients,
     })
 }

@@ -492,7 +492,7 @@ fn alert(alert: &Alert) -> Vec<String> {
     add_option(alert.kinds != default_timeout.kinds, "kinds", kinds.collect::<Vec<_>>().join(","));
     let options = alert.variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let line = CommandBuilder::new("alert create")
-        .argument(format!("path={}", alert.path))
+        .argument(format!("path={}", alert.channel.path()))
         .argument(format!("id={}", alert.id));
     let mut lines = vec![line.section("options", options).section("meta", meta).end()];
     for recipient in &alert.recipients {

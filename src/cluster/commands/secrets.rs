@@ -50,7 +50,7 @@ pub(super) fn restore_secrets(
     before: &Configuration,
 ) -> Result<(), ConfigurationError> {
     for alert in &mut configuration.alerts {
-        let earlier = before.alerts.iter().find(|it| it.id == alert.id && it.path == alert.path);
+        let earlier = before.alerts.iter().find(|it| it.id == alert.id && it.channel == alert.channel);
         let mask = recipient_mask(alert);
         for recipient in &mut alert.recipients {
             let known = earlier.and_then(|earlier| earlier.recipients.iter().find(|it| it.id == recipient.id));
@@ -108,7 +108,7 @@ fn restore(
 
 /// The function that masks the recipients of an alert. A webhook has its token anywhere in its URL.
 fn recipient_mask(alert: &Alert) -> fn(&str) -> String {
-    if Channel::of(alert) == Some(Channel::Webhook) { |_| SECRET_MASK.to_owned() } else { mask_inside }
+    if alert.channel == Channel::Webhook { |_| SECRET_MASK.to_owned() } else { mask_inside }
 }
 
 /// The value of a parameter, for display.

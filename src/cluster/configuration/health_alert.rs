@@ -1,6 +1,6 @@
 //! Health alerts: the alerts that shimai sends by itself, by mail or to a webhook.
-//!
-//! The released [`Alert`] cannot gain a field, so a health alert has a reserved `path`. The path of a program is absolute.
+
+use serde::{Deserialize, Serialize};
 
 use super::{Alert, Configuration, Recipient};
 
@@ -17,47 +17,70 @@ const SENDMAIL: &str = "/usr/sbin/sendmail";
 /// The limit of SMTP.
 const ADDRESS_BYTES_MAX: usize = 254;
 
-/// How a health alert reaches its recipients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+const MAIL_PATH: &str = "shimai:mail";
+const WEBHOOK_PATH: &str = "shimai:webhook";
+
+/// How an alert reaches its recipients.
+///
+/// It is stored and shown as a path. The health alerts have reserved paths, which are not absolute.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
 pub enum Channel {
-    /// The recipients are mail addresses.
+    /// The alert agent at this path runs for each event.
+    Program(String),
+    /// A health alert whose recipients are mail addresses.
     Mail,
-    /// The recipients are URLs, which are secrets.
+    /// A health alert whose recipients are URLs, which are secrets.
     Webhook,
 }
 
 impl Channel {
-    /// The channel of a health alert. `None` for an alert that runs a program for each event.
+    /// Whether the alert runs a program for each event, and so is no health alert.
     #[must_use]
-    pub fn of(alert: &Alert) -> Option<Self> {
-        Self::of_path(&alert.path)
+    pub const fn is_program(&self) -> bool {
+        matches!(self, Self::Program(_))
     }
 
-    pub(crate) fn of_path(path: &str) -> Option<Self> {
-        [Self::Mail, Self::Webhook].into_iter().find(|channel| channel.path() == path)
-    }
-
-    pub(crate) const fn path(self) -> &'static str {
+    /// The stored and shown form.
+    #[must_use]
+    pub fn path(&self) -> &str {
         match self {
-            Self::Mail => "shimai:mail",
-            Self::Webhook => "shimai:webhook",
+            Self::Program(path) => path,
+            Self::Mail => MAIL_PATH,
+            Self::Webhook => WEBHOOK_PATH,
         }
+    }
+}
+
+impl From<String> for Channel {
+    fn from(path: String) -> Self {
+        match path.as_str() {
+            MAIL_PATH => Self::Mail,
+            WEBHOOK_PATH => Self::Webhook,
+            _ => Self::Program(path),
+        }
+    }
+}
+
+impl From<Channel> for String {
+    fn from(channel: Channel) -> Self {
+        channel.path().to_owned()
     }
 }
 
 /// The program that an alert needs on each member. A webhook needs none.
 #[must_use]
 pub fn program(alert: &Alert) -> Option<&str> {
-    match Channel::of(alert) {
-        Some(Channel::Mail) => Some(alert.variables.get(SENDMAIL_OPTION).map_or(SENDMAIL, String::as_str)),
-        Some(Channel::Webhook) => None,
-        None => Some(&alert.path),
+    match &alert.channel {
+        Channel::Mail => Some(alert.variables.get(SENDMAIL_OPTION).map_or(SENDMAIL, String::as_str)),
+        Channel::Webhook => None,
+        Channel::Program(path) => Some(path),
     }
 }
 
 /// The recipients of all health alerts, including the disabled ones.
 pub fn recipients(configuration: &Configuration) -> impl Iterator<Item = (&Alert, &Recipient)> {
-    let alerts = configuration.alerts.iter().filter(|alert| Channel::of(alert).is_some());
+    let alerts = configuration.alerts.iter().filter(|alert| !alert.channel.is_program());
     alerts.flat_map(|alert| alert.recipients.iter().map(move |recipient| (alert, recipient)))
 }
 
@@ -88,6 +111,19 @@ pub fn is_webhook_url(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn channel_is_stored_as_a_path() {
+        let program = Channel::Program("/bin/page".into());
+        for (channel, path) in
+            [(Channel::Mail, "shimai:mail"), (Channel::Webhook, "shimai:webhook"), (program, "/bin/page")]
+        {
+            let alert = Alert { channel, ..Alert::default() };
+            let stored = serde_json::to_value(&alert).unwrap();
+            assert_eq!(stored["path"], path);
+            assert_eq!(serde_json::from_value::<Alert>(stored).unwrap(), alert);
+        }
+    }
 
     #[test]
     fn mail_address_is_one_mailbox_and_no_option_file_or_pipe() {

@@ -687,8 +687,9 @@ impl Default for ActionLimits {
 pub struct Alert {
     /// The alert's id.
     pub id: String,
-    /// The path of the alert agent.
-    pub path: String,
+    /// The alert agent, or the channel of a health alert.
+    #[serde(rename = "path")]
+    pub channel: health_alert::Channel,
     /// Additional environment variables for the agent.
     pub variables: BTreeMap<String, String>,
     /// The recipients. The agent runs once for each, or once without a recipient if there is none.
@@ -729,7 +730,7 @@ impl Default for Alert {
     fn default() -> Self {
         Self {
             id: String::new(),
-            path: String::new(),
+            channel: health_alert::Channel::Program(String::new()),
             variables: BTreeMap::new(),
             recipients: Vec::new(),
             kinds: BTreeSet::from([AlertKind::Nodes, AlertKind::Fencing, AlertKind::Resources]),

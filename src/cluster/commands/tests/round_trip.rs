@@ -371,7 +371,8 @@ impl Choices {
         }
         for number in 0..self.below(3) {
             let kinds = [AlertKind::Nodes, AlertKind::Attributes, AlertKind::Fencing];
-            let mut alert = Alert { id: format!("a{number}"), path: "/bin/a b".into(), ..Alert::default() };
+            let mut alert =
+                Alert { id: format!("a{number}"), channel: "/bin/a b".to_owned().into(), ..Alert::default() };
             (alert.variables, alert.is_enabled, alert.timeout) = (self.pairs(), self.flip(), self.duration());
             if self.flip() {
                 alert.kinds = kinds[..=self.below(3)].iter().copied().collect();

@@ -19,7 +19,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::agents::result;
-use crate::configuration::health_alert::Channel;
 use crate::configuration::{Alert, AlertKind};
 use crate::state::timeline::{EventKind, StorageKind, TimelineEvent, format_event};
 use crate::state::{ClusterState, Incarnation};
@@ -168,7 +167,7 @@ impl AlertEvent {
     #[must_use]
     pub fn calls(&self, alerts: &[Alert], sequence: u64, time: LocalTime) -> Vec<AlertCall> {
         let wanted = alerts.iter().filter(|alert| alert.is_enabled && alert.kinds.contains(&self.kind));
-        let calls = wanted.filter(|alert| Channel::of(alert).is_none()).flat_map(|alert| {
+        let calls = wanted.filter(|alert| alert.channel.is_program()).flat_map(|alert| {
             let named = alert.recipients.iter().map(|recipient| recipient.value.as_str());
             let no_recipient = alert.recipients.is_empty().then_some("");
             named.chain(no_recipient).map(move |recipient| self.call(alert, recipient, sequence, time))
@@ -198,7 +197,7 @@ impl AlertEvent {
         AlertCall {
             alert: alert.id.clone(),
             recipient: recipient.to_owned(),
-            path: alert.path.clone(),
+            path: alert.channel.path().to_owned(),
             environment,
             timeout: alert.timeout,
         }

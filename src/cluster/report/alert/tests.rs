@@ -37,7 +37,7 @@ fn alert(id: &str, kinds: &[AlertKind], recipients: &[&str]) -> Alert {
     let recipient = |value: &&str| Recipient { id: format!("{id}-{value}"), value: (*value).into() };
     Alert {
         id: id.into(),
-        path: format!("/alerts/{id}"),
+        channel: format!("/alerts/{id}").into(),
         kinds: kinds.iter().copied().collect(),
         recipients: recipients.iter().map(recipient).collect(),
         ..Alert::default()

@@ -70,7 +70,7 @@ impl Delivery {
             DeliveryError::Webhook(_) => "",
         };
         let mut text = if output.is_empty() { error.to_string() } else { format!("{error}: {output}") };
-        if Channel::of(&self.alert) == Some(Channel::Mail) && self.recipient.contains('@') {
+        if self.alert.channel == Channel::Mail && self.recipient.contains('@') {
             text = text.replace(&self.recipient, "RECIPIENT");
         }
         tracing::warn!(alert = self.alert.id, "cannot deliver a message: {text}");
@@ -84,7 +84,7 @@ impl Delivery {
             let ca_bundle = option(CA_BUNDLE_OPTION).map(PathBuf::from);
             return Ok(webhook::post(recipient, ca_bundle, message.to_json(), alert.timeout).await?);
         };
-        if Channel::of(alert).is_none() {
+        if alert.channel.is_program() {
             return Ok(alerts::run_call(AlertEvent::test_call(alert, recipient, node, alerts::local_time())).await?);
         }
         let mail = Mail { from: option(FROM_OPTION), to: recipient, subject: &message.summary, body: &message.text };

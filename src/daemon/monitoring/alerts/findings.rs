@@ -5,7 +5,7 @@ use std::io;
 
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
-use shimai_cluster::configuration::health_alert::{self, Channel};
+use shimai_cluster::configuration::health_alert;
 use shimai_cluster::configuration::{Alert, AlertKind};
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::{ClusterState, MemberKind};
@@ -16,7 +16,7 @@ use crate::host::node::Node;
 /// Whether a member ever runs or sends an alert. An arbiter runs programs only for storage events.
 pub(super) fn is_used_on(state: &ClusterState, alert: &Alert, member: &str) -> bool {
     let is_arbiter = state.members.get(member).is_some_and(|it| it.kind == MemberKind::Arbiter);
-    !is_arbiter || Channel::of(alert).is_some() || alert.kinds.contains(&AlertKind::Resources)
+    !is_arbiter || !alert.channel.is_program() || alert.kinds.contains(&AlertKind::Resources)
 }
 
 /// One finding for each enabled alert whose program is missing here, or whose last delivery has failed. It may block.

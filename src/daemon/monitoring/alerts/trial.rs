@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use shimai_cluster::configuration::Alert;
-use shimai_cluster::configuration::health_alert::Channel;
 use shimai_cluster::report::notification::Message;
 use shimai_io::task::spawn;
 use shimai_manager::Manager;
@@ -41,7 +40,7 @@ pub(crate) async fn run(manager: &Arc<Manager>, alerts: &[Alert]) -> Vec<Attempt
     let mut running = Vec::new();
     for alert in alerts {
         let named = alert.recipients.iter().map(|recipient| (Some(recipient.id.clone()), recipient.value.clone()));
-        let runs_without_recipient = alert.recipients.is_empty() && Channel::of(alert).is_none();
+        let runs_without_recipient = alert.recipients.is_empty() && alert.channel.is_program();
         for (recipient, value) in named.chain(runs_without_recipient.then(Default::default)) {
             for member in state.members.keys().filter(|member| is_used_on(&state, alert, member)) {
                 let message = Message::test(super::origin(&state, member), &alert.id);
