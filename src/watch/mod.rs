@@ -10,6 +10,7 @@ pub mod activity;
 pub mod check;
 pub mod checksums;
 pub mod cluster_view;
+mod conversion;
 pub mod copies;
 pub mod metrics;
 pub mod runbook;

@@ -7,7 +7,6 @@ use shimai_api::view::{
     SnapshotView, StorageView, VolumeState, VolumeView,
 };
 use shimai_api::{ApiError, ErrorKind, Id, build};
-use shimai_api_conversion as api_conversion;
 use shimai_cluster::catalog::{
     self, CatalogError, MountState, NewestBackup, OperationKind, PoolUsage, RequestRecord, Schedule, ScheduleId,
     Snapshot, SnapshotState, Volume, VolumeCopy,
@@ -18,6 +17,8 @@ use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::ClusterState;
 use shimai_control::copies::CopyStatus;
 use shimai_model::ids::CheckpointId;
+
+use super::conversion;
 
 /// What a view shows in place of a secret option.
 pub const SECRET_MASK: &str = "****";
@@ -36,7 +37,7 @@ pub fn of(state: &ClusterState) -> StorageView {
         let on = move |node: String| {
             build!(PoolView {
                 name: name.into(),
-                kind: api_conversion::pool_kind(pool.kind.clone()),
+                kind: conversion::pool_kind(pool.kind.clone()),
                 disks: disks.get(&(name, node.as_str())).copied().unwrap_or(0),
                 node,
             })
@@ -56,7 +57,7 @@ pub fn of(state: &ClusterState) -> StorageView {
 pub fn pool_warnings(pools: &[PoolView]) -> Vec<Finding> {
     let warning = |pool: &PoolView| match &pool.usage {
         Some(usage) if usage.is_thin || pool.disks > 0 => {
-            health::of_pool(&pool.name, &pool.node, &api_conversion::measured_pool_usage(usage))
+            health::of_pool(&pool.name, &pool.node, &conversion::measured_pool_usage(usage))
         }
         None if pool.disks > 0 => super::storage_text::unusable_pool(pool),
         _ => None,
@@ -67,7 +68,7 @@ pub fn pool_warnings(pools: &[PoolView]) -> Vec<Finding> {
 /// Stores the result of a measurement.
 pub fn set_usage(pool: &mut PoolView, usage: Result<PoolUsage, impl std::fmt::Display>) {
     (pool.usage, pool.error) =
-        (usage.as_ref().ok().map(api_conversion::pool_usage), usage.err().map(|error| error.to_string()));
+        (usage.as_ref().ok().map(conversion::pool_usage), usage.err().map(|error| error.to_string()));
 }
 
 fn copy_view(state: &ClusterState, name: &str, node: &str, copy: &VolumeCopy) -> CopyView {
@@ -246,7 +247,7 @@ pub(crate) fn attachment_view(
 fn schedule_view(volume: &str, id: ScheduleId, schedule: &Schedule) -> ScheduleView {
     build!(ScheduleView {
         volume: volume.to_owned(),
-        job: api_conversion::job(id.job),
+        job: conversion::job(id.job),
         name: id.name,
         at: schedule.at_seconds.map(catalog::format_time_of_day),
         with: schedule.with.clone(),

@@ -10,13 +10,11 @@ use crate::harness::wait::{SHORT, until};
 use crate::lab::{WAIT_TIMEOUT, has_exited, run_with_input};
 use crate::network::Network;
 use serde_json::Value;
-use shimai::cluster::catalog::{STORAGE_COMMAND, StorageCommand};
+use shimai::api::{Client, Reply, Request, Watch};
 use shimai::control::status::ResourceStatus;
-use shimai::control::{Request, Response, Verb, decode_response, encode};
+use shimai::control::{Response, Verb};
 use shimai::model::state::Role;
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
@@ -276,19 +274,11 @@ impl VolumeLab {
 
     /// Returns the pools, volumes and pending removals as a node sees them.
     pub(crate) fn view(&self, side: usize) -> Result<Value, String> {
-        let mut request = Request::new(Verb::Cluster, None);
-        let command = serde_json::to_string(&StorageCommand::Show { with_usage: false })
-            .expect("the value contains no maps, so it serializes");
-        request.options.words = vec![STORAGE_COMMAND.into(), command];
-        let send = || {
-            let mut stream = UnixStream::connect(self.nodes[side].run_dir().join("control.sock"))?;
-            stream.set_read_timeout(Some(SHORT))?;
-            stream.write_all(&encode(&request))?;
-            BufReader::new(stream).split(b'\n').next().unwrap_or_else(|| Err(std::io::ErrorKind::UnexpectedEof.into()))
-        };
-        match decode_response(&send().map_err(|error| format!("{}: {error}", ALL_NAMES[side]))?) {
-            Ok(Response::Text(text)) => serde_json::from_str(&text).map_err(|error| format!("{error}: {text}")),
-            other => Err(format!("{}: {other:?}", ALL_NAMES[side])),
+        let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", ALL_NAMES[side]);
+        let client = Client::connect(&self.nodes[side].run_dir().join("control.sock")).map_err(|it| failed(&it))?;
+        match client.with_timeout(Some(SHORT)).call(Request::Watch(Watch::default()), &mut drop) {
+            Ok(Reply::Storage(view)) => serde_json::to_value(view).map_err(|it| failed(&it)),
+            other => Err(failed(&format!("{other:?}"))),
         }
     }
 

@@ -103,8 +103,7 @@ fn calls_between_members_keep_every_field() {
 }
 
 #[test]
-fn storage_commands_and_device_requests_keep_every_field() {
-    assert_samples_survive::<catalog::StorageCommand>("0.2.0/control/storage-command");
+fn agent_queries_and_device_requests_keep_every_field() {
     assert_samples_survive::<tools::ToolRequest>("0.2.0/control/agent-query");
     assert_samples_survive::<agents::DeviceRequest>("0.2.0/control/device-request");
     assert_samples_survive::<agents::DeviceReply>("0.2.0/control/device-reply");
@@ -155,7 +154,6 @@ fn storage_messages_keep_the_fields_of_level_4() {
     assert_samples_survive::<catalog::DiskDescription>("0.4.0/members/disk-description");
     assert_samples_survive::<grants::GrantLedger>("0.4.0/members/grants");
     assert_samples_survive::<storage::StorageReport>("0.4.0/members/storage-report");
-    assert_samples_survive::<catalog::StorageCommand>("0.4.0/control/storage-command");
 }
 
 #[test]

@@ -20,7 +20,6 @@ const PURE: &[&str] = &[
     "nbd",
     "cluster",
     "orders",
-    "api_conversion",
     "watch",
 ];
 

@@ -481,15 +481,6 @@ pub enum VolumeArguments {
         #[command(flatten)]
         flags: VolumeFlags,
     },
-    /// The resync handlers of a multi-copy volume
-    #[command(hide = true)]
-    ResyncSnapshot {
-        /// Whether the resync begins or has ended
-        #[arg(value_parser = ["begin", "end"])]
-        event: String,
-        /// Name of the volume
-        name: String,
-    },
 }
 
 /// The subcommands of `snapshot`.

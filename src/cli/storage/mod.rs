@@ -9,7 +9,6 @@ mod from_source;
 mod mount;
 mod original_directory;
 mod output;
-mod released;
 mod request;
 pub(super) mod saved;
 mod scan;
@@ -22,11 +21,9 @@ use clap::{Args, FromArgMatches};
 use shimai_api::action::{EvacuateNode, SetNodeState};
 use shimai_api::view::{StorageView, VolumeView};
 use shimai_api::{
-    self as api, Action, ApiError, Client, ClientError, ErrorKind, OperationQuery, Reply, Request, Selection, Watch,
-    build,
+    self as api, Action, ApiError, Client, ErrorKind, OperationQuery, Reply, Request, Selection, Watch, build,
 };
 use shimai_backup::encryption::read_recipients;
-use shimai_cluster::catalog::StorageCommand;
 use shimai_watch::storage_query;
 
 pub(super) use self::arguments::StorageArguments;
@@ -45,11 +42,6 @@ const DUMP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Runs the command and returns its exit code.
 pub(super) fn perform(arguments: &Arguments, command: &StorageArguments) -> u8 {
     let common = &arguments.common;
-    if let StorageArguments::Volume(VolumeArguments::ResyncSnapshot { event, name }) = command {
-        let command = StorageCommand::ResyncSnapshot { volume: name.clone(), has_finished: event == "end" };
-        let sent = released::send(&common.socket(), &command, common.deadline(true), &mut drop);
-        return sent.map_or_else(|error| output::print_error(&error, Format { json: false }), |_| 0);
-    }
     if let StorageArguments::Pool(self::arguments::PoolArguments::Scan { paths, format }) = command {
         return scan::perform(paths, *format);
     }
@@ -159,7 +151,7 @@ fn run(common: &Common, Invocation { request, format, wait_limit }: &Invocation)
     }
 }
 
-/// Sends a request to the daemon, in the form that its release understands.
+/// Sends a request to the daemon, and waits for its reply.
 pub(super) fn call(
     socket: &Path,
     request: &Request,
@@ -167,10 +159,7 @@ pub(super) fn call(
     on_progress: &mut dyn FnMut(api::Progress),
 ) -> Result<Reply, ApiError> {
     let stream = connect(socket).map_err(|error| ApiError::new(ErrorKind::Unavailable, error.to_string()))?;
-    match Client::new(stream).with_timeout(timeout).call(request.clone(), on_progress) {
-        Err(ClientError::OldDaemon) => released::call(socket, request, timeout, on_progress),
-        result => Ok(result?),
-    }
+    Ok(Client::new(stream).with_timeout(timeout).call(request.clone(), on_progress)?)
 }
 
 /// Returns the catalog as the local daemon has it.

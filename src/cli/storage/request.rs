@@ -103,7 +103,6 @@ fn volume(command: VolumeArguments, force: bool) -> Invocation {
         V::Convert { name, multi_copy, force, flags, .. } => {
             flags.invoke(act!(ConvertVolume { volume: name, multi_copy, force }))
         }
-        V::ResyncSnapshot { .. } => unreachable!("this command has only its released form"),
     }
 }
 

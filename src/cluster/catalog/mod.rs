@@ -19,6 +19,7 @@ mod activity;
 mod advance;
 mod advance_copies;
 pub mod advice;
+mod arguments;
 mod attachments;
 mod awaited_request;
 mod backup_checks;
@@ -28,7 +29,6 @@ mod change;
 mod change_copies;
 mod clone_snapshots;
 mod cluster_stop;
-mod command;
 mod configuration_change;
 mod copy_health;
 mod copy_set;
@@ -89,6 +89,7 @@ pub use absent_hosts::{has_good_copy, repeat_growth};
 pub use activity::Activity;
 pub use advance::advance;
 pub use advance_copies::{advance_copies, has_due_copy_changes};
+pub use arguments::{NewCopy, NewVolume};
 pub use attachments::{
     advance_attachments, attachable_epoch, check_not_attached, end_attachment, has_due_attachment_changes, plan_attach,
     plan_detach, record_device, record_formatted, refuse_detach,
@@ -104,9 +105,6 @@ pub use change_copies::{
 };
 pub use clone_snapshots::{delete_spent_clone_snapshots, request_clone_snapshot, spent_clone_snapshots};
 pub use cluster_stop::{idle_nodes, set_cluster_stopped, unstopped_services};
-pub use command::{
-    NewCopy, NewVolume, PoolCommand, STORAGE_COMMAND, ScheduleCommand, SnapshotCommand, StorageCommand, VolumeCommand,
-};
 pub use configuration_change::plan_configuration;
 pub use copy_health::{has_lost_disk, is_replicating};
 pub use copy_set::{

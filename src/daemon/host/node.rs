@@ -91,7 +91,7 @@ impl Node {
     /// Reads the configuration that defines a resource: the definition of a catalog volume, or else the daemon's file.
     pub(crate) fn config_for(&self, name: &str) -> Result<Config, RequestError> {
         match volume_files::definition_path(self, name) {
-            Some(path) => config_files::load(Some(&path)),
+            Some(path) => config_files::load_definition(&path),
             None => self.config(None),
         }
     }
@@ -99,7 +99,7 @@ impl Node {
     /// Like [`Self::config_for`], but a resource that is no catalog volume comes from the file that the request names.
     pub(crate) fn config_of_request(&self, request: &Request, name: Option<&str>) -> Result<Config, RequestError> {
         match name.and_then(|name| volume_files::definition_path(self, name)) {
-            Some(path) => config_files::load(Some(&path)),
+            Some(path) => config_files::load_definition(&path),
             None => self.config(request.options.config.as_deref()),
         }
     }

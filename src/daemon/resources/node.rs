@@ -253,7 +253,7 @@ impl Node {
     /// `config`, which may still have the resource from before it was adopted.
     pub(crate) fn resolve(&self, config: &Config, name: &str) -> Result<Resource, RequestError> {
         let path = volume_files::definition_path(self, name).filter(|path| path != Path::new(config.main_file()));
-        let definition = path.map(|path| config_files::load(Some(&path))).transpose()?;
+        let definition = path.map(|path| config_files::load_definition(&path)).transpose()?;
         let config = definition.as_ref().unwrap_or(config);
         let mut resource = config.resolve(name, self.name()).map_err(|error| {
             let message = error.to_string();

@@ -57,11 +57,6 @@ const INITIAL_COMMANDS: &[&str] =
 /// Handles the `cluster` verb: runs membership commands here, and passes the others to the manager.
 pub(crate) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     let arguments = &commands::restore_dry_run(&request.options.words);
-    if let [word, json] = arguments.as_slice()
-        && word == shimai_cluster::catalog::STORAGE_COMMAND
-    {
-        return super::released::perform(node, json, out).await;
-    }
     if let [word, command @ ..] = arguments.as_slice()
         && word == shimai_control::PREVIEW_COMMAND
     {

@@ -10,7 +10,6 @@ mod dry_runs;
 pub(super) mod force;
 mod membership;
 pub(super) mod query;
-mod released;
 pub(super) mod storage_commands;
 mod views;
 pub(super) mod why;

@@ -166,7 +166,7 @@ pub(super) async fn add_usage(manager: &Arc<Manager>, pools: &mut Vec<PoolView>)
 }
 
 /// Adds the URIs, the space, the lags, the findings of the checksums, and the errors of steps that are being retried.
-pub(super) async fn add_status(manager: &Arc<Manager>, volumes: &mut Vec<VolumeView>) {
+async fn add_status(manager: &Arc<Manager>, volumes: &mut Vec<VolumeView>) {
     let mut asked = BTreeMap::<String, Vec<String>>::new();
     for volume in &*volumes {
         for host in volume.copies.iter().chain(&volume.diskless_hosts).filter(|host| host.is_online) {

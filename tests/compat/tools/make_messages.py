@@ -46,7 +46,6 @@ MESSAGES_0_1 = {
     "members/log-change": ("store::journal", "Change"),
 }
 MESSAGES_0_2 = {
-    "control/storage-command": ("catalog::command", "StorageCommand"),
     "control/agent-query": ("tools::invocation", "Query"),
     "control/device-request": ("agents::front_end", "DeviceRequest"),
     "control/device-reply": ("agents::front_end", "DeviceReply"),
@@ -76,7 +75,6 @@ MESSAGES_0_4 = {
     "control/backup-step": ("backup_record", "Step"),
     "control/backup-step-reply": ("backup_record", "StepReply"),
     "control/checksum-status": ("control::checksums", "ChecksumStatus"),
-    "control/storage-command": ("catalog::command", "StorageCommand"),
     "members/application": ("manager::joining", "JoinRequest"),
     "members/attachment-request": ("forwarding_gate", "OpenRequest"),
     "members/catalog-error": ("catalog::error", "CatalogError"),

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use shimai_api::action::{CreateVolume, SnapshotName};
 use shimai_api::{Action, build};
-use shimai_api_conversion as api_conversion;
 use shimai_cluster::catalog::{self, CatalogError, Edit, Origin};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 
 use super::context::Context;
+use super::conversion::new_volume;
 use super::volume::{self, Outcome};
 use crate::storage::probe;
 use crate::storage::snapshots::wait_until_finished;
@@ -48,7 +48,7 @@ async fn check_fits(context: &Context, state: &ClusterState, source: &str, reque
         return Err(CatalogError::usage("a clone has either a snapshot or a volume as its source, not both"));
     }
     catalog::check_unused_name(state.catalog(), &request.name)?;
-    let (original, mut new) = (state.catalog().volume(source)?, api_conversion::new_volume(request));
+    let (original, mut new) = (state.catalog().volume(source)?, new_volume(request));
     let pool = new.pool.get_or_insert_with(|| original.pool.clone()).clone();
     let origin = Origin::Blank { size: request.size.unwrap_or(original.size) };
     let offers = probe::offers(&context.manager().await?, state, None, |_| Some(pool.clone())).await;

@@ -15,6 +15,7 @@ mod checksums;
 mod clone;
 mod consent;
 mod context;
+mod conversion;
 mod copies;
 mod evacuation;
 mod export;

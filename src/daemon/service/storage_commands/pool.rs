@@ -6,15 +6,14 @@ use std::sync::Arc;
 
 use shimai_api::action::CreatePool;
 use shimai_api::{ErrorKind, Note, Warning};
-use shimai_api_conversion as api_conversion;
 use shimai_cluster::catalog::{self, CatalogError, Goal};
 
 use super::context::Context;
+use super::conversion::stored_pool_kind;
 use crate::storage::pools::{self, SetupAction, SetupRequest, SetupState};
 
 pub(super) async fn create(context: Arc<Context>, request: CreatePool) -> Result<(), CatalogError> {
-    let (manager, name, kind) =
-        (context.manager().await?, &request.name, api_conversion::stored_pool_kind(request.kind));
+    let (manager, name, kind) = (context.manager().await?, &request.name, stored_pool_kind(request.kind));
     let (state, mut nodes) = (manager.consensus().latest(), request.nodes);
     if let Some(pool) = state.catalog().pools.get(name).filter(|_| context.options.if_not_exists) {
         // A node that has the pool may be offline.

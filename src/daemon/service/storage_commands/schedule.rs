@@ -3,7 +3,6 @@
 use shimai_api::action::{DeleteSchedule, SetSchedule};
 use shimai_api::view::Job;
 use shimai_api::{ErrorKind, Note, Warning, build};
-use shimai_api_conversion::stored_job;
 use shimai_backup::Location;
 use shimai_backup::encryption::check_recipients;
 use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, Schedule, ScheduleId, ScheduleSettings};
@@ -13,6 +12,7 @@ use shimai_io::date;
 use shimai_manager::SupportedLevel;
 
 use super::context::Context;
+use super::conversion::stored_job;
 use super::snapshot_costs::Forecast;
 use super::warnings::of_snapshot_cost;
 use crate::storage::backup_jobs::{listing, locations};

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use shimai_api::action::{CreateVolume, DeleteVolume, SetVolume};
 use shimai_api::{Action, ErrorKind, Note, Warning};
-use shimai_api_conversion as api_conversion;
 use shimai_cluster::catalog::{
     self, AwaitedRequest, CatalogError, Edit, Goal, ImportIntent, MountState, NewVolume, NodeOffers, Origin,
     RestoreIntent, Source, Volume,
@@ -15,6 +14,7 @@ use shimai_cluster::status::Timestamp;
 use shimai_manager::{Manager, SupportedLevel};
 
 use super::context::Context;
+use super::conversion::{new_copy, new_volume};
 use super::services;
 use super::wait::{Waiter, pending_removal};
 use super::warnings::{PlacementCheck, warn_of_absent_copies, warn_of_ignored_options, warn_of_shared_zone};
@@ -41,7 +41,7 @@ pub(super) async fn perform(context: &Context, state: Arc<ClusterState>, action:
         Action::ReplaceDisk(request) if request.undo => run.take_back(request).await?,
         Action::ReplaceDisk(request) => run.replace_disk(&request.node, request.pool.as_deref()).await?,
         Action::Rollback(request) => run.roll_back(&request.snapshot, request.force).await?,
-        Action::AddCopy(request) => run.add_copy(&api_conversion::new_copy(request)).await?,
+        Action::AddCopy(request) => run.add_copy(&new_copy(request)).await?,
         Action::RemoveCopy(request) => run.remove_copy(&request.node).await?,
         Action::MoveSite(request) => run.move_site(&request.node).await?,
         Action::RenameVolume(request) => run.rename(request).await?,
@@ -129,7 +129,7 @@ impl<'a> Run<'a> {
         if let Some(source) = &wanted.source {
             self.warn_of_damaged_source(&source.volume, &source.snapshot).await;
         }
-        let mut request = api_conversion::new_volume(wanted);
+        let mut request = new_volume(wanted);
         let own = self.waiter.node.name();
         let import = (wanted.awaits_restore && wanted.from_source.is_some())
             .then(|| ImportIntent::new(own.to_owned(), wanted.raw_source));

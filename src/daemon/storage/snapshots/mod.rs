@@ -67,7 +67,7 @@ pub(crate) use self::freeze::BackupFreeze;
 pub(crate) use self::healing::heal_all_parts;
 pub(crate) use self::parents::{are_layers_allowed, need_of, pinned_parts};
 pub(crate) use self::reconciler::keep_parts;
-pub(crate) use self::resync::{perform_resync_handler, resync_hook, resync_problem};
+pub(crate) use self::resync::{resync_hook, resync_problem};
 pub(crate) use self::scrub_records::{bad_blocks_by_snapshot, damaged_snapshots, healing_warnings};
 pub(crate) use self::spare_disks::{PartCheck, PartDamage};
 pub(crate) use self::transfer::TransferError;

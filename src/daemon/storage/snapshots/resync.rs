@@ -13,7 +13,6 @@ use shimai_manager::Manager;
 
 use super::part::{BusyMark, check_room_for_fast_snapshot};
 use super::{SnapshotError, blocking, commit};
-use crate::host::error::RequestError;
 use crate::storage::node::Node;
 use crate::storage::pools::PoolStorage;
 
@@ -24,7 +23,7 @@ pub(crate) fn resync_hook(node: &Arc<Node>) -> ResyncHook {
         let Some(node) = node.upgrade() else { return };
         let _context = runtime.enter();
         spawn(async move {
-            match perform_resync_handler(&node, resource.clone(), has_finished).await {
+            match handle_event(&node, &resource, has_finished).await {
                 Ok(()) => _ = done.send(pool_image(&node, &resource)),
                 Err(error) => tracing::warn!(resource, "{error}"),
             }
@@ -40,37 +39,27 @@ fn pool_image(node: &Node, volume: &str) -> PoolImage {
     if is_kept { PoolImage::Kept } else { PoolImage::Absent }
 }
 
-/// Does the work of the hook, and of `volume resync-snapshot`, which the definitions of release 0.2.0 run as a handler.
-/// It does nothing outside a cluster, where no snapshot can be recorded.
-pub(crate) async fn perform_resync_handler(
-    node: &Arc<Node>,
-    volume: String,
-    has_finished: bool,
-) -> Result<(), RequestError> {
+/// Takes the snapshot before a resync, or records the end of the resync. It does nothing outside a cluster, where no snapshot can be
+/// recorded.
+async fn handle_event(node: &Arc<Node>, volume: &str, has_finished: bool) -> Result<(), CatalogError> {
     let Some(manager) = node.try_manager() else { return Ok(()) };
-    let node = Arc::clone(node);
-    // A recorded part must be finished even if the handler is killed.
-    let task = spawn(async move {
-        if has_finished {
-            node.snapshots.resync_problems.lock().remove(&volume);
-            let ended = manager.consensus().latest();
-            if catalog::has_resync_to_finish(&ended, &volume, node.name()) {
-                let weak = Arc::downgrade(&manager);
-                drop(manager);
-                commit(&weak, |edit| catalog::finish_resync(edit, &ended, &volume, node.name())).await;
-            }
-            return Ok(());
+    if has_finished {
+        node.snapshots.resync_problems.lock().remove(volume);
+        let ended = manager.consensus().latest();
+        if catalog::has_resync_to_finish(&ended, volume, node.name()) {
+            let weak = Arc::downgrade(&manager);
+            drop(manager);
+            commit(&weak, |edit| catalog::finish_resync(edit, &ended, volume, node.name())).await;
         }
-        let result = take(&node, manager, &volume).await;
-        let result =
-            result.map_err(|why| format!("the resync of {volume} waits for a snapshot of the old data: {why}"));
-        match &result {
-            Ok(()) => node.snapshots.resync_problems.lock().remove(&volume),
-            Err(problem) => node.snapshots.resync_problems.lock().insert(volume, problem.clone()),
-        };
-        result
-    });
-    Ok(task.await.map_err(|_| RequestError::Interrupted)?.map_err(CatalogError::new)?)
+        return Ok(());
+    }
+    if let Err(why) = take(node, manager, volume).await {
+        let problem = format!("the resync of {volume} waits for a snapshot of the old data: {why}");
+        node.snapshots.resync_problems.lock().insert(volume.to_owned(), problem.clone());
+        return Err(CatalogError::new(problem));
+    }
+    node.snapshots.resync_problems.lock().remove(volume);
+    Ok(())
 }
 
 /// Why the last snapshot before a resync of a running volume has failed, if it has.

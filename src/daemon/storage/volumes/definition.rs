@@ -41,12 +41,6 @@ pub(crate) const NETWORK_WRITES: &str = "allow-network-writes";
 /// The option that turns the block checksums on or off.
 pub(crate) const CHECKSUMS: &str = "checksums";
 
-/// The longest string in a `.res` file.
-const HANDLER_BYTES_MAX: usize = 255;
-
-/// The bytes that release 0.2.0 adds to a handler, apart from the program's path and the volume's name.
-const RELEASED_RESYNC_COMMANDS: [(&str, usize); 2] = [("before-resync-target", 42), ("after-resync-target", 32)];
-
 /// Returns the `.res` text of a volume that has copies.
 pub(crate) fn render(state: &ClusterState, name: &str, volume: &Volume) -> String {
     let is_ipv6 = common_family(state, volume.hosts().map(|(node, copy)| (node, copy.address))) == Some(true);
@@ -164,17 +158,6 @@ fn check_multi_copy_options(name: &str, volume: &Volume) -> Result<(), CatalogEr
         return Err(CatalogError::usage(format!(
             "a volume with more than two hosts needs protocol C; for an asynchronous copy, run `shimai volume add-copy {name} NODE --async`"
         )));
-    }
-
-    // A member of release 0.2.0 puts its own command before these handlers, and cannot start the volume if the result is too long.
-    let program = std::env::current_exe().unwrap_or_default().with_file_name("shimai");
-    for (handler, words) in RELEASED_RESYNC_COMMANDS {
-        let limit = HANDLER_BYTES_MAX.saturating_sub(program.as_os_str().len() + name.len() + words);
-        if volume.options.get(&format!("handlers.{handler}")).is_some_and(|command| command.len() > limit) {
-            return Err(CatalogError::usage(format!(
-                "the handler {handler} of {name} can have at most {limit} bytes; put its commands into a script"
-            )));
-        }
     }
     Ok(())
 }
@@ -444,20 +427,6 @@ mod tests {
         let text = render(&state, "data", volume);
         let config = Config::load("t.res", &MemoryFiles::single("t.res", text.clone()));
         config.unwrap_or_else(|errors| panic!("{text}{errors:?}")).resolve("data", "alpha").unwrap()
-    }
-
-    #[test]
-    fn resync_handler_leaves_room_for_the_command_of_an_old_member() {
-        let program = std::env::current_exe().unwrap().with_file_name("shimai");
-        for (when, end) in [("before", "begin data || exit; "), ("after", "end data; ")] {
-            let room = 255 - format!("'{}' volume resync-snapshot {end}", program.display()).len();
-            for (is_multi_copy, bytes, fits) in [(true, room, true), (true, room + 1, false), (false, 255, true)] {
-                let mut volume = Volume::default();
-                (volume.is_multi_copy, volume.size) = (is_multi_copy, 1 << 30);
-                volume.options.insert(format!("handlers.{when}-resync-target"), "x".repeat(bytes));
-                assert_eq!(check("data", &volume).is_ok(), fits, "{when} {bytes}");
-            }
-        }
     }
 
     #[test]

@@ -167,7 +167,7 @@ pub(super) fn adopted_disk(
 
 /// `None` if the definition is missing or invalid.
 fn load(definition: &Path, node: &str, name: &str) -> Result<Option<shimai_config::Resource>, VolumeError> {
-    match config_files::load(Some(definition)) {
+    match config_files::load_definition(definition) {
         Ok(config) => Ok(config.resolve(name, node).ok()),
         Err(error @ RequestError::NoConfiguration { .. }) if files::may_exist(definition) => {
             Err(VolumeError::Remove { path: definition.into(), error: io::Error::other(error) })
