@@ -4,14 +4,14 @@
 //! `RESOURCE`, `RESOURCE/VOLUME` or `all`.
 
 mod request;
+mod split_brain;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use shimai_control::Verb;
 
-use super::added_options::{self, AddedOptions};
+pub use self::split_brain::{SplitBrain, SplitBrainResolve, SplitBrainShow, SplitBrainUndo};
 use super::backup::BackupCommand;
 use super::configuration::StandardInput;
 use super::demo::Demo;
@@ -58,8 +58,6 @@ pub struct Common {
     /// The configuration read from standard input (`--config -`).
     #[arg(skip)]
     pub(super) standard_input: StandardInput,
-    #[command(flatten)]
-    pub(super) added: AddedOptions,
 }
 
 /// The default timeout for commands whose purpose is not to wait.
@@ -110,8 +108,7 @@ pub enum Command {
     /// Stop a resource: disconnect from the peer and detach its disks
     Down(TargetArguments),
     /// Attach the backing disk
-    #[command(arg = added_options::force_attach())]
-    Attach(TargetArguments),
+    Attach(Attach),
     /// Detach the backing disk; a Primary continues on the peer's disk
     Detach(Forced),
     /// Connect to the peer
@@ -123,16 +120,14 @@ pub enum Command {
     /// Demote this node to Secondary
     Secondary(TargetArguments),
     /// Discard this node's data and resync everything from the peer
-    #[command(arg = added_options::force_despite_loss())]
-    Invalidate(TargetArguments),
+    Invalidate(DataLoss),
     /// Discard the peer's data and resync everything from this node
     InvalidateRemote(InvalidateRemote),
     /// Inspect or resolve a split brain, or recover discarded data
     #[command(subcommand)]
     SplitBrain(SplitBrain),
     /// Mark this node's data as Outdated
-    #[command(arg = added_options::force_despite_loss())]
-    Outdate(TargetArguments),
+    Outdate(DataLoss),
     /// Pause the resync
     PauseSync(TargetArguments),
     /// Resume a paused resync
@@ -144,10 +139,8 @@ pub enum Command {
     /// Start a new data generation
     NewCurrentUuid(NewCurrentUuid),
     /// Compare all blocks with the peer and mark those that differ
-    #[command(arg = added_options::wait_for_verify())]
     Verify(Verify),
     /// Resize a volume after its backing disks have changed size
-    #[command(arg = added_options::force_resize())]
     Resize(Resize),
     /// Wait until the peer is connected
     WaitConnect(Wait),
@@ -160,7 +153,6 @@ pub enum Command {
     /// Print both disk states, as Local/Peer
     Dstate(TargetArguments),
     /// Show the state of the cluster, resources, disks and peers
-    #[command(arg = added_options::full_status())]
     Status(Status),
     /// Show the status in the format of /proc/drbd
     Proc,
@@ -168,14 +160,12 @@ pub enum Command {
     #[command(name = "events2", visible_alias = "events")]
     Events(Events),
     /// Explain the state of a resource or service, and what to do next
-    #[command(arg = added_options::json())]
-    Why(OptionalTarget),
+    Why(Why),
     /// Print the parsed configuration
     Dump(OptionalTarget),
     /// Print the parsed configuration as XML, like drbdadm
     DumpXml(OptionalTarget),
     /// Check the configuration for mistakes and risky settings
-    #[command(arg = added_options::json())]
     Lint(Lint),
     /// Print a sample configuration with every option and its default
     SampleConfig,
@@ -229,10 +219,9 @@ pub enum Command {
     #[command(long_about = DRILL_HELP)]
     Drill(Drill),
     /// Measure the throughput and latency of a volume
-    #[command(arg = added_options::force_bench())]
     Bench(Bench),
     /// Predict the effect of a failure, or compute a plan for a Pacemaker CIB
-    #[command(long_about = SIMULATE_HELP, arg = added_options::json())]
+    #[command(long_about = SIMULATE_HELP)]
     Simulate(Simulate),
     /// What the cluster manager does
     #[command(flatten)]
@@ -284,6 +273,16 @@ fn stripe_blocks(text: &str) -> Result<StripeBlocks, InvalidStripeSize> {
     blocks.ok_or_else(|| InvalidStripeSize { text: text.to_owned() })
 }
 
+/// Options of `attach`.
+#[derive(Args, Clone, Debug)]
+pub struct Attach {
+    /// RESOURCE, RESOURCE/VOLUME or all
+    pub target: Target,
+    /// Attach a disk that is labelled for another volume, or that replaces the one its external metadata knows
+    #[arg(long)]
+    pub force: bool,
+}
+
 /// Options of `connect`.
 #[derive(Args, Clone, Debug)]
 pub struct Connect {
@@ -310,6 +309,16 @@ pub struct Primary {
     pub yes: bool,
 }
 
+/// Options of `invalidate` and `outdate`.
+#[derive(Args, Clone, Debug)]
+pub struct DataLoss {
+    /// RESOURCE, RESOURCE/VOLUME or all
+    pub target: Target,
+    /// Continue although this is the last copy with the data of a volume, or an attached device needs it
+    #[arg(long)]
+    pub force: bool,
+}
+
 /// Options of `invalidate-remote`.
 #[derive(Args, Clone, Debug)]
 pub struct InvalidateRemote {
@@ -318,85 +327,6 @@ pub struct InvalidateRemote {
     /// Do not ask for confirmation, even if the peer has writes that this node lacks
     #[arg(long, short = 'y')]
     pub yes: bool,
-}
-
-/// What there is to do about a split brain.
-#[derive(Clone, Debug, Subcommand)]
-pub enum SplitBrain {
-    /// Show what each node wrote alone, and which discarded data was saved
-    Show(SplitBrainShow),
-    /// Keep one node's writes and discard the other's; with a kernel peer, print the command to run there
-    Resolve(SplitBrainResolve),
-    /// Export this node's data from before the resolution, read-only
-    Undo(SplitBrainUndo),
-    /// Delete the saved data
-    Forget(TargetArguments),
-}
-
-/// Options of `split-brain show`.
-#[derive(Args, Clone, Debug)]
-pub struct SplitBrainShow {
-    /// RESOURCE, RESOURCE/VOLUME or all
-    #[arg(default_value = "all")]
-    pub target: Target,
-    /// List all ranges instead of the first ten
-    #[arg(long)]
-    pub all: bool,
-    /// Print JSON
-    #[arg(long, short = 'j')]
-    pub json: bool,
-}
-
-/// Options of `split-brain resolve`.
-#[derive(Args, Clone, Debug)]
-pub struct SplitBrainResolve {
-    /// RESOURCE
-    pub target: Target,
-    /// The node whose writes are kept
-    #[arg(long, value_name = "NODE")]
-    pub keep: String,
-    /// Do not save the data that this node loses
-    #[arg(long)]
-    pub no_undo: bool,
-}
-
-/// Options of `split-brain undo`.
-#[derive(Args, Clone, Debug)]
-pub struct SplitBrainUndo {
-    /// RESOURCE or RESOURCE/VOLUME
-    pub target: Target,
-    /// Stop the export
-    #[arg(long)]
-    pub stop: bool,
-}
-
-impl SplitBrain {
-    fn target(&self) -> &Target {
-        match self {
-            Self::Show(SplitBrainShow { target, .. })
-            | Self::Resolve(SplitBrainResolve { target, .. })
-            | Self::Undo(SplitBrainUndo { target, .. })
-            | Self::Forget(TargetArguments { target }) => target,
-        }
-    }
-
-    fn target_mut(&mut self) -> &mut Target {
-        match self {
-            Self::Show(SplitBrainShow { target, .. })
-            | Self::Resolve(SplitBrainResolve { target, .. })
-            | Self::Undo(SplitBrainUndo { target, .. })
-            | Self::Forget(TargetArguments { target }) => target,
-        }
-    }
-
-    fn verb(&self) -> Verb {
-        match self {
-            Self::Show(_) => Verb::SplitBrainShow,
-            Self::Resolve(_) => Verb::SplitBrainResolve,
-            Self::Undo(_) => Verb::SplitBrainUndo,
-            Self::Forget(_) => Verb::SplitBrainForget,
-        }
-    }
 }
 
 /// Options of `new-current-uuid`.
@@ -420,6 +350,9 @@ pub struct Verify {
     /// Stop before this sector; if given alone, it changes the end of a running verify
     #[arg(long, short = 'S', value_name = "SECTOR", value_parser = shimai_config::sectors)]
     pub stop: Option<u64>,
+    /// Verify from the start unless --start or --stop is given, wait for the end, and fail if a block differs
+    #[arg(long)]
+    pub wait: bool,
 }
 
 /// Options of `resize`.
@@ -437,6 +370,9 @@ pub struct Resize {
     /// Do not resync the added space
     #[arg(long)]
     pub assume_clean: bool,
+    /// Shrink even if that cuts off part of a file system, partition table or LVM volume
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// Options of `check-resize`.
@@ -492,6 +428,9 @@ pub struct Status {
     /// When to use colours
     #[arg(long, value_name = "WHEN", default_value = "auto", value_parser = ["auto", "always", "never"])]
     pub color: String,
+    /// Also show node attributes, fail counts, members and every field of the volumes, like pcs status --full
+    #[arg(long)]
+    pub full: bool,
 }
 
 /// Options of `events`.
@@ -531,6 +470,17 @@ pub struct OptionalTarget {
     pub target: Target,
 }
 
+/// Options of `why`.
+#[derive(Args, Clone, Debug)]
+pub struct Why {
+    /// RESOURCE or all
+    #[arg(default_value = "all")]
+    pub target: Target,
+    /// Print the result or the error as one JSON object
+    #[arg(long)]
+    pub json: bool,
+}
+
 /// Options of `lint`.
 #[derive(Args, Clone, Debug)]
 pub struct Lint {
@@ -540,6 +490,9 @@ pub struct Lint {
     /// Check this file instead: a script, a runbook, keepalived.conf, corosync.conf or /etc/hosts
     #[arg(long = "file", value_name = "FILE", conflicts_with = "target")]
     pub files: Vec<String>,
+    /// Print the result or the error as one JSON object
+    #[arg(long)]
+    pub json: bool,
 }
 
 /// Options of `adjust`.
@@ -630,6 +583,9 @@ pub struct Bench {
     /// Print JSON
     #[arg(long, short = 'j')]
     pub json: bool,
+    /// Write although the volume is mounted, attached or exported, which destroys the data of that user
+    #[arg(long)]
+    pub force: bool,
 }
 
 impl Command {
@@ -637,6 +593,10 @@ impl Command {
     pub fn target_mut(&mut self) -> Option<&mut Target> {
         Some(match self {
             Self::CreateMd(CreateMd { target, .. })
+            | Self::Attach(Attach { target, .. })
+            | Self::Invalidate(DataLoss { target, .. })
+            | Self::Outdate(DataLoss { target, .. })
+            | Self::Why(Why { target, .. })
             | Self::Connect(Connect { target, .. })
             | Self::Primary(Primary { target, .. })
             | Self::DiskOptions(OptionChanges { target, .. })
@@ -660,13 +620,10 @@ impl Command {
             Self::Detach(forced) | Self::Disconnect(forced) | Self::WipeMd(forced) => &mut forced.target,
             Self::SplitBrain(command) => command.target_mut(),
             Self::Watching(MonitoringCommand::Differences(command)) => command.target_mut(),
-            Self::Why(on) | Self::Dump(on) | Self::DumpXml(on) => &mut on.target,
+            Self::Dump(on) | Self::DumpXml(on) => &mut on.target,
             Self::Up(on)
             | Self::Down(on)
-            | Self::Attach(on)
             | Self::Secondary(on)
-            | Self::Invalidate(on)
-            | Self::Outdate(on)
             | Self::PauseSync(on)
             | Self::ResumeSync(on)
             | Self::SuspendIo(on)

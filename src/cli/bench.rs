@@ -101,7 +101,7 @@ pub(super) fn bench(common: &Common, options: &Bench) -> anyhow::Result<u8> {
     if reads_percent(options) < 100
         && let Some(refusal) = write_refusal(common, &address)?
     {
-        if !common.added.force {
+        if !options.force {
             remark!("shimai: {}", translated(&refusal.message));
             refusal.next.iter().for_each(|next| remark!("next: shimai {next}"));
             return Ok(refusal.kind().exit_code());

@@ -142,7 +142,7 @@ fn execute(arguments: &Arguments) -> anyhow::Result<u8> {
     }
     let mut arguments = arguments.clone();
     if let Command::Status(status) = &mut arguments.command {
-        status.verbose |= arguments.common.added.full;
+        status.verbose |= status.full;
     }
     let is_for_daemon = arguments.command.request().is_some();
     if let Some(target) = arguments.command.target_mut() {
@@ -169,7 +169,6 @@ fn execute_resolved(arguments: &Arguments) -> anyhow::Result<u8> {
         return Ok(exit);
     }
     if let Some(mut request) = arguments.command.request() {
-        common.added.apply_to(&mut request);
         if matches!(&arguments.command, Command::Status(status) if status.watch) {
             return status_watch::watch(arguments, &request);
         }
@@ -197,14 +196,14 @@ fn execute_resolved(arguments: &Arguments) -> anyhow::Result<u8> {
             Command::ShowGi(on) if is_alone => metadata::show_gi(common, &on.target),
             Command::GetGi(on) if is_alone => metadata::get_gi(common, &on.target),
             Command::Outdate(on) if is_alone => metadata::outdate(common, &on.target),
-            Command::Why(on) if is_alone && !common.added.json => configuration::why_no_daemon(common, &on.target),
+            Command::Why(on) if is_alone && !on.json => configuration::why_no_daemon(common, &on.target),
             _ => result.map(|exit| exit.unwrap_or(EXIT_EXECUTION)),
         };
     }
     match &arguments.command {
         Command::Dump(on) => configuration::dump(common, &on.target),
         Command::DumpXml(on) => configuration::dump_xml(common, &on.target),
-        Command::Lint(on) => lint::perform(common, &on.target, &on.files),
+        Command::Lint(on) => lint::perform(common, &on.target, &on.files, on.json),
         Command::SampleConfig => configuration::sample(),
         Command::CreateMd(create) => metadata::create_md(common, create),
         Command::DumpMd(dump) => metadata::dump_md(common, dump),
@@ -226,7 +225,7 @@ fn execute_resolved(arguments: &Arguments) -> anyhow::Result<u8> {
         Command::DemoPage => demo::serve_page(common),
         Command::Drill(options) => drill::drill(common, options),
         Command::Bench(options) => bench::bench(common, options),
-        Command::Simulate(options) => simulate::simulate(options, common.added.json),
+        Command::Simulate(options) => simulate::simulate(options),
         _ => anyhow::bail!("this command is not supported here"),
     }
 }

@@ -20,10 +20,10 @@ pub(super) const OPTION: &str = "--json";
 pub(super) fn is_requested(arguments: &Arguments) -> bool {
     match &arguments.command {
         Command::Manager(group) => group.words().iter().any(|word| word == OPTION),
-        Command::Why(_)
-        | Command::Lint(_)
-        | Command::Simulate(_)
-        | Command::Watching(MonitoringCommand::Top { .. }) => arguments.common.added.json,
+        Command::Why(options) => options.json,
+        Command::Lint(options) => options.json,
+        Command::Simulate(options) => options.json,
+        Command::Watching(MonitoringCommand::Top { json, .. }) => *json,
         _ => false,
     }
 }

@@ -36,8 +36,8 @@ impl Findings {
 }
 
 /// Runs `lint` on the target or, if there are any, on the files of other programs.
-pub(super) fn perform(common: &Common, target: &Target, paths: &[String]) -> anyhow::Result<u8> {
-    let mut findings = Findings { is_json: common.added.json, collected: Vec::new(), error: None };
+pub(super) fn perform(common: &Common, target: &Target, paths: &[String], is_json: bool) -> anyhow::Result<u8> {
+    let mut findings = Findings { is_json, collected: Vec::new(), error: None };
     let exit =
         if paths.is_empty() { lint(common, target, &mut findings)? } else { lint_files(common, paths, &mut findings)? };
     if findings.is_json {

@@ -31,7 +31,6 @@ macro_rules! remark {
     }};
 }
 
-mod added_options;
 pub mod administer;
 pub mod arguments;
 pub mod backup;

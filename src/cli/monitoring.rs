@@ -87,11 +87,13 @@ pub enum MonitoringCommand {
         track_file: Option<PathBuf>,
     },
     /// Show a live view of nodes, warnings, volumes, traffic and events
-    #[command(arg = super::added_options::json())]
     Top {
         /// Print once; exit with 0 if healthy, 1 with warnings, or 2 if the daemon does not reply
         #[arg(long, short = '1')]
         once: bool,
+        /// Print the result or the error as one JSON object
+        #[arg(long)]
+        json: bool,
     },
     /// Print operating procedures with the names of this installation
     Runbook,
@@ -118,8 +120,8 @@ pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::R
                 None => Ok(evaluate().inspect(|why| tell!("{why}")).is_some().into()),
             }
         }
-        MonitoringCommand::Top { .. } if common.added.json => Ok(top_json(common)),
-        MonitoringCommand::Top { once } => top(common, *once),
+        MonitoringCommand::Top { json: true, .. } => Ok(top_json(common)),
+        MonitoringCommand::Top { once, .. } => top(common, *once),
         MonitoringCommand::Runbook => {
             Ok(io::stdout().write_all(printable(&runbook::render_with(&report(common)?)).as_bytes()).map(|()| 0)?)
         }

@@ -29,6 +29,9 @@ pub struct Simulate {
     /// Assume that the disks of this node's replicated volumes fail
     #[arg(long, value_name = "NODE")]
     pub disk_fail: Vec<String>,
+    /// Print the result or the error as one JSON object
+    #[arg(long)]
+    pub json: bool,
 }
 
 /// The long description in `simulate --help`.
@@ -58,7 +61,7 @@ impl Simulate {
 }
 
 /// Reads the CIB, runs the scheduler and prints the plan.
-pub(super) fn simulate(options: &Simulate, is_json: bool) -> anyhow::Result<u8> {
+pub(super) fn simulate(options: &Simulate) -> anyhow::Result<u8> {
     let path = options.cib.as_ref().context("without a file, the daemon runs the simulation")?.to_string_lossy();
     let text = files::read_argument(&path).with_context(|| format!("cannot read {path}"))?;
     let now = Timestamp(clock::time_of_day().as_secs());
@@ -69,7 +72,7 @@ pub(super) fn simulate(options: &Simulate, is_json: bool) -> anyhow::Result<u8> 
         }
         Err(error) => {
             remark!("{path}: {error}");
-            if is_json {
+            if options.json {
                 super::json::print_error(shimai_api::ErrorKind::Invalid, error, EXIT_CONFIGURATION);
             }
             return Ok(EXIT_CONFIGURATION);
@@ -78,7 +81,7 @@ pub(super) fn simulate(options: &Simulate, is_json: bool) -> anyhow::Result<u8> 
     // A CIB without a timestamp is evaluated at the current time.
     let now = cib.taken.unwrap_or(now);
     let plan = schedule(&cib.configuration, &cib.status, now);
-    if is_json {
+    if options.json {
         super::json::print(&shimai_cluster::report::json::plan(&plan));
         return Ok(0);
     }

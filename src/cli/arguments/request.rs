@@ -21,6 +21,9 @@ impl Command {
         let mut options = Options::default();
         match self {
             Self::Detach(forced) | Self::Disconnect(forced) => options.force = forced.force,
+            Self::Attach(attach) => options.force = attach.force,
+            Self::Invalidate(loss) | Self::Outdate(loss) => options.force = loss.force,
+            Self::Why(why) => options.json = why.json,
             Self::Primary(primary) => options.force = primary.force,
             Self::DiskOptions(changes) => set(&mut options, changes),
             Self::NetOptions(changes) => set(&mut options, changes),
@@ -37,11 +40,16 @@ impl Command {
                 options.no_undo = resolve.no_undo;
             }
             Self::NewCurrentUuid(new) => options.clear_bitmap = new.clear_bitmap,
-            Self::Verify(verify) => (options.start_sector, options.stop_sector) = (verify.start, verify.stop),
+            Self::Verify(verify) => {
+                options.start_sector = verify.start;
+                options.stop_sector = verify.stop;
+                options.words.extend(verify.wait.then(|| "wait".to_owned()));
+            }
             Self::Resize(resize) => {
                 options.size_sectors = resize.size;
                 options.assume_peer_has_space = resize.assume_peer_has_space;
                 options.assume_clean = resize.assume_clean;
+                options.force = resize.force;
             }
             Self::Events(events) => {
                 options.now = events.now;
@@ -53,9 +61,13 @@ impl Command {
             }
             Self::WaitConnect(wait) | Self::WaitSync(wait) => options.wait_after_sb = wait.wait_after_sb,
             Self::Manager(group) => options.words = shimai_cluster::commands::protect_dry_run(group.words()),
-            Self::Simulate(simulate) => options.words = simulate.words(),
+            Self::Simulate(simulate) => {
+                options.words = simulate.words();
+                options.words.extend(simulate.json.then(|| crate::json::OPTION.to_owned()));
+            }
             Self::Status(status) => {
                 options.with_cluster = !(status.json || status.shell || status.volumes);
+                options.full = status.full;
             }
             _ => {}
         }

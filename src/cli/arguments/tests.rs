@@ -1,7 +1,7 @@
 //! Command lines and the requests that they become.
 
 use clap::CommandFactory;
-use shimai_control::{Options, Request};
+use shimai_control::{Options, Request, Verb};
 
 use super::*;
 
@@ -98,4 +98,22 @@ fn a_target_that_cannot_be_is_refused_in_words() {
     ] {
         assert_eq!(text.parse::<Target>(), Err(error_message.to_owned()));
     }
+}
+
+#[test]
+fn force_reaches_the_request() {
+    for line in ["resize --force r", "attach r --force", "invalidate r --force", "outdate r --force"] {
+        let options = |line: &str| parse(&format!("shimai {line}")).command.request().unwrap().options;
+        assert!(options(line).force, "{line}");
+        assert!(!options(&line.replace(" --force", "")).force, "{line}");
+    }
+}
+
+#[test]
+fn wait_full_and_json_reach_the_request() {
+    let options = |line: &str| parse(line).command.request().unwrap().options;
+    assert_eq!(options("shimai verify r --wait").words, ["wait"]);
+    assert_eq!(options("shimai simulate --json --fail a").words, ["simulate", "--fail=a", "--json"]);
+    assert!(options("shimai status --full").full);
+    assert!(options("shimai why --json").json);
 }

@@ -19,6 +19,7 @@ pub use shimai_backup::fuzzing::{fuzz_imported_image, fuzz_parsers};
 pub use shimai_backup::qcow2;
 use shimai_control::status::ResourceStatus;
 use shimai_control::{Request, Response, Verb};
+use shimai_model::interval::parse_interval;
 
 use super::arguments::Common;
 
@@ -26,12 +27,8 @@ use super::arguments::Common;
 #[derive(Clone, Debug, Subcommand)]
 pub enum BackupCommand {
     /// Take a full or incremental backup of a volume, preferably on the Secondary
-    #[command(arg = super::added_options::keep_backups(), arg = super::added_options::encrypt_to())]
-    #[command(arg = super::added_options::stall_timeout())]
     Backup(Backup),
     /// Overwrite a volume with a backup
-    #[command(arg = super::added_options::force_restore())]
-    #[command(arg = super::added_options::identity(), arg = super::added_options::no_snapshot())]
     Restore(Restore),
     /// Manage checkpoints for incremental backups with other programs
     #[command(subcommand)]
@@ -52,7 +49,7 @@ pub struct Backup {
     #[arg(long)]
     pub if_preferred: bool,
     /// Write clear text although the schedule or the last backup of this location is encrypted
-    #[arg(long, conflicts_with = "added-encrypt-to")]
+    #[arg(long, conflicts_with = "encrypt_to")]
     pub no_encryption: bool,
     /// Take the backup although this node is cut off and may lack the latest writes; a restore then needs its path
     #[arg(long)]
@@ -60,6 +57,19 @@ pub struct Backup {
     /// State that the volume from whose backup this one was restored runs in no cluster, so that --keep may delete its backups
     #[arg(long)]
     pub adopt_backups: bool,
+    /// Keep at least the newest N backups: start a new chain after N, and delete older chains
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub keep: Option<u32>,
+    /// Encrypt the backup to this public age key, or to the keys in this file; this option can be repeated
+    #[arg(long, value_name = "KEY|FILE")]
+    pub encrypt_to: Vec<String>,
+    /// Fail a backup that makes no progress for this long; the default is 5m
+    #[arg(long = "stall-timeout", value_name = "INTERVAL", value_parser = parse_stall_timeout)]
+    pub stall_seconds: Option<u64>,
+}
+
+fn parse_stall_timeout(text: &str) -> Result<u64, &'static str> {
+    Some(parse_interval(text)?).filter(|seconds| *seconds >= 3).ok_or("expected at least 3 seconds")
 }
 
 /// Options of `restore`.
@@ -79,6 +89,15 @@ pub struct Restore {
     /// Only read and verify the backup; this needs no daemon
     #[arg(long, short = 'd')]
     pub dry_run: bool,
+    /// Continue although NBD clients are connected or may reconnect, and disconnect them
+    #[arg(long)]
+    pub force: bool,
+    /// The file with the secret age key of an encrypted backup
+    #[arg(long, value_name = "FILE")]
+    pub identity: Option<PathBuf>,
+    /// Do not keep the replaced data in a snapshot
+    #[arg(long)]
+    pub no_snapshot: bool,
 }
 
 /// What there is to do about checkpoints.

@@ -30,7 +30,7 @@ pub(crate) fn restore(common: &Common, options: &Restore) -> Result<u8> {
     };
     let former_names = FormerNames::of(&daemon(common), name);
     let directory = former_names.latest_directory(location, name)?;
-    let mut backup = OpenBackup::find(location, directory, common.added.identity.as_deref())?;
+    let mut backup = OpenBackup::find(location, directory, options.identity.as_deref())?;
     backup.check_is_unambiguous()?;
     if options.dry_run {
         warn_of_newer_backup(common, name, &backup);
@@ -43,11 +43,11 @@ pub(crate) fn restore(common: &Common, options: &Restore) -> Result<u8> {
 
 fn overwrite(common: &Common, options: &Restore, mut backup: OpenBackup) -> Result<u8> {
     let name = &options.resource;
-    let run = Restoration::new(common, name)?;
+    let run = Restoration { force: options.force, ..Restoration::new(common, name)? };
     let progress = progress_when_idle(&daemon(common), name)?.unwrap_or_default();
     let warnings = run.exports(&Primary::find(daemon(common), name)?, &backup)?.1;
     warnings.iter().for_each(|warning| remark!("{warning}"));
-    let takes_snapshot = run.check_with_cluster(&backup)?;
+    let takes_snapshot = run.check_with_cluster(&backup, !options.no_snapshot)?;
     // A schedule may run while the prompt waits.
     backup.mark_in_use(&|warning| remark!("{warning}"))?;
     let losses = Vec::from_iter(
@@ -105,6 +105,8 @@ fn warn_of_newer_backup(common: &Common, name: &str, backup: &OpenBackup) {
 pub(crate) struct Restoration<'a> {
     common: &'a Common,
     name: &'a str,
+    /// Whether to continue although NBD clients are connected or may reconnect.
+    force: bool,
     /// Whether the daemon is from before 0.3.0, as after a package upgrade. It checks no users and keeps no record.
     has_old_daemon: bool,
 }
@@ -114,14 +116,13 @@ impl<'a> Restoration<'a> {
         let replies = super::send_request(common, Request::new(Verb::Version, None))?;
         let is_old = |version: &str| version.split(' ').any(|it| it.starts_with("0.1.") || it.starts_with("0.2."));
         let has_old_daemon = replies.iter().any(|reply| matches!(reply, Response::Text(version) if is_old(version)));
-        Ok(Self { common, name, has_old_daemon })
+        Ok(Self { common, name, force: false, has_old_daemon })
     }
 
     /// Fails if the volume is in use. Returns the warnings of `--force`.
     fn check_users(&self) -> Result<Vec<String>> {
-        let Self { common, name, .. } = *self;
-        let check =
-            api::Request::PrepareRestore(build!(PrepareRestore { resource: name.into(), force: common.added.force }));
+        let Self { common, name, force, .. } = *self;
+        let check = api::Request::PrepareRestore(build!(PrepareRestore { resource: name.into(), force }));
         Ok(match storage::call(&common.socket(), &check, common.deadline(false), &mut drop)? {
             Reply::Change(change) => change.lines().map(str::to_owned).collect(),
             _ => Vec::new(),
@@ -129,12 +130,11 @@ impl<'a> Restoration<'a> {
     }
 
     /// Fails if the cluster knows a newer backup, or cannot keep the replaced data as it should. Returns whether to keep that data.
-    fn check_with_cluster(&self, backup: &OpenBackup) -> Result<bool> {
+    fn check_with_cluster(&self, backup: &OpenBackup, takes_snapshot: bool) -> Result<bool> {
         if self.has_old_daemon {
             return Ok(false);
         }
         let obstacle = daemon(self.common).step(self.name, Step::Check(backup.summary.clone()))?.obstacle;
-        let takes_snapshot = !self.common.added.no_snapshot;
         if let Some(why) = obstacle.filter(|_| takes_snapshot) {
             let name = self.name;
             bail!(

@@ -19,7 +19,7 @@ use crate::storage;
 
 pub(crate) fn backup(common: &Common, options: &Backup) -> Result<u8> {
     let (resource, snapshot) = options.resource.split_once('@').unzip();
-    let recipients = common.added.encrypt_to.iter().map(|it| read_recipients(it)).collect::<Result<Vec<_>>>()?;
+    let recipients = options.encrypt_to.iter().map(|it| read_recipients(it)).collect::<Result<Vec<_>>>()?;
     let job = Job {
         resource: resource.unwrap_or(&options.resource).to_owned(),
         snapshot: snapshot.map(str::to_owned),
@@ -29,8 +29,8 @@ pub(crate) fn backup(common: &Common, options: &Backup) -> Result<u8> {
         directory: options.folder.clone(),
         is_full: options.full,
         if_preferred: options.if_preferred,
-        keep: common.added.keep_backups,
-        stall_seconds: common.added.stall_seconds,
+        keep: options.keep,
+        stall_seconds: options.stall_seconds,
         ..Job::default()
     };
     let (daemon, printer) = (daemon(common), Printer::new("backup"));

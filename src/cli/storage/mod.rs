@@ -62,12 +62,12 @@ pub(super) fn perform(arguments: &Arguments, command: &StorageArguments) -> u8 {
         match recipients.iter().map(|it| read_recipients(it)).collect::<anyhow::Result<Vec<_>>>() {
             Ok(keys) => *recipients = keys.concat(),
             Err(error) => {
-                let format = request::invocation(resolved, false).format;
+                let format = request::invocation(resolved).format;
                 return output::print_error(&ApiError::new(ErrorKind::Invalid, format!("{error:#}")), format);
             }
         }
     }
-    let invocation = request::invocation(resolved, common.added.force);
+    let invocation = request::invocation(resolved);
     if let StorageArguments::Volume(VolumeArguments::Create { backup, .. }) = command
         && backup.from_backup.is_some()
     {

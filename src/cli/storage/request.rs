@@ -14,11 +14,10 @@ macro_rules! act {
     ($name:ident $fields:tt) => { Action::$name(build!(action::$name $fields)) };
 }
 
-/// `force` is the value of `--force`.
-pub(super) fn invocation(command: StorageArguments, force: bool) -> Invocation {
+pub(super) fn invocation(command: StorageArguments) -> Invocation {
     match command {
-        StorageArguments::Volume(command) => volume(command, force),
-        StorageArguments::Snapshot(command) => snapshot(command, force),
+        StorageArguments::Volume(command) => volume(command),
+        StorageArguments::Snapshot(command) => snapshot(command),
         StorageArguments::Pool(command) => pool(command),
         StorageArguments::Schedule(command) => schedule(command),
         StorageArguments::Operation(command) => operation(command),
@@ -27,13 +26,13 @@ pub(super) fn invocation(command: StorageArguments, force: bool) -> Invocation {
     }
 }
 
-fn volume(command: VolumeArguments, force: bool) -> Invocation {
+fn volume(command: VolumeArguments) -> Invocation {
     use VolumeArguments as V;
     match command {
         V::Create { name, size, new, options, if_not_exists, force, flags, .. } => {
             flags.invoke(new_volume(name, size, None, new, options, force)).if_not_exists(if_not_exists)
         }
-        V::Clone { source: (volume, snapshot), name, size, new, options, if_not_exists, flags } => {
+        V::Clone { source: (volume, snapshot), name, size, new, options, if_not_exists, flags, force } => {
             let source = Some(build!(action::SnapshotName { volume, snapshot }));
             flags.invoke(new_volume(name, size, source, new, options, force)).if_not_exists(if_not_exists)
         }
@@ -54,9 +53,11 @@ fn volume(command: VolumeArguments, force: bool) -> Invocation {
             flags.invoke(act!(DetachVolume { volume: name, node, owner, snapshot, force }))
         }
         V::Move { name, node, force, flags } => flags.invoke(act!(MoveVolume { volume: name, node, force })),
-        V::Rename { name, new_name, flags } => flags.invoke(act!(RenameVolume { volume: name, new_name, force })),
+        V::Rename { name, new_name, flags, force } => {
+            flags.invoke(act!(RenameVolume { volume: name, new_name, force }))
+        }
         V::Grow { name, size, flags } => flags.invoke(act!(GrowVolume { volume: name, size })),
-        V::Delete { name, keep_disks, if_exists, flags, .. } => {
+        V::Delete { name, keep_disks, if_exists, flags, force, .. } => {
             flags.invoke(act!(DeleteVolume { volume: name, keep_disks, force })).if_exists(if_exists)
         }
         V::Export(_) => unreachable!("this command builds its request from the client's credentials"),
@@ -98,8 +99,8 @@ fn volume(command: VolumeArguments, force: bool) -> Invocation {
             flags.invoke(act!(RemoveCopy { volume: name, node, force })).if_exists(if_exists)
         }
         V::MoveSite { name, node, force, flags } => flags.invoke(act!(MoveSite { volume: name, node, force })),
-        V::MovePool { name, pool, flags } => flags.invoke(act!(MovePool { volume: name, pool, force })),
-        V::Rebalance { flags } => flags.invoke(act!(RebalanceCopies { force })),
+        V::MovePool { name, pool, flags, force } => flags.invoke(act!(MovePool { volume: name, pool, force })),
+        V::Rebalance { flags, force } => flags.invoke(act!(RebalanceCopies { force })),
         V::Convert { name, multi_copy, force, flags, .. } => {
             flags.invoke(act!(ConvertVolume { volume: name, multi_copy, force }))
         }
@@ -119,7 +120,7 @@ fn new_volume(
     act!(CreateVolume { name, size, source, pool, nodes, copies, multi_copy, mount, fs, vip, options, labels, force })
 }
 
-fn snapshot(command: SnapshotArguments, force: bool) -> Invocation {
+fn snapshot(command: SnapshotArguments) -> Invocation {
     use SnapshotArguments as S;
     match command {
         S::Create { snapshot: SnapshotName { volume, name }, with, labels, if_not_exists, flags } => {
@@ -133,7 +134,7 @@ fn snapshot(command: SnapshotArguments, force: bool) -> Invocation {
         S::Delete { snapshot: SnapshotName { volume, name }, if_exists, flags } => {
             flags.invoke(act!(DeleteSnapshot { volume, snapshot: name })).if_exists(if_exists)
         }
-        S::Rollback { snapshot: SnapshotName { volume, name }, flags, .. } => {
+        S::Rollback { snapshot: SnapshotName { volume, name }, flags, force, .. } => {
             flags.invoke(act!(Rollback { volume, snapshot: name, force }))
         }
     }
