@@ -117,7 +117,7 @@ fn failover_time_is_measured_with_two_and_three_copies() {
 fn failover_time_is_measured_under_shimai_and_pacemaker() {
     let candidates: [(&str, Benchmark); 4] = [
         ("shimai", |runs| measure_shimai(Lab::new(), runs)),
-        ("shimai, --tight", |runs| measure_shimai(Lab::tight(), runs)),
+        ("shimai, --short-timeouts", |runs| measure_shimai(Lab::tight(), runs)),
         ("Pacemaker, token 1 s", |runs| measure_pacemaker(TOKEN, runs)),
         ("Pacemaker, token 0.33 s", |runs| measure_pacemaker(TOKEN_TIGHT, runs)),
     ];

@@ -51,10 +51,10 @@ impl Lab {
         Self::unstarted().started()
     }
 
-    /// Like `new`, but with the short timeouts of `--tight`.
+    /// Like `new`, but with the short timeouts of `--short-timeouts`.
     pub(crate) fn tight() -> Self {
         let mut lab = Self::unstarted();
-        lab.timing_options = &["--tight"];
+        lab.timing_options = &["--short-timeouts"];
         lab.started()
     }
 

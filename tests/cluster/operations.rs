@@ -149,7 +149,7 @@ fn configuration_is_validated_changed_saved_and_restored() {
 
     let injector = shop.lab.scratch().join("hands");
     install(&injector, "#!/bin/sh\necho kill-service\n");
-    let drill = "drill --client nbd://10.77.0.1/data --only shop: --patience 5 --confirm lab --hands";
+    let drill = "drill --client nbd://10.77.0.1/data --only shop: --recovery-timeout 5 --confirm lab --fault-injector";
     shop.assert_refused(&format!("{drill} {}", injector.display()), "no failure of shop was detected");
     shop.run(&format!("config rollback {}", revisions + 1));
     shop.wait_for_actions(&["stop alpha"]);

@@ -16,7 +16,7 @@ pub struct SharedOptions {
     #[arg(long, value_name = "WORDS", value_delimiter = ',')]
     pub only: Vec<String>,
     /// Time limit for the cluster to react to a failure, and to recover afterwards
-    #[arg(long = "recovery-timeout", alias = "patience", value_name = "SECONDS")]
+    #[arg(long = "recovery-timeout", value_name = "SECONDS")]
     #[arg(default_value_t = TIMEOUT_DEFAULT_SECONDS, value_parser = clap::value_parser!(u64).range(5..=3600))]
     pub patience: u64,
     /// Write the report to this file: NAME.json, NAME.xml for JUnit, or text; can be repeated
@@ -43,7 +43,7 @@ pub struct Drill {
     #[arg(long, value_name = "CLUSTER")]
     pub confirm: Option<String>,
     /// Fault injector: a program that cuts power, breaks links and kills processes
-    #[arg(long = "fault-injector", alias = "hands", value_name = "PROGRAM")]
+    #[arg(long = "fault-injector", value_name = "PROGRAM")]
     pub hands: Option<PathBuf>,
     /// Overwrite the start of the volume and check every acknowledged write; this destroys its data
     #[arg(long)]

@@ -26,14 +26,11 @@ pub struct CommandSpec {
     pub(super) handler: fn(&mut Draft, &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError>,
 }
 
-/// The part of a grammar that is the earlier name of an option. It is accepted, and not shown.
-const HIDDEN_ALIAS: &str = "|--tight";
-
 impl CommandSpec {
     /// The command's name and the syntax of its arguments.
     #[must_use]
     pub fn usage(&self) -> String {
-        format!("{} {}", self.path, self.grammar.replace(HIDDEN_ALIAS, ""))
+        format!("{} {}", self.path, self.grammar)
     }
 
     /// The description, including the options that several commands share.
@@ -63,7 +60,7 @@ pub const COMMANDS: &[CommandSpec] = commands! {
     "help" "[WORD]... [--page]" property::help,
         "Explains commands, or prints the reference page." "resource move";
 
-    "cluster init" "NAME [--address IP[:PORT]]... [--timeouts short|default|long] [--short-timeouts|--tight]" membership::init,
+    "cluster init" "NAME [--address IP[:PORT]]... [--timeouts short|default|long] [--short-timeouts]" membership::init,
         "Creates a cluster with this node as its first member. Other members reach it at these addresses; by default, at the address of its replicated volumes. `cluster timeouts` explains --timeouts. --short-timeouts is the same as --timeouts short." "lab --address 10.0.0.1";
     "cluster token" "[NODE]" membership::token,
         "Prints a token that lets one node join within ten minutes. With NODE, only that node can use it, and it can replace a member that has lost its disk." "";
@@ -582,8 +579,7 @@ pub fn manual() -> String {
             let _ = write!(text, "\n## {first}\n\n");
             group = first;
         }
-        let CommandSpec { path, sentence: description, example, .. } = spec;
-        let syntax = spec.grammar.replace(HIDDEN_ALIAS, "");
+        let CommandSpec { path, grammar: syntax, sentence: description, example, .. } = spec;
         let _ = write!(text, "`{}`  \n{description}", format!("{path} {syntax}").trim_end());
         text.push_str(conditional::help(spec));
         if !example.is_empty() {

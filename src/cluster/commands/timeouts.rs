@@ -47,13 +47,12 @@ pub fn initial_timeouts(arguments: &[String]) -> Option<Timeouts> {
     read_option(&mut cursor_of("cluster init", arguments)?).ok()
 }
 
-/// Reads `--timeouts`, or one of the earlier spellings of `--timeouts short`. If both are given, the flag is left over.
+/// Reads `--timeouts`, or `--short-timeouts`, which means `--timeouts short`. If both are given, the flag is left over.
 pub(super) fn read_option(cursor: &mut ArgumentCursor<'_>) -> Result<Timeouts, CommandError> {
     if let Some(argument) = cursor.option("--timeouts", "short, default or long")? {
         return read_value(argument);
     }
-    let is_short = cursor.flag("--short-timeouts") | cursor.flag("--tight");
-    Ok(if is_short { Timeouts::Short } else { Timeouts::Default })
+    Ok(if cursor.flag("--short-timeouts") { Timeouts::Short } else { Timeouts::Default })
 }
 
 fn read_value(argument: Argument<'_>) -> Result<Timeouts, CommandError> {
@@ -83,10 +82,9 @@ mod tests {
     }
 
     #[test]
-    fn earlier_flags_of_cluster_init_mean_short() {
+    fn options_of_cluster_init_choose_the_timeouts() {
         for (option, expected) in [
             ("--address 192.0.2.1", Timeouts::Default),
-            ("--tight", Timeouts::Short),
             ("--short-timeouts", Timeouts::Short),
             ("--timeouts short", Timeouts::Short),
             ("--timeouts long", Timeouts::Long),

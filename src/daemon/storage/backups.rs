@@ -8,7 +8,6 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::{ExitCode, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -29,8 +28,8 @@ use crate::host::reply_sink::ReplySink;
 /// The name of the child process.
 const WORKER_NAME: &str = "shimai-backup";
 
-/// Whether this program's `main` can be the child.
-static HAS_ENTRY_POINT: AtomicBool = AtomicBool::new(false);
+/// The program of the child: the daemon's own executable, even after an upgrade has replaced its file.
+pub(super) const WORKER_PROGRAM: &str = "/proc/self/exe";
 
 /// The time after which a backup is killed, even if it makes progress or waits for another one.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -114,7 +113,7 @@ async fn run_child(node: &Node, job: &Job, out: &ReplySink) -> Result<Finished, 
         return Err(BackupError::StillHung(job.directory.clone()));
     }
     let daemon = Daemon { socket: node.run_dir().join("control.sock"), timeout: REQUEST_TIMEOUT };
-    let mut command = Command::new(worker_program());
+    let mut command = Command::new(WORKER_PROGRAM);
     command.arg0(WORKER_NAME).arg(serde_json::to_string(&(daemon, job))?).env_clear().envs(environment(job));
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     let (mut lines, mut finished) =
@@ -177,22 +176,10 @@ fn environment(job: &Job) -> Vec<(OsString, OsString)> {
     all
 }
 
-/// This executable. For a program that only embeds the daemon, the `shimai` beside it or in its `PATH`.
-pub(super) fn worker_program() -> PathBuf {
-    if HAS_ENTRY_POINT.load(Ordering::Relaxed) {
-        return "/proc/self/exe".into();
-    }
-    let (own, path) = (env::current_exe().unwrap_or_default(), env::var_os("PATH").unwrap_or_default());
-    let directories = own.parent().map(PathBuf::from).into_iter().chain(env::split_paths(&path));
-    let found = shimai_io::files::first_file(directories.map(|directory| directory.join("shimai")));
-    found.unwrap_or_else(|error| Some(error.path)).unwrap_or_else(|| "shimai".into())
-}
-
 /// Takes one backup for the daemon if `program`, the first word of the command line, says that this process is its child. Call it
-/// at the start of `main`. A program that does not call it needs `shimai` for its backups.
+/// at the start of `main`.
 #[must_use]
 pub fn run_as_backup_worker(program: &OsStr) -> Option<ExitCode> {
-    HAS_ENTRY_POINT.store(true, Ordering::Relaxed);
     (program == WORKER_NAME).then(|| run_worker(&env::args_os().nth(1).unwrap_or_default()))
 }
 
@@ -228,16 +215,4 @@ fn check_exists(location: &Location) -> anyhow::Result<()> {
         check_writable(parent.unwrap_or(directory)).map_err(CatalogError::from)?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_program_with_the_entry_point_is_its_own_worker() {
-        assert!(worker_program().ends_with("shimai"));
-        assert!(run_as_backup_worker("shimaid".as_ref()).is_none());
-        assert_eq!(worker_program(), PathBuf::from("/proc/self/exe"));
-    }
 }

@@ -80,7 +80,7 @@ fn a_whole_drill_that_has_passed_becomes_a_metric() {
                 .ok_or(String::new())
         });
     };
-    let drill = "drill --client nbd://10.77.0.1/data,nbd://10.77.0.2/data --patience 240 --confirm lab";
+    let drill = "drill --client nbd://10.77.0.1/data,nbd://10.77.0.2/data --recovery-timeout 240 --confirm lab";
     lab.run(0, &format!("{drill} --only moved"));
     reads("0");
     lab.run(0, drill);

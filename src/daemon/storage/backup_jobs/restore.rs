@@ -17,7 +17,7 @@ use tokio::process::Command;
 
 use super::Reporter;
 use crate::host::membership;
-use crate::storage::backups::worker_program;
+use crate::storage::backups::WORKER_PROGRAM;
 use crate::storage::node::Node;
 
 /// The name of the child process. Under this name, the program runs its arguments as a command of `shimai`.
@@ -79,7 +79,7 @@ async fn run_command(node: &Node, arguments: &[&str], reporter: &Reporter) -> Re
 }
 
 async fn run_child(node: &Node, arguments: &[&str], reporter: &Reporter) -> io::Result<ExitStatus> {
-    let mut command = Command::new(worker_program());
+    let mut command = Command::new(WORKER_PROGRAM);
     command.arg0(RESTORE_WORKER).args(arguments).env_clear().envs(shimai_backup::environment());
     command.envs(env::vars_os().filter(|(name, _)| name == "PATH" || name == "TMPDIR"));
     command.env("SHIMAI_RUN_DIR", node.run_dir()).env("SHIMAI_NODE", node.name());
