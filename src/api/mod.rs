@@ -13,6 +13,7 @@
 pub mod action;
 pub mod backup_target;
 mod client;
+mod construct;
 mod error;
 mod harm;
 pub mod http;
@@ -35,5 +36,4 @@ pub use reply::{Change, Effect, LostData, Progress, Reply};
 pub use request::{
     BackupQuery, ChangeOptions, ForwardBackup, OperationQuery, PrepareRestore, Request, Selection, Watch,
 };
-pub use shimai_model::build;
 pub use shimai_model::error_kind::ErrorKind;

@@ -9,7 +9,7 @@ use clap::builder::styling::{AnsiColor, Style};
 use shimai_api::view::{
     CauseView, ConsequenceView, CopyState, HealthStatus, NodeSummary, ServiceSummary, SummaryView, VolumeSummary,
 };
-use shimai_api::{ApiError, ErrorKind, Reply, Request, build};
+use shimai_api::{ApiError, ErrorKind, Reply, Request};
 use shimai_cluster::catalog::{format_age, format_size};
 use shimai_cluster::report::health::{Cause, Consequence};
 use shimai_model::text::table;
@@ -65,9 +65,9 @@ fn health(view: &SummaryView, has_color: bool) -> String {
     let style = if has_color { color.on_default().bold() } else { Style::new() };
     let mut text = format!("{style}{}{style:#}", translated(&format!("Health: {verdict}")));
     for CauseView { subjects, fact, command, consequences, .. } in view.causes.iter().cloned() {
-        let consequence = |ConsequenceView { subjects, fact, .. }| build!(Consequence { subjects, fact });
+        let consequence = |ConsequenceView { subjects, fact, .. }| Consequence { subjects, fact };
         let consequences = consequences.into_iter().map(consequence).collect();
-        let lines = build!(Cause { subjects, fact, command, consequences }).lines();
+        let lines = Cause { subjects, fact, command, consequences, ..Cause::default() }.lines();
         text += &translated(&format!("\n  * WARNING: {}", lines.join("\n      ")));
     }
     text

@@ -109,8 +109,12 @@ pub(super) fn copy_set(document: &Document, name: &str) -> Result<CopySet, CopyS
     let mut shortfalls = Vec::new();
     for (site, members) in (0..).zip(sites(name, &hosts)?) {
         for member in &members {
-            let mut host = CopyHost::default();
-            (host.node_id, host.is_diskless, host.site) = (member.me.node_id.number(), member.is_diskless(), site);
+            let host = CopyHost {
+                node_id: member.me.node_id.number(),
+                is_diskless: member.is_diskless(),
+                site,
+                ..CopyHost::default()
+            };
             set.hosts.insert(member.me.name.clone(), host);
         }
         let (wanted, copies) = (minimum(&members), members.iter().filter(|host| !host.is_diskless()).count());

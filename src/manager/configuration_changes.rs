@@ -8,7 +8,6 @@ use shimai_cluster::commands::{self, ConfigurationChange};
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::{Entry, Refusal};
-use shimai_model::build;
 use shimai_model::error_kind::ErrorKind;
 
 use super::admin::AdminError;
@@ -68,7 +67,8 @@ impl Manager {
             }
             Ok(())
         };
-        let first = build!(ReviewOptions { keeps_primaries: requester == Requester::Operator, ..options.clone() });
+        let mut first = options.clone();
+        first.keeps_primaries = requester == Requester::Operator;
         let mut verdict = self.commit_change(Subject::Cluster, Some(&first), &mut plan).await?;
         if !verdict.displaced.is_empty() {
             // The nodes are asked between two commits, because each records its clients before it replies.

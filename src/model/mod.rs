@@ -2,7 +2,6 @@
 //! names.
 
 pub mod backoff;
-mod build;
 pub mod copies;
 pub mod demo_build;
 pub mod destruction;

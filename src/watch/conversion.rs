@@ -29,5 +29,5 @@ pub(super) fn pool_usage(usage: &catalog::PoolUsage) -> PoolUsage {
 
 pub(super) fn measured_pool_usage(usage: &PoolUsage) -> catalog::PoolUsage {
     let PoolUsage { total, free, is_thin, used_percent, reads_zeroes, has_fast_snapshots, .. } = *usage;
-    build!(catalog::PoolUsage { total, free, is_thin, used_percent, reads_zeroes, has_fast_snapshots })
+    catalog::PoolUsage { total, free, is_thin, used_percent, reads_zeroes, has_fast_snapshots }
 }

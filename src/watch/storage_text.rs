@@ -285,9 +285,7 @@ mod tests {
             let mut operation = Operation::default();
             operation.kind = OperationKind::Replace;
             for (node, stage) in ["alpha", "bravo"].into_iter().zip(stages) {
-                let mut progress = Progress::default();
-                progress.stage = stage;
-                operation.nodes.insert(node.into(), progress);
+                operation.nodes.insert(node.into(), Progress { stage, ..Progress::default() });
             }
             let catalog = catalog(|volume| volume.operation = Some(operation));
             assert_eq!(facts(&catalog), [format!("`shimai volume replace-disk` {expected}")]);
@@ -297,8 +295,7 @@ mod tests {
     #[test]
     fn undone_operation_is_not_a_lasting_failure() {
         for (operation, is_lasting) in [(7, true), (8, false)] {
-            let mut failure = Failure::default();
-            (failure.operation, failure.reason) = (operation, "no room".into());
+            let failure = Failure { operation, reason: "no room".into(), kind: None };
             let catalog = catalog(|volume| volume.failure = Some(failure));
             assert_eq!(facts(&catalog).len(), usize::from(is_lasting));
             assert_eq!(last_undone(&catalog, "data").is_none(), is_lasting);
@@ -310,8 +307,7 @@ mod tests {
         for (is_thin, percent, disks, warnings) in
             [(true, 79, 1, 0), (true, 80, 0, 1), (false, 94, 1, 0), (false, 95, 1, 1), (false, 100, 0, 0)]
         {
-            let mut usage = PoolUsage::default();
-            (usage.is_thin, usage.used_percent) = (is_thin, percent);
+            let usage = build!(PoolUsage { is_thin, used_percent: percent });
             let pools = [build!(PoolView { usage: Some(usage), disks })];
             assert_eq!(crate::storage_view::pool_warnings(&pools).len(), warnings);
         }

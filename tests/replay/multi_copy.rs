@@ -119,9 +119,12 @@ impl Trio {
         (view.generations.base, view.has_minimum) = (BTreeMap::from([(0, BASE_GENERATION)]), true);
         let is_in_sync = [!has_diskless, true, !has_remote && !has_blank];
         for (node, name) in NAMES.into_iter().enumerate() {
-            let mut host = CopyHost::default();
-            host.node_id = node as u8;
-            (host.is_diskless, host.site) = (node == 0 && has_diskless, u8::from(node == 2 && has_remote));
+            let host = CopyHost {
+                node_id: node as u8,
+                is_diskless: node == 0 && has_diskless,
+                site: u8::from(node == 2 && has_remote),
+                ..CopyHost::default()
+            };
             view.set.hosts.insert(name.into(), host);
             view.counted.extend(is_in_sync[node].then(|| name.to_owned()));
         }
@@ -166,8 +169,7 @@ impl Trio {
             }
             11 => self.inject(first, rest(1)),
             12 => self.hosts[node].call(|resource, now, actions| {
-                let mut options = ChecksumOptions::default();
-                options.is_enabled = true;
+                let mut options = ChecksumOptions { is_enabled: true, ..ChecksumOptions::default() };
                 // The disks are too small for a table of the default shape.
                 options.geometry = Geometry::new(4, 1).expect("the geometry is valid");
                 resource.offer_healing();

@@ -43,16 +43,15 @@ pub(super) fn discarding_force(state: &ClusterState, volume: &str, node: &str, c
 }
 
 pub(super) fn new_host(node_id: u8, site: u8, is_diskless: bool) -> CopyHost {
-    let mut host = CopyHost::default();
-    (host.node_id, host.site, host.is_diskless) = (node_id, site, is_diskless);
-    host
+    CopyHost { node_id, site, is_diskless, ..CopyHost::default() }
 }
 
 /// A set with all `copies` in one site.
 pub(super) fn single_site(copies: &BTreeMap<String, VolumeCopy>) -> CopySet {
-    let mut set = CopySet::default();
-    set.hosts = copies.iter().map(|(node, copy)| (node.clone(), new_host(copy.node_id, 0, false))).collect();
-    set
+    CopySet {
+        hosts: copies.iter().map(|(node, copy)| (node.clone(), new_host(copy.node_id, 0, false))).collect(),
+        ..CopySet::default()
+    }
 }
 
 /// The minimum that the volume's options ask of a site with so many copies and diskless hosts, as in DRBD 9. It can

@@ -19,7 +19,7 @@ use shimai_model::copies::CopySet;
 use shimai_model::error_kind::ErrorKind;
 
 /// The member that rebuilds its cluster.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Survivor {
     /// The member's name.
     pub node: String,

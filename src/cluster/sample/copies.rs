@@ -27,8 +27,7 @@ impl Sample {
             let member = Member { number, kind, addresses, fingerprint: String::new(), incarnation: Some(INCARNATION) };
             sample.state.members.insert(node.into(), member);
             sample.report(Report::Joined { node: node.into(), daemon: Some(INCARNATION), at: None });
-            let mut host = CopyHost::default();
-            (host.node_id, host.site, host.is_diskless) = (node_id, site, node.starts_with('x'));
+            let host = CopyHost { node_id, site, is_diskless: node.starts_with('x'), ..CopyHost::default() };
             set.hosts.insert(node.into(), host);
         }
         set.minimums.insert(0, minimum);

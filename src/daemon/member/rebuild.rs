@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shimai_api::build;
 use shimai_cluster::catalog::{SurvivingCopy, SurvivingDisk, Survivor, is_former_copy, replaced_disks};
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_config::{Config, MemoryFiles};
@@ -165,17 +164,17 @@ async fn inspect(node: &Node, state: &ClusterState) -> Survivor {
         reads.spawn(boxed(async move {
             let volume = resource?.volumes.pop()?;
             let superblock = timeout(READ_TIMEOUT, generation_ids::read(&volume)).await.ok()?.ok()?;
-            let disk = build!(SurvivingDisk {
+            let disk = SurvivingDisk {
                 generation: superblock.generations.current.masked(),
                 size: superblock.effective_size_sectors * SECTOR_BYTES,
                 is_consistent: superblock.flags.contains(DeviceFlags::CONSISTENT),
                 is_up_to_date: superblock.flags.contains(DeviceFlags::WAS_UP_TO_DATE),
-            });
+            };
             Some((volume.disk?, disk))
         }));
     }
     let disks = reads.join_all().await.into_iter().flatten().collect();
-    build!(Survivor { node: node.name().into(), disks })
+    Survivor { node: node.name().into(), disks }
 }
 
 fn findings(state: &ClusterState, survivor: &Survivor) -> Vec<String> {

@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::path::Path;
 
 use shimai_config::Config;
-use shimai_model::build;
 use shimai_replica::AutomaticOptions;
 
 use super::node::Node;
@@ -33,7 +32,7 @@ fn defining_config<'a>(node: &Node, config: &'a Config, name: &str) -> Result<Co
 fn choose(config: &Config, name: &str, is_managed: bool, is_in_catalog: bool) -> AutomaticOptions {
     let is_unset = |options: &[&str]| !config.sets_any(name, options);
     let tunes_resync = is_in_catalog || config.explicit_value(name, &["resync-controller"]) == Some("auto");
-    build!(AutomaticOptions {
+    AutomaticOptions {
         disk_timeout: is_managed && is_unset(&["disk-timeout"]),
         request_timeout: is_managed && is_unset(&["timeout", "ko-count"]),
         ping: is_managed && is_unset(&["ping-int", "ping-timeout"]),
@@ -42,7 +41,7 @@ fn choose(config: &Config, name: &str, is_managed: bool, is_in_catalog: bool) ->
         resync_digests: tunes_resync,
         size: is_in_catalog,
         al_extents: is_in_catalog && is_unset(&["al-extents"]),
-    })
+    }
 }
 
 #[cfg(test)]
@@ -80,8 +79,7 @@ mod tests {
     #[test]
     fn an_explicit_option_wins_even_if_it_has_the_default_value() {
         let config = config("net { ko-count 7; }", "disk { disk-timeout 0; }");
-        let expected =
-            build!(AutomaticOptions { disk_timeout: false, request_timeout: false, ..AutomaticOptions::ALL });
+        let expected = AutomaticOptions { disk_timeout: false, request_timeout: false, ..AutomaticOptions::ALL };
         assert_eq!(choose(&config, "r0", true, true), expected);
     }
 }

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 use shimai_config::{Resource, Volume};
 use shimai_engine::ChecksumSpec;
-use shimai_model::build;
 use shimai_replica::ScrubOptions;
 
 pub(super) fn spec(volume: &Volume) -> ChecksumSpec {
@@ -15,7 +14,7 @@ pub(super) fn spec(volume: &Volume) -> ChecksumSpec {
 
 pub(super) fn scrub_options(volume: &Volume) -> ScrubOptions {
     let config = &volume.options.checksums;
-    build!(ScrubOptions { interval: config.scrub_interval, rate: config.scrub_rate })
+    ScrubOptions { interval: config.scrub_interval, rate: config.scrub_rate }
 }
 
 /// Copies the options of each volume that both resources have.

@@ -170,9 +170,7 @@ pub(crate) async fn record(node: &Node, manager: &Manager) -> Result<(), Catalog
 
 /// The record of a client of this node.
 pub(crate) fn record_of(node: &Node, client: &ClientIdentity) -> VolumeClient {
-    let mut record = VolumeClient::default();
-    (record.name, record.host) = (client.name.clone(), client.host.clone().unwrap_or_else(|| node.name().to_owned()));
-    record
+    VolumeClient { name: client.name.clone(), host: client.host.clone().unwrap_or_else(|| node.name().to_owned()) }
 }
 
 /// The session of a connection on the export port.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use shimai_api::ErrorKind;
 use shimai_api::action::ImportVolume;
-use shimai_api::{ErrorKind, build};
 use shimai_cluster::catalog::{
     Catalog, CatalogError, DEFAULT_POOL, Disk, DiskId, DiskRole, Import, Snapshot, SnapshotState, Volume,
 };
@@ -45,7 +45,11 @@ pub(crate) fn find(
     let condition = condition(&chosen, &found).min(best);
     let (mut settings, copies) = match chosen.role() {
         Some(DiskRole::Copy { settings, copies, .. }) => (Volume::clone(settings), *copies),
-        _ => (build!(Volume { uses_member_tls: true }), DEFAULT_COPIES),
+        _ => {
+            let mut settings = Volume::default();
+            settings.uses_member_tls = true;
+            (settings, DEFAULT_COPIES)
+        }
     };
     (settings.size, settings.pool) = (chosen.size().unwrap_or_default(), disk.pool.clone().unwrap_or_default());
     settings.options.remove(shimai_cluster::catalog::CHECKSUM_DISK_OPTION);
@@ -74,7 +78,10 @@ pub(crate) fn find(
     add_ancestors(node, catalog, &records, &mut snapshots)?;
     let has_layers = found.iter().any(|it| it.is_layer && snapshots.values().any(|(_, part)| part.id == it.id));
     let nodes = request.nodes.clone();
-    Ok((build!(Import { node: node.name().into(), disk, settings, snapshots, has_layers, nodes, copies }), condition))
+    Ok((
+        Import { node: node.name().into(), disk, settings, snapshots, has_layers, nodes, copies, ..Import::default() },
+        condition,
+    ))
 }
 
 /// Adds the disks that the layers among `snapshots` read, and that have lost their descriptions or their names. Outside the
@@ -95,9 +102,11 @@ fn add_ancestors(
             continue;
         };
         if snapshots.values().all(|(_, known)| known.id != parent.id) {
-            let at = Timestamp(child.at.0.saturating_sub(1));
-            let record =
-                build!(Snapshot { id: header.parent, at, size: header.parent_bytes, state: SnapshotState::Taken });
+            let mut record = Snapshot::default();
+            record.id = header.parent;
+            record.at = Timestamp(child.at.0.saturating_sub(1));
+            record.size = header.parent_bytes;
+            record.state = SnapshotState::Taken;
             snapshots.insert(format!("recovered-{}", parent.id), (record.clone(), parent.clone()));
             unvisited.push((record, parent.clone()));
         }
@@ -123,7 +132,11 @@ fn scan(node: &Node, catalog: &Catalog, request: &ImportVolume) -> Result<Unused
             }
             let path = disk.path.display().to_string();
             let volume = disk.description.as_ref().map_or(disk.label.as_str(), |it| it.disk.file_label()).to_owned();
-            let mut record = build!(Disk { id: disk.id, volume, pool: Some(pool.into()), path: path.clone() });
+            let mut record = Disk::default();
+            record.id = disk.id;
+            record.volume = volume;
+            record.pool = Some(pool.into());
+            record.path = path.clone();
             if disk.is_layer {
                 record.path = storage.image_path(&record)?.display().to_string();
             }

@@ -8,7 +8,6 @@ use std::time::Duration;
 use shimai_checksums::{ChecksumOptions, Outcome, Request};
 use shimai_io::block_file::BlockFile;
 use shimai_io::clock;
-use shimai_model::build;
 use shimai_model::names::AUTOMATIC_CHECKSUM_DISK;
 use shimai_model::time::Instant;
 use shimai_model::units::{BLOCK_BYTES, SECTOR_BYTES, Sector, SectorRange};
@@ -143,12 +142,13 @@ impl ResourceLoop {
             cache_bytes.unwrap_or(0)
         };
         let opened = self.disks.opened(volume).and_then(|opened| opened.checksums.as_ref());
-        let options = build!(ChecksumOptions {
+        let options = ChecksumOptions {
             is_enabled,
             own_disk_bytes: disk.map(|_| opened.map_or(0, BlockFile::size)),
             // An audit needs room for the pages of a region.
-            cache_pages: (cache_bytes / BLOCK_BYTES).max(CACHE_PAGES_MIN) as usize
-        });
+            cache_pages: (cache_bytes / BLOCK_BYTES).max(CACHE_PAGES_MIN) as usize,
+            ..ChecksumOptions::default()
+        };
         if is_enabled {
             self.resource.offer_healing();
         }

@@ -38,7 +38,6 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use shimai_checksums::{Entry, Finding, Notice};
 use shimai_control::checksums::ChecksumStatus;
-use shimai_model::build;
 use shimai_model::ids::CommandId;
 use shimai_model::time::{Instant, earlier};
 use shimai_model::units::{BLOCK_BYTES, SectorRange};
@@ -205,7 +204,7 @@ impl Healing {
         let (scrub, counters) = (self.scrub.status(blocks), &self.shared.counters);
         let unhealed = bad.iter().filter(|block| !self.scrub.is_untried(**block));
         let is_busy = scrub.is_busy || self.has_jobs();
-        build!(ChecksumStatus {
+        ChecksumStatus {
             volume,
             healed_blocks: counters.healed,
             corrected_blocks: counters.corrected,
@@ -215,7 +214,7 @@ impl Healing {
             bad_offsets: unhealed.take(OFFSETS_MAX).map(|block| block * BLOCK_BYTES).collect(),
             is_busy,
             ..scrub
-        })
+        }
     }
 }
 

@@ -11,7 +11,6 @@ use shimai_checksums::{Amendment, Finding, Notice};
 use shimai_control::checksums::ChecksumStatus;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_metadata::scrub_record::{SCRUB_RANGES_MAX, ScrubRecord};
-use shimai_model::build;
 use shimai_model::ids::CommandId;
 use shimai_model::state::DiskState;
 use shimai_model::time::{Instant, earlier};
@@ -159,13 +158,14 @@ impl Scrub {
     }
 
     pub(super) fn status(&self, blocks: u64) -> ChecksumStatus {
-        build!(ChecksumStatus {
+        ChecksumStatus {
             undecided_blocks: self.undecided_blocks(),
             is_table_new: self.record.is_table_new,
             is_busy: self.has_work(),
             scrub_percent: self.record.next_block.map(|next| (100 * next.min(blocks) / blocks.max(1)) as u8),
-            scrubbed_at_s: self.record.ended_at_s
-        })
+            scrubbed_at_s: self.record.ended_at_s,
+            ..ChecksumStatus::default()
+        }
     }
 
     pub(super) fn on_notice(&mut self, now: Instant, notice: Notice) {

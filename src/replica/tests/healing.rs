@@ -1,7 +1,6 @@
 //! Block checksums on a pair whose peer has none, as kernel DRBD, unless a test adds the healing feature.
 
 use shimai_checksums::{ChecksumOptions, Entry, block_crc};
-use shimai_model::build;
 use shimai_wire::healing_message::{BlockReport, HealingMessage, Report};
 
 use super::*;
@@ -25,7 +24,7 @@ fn checked(mut settings: Settings) -> Fixture {
 
 fn restart(fixture: &mut Fixture) {
     fixture.resource = Resource::new(fixture.settings.clone());
-    let options = build!(ChecksumOptions { is_enabled: true });
+    let options = ChecksumOptions { is_enabled: true, ..ChecksumOptions::default() };
     fixture.resource.set_checksum_options(fixture.now, 0, options, &mut Vec::new());
     let options = ScrubOptions { rate: Some(10 << 10), ..ScrubOptions::default() };
     fixture.resource.set_scrub_options(fixture.now, 0, options, Duration::from_secs(START_TIME), &mut Vec::new());
@@ -231,7 +230,8 @@ fn resync_sends_the_older_version_of_an_unflushed_block_only_if_the_source_has_s
         fixture.peer_sends(Stream::Data, &Packet::ResyncDataRequest(request));
         report_marked_block(&mut fixture, &[older; 4096]);
 
-        let (options, mut actions) = (build!(ChecksumOptions { is_enabled: keeps_checksums }), Vec::new());
+        let (options, mut actions) =
+            (ChecksumOptions { is_enabled: keeps_checksums, ..ChecksumOptions::default() }, Vec::new());
         fixture.resource.set_checksum_options(fixture.now, 0, options, &mut actions);
         let events: Vec<_> = actions.into_iter().filter_map(|action| fixture.perform(action)).collect();
         events.into_iter().for_each(|event| fixture.event(event));

@@ -2,7 +2,6 @@
 
 use shimai_control::status::{ResourceStatus, samples};
 use shimai_control::vitals::Vitals;
-use shimai_model::build;
 use shimai_model::state::{DiskState, Role};
 
 use super::*;
@@ -13,14 +12,14 @@ use crate::{Report, ResourceReport};
 
 /// Two synchronous copies, an asynchronous one, and a diskless host.
 fn healthy() -> CopyStatus {
-    let copy = |node: &str| build!(CopyDetail { node: node.into(), is_synchronized: Some(true) });
+    let copy = |node: &str| CopyDetail { node: node.into(), is_synchronized: Some(true), ..CopyDetail::default() };
     let copies = vec![
-        build!(CopyDetail { is_in_sync_set: true, ..copy("a") }),
-        build!(CopyDetail { is_in_sync_set: true, ..copy("b") }),
-        build!(CopyDetail { is_asynchronous: true, site: 1, lag_ms: Some(1250), ..copy("far") }),
-        build!(CopyDetail { is_diskless: true, ..copy("client") }),
+        CopyDetail { is_in_sync_set: true, ..copy("a") },
+        CopyDetail { is_in_sync_set: true, ..copy("b") },
+        CopyDetail { is_asynchronous: true, site: 1, lag_ms: Some(1250), ..copy("far") },
+        CopyDetail { is_diskless: true, ..copy("client") },
     ];
-    build!(CopyStatus { primary: Some("a".into()), minimum: 2, copies })
+    CopyStatus { primary: Some("a".into()), minimum: 2, copies, ..CopyStatus::default() }
 }
 
 #[test]
@@ -37,8 +36,8 @@ fn asynchronous_copy_and_diskless_host_are_no_problem() {
 
 #[test]
 fn warnings_name_the_copy_that_holds_replies_and_the_outvoted_one() {
-    let verify = build!(VerifyStatus { outvoted_kib: [("b".into(), 8)].into() });
-    let status = build!(CopyStatus { awaited: vec!["b".into()], verify: vec![verify], ..healthy() });
+    let verify = VerifyStatus { outvoted_kib: [("b".into(), 8)].into(), ..VerifyStatus::default() };
+    let status = CopyStatus { awaited: vec!["b".into()], verify: vec![verify], ..healthy() };
     let facts: Vec<String> = warnings("r", &status).into_iter().map(|warning| warning.fact).collect();
     assert_eq!(
         facts,
@@ -93,7 +92,7 @@ fn only_other_copy_is_healthy_if_it_is_asynchronous() {
 #[test]
 fn next_command_fits_the_state_of_the_copy_and_never_repeats_why_on_this_node() {
     let command = |own: &str, is_offline, is_resyncing| {
-        let mut status = build!(CopyStatus { node: own.into(), ..healthy() });
+        let mut status = CopyStatus { node: own.into(), ..healthy() };
         let copy = &mut status.copies[1];
         (copy.reason, copy.is_offline, copy.is_resyncing) = (Some("a reason".into()), is_offline, is_resyncing);
         warnings("r", &status).remove(0).command
@@ -106,6 +105,6 @@ fn next_command_fits_the_state_of_the_copy_and_never_repeats_why_on_this_node() 
 
 #[test]
 fn status_says_that_writes_wait_below_the_minimum() {
-    let lines = status_lines("r", &build!(CopyStatus { lacks_quorum: true, ..healthy() }));
+    let lines = status_lines("r", &CopyStatus { lacks_quorum: true, ..healthy() });
     assert_eq!(lines[1], "r: fewer than 2 copies are in sync and reachable, so no write is acknowledged");
 }

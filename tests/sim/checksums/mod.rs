@@ -106,11 +106,14 @@ impl Checksums {
     }
 
     fn options(&self, is_enabled: bool) -> ChecksumOptions {
-        let mut options = ChecksumOptions::default();
-        (options.is_enabled, options.geometry, options.cache_pages) = (is_enabled, self.geometry, self.cache_pages);
-        options.write_back_after = Duration::from_nanos(self.write_back_after);
-        options.close_after = Duration::from_nanos(self.close_after);
-        options
+        ChecksumOptions {
+            is_enabled,
+            geometry: self.geometry,
+            cache_pages: self.cache_pages,
+            write_back_after: Duration::from_nanos(self.write_back_after),
+            close_after: Duration::from_nanos(self.close_after),
+            ..ChecksumOptions::default()
+        }
     }
 
     fn anchor(&self, host: usize, usable_bytes: u64) -> Anchor {

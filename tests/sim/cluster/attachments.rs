@@ -222,8 +222,7 @@ impl Attachments {
 fn adopt(edit: &mut Edit<'_>, hosts: &BTreeMap<usize, (&'static str, bool)>) {
     let mut volume = Volume::default();
     for (host, (node, has_copy)) in hosts {
-        let mut copy = VolumeCopy::default();
-        copy.member = *host as u64 + 1;
+        let copy = VolumeCopy { member: *host as u64 + 1, ..VolumeCopy::default() };
         if *has_copy { &mut volume.copies } else { &mut volume.diskless_hosts }.insert((*node).to_owned(), copy);
     }
     edit.catalog.volumes.insert(RESOURCE.into(), volume);

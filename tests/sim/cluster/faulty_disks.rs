@@ -48,9 +48,7 @@ pub(super) fn has_only_readers(sim: &ClusterSimulation) -> bool {
 
 /// The options of a managed resource that sets no timeout.
 pub(crate) fn automatic_timeouts() -> AutomaticOptions {
-    let mut options = AutomaticOptions::default();
-    (options.disk_timeout, options.request_timeout, options.ping) = (true, true, true);
-    options
+    AutomaticOptions { disk_timeout: true, request_timeout: true, ping: true, ..AutomaticOptions::default() }
 }
 
 /// Runs the scenario that the seed selects. The fault lasts through the random faults that follow.

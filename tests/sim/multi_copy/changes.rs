@@ -59,9 +59,11 @@ impl Simulation {
         let Some(mut set) = self.unchanging_copies().map(|copies| copies.set.clone()) else { return };
         let is_spare = |host: &HostId| !set.hosts.contains_key(NAMES[*host]) && self.is_banned_and_stopped(*host);
         let Some(host) = (0..self.hosts.len()).find(is_spare) else { return };
-        let mut entry = CopyHost::default();
-        entry.node_id = (0..).find(|id| set.hosts.values().all(|it| it.node_id != *id)).expect("an id is free");
-        entry.site = replaces.and_then(|old| set.site_of(NAMES[old])).unwrap_or(set.site);
+        let entry = CopyHost {
+            node_id: (0..).find(|id| set.hosts.values().all(|it| it.node_id != *id)).expect("an id is free"),
+            site: replaces.and_then(|old| set.site_of(NAMES[old])).unwrap_or(set.site),
+            ..CopyHost::default()
+        };
         let change = Change::Add { host, entry, replaces };
         change.apply(&mut set);
         if set.check().is_ok() && replaces.is_none_or(|old| old != host && set.has_copy(NAMES[old])) {

@@ -526,10 +526,12 @@ fn draw_set(features: Features, origin: Origin, has_majority: bool, rng: &mut Rn
     let local = local.min(room);
     let mut set = CopySet::default();
     for (host, name) in NAMES.iter().enumerate().take(local + remote + usize::from(features.diskless)) {
-        let mut entry = CopyHost::default();
-        entry.node_id = host as u8;
-        entry.site = u8::from((local..local + remote).contains(&host));
-        entry.is_diskless = host == local + remote;
+        let entry = CopyHost {
+            node_id: host as u8,
+            site: u8::from((local..local + remote).contains(&host)),
+            is_diskless: host == local + remote,
+            ..CopyHost::default()
+        };
         set.hosts.insert((*name).to_owned(), entry);
     }
     set_minimums(&mut set, has_majority, |_| true);

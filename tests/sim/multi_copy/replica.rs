@@ -388,9 +388,7 @@ impl Simulation {
             peers: peers.iter().map(|peer| peer.name.clone()).collect(),
             volumes: (0..self.profile.volumes as u16).collect(),
         };
-        let mut options = MultiCopyOptions::default();
-        options.fails_without_quorum = self.profile.fails_without_quorum;
-        options.is_alone = is_alone;
+        let options = MultiCopyOptions { fails_without_quorum: self.profile.fails_without_quorum, is_alone };
         let mut resource =
             if is_multi_copy { Resource::new_multi_copy(settings, options) } else { Resource::new(settings) };
         let now = self.clock(host);

@@ -230,22 +230,29 @@ impl Controller {
         let minimum = copies.minimum(copies.serving_site(record));
         let is_reachable =
             |node: &&String| **node == self.node || !(offline.contains(*node) || facts.unreachable.contains(*node));
-        let mut view = GrantView::default();
-        (view.handshake, view.starts, view.epoch) = (own, starts, epoch);
-        view.holder = record.holder.as_ref().map(|holder| holder.node.clone());
-        view.is_forced = record.forced.last().is_some_and(|forced| forced.epoch == epoch);
-        view.was_discarded = record.forced.iter().any(|forced| forced.lost.contains(&self.node));
-        view.is_merge_of_discard =
-            record.forced.last().is_some_and(|it| it.lost.contains(&self.node) && it.epoch > copies.merge_epoch);
-        (view.set, view.generations) = (copies.set.clone(), copies.generations(record));
-        view.required = counted.iter().cloned().chain(facts.joining.clone()).collect();
-        view.sources = record.candidates(|node| state.start_of(node)).into_iter().map(str::to_owned).collect();
-        view.has_minimum = counted.len() >= minimum;
-        view.lacks_quorum = !counted.is_empty() && counted.iter().filter(is_reachable).count() < minimum;
-        view.may_clear_uncompared = record.holder.is_some() && copies.merge_epoch == epoch;
-        view.asks_for_reach = facts.asks_for_reach;
-        (view.counted, view.offline) = (counted, offline);
-        Some(view)
+        Some(GrantView {
+            handshake: own,
+            starts,
+            epoch,
+            holder: record.holder.as_ref().map(|holder| holder.node.clone()),
+            is_forced: record.forced.last().is_some_and(|forced| forced.epoch == epoch),
+            was_discarded: record.forced.iter().any(|forced| forced.lost.contains(&self.node)),
+            is_merge_of_discard: record
+                .forced
+                .last()
+                .is_some_and(|it| it.lost.contains(&self.node) && it.epoch > copies.merge_epoch),
+            set: copies.set.clone(),
+            generations: copies.generations(record),
+            required: counted.iter().cloned().chain(facts.joining.clone()).collect(),
+            sources: record.candidates(|node| state.start_of(node)).into_iter().map(str::to_owned).collect(),
+            has_minimum: counted.len() >= minimum,
+            lacks_quorum: !counted.is_empty() && counted.iter().filter(is_reachable).count() < minimum,
+            may_clear_uncompared: record.holder.is_some() && copies.merge_epoch == epoch,
+            asks_for_reach: facts.asks_for_reach,
+            counted,
+            offline,
+            ..GrantView::default()
+        })
     }
 
     /// Completes a waiting `Disk` step, or releases a grant under which the replica cannot become Primary. The resource is up.

@@ -93,10 +93,12 @@ impl CopyRecord {
     /// The data generations, with the base from `record`.
     #[must_use]
     pub fn generations(&self, record: &Record) -> CopyGenerations {
-        let mut generations = CopyGenerations::default();
-        (generations.base, generations.oldest) = (record.current(), self.oldest.clone());
-        (generations.number, generations.merge_number) = (self.number, self.merge_number);
-        generations
+        CopyGenerations {
+            base: record.current(),
+            oldest: self.oldest.clone(),
+            number: self.number,
+            merge_number: self.merge_number,
+        }
     }
 
     /// The smallest in-sync set with which a holder in `site` acknowledges writes; 1 while the minimum is waived.

@@ -17,7 +17,6 @@ use parking_lot::Mutex;
 use shimai_config::{Config, OnNoData, Resource};
 use shimai_engine::{MultiCopySpec, PeerSpec};
 use shimai_manager::Manager;
-use shimai_model::build;
 use shimai_model::copies::CopySet;
 use shimai_replica::MultiCopyOptions;
 
@@ -104,7 +103,7 @@ pub(crate) fn prepare_start(
             manager.report_copies(&name, report);
         }
     };
-    let options = build!(MultiCopyOptions { fails_without_quorum: fails_without_quorum(resource), is_alone });
+    let options = MultiCopyOptions { fails_without_quorum: fails_without_quorum(resource), is_alone };
     Ok(Some(MultiCopySpec { options, resync_hook: node.resync_hook.get().cloned(), on_report: Arc::new(on_report) }))
 }
 

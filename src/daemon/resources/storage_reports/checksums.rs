@@ -95,7 +95,6 @@ impl ChecksumTracker {
 
 #[cfg(test)]
 mod tests {
-    use shimai_model::build;
 
     use super::*;
 
@@ -120,8 +119,9 @@ mod tests {
     fn damage_that_a_scrub_or_a_verify_heals_is_a_finding_until_the_next_one() {
         for (reader, scrub_percent) in [(Reader::Clients, Some(50)), (Reader::Verify, None), (Reader::Peer, None)] {
             let mut tracker = ChecksumTracker::default();
-            let healing = build!(ChecksumStatus { healed_blocks: 9, scrub_percent });
-            let scrubbed = |at| build!(ChecksumStatus { healed_blocks: 12, scrubbed_at_s: Some(at) });
+            let healing = ChecksumStatus { healed_blocks: 9, scrub_percent, ..ChecksumStatus::default() };
+            let scrubbed =
+                |at| ChecksumStatus { healed_blocks: 12, scrubbed_at_s: Some(at), ..ChecksumStatus::default() };
             let findings = [ChecksumStatus::default(), healing, scrubbed(1), scrubbed(2)].map(|status| {
                 tracker.observe(Some(&status), reader, Timestamp(9));
                 tracker.findings().unwrap().1
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn bad_blocks_are_an_event_only_after_the_verify_that_may_heal_them() {
         let mut tracker = ChecksumTracker::default();
-        let status = build!(ChecksumStatus { bad_blocks: 3, bad_offsets: vec![0] });
+        let status = ChecksumStatus { bad_blocks: 3, bad_offsets: vec![0], ..ChecksumStatus::default() };
         let events = [Reader::Verify, Reader::Clients].map(|it| tracker.observe(Some(&status), it, Timestamp(9)).len());
         assert_eq!(events, [0, 1]);
     }
@@ -143,7 +143,7 @@ mod tests {
         let mut tracker = ChecksumTracker::default();
         for (scrubbed_at_s, count) in [(None, 1), (Some(9), 0)] {
             tracker.observe(
-                Some(&build!(ChecksumStatus { lost_checksums: 7, scrubbed_at_s })),
+                Some(&ChecksumStatus { lost_checksums: 7, scrubbed_at_s, ..ChecksumStatus::default() }),
                 Reader::Clients,
                 Timestamp(9),
             );
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn scrub_from_before_the_attach_is_no_event() {
-        let status = build!(ChecksumStatus { scrubbed_at_s: Some(1) });
+        let status = ChecksumStatus { scrubbed_at_s: Some(1), ..ChecksumStatus::default() };
         assert!(ChecksumTracker::default().observe(Some(&status), Reader::Clients, Timestamp(5)).is_empty());
     }
 }

@@ -1,7 +1,7 @@
 //! The commands that choose the Primary of a volume: `volume attach`, `volume detach` and `volume move`.
 
+use shimai_api::Note;
 use shimai_api::action::{AttachVolume, DetachVolume, MoveVolume};
-use shimai_api::{Note, build};
 use shimai_cluster::catalog::forwarded_attachments::{self, Purpose, attached_name};
 use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, NewCopy, NodeOffers};
 use tokio::time::Instant;
@@ -23,7 +23,7 @@ impl Run<'_> {
             catalog::plan_attach(edit, name, (node, request.owner.as_deref()), offers)?;
             edit.volume(name)?.awaits_format = stays_unformatted;
             if is_new_host {
-                check_new_host(edit, name, &build!(NewCopy { node: node.into() }))?;
+                check_new_host(edit, name, &NewCopy { node: node.into(), ..NewCopy::default() })?;
             }
             if !request.force {
                 catalog::check_copies_agree(edit.state, name, node)?;

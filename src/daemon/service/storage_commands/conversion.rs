@@ -8,12 +8,12 @@ pub(super) fn new_volume(request: &CreateVolume) -> NewVolume {
     let CreateVolume { name, pool, nodes, copies, mount, fs, vip, options, .. } = request.clone();
     let (options, is_multi_copy) = (options.into_iter().collect(), request.multi_copy);
     let clone_size = request.size.filter(|_| request.source.is_some());
-    build!(NewVolume { name, pool, nodes, copies, mount, fs, vip, options, is_multi_copy, clone_size })
+    NewVolume { name, pool, nodes, copies, mount, fs, vip, options, is_multi_copy, clone_size, ..NewVolume::default() }
 }
 
 pub(super) fn new_copy(request: &AddCopy) -> NewCopy {
     let AddCopy { node, pool, asynchronous, diskless, site_of, address, replaces, .. } = request.clone();
-    build!(NewCopy { node, pool, is_asynchronous: asynchronous, is_diskless: diskless, site_of, address, replaces })
+    NewCopy { node, pool, is_asynchronous: asynchronous, is_diskless: diskless, site_of, address, replaces }
 }
 
 pub(super) fn stored_job(job: Job) -> JobKind {

@@ -7,7 +7,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::server::ParsedCertificate;
 use shimai_api::action::{ExportVolume, UnexportVolume};
-use shimai_api::{ErrorKind, Note, Warning, build};
+use shimai_api::{ErrorKind, Note, Warning};
 use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, NewExport};
 use shimai_cluster::state::ClusterState;
 use shimai_engine::fingerprint;
@@ -30,7 +30,7 @@ pub(super) async fn export(
 ) -> Result<(), CatalogError> {
     let ExportVolume { volume: name, client, certificate, read_only, shared, address, port, .. } = request.clone();
     let fingerprint = certificate.as_deref().map(fingerprint_of).transpose()?;
-    let new = build!(NewExport { client, fingerprint, is_read_only: read_only, is_shared: shared, address, port });
+    let new = NewExport { client, fingerprint, is_read_only: read_only, is_shared: shared, address, port };
     let plan = |edit: &mut Edit<'_>| {
         let is_changed = catalog::export_volume(edit, &name, &new)?;
         Ok((is_changed, edit.volume(&name)?.exports[&new.client].clone()))

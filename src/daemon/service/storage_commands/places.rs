@@ -121,12 +121,12 @@ async fn is_source(directory: &str, source: Option<String>) -> bool {
 #[cfg(test)]
 mod tests {
     use shimai_cluster::catalog::Mount;
-    use shimai_model::build;
 
     use super::*;
 
     fn mounted_volume(copies: &[(&str, Option<&str>)]) -> Volume {
-        let mut volume = build!(Volume { mount: Some(build!(Mount { directory: "/srv".into() })) });
+        let mut volume = Volume::default();
+        volume.mount = Some(Mount { directory: "/srv".into(), ..Mount::default() });
         for (node, pool) in copies {
             volume.copies.entry((*node).into()).or_default().disk.pool = pool.map(str::to_owned);
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 use shimai_api::action::{CreateVolume, DeleteSnapshot, Rollback, SnapshotName};
-use shimai_api::{Action, ChangeOptions, ErrorKind, Note, Warning, build};
+use shimai_api::{Action, ChangeOptions, ErrorKind, Note, Warning};
 use shimai_cluster::catalog::{
     self, CatalogError, Goal, OperationKind, RequestKey, RequestRecord, SnapshotState, Submission, Target, Volume,
 };
@@ -43,16 +43,17 @@ pub(super) fn submission(
     if options.volume_id.is_some() && volume.is_none() || options.snapshot_id.is_some() && snapshot.is_none() {
         return Err(CatalogError::usage("an expected id needs a request on an existing volume or snapshot"));
     }
-    let record = build!(RequestRecord {
+    let record = RequestRecord {
         command: action.command().into(),
         volume: action.volume().map(str::to_owned),
         object: action.object().map(str::to_owned),
         caller: caller.name.clone(),
         spares_users: !action.is_forced(),
-        key: options.key.clone().map(|text| build!(RequestKey { text, digest: digest(action, options) })),
-    });
+        key: options.key.clone().map(|text| RequestKey { text, digest: digest(action, options) }),
+        ..RequestRecord::default()
+    };
     let snapshot = volume.zip(snapshot).zip(options.snapshot_id);
-    Ok(build!(Submission {
+    Ok(Submission {
         record,
         target,
         expected_volume: volume.zip(options.volume_id).map(|(name, id)| (name.into(), id.0)),
@@ -60,7 +61,7 @@ pub(super) fn submission(
         needs_data: needs_data(action),
         needs_record: options.no_wait,
         received_by: (!caller.is_local).then(|| node.name().to_owned()),
-    }))
+    })
 }
 
 fn needs_data(action: &Action) -> bool {
@@ -228,6 +229,8 @@ fn differences(volume: &Volume, request: &CreateVolume) -> Result<Vec<String>, C
 
 #[cfg(test)]
 mod tests {
+    use shimai_api::build;
+
     use super::*;
 
     #[test]

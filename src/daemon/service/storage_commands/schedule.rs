@@ -2,7 +2,7 @@
 
 use shimai_api::action::{DeleteSchedule, SetSchedule};
 use shimai_api::view::Job;
-use shimai_api::{ErrorKind, Note, Warning, build};
+use shimai_api::{ErrorKind, Note, Warning};
 use shimai_backup::Location;
 use shimai_backup::encryption::check_recipients;
 use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, Schedule, ScheduleId, ScheduleSettings};
@@ -27,8 +27,17 @@ pub(super) async fn set(context: &Context, state: &ClusterState, request: &SetSc
     let location = directory.map(|it| Location::parse(it.as_ref())).transpose();
     let directory = location.map_err(|error| CatalogError::usage(error.to_string()))?.map(|it| it.to_string());
     check_recipients(&recipients).map_err(|error| CatalogError::usage(error.to_string()))?;
-    let mut settings =
-        build!(ScheduleSettings { every_seconds, at, keep, directory, with, recipients, stall_seconds, from_snapshot });
+    let mut settings = ScheduleSettings {
+        every_seconds,
+        at,
+        keep,
+        directory,
+        with,
+        recipients,
+        stall_seconds,
+        from_snapshot,
+        ..ScheduleSettings::default()
+    };
     settings.check_every_seconds = request.check_every_seconds;
     let id = id(request.job, request.name.as_deref());
     let has_no_backups = has_no_backups(context, state, request).await?;

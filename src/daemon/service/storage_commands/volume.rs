@@ -159,15 +159,14 @@ impl<'a> Run<'a> {
         let needs = Needs::of(name, &volume).with_new_address();
         let offers = probe::offers(&self.manager, before, Some(&needs), pool_on).await;
         let location = wanted.from_source.as_ref().or(wanted.from_backup.as_ref());
-        let intent = location.filter(|_| wanted.awaits_restore).map(|backup| {
-            shimai_model::build!(RestoreIntent {
-                node: self.waiter.node.name().to_owned(),
-                backup: backup.clone(),
-                mount: wanted.mount.clone(),
-                fs: request.fs.clone(),
-                size: wanted.final_size,
-                import: import.clone()
-            })
+        let intent = location.filter(|_| wanted.awaits_restore).map(|backup| RestoreIntent {
+            node: self.waiter.node.name().to_owned(),
+            backup: backup.clone(),
+            mount: wanted.mount.clone(),
+            fs: request.fs.clone(),
+            size: wanted.final_size,
+            import: import.clone(),
+            ..RestoreIntent::default()
         });
         // The first volume of a new cluster is often a restored one.
         let level = if intent.is_some() { self.manager.supported_level().await } else { SupportedLevel::default() };

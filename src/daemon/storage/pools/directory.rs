@@ -167,8 +167,7 @@ impl DirectoryPool<'_> {
         // The default pool's directory is created with its first disk.
         let path = files::nearest_existing(&self.path)?.unwrap_or(&self.path);
         let (total, available) = self.space(path).map_err(failed("read", path))?;
-        let mut usage = PoolUsage::default();
-        usage.has_fast_snapshots = reflink::is_supported(path);
+        let mut usage = PoolUsage { has_fast_snapshots: reflink::is_supported(path), ..PoolUsage::default() };
         let promised = self.promised_bytes(FileSystemId::of(path), usage.has_fast_snapshots)?;
         (usage.total, usage.free) = (total, available.saturating_sub(promised));
         usage.used_percent =

@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn only_short_resyncs_continue_in_a_nearly_full_pool() {
         for (used_percent, free, expected) in [(90, 100, ""), (95, 0, "ab"), (99, 0, "abc")] {
-            let usage = shimai_model::build!(PoolUsage { total: 1000, free, is_thin: true, used_percent });
+            let usage = PoolUsage { total: 1000, free, is_thin: true, used_percent, ..PoolUsage::default() };
             let paused = resyncs_to_pause(&usage, vec![(u64::MAX, "a"), (15, "b"), (10, "c")]);
             assert_eq!(String::from_iter(paused), expected);
         }

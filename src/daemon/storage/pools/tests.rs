@@ -267,7 +267,8 @@ fn copy_stops_before_it_fills_a_thin_pool() {
     let (source, target) = (fixture.path("source"), fixture.path("target"));
     fs::write(&source, vec![9; 8 * MIB as usize]).and_then(|()| fs::write(&target, "")).unwrap();
     let written = || fs::metadata(&target).unwrap().len();
-    let measure = || Ok(shimai_model::build!(PoolUsage { total: 100 * MIB, free: 9 * MIB - written(), is_thin: true }));
+    let measure =
+        || Ok(PoolUsage { total: 100 * MIB, free: 9 * MIB - written(), is_thin: true, ..PoolUsage::default() });
     let result = copy_file(&source, &target, 8 * MIB, true, WriteBudget::new("thin", &measure), &|_| true);
     assert!(matches!(result, Err(PoolError::WouldFill { .. })) && written() == 3 * MIB, "{result:?}");
 }

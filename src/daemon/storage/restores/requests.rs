@@ -12,7 +12,6 @@ use shimai_control::Response;
 use shimai_io::random::random_u64;
 use shimai_io::retry::{Importance, Retry};
 use shimai_io::task::{spawn, spawn_blocking};
-use shimai_model::build;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -103,11 +102,7 @@ async fn record_source(node: &Node, name: &str, source: RestoredFrom) -> Result<
     let Some(manager) = manager_of(node, name) else { return Ok(()) };
     let RestoredFrom { volume_id, checkpoint, history } = source;
     let record = |edit: &mut Edit<'_>| {
-        catalog::record_source_backup(
-            edit,
-            name,
-            build!(SourceBackup { volume_id, checkpoint, history: history.clone() }),
-        );
+        catalog::record_source_backup(edit, name, SourceBackup { volume_id, checkpoint, history: history.clone() });
         Ok(())
     };
     manager.update_catalog(record).await

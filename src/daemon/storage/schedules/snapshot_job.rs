@@ -161,8 +161,7 @@ async fn measure_before(manager: &Manager, record: &Volume) -> Vec<PoolChange> {
         if catalog::is_online(&state, node)
             && let Ok(usage) = pools::usage_on(manager, node, pool).await
         {
-            let mut change = PoolChange::default();
-            (change.node, change.pool, change.before) = (node.clone(), pool.clone(), usage);
+            let change = PoolChange { node: node.clone(), pool: pool.clone(), before: usage, ..PoolChange::default() };
             all.push(change);
         }
     }

@@ -8,7 +8,6 @@ use shimai_cluster::catalog::{Disk, DiskId};
 use shimai_engine::LayerRequest;
 use shimai_io::clock;
 use shimai_manager::Manager;
-use shimai_model::build;
 use shimai_snapshot_chain::Chain;
 use tokio::sync::oneshot;
 
@@ -87,7 +86,10 @@ pub(super) async fn measure(
     let record = state.catalog().volume(&volume)?;
     let origin = record.copies.get(node.name()).ok_or(SnapshotError::NotRunning)?.disk.clone();
     let name = origin.pool.clone().unwrap_or_else(|| record.pool.clone());
-    let disk = build!(Disk { id: part.unwrap_or_default(), volume: volume.clone(), pool: Some(name.clone()) });
+    let mut disk = Disk::default();
+    disk.id = part.unwrap_or_default();
+    disk.volume = volume.clone();
+    disk.pool = Some(name.clone());
     let (pool, size, has_checksums) = (pool_of(&node, &state, &disk)?, record.size, record.has_checksums());
     let running = node.find(&volume);
     let (cost, parent) = blocking(move || {

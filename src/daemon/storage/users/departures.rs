@@ -136,8 +136,12 @@ mod tests {
             (Services::Others, None, "a", (1, 0)),
             (Services::None, Some(true), "10.0.0.9", (0, 1)),
         ] {
-            let volume = vip.map(|vip| build!(catalog::Volume { vip: vip.then(|| "10.0.0.100/24".into()) }));
-            let clients = vec![("client".into(), build!(VolumeClient { host: client_host.into() }))];
+            let volume = vip.map(|vip| {
+                let mut volume = catalog::Volume::default();
+                volume.vip = vip.then(|| "10.0.0.100/24".into());
+                volume
+            });
+            let clients = vec![("client".into(), VolumeClient { host: client_host.into(), ..VolumeClient::default() })];
             let local = LocalUsers { processes: vec!["sh".into()], has_device: true, clients, ..LocalUsers::default() };
             let found = judge("data", volume.as_ref(), "a", services, local);
             let ended = found.iter().filter(|it| matches!(it, Warning::ProgramEnded { .. })).count();

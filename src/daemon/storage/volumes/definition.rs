@@ -443,8 +443,7 @@ mod tests {
         let mut volume = volume(&[]).unwrap();
         volume.copies.values_mut().for_each(|copy| copy.address = "192.0.2.1:7789".parse().ok());
         for (address, is_accepted) in [("192.0.2.3:7789", true), ("[2001:db8::3]:7789", false)] {
-            let mut request = NewCopy::default();
-            (request.node, request.address) = ("charlie".into(), address.parse().ok());
+            let request = NewCopy { node: "charlie".into(), address: address.parse().ok(), ..NewCopy::default() };
             assert_eq!(check_address_family(&ClusterState::default(), "data", &volume, &request).is_ok(), is_accepted);
         }
     }

@@ -372,9 +372,8 @@ async fn inspect(node: &Node, name: &str) -> Result<StoppedDisk, VolumeError> {
     if has_abandoned_requests(&location.path) {
         return Err(VolumeError::DiskHangs);
     }
-    let mut disk = StoppedDisk::default();
-    (disk.generation, disk.is_clean) = blocking(move || Ok(read_stopped_disk(&location)?)).await?;
-    Ok(disk)
+    let (generation, is_clean) = blocking(move || Ok(read_stopped_disk(&location)?)).await?;
+    Ok(StoppedDisk { generation, is_clean })
 }
 
 /// Returns the resource and its size in bytes, once this node serves it.

@@ -7,7 +7,6 @@
 
 use bytes::Bytes;
 use shimai_checksums::{Anchor, ChecksumOptions, Io, Layer, MoveStage};
-use shimai_model::build;
 use shimai_model::state::DiskState;
 use shimai_model::units::{BLOCK_SECTORS, SECTOR_BYTES};
 
@@ -85,7 +84,7 @@ impl Disk {
         let covers_data = |anchor: &Anchor| self.superblock.effective_size_sectors <= anchor.blocks * BLOCK_SECTORS;
         let found = found.filter(|anchor| options.is_enabled && is_in_place(anchor) && covers_data(anchor));
         self.checksums.found = found;
-        self.checksums.anchor = found.map(|anchor| build!(Anchor { seal: None, ..anchor }));
+        self.checksums.anchor = found.map(|anchor| Anchor { seal: None, ..anchor });
     }
 }
 

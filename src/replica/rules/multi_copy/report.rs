@@ -76,13 +76,14 @@ impl MultiCopyState {
     }
 
     fn peer_copy(&self, volumes: &Volumes, remote: &Peer, peer: PeerIndex) -> PeerCopy {
-        let mut copy = PeerCopy::default();
-        copy.state = self.copy_state(volumes, remote, peer);
-        copy.incarnation = remote.link().and_then(|link| link.incarnation());
-        copy.is_confirmed = self.is_confirmed(peer);
-        copy.stored_number =
-            lowest_number(self.volumes.indices().map(|volume| self.classify_peer(&volumes[volume], volume, peer)));
-        copy
+        PeerCopy {
+            state: self.copy_state(volumes, remote, peer),
+            incarnation: remote.link().and_then(|link| link.incarnation()),
+            is_confirmed: self.is_confirmed(peer),
+            stored_number: lowest_number(
+                self.volumes.indices().map(|volume| self.classify_peer(&volumes[volume], volume, peer)),
+            ),
+        }
     }
 
     pub(super) fn copy_state(&self, volumes: &Volumes, remote: &Peer, peer: PeerIndex) -> CopyState {

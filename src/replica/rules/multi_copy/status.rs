@@ -1,7 +1,6 @@
 //! The status of the copies for operators, with the reason for each copy that is not synchronized.
 
 use shimai_control::copies::{CopyDetail, CopyStatus};
-use shimai_model::build;
 use shimai_model::copies::{CopyFault, CopyHost, CopyState, DiskFitness, GrantView};
 use shimai_model::ids::NodeId;
 use shimai_model::state::{DiskState, Role};
@@ -113,13 +112,13 @@ impl Resource {
             self.volumes.iter().filter_map(|volume| volume.disk.as_ref()).any(|disk| disk.bitmap.is_shared());
         let problem = copies.configuration_problem(&self.volumes).or_else(|| copies.handler_failure.clone());
         let (node, is_alone) = (self.settings.node_name.clone(), copies.is_alone());
-        let status = build!(CopyStatus { node, is_alone, has_shared_slot, problem });
+        let status = CopyStatus { node, is_alone, has_shared_slot, problem, ..CopyStatus::default() };
         let Some(view) = &copies.view else { return Some(status) };
         let site = view.holder.as_ref().and_then(|holder| view.set.site_of(holder)).unwrap_or(view.set.site);
         let session_source =
             copies.volumes.iter().find_map(|volume| volume.session).map(|session| session.terms().source);
         let awaited = if self.role == Role::Primary { copies.awaited_copies() } else { NodeSet::EMPTY };
-        Some(build!(CopyStatus {
+        Some(CopyStatus {
             primary: view.holder.clone(),
             source: copies.source_node().or(session_source).and_then(|node| names_of(view, NodeSet::of(node)).pop()),
             minimum: view.set.minimum(site),
@@ -132,19 +131,20 @@ impl Resource {
                 .filter_map(|volume| copies.verify_status(&self.volumes[volume], volume))
                 .collect(),
             ..status
-        }))
+        })
     }
 
     fn copy_detail(&self, now: Instant, view: &GrantView, (name, host): (&String, &CopyHost), site: u8) -> CopyDetail {
         let copies = self.rules.copies();
-        let detail = build!(CopyDetail {
+        let detail = CopyDetail {
             node: name.clone(),
             site: host.site,
             is_diskless: host.is_diskless,
             is_offline: view.offline.contains(name) && *name != self.settings.node_name,
             is_asynchronous: host.site != site && !view.required.contains(name),
-            is_in_sync_set: view.counted.contains(name)
-        });
+            is_in_sync_set: view.counted.contains(name),
+            ..CopyDetail::default()
+        };
         let Some(node) = NodeId::new(host.node_id).filter(|_| !host.is_diskless) else { return detail };
         let marked_kib = self.volumes.iter().map(|volume| volume.bits_left(node) * BLOCK_KIB).sum();
         let (is_synchronized, lag, reason) = match copies.peer_of(node) {
@@ -167,7 +167,7 @@ impl Resource {
         let lag_ms = lag.map(|lag| lag.as_millis() as u64);
         let is_resyncing = reason == Some(RESYNCING);
         let fault = copies.peer_of(node).and_then(|peer| self.peers[peer].connection.probation.fault());
-        build!(CopyDetail {
+        CopyDetail {
             marked_kib,
             fault,
             is_resyncing,
@@ -175,6 +175,6 @@ impl Resource {
             lag_ms,
             reason: reason.map(str::to_owned),
             ..detail
-        })
+        }
     }
 }

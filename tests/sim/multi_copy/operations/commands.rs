@@ -5,7 +5,6 @@ use shimai_cluster::catalog::{
     RequestRecord, Submission, Target,
 };
 use shimai_cluster::state::{ClusterState, Incarnation};
-use shimai_model::build;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
@@ -163,7 +162,8 @@ impl Invocation {
                     Command::Create => Origin::Blank { size },
                     _ => Origin::Snapshot { volume: self.source, snapshot },
                 };
-                let request = build!(NewVolume { name: self.volume.into(), copies: Some(copies), is_multi_copy });
+                let request =
+                    NewVolume { name: self.volume.into(), copies: Some(copies), is_multi_copy, ..NewVolume::default() };
                 let volume = catalog::check_new_volume(edit, &request, origin)?;
                 catalog::plan_create(edit, &request, origin, volume, offers).map(drop)
             }
@@ -175,7 +175,8 @@ impl Invocation {
             Command::ReplaceDisk => catalog::plan_replace(edit, self.volume, node, DEFAULT_POOL, offers).map(drop),
             Command::AddCopy | Command::AddDiskless | Command::ReplaceCopy => {
                 let is_diskless = command == Command::AddDiskless;
-                let request = build!(NewCopy { node: node.into(), replaces: self.replaces(), is_diskless });
+                let request =
+                    NewCopy { node: node.into(), replaces: self.replaces(), is_diskless, ..NewCopy::default() };
                 catalog::plan_add_copy(edit, self.volume, &request, offers).map(drop)
             }
             Command::RemoveCopy => catalog::plan_remove_copy(edit, self.volume, node),
@@ -206,8 +207,10 @@ impl Invocation {
         };
         let (command, goal) = (self.command.name().into(), self.goal(edit.state));
         let volume = (self.command != Command::Evacuate).then(|| self.volume.into());
-        let record = build!(RequestRecord { command, volume, object: Some(object.into()) });
-        let id = build!(Submission { record, target }).plan(edit, &goal, |edit| self.plan(edit, offers))?.record;
+        let record = RequestRecord { command, volume, object: Some(object.into()), ..RequestRecord::default() };
+        let id = Submission { record, target, ..Submission::default() }
+            .plan(edit, &goal, |edit| self.plan(edit, offers))?
+            .record;
         let mut request = AwaitedRequest::new(edit, self.volume, Some(self.node), &goal);
         request.id = id;
         Ok(WaitingCommand { invocation: self.clone(), request, base: edit.state.catalog().version })

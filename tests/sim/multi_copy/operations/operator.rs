@@ -2,7 +2,6 @@
 
 use shimai_cluster::catalog::{self, CatalogError, NodeOffer, NodeOffers, PoolUsage};
 use shimai_cluster::state::ClusterState;
-use shimai_model::build;
 
 use super::commands::{Command, Invocation};
 use crate::multi_copy::profile::{Fault, GROWTH_BYTES, Step};
@@ -139,10 +138,14 @@ impl Simulation {
         let offer = |node: &String| {
             let is_stray = self.hosts[host_of(node)].replica.is_some()
                 && self.volume_in(state).is_none_or(|it| it.host(node).is_none());
-            let usage = build!(PoolUsage { free: 1 << 40, reads_zeroes: true });
+            let usage = PoolUsage { free: 1 << 40, reads_zeroes: true, ..PoolUsage::default() };
             (
                 node.clone(),
-                build!(NodeOffer { usage, objection: is_stray.then(|| CatalogError::new("the port is taken")) }),
+                NodeOffer {
+                    usage,
+                    objection: is_stray.then(|| CatalogError::new("the port is taken")),
+                    ..NodeOffer::default()
+                },
             )
         };
         state.members.keys().filter(|node| catalog::is_online(state, node)).map(offer).collect()

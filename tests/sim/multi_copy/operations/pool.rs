@@ -6,7 +6,6 @@ use shimai_cluster::catalog::{DiskId, StoppedDisk, Volume};
 use shimai_metadata::bitmap_page::decode_page;
 use shimai_metadata::layout::Format;
 use shimai_metadata::superblock::DeviceFlags;
-use shimai_model::build;
 
 use crate::contents::{BLOCK, SECTOR};
 use crate::multi_copy::disks::Storage;
@@ -94,6 +93,6 @@ impl Simulation {
         let has = |flag| superblock.flags.contains(flag);
         let has_crashed = has(DeviceFlags::PRIMARY_IND) || has(DeviceFlags::CRASHED_PRIMARY);
         let is_clean = has(DeviceFlags::CONSISTENT) && !has_crashed && owned.flatten().all(|word| *word == 0);
-        Ok(build!(StoppedDisk { generation: superblock.generations.current.masked(), is_clean }))
+        Ok(StoppedDisk { generation: superblock.generations.current.masked(), is_clean })
     }
 }

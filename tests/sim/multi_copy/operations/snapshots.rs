@@ -3,7 +3,6 @@
 
 use shimai_cluster::catalog::{self, Capture, DiskId, PartPresence, Snapshot, SnapshotState};
 use shimai_cluster::state::ClusterState;
-use shimai_model::build;
 use shimai_model::state::{DiskState, Role};
 
 use super::commands::{Command, Invocation};
@@ -61,7 +60,7 @@ impl Simulation {
             self.running(host).filter(|it| it.resource.role() == Role::Primary && it.disk(0) == DiskState::UpToDate)?;
         let epoch = replica.permit.as_ref()?.epoch;
         self.history.images.insert(snapshot, self.hosts[host].storage.stamps[0].clone());
-        Some(build!(Capture { epoch }))
+        Some(Capture { epoch, ..Capture::default() })
     }
 
     /// Builds the node's part of a snapshot that is taken, from the capture or from another node's part.

@@ -5,7 +5,6 @@ use shimai_cluster::catalog::{self, Source, Step, StepResult, Volume};
 use shimai_cluster::state::history::Report;
 use shimai_cluster::state::storage::{self, StorageCondition, StorageProblem, StorageReport};
 use shimai_cluster::state::{ClusterState, Entry};
-use shimai_model::build;
 use shimai_model::copies::{CopyHost, CopySet};
 use shimai_model::ids::Ticket;
 use shimai_model::state::{ConnectionState, DiskState, Role};
@@ -163,9 +162,11 @@ impl Simulation {
             Some(Some(volume)) if volume.may_run_on(NAMES[host]) => {
                 self.hosts[host].tasks.volume.dead_thread = None;
                 self.select_disk(host, volume);
-                let hosts = volume.hosts().map(|(node, it)| (node.clone(), build!(CopyHost { node_id: it.node_id })));
+                let hosts = volume
+                    .hosts()
+                    .map(|(node, it)| (node.clone(), CopyHost { node_id: it.node_id, ..CopyHost::default() }));
                 let own = &mut self.hosts[host];
-                own.definition = build!(CopySet { hosts: hosts.collect() });
+                own.definition = CopySet { hosts: hosts.collect(), ..CopySet::default() };
                 (own.pool.volume, own.pool.size, own.tasks.volume.has_refused_start) =
                     (Some(volume.id), volume.size, false);
                 self.start_replica(host, ticket);
@@ -221,7 +222,10 @@ impl Simulation {
         });
         let condition = problems.map(|problems| StorageCondition::up(None, problems)).unwrap_or_default();
         if StorageReport::stored(&state.status, node, self.resource).unwrap_or_default().condition != condition {
-            let (name, value) = (storage::attribute(self.resource), Some(build!(StorageReport { condition }).encode()));
+            let (name, value) = (
+                storage::attribute(self.resource),
+                Some(StorageReport { condition, ..StorageReport::default() }.encode()),
+            );
             self.propose_through(host, Entry::Report(Report::Attribute { node: node.into(), name, value }));
         }
         let has_failed =

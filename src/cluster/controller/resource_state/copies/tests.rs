@@ -33,8 +33,7 @@ impl Fixture {
         let sample = Sample::with_copies("a b c", 2, in_sync);
         let controller = Controller::new("a".into(), sample.grantee("a").incarnation, LeaseTiming::ORDINARY, true);
         let report = disk.map(|disk| {
-            let mut report = CopyReport::default();
-            (report.disk, report.has_source) = (disk, true);
+            let mut report = CopyReport { disk, has_source: true, ..CopyReport::default() };
             for node in ["b", "c"] {
                 let peer = report.peers.entry(node.into()).or_default();
                 (peer.state, peer.incarnation) = (CopyState::Synchronized, sample.state.start_of(node));

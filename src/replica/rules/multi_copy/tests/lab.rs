@@ -13,7 +13,6 @@ use shimai_metadata::activity_record::initialised_block;
 use shimai_metadata::flags::DeviceFlags;
 use shimai_metadata::layout::{Format, Layout, Placement, Striping};
 use shimai_metadata::superblock::Superblock;
-use shimai_model::build;
 use shimai_model::copies::{CopyHost, CopyReport, CopyState, GrantView};
 use shimai_model::generation_id::GenerationId;
 use shimai_model::ids::{CommandId, NodeId, RequestId, SocketId, Ticket, VolumeNumber};
@@ -149,8 +148,12 @@ impl Lab {
         };
         (lab.view.generations.base, lab.view.has_minimum) = (BTreeMap::from([(0, BASE)]), true);
         for (node, kind) in hosts.chars().enumerate() {
-            let mut host = CopyHost::default();
-            (host.node_id, host.is_diskless, host.site) = (node as u8, kind == 'd', u8::from(kind == 'r'));
+            let host = CopyHost {
+                node_id: node as u8,
+                is_diskless: kind == 'd',
+                site: u8::from(kind == 'r'),
+                ..CopyHost::default()
+            };
             lab.view.set.hosts.insert(name(node), host);
             lab.view.counted.extend((kind == 'c').then(|| name(node)));
         }
@@ -221,7 +224,7 @@ impl Lab {
 
     fn bring_up(&mut self, node: usize) {
         if self.has_checksums {
-            let options = build!(ChecksumOptions { is_enabled: true });
+            let options = ChecksumOptions { is_enabled: true, ..ChecksumOptions::default() };
             self.nodes[node].resource.offer_healing();
             self.call(node, |resource, now, actions| resource.set_checksum_options(now, 0, options, actions));
         }

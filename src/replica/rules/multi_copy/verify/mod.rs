@@ -23,7 +23,6 @@ use std::ops::Range;
 use bytes::Bytes;
 use shimai_control::copies::VerifyStatus;
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
-use shimai_model::build;
 use shimai_model::copies::GrantView;
 use shimai_model::ids::{CommandId, NodeId};
 use shimai_model::time::Instant;
@@ -121,18 +120,16 @@ impl Verify {
         let (compared, findings) = (self.results.compared(), self.results.findings());
         let outvoted =
             |node| Some((names_of(view, NodeSet::of(node)).pop()?, findings.outvoted_blocks(node) * BLOCK_KIB));
-        (!compared.is_empty() || is_primary && self.suspects().exist()).then(|| {
-            build!(VerifyStatus {
-                volume: local.settings.number.0,
-                is_running: self.is_running(),
-                done_percent: self.done_percent,
-                compared: names_of(view, compared),
-                outvoted_kib: compared.iter().filter_map(outvoted).filter(|(_, kib)| *kib > 0).collect(),
-                undecided_kib: findings.undecided_blocks() * BLOCK_KIB,
-                error: self.error.clone(),
-                is_rechecking: self.run.as_ref().is_some_and(Run::is_recheck),
-                unchecked: names_of(view, self.results.unchecked(members)),
-            })
+        (!compared.is_empty() || is_primary && self.suspects().exist()).then(|| VerifyStatus {
+            volume: local.settings.number.0,
+            is_running: self.is_running(),
+            done_percent: self.done_percent,
+            compared: names_of(view, compared),
+            outvoted_kib: compared.iter().filter_map(outvoted).filter(|(_, kib)| *kib > 0).collect(),
+            undecided_kib: findings.undecided_blocks() * BLOCK_KIB,
+            error: self.error.clone(),
+            is_rechecking: self.run.as_ref().is_some_and(Run::is_recheck),
+            unchecked: names_of(view, self.results.unchecked(members)),
         })
     }
 }

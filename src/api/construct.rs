@@ -1,4 +1,4 @@
-//! Constructs the structs of other crates that are `#[non_exhaustive]`, and so have no literal there.
+//! Lets other crates construct the structs of this one, which are `#[non_exhaustive]` and so have no literal there.
 
 /// Constructs a non-exhaustive struct like a literal, such as `build!(GrowVolume { volume, size: 1 << 30 })`.
 ///
