@@ -67,12 +67,6 @@ impl ActivityLog {
             && !self.automatic.as_ref().is_some_and(Automatic::has_work)
     }
 
-    /// Whether a record is being written.
-    #[must_use]
-    pub fn is_writing(&self) -> bool {
-        self.plan.is_some()
-    }
-
     /// Reports that the planned record is durable, which makes its extents hot. Pins the requests that may now begin,
     /// and appends their tokens to `admitted` in order.
     pub fn record_written(&mut self, admitted: &mut Vec<u64>) {

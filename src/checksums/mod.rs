@@ -26,7 +26,7 @@ mod tests;
 
 pub use format::anchor::{Anchor, OWN_DISK_OFFSET};
 pub use format::entry::{Entry, Verdict, ZERO_CRC, block_crc};
-pub use format::geometry::{Geometry, usable_bytes_for, usable_bytes_to_grow};
+pub use format::geometry::{Geometry, usable_bytes_for};
 pub use format::map::starts_with_map;
 pub use interface::{Amendment, ChecksumOptions, Finding, Notice};
 pub use interface::{Io, IoFailed, IoId, Outcome, Request, blocks_of};

@@ -169,12 +169,6 @@ impl Config {
         found
     }
 
-    /// Returns the table of all options.
-    #[must_use]
-    pub fn options_reference() -> &'static [options::OptionSpec] {
-        options::TABLE
-    }
-
     /// A commented configuration with every option and its default.
     #[must_use]
     pub fn sample_file() -> String {

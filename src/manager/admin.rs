@@ -31,7 +31,7 @@ use shimai_cluster::commands;
 use shimai_cluster::commands::catalogue::{self, ValidationError};
 use shimai_cluster::commands::foreign::{self, AdaptationError, TypedError, TypedFileError};
 use shimai_cluster::commands::service_control;
-use shimai_cluster::commands::{AdminOperation, ClusterAction, CommandError, ConfigurationChange, ParsedCommand};
+use shimai_cluster::commands::{AdminOperation, CommandError, ConfigurationChange, ParsedCommand};
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::report::timeline::TimelineEvent;
 use shimai_cluster::scheduler::effective;
@@ -159,19 +159,6 @@ impl Manager {
     ) -> Result<String, AdminError> {
         let reply = self.execute_for(Requester::Program, arguments, by, progress).await;
         reply.map(|reply| reply.text).map_err(|failure| failure.error)
-    }
-
-    /// Executes an operation for the user `by`, with the checks of its command. Returns when it is committed.
-    ///
-    /// # Errors
-    /// A name is invalid or unknown, or the operation failed.
-    pub async fn operate(
-        self: &Arc<Self>,
-        action: &ClusterAction,
-        by: &str,
-        progress: &Progress,
-    ) -> Result<AdminReply, AdminFailure> {
-        self.execute(&action.command()?, by, progress).await
     }
 
     /// Executes the admin command of the operator `by`, and reports whether anything has changed, or the kind of the error.

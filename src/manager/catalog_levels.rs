@@ -79,13 +79,6 @@ impl Manager {
         Box::pin(async move { self.check_members_support_catalog(&self.consensus.latest(), SAFETY_LEVEL).await })
     }
 
-    /// Like [`supports_safety_level`](Self::supports_safety_level), for [`Edit::require_members_level`].
-    pub fn supports_members_level(&self) -> Boxed<'_, bool> {
-        Box::pin(async move {
-            self.check_member_levels(&self.consensus.latest(), MEMBERS_LEVEL, Instant::now()).await.is_ok()
-        })
-    }
-
     fn supports_safety_level_boxed(&self) -> Boxed<'_, bool> {
         Box::pin(async move {
             let state = self.consensus.latest();

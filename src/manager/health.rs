@@ -179,12 +179,7 @@ format!("the scheduler has failed: {why}"),
     }
 
     /// The output of `cluster status --json`: the overview, the health, and whether the state is current.
-    pub async fn status_json(&self, pool_warnings: Vec<Finding>) -> String {
-        self.status_json_with(self.health_with(pool_warnings, None)).await
-    }
-
-    /// As [`status_json`](Self::status_json), with a health that the caller has computed.
-    pub async fn status_json_with(&self, health: Health) -> String {
+    pub async fn status_json(&self, health: Health) -> String {
         #[derive(Serialize)]
         struct Output {
             health: Health,

@@ -66,12 +66,6 @@ impl Manager {
         self.placement(service).map(|it| it.text)
     }
 
-    /// The JSON form of [`why`](Self::why).
-    #[must_use]
-    pub fn why_json(&self, service: &str) -> Option<Value> {
-        self.placement(service).map(|it| it.json)
-    }
-
     pub fn placement(&self, service: &str) -> Option<PlacementReport> {
         let (state, planned) = self.planned();
         let configurations = (&effective::written(&state), &*planned.configuration);

@@ -37,13 +37,9 @@ impl Manager {
         effective::add_cluster_attributes(&mut status, &state.name, leader.as_deref());
         let members = self.consensus().members().into_iter();
         let last_contacts = members.filter_map(|(name, member)| Some((name, member.heard?))).collect();
-        self_stop::mark_possibly_running_with(
-            configuration,
-            &mut status,
-            &last_contacts,
-            (clock::now(), now()),
-            &|node| shimai_cluster::grants::LeaseBounds::new(self.timing).of(state, node),
-        );
+        self_stop::mark_possibly_running(configuration, &mut status, &last_contacts, (clock::now(), now()), &|node| {
+            shimai_cluster::grants::LeaseBounds::new(self.timing).of(state, node)
+        });
         status
     }
 

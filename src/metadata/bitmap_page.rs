@@ -10,10 +10,6 @@
 //!
 //! Not here: what a set bit means, and bits past the end of the device (they are carried along as they are).
 
-use std::ops::Range;
-
-use shimai_model::units::BlockIndex;
-
 use super::METADATA_BLOCK_BYTES;
 
 const HALF_BYTES: usize = 4;
@@ -35,18 +31,6 @@ pub fn page_count(bits: u64, max_peers: u32) -> usize {
 pub fn slot_words(area_bytes: u64, max_peers: u32) -> usize {
     let halves = area_bytes.div_ceil(HALF_BYTES as u64);
     halves.div_ceil(u64::from(max_peers.max(1))).div_ceil(2) as usize
-}
-
-/// The pages that hold the bits `first..end`, of all slots.
-#[must_use]
-pub fn pages_for_blocks(max_peers: u32, first: BlockIndex, end: BlockIndex) -> Range<usize> {
-    if end <= first {
-        return 0..0;
-    }
-    let peers = u64::from(max_peers);
-    let first_half = first.0 / HALF_BITS * peers;
-    let end_half = ((end.0 - 1) / HALF_BITS + 1) * peers;
-    (first_half / PAGE_HALVES as u64) as usize..end_half.div_ceil(PAGE_HALVES as u64) as usize
 }
 
 /// Encodes page number `page` of the interleaved `slots`. A short slot is padded with zeroes.
@@ -124,13 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pages_of_a_range_hold_its_first_and_last_bit() {
-        let pages = |peers, first, end| pages_for_blocks(peers, BlockIndex(first), BlockIndex(end));
-        assert_eq!(pages(1, 0, 32768), 0..1);
-        assert_eq!(pages(1, 32767, 32769), 0..2);
-        assert_eq!(pages(1, 5, 5), 0..0);
-        assert_eq!(pages(3, 10912, 10913), 0..2, "half word 341 of slot 0 is number 1023, of slot 1 the next page's");
-        assert_eq!(pages(31, 0, 1), 0..1);
+    fn page_count_covers_the_bits_of_all_slots() {
         assert_eq!((page_count(0, 3), page_count(12500, 3), page_count(32768, 1), page_count(32769, 1)), (0, 2, 1, 2));
     }
 

@@ -37,12 +37,6 @@ pub struct SlotWords {
 }
 
 impl SlotWords {
-    /// How many words the text has for this slot.
-    #[must_use]
-    pub fn word_count(&self) -> u64 {
-        self.runs.iter().fold(0, |sum, run| sum.saturating_add(run.count))
-    }
-
     /// The first `length` words; those that the text lacks are zero.
     #[must_use]
     pub fn expand(&self, length: usize) -> Vec<u64> {

@@ -19,8 +19,6 @@ pub const EXTENT_SECTORS: u64 = EXTENT_BYTES / SECTOR_BYTES;
 pub const EXTENT_BLOCKS: u64 = EXTENT_BYTES / BLOCK_BYTES;
 /// Sectors of the largest device, 1 PiB: DRBD's limit.
 pub const DEVICE_SECTORS_MAX: u64 = 1 << 41;
-/// Sectors in the unit that resynchronisation locks against application writes (16 MiB).
-pub const RESYNC_EXTENT_SECTORS: u64 = 4 * EXTENT_SECTORS;
 
 /// A position on a device in units of 512 bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

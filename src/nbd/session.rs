@@ -169,7 +169,7 @@ pub struct Wants {
     pub header_bytes_missing: usize,
     /// Length of the write payload being received, or 0.
     pub payload_bytes_total: usize,
-    /// The payload bytes already buffered. [`Session::drain_payload`] moves them to the caller's buffer.
+    /// The payload bytes already buffered.
     pub payload_bytes_here: usize,
 }
 
@@ -294,14 +294,6 @@ impl Session {
             Phase::Closed => 0,
         };
         Wants { header_bytes_missing: bytes_wanted.saturating_sub(self.input.len()), ..Wants::default() }
-    }
-
-    /// Moves the part of a payload that is here to the front of `buffer` and says how long it is. The caller receives
-    /// the rest behind it and pushes buffer and all as one chunk: then only this first part was copied. What the caller
-    /// moved out it must push again before anything else.
-    pub fn drain_payload(&mut self, buffer: &mut [u8]) -> usize {
-        let here = self.wants().payload_bytes_here.min(buffer.len());
-        self.input.drain_into(&mut buffer[..here])
     }
 
     /// How many commands await a reply.

@@ -67,12 +67,6 @@ impl Indices {
         }
     }
 
-    /// The name that release 0.1.0 used for [`Self::action_for`].
-    #[must_use]
-    pub fn deed(&self, order: Order) -> VolumeAction {
-        self.action_for(order)
-    }
-
     /// Translates a replica's state into the facts that the manager uses.
     #[must_use]
     pub fn facts(&self, facts: &TenureFacts) -> ReplicaStatus {

@@ -4,8 +4,6 @@
 
 pub use super::hash::Hash;
 
-/// Bytes in a challenge that we send.
-pub const CHALLENGE_BYTES: usize = 64;
 /// The key is the shared secret, cut to this many bytes.
 pub const KEY_BYTES_MAX: usize = 64;
 

@@ -54,12 +54,6 @@ impl BarrierId {
     pub const fn from_u32(number: u32) -> Self {
         Self(number.to_ne_bytes())
     }
-
-    /// The number of an id of our own.
-    #[must_use]
-    pub const fn to_u32(self) -> u32 {
-        u32::from_ne_bytes(self.0)
-    }
 }
 
 /// What kind of write, and which ack it wants.

@@ -192,7 +192,12 @@ impl Trio {
         let (host, volume) = (&mut self.hosts[node], 0);
         let command = match number % 10 {
             0 => Command::Verify { volume, start: None, stop: None },
-            1 => return host.call(|resource, now, actions| resource.handle_repair(now, CommandId(0), volume, actions)),
+            1 => {
+                let request = DifferenceRequest::RepairCopies { from: None, keeps_undo: true };
+                return host.call(|resource, now, actions| {
+                    resource.handle_difference_request(now, CommandId(0), volume, request, actions)
+                });
+            }
             2 => Command::Resize {
                 volume,
                 sectors: None,

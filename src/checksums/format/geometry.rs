@@ -99,9 +99,3 @@ fn groups_of(blocks: &Range<u64>, size: u64) -> Range<u64> {
 pub fn usable_bytes_for(data_bytes: u64) -> u64 {
     Geometry::DEFAULT.usable_bytes_for(data_bytes)
 }
-
-/// [`Geometry::usable_bytes_to_grow`] of the default geometry.
-#[must_use]
-pub fn usable_bytes_to_grow(old_usable: u64, data_bytes: u64) -> u64 {
-    Geometry::DEFAULT.usable_bytes_to_grow(old_usable, data_bytes)
-}

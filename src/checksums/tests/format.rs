@@ -73,7 +73,7 @@ fn a_grown_table_covers_its_data_and_never_overlaps_the_old_one() {
     for _ in 0..2000 {
         let (data, added, spare) = (size(), size(), size() % (1 << 20));
         let usable = usable_bytes_for(data) + spare;
-        let grown = usable_bytes_to_grow(usable, data + added);
+        let grown = Geometry::DEFAULT.usable_bytes_to_grow(usable, data + added);
         let [old, new] = [usable, grown].map(|usable| Anchor::at_end(1, usable, Geometry::DEFAULT).unwrap());
         assert!(data <= old.blocks * BLOCK && old.blocks * BLOCK <= old.offset && old.table_bytes().end <= usable);
         assert!(data + added <= new.blocks * BLOCK && (new == old || old.table_bytes().end <= new.offset));

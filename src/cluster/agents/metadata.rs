@@ -193,22 +193,6 @@ impl AgentMetadata {
             self.parameters.iter().map(|known| &known.name).chain(configured.keys()).filter(is_fixed).cloned().collect()
         })
     }
-
-    /// The name-value pairs of each unique group, which no other service of this agent may share. Groups with no
-    /// parameter set are omitted.
-    #[must_use]
-    pub fn identity<'a>(
-        &'a self,
-        parameters: &'a BTreeMap<String, String>,
-    ) -> BTreeMap<&'a str, Vec<(&'a str, &'a str)>> {
-        let mut groups: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
-        for parameter in &self.parameters {
-            if let (Some(group), Some(value)) = (&parameter.unique_group, parameters.get(&parameter.name)) {
-                groups.entry(group).or_default().push((&parameter.name, value));
-            }
-        }
-        groups
-    }
 }
 
 impl AgentParameter {
@@ -337,10 +321,9 @@ mod tests {
         let monitor = &metadata.operations[1];
         assert_eq!((monitor.interval, monitor.timeout), (Some(Duration::from_secs(60)), Some(Duration::from_secs(20))));
         assert_eq!((monitor.role.as_deref(), monitor.depth.as_deref()), (Some("Promoted"), Some("10")));
-        let configured =
-            BTreeMap::from([("port".into(), "1".into()), ("host".into(), "h".into()), ("hinge".into(), "r".into())]);
-        let groups = [("place", vec![("host", "h"), ("hinge", "r")]), ("port", vec![("port", "1")])];
-        assert_eq!(metadata.identity(&configured), BTreeMap::from(groups));
+        let groups = metadata.parameters.iter().filter_map(|it| Some((it.name.as_str(), it.unique_group.as_deref()?)));
+        let groups = BTreeMap::from_iter(groups);
+        assert_eq!([groups["host"], groups["hinge"], groups["port"]], ["place", "place", "port"]);
     }
 
     #[test]

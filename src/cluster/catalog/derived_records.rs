@@ -82,14 +82,6 @@ fn derive_mount(volume: &mut Volume, had_resource: bool, parameters: Option<&BTr
     }
 }
 
-/// Whether [`record_changed_services`] has anything to do.
-#[must_use]
-pub fn has_changed_services(state: &ClusterState) -> bool {
-    let mut edit = Edit::new(state, crate::status::Timestamp::default(), 0);
-    record_changed_services(&mut edit);
-    edit.has_changes()
-}
-
 /// Copies the mount points, file system types and addresses of the present configuration to the records. Only a member of release
 /// 0.4.0 or earlier leaves them different.
 pub fn record_changed_services(edit: &mut Edit<'_>) {

@@ -83,13 +83,7 @@ impl DiskDescription {
     }
 }
 
-/// The descriptions of the finished pool disks of a node.
-#[must_use]
-pub fn disk_descriptions(state: &ClusterState, node: &str) -> Vec<DiskDescription> {
-    state.catalog().volumes.keys().flat_map(|name| volume_descriptions(state, node, name)).collect()
-}
-
-/// Like [`disk_descriptions`], for one volume.
+/// The descriptions of the finished pool disks that a node has of one volume.
 #[must_use]
 pub fn volume_descriptions(state: &ClusterState, node: &str, name: &str) -> Vec<DiskDescription> {
     let is_described = |volume: &&Volume| !volume.copies.contains_key(node) || is_checked(state, volume, node);

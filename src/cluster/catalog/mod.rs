@@ -113,8 +113,8 @@ pub use copy_set::{
 pub use create::{NodeOffer, NodeOffers, Origin, check_new_volume, check_unused_name, copy_count, plan_create};
 pub(crate) use deleted_records::deleted_records;
 use departure::departure_notes;
-pub use derived_records::{has_changed_services, record_changed_services};
-pub use description::{DiskDescription, DiskRole, disk_descriptions, volume_descriptions};
+pub use derived_records::record_changed_services;
+pub use description::{DiskDescription, DiskRole, volume_descriptions};
 pub use edit::Edit;
 pub use evacuation::{
     HostMove, check_snapshots_have_left, evacuated_nodes, host_move, host_moves, is_evacuated, needs_replacement,
@@ -143,7 +143,7 @@ pub use node_choice::crowded_zone;
 pub use placement::check_site_is_allowed;
 pub use pool_moves::{copies_outside, plan_pool_move, plan_pool_step, running_pool_move};
 pub use pools::{PoolPlan, create_pool, delete_pool, plan_pool, pool_nodes};
-pub use promises::{check_configuration, check_departure, check_volumes_are_kept, move_objection};
+pub use promises::check_departure;
 pub use removal::{RemovalCheck, RemovalFindings, is_proof_current};
 pub use rename::plan_rename;
 pub use resources::{address_service, keep_hosts_running, mount_service, volume_service};
@@ -158,12 +158,8 @@ pub use resync_snapshots::{
 };
 pub(crate) use returning_disks::empty_copies_command;
 pub use returning_disks::{ReturningDisk, newer_disk_command};
-pub use schedule_settings::{
-    ScheduleSettings, change_schedule, delete_schedule, new_schedule, remove_schedule, set_schedule, shortens_retention,
-};
-pub use schedules::{
-    claim_job, claimed_by, finish_job, finish_run, job_name, job_runner, next_job, next_start, snapshot_schedules_of,
-};
+pub use schedule_settings::{ScheduleSettings, change_schedule, new_schedule, remove_schedule, shortens_retention};
+pub use schedules::{claim_job, claimed_by, finish_run, job_runner, next_job, next_start, snapshot_schedules_of};
 pub use services::{VolumeContents, plan_address, plan_mount, plan_unmount, record_contents};
 pub use shimai_model::interval::{format_interval, format_time_of_day, parse_interval, parse_time_of_day};
 pub use size::{format_size, parse_size};
@@ -173,9 +169,7 @@ pub use snapshot_parts::{
     PartChange, PartPresence, change_parts, due_part_changes, nodes_moving_snapshots, record_transfer,
     snapshots_only_on, takes_room_of_schedule,
 };
-pub use snapshot_retention::{
-    PoolChange, SnapshotRetention, cancel_scheduled_snapshot, expired_snapshots, keep_missed_snapshot,
-};
+pub use snapshot_retention::{PoolChange, SnapshotRetention, cancel_scheduled_snapshot, keep_missed_snapshot};
 pub use snapshots::{
     Capture, advance_snapshots, begin_snapshot, delete_snapshot, has_stalled_snapshots, record_capture,
     record_lack_of_space, record_part, request_snapshot,

@@ -66,25 +66,3 @@ fn root_of<'a>(state: &'a ClusterState, name: &str) -> Option<&'a String> {
     let configuration = state.configuration()?;
     Some(&tree::root(&configuration.services, &volume_service(configuration, name)?)?.id)
 }
-
-#[cfg(test)]
-mod tests {
-    use crate::catalog::move_objection;
-    use crate::commands;
-    use crate::sample::Sample;
-    use crate::scheduler::effective;
-
-    #[test]
-    fn move_to_an_asynchronous_copy_names_move_site() {
-        let sample = Sample::with_copies("a b | far", 1, "a b");
-        let objection = |node: &str| {
-            let arguments = ["resource", "move", "data", node].map(str::to_owned);
-            move_objection(
-                &sample.state,
-                &commands::edit(&effective::written(&sample.state), &arguments).unwrap().configuration,
-            )
-        };
-        assert_eq!(objection("b"), None);
-        assert!(objection("far").unwrap().ends_with("`shimai volume move-site data far`"));
-    }
-}

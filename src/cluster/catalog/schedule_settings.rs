@@ -155,28 +155,6 @@ pub fn new_schedule(
     }
 }
 
-/// Adds a schedule to a volume. If the job has one, only its settings are replaced, and the result is true.
-///
-/// # Errors
-/// There is no such volume.
-pub fn set_schedule(edit: &mut Edit<'_>, volume: &str, job: JobKind, new: &Schedule) -> Result<bool, CatalogError> {
-    let created = edit.now;
-    let schedules = &mut edit.volume(volume)?.schedules;
-    let existed = schedules.contains_key(&job);
-    let schedule = schedules.entry(job).or_insert_with(|| Schedule { created, ..Schedule::default() });
-    (schedule.every_seconds, schedule.keep) = (new.every_seconds, new.keep);
-    schedule.directory.clone_from(&new.directory);
-    Ok(existed)
-}
-
-/// Like [`remove_schedule`], for the job's schedule without a name.
-///
-/// # Errors
-/// There is no such volume or schedule.
-pub fn delete_schedule(edit: &mut Edit<'_>, volume: &str, job: JobKind) -> Result<(), CatalogError> {
-    remove_schedule(edit, volume, &job.into())
-}
-
 fn is_url(location: &str) -> bool {
     location.starts_with("s3://")
 }

@@ -22,12 +22,6 @@ const ERROR_CHARACTERS_MAX: usize = 500;
 /// How long a snapshot schedule leaves the next claim to one that has waited longer.
 const YIELD_SECONDS: u64 = 2;
 
-/// The name of a job on the command line.
-#[must_use]
-pub fn job_name(job: JobKind) -> &'static str {
-    job.name()
-}
-
 /// The node that runs a volume's jobs: an in-sync Secondary if there is one, else the Primary. `None` while the volume
 /// has no Primary. A multi-copy volume prefers its Primary, where a verify must run, if that has a current copy.
 #[must_use]
@@ -188,11 +182,6 @@ pub fn claim_job(edit: &mut Edit<'_>, volume: &str, node: &str) {
         schedule.running_on = state.start_of(node).map(|incarnation| (node.to_owned(), incarnation));
         schedule.snapshot_id = source_snapshot(state.catalog(), volume, schedule).map(|snapshot| snapshot.id);
     }
-}
-
-/// Like [`finish_run`], for the job's schedule without a name.
-pub fn finish_job(edit: &mut Edit<'_>, volume: &str, job: JobKind, node: &str, result: &Result<String, String>) {
-    finish_run(edit, volume, &job.into(), node, result);
 }
 
 /// Records the result of a run and releases its claim, unless `node` no longer has the claim.

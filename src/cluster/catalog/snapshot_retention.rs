@@ -61,15 +61,10 @@ fn delete_with_group(edit: &mut Edit<'_>, volume: &str, name: &str) -> bool {
     !is_read && volumes.iter().all(|volume| delete_snapshot(edit, volume, name).is_ok())
 }
 
-fn beyond(volume: &Volume, series: &SnapshotSeries, keep: usize, newest: Option<&str>) -> Vec<String> {
+/// The names of the snapshots of a series beyond the newest `keep`, oldest first.
+pub(super) fn beyond(volume: &Volume, series: &SnapshotSeries, keep: usize, newest: Option<&str>) -> Vec<String> {
     let all = in_order(volume, series, newest);
     all[..all.len().saturating_sub(keep)].iter().map(|(name, _)| (*name).clone()).collect()
-}
-
-/// The names of the snapshots of a volume's unnamed schedule beyond the newest `keep`, oldest first.
-#[must_use]
-pub fn expired_snapshots(volume: &Volume, keep: u32) -> Vec<String> {
-    beyond(volume, &SnapshotSeries::default(), keep as usize, None)
 }
 
 /// Cancels the scheduled snapshot that is being taken of a volume, which would make a rollback wait for a whole copy.

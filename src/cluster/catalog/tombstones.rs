@@ -54,12 +54,6 @@ impl Cause {
 }
 
 impl Edit<'_> {
-    /// Orders a node to delete a disk that the caller has taken out of its record. An adopted disk is only forgotten.
-    #[deprecated(note = "the node deletes the disk without any check; use an operation such as `plan_delete`")]
-    pub fn discard(&mut self, node: &str, disk: Disk) {
-        self.retire(node, disk, Cause::Deleted);
-    }
-
     /// Gives a tombstone to a disk that the caller has taken out of its record. An adopted disk is only forgotten.
     pub(super) fn retire(&mut self, node: &str, disk: Disk, cause: Cause) {
         let mut tombstone = Tombstone { node: node.into(), disk, ..Tombstone::default() };

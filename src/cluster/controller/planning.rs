@@ -95,7 +95,7 @@ impl PlanRequest {
         if self.is_quorum_ending {
             planned_stop::prepare_for_quorum_loss(&mut configuration, &mut status);
         }
-        let self_stop_deadline = self_stop::mark_possibly_running_with(
+        let self_stop_deadline = self_stop::mark_possibly_running(
             &configuration,
             &mut status,
             &self.last_contacts,

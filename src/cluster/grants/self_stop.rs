@@ -19,19 +19,8 @@ use shimai_model::time::Instant;
 const ADDRESS_LINGER: Duration = Duration::from_millis(300);
 
 /// Marks in `status` the services that lost nodes may still run, and returns when the next grace period ends. `last_contacts`
-/// has the last contact with each node.
+/// has the last contact with each node, and `timing_of` gives the timing of the longest lease that each node may hold.
 pub fn mark_possibly_running(
-    configuration: &Configuration,
-    status: &mut Status,
-    last_contacts: &BTreeMap<String, Instant>,
-    times: (Instant, Timestamp),
-    timing: LeaseTiming,
-) -> Option<Instant> {
-    mark_possibly_running_with(configuration, status, last_contacts, times, &|_| timing)
-}
-
-/// Like [`mark_possibly_running`], with the timing of the longest lease that each node may hold.
-pub fn mark_possibly_running_with(
     configuration: &Configuration,
     status: &mut Status,
     last_contacts: &BTreeMap<String, Instant>,
@@ -183,13 +172,9 @@ mod tests {
     fn planned(text: &str, after_s: f64) -> (Vec<String>, Option<Duration>) {
         let (configuration, mut status) = lost(text);
         let (now, last_contacts) = (LOST + Duration::from_secs_f64(after_s), BTreeMap::from([("a".to_owned(), LOST)]));
-        let next = mark_possibly_running(
-            &configuration,
-            &mut status,
-            &last_contacts,
-            (now, Timestamp(0)),
-            LeaseTiming::ORDINARY,
-        );
+        let next = mark_possibly_running(&configuration, &mut status, &last_contacts, (now, Timestamp(0)), &|_| {
+            LeaseTiming::ORDINARY
+        });
         let plan = schedule(&configuration, &status, Timestamp(0));
         let starts = plan.actions.iter().map(ToString::to_string).filter(|action| action.starts_with("start "));
         (starts.collect(), next.map(|next| next.since(LOST)))
@@ -213,7 +198,9 @@ mod tests {
         let (configuration, mut status) = lost("resource create web systemd:nginx\n");
         status.nodes.get_mut("b").expect("the node exists").history = BTreeMap::from([("web".to_owned(), started())]);
         let last_contacts = BTreeMap::from([("a".to_owned(), LOST)]);
-        mark_possibly_running(&configuration, &mut status, &last_contacts, (LOST, Timestamp(0)), LeaseTiming::ORDINARY);
+        mark_possibly_running(&configuration, &mut status, &last_contacts, (LOST, Timestamp(0)), &|_| {
+            LeaseTiming::ORDINARY
+        });
         assert!(status.nodes["a"].doubtful.contains("web"));
         let plan = schedule(&configuration, &status, Timestamp(0));
         assert!(!plan.actions.iter().any(|action| action.to_string().starts_with("stop")), "{:?}", plan.actions);

@@ -1,4 +1,4 @@
-//! Explains the placement of a service, and warns about a move to a copy that differs.
+//! Explains the placement of a service.
 
 use serde_json::{Value, json};
 
@@ -7,13 +7,12 @@ use super::overview::service_line;
 use super::remedy::remedy;
 use crate::catalog::empty_copies_command;
 use crate::commands::json::list;
+use crate::configuration::Configuration;
 use crate::configuration::option_value::OptionValue;
-use crate::configuration::{Configuration, Role};
 use crate::scheduler::storage_in_use::StopObstacle;
 use crate::scheduler::{self, effective, schedule};
 use crate::state::ClusterState;
-use crate::state::differences::{VerifyDifferences, reported_differences};
-use crate::status::plan::{Assignment, Placement, Plan};
+use crate::status::plan::{Placement, Plan};
 use crate::status::{Status, Timestamp};
 
 /// Explains why a service runs where it does, or is stopped; `None` if there is no such service.
@@ -81,20 +80,4 @@ impl PlacementReport {
         lines.extend(remedy.map(|command| format!("  next: {command}")));
         Some(Self { text: lines.join("\n"), json })
     }
-}
-
-/// Why a plan should not be carried out unless forced: it moves a volume's Primary to a copy that differs.
-#[must_use]
-pub fn move_warning(configuration: &Configuration, status: &Status, plan: &Plan) -> Option<String> {
-    effective::volumes(configuration).into_iter().find_map(|(service, resource)| {
-        let kib = reported_differences(status, &resource).map(VerifyDifferences::kib).max()?;
-        let placements = || plan.fates.iter().filter(|placement| placement.service.split(':').next() == Some(&service));
-        let promoted = |place: &Assignment| place.nodes.first().filter(|_| place.role == Role::Promoted).cloned();
-        let from = placements().find_map(|placement| promoted(&placement.before))?;
-        let to = placements().find_map(|placement| promoted(&placement.after)).filter(|to| *to != from)?;
-        Some(format!(
-            "this would move {resource} from {from} to {to}, whose copy differs in {kib} KiB. See `shimai differences \
-             {resource}` and repair it first, or repeat with --force"
-        ))
-    })
 }

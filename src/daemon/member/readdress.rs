@@ -56,7 +56,7 @@ pub(crate) async fn readdress(
     }
     if let Some(manager) = manager {
         let (consensus, new) = (manager.consensus().clone(), new.clone());
-        let used = spawn_blocking(move || consensus.use_addresses_at(new, local)).await;
+        let used = spawn_blocking(move || consensus.use_addresses(new, local)).await;
         used.map_err(|_| RequestError::Interrupted)?.map_err(|error| cluster_error(error.to_string()))?;
         spawn(move_replication_addresses(Arc::downgrade(node), Arc::downgrade(&manager)));
         if is_rebound {

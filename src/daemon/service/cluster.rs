@@ -276,7 +276,7 @@ pub(super) async fn status(node: &Node, is_json: bool) -> Result<String, Failure
     let manager = running_manager(node).await?;
     let health = crate::monitoring::health::current(&manager).await;
     Ok(match is_json {
-        true => manager.status_json_with(health).await,
+        true => manager.status_json(health).await,
         false => {
             let members = manager.overview().await.members_and_work();
             format!("{}\n\n{members}", manager.status_report_with(false, &health).await)

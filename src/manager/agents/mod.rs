@@ -236,12 +236,7 @@ impl AgentHost {
     }
 
     /// Like [`AgentHost::run`], for a result that is recorded. It also lists the parameters that cannot change without a
-    /// restart.
-    pub async fn run_recorded(&self, call: &AgentCall) -> AgentResult {
-        self.run_extensible(call, None).await
-    }
-
-    /// Like [`AgentHost::run_recorded`]. With `extender`, an agent that makes progress can ask for more time.
+    /// restart. With `extender`, an agent that makes progress can ask for more time.
     pub(crate) async fn run_extensible(&self, call: &AgentCall, extender: Option<Extender>) -> AgentResult {
         let timer = CallTimer::new(call, extender);
         let run = repetition::run_until_attempted(call, &timer, || self.run_timed(call, &timer));

@@ -64,20 +64,11 @@ impl Consensus {
         self.inner().transport.listening_addresses()
     }
 
-    /// Begins to use new addresses. This member also listens on its old ones until it restarts. It blocks.
-    ///
-    /// # Errors
-    /// This member cannot listen on its new addresses, or cannot store them.
-    pub fn use_addresses(&self, new: NewAddresses) -> Result<(), StartError> {
-        let own = new.0.get(self.node()).cloned().unwrap_or_default();
-        self.use_addresses_at(new, own)
-    }
-
-    /// Like [`use_addresses`](Self::use_addresses), for a member that listens on `local` instead of its new addresses.
+    /// Begins to use new addresses. This member listens on `local`, and also on its old addresses until it restarts. It blocks.
     ///
     /// # Errors
     /// This member cannot listen there, or cannot store the addresses.
-    pub fn use_addresses_at(&self, new: NewAddresses, local: Vec<SocketAddr>) -> Result<(), StartError> {
+    pub fn use_addresses(&self, new: NewAddresses, local: Vec<SocketAddr>) -> Result<(), StartError> {
         let inner = self.inner();
         if new.0.contains_key(&inner.node) {
             let _runtime = self.runtime().enter();

@@ -519,16 +519,6 @@ impl Consensus {
         })
     }
 
-    /// Changes the addresses at which a member is reached, in order of preference.
-    ///
-    /// # Errors
-    /// There is no leader, or the outcome is unknown.
-    pub async fn readdress(&self, node: &str, addresses: Vec<SocketAddr>) -> Result<Result<(), Refusal>, ProposeError> {
-        let member = self.inner().state.current().members.get(node).cloned();
-        let Some(member) = member else { return Ok(Err(Refusal::Unknown(node.to_owned()))) };
-        self.propose(Entry::Admit { node: node.to_owned(), member: Member { addresses, ..member } }).await
-    }
-
     /// The status of all members, by name.
     #[must_use]
     pub fn members(&self) -> BTreeMap<String, MemberStatus> {

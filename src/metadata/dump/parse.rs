@@ -426,7 +426,8 @@ mod tests {
             parse(&format!("{HEAD}0x0000000000000005; 3 times 0x0000000000000000;}}")).expect("the dump is valid");
         assert_eq!(dump.superblock.generations.history[1], GenerationId(0xAB));
         assert_eq!((dump.superblock.flags, dump.superblock.effective_size_sectors), (DeviceFlags(0x91), 1000));
-        assert_eq!((dump.slots[0].word_count(), dump.slots[0].expand(6)), (4, vec![5, 0, 0, 0, 0, 0]));
+        assert_eq!(dump.slots[0].expand(6), [5, 0, 0, 0, 0, 0]);
+        assert_eq!(dump.slots[0].runs.iter().map(|run| run.count).sum::<u64>(), 4);
     }
 
     #[test]

@@ -129,14 +129,11 @@ fn the_receiver_can_lay_out_a_payload() {
     feed(&mut session, bytes.freeze());
     let wants = Wants { header_bytes_missing: 0, payload_bytes_total: 4096, payload_bytes_here: 100 };
     assert_eq!(session.wants(), wants);
-    let mut buffer = vec![6; 4096];
-    assert_eq!(session.drain_payload(&mut buffer), 100);
-    assert_eq!(session.wants().payload_bytes_here, 0);
-    let chunk = Bytes::from(buffer);
-    let CommandKind::Write { payload, .. } = command(&feed(&mut session, chunk.clone())).kind else {
+    let chunk = Bytes::from(vec![6; 3996]);
+    let CommandKind::Write { payload, .. } = command(&feed(&mut session, chunk)).kind else {
         panic!("expected a write command");
     };
-    assert_eq!((payload.as_ptr(), &payload[98..102]), (chunk.as_ptr(), &[5, 5, 6, 6][..]));
+    assert_eq!(payload[98..102], [5, 5, 6, 6]);
 }
 
 #[test]

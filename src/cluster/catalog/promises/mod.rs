@@ -18,6 +18,7 @@
 mod breach;
 mod conflicts;
 mod constraints;
+mod departure;
 mod effects;
 mod local;
 mod manual_actions;
@@ -26,19 +27,18 @@ mod needs;
 mod planned_state;
 mod refusals;
 mod results;
-mod wrappers;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub(crate) use self::breach::Breach;
 use self::breach::Policy;
+pub use self::departure::check_departure;
 pub use self::effects::{Effect, effects_of_reports};
 pub use self::local::{LocalChange, ReplicaVerb, review_local};
 use self::needs::Need;
 pub use self::needs::{LostData, lost_with};
 use self::planned_state::PlannedState;
-pub use self::wrappers::{check_configuration, check_departure, check_volumes_are_kept, move_objection};
 use super::CatalogError;
 use crate::commands::{self, WaitGoal};
 use crate::state::planned_stop::is_cluster_stopped;

@@ -155,7 +155,7 @@ pub(super) fn locked_operations(before: &ClusterState, after: &ClusterState) -> 
     found
 }
 
-pub(super) fn new_moves<'a>(before: &ClusterState, after: &'a Configuration) -> Vec<&'a Location> {
+fn new_moves<'a>(before: &ClusterState, after: &'a Configuration) -> Vec<&'a Location> {
     let is_known = |location: &Location| before.configuration().is_some_and(|it| it.locations.contains(location));
     after.locations.iter().filter(|it| it.is_temporary && !is_known(it)).collect()
 }
@@ -230,7 +230,7 @@ fn is_of(placement: &Placement, primitive: &str) -> bool {
 }
 
 /// Why a move cannot take effect if it would promote a host outside the serving site.
-pub(super) fn other_site(state: &ClusterState, after: &Configuration, target: &Location) -> Option<String> {
+fn other_site(state: &ClusterState, after: &Configuration, target: &Location) -> Option<String> {
     let is_moved = |service: &str| tree::root(&after.services, service).is_some_and(|root| root.id == target.service);
     let (_, name) = effective::granted_volumes(after).into_iter().find(|(service, _)| is_moved(service))?;
     let node = &target.node;
@@ -266,4 +266,24 @@ fn promotions_of_differing_copies(before: &PlannedState<'_>, after: &PlannedStat
 pub(super) fn unreached_goal(goal: &WaitGoal, after: &PlannedState<'_>) -> Option<(String, String)> {
     let unmet = goal.outcome_of_plan(after.written(), after.status(), after.plan()).err()?;
     Some((unmet.service.clone(), warning!(NoEffect, "WARNING: the change has no effect yet: {unmet}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands;
+    use crate::sample::Sample;
+
+    #[test]
+    fn move_to_an_asynchronous_copy_names_move_site() {
+        let sample = Sample::with_copies("a b | far", 1, "a b");
+        let objection = |node: &str| {
+            let arguments = ["resource", "move", "data", node].map(str::to_owned);
+            let after = commands::edit(&effective::written(&sample.state), &arguments).unwrap().configuration;
+            let target = new_moves(&sample.state, &after).into_iter().find(|it| it.score == Score::ALWAYS)?;
+            other_site(&sample.state, &after, target)
+        };
+        assert_eq!(objection("b"), None);
+        assert!(objection("far").unwrap().ends_with("`shimai volume move-site data far`"));
+    }
 }

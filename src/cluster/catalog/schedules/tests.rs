@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::catalog::{
     CatalogError, GrantChange, Operation, ScheduleSettings, SnapshotPart, SnapshotRetention, SnapshotState, Volume,
-    VolumeCopy, change_schedule, new_schedule, remove_schedule, set_schedule,
+    VolumeCopy, change_schedule, new_schedule, remove_schedule,
 };
 use crate::grants::{GrantEntry, Grantee};
 use crate::state::{Entry, LeaderId, Member, MemberKind};
@@ -33,7 +33,8 @@ fn cluster(jobs: &[JobKind]) -> ClusterState {
         edit.catalog.volumes.insert("data".into(), Volume::default());
         edit.change_grant("data", GrantChange::Seed { nodes: ["a".into(), "b".into()].into(), generation: 0x100 });
         for job in jobs {
-            set_schedule(edit, "data", *job, &Schedule { every_seconds: 100, ..Schedule::default() }).unwrap();
+            let schedule = Schedule { every_seconds: 100, created: edit.now, ..Schedule::default() };
+            edit.volume("data").unwrap().schedules.insert(*job, schedule);
         }
     });
     let (grantee, after) = (Grantee { node: "a".into(), incarnation }, state.grants.record("data").unwrap().epoch);
@@ -64,7 +65,9 @@ fn run_is_claimed_once_by_the_secondary_and_missed_runs_collapse() {
     claim_on_all(&mut state, 1450);
     assert_eq!(claimed_by(&state, schedule(&state, JobKind::Backup)), Some("b"));
     assert_eq!(next(&state, "b", 9999), None);
-    change(&mut state, 1460, |edit| finish_job(edit, "data", JobKind::Backup, "b", &Ok("done".into())));
+    change(&mut state, 1460, |edit| {
+        finish_run::<String>(edit, "data", &JobKind::Backup.into(), "b", &Ok("done".into()))
+    });
     assert_eq!(schedule(&state, JobKind::Backup).last_success, Some(Timestamp(1460)));
     assert_eq!(next(&state, "b", 1460), Some((1500, JobKind::Backup)));
 }
@@ -75,9 +78,11 @@ fn run_of_a_restarted_daemon_moves_to_the_primary_and_its_late_result_is_ignored
     claim_on_all(&mut state, 1100);
     state.members.get_mut("b").unwrap().incarnation = Some(Incarnation { counter: 2, random: 1 });
     claim_on_all(&mut state, 1110);
-    change(&mut state, 1120, |edit| finish_job(edit, "data", JobKind::Backup, "b", &Ok("late".into())));
+    change(&mut state, 1120, |edit| {
+        finish_run::<String>(edit, "data", &JobKind::Backup.into(), "b", &Ok("late".into()))
+    });
     assert_eq!(claimed_by(&state, schedule(&state, JobKind::Backup)), Some("a"));
-    change(&mut state, 1130, |edit| finish_job(edit, "data", JobKind::Backup, "a", &Err("é\n".repeat(900))));
+    change(&mut state, 1130, |edit| finish_run(edit, "data", &JobKind::Backup.into(), "a", &Err("é\n".repeat(900))));
     let Schedule { last_success, last_error, .. } = schedule(&state, JobKind::Backup).clone();
     assert_eq!((last_success, last_error.unwrap().chars().count()), (None, ERROR_CHARACTERS_MAX));
 }
@@ -93,7 +98,9 @@ fn jobs_wait_for_operations_and_for_a_peer_but_not_for_a_backup() {
         assert_eq!(next(&state, "b", 1100), Some((1100, job)));
         claim_on_all(&mut state, 1100);
     }
-    change(&mut state, 1300, |edit| finish_job(edit, "data", JobKind::Snapshot, "b", &Ok(String::new())));
+    change(&mut state, 1300, |edit| {
+        finish_run::<String>(edit, "data", &JobKind::Snapshot.into(), "b", &Ok(String::new()))
+    });
     assert_eq!(next(&state, "b", 1300), Some((1200, JobKind::Snapshot)));
 
     let mut state = cluster(&[JobKind::Verify]);
@@ -115,7 +122,9 @@ fn schedule_created_while_the_clock_was_ahead_runs_after_the_correction() {
     let mut state = cluster(&[JobKind::Snapshot]);
     assert_eq!(next(&state, "b", 50), Some((50, JobKind::Snapshot)));
     claim_on_all(&mut state, 50);
-    change(&mut state, 51, |edit| finish_job(edit, "data", JobKind::Snapshot, "b", &Ok(String::new())));
+    change(&mut state, 51, |edit| {
+        finish_run::<String>(edit, "data", &JobKind::Snapshot.into(), "b", &Ok(String::new()))
+    });
     assert_eq!(next(&state, "b", 51), Some((100, JobKind::Snapshot)));
 }
 
@@ -175,7 +184,9 @@ fn snapshot_schedules_that_are_due_together_run_in_turn() {
     set(&mut state, JobKind::Snapshot, "daily", |it| it.every_seconds = Some(100)).unwrap();
     claim_on_all(&mut state, 1100);
     assert_eq!(next(&state, "b", 1100), None);
-    change(&mut state, 1250, |edit| finish_job(edit, "data", JobKind::Snapshot, "b", &Ok(String::new())));
+    change(&mut state, 1250, |edit| {
+        finish_run::<String>(edit, "data", &JobKind::Snapshot.into(), "b", &Ok(String::new()))
+    });
     assert_eq!(next_run(&state, "data", "b", Timestamp(1250)), Some((Timestamp(1100), daily.clone())));
     change(&mut state, 1250, |edit| remove_schedule(edit, "data", &daily).unwrap());
     assert!(state.catalog().volumes["data"].named_schedules.is_empty());
@@ -220,7 +231,7 @@ fn backup_from_a_snapshot_waits_for_a_new_one_runs_on_its_node_and_keeps_it_from
                 Snapshot { id, sequence: id, state, parts, is_scheduled: true, ..Snapshot::default() },
             );
             SnapshotRetention::new("data", volume, Default::default(), &name).delete_expired(edit);
-            finish_job(edit, "data", JobKind::Snapshot, "b", &Ok(name));
+            finish_run::<String>(edit, "data", &JobKind::Snapshot.into(), "b", &Ok(name));
         });
         state.catalog().volumes["data"].snapshots.values().map(|it| it.id).collect::<Vec<_>>()
     };
@@ -231,7 +242,9 @@ fn backup_from_a_snapshot_waits_for_a_new_one_runs_on_its_node_and_keeps_it_from
     claim_on_all(&mut state, 1102);
     assert_eq!(claimed_by(&state, schedule(&state, JobKind::Backup)), Some("a"));
     assert_eq!(end_snapshot_run(&mut state.clone(), 3), [2, 3]);
-    change(&mut state, 1103, |edit| finish_job(edit, "data", JobKind::Backup, "a", &Ok(String::new())));
+    change(&mut state, 1103, |edit| {
+        finish_run::<String>(edit, "data", &JobKind::Backup.into(), "a", &Ok(String::new()))
+    });
     let mut held = state.clone();
     change(&mut held, 1104, |edit| {
         edit.require_review_level();
@@ -246,7 +259,9 @@ fn backup_from_a_snapshot_waits_for_a_new_one_runs_on_its_node_and_keeps_it_from
     change(&mut held, 1105, |edit| crate::catalog::release_snapshot(edit, "data", "s2", 7));
     assert_eq!(end_snapshot_run(&mut held, 3), [3]);
     claim_on_all(&mut state, 1200);
-    change(&mut state, 1201, |edit| finish_job(edit, "data", JobKind::Snapshot, "b", &Err("full".into())));
+    change(&mut state, 1201, |edit| {
+        finish_run::<String>(edit, "data", &JobKind::Snapshot.into(), "b", &Err("full".into()))
+    });
     assert_eq!(next(&state, "a", 1201), None, "a snapshot is backed up once");
 }
 
@@ -273,7 +288,9 @@ fn invalid_schedule_is_refused_with_the_flag() {
 fn overrunning_snapshot_schedule_yields_to_a_group_that_has_waited_longer() {
     let mut state = cluster(&[JobKind::Snapshot]);
     claim_on_all(&mut state, 1100);
-    change(&mut state, 1250, |edit| finish_job(edit, "data", JobKind::Snapshot, "b", &Ok(String::new())));
+    change(&mut state, 1250, |edit| {
+        finish_run::<String>(edit, "data", &JobKind::Snapshot.into(), "b", &Ok(String::new()))
+    });
     assert_eq!(next(&state, "b", 1250), Some((1200, JobKind::Snapshot)));
     change(&mut state, 1250, |edit| {
         let (created, with) = (Timestamp(CREATED), vec!["data".into()]);
@@ -324,7 +341,7 @@ fn check_needs_the_level_and_is_due_at_its_interval_until_it_passes() {
         assert_eq!(is_check_due(&claimed), is_due, "{now}");
         change(&mut state, now, |edit| {
             found.into_iter().for_each(|is_intact| record_check(edit, "data", &id, &claimed, is_intact));
-            finish_job(edit, "data", JobKind::Backup, "b", &Ok(String::new()));
+            finish_run::<String>(edit, "data", &JobKind::Backup.into(), "b", &Ok(String::new()));
         });
         assert_eq!(schedule(&state, JobKind::Backup).has_damaged_chain, found == Some(false));
     }

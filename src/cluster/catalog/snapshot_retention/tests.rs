@@ -50,8 +50,8 @@ fn snapshots_expire_by_sequence_and_unnumbered_ones_first() {
         [("auto-mine", 1, 0, false), ("z", 20, 0, true), ("y", 30, 0, true), ("x", 9, 1, true), ("w", 2, 2, true)];
     let snapshots = all.map(|(name, at, sequence, is_scheduled)| (name.into(), snapshot(at, sequence, is_scheduled)));
     let volume = Volume { snapshots: snapshots.into(), ..Volume::default() };
-    assert_eq!(expired_snapshots(&volume, 1), ["z", "y", "x"]);
-    assert_eq!(expired_snapshots(&volume, 5), [""; 0]);
+    assert_eq!(beyond(&volume, &SnapshotSeries::default(), 1, None), ["z", "y", "x"]);
+    assert_eq!(beyond(&volume, &SnapshotSeries::default(), 5, None), [""; 0]);
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn new_snapshot_survives_a_clock_correction_in_an_upgraded_cluster() {
     assert!(retention.is_out_of_order(&edit.catalog));
     retention.correct_order(&mut edit);
     assert!(edit.has_safety_level());
-    assert_eq!(expired_snapshots(&edit.catalog.volumes["data"], 1), ["s2"]);
+    assert_eq!(beyond(&edit.catalog.volumes["data"], &SnapshotSeries::default(), 1, None), ["s2"]);
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn schedule_leaves_the_last_of_the_64_snapshots_to_a_rollback() {
 fn lost_snapshot_does_not_count_as_kept() {
     let lost = Snapshot { parts: [].into(), missing: [("a".into(), disk())].into(), ..snapshot(2, 2, true) };
     let snapshots = [("good".into(), snapshot(1, 1, true)), ("lost".into(), lost)].into();
-    assert_eq!(expired_snapshots(&Volume { snapshots, ..Volume::default() }, 1), [""; 0]);
+    assert_eq!(beyond(&Volume { snapshots, ..Volume::default() }, &SnapshotSeries::default(), 1, None), [""; 0]);
 }
 
 #[test]

@@ -53,7 +53,9 @@ impl Cluster {
 
     pub(super) fn accepts_command(&self, command: &str) -> bool {
         let after = commands::load(&effective::written(&self.state), command).unwrap().configuration;
-        check_configuration(&self.state, &after, Timestamp(1)).is_ok()
+        let mut edit = Edit::new(&self.state, Timestamp(1), 0);
+        edit.replace_configuration(after, "", "");
+        edit.review(promises::Consent::Forced).is_ok()
     }
 }
 

@@ -3,6 +3,12 @@
 use super::copies::assert_refused;
 use super::*;
 
+fn has_changed_services(state: &ClusterState) -> bool {
+    let mut edit = Edit::new(state, Timestamp::default(), 0);
+    record_changed_services(&mut edit);
+    edit.has_changes()
+}
+
 #[test]
 fn frozen_volume_refuses_a_change_that_stops_it() {
     let mut cluster = Cluster::with_copies(2);

@@ -45,7 +45,7 @@ fn secondary_under_protocol_a_is_behind_and_its_description_has_no_secret() {
     let options = [("net.protocol", "A"), ("net.shared-secret", "sesame")].map(|(key, it)| (key.into(), it.into()));
     cluster.edit(|edit, _| edit.volume("data").map(|volume| volume.options.extend(options))).unwrap();
     assert!(cluster.grant("data", "b"));
-    let own = disk_descriptions(&cluster.state, "a").remove(0);
+    let own = volume_descriptions(&cluster.state, "a", "data").remove(0);
     assert!(
         matches!(&own.role, DiskRole::Copy { in_sync, .. } if in_sync.len() == 1 && !in_sync.contains(&own.disk.id))
     );
@@ -57,7 +57,7 @@ fn secondary_under_protocol_a_is_behind_and_its_description_has_no_secret() {
 fn kept_disk_that_missed_writes_before_the_delete_is_behind() {
     let mut cluster = Cluster::with_volume(NewVolume::default());
     assert!(cluster.grant("data", "a"));
-    let descriptions = ["a", "b"].map(|node| disk_descriptions(&cluster.state, node).remove(0));
+    let descriptions = ["a", "b"].map(|node| volume_descriptions(&cluster.state, node, "data").remove(0));
     cluster.lose("b");
     cluster.drop_copy("b");
     cluster.as_holder("data", |claim| GrantEntry::Release { claim, is_unfit: false });
@@ -82,13 +82,13 @@ fn history_changes_with_a_rebuild_and_a_force_but_not_with_a_rollback() {
 
 /// What a node would read from the disk with this id.
 fn returning(cluster: &Cluster, id: DiskId, size: u64) -> ReturningDisk {
-    let description = disk_descriptions(&cluster.state, "b").into_iter().find(|it| it.disk.id == id);
+    let description = volume_descriptions(&cluster.state, "b", "data").into_iter().find(|it| it.disk.id == id);
     ReturningDisk { id, path: format!("/pool/{id}"), size: Some(size), description }
 }
 
 fn join_b(cluster: &mut Cluster, listed: Option<ReturningDisk>, unlisted: Vec<ReturningDisk>) {
     cluster.admit("b");
-    assert_eq!(disk_descriptions(&cluster.state, "b"), []);
+    assert_eq!(volume_descriptions(&cluster.state, "b", "data"), []);
     let step = due_steps(&cluster.state, "b", "data").remove(0);
     cluster.record("b", "data", &step, &StepResult::Found { listed: listed.map(Box::new), unlisted });
 }

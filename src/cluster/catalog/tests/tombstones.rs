@@ -132,7 +132,10 @@ fn scheduled_snapshot_that_a_forced_copy_has_missed_does_not_expire() {
         .unwrap();
     for (node, expired) in [("a", 1), ("b", 0)] {
         cluster.edit(|edit, _| Ok(keep_missed_snapshot(edit, "data", node))).unwrap();
-        assert_eq!(expired_snapshots(cluster.volume("data"), 0).len(), expired);
+        assert_eq!(
+            snapshot_retention::beyond(cluster.volume("data"), &SnapshotSeries::default(), 0, None).len(),
+            expired
+        );
     }
 }
 

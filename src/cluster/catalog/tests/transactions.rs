@@ -78,7 +78,6 @@ fn only_changes_of_placement_interrupt_the_scheduler() {
 #[test]
 fn configuration_change_cannot_remove_the_resource_of_a_volume() {
     let cluster = Cluster::with_volume(NewVolume { vip: Some("192.0.2.9".into()), ..NewVolume::default() });
-    let before = crate::scheduler::effective::written(&cluster.state);
     for (command, is_allowed) in [
         ("resource delete data-ip", true),
         ("resource disable data", true),
@@ -90,8 +89,7 @@ fn configuration_change_cannot_remove_the_resource_of_a_volume() {
         ("resource update data resource=other", false),
         ("resource update data peer-kind=kernel", false),
     ] {
-        let after = crate::commands::load(&before, command).unwrap().configuration;
-        assert_eq!(check_volumes_are_kept(cluster.state.catalog(), &before, &after).is_ok(), is_allowed, "{command}");
+        assert_eq!(cluster.accepts_command(command), is_allowed, "{command}");
     }
 }
 

@@ -225,21 +225,8 @@ fn related(configuration: &Configuration, service: &str) -> BTreeSet<String> {
 
 /// The command that starts a replicated resource on a node, where `shimai up` would be refused.
 ///
-/// Takes the written and the effective configuration. Returns `None` if the resource runs there, or if the
-/// cluster does not manage it on such a node.
-#[must_use]
-pub fn start_replica_command(
-    (written, configuration): (&Configuration, &Configuration),
-    status: &Status,
-    now: Timestamp,
-    resource: &str,
-    node: &str,
-) -> Option<String> {
-    let plan = schedule(configuration, status, now);
-    start_command((written, configuration), status, now, &plan, (resource, node), false)
-}
-
-/// As [`start_replica_command`], with the current plan. `is_in_catalog` says that the cluster can replace the disk.
+/// Takes the written and the effective configuration. `is_in_catalog` says that the cluster can replace the disk. Returns `None` if
+/// the resource runs there, or if the cluster does not manage it on such a node.
 pub fn start_command(
     (written, configuration): (&Configuration, &Configuration),
     status: &Status,

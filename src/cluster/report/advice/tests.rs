@@ -85,13 +85,9 @@ fn why(sample: &Sample, service: &str) -> String {
 
 fn advice_for_replica(sample: &Sample, node: &str) -> Option<String> {
     let (written, configuration) = (effective::written(&sample.state), effective::configuration(&sample.state));
-    start_replica_command(
-        (&written, &configuration),
-        &effective::status(&sample.state, true),
-        Timestamp(0),
-        "data",
-        node,
-    )
+    let status = effective::status(&sample.state, true);
+    let plan = schedule(&configuration, &status, Timestamp(0));
+    start_command((&written, &configuration), &status, Timestamp(0), &plan, ("data", node), false)
 }
 
 fn apply_advice(sample: &mut Sample, advice: &str) {

@@ -38,7 +38,7 @@ use super::finding::{Code, Finding, why_on};
 use super::overview::{Overview, VolumeLine};
 pub use super::remedy::confirm_command;
 use crate::catalog::advice::{Advice, StorageAction};
-use crate::catalog::{PoolUsage, holder, is_online};
+use crate::catalog::{PoolUsage, holder};
 use crate::configuration::{Configuration, Role, Service, tree};
 use crate::grants::{CopyRecord, Record};
 use crate::scheduler::effective;
@@ -515,26 +515,6 @@ fn of_copies(
         Code::CopyMissing.finding(resource, fact, rule, command).on_node(node).following(resource)
     }));
     found
-}
-
-/// One sentence for each multi-copy volume that has no more copies in sync than its minimum. The votes do not show that
-/// it cannot lose another node.
-#[must_use]
-pub fn volumes_at_minimum(state: &ClusterState) -> Vec<String> {
-    let note = |resource: String| {
-        let (record, copies) = state.grants.record(&resource).zip(state.grants.copies(&resource))?;
-        let site = copies.serving_site(record);
-        let online: Vec<&str> = copies.members_in(record, site).filter(|node| is_online(state, node)).collect();
-        let nodes = online.join(", ");
-        (online.len() == copies.minimum(site))
-            .then(|| format!("{resource} has no more copies in sync than its minimum, so its writes stop without any of these nodes: {nodes}"))
-    };
-    state
-        .configuration()
-        .into_iter()
-        .flat_map(|it| effective::granted_volumes(it).into_values())
-        .filter_map(note)
-        .collect()
 }
 
 #[cfg(test)]

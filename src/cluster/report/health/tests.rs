@@ -116,14 +116,6 @@ fn failed_stop_is_shown_as_blocked_with_its_cure() {
 }
 
 #[test]
-fn volume_that_cannot_lose_another_copy_is_named_with_its_nodes() {
-    let mut sample = Sample::with_copies("a b c | far", 2, "a b c");
-    assert_eq!(volumes_at_minimum(&sample.state), [""; 0]);
-    sample.lose("b");
-    assert!(volumes_at_minimum(&sample.state)[0].ends_with("without any of these nodes: a, c"));
-}
-
-#[test]
 fn copy_of_a_node_that_has_left_the_cluster_is_to_be_replaced() {
     let mut sample = Sample::with_copies("a b c", 2, "a b");
     sample.state.members.remove("c");

@@ -130,11 +130,6 @@ impl Resource {
         matches!(self.rules, Rules::MultiCopy(_))
     }
 
-    /// Applies the options that can change at run time, as [`Self::handle`] takes an event. `is_alone` is not one of them.
-    pub fn set_multi_copy_options(&mut self, now: Instant, options: MultiCopyOptions, actions: &mut Vec<Action>) {
-        self.set_fails_without_quorum(now, options.fails_without_quorum, actions);
-    }
-
     /// Changes `on-no-quorum`, as [`Self::handle`] takes an event. Whether the resource runs alone cannot change.
     pub fn set_fails_without_quorum(&mut self, now: Instant, fails: bool, actions: &mut Vec<Action>) {
         self.handle_call(now, actions, |resource| {

@@ -26,7 +26,7 @@ use crate::node_set::NodeSet;
 use crate::output::Output;
 use crate::request::Content;
 use crate::volume::Volume;
-use crate::{DifferenceRequest, Differences, Resource};
+use crate::{Differences, Resource};
 
 /// The most reads that a copy keeps for digest requests. Far more than the Primary has in flight for all volumes.
 const SERVED_MAX: usize = 1 << 16;
@@ -178,13 +178,6 @@ impl Resource {
 
     pub(crate) fn inspect_copies(&mut self, id: CommandId, volume: VolumeIndex) {
         self.with_copy_verify(volume, |verify, cx| verify.begin_inspection(cx, id));
-    }
-
-    /// Repairs the blocks in which the last verify of a multi-copy volume found a majority, as [`Self::handle`] takes a
-    /// command. It gets exactly one `Action::Answer`, which is a refusal if blocks without a majority remain.
-    pub fn handle_repair(&mut self, now: Instant, id: CommandId, volume: usize, actions: &mut Vec<Action>) {
-        let request = DifferenceRequest::RepairCopies { from: None, keeps_undo: true };
-        self.handle_difference_request(now, id, volume, request, actions);
     }
 
     pub(crate) fn repair_copies(&mut self, id: CommandId, volume: VolumeIndex, from: Option<NodeId>, keeps_undo: bool) {

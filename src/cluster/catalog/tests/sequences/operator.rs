@@ -238,7 +238,7 @@ fn plan_action(edit: &mut Edit<'_>, line: &Line, offers: &NodeOffers) -> Result<
             let settings = ScheduleSettings { every_seconds: Some(3600), keep: Some(2), ..ScheduleSettings::default() };
             change_schedule(edit, name, &ScheduleId { job: JobKind::Snapshot, name: None }, &settings).map(drop)
         }
-        ["schedule", "delete", name, ..] => delete_schedule(edit, name, JobKind::Snapshot),
+        ["schedule", "delete", name, ..] => remove_schedule(edit, name, &JobKind::Snapshot.into()),
         // The model keeps no records of requests, so the volume stands for the request of its operation.
         ["operation", "cancel", name, ..] => {
             let work = edit.volume(name)?.operation.as_ref().ok_or_else(|| invalid("no operation is running"))?.id;

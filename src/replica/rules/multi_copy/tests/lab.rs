@@ -366,7 +366,10 @@ impl Lab {
 
     pub(super) fn repair(&mut self) -> Result<(), Refusal> {
         let id = self.next_id();
-        self.call(self.holder(), |resource, now, actions| resource.handle_repair(now, CommandId(id), 0, actions));
+        let request = DifferenceRequest::RepairCopies { from: None, keeps_undo: true };
+        self.call(self.holder(), |resource, now, actions| {
+            resource.handle_difference_request(now, CommandId(id), 0, request, actions)
+        });
         self.await_answer(id)
     }
 

@@ -146,8 +146,7 @@ fn copy_that_fell_behind_before_it_became_required_is_inconsistent_during_its_re
 #[test]
 fn requests_fail_without_quorum_if_that_is_configured() {
     let mut lab = Lab::new("cc", 0);
-    let options = MultiCopyOptions { fails_without_quorum: true, is_alone: false };
-    lab.call(0, |resource, now, actions| resource.set_multi_copy_options(now, options, actions));
+    lab.call(0, |resource, now, actions| resource.set_fails_without_quorum(now, true, actions));
     let held = lab.begin_write(5, 1);
     lab.isolate(1);
     lab.run_for(SECOND);
