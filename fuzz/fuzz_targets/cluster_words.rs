@@ -10,7 +10,7 @@ use shimai::cluster::status::Status;
 
 fuzz_target!(|input: &[u8]| {
     let text = String::from_utf8_lossy(input);
-    let _ = shimai::cli::language::translate(shimai::cluster::report::timeline::Language::Japanese, &text);
+    let _ = shimai::cli::language::translate(shimai::cluster::state::timeline::Language::Japanese, &text);
     let nodes = commands::load(&Configuration::default(), "node add a\nnode add b")
         .expect("the node commands are valid")
         .configuration;

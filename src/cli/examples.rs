@@ -1,6 +1,6 @@
 //! The examples in the help and the man pages of `shimai`. A test parses each of them.
 
-use shimai_cluster::report::timeline::Language;
+use shimai_cluster::state::timeline::Language;
 
 use super::language::translate;
 

@@ -4,7 +4,7 @@
 
 use clap::Command;
 use clap::builder::Styles;
-use shimai_cluster::report::timeline::Language;
+use shimai_cluster::state::timeline::Language;
 
 use super::examples;
 use super::language::{translate, translate_help};

@@ -78,7 +78,7 @@ pub(super) fn print_reply(mut reply: ResponseStream, subject: &str) -> anyhow::R
         (Err(_), Some(failure)) => Ok(report(subject, failure, Some(ErrorKind::OutcomeUnknown))),
         (Err(_), None) => anyhow::bail!("shimaid sent an unexpected reply"),
         (Ok(output), failure) => {
-            // `cluster status` is formatted already, and keeps its released order of keys.
+            // `cluster status` is formatted already, and keeps the order of its keys.
             if text.contains('\n') {
                 emit!("{}", printable(&text))
             } else {

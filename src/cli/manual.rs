@@ -10,7 +10,7 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 use shimai_cluster::commands;
-use shimai_cluster::report::timeline::Language;
+use shimai_cluster::state::timeline::Language;
 
 use super::arguments::Arguments;
 use super::language::translate_help;

@@ -81,6 +81,6 @@ mod wait;
 pub use dispatch::{parse_arguments, run};
 pub use foreign_commands::run_foreign_command;
 pub use manual::write_manuals;
-pub use shimai_client::admin as client;
+use shimai_client::admin as client;
 use shimai_client::nbd;
 pub use tools::{Tool, run_as_tool};

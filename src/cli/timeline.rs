@@ -1,7 +1,7 @@
 //! `shimai timeline`: prints past cluster events and follows new ones.
 //!
 //! The daemon sends the events as structured values. The CLI formats them, in the user's language, with the phrases in
-//! `cluster::report::timeline`.
+//! `cluster::state::timeline`.
 
 use std::io::Write;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use anyhow::Context;
 use shimai_cluster::commands;
 use shimai_cluster::commands::{AdminOperation, ParsedCommand, Since, TimelineOptions};
 use shimai_cluster::configuration::Configuration;
-use shimai_cluster::report::timeline::{TimelineEvent, format_events, format_with_causes};
+use shimai_cluster::state::timeline::{TimelineEvent, format_events, format_with_causes};
 use shimai_cluster::status::Timestamp;
 use shimai_control::Response;
 use shimai_io::{clock, date::date};

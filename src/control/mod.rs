@@ -9,7 +9,7 @@
 //! Invariants: decoding never panics, reads at most [`LINE_BYTES_MAX`] bytes and nests at most [`DEPTH_MAX`] deep. An
 //! error names the affected field. DRBD's error numbers, texts and exit codes are in one table ([`refusal`]).
 //!
-//! The socket is in `cli::client` and `daemon`. `replica` decides whether a request is allowed.
+//! The socket is in `client::admin` and `daemon`. `replica` decides whether a request is allowed.
 
 pub mod backup;
 pub mod backup_record;

@@ -37,7 +37,6 @@ pub use shimai_manager::agents::{
     DEVICE_TIMEOUT, GROW_DEVICES, IN_CGROUP, run_as_file_system_helper, run_device_timeout, run_grow_devices,
     run_in_cgroup,
 };
-pub use shimai_orders as indices;
 pub use start::run;
 pub use storage::backup_jobs::RESTORE_WORKER;
 pub use storage::backups::run_as_backup_worker;

@@ -76,7 +76,6 @@ pub use resource::{LayerRequest, Observation, ObservedVolume, ObserverCallback, 
 pub use resource::{Predecessor, ReplaceRefusal, ResumeFile, ResumeRequest, ResumeSpec};
 pub use resync_hook::{PoolImage, ResyncEvent, ResyncHook};
 pub use resync_order::ResyncOrder;
-pub use shimai_replica::settings::PEERS_MAX;
 pub use specification::{BackingPaths, LinkTls, NbdLimits, NbdListen, PeerAddresses, ResourceSpec, UndoSpec};
 pub use tls_session::fingerprint;
 pub use ublk::{UblkAttachment, UblkMessage};

@@ -33,9 +33,9 @@ use shimai_cluster::commands::foreign::{self, AdaptationError, TypedError, Typed
 use shimai_cluster::commands::service_control;
 use shimai_cluster::commands::{AdminOperation, CommandError, ConfigurationChange, ParsedCommand};
 use shimai_cluster::configuration::Configuration;
-use shimai_cluster::report::timeline::TimelineEvent;
 use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::history::Report;
+use shimai_cluster::state::timeline::TimelineEvent;
 use shimai_cluster::state::voting::VotingChange;
 use shimai_cluster::state::{ClusterState, Entry, Refusal};
 use shimai_io::clock;

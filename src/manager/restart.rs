@@ -9,9 +9,9 @@ use std::time::Duration;
 use super::admin::{AdminError, Progress};
 use super::status::now;
 use super::{AdminReply, Manager};
-use shimai_cluster::commands::StopObstacle;
 use shimai_cluster::commands::service_control::Restart;
 use shimai_cluster::scheduler::effective;
+use shimai_cluster::scheduler::storage_in_use::StopObstacle;
 use shimai_cluster::status::plan::Placement;
 use shimai_io::clock;
 

@@ -98,7 +98,7 @@ fn calls_between_members_keep_every_field() {
     assert_samples_survive::<execution::in_flight::InFlight>("members/in-flight");
     assert_samples_survive::<controller::DeclinedStep>("members/declined");
     assert_samples_survive::<controller::ForceRequest>("members/force");
-    assert_samples_survive::<overview::LeaderActivity>("members/work");
+    assert_samples_survive::<controller::LeaderActivity>("members/work");
     assert_samples_survive::<catalogue::Description>("members/survey-description");
 }
 

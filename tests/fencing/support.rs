@@ -5,11 +5,11 @@ use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use shimai::cluster::configuration::topology::FencingLevel;
 use shimai::cluster::fencing::device::FenceDevice;
 use shimai::cluster::fencing::machine::{Event, FenceRequest, FencingSettings};
 use shimai::cluster::fencing::report::{Confirmation, FenceReport};
 use shimai::cluster::fencing::steps::FenceAction;
-use shimai::cluster::fencing::topology::FencingLevel;
 use shimai::cluster::state::Incarnation;
 use shimai::io::clock;
 use shimai::manager::fencing::agents::FenceAgents;

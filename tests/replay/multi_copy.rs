@@ -37,9 +37,9 @@ use shimai::model::copies::{CopyHost, GrantView};
 use shimai::model::generation_id::GenerationId;
 use shimai::model::ids::{CommandId, NodeId, SocketId};
 use shimai::model::units::BLOCK_SECTORS;
-use shimai::replica::Grant;
 use shimai::replica::event::{Command, Event};
 use shimai::replica::settings::{PeerSettings, Settings};
+use shimai::replica::{DifferenceRequest, Grant};
 use shimai::wire::packet::ReplicationProtocol;
 
 use super::disk::Disk;

@@ -1,10 +1,10 @@
-//! Errors have types. `Result<_, String>` remains only where a released signature requires it.
+//! Errors have types. The number of signatures with `Result<_, String>` may only fall.
 
 use crate::repository::{product_sources, sources};
 use crate::rust_text::{code_of, without_tests};
 
 /// Lower it when a signature goes away; never raise it.
-const STRING_ERRORS_MAX: usize = 32;
+const STRING_ERRORS_MAX: usize = 31;
 
 #[test]
 fn product_has_few_string_errors() {

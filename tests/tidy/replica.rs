@@ -60,7 +60,7 @@ fn a_planted_impl_of_resource_in_a_sub_machine_is_caught() {
     assert_eq!(misplaced_impls("src/replica/invariants.rs", planted), []);
 }
 
-/// Returns the structs with more than [`FIELDS_MAX`] fields. Tests are exempt, and so are the released settings.
+/// Returns the structs with more than [`FIELDS_MAX`] fields. Tests are exempt, and so are the settings.
 fn large_structs(path: &str, text: &str) -> Vec<Violation> {
     if path == "src/replica/settings.rs" || path.contains("/tests") {
         return Vec::new();

@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use shimai_cluster::commands;
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::report::overview::Overview;
-use shimai_cluster::report::timeline::TimelineEvent;
+use shimai_cluster::state::timeline::TimelineEvent;
 use shimai_control::{Request, Response, Verb};
 
 use crate::client::{ClientError, collect_responses};

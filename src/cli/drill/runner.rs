@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use shimai_cluster::report::overview::Overview;
-use shimai_cluster::report::timeline::{EventKind, TimelineEvent};
+use shimai_cluster::state::timeline::{EventKind, TimelineEvent};
 use shimai_io::clock::pause;
 
 use super::admin::AdminClient;

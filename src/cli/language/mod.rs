@@ -16,7 +16,7 @@ use std::sync::{LazyLock, OnceLock};
 
 use clap::Command;
 use clap::builder::{Resettable, StyledStr};
-use shimai_cluster::report::timeline::Language;
+use shimai_cluster::state::timeline::Language;
 use shimai_model::text::printable;
 
 use self::catalogue::MessageCatalogue;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clap::CommandFactory;
 use proptest::prelude::*;
 use shimai_cluster::commands::COMMANDS;
-use shimai_cluster::report::timeline::{EventKind, TimelineEvent, format_events};
+use shimai_cluster::state::timeline::{EventKind, TimelineEvent, format_events};
 use shimai_cluster::status::Timestamp;
 
 use super::catalogue::Format;

@@ -11,7 +11,6 @@ use crate::address::parameters::VipParameters;
 use crate::agents::{AgentClass, AgentName, Native};
 use crate::configuration::{Configuration, Primitive, ServiceKind, tree};
 use crate::scheduler::effective;
-use crate::state::ClusterState;
 
 /// The primitives of a configuration by name.
 struct Primitives<'a>(BTreeMap<&'a str, &'a Primitive>);

@@ -53,8 +53,6 @@ mod text;
 mod timeouts;
 mod wait;
 
-pub use crate::configuration::options::{META, OptionRow, PROPERTIES};
-pub use crate::scheduler::storage_in_use::StopObstacle;
 pub use action::ClusterAction;
 pub use admin_operation::{AdminOperation, Since, TimelineOptions};
 pub use alert_test::{alerts_to_test, is_alert_test};

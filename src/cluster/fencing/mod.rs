@@ -20,7 +20,5 @@ mod status;
 pub mod steps;
 pub mod unfencing;
 
-pub use crate::configuration::{pattern, topology};
-
 #[cfg(test)]
 mod tests;

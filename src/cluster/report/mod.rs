@@ -14,7 +14,6 @@ pub(super) mod remedy;
 pub mod status_text;
 
 pub use self::placement::PlacementReport;
-pub use crate::state::timeline;
 
 /// The number of names that one line of a report lists.
 const NAMES_MAX: usize = 6;

@@ -8,7 +8,7 @@ use std::fmt::Write;
 use serde::{Deserialize, Serialize};
 
 use crate::configuration::Configuration;
-pub use crate::controller::LeaderActivity;
+use crate::controller::LeaderActivity;
 use crate::scheduler::effective;
 use crate::scheduler::past_failures::past_failures;
 use crate::state::ClusterState;

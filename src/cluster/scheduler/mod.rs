@@ -39,7 +39,7 @@ mod promotion;
 mod shutdown;
 mod spreading;
 mod stale_mounts;
-pub(crate) mod storage_in_use;
+pub mod storage_in_use;
 mod transitions;
 pub mod volume_definitions;
 pub(crate) mod volume_users;

@@ -1,6 +1,6 @@
 //! Builds the next state to publish from an earlier one, so that an entry does not cost a copy of the whole state.
 //!
-//! Readers share the published state, so it cannot change in place, and its released fields are plain maps, which copies cannot
+//! Readers share the published state, so it cannot change in place, and its fields are plain maps, which copies cannot
 //! share. But readers soon release a state, and entries are deterministic: a released state that repeats the entries which it
 //! has missed is a private copy of the published one.
 

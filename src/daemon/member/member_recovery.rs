@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use shimai_cluster::grants::SELF_STOP_TIMEOUT;
-use shimai_cluster::report::timeline::format_event;
+use shimai_cluster::state::timeline::format_event;
 use shimai_io::retry::{Importance, Retry};
 use shimai_io::task::spawn_blocking;
 use shimai_io::watched::{WatchReceiver, Watched};

@@ -13,7 +13,7 @@ use std::time::Duration;
 use shimai_cluster::agents::without_url_secrets;
 use shimai_cluster::catalog::advice::for_managed_resource;
 use shimai_cluster::report::overview::Overview;
-use shimai_cluster::report::timeline::{EventKind, TimelineEvent, format_event};
+use shimai_cluster::state::timeline::{EventKind, TimelineEvent, format_event};
 use shimai_engine::Inspection;
 use shimai_io::task::{spawn, spawn_blocking};
 use shimai_io::watched::Watched;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use calendar::OffsetDateTime;
-use shimai_cluster::report::timeline::format_event;
+use shimai_cluster::state::timeline::format_event;
 use shimai_control::status::ResourceStatus;
 use shimai_control::status::events::{EventOptions, HandlerCall, as_json, changes, initial};
 use shimai_control::{Options, Request, Response};

@@ -17,10 +17,10 @@ use thiserror::Error;
 
 use shimai_cluster::fencing::call::{FenceCall, FenceResult};
 use shimai_cluster::fencing::device::FenceVerb;
+use shimai_cluster::fencing::slot::QuorumMark;
 use shimai_cluster::fencing::slot::{
     BLOCK, PoisonPill, SLOT_BLOCKS, SelfFenceAction, SlotDirectory, SlotError, SlotHeartbeat,
 };
-use shimai_cluster::grants::QuorumMark;
 use shimai_io::block_file::{BlockFile, BlockFileError, Claim, Create, Mode};
 use shimai_io::buffer::BufferPool;
 use shimai_io::task::spawn_blocking;

@@ -50,8 +50,9 @@ use shimai_cluster::controller::{
 };
 use shimai_cluster::execution;
 use shimai_cluster::fencing::report as fencing;
+use shimai_cluster::fencing::slot::QuorumMark;
 use shimai_cluster::grants::quorum::TiebreakerState;
-use shimai_cluster::grants::{Grantee, LeaseTiming, QuorumMark, Renewal};
+use shimai_cluster::grants::{Grantee, LeaseTiming, Renewal};
 use shimai_cluster::report::finding::Finding;
 use shimai_cluster::state::history::Report;
 use shimai_cluster::state::log_command::changes_timeouts;

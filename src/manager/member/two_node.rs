@@ -19,9 +19,10 @@ use crate::fencing::pill::{PillDisk, PillError};
 use shimai_cluster::configuration::AbsolutePath;
 use shimai_cluster::fencing::machine::Event as FencingEvent;
 use shimai_cluster::fencing::report::FenceReport;
+use shimai_cluster::fencing::slot::QuorumMark;
 use shimai_cluster::grants::quorum::TiebreakerState;
 use shimai_cluster::grants::{
-    FailoverMethod, Grantee, QuorumMark, TwoNodeAction, TwoNodeEvent, TwoNodeFailover, TwoNodeView, Vote,
+    FailoverMethod, Grantee, TwoNodeAction, TwoNodeEvent, TwoNodeFailover, TwoNodeView, Vote,
 };
 use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::{Charter, Entry, MemberKind};

@@ -18,7 +18,7 @@ use crate::agents::{AgentHost, AttachError, flush_volume, local_devices};
 use crate::consensus::MemberCall;
 use crate::member::message;
 use shimai_cluster::catalog::{holder, is_in_sync, is_online};
-use shimai_cluster::report::overview::LeaderActivity;
+use shimai_cluster::controller::LeaderActivity;
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::state::planned_stop::{awaits_missing_voter, is_needed_until_resync, loses_minimum};
 use shimai_io::files::retry_or_skip;

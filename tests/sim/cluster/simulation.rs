@@ -9,7 +9,8 @@ use std::fmt::Display;
 use std::sync::LazyLock;
 
 use shimai_cluster::fencing::call::FenceCall;
-use shimai_cluster::grants::{QuorumMark, TwoNodeEvent};
+use shimai_cluster::fencing::slot::QuorumMark;
+use shimai_cluster::grants::TwoNodeEvent;
 use shimai_cluster::state::{Charter, Incarnation};
 use shimai_model::time::Instant;
 

@@ -1,6 +1,7 @@
 //! Clusters of two voters, in which one node continues alone after it has fenced the other or won the quorum disk.
 
-use shimai_cluster::grants::{QuorumMark, TwoNodeAction, TwoNodeEvent};
+use shimai_cluster::fencing::slot::QuorumMark;
+use shimai_cluster::grants::{TwoNodeAction, TwoNodeEvent};
 use shimai_cluster::state::Charter;
 
 use super::daemon::{Daemon, DaemonInput};

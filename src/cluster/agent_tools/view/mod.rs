@@ -8,7 +8,7 @@ use std::fmt::Write;
 
 use super::ToolReply;
 use crate::agents::result::is_expected;
-use crate::commands::META;
+use crate::configuration::options::META;
 use crate::configuration::{Configuration, Role, ServiceKind, options, tree};
 use crate::scheduler::effective;
 use crate::state::ClusterState;

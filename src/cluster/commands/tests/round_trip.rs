@@ -9,6 +9,7 @@ use proptest::test_runner::FileFailurePersistence;
 use crate::cib::{self, Cib};
 use crate::commands::*;
 use crate::configuration::domain::{Branch, Domain, FailurePolicy, Policy, RecoveryPolicy, RestartLimit};
+use crate::configuration::options::{META, PROPERTIES};
 use crate::configuration::rule::{DateField, Range, Relation, Rule, ValueKind};
 use crate::configuration::score::Score;
 use crate::configuration::template::Template;

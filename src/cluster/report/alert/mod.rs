@@ -11,7 +11,7 @@
 //! storage events         every member, including arbiters
 //! ```
 //!
-//! `manager::alerts` runs the programs, and `report::timeline` records the events.
+//! `manager::alerts` runs the programs, and `state::timeline` records the events.
 
 pub mod timestamp;
 

@@ -33,7 +33,6 @@ pub use self::restores::of_restores;
 pub use self::schedules::of_schedules;
 pub use self::slow_actions::{SLOW_ACTION_AGE, of_running_call};
 pub use self::takeover::{StandbyService, VolumeServices};
-pub use super::finding::Finding as HealthWarning;
 use super::finding::{Code, Finding, why_on};
 use super::overview::{Overview, VolumeLine};
 pub use super::remedy::confirm_command;

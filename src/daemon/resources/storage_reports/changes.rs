@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shimai_cluster::report::timeline::StorageKind as Kind;
 use shimai_cluster::state::storage::{StorageCondition, StorageEvent, StorageProblem};
+use shimai_cluster::state::timeline::StorageKind as Kind;
 use shimai_cluster::status::Timestamp;
 use shimai_control::causes::{Causes, DisconnectCause};
 use shimai_control::checksums::ChecksumStatus;

@@ -3,7 +3,7 @@
 //! A failing disk can damage thousands of blocks, and the timeline keeps 300 events. So a rising counter is reported
 //! only when it has grown tenfold, or after a quiet period.
 
-use shimai_cluster::report::timeline::StorageKind;
+use shimai_cluster::state::timeline::StorageKind;
 use shimai_cluster::status::Timestamp;
 use shimai_control::checksums::ChecksumStatus;
 

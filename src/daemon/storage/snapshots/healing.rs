@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Once};
 
 use shimai_cluster::catalog::Disk;
-use shimai_cluster::report::timeline::StorageKind;
+use shimai_cluster::state::timeline::StorageKind;
 use shimai_engine::SnapshotHealer;
 use shimai_model::units::BLOCK_BYTES;
 

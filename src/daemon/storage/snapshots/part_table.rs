@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use serde::{Deserialize, Serialize};
 use shimai_checksums::Entry;
 use shimai_cluster::catalog::{Disk, DiskId};
-use shimai_cluster::report::timeline::StorageKind;
+use shimai_cluster::state::timeline::StorageKind;
 use shimai_engine::offline::{DiskImage, OtherCopies, RegionRecovery};
 use tokio::runtime::Handle;
 

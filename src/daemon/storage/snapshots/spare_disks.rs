@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use shimai_checksums::block_crc;
 use shimai_cluster::catalog::{CatalogError, Disk, DiskId};
-use shimai_cluster::report::timeline::StorageKind;
+use shimai_cluster::state::timeline::StorageKind;
 use shimai_io::task::spawn_blocking;
 use shimai_manager::Manager;
 use shimai_manager::consensus::MemberCall;

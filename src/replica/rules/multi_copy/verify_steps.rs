@@ -6,7 +6,6 @@ use bytes::Bytes;
 use shimai_control::copies::VerifyStatus;
 use shimai_model::ids::{CommandId, NodeId, SocketId};
 use shimai_model::mutants::Mutant;
-use shimai_model::time::Instant;
 use shimai_wire::copy_message::CopyMessage;
 use shimai_wire::framing::Features;
 
@@ -17,7 +16,7 @@ use super::messages::{Unexpected, expect_that};
 use super::primary::Stage;
 use super::state::MultiCopyState;
 use super::verify::{self, CHUNK_BLOCKS, Done, Verify};
-use crate::action::{Action, LogLevel};
+use crate::action::LogLevel;
 use crate::admin::handler::Handler;
 use crate::dispatch::healing::with_healing;
 use crate::healing::announce_verify;

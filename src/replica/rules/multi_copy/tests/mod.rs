@@ -19,7 +19,6 @@ use shimai_model::state::DiskState;
 use shimai_model::units::BLOCK_SECTORS;
 
 use self::lab::{BLOCKS, Lab, formatted_disk, name};
-use crate::MultiCopyOptions;
 use crate::action::RequestError;
 use crate::event::{Command, RequestKind};
 
