@@ -9,7 +9,6 @@
 //!
 //! Not here: executing operations (`AdminOperation` only describes them), and scheduling (`schedule`).
 
-mod action;
 mod admin_operation;
 mod alert;
 mod alert_test;
@@ -53,7 +52,6 @@ mod text;
 mod timeouts;
 mod wait;
 
-pub use action::ClusterAction;
 pub use admin_operation::{AdminOperation, Since, TimelineOptions};
 pub use alert_test::{alerts_to_test, is_alert_test};
 pub use check::{ConfigurationError, check};

@@ -20,17 +20,17 @@ pub(crate) const TIMEOUT_RETRIES: &str = "timeout-retries";
 pub(crate) const START_DELAY: &str = "start-delay";
 
 /// The definition of one option that is stored in a `T`.
-pub struct OptionRow<T: 'static> {
+pub(crate) struct OptionRow<T: 'static> {
     /// The option's name.
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     /// Older names of the option, which are still accepted.
-    pub aliases: &'static [&'static str],
+    pub(crate) aliases: &'static [&'static str],
     /// The default value, as text.
-    pub default: &'static str,
+    pub(crate) default: &'static str,
     /// The option's description.
-    pub sentence: &'static str,
+    pub(crate) sentence: &'static str,
     /// Describes the valid values.
-    pub allowed: fn(&T) -> &'static str,
+    pub(crate) allowed: fn(&T) -> &'static str,
     /// Parses and sets the value. Returns `None` if the text is invalid.
     pub(crate) set: fn(&mut T, &str) -> Option<()>,
     /// Resets the option to its default.
@@ -87,7 +87,7 @@ macro_rules! properties {
 }
 
 /// The meta attributes of resources.
-pub const META: &[OptionRow<Meta>] = meta! {
+pub(crate) const META: &[OptionRow<Meta>] = meta! {
     priority "priority" [] "0" "Resources with a higher priority are placed first, and keep running if capacity is short.";
     target_role "target-role" [] "Started" "The highest role that the resource may have. Started allows every role.";
     is_managed "is-managed" [] "true" "Whether the manager may start and stop the resource.";
@@ -112,7 +112,7 @@ pub const META: &[OptionRow<Meta>] = meta! {
 };
 
 /// The cluster properties.
-pub const PROPERTIES: &[OptionRow<Configuration>] = properties! {
+pub(crate) const PROPERTIES: &[OptionRow<Configuration>] = properties! {
     options.no_quorum "no-quorum-policy" [] "stop" "What a partition without quorum does with its resources: stop them, freeze them, or keep managing them. It never promotes a volume.";
     tiebreakers.disk "quorum-disk" [] "none" "A shared disk that provides the third vote for two nodes; initialize it with `quorum prepare`.";
     tiebreakers.ping "quorum-ping" [] "none" "A node that can reach none of these addresses does not fence, claim the quorum disk or take over a volume. This adds no vote.";
