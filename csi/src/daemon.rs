@@ -83,16 +83,14 @@ impl Daemon {
 
     /// Asks by a dry run which data the cluster would lose with `node`, if the `absent` members do not count.
     ///
-    /// Returns `None` if the daemon cannot tell: a release up to 0.4.0 refuses the option, and the last member cannot be removed.
+    /// Returns `None` if the daemon refuses the removal, as it does for the last member.
     pub(crate) async fn lost_with(&self, node: &str, absent: Vec<String>) -> Result<Option<Vec<LostData>>, ApiError> {
         // Only the data matters here, and without `force` a service or an attachment would refuse the removal.
         let removal = build!(RemoveNode { node: node.into(), force: true, dry_run: true, absent });
         match self.call(Request::Membership(Membership::Remove(removal))).await {
             Ok(Reply::Change(change)) if change.dry_run => Ok(Some(change.lost)),
             Ok(_) => Err(ApiError::new(ErrorKind::OutcomeUnknown, unexpected_reply().message())),
-            Err(error) if matches!(error.kind, ErrorKind::Invalid | ErrorKind::Unsupported | ErrorKind::Refused) => {
-                Ok(None)
-            }
+            Err(error) if matches!(error.kind, ErrorKind::Invalid | ErrorKind::Refused) => Ok(None),
             Err(error) => Err(error),
         }
     }

@@ -21,8 +21,8 @@ pub enum ClientError {
     /// The daemon has replied with an error.
     #[error(transparent)]
     Api(ApiError),
-    /// The daemon is older than release 0.3.0, and has done nothing.
-    #[error("shimaid is older than this command; restart it")]
+    /// The daemon is older than release 0.5.0, and has done nothing.
+    #[error("shimaid is older than release 0.5.0; upgrade it to 0.5.0 first, or upgrade with all nodes stopped")]
     OldDaemon,
     /// The connection broke or timed out.
     #[error("there is no reply from shimaid: {0}")]

@@ -119,7 +119,7 @@ fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report:
     let recipients = key_sources.choose(job, report)?;
     let volumes = status.volumes.iter().map(|it| it.number).collect();
     let may_delete = &|| confirm_keep(daemon, job, report);
-    let registrations = daemon.query::<Option<Registrations>>(name, &DaemonRequest::Registrations)?.flatten();
+    let registrations = daemon.require::<Option<Registrations>>(name, &DaemonRequest::Registrations)?;
     let has_series = registrations.is_some();
     let register = &|series: u64, CheckpointId(checkpoint): CheckpointId| match identity.registered_backup {
         None => false,
@@ -136,7 +136,7 @@ fn take_unless_locked(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report:
         keep: job.keep,
         may_delete,
         registrations,
-        restored_from: daemon.query(&job.resource, &DaemonRequest::Source)?.flatten(),
+        restored_from: daemon.require(&job.resource, &DaemonRequest::Source)?,
         register,
         shared_room: SharedRoom::find(daemon, &job.resource, &location.join(name), report)?,
         report,
@@ -197,10 +197,7 @@ impl Run<'_> {
         }
         let since = parent.map(|id| id.to_string());
 
-        let created = match flush::create_checkpoint(daemon, self.job, since.clone(), self.report)? {
-            Some(created) => created,
-            None => self.create_checkpoint(since)?,
-        };
+        let created = flush::create_checkpoint(daemon, self.job, since, self.report)?;
         self.open.replace(Some(created.name.clone()));
         let checkpoint = CheckpointId::parse(&created.name).context("the checkpoint has an invalid name")?;
         let written = fetch_identity(daemon, &status.name).and_then(|current| {
@@ -330,8 +327,7 @@ fn tracked_checkpoints(daemon: &Daemon, resource: &str) -> Result<Vec<Checkpoint
 fn fetch_identity(daemon: &Daemon, resource: &str) -> Result<DataIdentity> {
     match run_manager_command(&daemon.socket, [identity::COMMAND, resource], Some(daemon.timeout))? {
         Ok(json) => serde_json::from_str(&json).context("cannot decode shimaid's reply"),
-        // A daemon before 0.3.0 refuses the request. Only checkpoints then show which backups are this resource's.
-        Err(_) => Ok(DataIdentity::default()),
+        Err(refusal) => anyhow::bail!("{}", refusal.complaint().unwrap_or_default()),
     }
 }
 

@@ -8,25 +8,23 @@ use shimai_control::checkpoint::CheckpointStatus;
 
 use super::{Daemon, Job, Output, activity};
 
-/// Returns `None` if the daemon does not know the request, as before 0.3.0.
 pub(super) fn create_checkpoint(
     daemon: &Daemon,
     job: &Job,
     since: Option<String>,
     report: &dyn Fn(Output),
-) -> Result<Option<CheckpointStatus>> {
+) -> Result<CheckpointStatus> {
     let name = &job.resource;
     let request =
         serde_json::to_string(&BackupRequest::Checkpoint { resource: name.clone(), since, waits: job.waits })?;
-    let (mut replies, mut json, mut is_accepted) =
-        (send_request(&daemon.socket, manager_request([COMMAND, &request]), None)?, String::new(), false);
+    let mut replies = send_request(&daemon.socket, manager_request([COMMAND, &request]), None)?;
+    let mut json = String::new();
     while let Some(response) = replies.next_response()? {
         activity::record();
         match (response.complaint(), response) {
-            (Some(complaint), _) if is_accepted => anyhow::bail!(complaint),
-            (Some(_), _) => return Ok(None),
+            (Some(complaint), _) => anyhow::bail!(complaint),
             (None, Response::Text(text)) => json.push_str(&text),
-            (None, _) => is_accepted = true,
+            (None, _) => {}
         }
     }
     let FlushedCheckpoint { created, flush_error } =
@@ -36,5 +34,5 @@ pub(super) fn create_checkpoint(
             "{name}: the backup may lack the latest files, because the mount was not flushed: {why}"
         )));
     }
-    created.context("the checkpoint no longer exists").map(Some)
+    created.context("the checkpoint no longer exists")
 }

@@ -28,7 +28,7 @@ pub struct FormerNames {
 impl FormerNames {
     /// Asks the daemon. Without a daemon that knows the volume, there are none.
     pub fn of(daemon: &Daemon, name: &str) -> Self {
-        daemon.query(name, &DaemonRequest::FormerNames).ok().flatten().unwrap_or_default()
+        daemon.require(name, &DaemonRequest::FormerNames).unwrap_or_default()
     }
 
     /// For `LOCATION/VOLUME`, the directory that has the latest backup of that volume. Any other path is returned as it is.

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use shimai_client::admin::run_manager_command;
 use shimai_control::backup::{BackupRequest, COMMAND};
 use shimai_io::files;
@@ -37,12 +37,12 @@ pub(super) fn check(daemon: &Daemon, location: &Location) -> Result<Option<Pinne
     let Some(mounted) = deepest(MountTable::read()?.real, &path) else { return Ok(None) };
     let current = mounted.join("").display().to_string();
     let request = serde_json::to_string(&BackupRequest::MountPoints { current })?;
-    // A daemon before 0.3.0 refuses the request.
-    let reply = run_manager_command(&daemon.socket, [COMMAND, &request], Some(daemon.timeout))?.unwrap_or_default();
+    let reply = run_manager_command(&daemon.socket, [COMMAND, &request], Some(daemon.timeout))?
+        .map_err(|refusal| anyhow!("{}", refusal.complaint().unwrap_or_default()))?;
     if let Ok(why) = serde_json::from_str::<String>(&reply) {
         bail!(why);
     }
-    let recorded: Vec<PathBuf> = serde_json::from_str(&reply).unwrap_or_default();
+    let recorded: Vec<PathBuf> = serde_json::from_str(&reply).context("cannot decode shimaid's reply")?;
     let mount = PinnedMount { directory: mounted, _pin: pin };
     mount.check_has(&path, [recorded, read_table("/etc/fstab")?].concat()).map(|()| Some(mount))
 }

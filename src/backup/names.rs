@@ -51,7 +51,7 @@ pub(super) enum FileKind {
     Begun,
     /// Written after the manifest if [`Self::Begun`] cannot be deleted, so that the loss of the manifest shows.
     Ended,
-    /// Shows that the backup with this tag is based on one without a tag. Release 0.3.0 deletes no backup with such a file.
+    /// Shows that the backup with this tag is based on one without a tag.
     ContinuedBy(Tag),
     /// Shows that the backup was deleted, and stays only for those that are based on it.
     Deleted,
@@ -94,7 +94,7 @@ impl fmt::Display for BackupId {
 
 /// The name of the file that shows that a restore is reading a backup, so that the retention keeps its chain.
 ///
-/// The file is beside the backup's directory, because release 0.3.0 deletes no directory that has an unknown file.
+/// The file is beside the backup's directory.
 #[derive(Clone, Copy)]
 pub(super) struct RestoreMarker {
     pub(super) backup: BackupId,

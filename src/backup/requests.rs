@@ -77,7 +77,7 @@ pub enum PrimaryRequest {
     Report { is_done: bool, detail: String },
 }
 
-/// The reply to [`DaemonRequest::OpenRelay`]. A refusal would look like an older daemon.
+/// The reply to [`DaemonRequest::OpenRelay`].
 #[derive(Debug, Serialize, Deserialize)]
 pub enum RelayReply {
     Open {
@@ -150,22 +150,8 @@ pub struct ThinDirectory {
 }
 
 impl Daemon {
-    /// Sends a request that only an older daemon refuses, and returns `None` for that.
-    pub fn query<T: DeserializeOwned>(&self, resource: &str, request: &DaemonRequest) -> Result<Option<T>> {
-        Ok(self.exchange(resource, request)?.ok())
-    }
-
     /// Sends a request whose refusal is an error.
     pub fn require<T: DeserializeOwned>(&self, resource: &str, request: &DaemonRequest) -> Result<T> {
-        self.exchange(resource, request)?.map_err(|refusal| anyhow!("{}", refusal.complaint().unwrap_or_default()))
-    }
-
-    /// Has the daemon check or record one step of a backup or a restore.
-    pub fn step(&self, resource: &str, step: Step) -> Result<StepReply> {
-        self.require(resource, &DaemonRequest::Step(step))
-    }
-
-    fn exchange<T: DeserializeOwned>(&self, resource: &str, request: &DaemonRequest) -> Result<Result<T, Response>> {
         let json = serde_json::to_string(request)?;
         // A snapshot takes as long as there is data to copy.
         let saves = matches!(
@@ -174,12 +160,17 @@ impl Daemon {
                 | DaemonRequest::OnPrimary { request: PrimaryRequest::Step(Step::Save { .. }), .. }
         );
         match run_manager_command(&self.socket, [COMMAND, resource, &json], Some(self.timeout).filter(|_| !saves))? {
-            Ok(reply) => serde_json::from_str(&reply).map(Ok).context("cannot decode shimaid's reply"),
-            Err(refusal) => Ok(Err(refusal)),
+            Ok(reply) => serde_json::from_str(&reply).context("cannot decode shimaid's reply"),
+            Err(refusal) => Err(anyhow!("{}", refusal.complaint().unwrap_or_default())),
         }
     }
 
-    /// Sends a request that lasts until the returned connection is dropped. An older daemon refuses it, and has no reply.
+    /// Has the daemon check or record one step of a backup or a restore.
+    pub fn step(&self, resource: &str, step: Step) -> Result<StepReply> {
+        self.require(resource, &DaemonRequest::Step(step))
+    }
+
+    /// Sends a request that lasts until the returned connection is dropped. The reply is `None` after a refusal.
     pub fn hold<T: DeserializeOwned>(
         &self,
         resource: &str,

@@ -256,16 +256,12 @@ pub struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    pub fn open(address: &ExportAddress, report: &'a dyn Fn(Output)) -> Result<Self> {
-        Ok(Self { pipeline: Pipeline::new(Connection::open(address)?, report), pending: Vec::new(), pending_at: 0 })
-    }
-
     /// Opens the export at `uri` as its only client. `restore` is the id of the cluster's record, if there is one.
     pub fn open_exclusively(uri: &str, restore: Option<u64>, report: &'a dyn Fn(Output)) -> Result<Self> {
         let mut address: ExportAddress = uri.parse()?;
         address.export.extend(restore.map(|id| format!("/id={id:016x}")));
         address.export += EXCLUSIVE;
-        Self::open(&address, report)
+        Ok(Self { pipeline: Pipeline::new(Connection::open(&address)?, report), pending: Vec::new(), pending_at: 0 })
     }
 
     /// Writes a volume of a backup, and makes it durable. `allowance` returns the bytes of data that may be written before

@@ -26,7 +26,7 @@ pub struct PoolIsFull {
 
 /// The thin pools of a volume, or `pool` on this node if there is no such volume.
 pub fn measure(daemon: &Daemon, name: &str, pool: Option<String>) -> Vec<PoolRoom> {
-    // An older daemon refuses the request. Without any daemon, the next write fails.
+    // Without a daemon, the next write fails.
     daemon.step(name, Step::Room { pool }).map(|reply| reply.rooms).unwrap_or_default()
 }
 
@@ -65,7 +65,7 @@ impl<'a> SharedRoom<'a> {
         report: &dyn Fn(Output),
     ) -> anyhow::Result<Option<Self>> {
         let Location::Directory(directory) = location else { return Ok(None) };
-        let all: Vec<ThinDirectory> = daemon.query(resource, &DaemonRequest::ThinDirectories)?.unwrap_or_default();
+        let all: Vec<ThinDirectory> = daemon.require(resource, &DaemonRequest::ThinDirectories)?;
         let mut pools = Vec::new();
         for ThinDirectory { pool, path } in all {
             match file_system_of(&path) {

@@ -35,7 +35,7 @@ fn save(common: &Common, file: &str, is_xml: bool, is_json: bool) -> anyhow::Res
         Ok(text) => text,
         Err(failure) => return Ok(json::report_failure(failure, is_json)),
     };
-    // A daemon of release 0.1.0 has no catalog.
+    // The configuration is saved even if the catalog cannot be read.
     let storage =
         fetch_view(&common.socket(), common.deadline(false)).map(|view| saved::as_comments(&view)).unwrap_or_default();
     let text = if is_xml { text } else { text + &storage };

@@ -28,7 +28,6 @@ use shimai_io::lock_file::{Lock, LockError};
 use shimai_io::nbd_device::{NbdConnection, NbdDevice, become_io_flusher};
 use shimai_io::tcp::{self, StreamOptions};
 use shimai_manager::agents::{disable_scheduler, selinux_breaks_nbd};
-use shimai_nbd::client::ClientError;
 use shimai_nbd::terms::{Suffix, WRITEBACK};
 
 use super::nbd::{Connection, ExportAddress, ServerAddress};
@@ -188,19 +187,9 @@ fn reconnect_if_needed(
 }
 
 fn open(address: &ExportAddress, device: &NbdDevice, bytes_min: u64) -> anyhow::Result<NbdConnection> {
-    let connect = |address: &ExportAddress| Connection::open_for_kernel(address, &|socket| configure(socket, device));
-    let opened = connect(address).or_else(|error| match name_for_earlier_release(&address.export, &error) {
-        Some(export) => connect(&ExportAddress { server: address.server.clone(), export }),
-        None => Err(error),
-    })?;
+    let opened = Connection::open_for_kernel(address, &|socket| configure(socket, device))?;
     ensure!(opened.bytes >= bytes_min, "the export has {} bytes, but the device has {bytes_min}", opened.bytes);
     Ok(opened)
-}
-
-/// The export name to try after this error. Releases before 0.4.0 do not know `/writeback`, which is their default.
-fn name_for_earlier_release(export: &str, error: &anyhow::Error) -> Option<String> {
-    let (name, client) = export.rsplit_once(WRITEBACK)?;
-    matches!(error.downcast_ref(), Some(ClientError::Refused { .. })).then(|| format!("{name}{client}"))
 }
 
 fn configure(socket: &TcpStream, device: &NbdDevice) -> anyhow::Result<()> {
@@ -231,15 +220,6 @@ fn device_error(device: &NbdDevice, error: io::Error) -> anyhow::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn writeback_suffix_is_dropped_only_after_a_refusal() {
-        let reply = shimai_nbd::wire::OptionReplyKind::ERR_UNKNOWN;
-        let refusal = ClientError::Refused { reply, message: String::new() }.into();
-        assert_eq!(name_for_earlier_release("data/writeback/client=b", &refusal).unwrap(), "data/client=b");
-        assert_eq!(name_for_earlier_release("data/writethrough/client=b", &refusal), None);
-        assert_eq!(name_for_earlier_release("data/writeback/client=b", &anyhow!("timed out")), None);
-    }
 
     #[test]
     fn export_name_has_client_id_and_writethrough_unless_writeback() {

@@ -38,6 +38,7 @@ mod bench;
 mod config_file;
 mod configuration;
 mod confirmation;
+mod daemon_release;
 mod demo;
 mod device;
 mod differences;

@@ -37,9 +37,7 @@ fn exit_code(failure: Response) -> u8 {
 }
 
 pub(super) fn replace_daemon(common: &Common, is_dry_run: bool) -> anyhow::Result<u8> {
-    if request(common, &[PROBE], common.deadline(false))?.is_err() {
-        anyhow::bail!("the running daemon is too old to be replaced this way; move its services away and restart it");
-    }
+    super::daemon_release::check(common)?;
     // An unprivileged daemon may be unable to read the state files of the devices that root has attached.
     if let Err(why) = check_devices_outlive_daemon(&common.run_dir) {
         anyhow::bail!("cannot replace the daemon: {why}");

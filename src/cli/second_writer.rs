@@ -19,7 +19,7 @@ pub(super) fn refusal(common: &Common, command: &[&str]) -> anyhow::Result<Optio
         Ok(Ok(text)) if !text.is_empty() => {
             Ok(Some(serde_json::from_str(&text).context("cannot decode shimaid's reply")?))
         }
-        // An older daemon refuses the question, and the NBD connection reports one that does not run.
+        // The NBD connection reports a daemon that does not run.
         Ok(_) | Err(ClientError::Unreachable { .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }

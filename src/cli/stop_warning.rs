@@ -29,7 +29,7 @@ pub(super) fn confirm(common: &Common, request: &Request) -> Result<(), u8> {
         _ => return Ok(()),
     };
     let words = std::iter::once(PREVIEW_COMMAND).chain(command.iter().copied());
-    // An older daemon refuses the question, and the command itself reports an unreachable one.
+    // The command itself reports a refusal or an unreachable daemon.
     let Ok(Ok(text)) = run_manager_command(&common.socket(), words, Some(PREVIEW_TIMEOUT)) else { return Ok(()) };
     let warnings: Vec<String> = text.lines().map(str::to_owned).collect();
     if is_interactive {

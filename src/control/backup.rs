@@ -1,4 +1,4 @@
-//! The requests with which `backup` prepares its source and checks its target. A daemon before 0.3.0 refuses them.
+//! The requests with which `backup` prepares its source and checks its target.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ pub enum BackupRequest {
     /// Records the mount point of a backup directory, which ends with a slash unless it may be that of a sandbox. The reply lists
     /// those that this node has recorded, and those of the volumes.
     ///
-    /// If they cannot be read, the reply is a string with the reason. A failure would look like a daemon before 0.3.0.
+    /// If they cannot be read, the reply is a string with the reason.
     MountPoints { current: String },
 }
 

@@ -25,16 +25,15 @@ pub struct BackupSummary {
 /// A request, whose reply is a [`StepReply`].
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Step {
-    /// Records the checkpoint of a backup before its first write. A daemon up to 0.3.0 refuses it.
+    /// Records the checkpoint of a backup before its first write.
     Register { checkpoint: u64 },
     /// Records a new backup.
     Taken(BackupSummary),
-    /// Checks that a backup schedule still has this location, and keeps at most `keep` backups there. A daemon up to 0.3.0 refuses it.
+    /// Checks that a backup schedule still has this location, and keeps at most `keep` backups there.
     ConfirmKeep { location: String, keep: u32 },
     /// Checks that the cluster knows no newer backup, and whether a restore could keep the data that it replaces.
     Check(BackupSummary),
-    /// Measures the thin pools of the volume's copies, or `pool` on this node if there is no such volume. A daemon up to
-    /// 0.3.0 refuses it.
+    /// Measures the thin pools of the volume's copies, or `pool` on this node if there is no such volume.
     Room { pool: Option<String> },
     /// Records that a restore begins.
     Begin(BackupSummary),

@@ -11,14 +11,12 @@ use super::commit::RETRY_DELAY;
 use super::consensus::CallError;
 use super::member::message::ROLLOUT;
 use crate::Boxed;
-use shimai_cluster::catalog::{
-    COPIES_LEVEL, CatalogError, Edit, MEMBERS_LEVEL, REVIEW_LEVEL, SAFE_DEFAULTS_LEVEL, SAFETY_LEVEL, is_online,
-};
+use shimai_cluster::catalog::{CatalogError, Edit, MINIMUM_LEVEL, SAFE_DEFAULTS_LEVEL, is_online};
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_model::error_kind::ErrorKind;
 
 /// The body of a [`ROLLOUT`] call that a daemon answers with its [`CATALOG_LEVEL`](shimai_cluster::catalog::CATALOG_LEVEL) in
-/// decimal. Release 0.1.0 refuses the call.
+/// decimal.
 pub const CATALOG_LEVEL_REQUEST: &str = "catalog-level";
 
 /// How long a member may take to reply with its level.
@@ -29,24 +27,15 @@ const LEVEL_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct SupportedLevel(u32);
 
 impl SupportedLevel {
-    /// Whether every member can read snapshots that are stored as layers.
-    pub const fn has_layers(self) -> bool {
-        self.0 >= REVIEW_LEVEL
-    }
-
     /// Whether every member has [`SAFE_DEFAULTS_LEVEL`].
     pub const fn has_safe_defaults(self) -> bool {
         self.0 >= SAFE_DEFAULTS_LEVEL
     }
 
-    /// Raises the cluster to this level with `edit`. Levels below [`SAFETY_LEVEL`] are required only by the changes that use them.
+    /// Raises the cluster to this level with `edit`.
     pub fn require(self, edit: &mut Edit<'_>) {
-        match self.0 {
-            SAFE_DEFAULTS_LEVEL.. => edit.require_safe_defaults_level(),
-            REVIEW_LEVEL => edit.require_review_level(),
-            MEMBERS_LEVEL => edit.require_members_level(),
-            SAFETY_LEVEL => edit.require_safety_level(),
-            _ => {}
+        if self.has_safe_defaults() {
+            edit.require_safe_defaults_level();
         }
     }
 }
@@ -65,27 +54,6 @@ impl Manager {
         })
     }
 
-    /// Whether a change may call [`Edit::require_safety_level`] without being refused. Unless the cluster already requires that
-    /// level, this asks every member once, and a member that does not reply counts as too old.
-    pub async fn supports_safety_level(&self) -> bool {
-        self.supports_safety_level_boxed().await
-    }
-
-    /// Like [`supports_safety_level`](Self::supports_safety_level), for a command that cannot work without that level.
-    ///
-    /// # Errors
-    /// A member is too old, or does not reply.
-    pub fn check_safety_level(&self) -> Boxed<'_, Result<(), CatalogError>> {
-        Box::pin(async move { self.check_members_support_catalog(&self.consensus.latest(), SAFETY_LEVEL).await })
-    }
-
-    fn supports_safety_level_boxed(&self) -> Boxed<'_, bool> {
-        Box::pin(async move {
-            let state = self.consensus.latest();
-            self.check_member_levels(&state, SAFETY_LEVEL, Instant::now()).await.is_ok()
-        })
-    }
-
     /// Asks every member for its level before the first transaction that needs the level `needed`. After that one, the handshake
     /// refuses older programs.
     pub(super) async fn check_members_support_catalog(
@@ -93,24 +61,29 @@ impl Manager {
         state: &ClusterState,
         needed: u32,
     ) -> Result<(), CatalogError> {
-        self.check_member_levels(state, needed, Instant::now() + LEVEL_TIMEOUT).await
-    }
-
-    /// Checks that every member has the level `needed`, and waits for unreachable members until `deadline`.
-    async fn check_member_levels(
-        &self,
-        state: &ClusterState,
-        needed: u32,
-        deadline: Instant,
-    ) -> Result<(), CatalogError> {
-        if state.required_level() >= needed {
+        if needed <= state.required_level().max(MINIMUM_LEVEL) {
             return Ok(());
         }
+        let deadline = Instant::now() + LEVEL_TIMEOUT;
         let mut replies = Vec::new();
         for member in state.members.keys().map(String::as_str).filter(|member| *member != self.consensus.node()) {
             replies.push((member, self.ask_catalog_level(member, deadline).await));
         }
         check_levels(needed, replies)
+    }
+
+    /// Refuses to raise the level to [`MINIMUM_LEVEL`] while a node with a lower one is online, which a leader of release 0.5.0 allows.
+    /// That leader would exclude the node while it runs services.
+    pub(super) fn check_no_older_member_is_online(&self, state: &ClusterState) -> Result<(), CatalogError> {
+        let is_older = |node: &str| self.consensus.catalog_level_of(node).is_some_and(|level| level < MINIMUM_LEVEL);
+        match state.members.keys().find(|node| is_older(node) && is_online(state, node)) {
+            Some(node) => Err(CatalogError::of(
+                ErrorKind::Unsupported,
+                format!("this change needs shimai 0.5.0 or later on {node}; upgrade there first"),
+            )
+            .next("cluster status")),
+            None => Ok(()),
+        }
     }
 
     /// Asks a member for its level. One that has just joined has no connection yet, so the call is repeated until `deadline`.
@@ -123,14 +96,14 @@ impl Manager {
         }
     }
 
-    /// Waits briefly until the leader has admitted all nodes, so that the first volume can follow the last join at once.
+    /// Waits briefly until the leader has admitted all nodes and all members are connected, so that the first volume can follow the last join at once.
     pub(super) async fn wait_for_joined_nodes(&self) -> Result<Arc<ClusterState>, CatalogError> {
         let deadline = Instant::now() + LEVEL_TIMEOUT;
         loop {
             let state = self.wait_for_current_state().await?;
             let are_online =
                 state.members.iter().all(|(name, it)| it.kind != MemberKind::Node || is_online(&state, name));
-            if are_online || Instant::now() >= deadline {
+            if are_online && self.missing().is_empty() || Instant::now() >= deadline {
                 return Ok(state);
             }
             sleep(RETRY_DELAY).await;
@@ -177,38 +150,13 @@ fn check_levels(needed: u32, replies: Vec<(&str, Result<Vec<u8>, CallError>)>) -
             Err(_) => silent.push(member),
         }
     }
-    let release = match needed {
-        SAFE_DEFAULTS_LEVEL.. => "0.6.0",
-        REVIEW_LEVEL => "0.5.0",
-        MEMBERS_LEVEL => "0.4.0",
-        _ => "0.3.0",
-    };
     let message = match (outdated.join(", "), silent.join(", ")) {
-        (nodes, _) if !nodes.is_empty() && needed >= SAFETY_LEVEL => {
-            format!("this change needs shimai {release} or later on {nodes}; upgrade there first")
-        }
-        (nodes, _) if !nodes.is_empty() && needed >= COPIES_LEVEL => {
-            format!("volumes with more than two copies need a newer shimai on {nodes}; upgrade there first")
-        }
         (nodes, _) if !nodes.is_empty() => {
-            format!("pools and volumes need a newer shimai on {nodes}; upgrade there first")
+            format!("this change needs shimai 0.6.0 or later on {nodes}; upgrade there first")
         }
-        (_, nodes) if !nodes.is_empty() && needed >= SAFETY_LEVEL => {
-            format!(
-                "this change needs shimai {release} or later on every member, but there is no reply from {nodes}; start shimaid there"
-            )
-        }
-        (_, nodes) if !nodes.is_empty() && needed >= COPIES_LEVEL => {
-            format!(
-                "the first volume with more than two copies needs the version of every member, but there is no reply from {nodes}; \
-                     start shimaid there"
-            )
-        }
-        (_, nodes) if !nodes.is_empty() => {
-            format!(
-                "the first pool or volume needs the version of every member, but there is no reply from {nodes}; start shimaid there"
-            )
-        }
+        (_, nodes) if !nodes.is_empty() => format!(
+            "this change needs shimai 0.6.0 or later on every member, but there is no reply from {nodes}; start shimaid there"
+        ),
         _ => return Ok(()),
     };
     let kind = if outdated.is_empty() { ErrorKind::Unavailable } else { ErrorKind::Unsupported };
@@ -221,24 +169,14 @@ mod tests {
 
     #[test]
     fn member_of_an_older_version_is_named_when_a_change_needs_a_newer_one() {
-        let check = |needed, reply| {
-            let replies = vec![("new", Ok(SAFETY_LEVEL.to_string().into_bytes())), ("old", reply)];
-            check_levels(needed, replies).map_err(|error| error.message)
+        let check = |reply| {
+            let replies = vec![("new", Ok(b"6".to_vec())), ("old", reply)];
+            check_levels(SAFE_DEFAULTS_LEVEL, replies).map_err(|error| error.message)
         };
-        let (node, why) = (|| "old".to_owned(), String::new);
-        let upgrade =
-            Err("volumes with more than two copies need a newer shimai on old; upgrade there first".to_owned());
-        assert_eq!(check(1, Ok(b"1".to_vec())), Ok(()));
-        assert_eq!(check(COPIES_LEVEL, Ok(b"1".to_vec())), upgrade);
-        assert_eq!(check(COPIES_LEVEL, Err(CallError::Failed { node: node(), why: why() })), upgrade);
-        let silent = check(COPIES_LEVEL, Err(CallError::Unreachable { node: node(), why: why() })).unwrap_err();
+        assert_eq!(check(Ok(b"6".to_vec())), Ok(()));
+        let outdated = check(Ok(b"5".to_vec())).unwrap_err();
+        assert_eq!(outdated, "this change needs shimai 0.6.0 or later on old; upgrade there first");
+        let silent = check(Err(CallError::Unreachable { node: "old".into(), why: String::new() })).unwrap_err();
         assert!(silent.ends_with("no reply from old; start shimaid there"), "{silent}");
-        assert_eq!(check(COPIES_LEVEL, Ok(b"2".to_vec())), Ok(()));
-        let outdated = check(SAFETY_LEVEL, Ok(b"2".to_vec())).unwrap_err();
-        assert_eq!(outdated, "this change needs shimai 0.3.0 or later on old; upgrade there first");
-        assert_eq!(
-            check(MEMBERS_LEVEL, Ok(b"4".to_vec())).unwrap_err(),
-            "this change needs shimai 0.4.0 or later on new; upgrade there first"
-        );
     }
 }

@@ -20,8 +20,8 @@ use super::status::now;
 use super::{AdminFailure, Manager};
 use crate::Boxed;
 use shimai_cluster::catalog::promises::{self, ReviewOptions, Verdict};
-use shimai_cluster::catalog::{CatalogError, Edit, can_apply};
-use shimai_cluster::state::{ClusterState, Entry, Refusal};
+use shimai_cluster::catalog::{CatalogError, Edit, MINIMUM_LEVEL, can_apply};
+use shimai_cluster::state::{ClusterState, Entry};
 use shimai_io::random::random_u64;
 use shimai_io::watched::Watched;
 use shimai_model::error_kind::ErrorKind;
@@ -45,9 +45,9 @@ pub(super) type Change<'a> = &'a mut (dyn FnMut(&mut Edit<'_>) -> Result<(), Cat
 /// What a change is about.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Subject {
-    /// Pools and volumes. The change creates the catalog if there is none.
+    /// Pools and volumes.
     Catalog,
-    /// The configuration or the members, which a cluster has without a catalog too.
+    /// The configuration or the members.
     Cluster,
 }
 
@@ -189,13 +189,20 @@ impl Manager {
             // The proposal waits for an election by itself.
             Subject::Cluster => self.consensus.latest(),
         };
-        let mut edit = Edit::new(&state, now(), random()?);
-        if subject == Subject::Catalog && state.catalog().version == 0 {
-            // The level cannot be raised later while a node is down.
-            self.supported_level().await.require(&mut edit);
+        let is_dry_run = options.is_some_and(|it| it.is_dry_run);
+        // Storage work waits for the minimum level. A change of the configuration or the members raises the level in its own entry.
+        if subject == Subject::Catalog && state.required_level() < MINIMUM_LEVEL && !is_dry_run {
+            self.check_no_older_member_is_online(&state)?;
+            let id = random()?;
+            let mut raise = Edit::new(&state, now(), id);
+            raise.raise_level();
+            let entry = raise.into_entry(id, self.consensus.node()).expect("the higher level is a change");
+            self.propose_transaction(subject, &entry, id, deadline).await?;
+            return Ok(None);
         }
+        let mut edit = Edit::new(&state, now(), random()?);
         contain(|| change(&mut edit)).map_err(|panic| CatalogError::of(ErrorKind::Failed, panic.to_string()))??;
-        let level = edit.level().max(1);
+        let level = edit.level();
         let id = random()?;
         let entry = match options {
             Some(_) => edit.into_reviewed_entry(id, self.consensus.node()),
@@ -207,18 +214,11 @@ impl Manager {
             return Ok(Some(verdict.unwrap_or_default()));
         };
         let verdict = options.map(|options| self.review(&state, &entry, options)).transpose()?.unwrap_or_default();
-        let is_transaction = can_apply(&state, &entry);
-        if is_transaction {
-            self.check_members_support_catalog(&state, level).await?;
-        }
-        let is_applied = if options.is_some_and(|it| it.is_dry_run) || !verdict.displaced.is_empty() {
-            true
-        } else if is_transaction {
-            self.propose_transaction(subject, &entry, id, deadline).await?
-        } else {
-            self.propose_released_entry(entry).await.map_err(CommitError::Log)?
-        };
-        Ok(is_applied.then_some(verdict))
+        self.check_members_support_catalog(&state, level).await?;
+        let is_done = is_dry_run
+            || !verdict.displaced.is_empty()
+            || self.propose_transaction(subject, &entry, id, deadline).await?;
+        Ok(is_done.then_some(verdict))
     }
 
     fn review(&self, state: &ClusterState, entry: &Entry, options: &ReviewOptions) -> Result<Verdict, CatalogError> {
@@ -227,18 +227,6 @@ impl Manager {
             // The review also plans the current configuration, which an operator must be able to leave. Attachments stay pinned.
             Err(_) if contain(|| self.plan()).is_err() => Ok(Verdict::default()),
             Err(panic) => Err(CatalogError::of(ErrorKind::Failed, panic.to_string())),
-        }
-    }
-
-    /// Proposes a revision or a removal that is no transaction. Returns false after a conflict.
-    async fn propose_released_entry(&self, entry: Entry) -> Result<bool, AdminError> {
-        let result = match entry {
-            Entry::Configure { from, revision } => self.commit_revision(from, revision).await,
-            other => self.commit_entry(other).await,
-        };
-        match result {
-            Err(AdminError::Refused(Refusal::Revision { .. })) => Ok(false),
-            result => result.map(|()| true),
         }
     }
 
@@ -306,12 +294,13 @@ impl Manager {
     /// Returns the current state if the catalog can be changed. A command calls this before it asks other nodes about their disks.
     ///
     /// # Errors
-    /// There is no quorum, or a member does not support the catalog.
+    /// There is no quorum.
     pub fn writable_state(&self) -> Boxed<'_, Result<Arc<ClusterState>, CatalogError>> {
         Box::pin(async move {
             let state = self.wait_for_current_state().await?;
-            self.check_members_support_catalog(&state, 1).await?;
-            if state.catalog().version == 0 { self.wait_for_joined_nodes().await } else { Ok(state) }
+            let catalog = state.catalog();
+            let is_unused = catalog.next_slot == 0 && catalog.volumes.is_empty() && catalog.pools.is_empty();
+            if is_unused { self.wait_for_joined_nodes().await } else { Ok(state) }
         })
     }
 
@@ -319,12 +308,12 @@ impl Manager {
     /// change commits no transaction, so it would not notice that this member lags.
     ///
     /// # Errors
-    /// There is no quorum, or a member does not support the catalog.
+    /// There is no quorum.
     pub fn caught_up_state(&self) -> Boxed<'_, Result<Arc<ClusterState>, CatalogError>> {
         Box::pin(async move {
             let deadline = Instant::now() + UPDATE_WINDOW;
-            // The log of a cluster without a catalog stays readable for release 0.1.0.
-            while self.writable_state().await?.catalog().version > 0 {
+            loop {
+                self.writable_state().await?;
                 match self.consensus.propose(Edit::barrier(self.consensus.node())).await {
                     Ok(_) => break,
                     Err(ProposeError::Unknown(_)) if !self.should_give_up(deadline) => sleep(RETRY_DELAY).await,

@@ -26,15 +26,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long this member may take to apply a revision that the leader has.
 pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The result of the last attempt.
-#[derive(Debug, PartialEq, Eq)]
-struct Attempts {
-    result: Result<(), Refusal>,
-    /// Whether an earlier attempt may have been committed.
-    is_repeated: bool,
-}
-
-async fn repeat<F>(mut propose: impl FnMut() -> F, has_majority: impl Fn() -> bool) -> Result<Attempts, ProposeError>
+async fn repeat<F>(
+    mut propose: impl FnMut() -> F,
+    has_majority: impl Fn() -> bool,
+) -> Result<Result<(), Refusal>, ProposeError>
 where
     F: Future<Output = Result<Result<(), Refusal>, ProposeError>>,
 {
@@ -42,7 +37,7 @@ where
     let may_elect = || started_at.elapsed() < ELECTION_WINDOW && has_majority();
     loop {
         match propose().await {
-            Ok(result) => return Ok(Attempts { result, is_repeated: unknown.is_some() }),
+            Ok(result) => return Ok(result),
             Err(error @ ProposeError::Unknown(_)) if started_at.elapsed() < RETRY_WINDOW || may_elect() => {
                 unknown = Some(error)
             }
@@ -55,19 +50,15 @@ where
 }
 
 impl Manager {
-    async fn propose_repeatedly(&self, entry: &Entry) -> Result<Attempts, ProposeError> {
+    /// Proposes an entry whose outcome the state shows, such as a transaction of the catalog.
+    pub(super) async fn propose_through_elections(&self, entry: &Entry) -> Result<Result<(), Refusal>, ProposeError> {
         let has_majority = || self.electorate(&self.consensus.latest()).has_majority();
         repeat(|| self.consensus.propose(entry.clone()), has_majority).await
     }
 
-    /// Proposes an entry whose outcome the state shows, such as a transaction of the catalog.
-    pub(super) async fn propose_through_elections(&self, entry: &Entry) -> Result<Result<(), Refusal>, ProposeError> {
-        self.propose_repeatedly(entry).await.map(|attempts| attempts.result)
-    }
-
     /// Commits an entry that does no harm if it is applied twice.
     pub(super) async fn commit_entry(&self, entry: Entry) -> Result<(), AdminError> {
-        Ok(self.propose_repeatedly(&entry).await?.result?)
+        Ok(self.propose_through_elections(&entry).await??)
     }
 
     /// Confirms with a majority that `from` is the latest revision, and fails with [`Refusal::Revision`] if it is not.
@@ -77,7 +68,7 @@ impl Manager {
     pub(super) async fn confirm_revision(&self, from: u64) -> Result<(), AdminError> {
         let (by, sentence, configuration) = Default::default();
         let revision = Revision { number: 0, at: super::status::now(), by, sentence, configuration };
-        match self.propose_repeatedly(&Entry::Configure { from: u64::MAX, revision }).await?.result {
+        match self.propose_through_elections(&Entry::Configure { from: u64::MAX, revision }).await? {
             Err(Refusal::Revision { latest, .. }) if latest == from => Ok(()),
             result => {
                 self.catch_up(from).await;
@@ -101,27 +92,6 @@ impl Manager {
         let _ =
             timeout(CATCH_UP_TIMEOUT, async { states.wait_for(|state| state.revision() > from).await.is_ok() }).await;
     }
-
-    /// Commits a configuration, exactly once, as the revision after `from`.
-    ///
-    /// Fails with [`Refusal::Revision`] only if it is certain that another change took that place.
-    pub(super) async fn commit_revision(&self, from: u64, revision: Revision) -> Result<(), AdminError> {
-        let own = Revision { number: from + 1, ..revision.clone() };
-        let entry = Entry::Configure { from, revision };
-        let Attempts { result, is_repeated } = self.propose_repeatedly(&entry).await?;
-        if !matches!(result, Ok(()) | Err(Refusal::Revision { .. })) {
-            return Ok(result?);
-        }
-        self.catch_up(from).await;
-        if result.is_ok() || !is_repeated {
-            return Ok(result?);
-        }
-        match self.consensus.latest().revisions.iter().find(|it| it.number == own.number) {
-            Some(next) if **next == own => Ok(()),
-            Some(_) => Ok(result?),
-            None => Err(ProposeError::Unknown("the leader changed; see `shimai config history`".into()).into()),
-        }
-    }
 }
 
 #[cfg(test)]
@@ -131,11 +101,10 @@ mod tests {
     #[tokio::test]
     async fn proposal_is_repeated_while_its_outcome_is_unknown_or_an_election_can_succeed() {
         let unknown = || ProposeError::Unknown("lost".into());
-        let done = |is_repeated| Ok(Attempts { result: Ok(()), is_repeated });
         for (has_majority, replies, expected) in [
-            (true, vec![Ok(Ok(()))], done(false)),
-            (true, vec![Err(ProposeError::NoLeader), Ok(Ok(()))], done(false)),
-            (true, vec![Err(unknown()), Err(unknown()), Ok(Ok(()))], done(true)),
+            (true, vec![Ok(Ok(()))], Ok(Ok(()))),
+            (true, vec![Err(ProposeError::NoLeader), Ok(Ok(()))], Ok(Ok(()))),
+            (true, vec![Err(unknown()), Err(unknown()), Ok(Ok(()))], Ok(Ok(()))),
             (false, vec![Err(ProposeError::NoLeader)], Err(ProposeError::NoLeader)),
             (false, vec![Err(unknown()), Err(ProposeError::NoLeader)], Err(unknown())),
         ] {

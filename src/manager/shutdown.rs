@@ -45,7 +45,7 @@ const ANNOUNCEMENT_PAUSE: Duration = Duration::from_millis(500);
 /// The timeout for giving up the vote, which takes two commits.
 const VOTE_RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The timeout for recording that the remaining nodes have left. A leader up to release 0.3.0 lets them join again at once.
+/// The timeout for recording that the remaining nodes have left.
 const IDLE_NODES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest wait for a new leader, after which a member without one exits.

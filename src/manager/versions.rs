@@ -7,15 +7,11 @@ use shimai_io::task::boxed;
 use tokio::task::JoinSet;
 
 use super::Manager;
-use super::consensus::CallError;
 use super::member::message::ROLLOUT;
 use crate::Boxed;
 
 /// The body of a [`ROLLOUT`] call that a daemon answers with its version, as a string in JSON.
 pub const VERSION_REQUEST: &str = "version";
-
-/// What stands for the version of a member that refuses the call.
-const EARLIER_RELEASES: &str = "<=0.4.0";
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -30,12 +26,8 @@ impl Manager {
                 let consensus = self.consensus.clone();
                 let member = member.clone();
                 calls.spawn(boxed(async move {
-                    let version = match consensus.call(&member, ROLLOUT, VERSION_REQUEST.into(), TIMEOUT).await {
-                        Ok(reply) => serde_json::from_slice(&reply).ok()?,
-                        Err(CallError::Failed { .. }) if member != consensus.node() => EARLIER_RELEASES.to_owned(),
-                        Err(_) => return None,
-                    };
-                    Some((member, version))
+                    let reply = consensus.call(&member, ROLLOUT, VERSION_REQUEST.into(), TIMEOUT).await.ok()?;
+                    Some((member, serde_json::from_slice::<String>(&reply).ok()?))
                 }));
             }
             calls.join_all().await.into_iter().flatten().collect()

@@ -27,7 +27,7 @@ use shimai_io::clock;
 /// A daemon that does not know it refuses the call.
 pub const DEFINITION_REQUEST: &str = "definition ";
 
-/// The body of a [`ROLLOUT`] call that a daemon answers with its [`DrbdSetup`] in JSON. Release 0.4.0 refuses it.
+/// The body of a [`ROLLOUT`] call that a daemon answers with its [`DrbdSetup`] in JSON.
 pub const DRBD_SETUP_REQUEST: &str = "drbd-setup";
 
 /// How long a daemon may take to read its files.

@@ -129,7 +129,7 @@ pub fn volume_view(state: &ClusterState, name: &str, volume: &Volume) -> VolumeV
         pool: volume.pool.clone(),
         state: volume_state(volume, (primary.is_some(), moving_to.is_some()), &copies, &diskless_hosts),
         primary: primary.map(str::to_owned),
-        export: export_name(state, name, volume),
+        export: Some(export_name(name, volume)),
         exports: export_views(state, name, volume),
         copies,
         diskless_hosts,
@@ -153,8 +153,8 @@ fn backup_view(NewestBackup { checkpoint, node, location, .. }: NewestBackup) ->
     build!(BackupView { at: CheckpointId(checkpoint).made(), node, location })
 }
 
-fn export_name(state: &ClusterState, name: &str, volume: &Volume) -> Option<String> {
-    catalog::contents_id(state, volume).map(|id| format!("{name}/id={id:016x}"))
+fn export_name(name: &str, volume: &Volume) -> String {
+    format!("{name}/id={:016x}", catalog::contents_id(volume))
 }
 
 fn export_views(state: &ClusterState, name: &str, volume: &Volume) -> Vec<ExportView> {
@@ -163,7 +163,7 @@ fn export_views(state: &ClusterState, name: &str, volume: &Volume) -> Vec<Export
         Some(state.members.get(node)?.addresses.first()?.ip().to_string())
     };
     let serial = Some(volume.export_serial()).filter(|serial| *serial > 0).map(|serial| format!("/serial={serial}"));
-    let full_name = export_name(state, name, volume).unwrap_or_else(|| name.to_owned()) + &serial.unwrap_or_default();
+    let full_name = export_name(name, volume) + &serial.unwrap_or_default();
     let views = volume.exports.iter().map(|(client, export)| {
         let address = export.address.clone().or_else(|| volume.virtual_ip().map(|ip| ip.to_string()));
         build!(ExportView {
@@ -175,8 +175,7 @@ fn export_views(state: &ClusterState, name: &str, volume: &Volume) -> Vec<Export
             address: address.or_else(node_address).unwrap_or_default(),
             port: export.port,
             name: full_name.clone(),
-            resizable_name: (state.required_level() >= catalog::MEMBERS_LEVEL)
-                .then(|| format!("{full_name}/resizable")),
+            resizable_name: Some(format!("{full_name}/resizable")),
         })
     });
     views.collect()

@@ -66,7 +66,7 @@ impl Features {
     pub const UNORDERED_WRITES: Self = Self(1 << 25);
     /// shimai only: a resync target may poll the source's load, ask for holes and compare by digest.
     pub const PACED_RESYNC: Self = Self(1 << 24);
-    /// shimai only: the digest in a resync's `Compare` is a key and an AES-GCM tag, and not SHA-512.
+    /// shimai only: the digest in a resync's `Compare` is a key and an AES-GCM tag. Release 0.5.0 needs this bit.
     pub const KEYED_DIGESTS: Self = Self(1 << 14);
     /// shimai only, offered by a volume of the catalog: both nodes zero added space, and a handshake adds none.
     pub const ZEROED_GROWTH: Self = Self(1 << 19);

@@ -14,8 +14,7 @@ pub enum ResyncMessage {
     Poll { size_class: u8 },
     /// The reply to `Poll`.
     Load(SourceLoad),
-    /// Target to source: a resync request with a digest of the target's data, in 64 bytes. `Features::KEYED_DIGESTS`
-    /// selects its kind.
+    /// Target to source: a resync request with a digest of the target's data, in 64 bytes.
     Compare(SectorRange, Bytes),
     /// The reply to `Compare` in place of the data. The target acknowledges it like data.
     Equal(SectorRange),

@@ -188,36 +188,6 @@ fn bucket_that_release_0_4_0_has_written_is_checked_and_restored() {
     }
 }
 
-/// Only `cargo xtask full compat` has the programs of the release.
-#[test]
-fn chain_of_release_0_3_0_continues_and_that_release_cannot_damage_it() {
-    let released = std::env::var("SHIMAI_RELEASE_PROGRAMS").expect("run `cargo xtask full compat`") + "/0.3.0/shimai";
-    let cluster = Cluster::with_primary(Options { disk_mib: 16, ..Options::default() });
-    let (node, s3) = (&cluster.a, S3Server::start(&cluster.a));
-    make_key(&s3, "backup");
-    let (old, new) = (|line: &str| s3.command(&released, node, line), |line: &str| s3.shimai(node, line));
-    for (location, options) in [("s3://vault/plain", ""), ("s3://vault/age", " --encrypt-to backup.pub")] {
-        let (backup, mut states) = (format!("backup {RESOURCE} {location}{options}"), Vec::new());
-        let restore = format!("restore --yes --identity backup.key {RESOURCE} {location}/{RESOURCE}");
-        for (number, command) in (1..).zip([old(&backup), old(&backup), new(&backup)]) {
-            qemu_io(&node.nbd_uri(0), &[&format!("write -P {number} {number}M 4k")]);
-            assert_prints(command, if number == 1 { ": full" } else { ": incremental" });
-            states.push(contents(node, 0));
-        }
-        // The release neither takes an older backup for the latest, nor deletes the start of the chain.
-        assert_fails(old(&restore), "000003 has no volume");
-        assert_fails(old(&format!("{backup} --keep 1")), "the backup is complete, but old ones were not deleted");
-        for (index, expected) in states.iter().enumerate().rev() {
-            qemu_io(&node.nbd_uri(0), &["write -P 9 0 4M"]);
-            assert_prints(new(&format!("{restore}/{}", index + 1)), "was restored");
-            assert!(contents(node, 0) == *expected);
-        }
-        assert_prints(new(&format!("{backup} --keep 1")), "old backups deleted: 4");
-        assert_prints(old(&format!("{backup} --keep 1")), "000006: full");
-        assert_prints(new(&format!("{restore}/5")), "was restored");
-    }
-}
-
 #[test]
 fn encrypted_chain_is_restored_by_shimai_and_by_the_commands_of_the_guide() {
     let cluster = Cluster::with_primary(Options { disk_mib: 16, ..Options::default() });

@@ -77,12 +77,7 @@ impl S3Server {
 
     /// A `shimai` command that knows only this server, and runs in its directory.
     pub(crate) fn shimai(&self, node: &Node, line: &str) -> Command {
-        self.command(SHIMAI, node, line)
-    }
-
-    /// Like [`Self::shimai`], with another program.
-    pub(crate) fn command(&self, program: &str, node: &Node, line: &str) -> Command {
-        let mut command = inside(&node.namespace, program);
+        let mut command = inside(&node.namespace, SHIMAI);
         command.arg("--run-dir").arg(node.run_dir()).args(line.split(' ')).current_dir(&self.dir);
         command.env_clear().env("AWS_SHARED_CREDENTIALS_FILE", "credentials");
         command

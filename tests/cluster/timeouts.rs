@@ -60,13 +60,10 @@ fn long_timeouts_ride_out_pauses_of_every_member() {
     lab.finish(writer, observers);
 }
 
-/// Without a pair, nothing has raised the catalog level yet.
 #[test]
-fn first_change_of_timeouts_must_know_that_every_member_can_apply_it() {
+fn first_change_of_timeouts_needs_no_reply_from_every_member() {
     let mut lab = VolumeLab::new();
     lab.kill(2);
-    lab.assert_refused(0, "cluster timeouts long", "no reply from charlie");
-    lab.start(2, None);
     lab.wait_for_output(0, "cluster timeouts long", "The timeouts are \"long\"");
 }
 

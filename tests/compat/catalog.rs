@@ -56,7 +56,6 @@ fn stored_chain_continues_incrementally_and_becomes_a_new_volume() {
     let files = site.read_volume("files");
     let output = site.retry(site.primary("files"), "backup files backups");
     assert!(output.contains("000002: incremental"), "{output}");
-    // The snapshot of the replaced data needs level 3, which the cluster cannot reach while a member is down.
     site.retry(site.primary("files"), "restore --yes --no-snapshot files backups");
     assert_image(&site.read_volume("files"), &files);
     relocate_store(&site, NEW_NODE);
@@ -66,10 +65,8 @@ fn stored_chain_continues_incrementally_and_becomes_a_new_volume() {
     assert_image(&site.read_volume("again"), &triple(2));
 }
 
-/// The level cannot be raised without that node, so the evacuation has no record.
 #[test]
-fn lost_node_is_evacuated_at_the_released_catalog_level() {
-    // One member is down at all times. Otherwise the cluster could raise the level by itself.
+fn lost_node_is_evacuated_although_the_members_were_never_online_together() {
     let mut site = start_fixture("volumes", &COPY_NODES[..2]);
     site.retry("alpha", "volume create pair --size 1M --nodes alpha,bravo checksums=off");
     for name in ["files", "triple"] {
@@ -79,8 +76,8 @@ fn lost_node_is_evacuated_at_the_released_catalog_level() {
     relocate_store(&site, NEW_NODE);
     site.start(NEW_NODE);
     assert!(site.retry("alpha", "node evacuate bravo").contains("from bravo to echo"));
-    assert!(!site.run("alpha", "operation list").contains("node evacuate"));
-    assert!(site.try_run("alpha", "node state bravo gone", "").unwrap_err().contains("no reply from bravo"));
+    assert!(site.run("alpha", "operation list").contains("node evacuate"));
+    site.run("alpha", "node state bravo gone");
 }
 
 /// Compares the cluster's configuration and volumes with what the release has printed before it stopped.

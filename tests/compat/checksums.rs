@@ -1,13 +1,10 @@
-//! A disk with checksums raises no alarm after release 0.2.0 has written to it.
-//!
-//! Without the release's programs (see `upgrade`), the current ones write with checksums off.
+//! A disk with checksums raises no alarm after it was written with checksums off.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
 use crate::nbd::Nbd;
-use crate::site::{MEMBERS, NODES, Site};
-use crate::upgrade::release_programs;
+use crate::site::{NODES, Site};
 use crate::volumes::{assert_image, image};
 use crate::wait::{SHORT, until};
 
@@ -36,7 +33,7 @@ fn write_and_stop(site: &mut Site, byte: u8) {
 }
 
 #[test]
-fn disk_that_the_release_has_written_gets_new_checksums() {
+fn disk_that_was_written_without_checksums_gets_new_checksums() {
     let mut site = Site::empty();
     let configuration = site.text("shimai.conf");
     for node in NODES {
@@ -46,10 +43,8 @@ fn disk_that_the_release_has_written_gets_new_checksums() {
     }
     start(&mut site, &configuration, "checksums on;");
     write_and_stop(&mut site, 1);
-    site.programs = release_programs("0.2.0", MEMBERS);
     start(&mut site, &configuration, "");
     write_and_stop(&mut site, 2);
-    site.programs.clear();
     start(&mut site, &configuration, "checksums on;");
 
     let expected = image(BYTES, &[(2, 0, 8192)]);

@@ -64,7 +64,7 @@ fn cluster_with_volumes_keeps_its_json_keys_metrics_and_exit_codes() {
     });
 }
 
-/// Queries that the fixture `level-3` has data for, or that release 0.3.0 gave the option `--json`.
+/// Queries that the fixture `level-3` has data for, and others with the option `--json`.
 const LEVEL_3_QUERIES: &[&str] = &[
     "volume list",
     "volume show pair",
@@ -100,7 +100,7 @@ const LEVEL_3_CHANGES: &[(&str, &str)] = &[
     ("error", "volume show missing"),
 ];
 
-/// Commands of release 0.3.0 that change nothing.
+/// Commands that change nothing in the fixture `level-3`.
 const LEVEL_3_COMMANDS: &[&str] = &[
     "wait",
     "backups backups",
@@ -153,7 +153,7 @@ fn cluster_of_level_3_keeps_its_json_keys_metrics_and_exit_codes() {
 const LEVEL_4_QUERIES: &[&str] =
     &["volume show pair", "volume show triple", "node list", "backups vault/plain", "backups vault/target"];
 
-/// Commands of release 0.4.0 that change nothing.
+/// Commands that change nothing in the fixture `level-4`.
 const LEVEL_4_COMMANDS: &[&str] = &[
     "backups --check backups",
     "backups --check missing",

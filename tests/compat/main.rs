@@ -1,4 +1,4 @@
-//! Guards for releases 0.1.0 to 0.5.0: their stored data, messages, output and commands keep working.
+//! The stored data of every release opens, and the messages, output and commands of release 0.5.0 keep working.
 //!
 //! The files in `fixtures/` and `golden/` describe the releases, and `tools/record-release` makes them from the
 //! released commits. When a test here fails, change the code and leave those files as they are.
@@ -30,6 +30,7 @@ mod samples;
 mod schemas;
 mod site;
 mod upgrade;
+mod upgrade_levels;
 mod upgrade_volumes;
 mod volumes;
 #[path = "../harness/wait.rs"]
@@ -40,28 +41,15 @@ mod wait;
 extern crate self as tonic;
 use class_parameters::Status;
 
-/// The release that `SHIMAI_COMPAT_RECORD` records, and its directory in `golden/`.
-const LATEST_RELEASE: &str = "0.5.0";
-/// The directories of the earlier releases in `golden/`. That of 0.1.0 is `golden/` itself.
-const EARLIER_RELEASES: [&str; 4] = [".", "0.2.0", "0.3.0", "0.4.0"];
-
-/// Returns the lines that any release has in its golden file `name`.
+/// Returns the lines of the golden file `name`.
 ///
-/// With `SHIMAI_COMPAT_RECORD` set, first stores the lines of `current` that no earlier release has. Only
-/// `tools/record-release` sets the variable, in a checkout of the latest release.
+/// With `SHIMAI_COMPAT_RECORD` set, first stores `current` there. Only `tools/record-release` sets the variable, in a checkout of
+/// the release.
 fn golden_or_record(name: &str, current: impl FnOnce() -> String) -> String {
-    let path = |release: &str| samples::directory().join("golden").join(release).join(name);
-    let read = |release: &str| path(release).exists().then(|| samples::golden(&format!("{release}/{name}")));
-    let mut released: String = EARLIER_RELEASES.into_iter().filter_map(read).collect();
     if std::env::var_os("SHIMAI_COMPAT_RECORD").is_some() {
-        let known: std::collections::BTreeSet<&str> = released.lines().collect();
-        let added: String = current().lines().filter(|it| !known.contains(it)).flat_map(|it| [it, "\n"]).collect();
-        if !added.is_empty() {
-            std::fs::create_dir_all(path(LATEST_RELEASE).parent().unwrap()).unwrap();
-            std::fs::write(path(LATEST_RELEASE), added).unwrap();
-        }
+        let path = samples::directory().join("golden").join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, current()).unwrap();
     }
-    released.extend(read(LATEST_RELEASE));
-    assert!(!released.is_empty(), "no release has the golden file {name}");
-    released
+    samples::golden(name)
 }

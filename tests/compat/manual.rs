@@ -1,6 +1,6 @@
 //! The tables that the manual of release 0.5.0 shows keep their columns, in the same order. Columns may be added at the end.
 //!
-//! `golden/0.5.0/manual.txt` has every command of that manual with its output.
+//! `golden/manual.txt` has every command of that manual with its output.
 
 use crate::samples::golden;
 use crate::site::Site;
@@ -18,7 +18,7 @@ const TABLES: [(&str, &str); 7] = [
 
 /// Asserts that the running cluster of the fixture `level-5` prints every table of the manual.
 pub(crate) fn assert_tables_remain(site: &Site) {
-    let manual = golden("0.5.0/manual.txt");
+    let manual = golden("manual.txt");
     for (shown_command, command) in TABLES {
         let (_, rest) = manual.split_once(&format!("$ shimai {shown_command}\n")).expect(shown_command);
         let shown = headings(rest.split("\n$ ").next().unwrap());

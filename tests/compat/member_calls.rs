@@ -1,4 +1,4 @@
-//! A daemon understands the calls that members of 0.2.0 to 0.5.0 send, and replies with the keys that they read.
+//! A daemon understands the calls that a member of release 0.5.0 sends, and replies with the keys that they read.
 //!
 //! The test takes the place of the arbiter and sends the bytes itself, so it depends on no type of a call.
 //! `upgrade_volumes` covers the other direction, with the release's programs.
@@ -34,13 +34,12 @@ fn calls() -> Vec<(&'static str, Value)> {
         (r#"pool-setup {"pool":"p","kind":{"directory":{"path":"@DIR@/p"}},"action":"Check"}"#, json!("NotSetUp")),
         (r#"pool-setup {"pool":"p","kind":{"directory":{"path":"@DIR@/p"}},"action":"SetUp"}"#, json!("NotSetUp")),
         (r#"pool-setup {"pool":"p","kind":{"directory":{"path":"@DIR@/p"}},"action":"Release"}"#, json!("Ready")),
-        (r#"backup-directory "@DIR@/alpha""#, Value::Null),
         (r#"snapshot {"progress":{"disk":7}}"#, Value::Null),
         (r#"snapshot {"export":{"volume":"new","version":1}}"#, json!({})),
     ]
 }
 
-/// The calls that release 0.3.0 added. That release also puts `typed` before a topic, to get an error in JSON.
+/// Calls with `typed` before the topic, which get an error in JSON.
 fn calls_of_level_3() -> Vec<(&'static str, Value)> {
     vec![
         ("typed member-warnings true", json!({})),
@@ -54,14 +53,14 @@ fn calls_of_level_3() -> Vec<(&'static str, Value)> {
     ]
 }
 
-/// Calls of release 0.3.0 about a disk or a job that does not exist.
+/// Calls about a disk or a job that does not exist.
 const REFUSED_AT_LEVEL_3: [&str; 3] = [
     r#"snapshot {"read":{"volume":"new","disk":7,"offset":0}}"#,
     r#"snapshot {"checksums":{"volume":"new","disk":7,"blocks":{"start":0,"end":1}}}"#,
     r#"on-primary {"Next":{"id":7}}"#,
 ];
 
-/// The calls that release 0.4.0 added.
+/// Calls about many volumes, reads of copies, and backups.
 fn calls_of_level_4() -> Vec<(&'static str, Value)> {
     vec![
         (r#"typed volume-statuses ["new"]"#, json!({"new": {"problem": null}})),
@@ -74,7 +73,7 @@ fn calls_of_level_4() -> Vec<(&'static str, Value)> {
     ]
 }
 
-/// Questions of release 0.4.0 about a disk or an attachment that does not exist. Some have a reply, and some are refused.
+/// Questions about a disk or an attachment that does not exist. Some have a reply, and some are refused.
 const UNDERSTOOD_AT_LEVEL_4: [&str; 7] = [
     r#"snapshot {"checkpoint":{"volume":"new","disk":7}}"#,
     r#"snapshot {"flush-device":{"volume":"new","id":7}}"#,
@@ -103,7 +102,7 @@ const UNDERSTOOD_AT_LEVEL_5: [&str; 5] = [
     r#"snapshot {"cost":{"volume":"new","part":7,"version":1}}"#,
 ];
 
-/// Jobs that release 0.3.0 forwards to the Primary, with ids from 1. They fail, because the volume does not exist.
+/// Jobs that a member forwards to the Primary, with ids from 1. They fail, because the volume does not exist.
 const FORWARDED: [&str; 2] = [
     r#"on-primary {"Start":{"id":1,"job":{"Verify":{"id":1,"verb":"verify","resource":"missing"}}}}"#,
     r#"on-primary {"Start":{"id":2,"job":{"Backup":{"resource":"missing","directory":"@DIR@/alpha","is_full":true}}}}"#,
@@ -135,7 +134,6 @@ fn daemon_replies_to_every_released_call() {
     };
 
     assert_eq!(call("replacements", ""), Ok(json!([])));
-    assert!(call("rollout", "catalog-level").unwrap().as_u64() >= Some(2));
     let replies_to = |calls: Vec<(&str, Value)>| -> String {
         let replies = calls.into_iter().map(|(body, expected)| {
             let mut reply = call("rollout", body).unwrap_or_else(|why| panic!("{body}: {why}"));
@@ -155,7 +153,6 @@ fn daemon_replies_to_every_released_call() {
         assert_ne!(call("rollout", body).unwrap_err(), unknown, "{body}");
     }
 
-    assert!(call("rollout", "catalog-level").unwrap().as_u64() >= Some(3));
     check("level-3/member-calls", || replies_to(calls_of_level_3()));
     for (id, body) in (1..).zip(FORWARDED) {
         // A reply is null if the job has had no output for a second.
@@ -170,7 +167,6 @@ fn daemon_replies_to_every_released_call() {
     let error = String::from_utf8(reply.strip_prefix(b"error ").expect("the reply is an error").to_vec()).unwrap();
     check("level-3/member-error", || error.clone());
 
-    assert!(call("rollout", "catalog-level").unwrap().as_u64() >= Some(4));
     check("level-4/member-calls", || replies_to(calls_of_level_4()));
     // These replies need not be JSON.
     let send = |kind: &str, body: &str| runtime.block_on(member.call("alpha", kind, body.into(), SHORT));

@@ -104,73 +104,54 @@ fn calls_between_members_keep_every_field() {
 
 #[test]
 fn agent_queries_and_device_requests_keep_every_field() {
-    assert_samples_survive::<tools::ToolRequest>("0.2.0/control/agent-query");
-    assert_samples_survive::<agents::DeviceRequest>("0.2.0/control/device-request");
-    assert_samples_survive::<agents::DeviceReply>("0.2.0/control/device-reply");
+    assert_samples_survive::<tools::ToolRequest>("control/agent-query");
+    assert_samples_survive::<agents::DeviceRequest>("control/device-request");
+    assert_samples_survive::<agents::DeviceReply>("control/device-reply");
 }
 
 #[test]
 fn catalog_and_multi_copy_records_keep_every_field() {
-    assert_samples_survive::<grants::GrantLedger>("0.2.0/members/grants");
-    assert_samples_survive::<catalog::GrantChange>("0.2.0/members/grant-change");
-    assert_samples_survive::<grants::CopyEntry>("0.2.0/members/copy-entry");
-    assert_samples_survive::<storage::StorageReport>("0.2.0/members/storage-report");
+    assert_samples_survive::<grants::GrantLedger>("members/grants");
+    assert_samples_survive::<catalog::GrantChange>("members/grant-change");
+    assert_samples_survive::<grants::CopyEntry>("members/copy-entry");
+    assert_samples_survive::<storage::StorageReport>("members/storage-report");
 }
 
 #[test]
 fn replies_about_storage_keep_every_field() {
-    assert_samples_survive::<control::copies::CopyStatus>("0.2.0/members/copy-status");
-    assert_samples_survive::<catalog::CatalogError>("0.2.0/members/catalog-error");
-    assert_samples_survive::<catalog::PoolUsage>("0.2.0/members/pool-usage");
-    assert_samples_survive::<volume_definitions::VolumeDefinition>("0.2.0/members/volume-definition");
+    assert_samples_survive::<control::copies::CopyStatus>("members/copy-status");
+    assert_samples_survive::<catalog::CatalogError>("members/catalog-error");
+    assert_samples_survive::<catalog::PoolUsage>("members/pool-usage");
+    assert_samples_survive::<volume_definitions::VolumeDefinition>("members/volume-definition");
 }
 
 #[test]
 fn calls_and_replies_of_the_management_api_keep_every_field() {
-    assert_samples_survive::<shimai::api::socket::Call>("0.3.0/control/api-call");
-    assert_samples_survive::<shimai::api::socket::Message>("0.3.0/control/api-message");
-    assert_samples_survive::<shimai::api::socket::Call>("0.4.0/control/api-call");
-    assert_samples_survive::<shimai::api::socket::Message>("0.4.0/control/api-message");
+    assert_samples_survive::<shimai::api::socket::Call>("control/api-call");
+    assert_samples_survive::<shimai::api::socket::Message>("control/api-message");
 }
 
 #[test]
-fn storage_messages_keep_the_fields_of_level_3() {
-    assert_samples_survive::<control::checksums::ChecksumStatus>("0.3.0/control/checksum-status");
-    assert_samples_survive::<grants::CopyEntry>("0.3.0/members/copy-entry");
-    assert_samples_survive::<control::copies::CopyStatus>("0.3.0/members/copy-status");
-    assert_samples_survive::<catalog::CatalogError>("0.3.0/members/catalog-error");
-    assert_samples_survive::<storage::StorageReport>("0.3.0/members/storage-report");
-    assert_samples_survive::<catalog::DiskDescription>("0.3.0/members/disk-description");
-    assert_samples_survive::<consensus::NewAddresses>("0.3.0/members/new-addresses");
+fn checksum_status_disk_descriptions_and_addresses_keep_every_field() {
+    assert_samples_survive::<control::checksums::ChecksumStatus>("control/checksum-status");
+    assert_samples_survive::<catalog::DiskDescription>("members/disk-description");
+    assert_samples_survive::<consensus::NewAddresses>("members/new-addresses");
 }
 
 #[test]
-fn storage_messages_keep_the_fields_of_level_4() {
-    assert_samples_survive::<control::backup_record::Step>("0.4.0/control/backup-step");
-    assert_samples_survive::<control::backup_record::StepReply>("0.4.0/control/backup-step-reply");
-    assert_samples_survive::<control::checksums::ChecksumStatus>("0.4.0/control/checksum-status");
-    assert_samples_survive::<catalog::forwarding_gate::OpenRequest>("0.4.0/members/attachment-request");
-    assert_samples_survive::<catalog::CatalogError>("0.4.0/members/catalog-error");
-    assert_samples_survive::<catalog::DiskDescription>("0.4.0/members/disk-description");
-    assert_samples_survive::<grants::GrantLedger>("0.4.0/members/grants");
-    assert_samples_survive::<storage::StorageReport>("0.4.0/members/storage-report");
+fn backup_steps_and_attachment_requests_keep_every_field() {
+    assert_samples_survive::<control::backup_record::Step>("control/backup-step");
+    assert_samples_survive::<control::backup_record::StepReply>("control/backup-step-reply");
+    assert_samples_survive::<catalog::forwarding_gate::OpenRequest>("members/attachment-request");
 }
 
 #[test]
-fn messages_keep_the_fields_of_level_5() {
-    assert_samples_survive::<shimai::api::socket::Call>("0.5.0/control/api-call");
-    assert_samples_survive::<shimai::api::socket::Message>("0.5.0/control/api-message");
-    assert_samples_survive::<backup::requests::DaemonRequest>("0.5.0/control/backup-request");
-    assert_samples_survive::<backup::requests::Registrations>("0.5.0/control/backup-registrations");
-    assert_samples_survive::<backup::requests::RelayReply>("0.5.0/control/relay-reply");
-    assert_samples_survive::<backup::requests::RestoreProgress>("0.5.0/control/restore-progress");
-    assert_samples_survive::<backup::import::Destination>("0.5.0/control/import-destination");
-    assert_samples_survive::<agents::DeviceRequest>("0.5.0/control/device-request");
-    assert_samples_survive::<agents::DeviceReply>("0.5.0/control/device-reply");
-    assert_samples_survive::<catalog::CatalogError>("0.5.0/members/catalog-error");
-    assert_samples_survive::<catalog::DiskDescription>("0.5.0/members/disk-description");
-    assert_samples_survive::<grants::GrantLedger>("0.5.0/members/grants");
-    assert_samples_survive::<grants::RenewalReply>("0.5.0/members/renewal-answer");
+fn requests_of_backups_and_imports_keep_every_field() {
+    assert_samples_survive::<backup::requests::DaemonRequest>("control/backup-request");
+    assert_samples_survive::<backup::requests::Registrations>("control/backup-registrations");
+    assert_samples_survive::<backup::requests::RelayReply>("control/relay-reply");
+    assert_samples_survive::<backup::requests::RestoreProgress>("control/restore-progress");
+    assert_samples_survive::<backup::import::Destination>("control/import-destination");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The bytes of every extension message of release 0.2.0, and of the comparison by digest.
+//! The bytes of every extension message, and of the comparison by digest.
 //! The types are private, so `wire::extension` includes this file.
 
 use bytes::{Bytes, BytesMut};

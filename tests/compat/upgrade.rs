@@ -1,6 +1,6 @@
-//! A three-member cluster is upgraded from release 0.1.0, one member at a time, while a client verifies its writes.
+//! A three-member cluster without a catalog is upgraded from release 0.5.0, one member at a time, while a client verifies its writes.
 //!
-//! `cargo xtask full compat` sets `SHIMAI_RELEASE_PROGRAMS` to a directory with each release's programs. Without that
+//! `cargo xtask full compat` sets `SHIMAI_RELEASE_PROGRAMS` to a directory with the release's programs. Without that
 //! variable the cluster starts with the current programs, and the test covers a rolling restart.
 
 use std::collections::BTreeMap;
@@ -10,12 +10,13 @@ use std::path::PathBuf;
 use crate::client::{Client, Ledger, assert_ledger};
 use crate::cluster_store::member_numbers;
 use crate::site::{MEMBERS, NEW_NODE, NODES, Site};
+use crate::upgrade_levels::{assert_released_level, wait_for_level};
 use crate::wait::{SHORT, until};
 
-/// The value of `Site::programs` with which these members run a release. Empty if its programs are not given.
-pub(crate) fn release_programs(version: &str, members: [&'static str; 3]) -> BTreeMap<&'static str, PathBuf> {
+/// The value of `Site::programs` with which these members run release 0.5.0. Empty if its programs are not given.
+pub(crate) fn release_programs(members: [&'static str; 3]) -> BTreeMap<&'static str, PathBuf> {
     let Some(releases) = std::env::var_os("SHIMAI_RELEASE_PROGRAMS") else { return BTreeMap::new() };
-    let programs = PathBuf::from(releases).join(version);
+    let programs = PathBuf::from(releases).join("0.5.0");
     println!("upgrading from the programs in {}", programs.display());
     members.map(|member| (member, programs.clone())).into()
 }
@@ -24,8 +25,9 @@ pub(crate) fn release_programs(version: &str, members: [&'static str; 3]) -> BTr
 #[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci upgrades` runs it")]
 fn rolling_upgrade_keeps_every_acknowledged_write() {
     let mut site = Site::empty();
-    site.programs = release_programs("0.1.0", MEMBERS);
+    site.programs = release_programs(MEMBERS);
     create_cluster(&mut site);
+    assert_released_level(&site, 0);
     let numbers = member_numbers(&site.json("alpha", "cluster status --json"));
     let client = Client::start(&site, "data");
 
@@ -37,8 +39,8 @@ fn rolling_upgrade_keeps_every_acknowledged_write() {
         site.programs.remove(member);
         site.start(member);
         site.wait_for_health();
+        wait_for_level(&site, 5);
         change_configuration_from_each_member(&site, member);
-        assert_volumes_need_upgrade(&site);
         move_primary(&site);
     }
     client.wait_for_progress();
@@ -66,7 +68,7 @@ fn add_third_copy(site: &mut Site, ledger: &Ledger) {
     assert_ledger("the third copy", &site.read_export(NEW_NODE, "data"), ledger);
 }
 
-fn create_cluster(site: &mut Site) {
+pub(crate) fn create_cluster(site: &mut Site) {
     for node in NODES {
         fs::create_dir(site.path(node)).unwrap();
         File::create(site.path(&format!("{node}/disk"))).unwrap().set_len(16 << 20).unwrap();
@@ -97,19 +99,6 @@ fn change_configuration_from_each_member(site: &Site, step: &str) {
         });
     }
     NODES.iter().for_each(|node| drop(site.retry(node, "adjust --dry-run --all-nodes data")));
-}
-
-/// While members run the release, an upgraded one refuses to write the catalog, and names them.
-fn assert_volumes_need_upgrade(site: &Site) {
-    let old: Vec<&str> = site.programs.keys().copied().collect();
-    if !old.is_empty() {
-        for line in
-            ["volume create new --size 2M", "volume create new --size 2M --copies 3", "volume add-copy data charlie"]
-        {
-            let error = site.try_run("bravo", line, "").unwrap_err();
-            assert!(error.contains(&format!("a newer shimai on {};", old.join(", "))), "{line}: {error}");
-        }
-    }
 }
 
 fn move_primary(site: &Site) {

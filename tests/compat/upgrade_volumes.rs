@@ -1,4 +1,4 @@
-//! A cluster with a two-copy and a three-copy volume is upgraded from release 0.2.0 or a later one, one member at a time.
+//! A cluster with a two-copy and a three-copy volume is upgraded from release 0.5.0 at catalog level 5, one member at a time.
 //!
 //! Clients verify their writes throughout. While the versions are mixed, a member of each runs the storage commands.
 //! Without the release's programs (see `upgrade`), the test restarts one member and runs the commands once.
@@ -17,44 +17,15 @@ const VOLUMES: [&str; 2] = ["pair", "triple"];
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci upgrades` runs it")]
-fn created_volumes_and_their_commands_work_throughout_a_rolling_upgrade() {
-    upgrade_from("0.2.0", 2);
-}
-
-#[test]
-#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci upgrades` runs it")]
-fn volumes_with_checksums_and_their_commands_work_throughout_a_rolling_upgrade() {
-    upgrade_from("0.3.0", 3);
-}
-
-#[test]
-#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci upgrades` runs it")]
-fn member_states_and_volume_commands_work_throughout_a_rolling_upgrade() {
-    upgrade_from("0.4.0", 4);
-}
-
-#[test]
-#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask ci upgrades` runs it")]
 fn layers_imports_and_volume_commands_work_throughout_a_rolling_upgrade() {
-    upgrade_from("0.5.0", 5);
-}
-
-/// Upgrades a cluster from a release whose highest catalog level is `level`.
-fn upgrade_from(version: &str, level: u32) {
     let run_commands = |site: &Site, author: &str, name: &str, copies: usize| {
         run_commands(site, author, name, copies);
-        if level >= 3 {
-            run_commands_of_level_3(site, author, name);
-        }
-        if level >= 4 {
-            run_commands_of_level_4(site, author, name);
-        }
-        if level >= 5 {
-            run_commands_of_level_5(site, author, name);
-        }
+        run_commands_of_level_3(site, author, name);
+        run_commands_of_level_4(site, author, name);
+        run_commands_of_level_5(site, author, name);
     };
     let mut site = Site::empty();
-    site.programs = release_programs(version, COPY_NODES);
+    site.programs = release_programs(COPY_NODES);
     create_cluster(&mut site);
     let numbers = member_numbers(&site.json("alpha", "cluster status --json"));
     let clients = VOLUMES.map(|volume| Client::start(&site, volume));
@@ -62,33 +33,21 @@ fn upgrade_from(version: &str, level: u32) {
         // The package is upgraded, and the daemon has not been restarted.
         run_commands(&site, "alpha", "new-client", 2);
         assert_eq!(site.json("alpha", "volume show pair --json")["size"], 16 << 20);
-        if level < 3 {
-            let refusal = site.try_run("alpha", "snapshot create pair keyed --key k", "").unwrap_err();
-            assert!(refusal.contains("shimaid is older"), "{refusal}");
-        }
         site.programs.insert("alpha", release);
     }
     let wait_for_progress = || clients.iter().for_each(Client::wait_for_progress);
 
     for member in ["bravo", NEW_NODE, "alpha"] {
         wait_for_progress();
-        if level >= 4 {
-            site.run("alpha", &format!("node state {member} restarting"));
-        }
+        site.run("alpha", &format!("node state {member} restarting"));
         site.stop(member);
         wait_for_progress();
         site.programs.remove(member);
         site.start(member);
         site.wait_for_members();
-        if level >= 4 {
-            wait_for_state(&site, member, "storing");
-        }
+        wait_for_state(&site, member, "storing");
         if site.programs.is_empty() {
             break;
-        }
-        if level < 4 {
-            let refusal = site.try_run("bravo", "node state bravo attach-only", "").unwrap_err();
-            assert!(refusal.contains("0.4.0 or later on alpha"), "{refusal}");
         }
         // alpha runs the release and bravo the current programs. Each is the Primary, for commands from either version.
         for (primary, other) in [("alpha", "bravo"), ("bravo", "alpha")] {
@@ -114,7 +73,7 @@ fn upgrade_from(version: &str, level: u32) {
     }
 }
 
-fn create_cluster(site: &mut Site) {
+pub(crate) fn create_cluster(site: &mut Site) {
     fs::write(site.path("shimai.conf"), "").unwrap();
     COPY_NODES.into_iter().for_each(|member| site.start(member));
     site.run("alpha", &format!("cluster init upgraded --address {}.1", site.net));
@@ -244,8 +203,7 @@ fn run_commands(site: &Site, author: &str, name: &str, copies: usize) {
     run(format!("volume grow {name} --size 4M"));
     let grown = site.read_volume(name);
     assert_eq!(grown.len(), 4 << 20);
-    // Release 0.2.0 leaves a pair's old metadata in the added range.
-    assert_image(&grown[..2 << 20], &image(2 << 20, &[(2, 0, 4096)]));
+    assert_image(&grown, &image(4 << 20, &[(2, 0, 4096)]));
     run(format!("volume clone {name}@first {name}-copy"));
     site.wait_for_members();
     run(format!("snapshot rollback {name} first --yes"));

@@ -1,18 +1,12 @@
 //! The resync options of a created volume in all simulators: pacing, hole queries, digests and zeroed growth.
 
 use shimai_replica::AutomaticOptions;
-use shimai_wire::framing::Features;
 
 use crate::rng::mix;
 
 /// True for the half of the runs that have these options.
 pub(crate) fn is_drawn(seed: u64) -> bool {
     mix(seed ^ 0x9ace_d000).is_multiple_of(2)
-}
-
-/// The mask for the features of a pair. In every fourth run it compares with SHA-512, like release 0.4.0.
-pub(crate) fn feature_mask(seed: u64) -> u32 {
-    if seed.is_multiple_of(4) { !Features::KEYED_DIGESTS.0 } else { u32::MAX }
 }
 
 /// Turns these options on or off.

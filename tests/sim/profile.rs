@@ -258,7 +258,7 @@ impl Profile {
     }
 
     /// Gives half of the runs a `barrier-delay`, and with it unordered writes in protocol C. In a fifth of the runs with
-    /// a delay the nodes do not offer those, like release 0.1.0. Some runs flush often, so that epochs share a flush,
+    /// a delay the nodes do not offer those. Some runs flush often, so that epochs share a flush,
     /// and some reach the memory limit of an epoch.
     fn draw_barriers(&mut self) {
         let rng = &mut Rng::new(mix(self.seed ^ 0xba22_1e25));

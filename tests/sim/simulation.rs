@@ -274,7 +274,7 @@ impl Simulation {
         }
         Self {
             network: Network::new(profile.wire.clone()),
-            filter: PacketFilter::new(profile.features & crate::automatic_resync::feature_mask(profile.seed)),
+            filter: PacketFilter::new(profile.features),
             client: Client::new(volumes),
             devices: Default::default(),
             operator: Operator::new(&profile),

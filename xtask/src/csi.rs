@@ -54,13 +54,11 @@ pub(crate) fn dist(scope: &Scope) -> Result<()> {
 /// Runs the scenarios on Kubernetes and, unless some are named, the device tests in the emulated machine.
 pub(crate) fn full(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
     let names: Vec<&String> = scope.filter.iter().filter(|word| !word.starts_with('-')).collect();
-    // The image of a release takes as long to build as the current one, so only its own scenario builds it.
-    for version in compat::kubernetes_releases() {
-        let scenario = format!("released_chart::upgrade_from_{}_keeps_its_claims", version.replace('.', "_"));
-        if names.is_empty() || names.iter().any(|name| scenario.contains(name.as_str())) {
-            packages::install_image_builder()?;
-            compat::build_kubernetes_release(version)?;
-        }
+    // The image of the release takes as long to build as the current one, so only its own scenario builds it.
+    let scenario = "released_chart::upgrade_from_0_5_0_keeps_its_claims";
+    if names.is_empty() || names.iter().any(|name| scenario.contains(name.as_str())) {
+        packages::install_image_builder()?;
+        compat::build_kubernetes_release()?;
     }
     let scenarios = on_kubernetes(scope, &["--skip=benchmarks::"], run_tests);
     if scope.filter.is_empty() {

@@ -90,7 +90,6 @@ const CLUSTER_TESTS: &[&str] = &[
     SKIP_ARM64,
     SKIP_REPORTS,
     SKIP_LARGE_CONFIGURATIONS,
-    crate::suites::SKIP_RELEASED_BACKUPS,
     SKIP_SATURATION,
     SKIP_STALL_TIMES,
     SKIP_RECOVERY_TIMES,
@@ -335,7 +334,7 @@ pub(crate) const FULL: &[Step] = &[
         heading: "the ARM64 package on emulated machines with 4 and 16 KiB pages, also beside x86-64 nodes",
         work: Work::Tests(dist::arm64::test),
     },
-    function("compat", "a rolling upgrade from each release", crate::compat::run),
+    function("compat", "rolling upgrades from release 0.5.0", crate::compat::run),
     function("upgrade", "an upgrade from an earlier revision's package, under client load (SHIMAI_EARLIER)", || {
         run(Command::new("tests/tools/build-earlier").arg("target/earlier"))?;
         run(cargo_release(&["--test", "cluster", "an_upgrade_is"])

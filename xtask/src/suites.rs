@@ -30,8 +30,6 @@ const SKIP_POD_DEVICES: &str = "--skip=survive_a_pod_restart";
 pub(crate) const SKIP_SATURATION: &str = "--skip=saturation::";
 pub(crate) const SKIP_STALL_TIMES: &str = "--skip=stall_times::";
 pub(crate) const SKIP_RECOVERY_TIMES: &str = "--skip=recovery_times::";
-/// This test needs the programs of a release. `full compat` runs it.
-pub(crate) const SKIP_RELEASED_BACKUPS: &str = "--skip=s3_backups::chain_of_release";
 
 /// These need libvirt, and minutes each. `full guests` runs them.
 pub(crate) const SKIP_GUESTS: &str = "--skip=guests::";
@@ -119,7 +117,6 @@ pub(crate) const CLUSTER: Suite = Suite {
         SKIP_LARGE_CONFIGURATIONS,
         SKIP_COPY_TORTURE,
         SKIP_POD_DEVICES,
-        SKIP_RELEASED_BACKUPS,
         SKIP_SATURATION,
         SKIP_STALL_TIMES,
         SKIP_RECOVERY_TIMES,

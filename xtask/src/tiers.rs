@@ -235,9 +235,15 @@ fn unit(_: &Scope, run_tests: RunTests<'_>) -> Result<()> {
     run_tests(command)
 }
 
-/// Without the releases' programs, the upgrades of volumes differ only in their commands, and the latest has those of all others.
+/// Without the release's programs, only the stored catalog of level 2 makes a difference among the tests of `upgrade_levels`.
 fn upgrades(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
-    run_tests(scope.profile.test(&["--test=compat", "--", "upgrade::", "upgrade_volumes::layers_imports"]))
+    run_tests(scope.profile.test(&[
+        "--test=compat",
+        "--",
+        "upgrade::",
+        "upgrade_volumes::",
+        "upgrade_levels::from_level_2_with",
+    ]))
 }
 
 fn demo(scope: &Scope) -> Result<()> {

@@ -34,8 +34,8 @@ pub(super) const TOKENS: &str = "shimai-join";
 /// The annotation in which a driver's pod reports the identity of its node's cluster, or [`NO_CLUSTER`].
 pub(super) const REPORT: &str = "csi.shimai/cluster";
 pub(super) const NO_CLUSTER: &str = "none";
-/// The annotation that distinguishes a driver's pod from one of release 0.3.0, which ignores the controllers' lease.
-pub(super) const USES_LEASE: &str = "csi.shimai/lease";
+/// The annotation without which a driver of release 0.5.0 assumes that this pod ignores the controllers' lease.
+const USES_LEASE: &str = "csi.shimai/lease";
 /// The annotation of a Node that replaces its internal IP address, for a separate storage network.
 const ADDRESS: &str = "csi.shimai/address";
 

@@ -39,7 +39,7 @@ pub(super) fn single_copy_pool(class: &StorageClass, pools: &[PoolView]) -> Opti
     pools.iter().map(|pool| &pool.name).find(|name| *name == parameters.pool()).cloned()
 }
 
-/// Whether the node of a pool accepts new copies. A daemon of release 0.3.0 reports no storage state.
+/// Whether the node of a pool accepts new copies.
 pub(super) fn accepts_copies(cluster: &ClusterView, pool: &PoolView) -> bool {
     member(cluster, &pool.node)
         .is_some_and(|it| it.is_online && matches!(it.storage, None | Some(NodeState::Storing | NodeState::Restarting)))

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use super::cache::{self, Cache, Objects};
 use super::context::Context;
-use super::objects::{CHART_LABEL, annotation, is_component, is_deleted, node_of};
+use super::objects::CHART_LABEL;
 use super::{
     Local, blocked_rebuilds, bootstrap, capacity, claim_labels, drain, forced_detach, jobs, lease, member_states,
     members, node_loss, pools, provision, reclaim, resize, resyncs, snapshots,
@@ -73,28 +73,7 @@ async fn lead(context: &Arc<Context>, local: &Local, record: ObjectReference) {
         guard_template: cache::named(context, drain::TEMPLATE),
         snapshot_contents: cache::objects(context, snapshots::contents(client), everything()),
     };
-    let may_run = || Some(!has_old_leader(&*caches.cluster.get()?, &*caches.pods.get()?));
-    let controllers = async {
-        let mut changes = context.changes.subscribe();
-        loop {
-            let _ = changes.wait_for(|()| may_run() == Some(true)).await;
-            tokio::select! {
-                () = run_controllers(context, caches) => {}
-                _ = changes.wait_for(|()| may_run() == Some(false)) => {}
-            }
-        }
-    };
-    tokio::join!(controllers, jobs::run(context, || heartbeat(context, caches)));
-}
-
-/// Whether the Raft leader has a working driver of release 0.3.0, which runs the controllers without the lease.
-fn has_old_leader(cluster: &ClusterView, pods: &Objects<Pod>) -> bool {
-    let Some(leader) = cluster.members.iter().find(|it| it.is_leader && it.name != cluster.node) else { return false };
-    pods.values().filter(|pod| is_component(pod, "driver") && node_of(pod) == Some(&leader.name)).any(|pod| {
-        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        let is_old = annotation(pod, bootstrap::REPORT).is_some() && annotation(pod, bootstrap::USES_LEASE).is_none();
-        is_old && !is_deleted(pod) && conditions.any(|it| it.type_ == "Ready" && it.status == "True")
-    })
+    tokio::join!(run_controllers(context, caches), jobs::run(context, || heartbeat(context, caches)));
 }
 
 /// The job that keeps the warning `controllers-stopped` away, once the controllers have their objects.
@@ -102,7 +81,7 @@ fn heartbeat(context: &Arc<Context>, caches: &Caches) -> Option<Vec<jobs::Job>> 
     caches.pods.get().and(caches.nodes.get()).and(caches.claims.get()).and(caches.volumes.get())?;
     let driver = context.driver.clone();
     let send = async move {
-        // A daemon of release 0.3.0 refuses the request.
+        // The next heartbeat replaces a failed one.
         let _ = driver.daemon().query(Request::ControllersHeartbeat).await;
         Ok(())
     };
@@ -129,22 +108,4 @@ async fn run_controllers(context: &Arc<Context>, caches: &Caches<'_>) {
         jobs::run(context, || pools::jobs(context, caches)),
         jobs::run(context, || drain::jobs(context, caches, &drain_answers)),
     );
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::tests::*;
-    use super::*;
-
-    #[test]
-    fn holder_leaves_the_work_only_to_a_ready_old_driver_beside_the_raft_leader() {
-        let mut cluster = cluster("abc");
-        cluster.members[1].is_leader = true;
-        let unready = |node| annotated(chart_pod("driver", node), bootstrap::REPORT, "ours");
-        let old = |node| with(unready(node), "/status/conditions", json!([{ "type": "Ready", "status": "True" }]));
-        assert!(has_old_leader(&cluster, &objects([old("b")])));
-        for pod in [old("c"), unready("b"), deleted(old("b")), annotated(old("b"), bootstrap::USES_LEASE, "true")] {
-            assert!(!has_old_leader(&cluster, &objects([pod])));
-        }
-    }
 }

@@ -111,7 +111,6 @@ fn next_step(options: &Options, member: &MemberView, node: Option<&Node>) -> Opt
             attributes.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
         ));
     }
-    // A daemon of release 0.3.0 has no states.
     let (current, wanted) = (member.storage?, wanted_state(options, member, node)?);
     match wanted {
         _ if wanted == current || is_departing(member.storage) && !member.attributes.contains_key(EVACUATED) => None,

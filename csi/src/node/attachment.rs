@@ -15,11 +15,11 @@ use shimai_api::action::{AttachVolume, DetachVolume, SetVolume};
 use shimai_api::view::{AttachmentView, ClusterView, MemberView, VolumeView};
 use shimai_api::{Action, ApiError, ChangeOptions, ErrorKind, Id, build};
 use tokio::time::{Instant, sleep};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::spare::needs_only_spare;
 use crate::Driver;
-use crate::daemon::{status, with_code};
+use crate::daemon::status;
 use crate::names::OWNER;
 use crate::request::Capability;
 
@@ -87,10 +87,6 @@ impl Driver {
                 Err(error) if may_pass.contains(&error.kind) && Instant::now() < deadline => {
                     sleep(RETRY_INTERVAL).await
                 }
-                Err(mut error) if capability.is_migratable && is_from_old_daemon(&error) => {
-                    error.message = format!("ReadWriteMany needs shimaid 0.4.0 on every member: {}", error.message);
-                    return Err(with_code(Code::FailedPrecondition, error));
-                }
                 result => break result.map_err(status)?,
             }
         };
@@ -121,10 +117,7 @@ impl Driver {
         }
         let is_host = view.attachment.as_ref().is_some_and(|it| it.node == self.node());
         if !is_host && needs_only_spare(&cluster, &view, self.node()).is_some() {
-            match send(true, false).await {
-                Err(error) if is_from_old_daemon(&error) => {}
-                result => return result,
-            }
+            return send(true, false).await;
         }
         // The default attachment is faster, and the daemon waits 30 s for a resync.
         let refusal = match send(false, false).await {
@@ -135,7 +128,7 @@ impl Driver {
             return Err(refusal);
         }
         tracing::warn!("the device of {volume} will forward its requests to the Primary: {refusal}");
-        send(true, false).await.map_err(|error| if is_from_old_daemon(&error) { refusal } else { error })
+        send(true, false).await
     }
 
     /// Ends a lost node's migratable attachment, which would otherwise write again when the node returns.
@@ -181,9 +174,4 @@ impl Driver {
 fn needs_forwarding(volume: &VolumeView, node: &str) -> bool {
     let is_behind = volume.copies.iter().any(|it| it.node == node && !it.is_in_sync && !it.is_asynchronous);
     is_behind && volume.attachment.is_none() && volume.copies.iter().any(|it| it.is_online && it.is_in_sync)
-}
-
-/// Release 0.3.0 cannot parse the request for a migratable attachment, and a later one refuses it while such a member exists.
-fn is_from_old_daemon(error: &ApiError) -> bool {
-    matches!(error.kind, ErrorKind::Invalid | ErrorKind::Unsupported)
 }

@@ -19,16 +19,6 @@ fn wait_for_version(version: &str) {
 }
 
 #[test]
-fn upgrade_from_0_3_0_keeps_its_claims() {
-    lab::first_scenario_of_cluster(|| upgrade_from("0.3.0"));
-}
-
-#[test]
-fn upgrade_from_0_4_0_keeps_its_claims() {
-    lab::first_scenario_of_cluster(|| upgrade_from("0.4.0"));
-}
-
-#[test]
 fn upgrade_from_0_5_0_keeps_its_claims() {
     lab::first_scenario_of_cluster(|| upgrade_from("0.5.0"));
 }

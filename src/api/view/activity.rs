@@ -10,7 +10,7 @@ use super::HealthProblem;
 #[serde(default, rename_all = "kebab-case")]
 #[non_exhaustive]
 pub struct ActivityView {
-    /// The hosts on which the volume is up, and which have replied in time. Release 0.2.0 does not reply.
+    /// The hosts on which the volume is up, and which have replied in time.
     pub hosts: Vec<HostActivity>,
 }
 

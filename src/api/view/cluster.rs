@@ -62,7 +62,7 @@ pub struct MemberView {
     pub is_arbiter: bool,
     /// Whether the member takes part in the cluster.
     pub is_online: bool,
-    /// The version of its daemon, or `<=0.4.0`. Only a list of nodes asks for it, and only of the members that are online.
+    /// The version of its daemon. Only a list of nodes asks for it, and only of the members that are online.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// What the cluster does with the member's storage. An arbiter has none.

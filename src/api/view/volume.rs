@@ -15,7 +15,7 @@ use crate::Id;
 pub struct VolumeView {
     /// The name.
     pub name: String,
-    /// The id, which distinguishes it from an earlier one of the same name. Release 0.2.0 sends none.
+    /// The id, which distinguishes it from an earlier one of the same name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<Id>,
     /// The idempotency key of the request that created it.
@@ -201,7 +201,7 @@ pub struct SnapshotView {
     pub volume: String,
     /// The name.
     pub name: String,
-    /// The id, which distinguishes it from an earlier one of the same name. Release 0.2.0 sends none.
+    /// The id, which distinguishes it from an earlier one of the same name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<Id>,
     /// The idempotency key of the request that created it.
@@ -281,7 +281,7 @@ pub struct ScheduleView {
     /// When the last run began whose backup has passed the check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_check: Option<u64>,
-    /// When the next run is due. Release 0.2.0 sends none.
+    /// When the next run is due.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_run: Option<u64>,
 }

@@ -66,17 +66,17 @@ fn has_closed(mut connection: UnixStream) -> bool {
     }
 }
 
-/// What the cluster has recorded about the restore of a volume. `None` from a daemon before 0.5.0.
-pub(crate) fn progress(daemon: &Daemon, name: &str) -> Result<Option<RestoreProgress>> {
-    daemon.query(name, &DaemonRequest::RestoreProgress)
+/// What the cluster has recorded about the restore of a volume.
+pub(crate) fn progress(daemon: &Daemon, name: &str) -> Result<RestoreProgress> {
+    daemon.require(name, &DaemonRequest::RestoreProgress)
 }
 
 /// Like [`progress`], after the cluster has finished what it does for an earlier attempt.
-pub(crate) fn progress_when_idle(daemon: &Daemon, name: &str) -> Result<Option<RestoreProgress>> {
+pub(crate) fn progress_when_idle(daemon: &Daemon, name: &str) -> Result<RestoreProgress> {
     let mut has_told = false;
     loop {
         let found = progress(daemon, name)?;
-        if !found.as_ref().is_some_and(|it| it.is_busy) {
+        if !found.is_busy {
             return Ok(found);
         }
         if !std::mem::replace(&mut has_told, true) {

@@ -166,7 +166,7 @@ pub(super) fn daemon(common: &Common) -> Daemon {
     Daemon { socket: common.socket(), timeout: common.deadline(false).expect("these commands always have a deadline") }
 }
 
-fn send_request(common: &Common, request: Request) -> Result<Vec<Response>> {
+pub(crate) fn send_request(common: &Common, request: Request) -> Result<Vec<Response>> {
     daemon(common).send(request)
 }
 

@@ -61,7 +61,7 @@ impl<'a> Primary<'a> {
         }
     }
 
-    /// Adds the end of the restore to the timeline. Its outcome does not depend on that, and an older daemon refuses the request.
+    /// Adds the end of the restore to the timeline. Its outcome does not depend on that.
     pub(super) fn report_to_timeline(&self, is_done: bool, detail: String) {
         if let Some((node, _)) = &self.relay {
             let request =

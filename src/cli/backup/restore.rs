@@ -9,7 +9,6 @@ use shimai_backup::former_names::FormerNames;
 use shimai_backup::requests::DaemonRequest;
 use shimai_backup::restore::{OpenBackup, RestorePermit, Target};
 use shimai_control::backup_record::Step;
-use shimai_control::{Request, Response, Verb};
 use shimai_model::warning;
 
 use super::continuation::{outlast_restarts, progress_when_idle};
@@ -44,7 +43,7 @@ pub(crate) fn restore(common: &Common, options: &Restore) -> Result<u8> {
 fn overwrite(common: &Common, options: &Restore, mut backup: OpenBackup) -> Result<u8> {
     let name = &options.resource;
     let run = Restoration { force: options.force, ..Restoration::new(common, name)? };
-    let progress = progress_when_idle(&daemon(common), name)?.unwrap_or_default();
+    let progress = progress_when_idle(&daemon(common), name)?;
     let warnings = run.exports(&Primary::find(daemon(common), name)?, &backup)?.1;
     warnings.iter().for_each(|warning| remark!("{warning}"));
     let takes_snapshot = run.check_with_cluster(&backup, !options.no_snapshot)?;
@@ -59,7 +58,7 @@ fn overwrite(common: &Common, options: &Restore, mut backup: OpenBackup) -> Resu
     let permit = backup.download_and_verify(&|warning| remark!("{warning}"))?;
     // A resource outside the catalog does not start again with its daemon.
     let snapshot = outlast_restarts(&daemon(common), &Cell::new(progress.volume_id.is_some()), &mut || {
-        let current = progress_when_idle(&daemon(common), name)?.unwrap_or_default();
+        let current = progress_when_idle(&daemon(common), name)?;
         ensure!(current.volume_id == progress.volume_id, "{name} was restored or replaced in the meantime");
         run.write(&permit, &mut backup, takes_snapshot)
     })?;
@@ -94,7 +93,7 @@ fn report_unused_space(common: &Common, name: &str, backup: &OpenBackup) {
 /// a volume with two locations.
 fn warn_of_newer_backup(common: &Common, name: &str, backup: &OpenBackup) {
     if backup.summary.is_latest
-        && Restoration::new(common, name).is_ok_and(|run| !run.has_old_daemon)
+        && Restoration::new(common, name).is_ok()
         && let Err(why) = daemon(common).step(name, Step::Check(backup.summary.clone()))
     {
         remark!("{}", warning!(Cost, "WARNING: a restore from this location would fail: {why:#}"));
@@ -107,16 +106,12 @@ pub(crate) struct Restoration<'a> {
     name: &'a str,
     /// Whether to continue although NBD clients are connected or may reconnect.
     force: bool,
-    /// Whether the daemon is from before 0.3.0, as after a package upgrade. It checks no users and keeps no record.
-    has_old_daemon: bool,
 }
 
 impl<'a> Restoration<'a> {
     pub(crate) fn new(common: &'a Common, name: &'a str) -> Result<Self> {
-        let replies = super::send_request(common, Request::new(Verb::Version, None))?;
-        let is_old = |version: &str| version.split(' ').any(|it| it.starts_with("0.1.") || it.starts_with("0.2."));
-        let has_old_daemon = replies.iter().any(|reply| matches!(reply, Response::Text(version) if is_old(version)));
-        Ok(Self { common, name, force: false, has_old_daemon })
+        crate::daemon_release::check(common)?;
+        Ok(Self { common, name, force: false })
     }
 
     /// Fails if the volume is in use. Returns the warnings of `--force`.
@@ -131,9 +126,6 @@ impl<'a> Restoration<'a> {
 
     /// Fails if the cluster knows a newer backup, or cannot keep the replaced data as it should. Returns whether to keep that data.
     fn check_with_cluster(&self, backup: &OpenBackup, takes_snapshot: bool) -> Result<bool> {
-        if self.has_old_daemon {
-            return Ok(false);
-        }
         let obstacle = daemon(self.common).step(self.name, Step::Check(backup.summary.clone()))?.obstacle;
         if let Some(why) = obstacle.filter(|_| takes_snapshot) {
             let name = self.name;
@@ -152,7 +144,6 @@ impl<'a> Restoration<'a> {
         let (ours, theirs): (Vec<_>, Vec<_>) =
             (status.volumes.iter().map(|it| it.number).collect(), backup.volumes.iter().map(|it| it.number).collect());
         ensure!(ours == theirs, "{name} has the volumes {ours:?}, but the backup has {theirs:?}");
-        let open = status.volumes.iter().find(|volume| volume.open).map(|volume| volume.number);
         let uris = status.volumes.into_iter().zip(&backup.volumes).map(|(volume, saved)| {
             let (number, has, needs) = (volume.number, volume.size_sectors * 512, saved.bytes);
             ensure!(
@@ -162,13 +153,7 @@ impl<'a> Restoration<'a> {
             volume.nbd.into_iter().next().context("it is not exported")
         });
         let uris = uris.collect::<Result<_>>()?;
-        if !self.has_old_daemon {
-            return Ok((uris, self.check_users()?));
-        }
-        if let Some(number) = open {
-            bail!("{name}/{number} is in use; unmount it and disconnect its clients");
-        }
-        Ok((uris, Vec::new()))
+        Ok((uris, self.check_users()?))
     }
 
     /// Overwrites the volumes, and returns the name of the snapshot that has the replaced data.
@@ -186,15 +171,11 @@ impl<'a> Restoration<'a> {
         // A resource in a pool has one volume.
         let only_overwrites = room::check_start(&daemon, name, &uris[0], &mut backup.volumes[0], takes_snapshot)?;
         let allowance = || room::allowance(&daemon, name, only_overwrites);
-        let id = if self.has_old_daemon { None } else { primary.step(Step::Begin(backup.summary.clone()))?.id };
+        let id = primary.step(Step::Begin(backup.summary.clone()))?.id;
         let (mut snapshot, mut open) = (None, None);
         for (uri, volume) in uris.iter().zip(&mut backup.volumes) {
             open.take().into_iter().for_each(Target::close);
-            let target = if self.has_old_daemon {
-                Target::open(&uri.parse()?, &report)
-            } else {
-                Target::open_exclusively(uri, id, &report)
-            };
+            let target = Target::open_exclusively(uri, id, &report);
             // The connection has ended those of other clients, so the snapshot has their last writes.
             if let Some(id) = id.filter(|_| target.is_ok()) {
                 let saved = primary.step(Step::Save { id, takes_snapshot });
@@ -218,10 +199,8 @@ impl<'a> Restoration<'a> {
             written.context(outcome)?;
         }
         // The daemon would undo a restore without a connection.
-        if !self.has_old_daemon {
-            let finished = primary.step(Step::Finish { id, backup: backup.summary.clone() });
-            finished.with_context(|| format!("the end of the restore was not confirmed; see `shimai why {name}`"))?;
-        }
+        let finished = primary.step(Step::Finish { id, backup: backup.summary.clone() });
+        finished.with_context(|| format!("the end of the restore was not confirmed; see `shimai why {name}`"))?;
         open.into_iter().for_each(Target::close);
         if let Some(source) = backup.as_source() {
             // Without this record, the earlier backups only stay, and `--keep` says so.

@@ -59,7 +59,7 @@ pub(crate) fn backup(common: &Common, options: &Backup) -> Result<u8> {
 
 /// Whether the cluster has this volume, and this node has no copy of it.
 fn is_only_on_other_nodes(common: &Common, name: &str) -> bool {
-    let Ok(Some(progress)) = progress(&daemon(common), name) else { return false };
+    let Ok(progress) = progress(&daemon(common), name) else { return false };
     let view = storage::fetch_view(&common.socket(), common.deadline(false)).unwrap_or_default();
     view.volumes.iter().any(|it| it.name == name && it.copies.iter().all(|copy| copy.node != progress.node))
 }

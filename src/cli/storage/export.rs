@@ -93,9 +93,7 @@ fn prepare(common: &Common, arguments: ExportArguments) -> Result<(Invocation, C
         arguments;
     check_name("client", &client).map_err(api_error)?;
     let view = fetch_view(&common.socket(), common.deadline(false))?;
-    // A daemon of release 0.3.0 lists its clients only in the exports.
-    let is_known = view.export_clients.contains(&client)
-        || view.volumes.iter().flat_map(|volume| &volume.exports).any(|export| export.client == client);
+    let is_known = view.export_clients.contains(&client);
     let directory = credentials.unwrap_or_else(|| client.clone().into());
     let credentials = match flags.is_dry_run() {
         true => Credentials::open_without_writing(&directory, &client, !is_known)?,

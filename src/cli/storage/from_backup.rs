@@ -67,12 +67,12 @@ fn create_and_restore(
         Err(error) if options.dry_run => return Err(error),
         Err(error) => {
             // The last steps need no backup, and `--keep` may have deleted it since the interruption.
-            let filled = progress(&daemon(common), &asked.name).ok().flatten().filter(|it| !it.is_unfinished);
+            let filled = progress(&daemon(common), &asked.name).ok().filter(|it| !it.is_unfinished);
             let earlier = filled
                 .and_then(|it| it.command)
                 .filter(|it| it.is_new_volume && location.as_os_str() == it.backup.as_str());
             let RestoreCommand { backup, mount, fs, size, .. } = earlier.ok_or(error)?;
-            return complete(common, &asked.name, &backup, Settings { mount, fs, size }, true);
+            return complete(common, &asked.name, &backup, Settings { mount, fs, size });
         }
     };
     let has_begun = Cell::new(false);
@@ -119,32 +119,31 @@ impl Creation<'_> {
         let view = fetch_view(&self.common.socket(), self.common.deadline(false))?;
         let progress =
             if self.options.dry_run { progress(&daemon, &name) } else { progress_when_idle(&daemon, &name) }?;
-        let exists =
-            progress.as_ref().map_or(view.volumes.iter().any(|it| it.name == name), |it| it.volume_id.is_some());
-        let earlier = progress.as_ref().and_then(|it| it.command.as_ref()).filter(|it| it.is_new_volume);
+        let exists = progress.volume_id.is_some();
+        let earlier = progress.command.as_ref().filter(|it| it.is_new_volume);
         if !exists || daemon.step(&name, Step::Check(Default::default()))?.awaits_backup {
             self.filled = None;
-            let (wanted, settings) = self.plan(&view, earlier, progress.is_some())?;
+            let (wanted, settings) = self.plan(&view, earlier, true)?;
             self.backup.check_is_unambiguous()?;
             let node = daemon.step(&name, Step::Check(self.backup.summary.clone()))?.node;
             if self.options.dry_run {
                 return self.dry_run(wanted, exists.then_some(node));
             }
-            self.backup.summary.new_volume = progress.as_ref().and_then(|it| it.volume_id);
+            self.backup.summary.new_volume = progress.volume_id;
             self.fill(Some(wanted).filter(|_| !exists), node)?;
             self.filled = Some(settings);
         } else if earlier.is_some_and(|it| it.backup == self.backup.summary.location) {
             let (wanted, settings) = self.plan(&view, earlier, false)?;
             if self.options.dry_run {
                 let primary = view.volumes.iter().find(|it| it.name == name).and_then(|it| it.primary.clone());
-                return self.dry_run(wanted, primary.or(progress.map(|it| it.node)));
+                return self.dry_run(wanted, primary.or(Some(progress.node.clone())));
             }
             self.has_begun.set(true);
             self.filled = Some(settings);
         }
         match self.filled.clone() {
             Some(settings) => {
-                let later = complete(self.common, &name, &self.backup.to_string(), settings, progress.is_some())?;
+                let later = complete(self.common, &name, &self.backup.to_string(), settings)?;
                 let mut result = self.result.clone();
                 result.notes.extend(later.notes);
                 result.warnings.extend(later.warnings);
@@ -233,7 +232,7 @@ impl Creation<'_> {
             self.result = change(common, Action::CreateVolume(wanted), plain)?;
             // The later notes are about a Primary that may move now.
             self.result.notes.truncate(1);
-            backup.summary.new_volume = progress(&daemon(common), name)?.and_then(|it| it.volume_id);
+            backup.summary.new_volume = progress(&daemon(common), name)?.volume_id;
             check_backup_fits(&daemon(common), name, None, &mut backup.volumes[0])
                 .with_context(|| format!("{name} stays empty until you repeat the command or delete the volume"))?;
         }
@@ -254,7 +253,7 @@ impl Creation<'_> {
         };
         if matches!(kind, Busy | NoQuorum | Unavailable | OutcomeUnknown | Unfinished) {
             let has_record = |it: RestoreProgress| it.is_unfinished || it.command.is_some();
-            if self.filled.is_some() || progress(&daemon, name).is_ok_and(|it| it.is_some_and(has_record)) {
+            if self.filled.is_some() || progress(&daemon, name).is_ok_and(has_record) {
                 let message = format!("the restore of {name} has not finished; repeat the command: {error:#}");
                 return ApiError::new(Unfinished, message).into();
             }
@@ -274,13 +273,7 @@ fn writing_node(common: &Common, name: &str, own: String) -> Result<Option<Strin
 }
 
 /// Gives the filled volume its mount and its size. Both steps can be repeated.
-fn complete(
-    common: &Common,
-    name: &str,
-    backup: &str,
-    Settings { mount, fs, size }: Settings,
-    has_intent: bool,
-) -> Result<Change> {
+fn complete(common: &Common, name: &str, backup: &str, Settings { mount, fs, size }: Settings) -> Result<Change> {
     let mut result = Change::default();
     result.notes.push(Note::BackupOutput { line: format!("{name} was restored from {backup}") }.into());
     let mount = mount.map(|it| Action::SetVolume(build!(SetVolume { volume: name.into(), mount: Some(it), fs })));
@@ -292,9 +285,7 @@ fn complete(
         result.notes.extend(done.notes);
         result.warnings.extend(done.warnings);
     }
-    if has_intent {
-        daemon(common).require::<()>(name, &DaemonRequest::EndRestore)?;
-    }
+    daemon(common).require::<()>(name, &DaemonRequest::EndRestore)?;
     let view = fetch_view(&common.socket(), common.deadline(false))?;
     result.volume = view.volumes.into_iter().find(|it| it.name == name);
     result.changed = true;

@@ -158,8 +158,7 @@ impl Import<'_> {
 
     fn progress(&self) -> Result<RestoreProgress> {
         let read = if self.options.dry_run { progress } else { progress_when_idle };
-        let too_old = "the daemon of this node is too old for --from; upgrade all members to release 0.5.0";
-        Ok(read(&daemon(self.common), &self.asked.name)?.ok_or(ApiError::new(ErrorKind::Unsupported, too_old))?)
+        read(&daemon(self.common), &self.asked.name)
     }
 
     fn volume(&self) -> Result<VolumeView> {
@@ -367,7 +366,7 @@ impl Import<'_> {
         }
         // Without a reply, the cluster may have the volume.
         let has_intent = |it: RestoreProgress| it.command.is_some_and(|it| it.source_node.is_some());
-        if !self.has_begun.get() || progress(&daemon, name).is_ok_and(|it| !it.is_some_and(has_intent)) {
+        if !self.has_begun.get() || progress(&daemon, name).is_ok_and(|it| !has_intent(it)) {
             return error;
         }
         let path = self.shown_path();

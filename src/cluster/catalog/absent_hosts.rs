@@ -12,13 +12,11 @@
 //! Invariants: an unprepared host is banned, and outside the in-sync set. Old data is discarded only while a good copy is
 //! online. The grant record never starts again while an absent host holds the grant, because its lease may not have expired.
 
-use super::change::check_copy_is_online;
 use super::copy_health::has_failed_copy;
-use super::exports::has_members_level;
 use super::holding::Holding;
 use super::tombstones::Cause;
 use super::{
-    CatalogError, Edit, MountState, OldData, Operation, SAFETY_LEVEL, Step, StepResult, Volume, VolumeCopy, copy_set,
+    CatalogError, Edit, MountState, OldData, Operation, Step, StepResult, Volume, VolumeCopy, copy_set,
     is_asynchronous, is_in_sync, is_online,
 };
 use crate::state::ClusterState;
@@ -35,17 +33,6 @@ pub fn has_good_copy(state: &ClusterState, name: &str) -> bool {
         .is_some_and(|volume| !Holding::of_volume(state, name, volume).good_nodes().is_empty())
 }
 
-/// Whether an operation leaves a host out because it is offline.
-///
-/// # Errors
-/// It is offline, and a member of a lower level would drop its backlog.
-pub(super) fn is_left_out(edit: &Edit<'_>, name: &str, node: &str) -> Result<bool, CatalogError> {
-    match edit.has_safety_level() {
-        true => Ok(!is_online(edit.state, node)),
-        false => check_copy_is_online(edit, name, node).map(|()| false),
-    }
-}
-
 /// The online copies that get no new disk when the data is replaced, because their pools may be dead. Empty unless the other
 /// copies suffice, and `is_source` holds for one of them.
 pub(super) fn dispensable_failed_copies<'a>(
@@ -60,8 +47,7 @@ pub(super) fn dispensable_failed_copies<'a>(
         online.partition(|node| volume.is_unprepared(node) || has_failed_copy(state, name, node));
     let do_others_suffice = others.iter().any(|node| is_source(node))
         && check_enough_copies(state, name, volume, |node| others.iter().any(|other| other.as_str() == node)).is_ok();
-    // A member of a lower level would commit the operation without a backlog for these copies.
-    if do_others_suffice && has_members_level(edit) { failed } else { Vec::new() }
+    if do_others_suffice { failed } else { Vec::new() }
 }
 
 /// Whether an operation applies to the disk of a copy.
@@ -144,7 +130,7 @@ pub(super) fn defer_growth(edit: &mut Edit<'_>, name: &str, volume: &mut Volume,
 /// Gives a backlog to the copy of a pair that was lost between the commit of a grow and the resize. It may still run with the
 /// old size, which makes the Primary refuse it and stay StandAlone until a host has been prepared.
 pub(super) fn defer_missed_resize(state: &ClusterState, name: &str, volume: &mut Volume, primary: &str) {
-    if state.required_level() >= SAFETY_LEVEL && !volume.is_multi_copy && has_good_copy(state, name) {
+    if !volume.is_multi_copy && has_good_copy(state, name) {
         let behind = volume.copies.iter_mut().filter(|(node, _)| *node != primary && !is_in_sync(state, name, node));
         behind.for_each(|(_, copy)| copy.backlog.needs_preparation = true);
     }

@@ -204,7 +204,7 @@ fn advance_grow(edit: &mut Edit<'_>, name: &str, mut volume: Volume, mut operati
         return;
     }
     defer_growth(edit, name, &mut volume, &operation);
-    if !volume.needs_resize && state.required_level() >= super::MEMBERS_LEVEL {
+    if !volume.needs_resize {
         volume.size_before_resize = Some(volume.size);
     }
     (volume.size, volume.needs_resize) = (operation.size, true);

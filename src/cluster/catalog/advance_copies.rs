@@ -25,8 +25,8 @@ use super::forwarding_gate::is_only_snapshot_source;
 use super::holding::Holding;
 use super::resync_snapshots::{RESYNC_PREFIX, finish_resync};
 use super::{
-    Edit, GrantChange, OldData, Operation, OperationKind, SAFETY_LEVEL, Stage, Volume, copy_set, delete_snapshot,
-    is_in_sync, is_leaving, is_online, resources,
+    Edit, GrantChange, OldData, Operation, OperationKind, Stage, Volume, copy_set, delete_snapshot, is_in_sync,
+    is_leaving, is_online, resources,
 };
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
@@ -73,7 +73,7 @@ fn due_change<'a>(state: &'a ClusterState, name: &str, volume: &'a Volume) -> Op
     if !volume.is_multi_copy {
         let discarded = volume.copies.iter().filter(|(node, copy)| discarding_force(state, name, node, copy).is_some());
         let node = discarded.map(|(node, _)| node).find(|node| is_in_sync(state, name, node))?;
-        return (state.required_level() >= SAFETY_LEVEL).then_some(DueChange::Resynced(node));
+        return Some(DueChange::Resynced(node));
     }
     let set = copy_set(state, name).filter(|_| !volume.copies.is_empty())?;
     let mut updated = with_current_minimums(state, name, volume, set);

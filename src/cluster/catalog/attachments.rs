@@ -59,7 +59,6 @@ pub fn plan_attach(
     if volume.host(node).is_none() {
         add_temporary_host(edit, name, node, offers)?;
     }
-    edit.require_safety_level();
     let (id, since, node, owner) = (edit.random(), edit.now, node.to_owned(), owner.map(str::to_owned));
     let volume = edit.volume(name)?;
     (volume.attachment, volume.failure) = (Some(Attachment { id, node, owner, since, ..Attachment::default() }), None);

@@ -1,7 +1,7 @@
 //! The result of a request, for the command that waits for it.
 //!
-//! The result is that of the request's record. The catalog has none while a member runs release 0.2.0, and
-//! after the record has expired. An operation then counts as committed only if the state shows its effect.
+//! The result is that of the request's record. The catalog has none after the record has expired.
+//! An operation then counts as committed only if the state shows its effect.
 //!
 //! Invariant: no result rests on the absence of a failure. A command can miss any number of states.
 

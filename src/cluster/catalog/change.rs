@@ -4,9 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::absent_hosts::{
-    check_enough_take_part, check_record_can_restart, dispensable_failed_copies, is_left_out, lost_primary,
-};
+use super::absent_hosts::{check_enough_take_part, check_record_can_restart, dispensable_failed_copies, lost_primary};
 use super::advance::{advance_new, replaced_copy, undo};
 use super::advice::StorageAction;
 use super::attachments::{check_not_attached, check_not_pinned};
@@ -58,7 +56,7 @@ pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers
     let mut operation = new_operation(edit, OperationKind::Grow, size);
     for (node, copy) in &volume.copies {
         // Only the operator can extend an adopted disk.
-        let may_wait = edit.has_safety_level() && copy.disk.pool.is_some();
+        let may_wait = copy.disk.pool.is_some();
         // A copy that is left out must stop, which would cost a Primary without its disk the role.
         let is_serving = holder(edit.state, name) == Some(node) && has_lost_disk(edit.state, name, node);
         if may_wait && !is_serving && is_unavailable(edit, name, &volume, node) {
@@ -130,7 +128,7 @@ pub fn plan_rollback(
         source.parts.contains_key(node) && !is_asynchronous(edit.state, name, node)
     }));
     for (node, copy) in &volume.copies {
-        if operation.nodes.contains_key(node) || is_left_out(edit, name, node)? {
+        if operation.nodes.contains_key(node) || !is_online(edit.state, node) {
             continue;
         }
         check_file_exists(edit.state, name, node)?;
@@ -141,7 +139,7 @@ pub fn plan_rollback(
         let progress = Progress { was_resync_target, ..successor(edit, name, pool, copy, source_on(&source, node)) };
         operation.nodes.insert(node.clone(), progress);
     }
-    for node in volume.diskless_hosts.keys().filter(|node| is_online(edit.state, node) || !edit.has_safety_level()) {
+    for node in volume.diskless_hosts.keys().filter(|node| is_online(edit.state, node)) {
         check_node(edit.state, node)?;
         operation.nodes.extend(prepared([node]));
     }
@@ -334,14 +332,8 @@ pub fn record_adoption(edit: &mut Edit<'_>, name: &str, mut volume: Volume) -> R
         (copy.disk.id, copy.disk.volume, copy.disk.pool) = (DiskId(edit.random()), name.into(), None);
         copy.forced_epoch = if volume.is_multi_copy { last_forced_epoch(edit.state, name) } else { 0 };
     }
-    if volume.is_multi_copy {
-        edit.require_copies_level();
-    }
     if !volume.has_checksums() {
         volume.set_checksums(false);
-    }
-    if volume.has_safety_level_option() {
-        edit.require_safety_level();
     }
     (volume.id, volume.created) = (edit.random(), edit.now);
     let nodes = volume.copies.keys().map(String::as_str).collect::<Vec<_>>().join(", ");

@@ -2,7 +2,7 @@
 //!
 //! A function that returns an error may have changed the edit, which the caller then drops.
 
-use super::absent_hosts::{check_record_can_restart, is_left_out};
+use super::absent_hosts::check_record_can_restart;
 use super::advance::advance_new;
 use super::advice::StorageAction;
 use super::attachments::check_not_pinned;
@@ -14,11 +14,9 @@ use super::holding::Holding;
 use super::member_states::check_stores;
 use super::node_choice::{best_replacement, diskless_objection};
 use super::placement::check_new_copy_may_run;
-use super::resync_snapshots::RESYNC_PREFIX;
 use super::{
-    CatalogError, Edit, GrantChange, NewCopy, NodeOffers, Operation, OperationKind, Progress, SAFETY_LEVEL,
-    SnapshotState, Source, Stage, Volume, check_site_is_allowed, copy_set, is_filled, is_in_sync, is_leaving,
-    is_online,
+    CatalogError, Edit, GrantChange, NewCopy, NodeOffers, Operation, OperationKind, Progress, SnapshotState, Source,
+    Stage, Volume, check_site_is_allowed, copy_set, is_filled, is_in_sync, is_leaving, is_online,
 };
 use crate::state::ClusterState;
 use shimai_model::copies::CopySet;
@@ -54,10 +52,6 @@ pub fn plan_add_copy(
     if let Some(old) = &request.replaces {
         check_replaceable(name, &volume, &set, old)?;
         check_not_pinned(state, name, |attached| attached == old)?;
-        // Members of a lower level would delete the snapshot with the copy, instead of transferring it.
-        if has_last_part(state, name, &volume, old) {
-            edit.require_safety_level();
-        }
     }
     let minor = volume.copies.values().next().map_or(0, |copy| copy.minor);
     let mut progress = Progress {
@@ -86,7 +80,6 @@ pub fn plan_add_copy(
     }
     add_host(&mut set, node, &progress).map_err(|why| cannot_add(name, node, &why.message))?;
     check_managed(edit, name, &volume)?;
-    edit.require_copies_level();
     if let Some(old) = request.replaces.as_ref().filter(|old| !volume.is_multi_copy && !is_in_sync(state, name, old)) {
         return plan_move_of_lost_copy(edit, name, &volume, old, (node, progress), offers);
     }
@@ -189,16 +182,6 @@ pub(super) fn check_no_copy_leaves(state: &ClusterState, name: &str, volume: &Vo
     Err(CatalogError::of(ErrorKind::Busy, message).next(show(name)))
 }
 
-/// Whether an online node has the only part of a snapshot, apart from the hosts that are about to leave.
-fn has_last_part(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> bool {
-    let mut snapshots = volume.snapshots.iter().filter(|(snapshot, _)| !snapshot.starts_with(RESYNC_PREFIX));
-    is_online(state, node)
-        && snapshots.any(|(_, snapshot)| {
-            let holding = Holding::of_snapshot(state, name, volume, snapshot);
-            holding.without(|other| other != node && will_leave(state, name, other)).current_nodes() == [node]
-        })
-}
-
 fn check_pair_protocol(name: &str, volume: &Volume) -> Result<(), CatalogError> {
     match volume.options.get("net.protocol").filter(|protocol| !protocol.eq_ignore_ascii_case("C")) {
         Some(protocol) => {
@@ -219,7 +202,7 @@ fn plan_change_of_rules(
 ) -> Result<(), CatalogError> {
     let good = Holding::of_volume(edit.state, name, volume).good_nodes();
     for node in volume.copies.keys() {
-        if !volume.is_multi_copy && (is_left_out(edit, name, node)? || volume.is_unprepared(node)) {
+        if !volume.is_multi_copy && (!is_online(edit.state, node) || volume.is_unprepared(node)) {
             continue;
         }
         check_copy_is_online(edit, name, node)?;
@@ -231,7 +214,7 @@ fn plan_change_of_rules(
         }
         operation.nodes.extend(prepared([node]));
     }
-    operation.is_in_place = edit.has_safety_level();
+    operation.is_in_place = true;
     check_record_can_restart(edit.state, name, volume, operation)
 }
 
@@ -318,7 +301,7 @@ fn check_enough_remain(
         && copy_set(state, name)
             .is_some_and(|it| it.hosts.values().any(|old| old.replaced_by.as_deref() == Some(node)));
     let is_dispensable = is_lost_replacement || !is_filled(state, name, node);
-    let may_leave_one = volume.is_multi_copy && is_dispensable && state.required_level() >= SAFETY_LEVEL;
+    let may_leave_one = volume.is_multi_copy && is_dispensable;
     if staying().filter(|(other, host)| !host.is_diskless && has_data(other)).count() + usize::from(may_leave_one) < 2 {
         let message = format!("cannot remove the copy of {name} on {node}: a volume needs at least two copies");
         return refuse(message, format!("volume replace-copy {name} {node} NODE"));
@@ -425,7 +408,6 @@ pub fn plan_convert_to_multi_copy(edit: &mut Edit<'_>, name: &str) -> Result<Opt
         return Ok(None);
     }
     check_pair_protocol(name, &volume)?;
-    edit.require_safety_level();
     begin_conversion(edit, name, &volume).map(Some)
 }
 

@@ -22,7 +22,6 @@ pub fn request_clone_snapshot(
     if clone_snapshots(&edit.catalog).any(|(.., pending)| pending.name == clone) {
         return Err(CatalogError { is_transient: true, ..CatalogError::busy(source, "volume clone") });
     }
-    edit.require_safety_level();
     let name = format!("clone-{:016x}", edit.random());
     let id = request_snapshot(edit, source, &name, false)?;
     let pending = PendingClone { name: clone.into(), node: node.into(), incarnation: edit.state.start_of(node) };

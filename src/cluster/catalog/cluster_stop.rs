@@ -28,7 +28,6 @@ pub fn set_cluster_stopped(edit: &mut Edit<'_>, is_stopped: bool) -> Result<bool
             check_not_attached(state, name, |_| true)?;
             check_no_reader(name, volume, |_| true)?;
         }
-        edit.require_members_level();
         let online = state.status.nodes.iter().filter(|(_, node)| node.is_member);
         edit.catalog.stopped_daemons.extend(online.filter_map(|(name, node)| Some((name.clone(), node.daemon?))));
         let arbiters = state.members.iter().filter(|(_, member)| member.kind == MemberKind::Arbiter);

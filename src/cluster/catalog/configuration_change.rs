@@ -27,26 +27,22 @@ pub fn plan_configuration(
     keep_services_started(state, &before, change);
     commands::safety::keep_dependencies(&before, change, consent >= Consent::Forced);
     let exceeded = |limit: &dyn ToString| CatalogError::of(ErrorKind::NoSpace, limit.to_string());
-    limits::check_level(state.required_level(), &change.configuration).map_err(|limit| exceeded(&limit))?;
     limits::check_change(state.configuration(), &change.configuration).map_err(|limit| exceeded(&limit))?;
     let is_same = state.revision() > 0 && commands::is_same_configuration(&before, &change.configuration);
     if is_same && change.reports.is_empty() {
-        // A member of release 0.4.0 changes the configuration without the records.
+        // A stored configuration of release 0.4.0 or earlier can differ from the records.
         super::record_changed_services(edit);
     } else {
-        prepare_health_alerts(edit, &before, &change.configuration);
+        forget_removed_recipients(edit, &before, &change.configuration);
         edit.replace_configuration(change.configuration.clone(), by, description);
     }
     Ok(())
 }
 
-/// Forgets what removed recipients were sent. Raises the level now, because that is impossible once a member is lost.
-fn prepare_health_alerts(edit: &mut Edit<'_>, before: &Configuration, after: &Configuration) {
+/// Forgets what removed recipients were sent.
+fn forget_removed_recipients(edit: &mut Edit<'_>, before: &Configuration, after: &Configuration) {
     let [before, after] = [before, after].map(|it| Vec::from_iter(health_alert::recipients(it).map(|(_, it)| it)));
     edit.catalog.reported.retain(|id, _| after.iter().any(|it| it.id == *id && before.contains(it)));
-    if !after.is_empty() {
-        edit.require_review_level();
-    }
 }
 
 /// `autostart=false` concerns the next start of the cluster, so a service that runs now is marked as `service enable` marks it.

@@ -53,7 +53,7 @@ pub struct NodeOffer {
     pub lack_of_memory: Option<CatalogError>,
     /// Whether the node's `.res` files define a resource with the volume's name.
     pub is_in_files: bool,
-    /// Whether a pair that runs there can take another peer, as it can from release 0.4.0 on.
+    /// Whether the node has confirmed that a pair which runs there can take another peer.
     pub can_change_peer: bool,
     /// The minor numbers that are taken there.
     pub minors: Vec<u32>,
@@ -143,11 +143,6 @@ pub fn plan_create(
     let is_remote = |snapshot: &&Snapshot| !online().any(|node| snapshot.parts.contains_key(node));
     let remote = snapshot.as_ref().filter(is_remote).map(|it| remote_source(edit.state, it)).transpose()?;
     let is_larger = snapshot.as_ref().is_some_and(|snapshot| snapshot.size < volume.size);
-    if nodes.len() == 1 || remote.is_some() || is_larger || volume.awaits_format || volume.has_safety_level_option() {
-        edit.require_safety_level();
-    } else if volume.is_multi_copy || volume.rebuild_after_seconds.is_some() {
-        edit.require_copies_level();
-    }
     if let Some(mount) = volume.mount.as_mut().filter(|_| is_larger) {
         mount.state = MountState::NeedsGrow;
     }
@@ -505,8 +500,6 @@ fn check_resources(edit: &Edit<'_>, name: &str, volume: &Volume, copies: usize) 
         commands.push(resources::mount_command(name, mount));
     }
     let mut trial = Edit::new(edit.state, edit.now, 0);
-    // The edit that adds the volume raises the level if these resources need that.
-    trial.require_safety_level();
     trial.configure(&commands.join("\n"), "").map_err(|error| {
         CatalogError::usage(format!("cannot create the cluster resources of {name}: {error}")).next("resource list")
     })

@@ -1,15 +1,15 @@
 //! The grant records that deleted volumes leave behind.
 //!
-//! From catalog level 5 on, a delete removes the record. Below that it empties the record, and the leader then removes it. A delete
-//! also removes those of earlier deletes, because a leader of release 0.3.0 does not.
+//! A delete removes the record, unless a cluster resource still has its name. The leader removes such a record later, and also those
+//! that a stored catalog below level 5 has.
 
 use std::collections::BTreeSet;
 
-use super::{Edit, GrantChange, SAFETY_LEVEL};
+use super::{Edit, GrantChange};
 use crate::scheduler::effective;
 use crate::state::ClusterState;
 
-/// The most records that one transaction removes. Release 0.2.0 may have left thousands.
+/// The most records that one transaction removes. A stored catalog can have thousands.
 const REMOVALS_MAX: usize = 64;
 
 /// The names of the empty grant records that belong to no volume and to no cluster resource.
@@ -27,19 +27,17 @@ pub(crate) fn deleted_records(state: &ClusterState) -> BTreeSet<&str> {
 pub(super) fn delete_record(edit: &mut Edit<'_>, name: &str) {
     // The record's last epoch must be the one that ends the tenures.
     edit.change_grant(name, GrantChange::Clear);
-    if edit.has_review_level() && effective::volumes(&edit.configuration()).values().all(|it| it.as_str() != name) {
+    if effective::volumes(&edit.configuration()).values().all(|it| it.as_str() != name) {
         edit.change_grant(name, GrantChange::Remove);
     }
 }
 
 pub(super) fn has_removable_records(state: &ClusterState) -> bool {
-    state.required_level() >= SAFETY_LEVEL && !deleted_records(state).is_empty()
+    !deleted_records(state).is_empty()
 }
 
 pub(super) fn remove_deleted_records(edit: &mut Edit<'_>) {
-    if edit.has_safety_level() {
-        for name in deleted_records(edit.state).into_iter().take(REMOVALS_MAX) {
-            edit.change_grant(name, GrantChange::Remove);
-        }
+    for name in deleted_records(edit.state).into_iter().take(REMOVALS_MAX) {
+        edit.change_grant(name, GrantChange::Remove);
     }
 }

@@ -81,8 +81,8 @@ fn derive_mount(volume: &mut Volume, had_resource: bool, parameters: Option<&BTr
     }
 }
 
-/// Copies the mount points, file system types and addresses of the present configuration to the records. Only a member of release
-/// 0.4.0 or earlier leaves them different.
+/// Copies the mount points, file system types and addresses of the present configuration to the records. They differ only in a
+/// stored catalog of release 0.4.0 or earlier.
 pub fn record_changed_services(edit: &mut Edit<'_>) {
     if let Some(configuration) = edit.state.configuration() {
         derive_records(&mut edit.catalog, Some(configuration), configuration);

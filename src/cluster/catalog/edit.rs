@@ -9,8 +9,7 @@ use crate::configuration::Configuration;
 use crate::scheduler::{bans, effective};
 use crate::state::catalog::kept_services::KeptServices;
 use crate::state::catalog::transaction::{
-    COPIES_LEVEL, MEMBERS_LEVEL, REVIEW_LEVEL, ReviewedState, SAFE_DEFAULTS_LEVEL, SAFETY_LEVEL, Transaction,
-    grant_version,
+    MINIMUM_LEVEL, ReviewedState, SAFE_DEFAULTS_LEVEL, Transaction, grant_version,
 };
 use crate::state::log_command::LogCommand;
 use crate::state::storage::StorageEvent;
@@ -64,7 +63,7 @@ impl<'a> Edit<'a> {
             voting: None,
             timeouts: None,
             leaving: None,
-            level: 0,
+            level: MINIMUM_LEVEL,
             raises_level: false,
         }
     }
@@ -93,46 +92,18 @@ impl<'a> Edit<'a> {
 
     /// Changes a grant record. The whole edit is void if that record changes before it is committed.
     pub fn change_grant(&mut self, resource: &str, change: GrantChange) {
-        match change {
-            GrantChange::SetCopies { .. } => self.require_copies_level(),
-            GrantChange::ChangeRules { .. } | GrantChange::Remove => self.require_safety_level(),
-            GrantChange::Inherit { .. } => self.require_review_level(),
-            _ => {}
-        }
         self.grants.push((resource.into(), grant_version(self.state, resource), change));
     }
 
-    /// Declares that the change uses a field or an operation of multi-copy volumes. A program with a lower level would apply it
-    /// differently, so it cannot be a member once the change is committed.
-    pub fn require_copies_level(&mut self) {
-        self.level = self.level.max(COPIES_LEVEL);
-    }
-
-    /// Declares that the change uses a field or an operation of [`SAFETY_LEVEL`]. The change is refused while a member has a lower
+    /// Declares that the change uses a field or an operation of [`SAFE_DEFAULTS_LEVEL`]. The change is refused while a member has a lower
     /// level, and such a program cannot be a member once the change is committed.
-    pub fn require_safety_level(&mut self) {
-        self.level = self.level.max(SAFETY_LEVEL);
-    }
-
-    /// Like [`require_safety_level`](Self::require_safety_level), for [`MEMBERS_LEVEL`].
-    pub fn require_members_level(&mut self) {
-        self.level = self.level.max(MEMBERS_LEVEL);
-    }
-
-    /// Like [`require_safety_level`](Self::require_safety_level), for [`REVIEW_LEVEL`].
-    pub fn require_review_level(&mut self) {
-        self.level = self.level.max(REVIEW_LEVEL);
-    }
-
-    /// Like [`require_safety_level`](Self::require_safety_level), for [`SAFE_DEFAULTS_LEVEL`].
     pub fn require_safe_defaults_level(&mut self) {
         self.level = self.level.max(SAFE_DEFAULTS_LEVEL);
     }
 
-    /// Like [`require_safe_defaults_level`](Self::require_safe_defaults_level), but the edit is committed even without another change.
-    pub fn raise_to_safe_defaults_level(&mut self) {
-        self.require_safe_defaults_level();
-        self.raises_level = self.state.required_level() < SAFE_DEFAULTS_LEVEL;
+    /// Makes the level of the edit a change by itself, if the cluster has a lower one.
+    pub fn raise_level(&mut self) {
+        self.raises_level = self.state.required_level() < self.level;
     }
 
     /// Whether the cluster or this change already requires [`SAFE_DEFAULTS_LEVEL`], so that the change may use its fields.
@@ -141,25 +112,10 @@ impl<'a> Edit<'a> {
         self.level.max(self.state.required_level()) >= SAFE_DEFAULTS_LEVEL
     }
 
-    /// Whether the cluster or this change already requires [`REVIEW_LEVEL`], so that the change may use its fields.
-    pub(crate) fn has_review_level(&self) -> bool {
-        self.level.max(self.state.required_level()) >= REVIEW_LEVEL
-    }
-
-    /// Whether the cluster or this change already requires [`SAFETY_LEVEL`], so that the change may use its fields.
+    /// The catalog level that the change needs.
     #[must_use]
-    pub fn has_safety_level(&self) -> bool {
-        self.level.max(self.state.required_level()) >= SAFETY_LEVEL
-    }
-
-    /// The catalog level that the change needs; 0 if any catalog will do.
-    #[must_use]
-    pub fn level(&self) -> u32 {
-        if limits::outgrows_released_limits(self.state, &self.catalog) {
-            self.level.max(SAFETY_LEVEL)
-        } else {
-            self.level
-        }
+    pub const fn level(&self) -> u32 {
+        self.level
     }
 
     /// The cluster configuration with the changes so far.
@@ -176,8 +132,6 @@ impl<'a> Edit<'a> {
         let before = self.configuration();
         let change = commands::load(&before, commands).map_err(|error| CatalogError::new(error.source.to_string()))?;
         limits::check_change(Some(&before), &change.configuration)
-            .map_err(|excess| CatalogError::new(excess.to_string()))?;
-        limits::check_level(self.level().max(self.state.required_level()), &change.configuration)
             .map_err(|excess| CatalogError::new(excess.to_string()))?;
         self.set_configuration(change.configuration, description);
         Ok(())
@@ -197,20 +151,18 @@ impl<'a> Edit<'a> {
         self.descriptions.push(single_line(description));
     }
 
-    /// Begins the removal of a member. Below [`REVIEW_LEVEL`], the edit can have no other change.
+    /// Begins the removal of a member.
     pub fn remove_member(&mut self, node: &str) {
         self.leaving = Some(node.into());
     }
 
     /// Changes the rules by which members get their votes.
     pub fn change_voting(&mut self, change: VotingChange) {
-        self.require_safety_level();
         self.voting = Some(change);
     }
 
     /// Changes the cluster's timeouts. It cannot be combined with a change of the configuration.
     pub fn change_timeouts(&mut self, value: Timeouts) {
-        self.require_review_level();
         self.timeouts = Some(value);
     }
 
@@ -248,11 +200,11 @@ impl<'a> Edit<'a> {
         promises::review(state, &entry, &ReviewOptions::with(consent), now)
     }
 
-    /// Like [`into_entry`](Self::into_entry), for a change that is reviewed. From [`REVIEW_LEVEL`] on, the entry is void after any
+    /// Like [`into_entry`](Self::into_entry), for a change that is reviewed. The entry is void after any
     /// change of the configuration or the members, so that the review is repeated.
     #[must_use]
     pub fn into_reviewed_entry(self, id: u64, node: &str) -> Option<Entry> {
-        let reviewed = self.has_review_level().then(|| ReviewedState::of(self.state));
+        let reviewed = Some(ReviewedState::of(self.state));
         self.encode(id, node, reviewed)
     }
 
@@ -274,23 +226,12 @@ impl<'a> Edit<'a> {
             return None;
         }
         if let Some(node) = self.leaving.clone() {
-            if !self.has_review_level() {
-                return Some(Entry::Leave { node });
-            }
             super::departure::remove_references(&mut self, &node);
         }
-        // The log of a cluster without a catalog stays readable for release 0.1.0. With a catalog, an operator's configuration is a
-        // transaction too, so that it conflicts with the changes of volumes. Only a transaction can raise the level.
-        if self.author.is_some() && self.state.catalog().version == 0 && self.level < REVIEW_LEVEL {
-            return self.take_revision(node).map(|(from, revision)| Entry::Configure { from, revision });
-        }
-        self.level = self.level();
         // This change could hide that a request has reached its goal.
         super::end_requests(&mut self);
-        if self.has_review_level() {
-            super::member_numbers::add_member_numbers(self.state, &mut self.catalog);
-        }
-        let previous = self.state.configuration().filter(|_| self.has_safety_level());
+        super::member_numbers::add_member_numbers(self.state, &mut self.catalog);
+        let previous = self.state.configuration();
         let kept_services = previous
             .zip(self.configuration.as_mut())
             .and_then(|(previous, next)| KeptServices::remove(&previous.services, &mut next.services));

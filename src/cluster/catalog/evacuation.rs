@@ -13,9 +13,9 @@ use super::placement::check_not_banned;
 use super::resources::has_flag;
 use super::users::check_primary_can_stop;
 use super::{
-    Activity, CatalogError, Edit, NewCopy, NodeOffers, OperationKind, RequestRecord, SAFETY_LEVEL, Volume,
-    choose_replacement, copy_set, enabled_services, has_good_copy, holder, is_being_evacuated, is_in_sync, is_leaving,
-    is_online, plan_add_copy, plan_remove_copy, running_evacuations, snapshots_only_on,
+    Activity, CatalogError, Edit, NewCopy, NodeOffers, OperationKind, RequestRecord, Volume, choose_replacement,
+    copy_set, enabled_services, has_good_copy, holder, is_being_evacuated, is_in_sync, is_leaving, is_online,
+    plan_add_copy, plan_remove_copy, running_evacuations, snapshots_only_on,
 };
 use crate::scheduler::effective::copies::ColocatedVolume;
 use crate::state::ClusterState;
@@ -170,8 +170,7 @@ fn work_after_removal(state: &ClusterState, name: &str, volume: &Volume, old: &s
     let had_copy = || state.catalog().tombstones.values().any(|it| it.node == old && it.copy_of == Some(volume.id));
     let behind = volume.copies.keys().find(|node| !volume.is_multi_copy && !is_in_sync(state, name, node));
     let Some(node) = behind.filter(|_| had_copy() && !enabled_services(state, name, volume).is_empty()) else {
-        let transfer = Activity::of_snapshot_transfer(state, name, old);
-        return transfer.filter(|_| state.required_level() >= SAFETY_LEVEL).map(HostMove::Running);
+        return Activity::of_snapshot_transfer(state, name, old).map(HostMove::Running);
     };
     if holder(state, name).is_none_or(|it| !is_online(state, it)) && !has_good_copy(state, name) {
         let message = format!("the new copy of {name} is filled only while the volume is served");

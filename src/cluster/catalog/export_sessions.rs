@@ -9,8 +9,7 @@
 
 use core::net::IpAddr;
 
-use super::{ExportSession, REVIEW_LEVEL, Volume, VolumeClient, VolumeExport};
-use crate::state::ClusterState;
+use super::{ExportSession, Volume, VolumeClient, VolumeExport};
 
 /// The sessions for which every export has room. Lost connections fill any room in time, and every change of a volume sends its
 /// whole record through the log, so only an export that has needed more gets more. The NBD server's limit on clients bounds that.
@@ -56,9 +55,8 @@ fn room(export: &VolumeExport) -> usize {
 /// Gives the export of a connection the room that its open connections need. Call it before [`begin_session`].
 ///
 /// The next Primary cannot work this out, because it sees only lost connections, and not which of them were lost together.
-pub fn make_room(state: &ClusterState, volume: &mut Volume, new: &NewSession, open: &[u64]) {
-    let export = volume.exports.values_mut().find(|it| it.fingerprint == new.fingerprint);
-    let Some(export) = export.filter(|_| state.required_level() >= REVIEW_LEVEL) else { return };
+pub fn make_room(volume: &mut Volume, new: &NewSession, open: &[u64]) {
+    let Some(export) = volume.exports.values_mut().find(|it| it.fingerprint == new.fingerprint) else { return };
     if export.sessions.iter().any(|it| it.id == new.record.id) {
         return;
     }

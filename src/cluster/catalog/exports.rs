@@ -7,7 +7,7 @@ use core::net::IpAddr;
 
 use super::advice::StorageAction;
 use super::writers::record_writer;
-use super::{Catalog, CatalogError, EXPORT_PORT, Edit, MEMBERS_LEVEL, Volume, VolumeExport, check_name};
+use super::{Catalog, CatalogError, EXPORT_PORT, Edit, Volume, VolumeExport, check_name};
 use crate::state::timeline::StorageKind;
 use shimai_model::error_kind::ErrorKind;
 
@@ -71,16 +71,11 @@ pub fn export_volume(edit: &mut Edit<'_>, name: &str, request: &NewExport) -> Re
         fence_writer(edit, name, client)?;
         export.sessions.retain(|session| !session.is_writer);
     }
-    // An older member does not forward connections.
-    if edit.catalog.volumes.iter().any(|(other, volume)| other != name && has_address_of(&export, volume)) {
-        edit.require_members_level();
-    }
     let access = match (export.is_read_only, export.is_shared) {
         (true, _) => "read-only",
         (false, true) => "shared",
         (false, false) => "exclusive",
     };
-    edit.require_safety_level();
     edit.event(StorageKind::Exported, name, "", &format!("{client} ({access})"));
     edit.catalog.export_clients.retain(|_, fingerprint| *fingerprint != export.fingerprint);
     edit.volume(name)?.exports.insert(client.clone(), export);
@@ -112,10 +107,9 @@ pub fn unexport_volume(edit: &mut Edit<'_>, name: &str, client: Option<&str>) ->
 /// Makes the export names that a client has used invalid for good, unless all its writers have disconnected. A revoked program keeps
 /// reconnecting, and would deliver its waiting writes to the client's next export.
 fn fence_writer(edit: &mut Edit<'_>, name: &str, client: &str) -> Result<(), CatalogError> {
-    let can_store = has_members_level(edit);
     let volume = edit.volume(name)?;
-    let Some(export) = volume.exports.get(client).filter(|it| can_store && !it.is_read_only) else { return Ok(()) };
-    // A program that connected to release 0.3.0 has only a client record.
+    let Some(export) = volume.exports.get(client).filter(|it| !it.is_read_only) else { return Ok(()) };
+    // A stored catalog can have a client record without a session.
     if !export.sessions.is_empty() || volume.clients.iter().any(|record| record.name.as_deref() == Some(client)) {
         let serial = volume.export_serial() + 1;
         volume.export_serials.insert(export.fingerprint.clone(), serial);
@@ -138,19 +132,9 @@ pub fn forget_client(edit: &mut Edit<'_>, client: &str) -> Result<(), CatalogErr
     Ok(())
 }
 
-/// Keeps the certificates of all clients beyond their exports, if every member can store them.
+/// Keeps the certificates of all clients beyond their exports.
 pub(super) fn remember_clients(edit: &mut Edit<'_>) {
-    if has_members_level(edit) {
-        edit.catalog.export_clients = edit.catalog.known_clients();
-    }
-}
-
-pub(super) fn has_members_level(edit: &Edit<'_>) -> bool {
-    edit.level().max(edit.state.required_level()) >= MEMBERS_LEVEL
-}
-
-fn has_address_of(export: &VolumeExport, owner: &Volume) -> bool {
-    export.address.as_ref().zip(owner.virtual_ip()).is_some_and(|(address, ip)| address.parse() == Ok(ip))
+    edit.catalog.export_clients = edit.catalog.known_clients();
 }
 
 fn check_arguments(request: &NewExport) -> Result<(), CatalogError> {

@@ -51,7 +51,6 @@ pub fn plan_attach(
 ) -> Result<u64, CatalogError> {
     owner.map_or(Ok(()), check_owner)?;
     check_node(edit.state, node)?;
-    edit.require_members_level();
     let snapshot = if let Purpose::Snapshot(snapshot) = purpose { Some(snapshot) } else { None };
     if snapshot.is_none() {
         end_offline_rivals(edit, name, node, purpose)?;

@@ -31,8 +31,6 @@ pub struct Import {
     pub settings: Volume,
     /// The snapshots by name, each with its disk.
     pub snapshots: BTreeMap<String, (Snapshot, Disk)>,
-    /// Whether one of the snapshots is a layer, which releases up to 0.4.0 cannot read.
-    pub has_layers: bool,
     /// The nodes for the copies. If it is empty, the cluster chooses them.
     pub nodes: Vec<String>,
     /// The most copies that the cluster chooses nodes for.
@@ -49,17 +47,10 @@ pub fn record_import(
     import: &Import,
     offers: &NodeOffers,
 ) -> Result<(), CatalogError> {
-    edit.require_safety_level();
     let mut volume = place_copies(edit, name, import, offers)?;
     edit.catalog.tombstones.retain(|id, it| *id != import.disk.id || it.node != import.node || !it.has_successor());
     check_disks_are_unused(edit, import)?;
     schedules_mut(&mut volume).for_each(|schedule| schedule.created = edit.now);
-    if volume.all_schedules().any(|(_, schedule)| schedule.check_every_seconds.is_some()) {
-        edit.require_members_level();
-    }
-    if import.has_layers {
-        edit.require_review_level();
-    }
     for (snapshot, (record, disk)) in &import.snapshots {
         let part = SnapshotPart { disk: disk.clone(), is_ready: true, ..SnapshotPart::default() };
         let others = volume.copies.keys().filter(|node| **node != import.node);
@@ -69,9 +60,7 @@ pub fn record_import(
         let renamed = snapshot.strip_prefix(RESYNC_PREFIX).map(|node| format!("before-import-{node}"));
         volume.snapshots.insert(renamed.unwrap_or_else(|| snapshot.clone()), record);
     }
-    if edit.has_review_level() {
-        super::rename::disks_mut(&mut volume).for_each(|disk| disk.assign_to(name));
-    }
+    super::rename::disks_mut(&mut volume).for_each(|disk| disk.assign_to(name));
     let mut commands = vec![resources::create_commands(name, &volume, volume.copies.len())];
     commands.extend(volume.mount.as_ref().map(|mount| resources::mount_command(name, mount)));
     edit.configure(&commands.join("\n"), &format!("volume import {name}"))?;

@@ -7,7 +7,7 @@
 //! The volume keeps a blank disk of the smallest size on each of its nodes, and refuses clients. Snapshots follow the copies, so
 //! they are still exported, scrubbed, evacuated and rebuilt.
 
-use super::absent_hosts::{check_record_can_restart, defer_restart, dispensable_failed_copies, is_left_out};
+use super::absent_hosts::{check_record_can_restart, defer_restart, dispensable_failed_copies};
 use super::advance::{new_copies, node_list, seed_grant};
 use super::advice::StorageAction;
 use super::change::{begin, check_managed, check_no_foreign_users, idle_volume, prepared, successor};
@@ -48,7 +48,6 @@ pub fn plan_delete_data(edit: &mut Edit<'_>, name: &str, offers: &NodeOffers) ->
     check_no_foreign_users(edit, name, &volume)?;
     check_managed(edit, name, &volume)?;
     check_no_failed_stop(state, name, &volume)?;
-    edit.require_safety_level();
     let operation = operation_on_online_hosts(edit, name, &volume, offers)?;
     check_record_can_restart(state, name, &volume, &operation)?;
     begin(edit, name, operation).map(Some)
@@ -74,7 +73,7 @@ fn operation_on_online_hosts(
     operation.nodes = prepared(volume.diskless_hosts.keys().filter(|node| is_online(state, node)));
     operation.nodes.extend(prepared(failed.iter().copied()));
     for (node, copy) in &volume.copies {
-        if !failed.contains(&node) && !is_left_out(edit, name, node)? {
+        if !failed.contains(&node) && is_online(state, node) {
             let is_equal = can_serve(&node) && reads_zeroes(first) && reads_zeroes(node);
             let source = if node == first || is_equal { Source::Blank } else { Source::Peer };
             let pool = copy.disk.pool.as_ref().unwrap_or(&volume.pool);

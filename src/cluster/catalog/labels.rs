@@ -40,8 +40,5 @@ pub fn change_labels(
             )));
         }
     }
-    if !labels.is_empty() {
-        edit.require_safety_level();
-    }
     Ok(())
 }

@@ -10,8 +10,7 @@ use super::change_copies::check_site_is_known;
 use super::copy_health::has_failed_copy;
 use super::create::check_node;
 use super::{
-    CatalogError, Edit, MEMBERS_LEVEL, MemberState, Volume, VolumeCopy, end_request, is_online, member_state,
-    running_evacuations,
+    CatalogError, Edit, MemberState, Volume, VolumeCopy, end_request, is_online, member_state, running_evacuations,
 };
 use crate::state::ClusterState;
 use crate::state::catalog::members::{Absence, MemberRecord, current_record};
@@ -33,7 +32,7 @@ const SELECTOR_ATTRIBUTE: &str = "kubernetes-selector";
 pub(super) fn due_records(state: &ClusterState, now: Timestamp) -> BTreeMap<String, MemberRecord> {
     let (catalog, mut records) = (state.catalog(), BTreeMap::new());
     let offline = state.status.nodes.keys().filter(|node| !is_online(state, node));
-    for node in catalog.members.keys().chain(offline).filter(|_| state.required_level() >= MEMBERS_LEVEL) {
+    for node in catalog.members.keys().chain(offline) {
         let hosted = || catalog.volumes.values().filter(|volume| volume.host(node).is_some());
         let mut record = current_record(state, node);
         if !is_online(state, node)
@@ -89,9 +88,6 @@ pub fn set_member_state(edit: &mut Edit<'_>, node: &str, wanted: MemberState) ->
         MemberState::Gone => record.absence = Some(Absence::Gone),
     }
     store(&mut edit.catalog.members, node, record);
-    if !edit.catalog.members.is_empty() {
-        edit.require_members_level();
-    }
     Ok(())
 }
 

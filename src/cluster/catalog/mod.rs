@@ -150,8 +150,8 @@ pub use resources::{address_service, keep_hosts_running, mount_service, volume_s
 pub use restores::{
     adopt_backups, await_restore, backup_series, begin_restore, begin_restore_writes, end_restore_intent,
     finish_restore, newer_backup, record_backup, record_restore_kind, record_source_backup, register_backup,
-    register_backup_in_series, registered_backup, request_restore_snapshot, restore_intent, restore_snapshot,
-    restore_snapshot_obstacle, source_backup, store_restore_intent, take_over_restore, unadopted_source,
+    register_backup_in_series, request_restore_snapshot, restore_intent, restore_snapshot, restore_snapshot_obstacle,
+    source_backup, take_over_restore, unadopted_source,
 };
 pub use resync_snapshots::{
     begin_resync_snapshot, due_resync_snapshot, finish_resync, has_resync_snapshot, has_resync_to_finish,

@@ -121,7 +121,7 @@ pub fn crowded_zone(state: &ClusterState, name: &str) -> Option<(String, Vec<Str
 
 /// Whether a node is offline, and could build a disk when it returns.
 pub(super) fn may_get_late_copy(edit: &Edit<'_>, node: &str) -> bool {
-    is_node(edit.state, node) && edit.has_safety_level() && !is_online(edit.state, node)
+    is_node(edit.state, node) && !is_online(edit.state, node)
 }
 
 /// The free space in a pool of a node that can take a disk of `size` bytes, and run it. It is 0 for an offline node.

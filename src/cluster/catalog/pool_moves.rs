@@ -58,7 +58,6 @@ pub fn plan_pool_move(edit: &mut Edit<'_>, name: &str, pool: &str, offers: &Node
     if !nodes.is_empty() {
         check_is_redundant(edit, name, volume)?;
         check_not_pinned(state, name, |node| nodes.contains(&node))?;
-        edit.require_review_level();
     }
     for node in nodes {
         check_pool_on(&edit.catalog, pool, node)?;

@@ -117,9 +117,6 @@ fn is_same_storage(one: &PoolKind, other: &PoolKind) -> bool {
 /// As [`plan_pool`].
 pub fn create_pool(edit: &mut Edit<'_>, name: &str, kind: &PoolKind, nodes: &[String]) -> Result<(), CatalogError> {
     let kind = plan_pool(edit.state, name, kind, nodes)?.kind;
-    if matches!(kind, PoolKind::ThinDirectory { .. }) {
-        edit.require_safety_level();
-    }
     let nodes = match edit.catalog.pools.get(name) {
         Some(existing) => merged_nodes(existing, nodes),
         None => nodes.iter().cloned().collect(),

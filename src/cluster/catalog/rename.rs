@@ -28,7 +28,6 @@ const CSI_LABEL: &str = "csi.shimai/name";
 /// The name is invalid or taken, the volume is busy or in use, or one of its hosts is offline.
 pub fn plan_rename(edit: &mut Edit<'_>, name: &str, new: &str, offers: &NodeOffers) -> Result<u64, CatalogError> {
     let volume = idle_volume(edit, name)?;
-    edit.require_review_level();
     check_rename(edit, name, &volume, new)?;
     check_not_in_files(new, offers)?;
     check_managed(edit, name, &volume)?;

@@ -13,11 +13,10 @@ use super::create::{check_room, is_finished};
 use super::resync_snapshots::check_snapshots_are_finished;
 use super::users::replace_contents;
 use super::{
-    BackupSeries, Catalog, CatalogError, Edit, ImportIntent, MEMBERS_LEVEL, NewestBackup, NodeOffers, REVIEW_LEVEL,
-    Restore, RestoreIntent, RestoreStage, SNAPSHOTS_MAX, SourceBackup, Volume, cancel_scheduled_snapshot,
-    delete_snapshot, holder, request_snapshot,
+    BackupSeries, Catalog, CatalogError, Edit, ImportIntent, NewestBackup, NodeOffers, Restore, RestoreIntent,
+    RestoreStage, SNAPSHOTS_MAX, SourceBackup, Volume, cancel_scheduled_snapshot, delete_snapshot, holder,
+    request_snapshot,
 };
-use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
 use shimai_model::error_kind::ErrorKind;
 use shimai_model::ids::CheckpointId;
@@ -37,7 +36,6 @@ pub fn record_backup(edit: &mut Edit<'_>, volume_id: u64, checkpoint: u64, node:
     let volume = edit.catalog.volumes.values_mut().find(|volume| volume.id == volume_id);
     if let Some(volume) = volume.filter(|volume| !volume.newest_backup.as_ref().is_some_and(is_newer)) {
         volume.newest_backup = Some(NewestBackup { checkpoint, node: node.into(), location: location.into() });
-        edit.require_safety_level();
     }
 }
 
@@ -52,7 +50,6 @@ pub fn register_backup(edit: &mut Edit<'_>, name: &str, checkpoint: u64) -> Resu
     if let Some(all) = &mut volume.backup_series {
         all.of_unknown_series = all.of_unknown_series.max(checkpoint);
     }
-    edit.require_members_level();
     Ok(())
 }
 
@@ -67,7 +64,7 @@ pub fn register_backup_in_series(
     checkpoint: u64,
 ) -> Result<(), CatalogError> {
     let volume = edit.volume(name)?;
-    let mut all = recorded_series(volume);
+    let mut all = backup_series(volume);
     let earlier = all.highest.iter().position(|(id, _)| *id == series).map(|at| all.highest.remove(at).1);
     all.highest.push((series, checkpoint.max(earlier.unwrap_or(0))));
     if all.highest.len() > SERIES_MAX {
@@ -75,25 +72,14 @@ pub fn register_backup_in_series(
     }
     volume.backup_series = Some(all);
     volume.registered_backup = volume.registered_backup.max(checkpoint);
-    edit.require_review_level();
     Ok(())
 }
 
-/// The registered checkpoints by series. `None` if the catalog's level does not allow that record.
+/// The registered checkpoints by series.
 #[must_use]
-pub fn backup_series(state: &ClusterState, volume: &Volume) -> Option<BackupSeries> {
-    (state.required_level() >= REVIEW_LEVEL).then(|| recorded_series(volume))
-}
-
-fn recorded_series(volume: &Volume) -> BackupSeries {
+pub fn backup_series(volume: &Volume) -> BackupSeries {
     let without_series = || BackupSeries { of_unknown_series: volume.registered_backup, highest: Vec::new() };
     volume.backup_series.clone().unwrap_or_else(without_series)
-}
-
-/// The highest checkpoint of [`register_backup`], or 0. `None` if the catalog's level does not allow that record.
-#[must_use]
-pub fn registered_backup(state: &ClusterState, volume: &Volume) -> Option<u64> {
-    (state.required_level() >= MEMBERS_LEVEL).then_some(volume.registered_backup)
 }
 
 /// A backup after `checkpoint` of the volume with the id `source`, or of `target` if the cluster has no such volume.
@@ -113,9 +99,8 @@ pub fn newer_backup<'a>(
 ///
 /// A volume that has backups gets no record, because they have other data and would count for `--keep`.
 pub fn record_source_backup(edit: &mut Edit<'_>, name: &str, backup: SourceBackup) {
-    let can_record = edit.has_review_level();
     let volume = edit.catalog.volumes.get_mut(name).filter(|it| it.id != backup.volume_id);
-    if let Some(volume) = volume.filter(|it| can_record && it.newest_backup.is_none()) {
+    if let Some(volume) = volume.filter(|it| it.newest_backup.is_none()) {
         volume.source_backup = Some(backup);
     }
 }
@@ -164,14 +149,8 @@ pub(super) fn record_gone_volume(edit: &mut Edit<'_>, id: u64) {
 
 /// Makes a new volume wait for its backup. It gets its mount afterwards, so that no node formats it.
 pub fn await_restore(edit: &mut Edit<'_>, volume: &mut Volume) {
-    edit.require_safety_level();
     (volume.mount, volume.restore) =
         (None, Some(Restore { id: edit.random(), is_new_volume: true, ..Restore::default() }));
-}
-
-/// Stores what the command that creates `volume` is to do, if the catalog's level allows that.
-pub fn store_restore_intent(edit: &Edit<'_>, volume: &mut Volume, intent: RestoreIntent) {
-    volume.restore_intent = edit.has_review_level().then_some(RestoreIntent { is_new_volume: true, ..intent });
 }
 
 /// Records whether the restore that has just begun is an import. Either kind can take the place of an interrupted other one.
@@ -218,37 +197,31 @@ pub fn restore_snapshot(volume: &Volume) -> Option<&String> {
     volume.snapshots.iter().find(|(_, it)| it.id == id && is_finished(it) && !it.is_lost()).map(|(name, _)| name)
 }
 
-/// Records that `node` is about to overwrite a volume, and returns the id of the restore. `None` below the level for the record.
+/// Records that `node` is about to overwrite a volume, and returns the id of the restore.
 ///
 /// # Errors
 /// The volume does not exist, is busy or attached, or has another Primary.
-pub fn begin_restore(edit: &mut Edit<'_>, name: &str, node: &str, backup: &str) -> Result<Option<u64>, CatalogError> {
+pub fn begin_restore(edit: &mut Edit<'_>, name: &str, node: &str, backup: &str) -> Result<u64, CatalogError> {
     if let Some(operation) = &edit.volume(name)?.operation {
         return Err(CatalogError::busy(name, operation.kind.command()));
     }
     check_not_attached(edit.state, name, |_| true)?;
     super::kept_snapshots::check_has_data(&edit.catalog, name)?;
-    if !edit.has_safety_level() {
-        return Ok(None);
-    }
     if holder(edit.state, name) != Some(node) {
         return Err(superseded(name));
     }
     cancel_scheduled_snapshot(edit, name);
-    let can_store_intent = edit.has_review_level();
     let (id, volume) = (edit.random(), edit.volume(name)?);
     check_snapshots_are_finished(name, volume)?;
     volume.awaits_format = false;
     let earlier = volume.restore.take().filter(|it| it.stage != RestoreStage::Saving);
-    if can_store_intent {
-        let is_new_volume = earlier.as_ref().is_some_and(|it| it.is_new_volume);
-        let of_creation = volume.restore_intent.take().filter(|_| is_new_volume).unwrap_or_default();
-        volume.restore_intent = Some(RestoreIntent { node: node.into(), backup: backup.into(), ..of_creation });
-    }
+    let is_new_volume = earlier.as_ref().is_some_and(|it| it.is_new_volume);
+    let of_creation = volume.restore_intent.take().filter(|_| is_new_volume).unwrap_or_default();
+    volume.restore_intent = Some(RestoreIntent { node: node.into(), backup: backup.into(), ..of_creation });
     let stage = if earlier.is_some() { RestoreStage::Writing } else { RestoreStage::Saving };
     volume.restore =
         Some(Restore { id, stage, node: node.into(), backup: backup.into(), ..earlier.unwrap_or_default() });
-    Ok(Some(id))
+    Ok(id)
 }
 
 /// Requests the snapshot of the data, and returns its name and its id. `None` if an earlier attempt has changed the data.

@@ -84,10 +84,8 @@ pub(super) fn record_return(
 ) -> Option<()> {
     let (state, mut volume) = (edit.state, edit.catalog.volumes.get(name)?.clone());
     let awaits_force = awaits_force(state, name);
-    // The log is known to be current about a copy that is in sync, or has missed an operation. A rebuild raises the level.
-    let may_be_newer = edit.has_safety_level()
-        && !is_in_sync(state, name, node)
-        && volume.copies.get(node)?.backlog.old_data.is_none();
+    // The log is known to be current about a copy that is in sync, or has missed an operation.
+    let may_be_newer = !is_in_sync(state, name, node) && volume.copies.get(node)?.backlog.old_data.is_none();
     let misfit = listed.filter(|it| it.has_other_use(&volume) || !awaits_force && it.largest_size() > volume.size);
     let is_later = |it: &&ReturningDisk| misfit.is_some() || it.version() > listed.and_then(ReturningDisk::version);
     let later = unlisted.iter().max_by_key(|it| it.version()).filter(|it| awaits_force && is_later(it));

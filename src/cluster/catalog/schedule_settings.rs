@@ -90,13 +90,6 @@ pub fn change_schedule(
     let new = settings.clone().applied_to(id.job, old)?;
     check_settings(id, &new)?;
     check_beside_others(&edit.catalog, volume, id, &new)?;
-    let has_url = new.directory.as_deref().is_some_and(is_url);
-    if id.name.is_some() || new.at_seconds.is_some() || !new.with.is_empty() || has_url || has_backup_options(&new) {
-        edit.require_safety_level();
-    }
-    if new.check_every_seconds.is_some() {
-        edit.require_members_level();
-    }
     edit.volume(volume)?.insert_schedule(id, new.clone());
     Ok(new)
 }

@@ -66,7 +66,6 @@ pub fn plan_mount(
     check_managed(edit, name, &volume)?;
     check_mount_point_is_free(edit, &configuration, &mount)?;
     Edit::new(edit.state, edit.now, 0).configure(&resources::mount_command(name, &mount), "")?;
-    edit.require_safety_level();
     let id = edit.random();
     mount.check = Some(ContentsCheck { id, may_format, accepts_any_fs: fs.is_none() });
     let volume = edit.volume(name)?;

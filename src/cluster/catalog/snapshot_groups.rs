@@ -26,7 +26,6 @@ pub fn request_snapshots(
     let volumes: Vec<String> = std::iter::once(volume.to_owned()).chain(with.iter().cloned()).collect();
     let mut group = None;
     if !with.is_empty() {
-        edit.require_safety_level();
         let barrier_node = holder(edit.state, volume).unwrap_or_default().to_owned();
         group = Some(SnapshotGroup { id: edit.random(), volumes: volumes.clone(), barrier_node });
     }

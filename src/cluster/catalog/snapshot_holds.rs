@@ -10,7 +10,7 @@ use shimai_model::error_kind::ErrorKind;
 /// Records that a backup on `node` reads a snapshot. `id` names the hold for [`release_snapshot`].
 ///
 /// # Errors
-/// The snapshot does not exist, the node is offline, or the catalog's level has no holds.
+/// The snapshot does not exist, or the node is offline.
 pub fn hold_snapshot(
     edit: &mut Edit<'_>,
     volume: &str,
@@ -18,9 +18,6 @@ pub fn hold_snapshot(
     node: &str,
     id: u64,
 ) -> Result<(), CatalogError> {
-    if !edit.has_review_level() {
-        return Err(CatalogError::of(ErrorKind::Unsupported, "not all members are known to run release 0.5.0"));
-    }
     let state = edit.state;
     let incarnation = state.start_of(node).ok_or_else(|| CatalogError::new("this node has no quorum"))?;
     let missing = || CatalogError::of(ErrorKind::NotFound, format!("the snapshot {volume}@{snapshot} was deleted"));

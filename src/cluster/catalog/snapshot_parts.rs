@@ -42,14 +42,6 @@ pub enum PartChange {
     Confirm(String),
 }
 
-impl PartChange {
-    /// Whether the change uses the fields of [`SAFETY_LEVEL`](super::SAFETY_LEVEL).
-    #[must_use]
-    pub const fn needs_safety_level(&self) -> bool {
-        !matches!(self, Self::Release(_))
-    }
-}
-
 /// A finished snapshot with its volume.
 struct Placement<'a> {
     state: &'a ClusterState,
@@ -171,12 +163,10 @@ pub fn due_part_changes(
     placements(state, volume).filter_map(|it| Some((it.name.to_owned(), it.due_change(node, presence)?))).collect()
 }
 
-/// Makes the [due changes](due_part_changes) that the catalog level of the edit allows. It needs an edit of its own.
+/// Makes the [due changes](due_part_changes) . It needs an edit of its own.
 pub fn change_parts(edit: &mut Edit<'_>, volume: &str, node: &str, presence: &PartPresence) {
     for (name, change) in due_part_changes(edit.state, volume, node, presence) {
-        if edit.has_safety_level() || !change.needs_safety_level() {
-            apply(edit, volume, &name, change);
-        }
+        apply(edit, volume, &name, change);
     }
 }
 

@@ -164,24 +164,6 @@ impl SnapshotRetention {
         Some((record, catalog.volumes.get(owner)?.schedule(&id)?.keep? as usize))
     }
 
-    /// Whether the new snapshot appears older than another one. That happens after the clock was set back, in a cluster
-    /// whose catalog level does not allow sequence numbers yet.
-    #[must_use]
-    pub fn is_out_of_order(&self, catalog: &Catalog) -> bool {
-        self.find(catalog).is_some_and(|(record, _)| {
-            in_order(record, &self.series, None) != in_order(record, &self.series, Some(&self.newest))
-        })
-    }
-
-    /// Raises the catalog level, and gives the new snapshot the highest sequence number.
-    pub fn correct_order(&self, edit: &mut Edit<'_>) {
-        let Some(sequence) = self.find(&edit.catalog).map(|(record, _)| next_sequence(record)) else { return };
-        if let Some(snapshot) = edit.volume(&self.volume).ok().and_then(|it| it.snapshots.get_mut(&self.newest)) {
-            snapshot.sequence = sequence;
-            edit.require_safety_level();
-        }
-    }
-
     /// Deletes the snapshots beyond `--keep`. One that is being read stays until a later run.
     pub fn delete_expired(&self, edit: &mut Edit<'_>) {
         let Some((record, keep)) = self.find(&edit.catalog) else { return };

@@ -85,11 +85,9 @@ pub fn request_snapshot(
     };
     // Writes would stay paused until a copy in another site has confirmed them.
     let is_near = |node: &str| copy_set(state, volume).is_none_or(|set| set.site_of(node) == set.site_of(primary));
+    let sequence = super::snapshot_retention::next_sequence(&record);
     let mut snapshot =
-        Snapshot { id: edit.random(), at: edit.now, size: record.size, is_scheduled, ..Snapshot::default() };
-    if edit.has_safety_level() {
-        snapshot.sequence = super::snapshot_retention::next_sequence(&record);
-    }
+        Snapshot { id: edit.random(), at: edit.now, size: record.size, is_scheduled, sequence, ..Snapshot::default() };
     for (node, copy) in record
         .copies
         .iter()
@@ -162,10 +160,9 @@ pub fn record_capture(edit: &mut Edit<'_>, volume: &str, id: u64, node: &str, ou
 
 /// Records that a full pool is the reason why [`record_capture`] has removed a snapshot.
 pub fn record_lack_of_space(edit: &mut Edit<'_>, volume: &str, id: u64) {
-    let kind = edit.has_safety_level().then_some(ErrorKind::NoSpace);
     let failure = edit.catalog.volumes.get_mut(volume).and_then(|it| it.failure.as_mut());
     if let Some(failure) = failure.filter(|it| it.operation == id) {
-        failure.kind = kind;
+        failure.kind = Some(ErrorKind::NoSpace);
     }
 }
 

@@ -64,8 +64,6 @@ pub struct Submission {
     pub expected_snapshot: Option<(String, String, u64)>,
     /// Whether a volume that has only snapshots counts as not found.
     pub needs_data: bool,
-    /// Whether to refuse the request if a member is too old to record it.
-    pub needs_record: bool,
     /// The member that has received it over the network. The timeline then names the caller.
     pub received_by: Option<String>,
 }
@@ -166,11 +164,8 @@ impl Submission {
             return Err(self.key_in_use());
         }
         self.check_ids(&edit.catalog)?;
-        if self.needs_record || self.record.key.is_some() {
-            edit.require_safety_level();
-        }
         let (value, has_changes) = (plan(edit)?, edit.has_changes());
-        let record = if edit.has_safety_level() { self.add_record(edit, goal, has_changes)? } else { None };
+        let record = self.add_record(edit, goal, has_changes)?;
         Ok(Submitted { value, has_changes, record })
     }
 

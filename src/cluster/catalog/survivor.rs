@@ -119,7 +119,6 @@ impl Survivor {
 
     fn restart_resources(&self, edit: &mut Edit<'_>) {
         let (state, reason) = (edit.state, "the cluster was rebuilt");
-        edit.require_safety_level();
         state.catalog().volumes.keys().for_each(|name| undo(edit, name, &self.node, reason));
         for request in &state.catalog().requests {
             end_request(edit, request.id, Err(CatalogError::of(ErrorKind::Failed, reason)));

@@ -58,7 +58,6 @@ impl Edit<'_> {
     pub(super) fn retire(&mut self, node: &str, disk: Disk, cause: Cause) {
         let mut tombstone = Tombstone { node: node.into(), disk, ..Tombstone::default() };
         match cause {
-            _ if !self.has_safety_level() => {}
             Cause::Deleted | Cause::NeverUsed => {}
             Cause::OtherCopies { volume, epoch } => (tombstone.copy_of, tombstone.epoch) = (Some(volume), Some(epoch)),
             Cause::InSnapshots(ids) => tombstone.snapshots = ids,

@@ -5,10 +5,7 @@
 //!
 //! Not here: processes and open connections, which only their nodes know.
 
-use super::{
-    CatalogError, Edit, MountState, Operation, SAFETY_LEVEL, Stage, Volume, VolumeClient, holder, mount_service,
-    resources,
-};
+use super::{CatalogError, Edit, MountState, Operation, Stage, Volume, VolumeClient, holder, mount_service, resources};
 use crate::agents::{AgentClass, AgentName, Native};
 use crate::configuration::{ServiceKind, tree};
 use crate::scheduler::{effective, volume_users};
@@ -46,11 +43,10 @@ pub fn updated_clients(
     records
 }
 
-/// The id of a volume's contents, which changes with each rollback and restore. `None` while a member could replace the contents
-/// without changing it.
+/// The id of a volume's contents, which changes with each rollback and restore.
 #[must_use]
-pub fn contents_id(state: &ClusterState, volume: &Volume) -> Option<u64> {
-    (state.required_level() >= SAFETY_LEVEL).then(|| volume.contents_id.unwrap_or(volume.id))
+pub fn contents_id(volume: &Volume) -> u64 {
+    volume.contents_id.unwrap_or(volume.id)
 }
 
 /// An id that changes with each `cluster rebuild` and forced grant, which can give up acknowledged writes. It starts as 0.
@@ -62,11 +58,9 @@ pub fn history_id(state: &ClusterState, resource: &str) -> u64 {
 
 /// Gives a volume a new contents id, and forgets the clients of the old contents.
 pub(super) fn replace_contents(edit: &mut Edit<'_>, volume: &mut Volume) {
-    if edit.has_safety_level() {
-        let id = volume.contents_id.unwrap_or(volume.id) ^ (edit.random() & !REBUILD_BITS).max(1);
-        (volume.contents_id, volume.clients) = (Some(id), Vec::new());
-        volume.exports.values_mut().for_each(|export| export.sessions.clear());
-    }
+    let id = contents_id(volume) ^ (edit.random() & !REBUILD_BITS).max(1);
+    (volume.contents_id, volume.clients) = (Some(id), Vec::new());
+    volume.exports.values_mut().for_each(|export| export.sessions.clear());
 }
 
 /// The cluster resources that need a volume and may be running, each after its node. The volume's virtual IP is left out.

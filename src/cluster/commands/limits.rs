@@ -8,23 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use thiserror::Error;
 
-use super::check::{ConfigurationError, SERVICES_MAX};
 use crate::configuration::rule::Rule;
 use crate::configuration::{Configuration, ServiceKind, domain, tree};
 use crate::state::ClusterState;
-use crate::state::catalog::{Catalog, SAFETY_LEVEL};
 use crate::{commands, status};
 
 /// Constraints of all kinds: five for each of the 1,000 resources.
 pub(crate) const CONSTRAINTS_MAX: usize = 5000;
 
-/// The limit on volumes in release 0.2.0.
-const RELEASED_VOLUMES_MAX: usize = 256;
-
 /// Conditions in all rules together.
 const CONDITIONS_MAX: usize = 10_000;
 
-/// Levels of `and` and `or` in a rule. Release 0.1.0 cannot decode a log entry with more than about 55.
+/// Levels of `and` and `or` in a rule. With more than about 55, a log entry exceeds the default nesting limit of `serde_json`.
 const RULE_DEPTH_MAX: usize = 48;
 
 /// The output of `config save`. With its margin it fits into the 1 MiB that `config load` accepts.
@@ -117,27 +112,6 @@ pub fn check_change(before: Option<&Configuration>, after: &Configuration) -> Re
         }
     }
     Ok(())
-}
-
-/// Checks that every member of a cluster with this catalog level can change a configuration. Releases up to 0.2.0 count the
-/// resources of volumes towards their limit.
-///
-/// # Errors
-/// The configuration has too many resources for such a member.
-pub fn check_level(level: u32, configuration: &Configuration) -> Result<(), ConfigurationError> {
-    let count = tree::all(&configuration.services).len();
-    if level < SAFETY_LEVEL && count > SERVICES_MAX { Err(ConfigurationError::Services(count)) } else { Ok(()) }
-}
-
-/// Whether the volumes that `after` adds take the cluster beyond the limits of release 0.2.0.
-pub(crate) fn outgrows_released_limits(state: &ClusterState, after: &Catalog) -> bool {
-    let before = &state.catalog().volumes;
-    let services = || {
-        let added = after.volumes.iter().filter(|(name, _)| !before.contains_key(*name));
-        let added = added.map(|(_, it)| 2 + usize::from(it.mount.is_some()) + usize::from(it.vip.is_some()));
-        added.sum::<usize>() + state.configuration().map_or(0, |it| tree::all(&it.services).len())
-    };
-    after.volumes.len() > before.len() && (after.volumes.len() > RELEASED_VOLUMES_MAX || services() > SERVICES_MAX)
 }
 
 /// The number of top-level resources and constraints: a cheap estimate of a configuration's size.

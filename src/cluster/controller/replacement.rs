@@ -1,6 +1,6 @@
 //! How the cluster waits while a node's daemon is replaced.
 //!
-//! The node publishes its progress in one transient attribute, which release 0.1.0 stores and ignores. Every member derives a
+//! The node publishes its progress in one transient attribute. Every member derives a
 //! *window* from it, timed by its own clock. While a window is open, the leader plans only the volumes that do not need the node
 //! (`replacement_plans`), and grants the resources that the new daemon claims.
 //! In a planned window it also does not declare the node lost.

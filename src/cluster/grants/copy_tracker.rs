@@ -16,8 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::lease::LeaseTiming;
+use crate::state::catalog::MINIMUM_LEVEL;
 use crate::state::catalog::is_online;
-use crate::state::catalog::transaction::SAFETY_LEVEL;
 use crate::state::grants::copies::{CopyEntry, CopyRecord};
 use crate::state::grants::record::{GrantEntry, Grantee, HolderClaim, Record};
 use crate::state::{ClusterState, Entry, Incarnation};
@@ -215,7 +215,8 @@ impl CopyTracker {
     /// Proposes `Advance` some time after the first write of the current generation.
     fn next_generation(&mut self, primary: &Primary<'_>, period: &mut PrimaryPeriod) -> Option<TrackerAction> {
         let TrackerInput { now, timing, state, .. } = *primary.input;
-        let is_supported = state.required_level() >= SAFETY_LEVEL && !Mutant::GenerationDoesNotAdvance.active();
+        // This entry is no transaction, so it does not raise the level by itself.
+        let is_supported = state.required_level() >= MINIMUM_LEVEL && !Mutant::GenerationDoesNotAdvance.active();
         let number = primary.report.written_number.filter(|number| *number == primary.copies.number && is_supported)?;
         period.first_write.take_if(|(known, _)| *known != number);
         let (_, since) = *period.first_write.get_or_insert((number, now));

@@ -274,7 +274,7 @@ impl ClusterState {
         self.grants.catalog()
     }
 
-    /// The catalog level that a member's program needs to apply this cluster's log. Release 0.1.0 has level 0.
+    /// The catalog level that a member's program needs to apply this cluster's log. It is 0 without a catalog.
     #[must_use]
     pub fn required_level(&self) -> u32 {
         self.grants.level().max(u32::from(self.catalog().version > 0))

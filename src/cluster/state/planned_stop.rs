@@ -28,7 +28,7 @@ pub fn is_stopping(state: &ClusterState, name: &str) -> bool {
     let Some(node) = state.status.nodes.get(name) else { return false };
     let latest = state.start_of(name);
     let is_announced = node.attributes.get(STOPPING_ATTRIBUTE).zip(latest).is_some_and(|(a, b)| *a == b.to_string());
-    // Releases up to 0.3.0 make no announcement.
+
     let is_handing_over = node.daemon == latest && node.attributes.contains_key(SHUTDOWN_ATTRIBUTE);
     is_announced || is_handing_over || node.ended.is_some() && node.ended == latest
 }

@@ -169,7 +169,7 @@ mod tests {
     use super::*;
     use crate::catalog::{Edit, MemberState, set_member_state};
     use crate::sample::Sample;
-    use crate::state::catalog::SAFETY_LEVEL;
+    use crate::state::catalog::MINIMUM_LEVEL;
     use crate::state::{LeaderId, Member};
     use crate::status::Timestamp;
 
@@ -185,7 +185,7 @@ mod tests {
         edit.change_voting(change);
         let entry = edit.into_entry(1, "a").unwrap();
         state.apply(LeaderId::default(), &entry).unwrap();
-        assert_eq!(state.required_level(), SAFETY_LEVEL);
+        assert_eq!(state.required_level(), MINIMUM_LEVEL);
     }
 
     fn set(state: &mut ClusterState, node: &str, votes: Option<usize>) {

@@ -2,8 +2,8 @@
 //!
 //! The body of a call is a topic, a space and the question in JSON. The reply is JSON too. `member::calls` receives the calls.
 //!
-//! A released refusal is only a sentence. A caller that puts `typed` before the topic gets `error` and a [`CatalogError`]
-//! in JSON as the reply instead. A member before 0.3.0 refuses that form without acting on it, and is asked again.
+//! A plain refusal is only a sentence. A caller that puts `typed` before the topic gets `error` and a [`CatalogError`]
+//! in JSON as the reply instead.
 
 use std::time::Duration;
 
@@ -63,11 +63,8 @@ pub(crate) async fn ask<Q: Serialize + Sync, R: DeserializeOwned>(
     limit: Duration,
 ) -> Result<R, AskError> {
     let json = serde_json::to_string(question).map_err(AskError::BadQuestion)?;
-    let body = [topic, &json].join(" ").into_bytes();
-    let reply = match call(manager, node, [TYPED_PREFIX, &body].concat(), limit).await {
-        Err(AskError::Unsupported { .. }) => call(manager, node, body, limit).await?,
-        reply => reply?,
-    };
+    let body = [TYPED_PREFIX, topic.as_bytes(), b" ", json.as_bytes()].concat();
+    let reply = call(manager, node, body, limit).await?;
     decode_reply(node, &reply)
 }
 
@@ -88,7 +85,7 @@ async fn call(manager: &Manager, node: &str, body: Vec<u8>, limit: Duration) -> 
     }
 }
 
-/// Replies to a call. A caller before 0.3.0 gets only the message of an error.
+/// Replies to a call. Without [`TYPED_PREFIX`], the caller gets only the message of an error.
 pub(crate) fn reply<R: Serialize>(call: MemberCall, result: Result<R, CatalogError>) {
     match result.and_then(|reply| serde_json::to_vec(&reply).map_err(|error| CatalogError::new(error.to_string()))) {
         Ok(body) => call.answer(body),

@@ -1,8 +1,7 @@
 //! Decodes the calls of other members, and passes each to its handler.
 //!
-//! Most bodies are a topic, a space and JSON (`member_calls`). The others have forms from earlier releases, which must stay.
+//! Most bodies are a topic, a space and JSON (`member_calls`). The others have irregular forms, which release 0.5.0 sends.
 
-use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use shimai_cluster::catalog::{CATALOG_LEVEL, CatalogError};
@@ -41,7 +40,6 @@ enum Request {
     UnlistedDisks(String),
     PoolSetup(pools::SetupRequest),
     Snapshot(snapshots::Question),
-    BackupDirectory(PathBuf),
     BackupJob(Box<backup_jobs::Question>),
     BackupTrial(shimai_backup::Job),
     BackupTransfer(backup_targets::Question),
@@ -79,7 +77,6 @@ impl Request {
             pools::SETUP_TOPIC => from_str(json).map(Self::PoolSetup),
             snapshots::TOPIC => from_str(json).map(Self::Snapshot),
             trial::TOPIC => from_str(json).map(Self::BackupTrial),
-            trial::RELEASED_TOPIC => from_str(json).map(Self::BackupDirectory),
             backup_jobs::TOPIC => from_str(json).map(Self::BackupJob),
             backup_targets::TOPIC => from_str(json).map(Self::BackupTransfer),
             multi_copy::STATUS_TOPIC => from_str(json).map(Self::CopyStatus),
@@ -138,7 +135,6 @@ fn dispatch(
             on_thread(move || reply(call, pools::unlisted::find(&node, &pool).map_err(Into::into)))
         }
         R::PoolSetup(setup) => on_thread(move || reply(call, setup.carry_out(&node).map_err(Into::into))),
-        R::BackupDirectory(path) => in_task(async move { reply(call, trial::run_for_released(&node, path).await) }),
         R::BackupJob(question) => in_task(async move { backup_jobs::serve_call(&node, *question, call).await }),
         R::BackupTrial(job) => in_task(async move { reply(call, trial::run_here(&node, job).await) }),
         R::BackupTransfer(question) => {

@@ -190,7 +190,7 @@ enum Obstacle {
     Engine(ReplaceRefusal),
 }
 
-/// Has the program check this daemon's arguments, and the files that they name. Release 0.1.0 refuses the additional one.
+/// Has the program check this daemon's arguments, and the files that they name.
 async fn check_program(program: &Path) -> Result<(), Obstacle> {
     let mut command = tokio::process::Command::new(program);
     command.args(own_arguments()).arg("--check-replacement").stdin(Stdio::null()).kill_on_drop(true);

@@ -160,7 +160,7 @@ pub(crate) async fn add_unlisted_disks(manager: &Arc<Manager>, pools: &mut [Pool
         calls.spawn(boxed(async move { (index, pools::unlisted::ask(&manager, &node, &name, LIST_TIMEOUT).await) }));
     }
     for (index, reply) in calls.join_all().await {
-        // The node may run an older release. No decision depends on the list.
+        // No decision depends on the list.
         pools[index].unlisted_disks = reply.unwrap_or_default();
     }
 }
@@ -172,7 +172,6 @@ pub(crate) async fn add_space(manager: &Arc<Manager>, pools: &mut [PoolView]) {
         let manager = Arc::clone(manager);
         boxed(async move {
             let reply = member_calls::ask(&manager, &node, space::TOPIC, &(), LIST_TIMEOUT).await;
-            // The node may run an older release.
             (node, reply.unwrap_or_default())
         })
     });

@@ -11,8 +11,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::node::Node;
-use crate::host::member_calls::{self, AskError};
-use crate::storage::probe::{VolumeProbe, local_status, probe};
+use crate::host::member_calls;
+use crate::storage::probe::{VolumeProbe, local_status};
 use crate::storage::space::LocalSpace;
 
 /// The topic of the member call. The question is a list of volumes.
@@ -47,18 +47,8 @@ pub(crate) async fn ask(
     found
 }
 
-async fn ask_node(manager: &Arc<Manager>, node: &str, volumes: Vec<String>) -> Probes {
-    match member_calls::ask(manager, node, TOPIC, &volumes, CALL_TIMEOUT).await {
-        // Up to release 0.3.0, a member knows only the question about one volume.
-        Err(AskError::Unsupported { .. }) => {
-            let calls = volumes.into_iter().map(|volume| {
-                let (manager, node) = (Arc::clone(manager), node.to_owned());
-                boxed(async move { probe(&manager, &node, &volume).await.ok().map(|it| (volume, it)) })
-            });
-            JoinSet::from_iter(calls).join_all().await.into_iter().flatten().collect()
-        }
-        reply => reply.unwrap_or_default(),
-    }
+async fn ask_node(manager: &Manager, node: &str, volumes: Vec<String>) -> Probes {
+    member_calls::ask(manager, node, TOPIC, &volumes, CALL_TIMEOUT).await.unwrap_or_default()
 }
 
 /// This node's reply to [`TOPIC`].

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use shimai_cluster::catalog::{
-    self, CatalogError, Edit, ExportSession, MEMBERS_LEVEL, NewSession, Volume, VolumeClient, VolumeMounts,
+    self, CatalogError, Edit, ExportSession, NewSession, Volume, VolumeClient, VolumeMounts,
 };
 use shimai_cluster::state::ClusterState;
 use shimai_engine::{
@@ -78,7 +78,7 @@ pub(crate) fn apply_rules(node: &Node, manager: &Manager, only: Option<&str>) {
         let volume = state.catalog().volumes.get(name);
         let operation = volume.and_then(|volume| volume.operation.as_ref());
         registry.set_rules(ExportRules {
-            contents_id: volume.and_then(|volume| catalog::contents_id(&state, volume)),
+            contents_id: volume.map(catalog::contents_id),
             restore_id: volume.and_then(|volume| Some(volume.restore.as_ref()?.id)),
             mounted: mounts.protected_volumes(&state, name).into_iter().collect(),
             pending_command: operation.filter(|it| it.kind.ends_clients()).map(|it| it.kind.command()),
@@ -149,11 +149,10 @@ pub(crate) async fn record(node: &Node, manager: &Manager) -> Result<(), Catalog
     }
     let state = manager.current_state().ok_or_else(|| CatalogError::new("this node has no quorum"))?;
     let has_news = reports.iter().any(|report| report.updated_volume(node, &state).is_some());
-    if has_news && manager.supports_safety_level().await {
+    if has_news {
         let change = |edit: &mut Edit<'_>| {
             for report in &reports {
                 if let Some(volume) = report.updated_volume(node, edit.state) {
-                    edit.require_safety_level();
                     *edit.volume(&report.name)? = volume;
                 }
             }
@@ -221,7 +220,7 @@ impl Report {
     /// The volume with the sessions and client records that it should have, if they differ from those in `state`.
     fn updated_volume(&self, node: &Node, state: &ClusterState) -> Option<Volume> {
         let volume = state.catalog().volumes.get(&self.name)?;
-        if self.contents_id.is_some() && self.contents_id != catalog::contents_id(state, volume) {
+        if self.contents_id.is_some_and(|id| id != catalog::contents_id(volume)) {
             return None;
         }
         let changes: Vec<_> = self.changes.iter().map(|it| (record_of(node, &it.client), it.has_left)).collect();
@@ -229,8 +228,8 @@ impl Report {
         let is_holder = catalog::holder(state, &self.name) == Some(node.name());
         let (mut updated, open) = (volume.clone(), Vec::from_iter(self.sessions.iter().map(|it| it.record.id)));
         self.ends.iter().for_each(|end| catalog::end_session(&mut updated, end.session, end.has_written, &open));
-        for session in self.sessions.iter().filter(|_| is_holder && state.required_level() >= MEMBERS_LEVEL) {
-            catalog::make_room(state, &mut updated, session, &open);
+        for session in self.sessions.iter().filter(|_| is_holder) {
+            catalog::make_room(&mut updated, session, &open);
             // The connection may have begun while the log was not writable. A refused one has been revoked since.
             let _ = catalog::begin_session(&self.name, &mut updated, session, &open);
         }

@@ -1,6 +1,6 @@
 //! Gives each volume the network paths to its peers, ranked and with the cluster manager's findings.
 //!
-//! A volume's definition has one address for each host, which members of release 0.3.0 use alone. A copy with an address of its
+//! A volume's definition has one address for each host. A copy with an address of its
 //! own gets no other path: the operator has chosen that network, perhaps for a link without TLS.
 
 use std::collections::BTreeMap;

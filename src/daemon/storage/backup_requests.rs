@@ -13,10 +13,9 @@ use shimai_model::ids::CheckpointId;
 use tokio::time::{sleep, timeout};
 
 use super::node::Node;
-use super::snapshots::{BackupFreeze, SnapshotError};
+use super::snapshots::BackupFreeze;
 use super::turns::Turns;
 use crate::host::error::RequestError;
-use crate::host::member_calls::AskError;
 use crate::host::reply_sink::ReplySink;
 use crate::resources::checkpoints;
 
@@ -84,15 +83,9 @@ async fn create_checkpoint(
             None
         }
         Ok(None) => None,
-        Err(SnapshotError::Call(AskError::Unsupported { .. })) if !has_mount(node, name) => None,
         Err(error) => Some(error.to_string()),
     };
     Ok(FlushedCheckpoint { created: created?, flush_error })
-}
-
-fn has_mount(node: &Node, name: &str) -> bool {
-    let state = node.try_manager().map(|manager| manager.consensus().latest());
-    state.is_some_and(|state| state.catalog().volumes.get(name).is_some_and(|volume| volume.mount.is_some()))
 }
 
 /// The reply to [`BackupRequest::MountPoints`]. It blocks.

@@ -76,12 +76,8 @@ pub(crate) fn find(
     });
     let mut snapshots: BTreeMap<_, _> = snapshots.collect();
     add_ancestors(node, catalog, &records, &mut snapshots)?;
-    let has_layers = found.iter().any(|it| it.is_layer && snapshots.values().any(|(_, part)| part.id == it.id));
     let nodes = request.nodes.clone();
-    Ok((
-        Import { node: node.name().into(), disk, settings, snapshots, has_layers, nodes, copies, ..Import::default() },
-        condition,
-    ))
+    Ok((Import { node: node.name().into(), disk, settings, snapshots, nodes, copies, generation: 0 }, condition))
 }
 
 /// Adds the disks that the layers among `snapshots` read, and that have lost their descriptions or their names. Outside the

@@ -19,11 +19,7 @@ const PAUSE_PER_HUNDRED_VOLUMES: Duration = Duration::from_millis(20);
 /// While this member is the leader, commits or undoes the operations that a change of the cluster has made due, such as the loss of a
 /// node, moves copies to other nodes, and raises the catalog level. Runs until the manager ends.
 pub(crate) async fn advance_operations(manager: Weak<Manager>, blocked: relocation::BlockedRebuilds) {
-    tokio::join!(
-        commit_due_changes(&manager),
-        relocation::run(&manager, &blocked),
-        catalog_level::raise_for_pairs(&manager)
-    );
+    tokio::join!(commit_due_changes(&manager), relocation::run(&manager, &blocked), catalog_level::run(&manager));
 }
 
 async fn commit_due_changes(manager: &Weak<Manager>) {

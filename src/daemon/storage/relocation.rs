@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use shimai_cluster::catalog::promises::ReviewOptions;
-use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, HostMove, MemberState, NodeOffers, OperationKind};
+use shimai_cluster::catalog::{self, CatalogError, Edit, HostMove, MemberState, NodeOffers, OperationKind};
 use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
@@ -153,10 +153,8 @@ impl Relocator {
         self.rebuild_lost_copies(manager, state).await;
         let nodes = catalog::evacuated_nodes(state);
         for &node in &nodes {
-            if !has_other_runner(manager, state, node) {
-                let result = self.evacuate(manager, node, &|state| catalog::is_being_evacuated(state, node)).await;
-                record_obstacle(manager, state, node, result.err().map(|error| error.message)).await;
-            }
+            let result = self.evacuate(manager, node, &|state| catalog::is_being_evacuated(state, node)).await;
+            record_obstacle(manager, state, node, result.err().map(|error| error.message)).await;
         }
         self.blocked_since.retain(|node, _| nodes.contains(node.as_str()));
         self.attempts.retain(|host, _| {
@@ -319,14 +317,6 @@ pub(crate) async fn offers_for_move(
 /// Plans the move of a host, and checks that the volume's definition loads afterwards.
 pub(crate) fn plan_move(edit: &mut Edit<'_>, name: &str, old: &str, offers: &NodeOffers) -> Result<(), CatalogError> {
     catalog::plan_host_move(edit, name, old, offers)?.map_or(Ok(()), |new| definition::check_new_host(edit, name, &new))
-}
-
-/// Whether a daemon of release 0.3.0 is evacuating the node.
-fn has_other_runner(manager: &Manager, state: &ClusterState, node: &str) -> bool {
-    catalog::running_evacuations(state).any(|(evacuated, request)| {
-        matches!(&request.goal, Goal::Evacuated { runner, incarnation }
-            if evacuated == node && state.start_of(runner) == Some(*incarnation) && !manager.missing().contains(runner))
-    })
 }
 
 /// Shows in the requests of `state` what delays the evacuation of a node.

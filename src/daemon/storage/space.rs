@@ -23,7 +23,7 @@ use super::measurements::Measurements;
 use super::node::Node;
 use super::pools::{self, DiskSpace, PoolStorage};
 
-/// The topic of the member call that asks for the [`PoolSpace`] of each pool. Releases up to 0.4.0 refuse it.
+/// The topic of the member call that asks for the [`PoolSpace`] of each pool.
 pub(crate) const TOPIC: &str = "pool-space";
 
 /// How long a reply waits for a new measurement. LVM needs most of that.

@@ -87,7 +87,6 @@ async fn grow_all(run_dir: &Path, resource: &str, volume: u16) -> io::Result<()>
 impl VolumeDisk {
     /// Returns the size limit for a new loop device, or `None` if the device must use the plain export and cannot grow.
     pub(super) async fn size_limit(&self, limit: Duration) -> Option<u64> {
-        // A daemon of release 0.1.0 does not have this export.
         export_size::query(&self.socket, &format!("{}{GROWABLE}", self.export), limit).await.ok()?;
         let bytes = export_size::query(&self.socket, &self.export, limit).await.ok()?;
         (bytes > 0).then_some(bytes)

@@ -71,7 +71,7 @@ impl VolumeDisk {
                 let _ = self.monitor(limit.min(FIRST_READ_TIMEOUT)).await;
                 self.device()?.map(Attached::Device).ok_or_else(|| self.has_failed())
             }
-            // A daemon of release 0.1.0 has no socket for these requests.
+            // No daemon listens for these requests.
             None => match self.wanted_front_end()? {
                 FrontEnd::Ublk => Err(AgentResult::because(
                     code::FAILED,

@@ -15,7 +15,7 @@ use crate::transport::Lane;
 use shimai_cluster::state::Member;
 use shimai_io::watched::Watched;
 
-/// The topic that asks for the member list. Releases up to 0.2.0 refuse it.
+/// The topic that asks for the member list.
 pub(super) const MEMBER_LIST: &str = "members";
 
 /// The pause before each request, and its timeout.

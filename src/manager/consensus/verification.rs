@@ -24,7 +24,7 @@ use shimai_io::clock;
 use shimai_io::task::spawn_blocking;
 use shimai_io::watched::Watched;
 
-/// The topic that asks for a [`LogPosition`]. Releases up to 0.3.0 refuse it.
+/// The topic that asks for a [`LogPosition`].
 pub(super) const LOG_POSITION: &str = "log-position";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn released_log_position_keeps_every_field() {
-        crate::samples::assert_samples_survive::<LogPosition>("0.4.0/members/log-position");
+        crate::samples::assert_samples_survive::<LogPosition>("members/log-position");
     }
 
     #[test]

@@ -223,13 +223,7 @@ impl Inner {
             available.extend(is_available.then(|| name.clone()));
             current.insert(name, member.votes);
         }
-        let mut wanted = voting::choose(state, &current, &available);
-        // A leader of an earlier release, which reports no distance, gives every member its votes.
-        let leader = self.channels.leadership.current().leader;
-        let leader = leader.and_then(|name| self.transport.peers().remove(&name));
-        if leader.is_some_and(|peer| peer.has_leader && peer.distance.is_none()) {
-            wanted.iter_mut().for_each(|(name, votes)| *votes = state.votes_of(name));
-        }
+        let wanted = voting::choose(state, &current, &available);
         VotingView { wanted, current, present, is_committed }
     }
 
@@ -257,8 +251,7 @@ impl Inner {
         !is_leader()
     }
 
-    /// The voter with the whole log that is nearest to a majority, with its distance. Members of earlier releases report no distance,
-    /// and cannot be asked to campaign.
+    /// The voter with the whole log that is nearest to a majority, with its distance.
     fn nearest_successor(&self, state: &ClusterState, view: &VotingView) -> Option<(Duration, String)> {
         let metrics = self.raft.metrics().current();
         let candidates = self.transport.peers().into_iter().filter_map(|(name, peer)| {

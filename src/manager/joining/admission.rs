@@ -48,6 +48,12 @@ pub enum AdmissionError {
     /// The member is still active, so the caller may be a clone that would displace it.
     #[error("{0} is already an active member; is this machine a clone of it?")]
     Alive(String),
+    /// The new node's program is older than release 0.5.0.
+    #[error("{node} runs a release before 0.5.0; upgrade it to 0.5.0 first, or upgrade with all nodes stopped")]
+    TooOld {
+        /// The new node.
+        node: String,
+    },
     /// There are too many unexpired tokens.
     #[error("there are {INVITATIONS_MAX} unused tokens; use them, or wait until they expire")]
     TooMany,
@@ -174,16 +180,16 @@ impl Consensus {
 impl Inner {
     /// Performs the step that a new node asks for. Only a request without a step gets an error.
     pub(crate) async fn admit(&self, join_request: &JoinRequest) -> Result<StepReply, AdmissionError> {
-        match self.perform_step(join_request).await {
-            Err(failure) if join_request.step.is_some() => {
-                Ok(if failure.may_pass() || self.has_admitted(join_request) {
-                    StepReply::Undecided { obstacle: failure.to_string() }
-                } else {
-                    StepReply::Refused { refusal: failure.to_string() }
-                })
-            }
-            result => result,
+        if join_request.step.is_none() {
+            return Err(AdmissionError::TooOld { node: join_request.newcomer.node.clone() });
         }
+        Ok(match self.perform_step(join_request).await {
+            Ok(reply) => reply,
+            Err(failure) if failure.may_pass() || self.has_admitted(join_request) => {
+                StepReply::Undecided { obstacle: failure.to_string() }
+            }
+            Err(failure) => StepReply::Refused { refusal: failure.to_string() },
+        })
     }
 
     /// Whether the request continues a join that the log has committed: it has the certificate and the key of a member that has

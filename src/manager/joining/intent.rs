@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The log identifies a member by its certificate. A node that presents it with its key therefore needs no valid token to repeat the
-//! last two steps. A member up to release 0.4.0 commits at the first request, and accepts a repetition only while the token is valid.
+//! last two steps.
 //!
 //! Invariant: after a member has received a request, only a refusal ends the join.
 
@@ -32,7 +32,7 @@ pub(crate) enum JoinStep {
     Commit,
 }
 
-/// A member's reply to a join request. A request without a [`JoinStep`] gets only `Admitted`.
+/// A member's reply to a join request.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum StepReply {
@@ -220,7 +220,7 @@ impl JoinIntent {
         };
         let client = PinnedVerifier::client(self.token.authority.clone())?;
         match send_to_any(&self.token.addresses, &client, "join", &request, &mut self.may_be_admitted).await {
-            // A member up to release 0.4.0 refuses in this way. One that has certified the node does so after a timeout.
+            // A member refuses in this way after a timeout. Before the second step, it has committed nothing.
             Err(JoinError::Refused(refusal)) if step == JoinStep::Certify => Ok(StepReply::Refused { refusal }),
             result => result,
         }

@@ -108,10 +108,10 @@ pub(super) struct JoinRequest {
     pub(super) secret: String,
     /// The certificate signing request, as PEM.
     pub(super) request: String,
-    /// The advertised addresses that the member should try before it admits the node. Releases up to 0.3.0 ignore them.
+    /// The advertised addresses that the member should try before it admits the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) behind_nat: Vec<SocketAddr>,
-    /// `None` asks for both steps at once, as releases up to 0.4.0 do. They ignore this field and the next.
+    /// A program before release 0.5.0 sends none, and is refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) step: Option<JoinStep>,
     /// The certificate that the node has stored after an earlier step, as PEM.
@@ -314,13 +314,10 @@ mod tests {
 
     #[test]
     fn released_join_messages_keep_every_field() {
-        for directory in ["members", "0.4.0/members"] {
-            crate::samples::assert_samples_survive::<JoinRequest>(&format!("{directory}/application"));
-            crate::samples::assert_samples_survive::<RejoinRequest>(&format!("{directory}/comeback"));
-            crate::samples::assert_samples_survive::<JoinReply>(&format!("{directory}/welcome"));
-            crate::samples::assert_samples_survive::<intent::StepReply>(&format!("{directory}/welcome"));
-        }
-        crate::samples::assert_samples_survive::<JoinRequest>("0.5.0/members/application");
-        crate::samples::assert_samples_survive::<intent::StepReply>("0.5.0/members/join-step-reply");
+        crate::samples::assert_samples_survive::<JoinRequest>("members/application");
+        crate::samples::assert_samples_survive::<RejoinRequest>("members/comeback");
+        crate::samples::assert_samples_survive::<JoinReply>("members/welcome");
+        crate::samples::assert_samples_survive::<intent::StepReply>("members/welcome");
+        crate::samples::assert_samples_survive::<intent::StepReply>("members/join-step-reply");
     }
 }

@@ -14,7 +14,7 @@ use crate::transport::{Frame, FrameKind};
 use shimai_cluster::state::ClusterState;
 use shimai_io::task::boxed;
 
-/// The topic that asks whether a member with the caller's certificate is connected. Releases up to 0.3.0 refuse it.
+/// The topic that asks whether a member with the caller's certificate is connected.
 pub(crate) const IS_ACTIVE: &str = "is-active";
 
 /// A locked, intact store that is refused as a copy.

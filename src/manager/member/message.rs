@@ -23,7 +23,7 @@ pub(super) const FORCE: &str = "force";
 /// Asks the leader for its work in progress. The reply is an `overview::Work`.
 pub(crate) const WORK: &str = "work";
 
-/// Asks a member for which nodes' new daemons it waits. The reply is a list of names. Release 0.1.0 refuses the call.
+/// Asks a member for which nodes' new daemons it waits. The reply is a list of names.
 pub(crate) const REPLACEMENTS: &str = "replacements";
 
 /// Asks a node for its fencing history. The reply is a list of lines.
@@ -32,7 +32,7 @@ pub(crate) const FENCING_HISTORY: &str = "fenced";
 /// Asks a node about its machine; see `manager::node_queries`.
 pub(crate) const NODE_QUERY: &str = "survey";
 
-/// Asks a Primary to flush the file systems of a list of resources. Releases up to 0.3.0 refuse the call.
+/// Asks a Primary to flush the file systems of a list of resources.
 pub(crate) const FLUSH: &str = "flush";
 
 /// The kind of call with which daemons adjust a resource together. The manager only forwards it.

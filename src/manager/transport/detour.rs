@@ -7,7 +7,7 @@
 //!
 //! The caller opens a stream to the third member, and names the target. After the reply, both leave that TLS session, and the third
 //! member copies bytes to the target's cluster port. It can neither read them nor pose as the caller. The target sees an ordinary
-//! connection, so it may run any release. A third member up to release 0.4.0 closes the stream.
+//! connection, so it may run any release.
 
 use std::io;
 use std::sync::Arc;

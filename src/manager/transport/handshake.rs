@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use shimai_cluster::catalog::CATALOG_LEVEL;
+use shimai_cluster::catalog::{CATALOG_LEVEL, MINIMUM_LEVEL};
 use shimai_cluster::state::{Charter, Incarnation, Member};
 
 /// The version of the member protocol.
@@ -24,10 +24,10 @@ pub(super) struct Hello {
     pub(super) epoch: Charter,
     /// The incarnations in the sender's store, oldest first.
     pub(super) starts: Vec<Incarnation>,
-    /// The version of the catalog's format that the sender applies. Release 0.1.0 sends none, and ignores it.
+    /// The version of the catalog's format that the sender applies. Without it, the sender is refused as too old.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) catalog_level: Option<u32>,
-    /// Whether the sender's daemon is shutting down. Releases up to 0.3.0 ignore it.
+    /// Whether the sender's daemon is shutting down.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_exiting: bool,
 }
@@ -44,6 +44,15 @@ pub(super) enum Rejection {
         expected: u32,
         /// The peer's protocol version.
         found: u32,
+    },
+    /// The peer's program is older than release 0.5.0. It cannot decode this variant, and receives [`Self::into_sent`].
+    #[error("{node} runs a release before 0.5.0; upgrade it to 0.5.0 first, or upgrade with all nodes stopped")]
+    #[serde(skip)]
+    TooOld {
+        /// The refused peer.
+        node: String,
+        /// The peer's catalog level.
+        level: u32,
     },
     /// The peer is not in the member list.
     #[error("{0} is not a member of this cluster")]
@@ -96,13 +105,20 @@ pub(crate) struct MemberDirectory {
 }
 
 impl Rejection {
+    /// The form in which the refused peer receives this rejection. An old program logs no other text than its name.
+    pub(super) fn into_sent(self) -> Self {
+        let Self::TooOld { node, level } = self else { return self };
+        let node = format!("{node} (upgrade it to 0.5.0 first, or upgrade with all nodes stopped)");
+        Self::Version { node, expected: VERSION + MINIMUM_LEVEL, found: VERSION + level }
+    }
+
     /// Whether a member that receives this rejection has a store that is permanently obsolete.
     pub(super) fn makes_store_obsolete(&self) -> bool {
         match self {
             Self::Epoch { expected, found, .. } => expected.number > found.number,
             Self::Number { expected, found, .. } => expected > found,
             Self::MissingIncarnation { .. } => true,
-            Self::Version { .. } | Self::UnknownMember(_) | Self::Certificate(_) => false,
+            Self::Version { .. } | Self::TooOld { .. } | Self::UnknownMember(_) | Self::Certificate(_) => false,
         }
     }
 
@@ -136,14 +152,17 @@ impl MemberDirectory {
         if hello.version != VERSION {
             return Err(Rejection::Version { node, expected: VERSION, found: hello.version });
         }
-        let level = hello.catalog_level.unwrap_or(0);
-        if level < self.catalog_level {
-            // Release 0.1.0 can decode only the released rejections.
-            return Err(Rejection::Version { node, expected: VERSION + self.catalog_level, found: VERSION + level });
-        }
         let Some(member) = self.members.get(&node) else { return Err(Rejection::UnknownMember(node)) };
         if member.fingerprint != fingerprint {
             return Err(Rejection::Certificate(node));
+        }
+        let level = hello.catalog_level.unwrap_or(0);
+        if level < MINIMUM_LEVEL {
+            return Err(Rejection::TooOld { node, level });
+        }
+        if level < self.catalog_level {
+            // Release 0.5.0 can decode no rejection that names a level.
+            return Err(Rejection::Version { node, expected: VERSION + self.catalog_level, found: VERSION + level });
         }
         // Check the epoch first, since a peer from an old epoch also has another number.
         if hello.epoch != self.epoch {
@@ -195,12 +214,20 @@ mod tests {
         let older = validate(&|hello| hello.version = 1, None).unwrap_err();
         assert_eq!(older.to_string(), "b uses protocol version 1, but this member uses 3");
         assert!(!older.makes_store_obsolete(), "an upgrade lets the node rejoin");
-        let released = Hello { catalog_level: None, ..hello.clone() };
+        for catalog_level in [None, Some(2), Some(4)] {
+            let too_old = validate(&|hello| hello.catalog_level = catalog_level, None).unwrap_err();
+            assert!(too_old.to_string().starts_with("b runs a release before 0.5.0; upgrade it to 0.5.0 first"));
+            assert!(!too_old.makes_store_obsolete() && !too_old.denies_membership());
+            let received: Rejection =
+                serde_json::from_slice(&serde_json::to_vec(&too_old.into_sent()).unwrap()).unwrap();
+            assert!(matches!(received, Rejection::Version { node, .. } if node.contains("with all nodes stopped")));
+        }
+        let released = Hello { catalog_level: Some(MINIMUM_LEVEL), ..hello.clone() };
+        assert_eq!(directory.validate(&released, "f", None), Ok(()));
         assert_eq!(
-            directory.validate(&released, "f", None),
-            Err(Rejection::Version { node: "b".into(), expected: 4, found: 3 })
+            MemberDirectory { catalog_level: 6, ..directory.clone() }.validate(&released, "f", None),
+            Err(Rejection::Version { node: "b".into(), expected: 9, found: 8 })
         );
-        assert_eq!(MemberDirectory { catalog_level: 0, ..directory.clone() }.validate(&released, "f", None), Ok(()));
         assert_eq!(directory.validate(&hello, "g", None), Err(Rejection::Certificate("b".into())));
         assert!(matches!(validate(&|hello| hello.node = "c".into(), None), Err(Rejection::UnknownMember(_))));
         assert!(matches!(
@@ -228,7 +255,6 @@ mod tests {
     #[test]
     fn released_handshake_keeps_every_field() {
         crate::samples::assert_samples_survive::<Hello>("members/hello");
-        crate::samples::assert_samples_survive::<Hello>("0.4.0/members/hello");
         crate::samples::assert_samples_survive::<Rejection>("members/rejection");
     }
 }

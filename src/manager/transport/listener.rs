@@ -166,7 +166,7 @@ async fn serve_member(
     };
     if let Err(rejection) = validate() {
         shared.record_rejection(hello.node.clone(), rejection.to_string());
-        let body = serde_json::to_vec(&rejection).map_err(std::io::Error::from)?;
+        let body = serde_json::to_vec(&rejection.into_sent()).map_err(std::io::Error::from)?;
         return Ok(Frame { id: first.id, kind: FrameKind::Failure, topic: String::new(), body }
             .write(&mut stream)
             .await?);

@@ -566,8 +566,10 @@ impl TransportShared {
         if let Err(Rejection::Epoch { expected, found, .. }) = verdict {
             self.supersede(found.number > expected.number);
         }
+        if matches!(verdict, Ok(()) | Err(Rejection::TooOld { .. })) {
+            self.catalog_levels.lock().insert(hello.node.clone(), hello.catalog_level.unwrap_or(0));
+        }
         verdict?;
-        self.catalog_levels.lock().insert(hello.node.clone(), hello.catalog_level.unwrap_or(0));
         if let Some(latest) = hello.latest() {
             self.incarnations.lock().insert(hello.number, latest);
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The body of a ping that also asks for the distance. Releases up to 0.2.0 send an empty body, and ignore this one.
+/// The body of a ping that also asks for the distance.
 pub(super) const REQUEST: &[u8] = &[1];
 
 /// What a member reports about itself in reply to a ping.
@@ -18,7 +18,7 @@ pub(super) struct PingReply {
 
 impl PingReply {
     /// Encodes one byte for `has_leader`. If `request` asks for more, the distance in milliseconds follows as a big-endian `u16`, and
-    /// `is_exiting` as one more byte, which makes the length even. Release 0.3.0 ignores that byte.
+    /// `is_exiting` as one more byte, which makes the length even.
     pub(super) fn encode(self, request: &[u8]) -> Vec<u8> {
         let mut body = vec![u8::from(self.has_leader)];
         if request == REQUEST {

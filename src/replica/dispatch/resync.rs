@@ -14,7 +14,7 @@ use crate::event::DiskError;
 use crate::index::{PeerIndex, VolumeIndex};
 use crate::peer::Peer;
 use crate::resync::context::{Context, Facts, Outcome};
-use crate::resync::{self, DigestKind, EmptyReply, SourceReadKey, Syncer, TargetWriteKey};
+use crate::resync::{self, EmptyReply, SourceReadKey, Syncer, TargetWriteKey};
 use crate::state::View;
 use crate::volume::Volume;
 
@@ -22,7 +22,6 @@ use crate::volume::Volume;
 impl Resource {
     fn resync_facts(&self, volume: VolumeIndex, peer: PeerIndex) -> Facts {
         let tuples = [self.own_tuple(volume, peer), self.peers[peer].volumes[volume].peer_tuple()];
-        let has_keyed_digests = self.peers[peer].has_feature(Features::KEYED_DIGESTS);
         Facts {
             view: self.view(volume, peer),
             version: self.peers[peer].version(),
@@ -30,7 +29,6 @@ impl Resource {
             has_thin_resync: self.peers[peer].has_feature(Features::THIN_RESYNC),
             has_lz4: self.peers[peer].has_feature(Features::LZ4),
             has_paced_resync: self.peers[peer].has_feature(Features::PACED_RESYNC) && self.peers[peer].has_extension(),
-            digest_kind: if has_keyed_digests { DigestKind::Keyed } else { DigestKind::Sha512 },
             max_request_bytes: self.peers[peer].volumes[volume].connection.max_request_bytes(),
             acked_pings: self.peers[peer].link().map(|link| link.pings_acked()),
             has_crashed_primary: tuples.iter().flatten().any(|tuple| tuple.crashed_primary)

@@ -8,7 +8,7 @@ use shimai_wire::framing::Stream;
 use shimai_wire::packet::{BlockAck, BlockId, Packet};
 use shimai_wire::resync_message::ResyncMessage;
 
-use super::{DigestKind, SourceReadKey};
+use super::SourceReadKey;
 use crate::connection::digests::Digests;
 use crate::connection::sender::Sender;
 use crate::disk::error::Attempt;
@@ -57,7 +57,6 @@ pub(crate) struct Facts {
     pub(crate) has_thin_resync: bool,
     pub(crate) has_lz4: bool,
     pub(crate) has_paced_resync: bool,
-    pub(crate) digest_kind: DigestKind,
     pub(crate) max_request_bytes: u32,
     /// The number of pings that the peer has acknowledged. `None` without a link.
     pub(crate) acked_pings: Option<u64>,

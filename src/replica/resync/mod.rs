@@ -40,7 +40,6 @@ mod target_write;
 use std::time::Duration;
 
 use context::Context;
-pub(super) use digest::DigestKind;
 use progress::{BLOCK_KIB, Marks, STALLED_AFTER, rate_kib};
 use shimai_control::status::SyncStatus;
 use shimai_model::ids::{NodeId, VolumeNumber};

@@ -275,8 +275,7 @@ impl Syncer<'_> {
         } else if wanted == Wanted::Hole {
             context.send_message(ResyncMessage::Allocated(range));
             return self.remove_read(context, key);
-        } else if matches!(&wanted, Wanted::UnlessDigest(theirs) if context.facts.digest_kind.matches(theirs, &payload))
-        {
+        } else if matches!(&wanted, Wanted::UnlessDigest(theirs) if super::digest::matches(theirs, &payload)) {
             self.count_same(range);
             context.send_message(ResyncMessage::Equal(range));
         } else {

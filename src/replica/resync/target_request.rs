@@ -276,7 +276,7 @@ impl Syncer<'_> {
                 return outstanding.send_without_digest(context);
             };
             outstanding.form = Form::Compared;
-            let digest = context.facts.digest_kind.digest(&mut self.shared.keys, own);
+            let digest = super::digest::compute(&mut self.shared.keys, own);
             return context.send_message(ResyncMessage::Compare(outstanding.range, digest));
         }
         let request = block_request(outstanding.range);

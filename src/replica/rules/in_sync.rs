@@ -129,7 +129,7 @@ impl Resource {
                 view.conn == ConnectionState::Connected && are_good && self.peers[peer].has_feature(Features::WORDS)
             }
             Rules::MultiCopy(ref copies) => {
-                copies.has_equal_data(volume, peer) && self.peers[peer].has_feature(Features::COPY_RECOVERY)
+                copies.has_equal_data(volume, peer) && self.peers[peer].has_multi_copy_link()
             }
         }
     }

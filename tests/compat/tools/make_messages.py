@@ -1,4 +1,4 @@
-"""make_messages.py VERSION RUSTDOC_DIRECTORY RELEASE_SRC DIRECTORY: writes sample messages, one JSON value a line.
+"""make_messages.py RUSTDOC_DIRECTORY RELEASE_SRC DIRECTORY: writes sample messages, one JSON value a line.
 
 The samples of a type contain every field and every enum variant that can occur in it. They are derived from the
 release's type definitions and serde attributes. To validate them, run the compat tests in a checkout of the release.
@@ -13,104 +13,64 @@ import sys
 from rustdoc_json import Crate, kind_of
 
 # File name, and the type as (a part of the module path, name).
-MESSAGES_0_1 = {
-    "control/request": ("control::message", "Request"),
-    "control/response": ("control::message", "Response"),
-    "control/agent-request": ("agent::tools", "Request"),
-    "control/agent-reply": ("agent::tools", "Reply"),
-    "control/checkpoint": ("control::checkpoint", "CheckpointStatus"),
-    "control/split-brain": ("control::split_brain", "SplitBrainReport"),
-    "control/overview": ("cluster::overview", "Overview"),
-    "control/report": ("shimai::watch", "Report"),
-    "members/entry": ("cluster::state", "Entry"),
-    "members/state": ("cluster::state", "ClusterState"),
-    "members/refusal": ("cluster::state", "Refusal"),
-    "members/propose-error": ("manager::consensus", "ProposeError"),
-    "members/renewal": ("grants::lease", "Renewal"),
-    "members/renewal-answer": ("grants::lease", "Answer"),
-    "members/demand": ("cluster::execution", "Demand"),
-    "members/in-flight": ("execution::inquiry", "InFlight"),
-    "members/declined": ("controller::event", "Declined"),
-    "members/force": ("controller::event", "Force"),
-    "members/work": ("cluster::overview", "Work"),
-    "members/hello": ("transport::hello", "Hello"),
-    "members/rejection": ("transport::hello", "Rejection"),
-    "members/append": ("consensus::network", "Append"),
-    "members/application": ("manager::joining", "Application"),
-    "members/comeback": ("manager::joining", "Comeback"),
-    "members/welcome": ("manager::joining", "Welcome"),
-    "members/survey-question": ("manager::survey", "Question"),
-    "members/survey-description": ("agent::catalogue", "Description"),
-    "members/rollout-question": ("daemon::rollout", "Question"),
-    "members/rollout-prepared": ("daemon::rollout", "Prepared"),
-    "members/log-change": ("store::journal", "Change"),
-}
-MESSAGES_0_2 = {
+MESSAGES = {
     "control/agent-query": ("tools::invocation", "Query"),
-    "control/device-request": ("agents::front_end", "DeviceRequest"),
-    "control/device-reply": ("agents::front_end", "DeviceReply"),
-    "members/grants": ("grants::record", "GrantLedger"),
-    "members/grant-change": ("catalog::transaction", "GrantChange"),
-    "members/copy-entry": ("grants::copies", "CopyEntry"),
-    "members/copy-status": ("control::copies", "CopyStatus"),
-    "members/catalog-error": ("catalog::error", "CatalogError"),
-    "members/pool-usage": ("catalog::types", "PoolUsage"),
-    "members/storage-report": ("cluster::storage", "StorageReport"),
-    "members/volume-definition": ("cluster::volume_definitions", "VolumeDefinition"),
-}
-MESSAGES_0_3 = {
+    "control/agent-reply": ("agent_tools", "ToolReply"),
+    "control/agent-request": ("agent_tools", "ToolRequest"),
     "control/api-call": ("shimai_api::socket", "Call"),
     "control/api-message": ("shimai_api::socket", "Message"),
-    "control/checksum-status": ("control::checksums", "ChecksumStatus"),
-    "members/copy-entry": ("grants::copies", "CopyEntry"),
-    "members/copy-status": ("control::copies", "CopyStatus"),
-    "members/catalog-error": ("catalog::error", "CatalogError"),
-    "members/storage-report": ("storage", "StorageReport"),
-    "members/disk-description": ("catalog::description", "DiskDescription"),
-    "members/new-addresses": ("consensus::addresses", "NewAddresses"),
-}
-MESSAGES_0_4 = {
-    "control/api-call": ("shimai_api::socket", "Call"),
-    "control/api-message": ("shimai_api::socket", "Message"),
+    "control/backup-registrations": ("shimai_backup::requests", "Registrations"),
+    "control/backup-request": ("shimai_backup::requests", "DaemonRequest"),
     "control/backup-step": ("backup_record", "Step"),
     "control/backup-step-reply": ("backup_record", "StepReply"),
+    "control/checkpoint": ("checkpoint", "CheckpointStatus"),
     "control/checksum-status": ("control::checksums", "ChecksumStatus"),
+    "control/device-reply": ("agents::front_end", "DeviceReply"),
+    "control/device-request": ("agents::front_end", "DeviceRequest"),
+    "control/import-destination": ("shimai_backup::import", "Destination"),
+    "control/overview": ("report::overview", "Overview"),
+    "control/relay-reply": ("shimai_backup::requests", "RelayReply"),
+    "control/report": ("shimai_watch", "Report"),
+    "control/request": ("control::message", "Request"),
+    "control/response": ("control::message", "Response"),
+    "control/restore-progress": ("shimai_backup::requests", "RestoreProgress"),
+    "control/split-brain": ("split_brain", "SplitBrainReport"),
+    "members/append": ("consensus::network", "Append"),
     "members/application": ("manager::joining", "JoinRequest"),
     "members/attachment-request": ("forwarding_gate", "OpenRequest"),
     "members/catalog-error": ("catalog::error", "CatalogError"),
     "members/comeback": ("manager::joining", "RejoinRequest"),
+    "members/copy-entry": ("grants::copies", "CopyEntry"),
+    "members/copy-status": ("control::copies", "CopyStatus"),
+    "members/declined": ("controller::event", "DeclinedStep"),
+    "members/demand": ("cluster::execution", "NodeRequest"),
     "members/disk-description": ("catalog::description", "DiskDescription"),
+    "members/entry": ("cluster::state", "Entry"),
+    "members/force": ("controller::event", "ForceRequest"),
+    "members/grant-change": ("catalog::transaction", "GrantChange"),
     "members/grants": ("", "GrantLedger"),
     "members/hello": ("transport::handshake", "Hello"),
-    "members/log-position": ("consensus::verification", "LogPosition"),
-    "members/storage-report": ("storage", "StorageReport"),
-    "members/transaction": ("catalog::transaction", "Transaction"),
-    "members/welcome": ("manager::joining", "JoinReply"),
-}
-MESSAGES_0_5 = {
-    "control/api-call": ("shimai_api::socket", "Call"),
-    "control/api-message": ("shimai_api::socket", "Message"),
-    "control/backup-request": ("shimai_backup::requests", "DaemonRequest"),
-    "control/backup-registrations": ("shimai_backup::requests", "Registrations"),
-    "control/relay-reply": ("shimai_backup::requests", "RelayReply"),
-    "control/restore-progress": ("shimai_backup::requests", "RestoreProgress"),
-    "control/import-destination": ("shimai_backup::import", "Destination"),
-    "control/device-request": ("agents::front_end", "DeviceRequest"),
-    "control/device-reply": ("agents::front_end", "DeviceReply"),
-    "members/application": ("manager::joining", "JoinRequest"),
-    "members/catalog-error": ("catalog::error", "CatalogError"),
-    "members/disk-description": ("catalog::description", "DiskDescription"),
-    "members/grants": ("", "GrantLedger"),
+    "members/in-flight": ("execution::in_flight", "InFlight"),
     "members/join-step-reply": ("joining::intent", "StepReply"),
+    "members/log-change": ("store::journal", "LogChange"),
+    "members/log-position": ("consensus::verification", "LogPosition"),
+    "members/new-addresses": ("consensus::addresses", "NewAddresses"),
+    "members/pool-usage": ("catalog::types", "PoolUsage"),
+    "members/propose-error": ("consensus::proposals", "ProposeError"),
+    "members/refusal": ("cluster::state", "Refusal"),
+    "members/rejection": ("transport::handshake", "Rejection"),
+    "members/renewal": ("grants::lease", "Renewal"),
     "members/renewal-answer": ("grants::lease", "RenewalReply"),
+    "members/rollout-prepared": ("resources::rollout", "Prepared"),
+    "members/rollout-question": ("resources::rollout", "PhaseRequest"),
+    "members/state": ("cluster::state", "ClusterState"),
+    "members/storage-report": ("storage", "StorageReport"),
+    "members/survey-description": ("commands::catalogue", "Description"),
+    "members/survey-question": ("node_queries", "MachineQuery"),
     "members/transaction": ("catalog::transaction", "Transaction"),
-}
-MESSAGES = {
-    "0.1.0": MESSAGES_0_1,
-    "0.2.0": MESSAGES_0_2,
-    "0.3.0": MESSAGES_0_3,
-    "0.4.0": MESSAGES_0_4,
-    "0.5.0": MESSAGES_0_5,
+    "members/volume-definition": ("scheduler::volume_definitions", "VolumeDefinition"),
+    "members/welcome": ("manager::joining", "JoinReply"),
+    "members/work": ("controller::event", "LeaderActivity"),
 }
 
 # openraft's types are not in the release's description.
@@ -304,18 +264,16 @@ def find(crate, module, name):
     return crate.items[number]
 
 
-def main(version: str, documents: pathlib.Path, source: pathlib.Path, directory: pathlib.Path) -> None:
+def main(documents: pathlib.Path, source: pathlib.Path, directory: pathlib.Path) -> None:
     crate = Crate(documents)
-    types = MESSAGES[version]
-    fixed = RAFT_MESSAGES if version == "0.1.0" else {}
-    derived = {name: Sampler(crate, source).of_item(find(crate, *place)) for name, place in types.items()}
-    for name, samples in {**derived, **fixed}.items():
+    derived = {name: Sampler(crate, source).of_item(find(crate, *place)) for name, place in MESSAGES.items()}
+    for name, samples in {**derived, **RAFT_MESSAGES}.items():
         path = directory / f"{name}.jsonl"
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text("".join(json.dumps(it, separators=(",", ":")) + "\n" for it in samples), encoding="utf-8")
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 5:
+    if len(sys.argv) != 4:
         sys.exit(__doc__)
-    main(sys.argv[1], *map(pathlib.Path, sys.argv[2:]))
+    main(*map(pathlib.Path, sys.argv[1:]))

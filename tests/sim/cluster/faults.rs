@@ -290,7 +290,7 @@ impl Profile {
             (101, Fencing::DontCare, Congestion::DEFAULT);
         pair.peer.barrier_delay = std::time::Duration::from_millis(self.seed % 2 * 10);
         if self.seed % 10 == 9 {
-            // Like release 0.1.0, which delays barriers but has no unordered writes.
+            // Like a peer that delays barriers but has no unordered writes.
             pair.features &= !shimai_wire::framing::Features::UNORDERED_WRITES.0;
         }
         if self.has_faulty_disks {

@@ -21,7 +21,8 @@ fn run(profile: Profile, has_level: bool, scenario: impl Fn(&mut ClusterSimulati
             if edit.has_safe_defaults_level() {
                 break;
             }
-            edit.raise_to_safe_defaults_level();
+            edit.require_safe_defaults_level();
+            edit.raise_level();
             let entry = edit.into_entry(sim.now, NAMES[0]).expect("the edit has a change");
             sim.propose(0, 0, entry);
             sim.run(SECOND);

@@ -33,7 +33,6 @@ pub(super) struct Log {
 /// The entry that applies `changes` to the resource's grant record, as the catalog would.
 pub(super) fn grant_changes(state: &ClusterState, changes: impl IntoIterator<Item = GrantChange>) -> Entry {
     let mut edit = Edit::new(state, Timestamp(0), 1);
-    edit.require_safety_level();
     changes.into_iter().for_each(|change| edit.change_grant(RESOURCE, change));
     edit.into_entry(state.catalog().version + 1, NAMES[0]).expect("the edit changes a grant record")
 }
@@ -53,7 +52,7 @@ impl Log {
         let committed = CommittedLog::new(&NAMES[..profile.hosts], profile.hosts, has_arbiter.then_some(2));
         let mut log = Self { committed, resource: RESOURCE, ..Self::default() };
         if profile.has_operations() {
-            log.committed.append(super::operations::first_transaction(profile, log.committed.state()));
+            log.committed.append(super::operations::first_transaction(log.committed.state()));
             return log;
         }
         let nodes = profile.set.copies().filter(|(_, it)| it.site == 0).map(|(node, _)| node.to_owned()).collect();

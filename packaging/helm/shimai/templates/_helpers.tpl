@@ -64,7 +64,7 @@ startupProbe:
   failureThreshold: 100000000
 {{- end }}
 
-{{/* A value that is newer than release 0.3.0 needs its default in the template too, because `--reuse-values` leaves it out. */}}
+{{/* A value that an installed chart may lack needs its default in the template too, because `--reuse-values` leaves it out. */}}
 {{- define "shimai.hasPolicies" -}}
 {{ if dig "admissionPolicies" "enabled" true .Values.AsMap }}true{{ end }}
 {{- end }}

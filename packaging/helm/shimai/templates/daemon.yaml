@@ -11,7 +11,7 @@ metadata:
   name: shimai-daemon
   namespace: {{ .Release.Namespace }}
   labels: {{ include "shimai.labels" "daemon" }}
-{{- /* The daemons of release 0.3.0 ran under the default account, and may depend on its pull secrets. */}}
+{{- /* The daemons may depend on the default account's pull secrets. */}}
 {{- with (lookup "v1" "ServiceAccount" .Release.Namespace "default").imagePullSecrets }}
 {{- if not ($.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
 imagePullSecrets: {{ toJson . }}

@@ -28,7 +28,6 @@ impl Instructions {
     pub(super) fn new(volume: &str, export: &ExportView, directory: &str) -> Self {
         let ExportView { address, port, name, resizable_name, .. } = export;
         let name = resizable_name.as_ref().unwrap_or(name);
-        // A member of release 0.3.0 does not write through by default.
         let name = format!("{name}/writethrough");
         let (mode, element) =
             if export.is_read_only { ("read-only=on", "\n  <readonly/>") } else { ("discard=unmap", "") };

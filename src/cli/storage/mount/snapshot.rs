@@ -18,7 +18,6 @@ use shimai_client::admin::connect;
 use shimai_cluster::catalog::owners;
 use shimai_io::clock;
 
-use super::refusal;
 use super::source::Source;
 use crate::backup::continuation::progress;
 use crate::storage::{call, fetch_view};
@@ -50,13 +49,7 @@ struct Attachment {
 impl Attachment {
     fn new(socket: &Path, volume: String, snapshot: String) -> Result<Self> {
         let progress = progress(&Daemon { socket: socket.into(), timeout: REQUEST_TIMEOUT }, &volume)?;
-        let too_old = || {
-            refusal(
-                ErrorKind::Unsupported,
-                "the running shimaid cannot mount snapshots; restart it with the installed release",
-            )
-        };
-        Ok(Self { socket: socket.into(), node: progress.ok_or_else(too_old)?.node, volume, snapshot })
+        Ok(Self { socket: socket.into(), node: progress.node, volume, snapshot })
     }
 
     fn change(&self, action: Action, options: ChangeOptions) -> Result<Reply, ApiError> {

@@ -9,13 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::breach::{AddressLoss, Breach, DataLoss, Onset, SnapshotLoss, Stall};
 use super::constraints;
 use super::planned_state::PlannedState;
-use crate::catalog::change_copies::will_leave;
 use crate::catalog::create::is_finished;
 use crate::catalog::holding::{Holding, Survival};
 use crate::catalog::resync_snapshots::{RESYNC_PREFIX, is_resync_snapshot};
 use crate::catalog::{
-    Attachment, MountState, OperationKind, SAFETY_LEVEL, Volume, address_service, copy_set, holder, is_online,
-    mount_service,
+    Attachment, MountState, OperationKind, Volume, address_service, copy_set, holder, is_online, mount_service,
 };
 use crate::configuration::score::Score;
 use crate::configuration::tree;
@@ -196,10 +194,10 @@ fn snapshot_losses(state: &ClusterState, name: &str, volume: &Volume, snapshot: 
         losses.extend((survival == Survival::Lost).then_some(SnapshotLoss::Lost));
         losses.extend((survival < Survival::Survives).then_some(SnapshotLoss::NotOnStayingNode));
     }
-    // An offline node keeps its parts until it returns. From the safety level on, a replaced copy transfers its parts.
+    // An offline node keeps its parts until it returns. A replaced copy transfers its parts.
     let drops_part = |node: &str| {
         let is_removed = copy_set(state, name).and_then(|set| set.hosts.get(node)).is_some_and(|host| host.is_leaving);
-        is_online(state, node) && (is_removed || will_leave(state, name, node) && state.required_level() < SAFETY_LEVEL)
+        is_online(state, node) && is_removed
     };
     let nodes = holding.current_nodes();
     if !snapshot.starts_with(RESYNC_PREFIX) && !nodes.is_empty() && nodes.into_iter().all(drops_part) {

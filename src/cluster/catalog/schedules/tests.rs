@@ -144,18 +144,18 @@ fn set(
 }
 
 #[test]
-fn changing_one_setting_keeps_the_others_and_only_new_settings_raise_the_level() {
+fn changing_one_setting_keeps_the_others() {
     let mut state = cluster(&[JobKind::Backup]);
     let mut changed = |every, keep, to: Option<&str>| {
         let given = (every, keep, to.map(str::to_owned));
         let new = set(&mut state, JobKind::Backup, "default", |it| (it.every_seconds, it.keep, it.directory) = given)
             .unwrap();
-        (new.every_seconds, new.keep.unwrap(), new.directory.unwrap(), state.required_level() >= 3)
+        (new.every_seconds, new.keep.unwrap(), new.directory.unwrap())
     };
     changed(Some(60), Some(7), Some("/a"));
-    assert_eq!(changed(Some(5), None, None), (5, 7, "/a".into(), false));
-    assert_eq!(changed(None, Some(9), None), (5, 9, "/a".into(), false));
-    assert_eq!(changed(None, None, Some("s3://b")), (5, 9, "s3://b".into(), true));
+    assert_eq!(changed(Some(5), None, None), (5, 7, "/a".into()));
+    assert_eq!(changed(None, Some(9), None), (5, 9, "/a".into()));
+    assert_eq!(changed(None, None, Some("s3://b")), (5, 9, "s3://b".into()));
     assert!(set(&mut state, JobKind::Snapshot, "default", |it| it.keep = Some(9)).unwrap_err().is_usage);
 }
 
@@ -247,7 +247,6 @@ fn backup_from_a_snapshot_waits_for_a_new_one_runs_on_its_node_and_keeps_it_from
     });
     let mut held = state.clone();
     change(&mut held, 1104, |edit| {
-        edit.require_review_level();
         crate::catalog::hold_snapshot(edit, "data", "s2", "a", 7).unwrap();
     });
     assert_eq!(end_snapshot_run(&mut held.clone(), 3), [2, 3]);
@@ -319,13 +318,12 @@ fn retention_is_shortened_by_a_lower_keep_and_by_any_new_time() {
 }
 
 #[test]
-fn check_needs_the_level_and_is_due_at_its_interval_until_it_passes() {
-    use crate::catalog::{MEMBERS_LEVEL, is_check_due, record_check};
+fn check_is_due_at_its_interval_until_it_passes() {
+    use crate::catalog::{is_check_due, record_check};
     let (mut state, id) = (cluster(&[JobKind::Backup]), JobKind::Backup.into());
     let settings =
         ScheduleSettings { directory: Some("/b".into()), check_every_seconds: Some(200), ..Default::default() };
     change(&mut state, CREATED, |edit| drop(change_schedule(edit, "data", &id, &settings).unwrap()));
-    assert_eq!(state.required_level(), MEMBERS_LEVEL);
     for (now, is_due, found) in [
         (1103, true, Some(true)),
         (1200, false, None),

@@ -7,22 +7,15 @@ use crate::state::storage::{StorageCondition, StorageProblem};
 impl Cluster {
     /// `data` with a snapshot on all copies, served by a. The node b is offline, and still in the in-sync set.
     fn without_b(copies: usize) -> Self {
-        let mut cluster = Self::with_copies(copies).at_safety_level();
+        let mut cluster = Self::with_copies(copies);
         cluster.add_snapshot("data", "s", &NODES[..copies]);
         cluster.lose("b");
         cluster
     }
 
     /// `data` with a snapshot on `parts`, served by a. The node b is online, and has lost its disk.
-    fn with_failed_disk_on_b(copies: usize, parts: &[&str], has_members_level: bool) -> Self {
-        let mut cluster = Self::with_copies(copies).at_safety_level();
-        let raise = |edit: &mut Edit<'_>, _: &NodeOffers| {
-            edit.require_members_level();
-            edit.volume("data").map(|volume| volume.options.insert("c-max-rate".into(), "10M".into()))
-        };
-        if has_members_level {
-            cluster.edit(raise).unwrap();
-        }
+    fn with_failed_disk_on_b(copies: usize, parts: &[&str]) -> Self {
+        let mut cluster = Self::with_copies(copies);
         cluster.add_snapshot("data", "s", parts);
         cluster.report("b", StorageCondition::up(None, vec![StorageProblem::NoDisk { volume: 0, reason: None }]));
         cluster.drop_copy("b");
@@ -49,7 +42,7 @@ impl Cluster {
 
 #[test]
 fn create_needs_its_minimum_and_keeps_it_until_the_late_copy_is_filled() {
-    let mut cluster = Cluster::new().at_safety_level();
+    let mut cluster = Cluster::new();
     let (three, blank) = (NewVolume { copies: Some(3), ..request("data") }, Origin::Blank { size: MIB });
     cluster.lose("b");
     cluster.lose("c");
@@ -116,7 +109,7 @@ fn disk_that_missed_a_rollback_stays_until_a_good_copy_is_online() {
 #[test]
 fn failed_copy_only_stops_when_the_data_is_replaced_and_never_runs_on_its_old_disk() {
     for (copies, is_delete) in [(2, false), (3, false), (2, true), (3, true)] {
-        let mut cluster = Cluster::with_failed_disk_on_b(copies, &NODES[..copies], true);
+        let mut cluster = Cluster::with_failed_disk_on_b(copies, &NODES[..copies]);
         let old = cluster.disk_on_b();
         if is_delete {
             cluster.edit(|edit, offers| plan_delete_data(edit, "data", offers)).unwrap();
@@ -136,12 +129,10 @@ fn failed_copy_only_stops_when_the_data_is_replaced_and_never_runs_on_its_old_di
 }
 
 #[test]
-fn failed_copy_takes_part_in_a_rollback_with_the_only_snapshot_part_or_an_older_member() {
-    for (part, has_members_level) in [("b", true), ("a", false)] {
-        let mut cluster = Cluster::with_failed_disk_on_b(2, &[part], has_members_level);
-        cluster.try_rollback().unwrap();
-        assert!(matches!(due_steps(&cluster.state, "b", "data")[..], [Step::BuildDisk { .. }]));
-    }
+fn failed_copy_takes_part_in_a_rollback_with_the_only_snapshot_part() {
+    let mut cluster = Cluster::with_failed_disk_on_b(2, &["b"]);
+    cluster.try_rollback().unwrap();
+    assert!(matches!(due_steps(&cluster.state, "b", "data")[..], [Step::BuildDisk { .. }]));
 }
 
 #[test]
@@ -163,7 +154,6 @@ fn pair_gains_a_host_without_one_copy_which_keeps_its_disk() {
 #[test]
 fn single_copy_can_give_up_an_unfilled_one_and_is_no_pair_with_a_diskless_host() {
     let mut cluster = Cluster::with_copies(1);
-    assert_eq!(cluster.state.required_level(), SAFETY_LEVEL);
     cluster.add(&on("b"));
     assert_refused(cluster.remove("a"), "at least two copies");
     cluster.remove("b").unwrap();

@@ -21,7 +21,7 @@ impl Cluster {
 
 #[test]
 fn removal_bounds_the_records_and_never_repeats_an_epoch_or_a_version() {
-    let (mut cluster, mut seen, mut version) = (Cluster::new().at_safety_level(), BTreeMap::new(), 0);
+    let (mut cluster, mut seen, mut version) = (Cluster::new(), BTreeMap::new(), 0);
     let mut check = |state: &ClusterState, name: &'static str| {
         let record = state.grants.record(name).unwrap();
         let before = seen.insert(name, (record.epoch, record.version)).unwrap_or_default();
@@ -32,8 +32,7 @@ fn removal_bounds_the_records_and_never_repeats_an_epoch_or_a_version() {
         cluster.serve_new(name);
         check(&cluster.state, name);
         cluster.delete_now(name);
-        check(&cluster.state, name);
-        assert_eq!(Vec::from_iter(cluster.state.grants.records().map(|(name, _)| name)), [name]);
+        assert_eq!(cluster.state.grants.records().count(), 0);
     }
     // The name now belongs to a resource of the `.res` files.
     let (grantee, lost, found, generations) = (cluster.grantee("a"), BTreeSet::new(), [(0, 4)].into(), [(0, 8)].into());
@@ -44,7 +43,7 @@ fn removal_bounds_the_records_and_never_repeats_an_epoch_or_a_version() {
 
 #[test]
 fn removal_ends_the_tenure_of_a_node_that_has_missed_the_delete() {
-    let (mut cluster, mut actions) = (Cluster::new().at_safety_level(), Vec::new());
+    let (mut cluster, mut actions) = (Cluster::new(), Vec::new());
     let mut holder = Holder::new("a".into(), cluster.grantee("a").incarnation, Settings::default());
     cluster.serve_new("one");
     holder.handle(Instant::default(), &cluster.state, Event::Tick, &mut actions);
@@ -59,8 +58,8 @@ fn removal_ends_the_tenure_of_a_node_that_has_missed_the_delete() {
 }
 
 #[test]
-fn delete_at_level_5_removes_the_record_in_its_own_entry() {
-    let mut cluster = Cluster::new().at_review_level();
+fn delete_removes_the_record_in_its_own_entry() {
+    let mut cluster = Cluster::new();
     let mut last_epoch = 0;
     for _ in 0..2 {
         cluster.serve_new("one");
@@ -73,21 +72,23 @@ fn delete_at_level_5_removes_the_record_in_its_own_entry() {
 }
 
 #[test]
-fn records_stay_while_a_member_may_run_an_earlier_release() {
+fn leader_removes_the_empty_records_of_a_stored_catalog() {
     let mut cluster = Cluster::new();
-    for name in ["one", "two"] {
-        cluster.serve_new(name);
-        cluster.delete_now(name);
-    }
-    assert_eq!((crate::catalog::deleted_records(&cluster.state).len(), cluster.state.required_level()), (2, 1));
+    cluster.commit_edit(|edit| {
+        edit.change_grant("old", GrantChange::Seed { nodes: ["a".to_owned()].into(), generation: 8 })
+    });
+    cluster.commit_edit(|edit| edit.change_grant("old", GrantChange::Clear));
+    assert!(needs_leader_pass(&cluster.state));
+    cluster.commit_edit(run_leader_pass);
+    assert_eq!(cluster.state.grants.records().count(), 0);
 }
 
 #[test]
-fn call_numbers_go_with_a_deleted_volume_once_every_member_drops_them() {
+fn call_numbers_go_with_a_deleted_volume_in_a_log_from_level_4_on() {
     for (level, left) in [(SAFETY_LEVEL, 1), (MEMBERS_LEVEL, 0)] {
         let mut cluster = Cluster::served_by_a(2);
-        cluster.state.grants.raise_level(level);
         let calls_after_cleanup = |cluster: &mut Cluster| {
+            cluster.state.grants.set_level(level);
             cluster.apply(&Entry::Report(Report::Cleanup { service: Some("data".into()), node: Some("a".into()) }));
             cluster.start("b");
             ["a", "b"].map(|node| cluster.state.status.nodes[node].calls.len())

@@ -32,7 +32,6 @@ fn second_writable_export_needs_both_to_be_shared() {
     ] {
         assert_eq!(export(&mut cluster, &request), expected, "{request:?}");
     }
-    assert_eq!(cluster.state.required_level(), SAFETY_LEVEL);
     assert_eq!(cluster.edit(|edit, _| unexport_volume(edit, "data", Some("two"))).unwrap(), ["two"]);
     assert_eq!(export(&mut cluster, &writer("one")), Ok(true));
 }
@@ -111,13 +110,10 @@ fn virtual_ip_stays_while_an_export_uses_it() {
     }
 }
 
-/// A cluster of the newest level that exports `data` to the client `one`.
+/// A cluster that exports `data` to the client `one`.
 fn exporting_cluster() -> Cluster {
     let mut cluster = Cluster::with_volume(NewVolume { vip: Some("192.0.2.9/24".into()), ..NewVolume::default() });
-    let change = |edit: &mut Edit<'_>, _: &NodeOffers| {
-        edit.require_members_level();
-        export_volume(edit, "data", &writer("one"))
-    };
+    let change = |edit: &mut Edit<'_>, _: &NodeOffers| export_volume(edit, "data", &writer("one"));
     cluster.edit(change).unwrap();
     cluster
 }
@@ -187,7 +183,6 @@ fn lost_readers_of_one_host_stay_recorded_until_the_export_needs_their_room() {
 /// Opens the connections `ids` one after the other, from ten hosts, after all earlier ones were lost. Returns the recorded ids.
 fn connect_guests(cluster: &mut Cluster, ids: std::ops::Range<u64>, is_writer: bool) -> Vec<u64> {
     cluster.commit_edit(|edit| {
-        let state = edit.state;
         let volume = edit.volume("data").unwrap();
         for id in ids.clone() {
             let client = ([192, 0, 2, (id % 10) as u8], 40_000).into();
@@ -195,7 +190,7 @@ fn connect_guests(cluster: &mut Cluster, ids: std::ops::Range<u64>, is_writer: b
                 ExportSession { id, client, server: ([192, 0, 2, 99], EXPORT_PORT).into(), name: None, is_writer };
             let new = NewSession { fingerprint: "of one".into(), serial: 0, record };
             let open = Vec::from_iter(ids.start..=id);
-            make_room(state, volume, &new, &open);
+            make_room(volume, &new, &open);
             begin_session("data", volume, &new, &open).unwrap();
         }
     });
@@ -208,7 +203,6 @@ fn connections_of_many_guests_stay_recorded_while_they_reconnect_and_older_ones_
         let mut cluster = exporting_cluster();
         let shared = NewExport { is_shared: Some(true), ..writer("one") };
         cluster.commit_edit(|edit| {
-            edit.require_review_level();
             export_volume(edit, "data", &shared).unwrap();
         });
         assert_eq!(connect_guests(&mut cluster, 0..100, is_writer), Vec::from_iter(0..100));
@@ -252,7 +246,6 @@ fn virtual_ip_stays_while_the_export_of_another_volume_uses_it() {
     cluster.settle("log");
     let request = NewExport { address: Some("192.0.2.9".into()), ..writer("one") };
     cluster.edit(|edit, _| export_volume(edit, "log", &request)).unwrap();
-    assert_eq!(cluster.state.required_level(), MEMBERS_LEVEL);
     assert_eq!(cluster.edit(|edit, _| plan_address(edit, "data", None)).unwrap_err().kind(), ErrorKind::InUse);
     assert_eq!(cluster.edit(|edit, _| plan_delete(edit, "data", false)).unwrap_err().kind(), ErrorKind::InUse);
 }

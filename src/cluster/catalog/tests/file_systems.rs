@@ -6,7 +6,7 @@ use crate::configuration::{ServiceKind, tree};
 /// A cluster whose volume `data` has 8 MiB, is served by `a`, and has a mount of ext4.
 fn mounted() -> Cluster {
     let request = NewVolume { mount: Some("/srv/data".into()), ..NewVolume::default() };
-    let mut cluster = Cluster::with_volume(request).at_safety_level();
+    let mut cluster = Cluster::with_volume(request);
     assert!(cluster.grant("data", "a"));
     cluster.settle("data");
     cluster

@@ -26,7 +26,6 @@ impl Cluster {
 fn second_attachment_must_be_incoming_and_a_third_is_refused() {
     let mut cluster = Cluster::served_by_a(2);
     let source = cluster.forward("c", Purpose::Writer).unwrap();
-    assert_eq!(cluster.state.required_level(), MEMBERS_LEVEL);
     assert_eq!(cluster.forward("c", Purpose::Writer), Ok(source));
     assert_refused(cluster.forward("d", Purpose::Writer), "add --incoming");
     assert_refused(cluster.attach("c", None), "data is attached on c");

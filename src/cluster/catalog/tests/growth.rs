@@ -36,7 +36,7 @@ fn creation(cluster: &mut Cluster, name: &str) -> Vec<Entry> {
 
 #[test]
 fn published_states_are_exact_and_are_not_copied_while_readers_lag() {
-    let mut cluster = with_volumes(2).at_safety_level();
+    let mut cluster = with_volumes(2);
     let (mut expected, mut published) = (cluster.state.clone(), Arc::new(cluster.state.clone()));
     let (mut writer, mut held) = (StateWriter::default(), VecDeque::new());
     let mut cursors = [ChangeCursor::default(), ChangeCursor::default()];
@@ -80,7 +80,7 @@ fn run_duties(reconciler: &mut Reconciler, state: &ClusterState, has_quorum: boo
 #[test]
 fn create_costs_the_reconciler_the_same_among_ten_and_a_thousand_volumes() {
     for count in [10, VOLUMES_MAX - 1] {
-        let mut cluster = with_volumes(count).at_safety_level();
+        let mut cluster = with_volumes(count);
         let (mut reconciler, mut runs) = (settled_reconciler(&cluster.state), 0);
         for entry in creation(&mut cluster.clone(), "new") {
             cluster.apply(&entry);

@@ -1,4 +1,4 @@
-//! Catalog level 5: the member numbers in the records, and the transaction that removes a member.
+//! The member numbers in the records, and the transaction that removes a member.
 
 use std::sync::Arc;
 
@@ -10,14 +10,6 @@ use crate::state::catalog::transaction::Transaction;
 use crate::state::writer::StateWriter;
 
 impl Cluster {
-    pub(super) fn at_review_level(mut self) -> Self {
-        self.commit_edit(|edit| {
-            edit.require_review_level();
-            edit.configure("property set stonith-enabled=false", "test").unwrap();
-        });
-        self
-    }
-
     /// The entry of `cluster leave NODE --force`, with the warnings of its review.
     fn forced_leave(&mut self, node: &str) -> (Entry, Vec<String>) {
         self.edits += 1;
@@ -45,24 +37,25 @@ impl Cluster {
 }
 
 #[test]
-fn records_get_member_numbers_only_from_level_5_on() {
-    let mut older = Cluster::served_by_a(3);
-    older.add_records_of_c();
-    assert_eq!(older.numbers_of_c(), [None; 3]);
+fn new_records_get_member_numbers_and_stored_ones_when_their_volume_changes() {
+    let mut cluster = Cluster::served_by_a(3);
+    cluster.add_records_of_c();
+    assert_eq!(cluster.numbers_of_c(), [Some(3); 3]);
 
-    let mut raised = older.at_review_level();
-    assert_eq!(raised.numbers_of_c(), [None; 3], "the entry that raises the level sends no unchanged record");
-    raised.add_snapshot("data", "later", &["a"]);
-    assert_eq!(raised.numbers_of_c(), [Some(3), None, Some(3)]);
-
-    let mut new = Cluster::served_by_a(3).at_review_level();
-    new.add_records_of_c();
-    assert_eq!(new.numbers_of_c(), [Some(3); 3]);
+    let catalog = cluster.state.grants.catalog_mut();
+    catalog.tombstones.values_mut().for_each(|tombstone| tombstone.member = None);
+    let volume = catalog.volumes.get_mut("data").unwrap();
+    volume.attachment.as_mut().unwrap().member = None;
+    volume.snapshots.get_mut("s").unwrap().parts.get_mut("c").unwrap().member = None;
+    cluster.configure("property set stonith-enabled=false");
+    assert_eq!(cluster.numbers_of_c(), [None; 3], "an entry sends no unchanged record");
+    cluster.add_snapshot("data", "later", &["a"]);
+    assert_eq!(cluster.numbers_of_c(), [Some(3), None, Some(3)]);
 }
 
 #[test]
 fn part_of_a_node_that_has_joined_again_counts_only_when_the_node_has_found_it() {
-    let mut cluster = Cluster::served_by_a(3).at_review_level();
+    let mut cluster = Cluster::served_by_a(3);
     cluster.add_snapshot("data", "s", &["a", "c"]);
     cluster.admit("c");
     cluster.check_parts("a", Some(true));
@@ -81,7 +74,7 @@ fn part_of_a_node_that_has_joined_again_counts_only_when_the_node_has_found_it()
 
 #[test]
 fn node_that_joins_again_keeps_its_tombstone_and_its_working_device() {
-    let mut cluster = Cluster::served_by_a(3).at_review_level();
+    let mut cluster = Cluster::served_by_a(3);
     cluster.add_records_of_c();
     cluster.admit("c");
     cluster.commit_edit(run_leader_pass);
@@ -95,7 +88,7 @@ fn node_that_joins_again_keeps_its_tombstone_and_its_working_device() {
 #[test]
 fn node_that_joins_again_gets_no_device_that_its_predecessor_was_asked_for() {
     for is_forwarded in [false, true] {
-        let mut cluster = Cluster::served_by_a(3).at_review_level();
+        let mut cluster = Cluster::served_by_a(3);
         let attach = |edit: &mut Edit<'_>, offers: &NodeOffers| match is_forwarded {
             true => forwarded::plan_attach(edit, "data", ("c", None), Purpose::Writer),
             false => plan_attach(edit, "data", ("c", None), offers),
@@ -110,7 +103,7 @@ fn node_that_joins_again_gets_no_device_that_its_predecessor_was_asked_for() {
 
 #[test]
 fn removal_ends_forwarded_attachments_only_by_force_and_keeps_every_disk() {
-    let mut cluster = Cluster::served_by_a(3).at_review_level();
+    let mut cluster = Cluster::served_by_a(3);
     cluster.add_records_of_c();
     let remove = |edit: &mut Edit<'_>, _: &NodeOffers| {
         edit.remove_member("c");
@@ -129,7 +122,7 @@ fn removal_ends_forwarded_attachments_only_by_force_and_keeps_every_disk() {
 
 #[test]
 fn removal_keeps_an_attachment_whose_node_may_have_a_lease() {
-    let mut cluster = Cluster::attached_on_a(3).at_review_level();
+    let mut cluster = Cluster::attached_on_a(3);
     let (entry, _) = cluster.forced_leave("a");
     assert!(cluster.apply(&entry));
     assert_eq!(cluster.attached_nodes(), ["a"]);
@@ -137,7 +130,7 @@ fn removal_keeps_an_attachment_whose_node_may_have_a_lease() {
 
 #[test]
 fn removal_drops_the_record_of_a_member_unless_it_has_a_copy() {
-    let mut cluster = Cluster::served_by_a(3).at_review_level();
+    let mut cluster = Cluster::served_by_a(3);
     for node in ["c", "d"] {
         cluster.lose(node);
         cluster.commit_edit(|edit| set_member_state(edit, node, MemberState::Gone).unwrap());
@@ -148,15 +141,8 @@ fn removal_drops_the_record_of_a_member_unless_it_has_a_copy() {
 }
 
 #[test]
-fn removal_below_level_5_is_the_released_entry() {
-    let mut cluster = Cluster::served_by_a(3);
-    cluster.add_records_of_c();
-    assert_eq!(cluster.forced_leave("c").0, Entry::Leave { node: "c".into() });
-}
-
-#[test]
 fn repeated_removal_is_void_once_the_member_is_dismissed() {
-    let mut cluster = Cluster::new().at_review_level();
+    let mut cluster = Cluster::new();
     let (first, _) = cluster.forced_leave("c");
     assert!(cluster.apply(&first));
     let (second, _) = cluster.forced_leave("c");
@@ -166,7 +152,7 @@ fn repeated_removal_is_void_once_the_member_is_dismissed() {
 
 #[test]
 fn every_published_state_has_the_removal_of_a_transaction() {
-    let mut cluster = Cluster::new().at_review_level();
+    let mut cluster = Cluster::new();
     let (entry, _) = cluster.forced_leave("c");
     let mut writer = StateWriter::default();
     let mut state = writer.begin(Arc::new(cluster.state));
@@ -183,7 +169,7 @@ fn stored_transaction_of_level_5_keeps_every_field_and_its_effect() {
     let carrier = Report::Attribute { node: "a".into(), name: CATALOG_ATTRIBUTE.into(), value: Some(stored.into()) };
     let mut cluster = Cluster::new();
     assert!(cluster.apply(&Entry::Report(carrier)));
-    assert_eq!(cluster.state.required_level(), REVIEW_LEVEL);
+    assert_eq!(cluster.state.required_level(), MINIMUM_LEVEL);
     assert!(cluster.state.leaving.iter().eq(["b"]));
     assert_eq!(cluster.numbers_of_c(), [Some(3); 3]);
 }

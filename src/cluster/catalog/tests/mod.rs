@@ -153,16 +153,6 @@ impl Cluster {
         self.commit_edit(|edit| edit.configure(commands, "test").unwrap());
     }
 
-    /// Raises the catalog level, as the first transaction of a new cluster does.
-    fn at_safety_level(mut self) -> Self {
-        let raise = |edit: &mut Edit<'_>, _: &NodeOffers| {
-            edit.require_safety_level();
-            edit.configure("property set stonith-enabled=false", "test")
-        };
-        self.edit(raise).unwrap();
-        self
-    }
-
     fn advance(&mut self) {
         self.commit_edit(advance);
         self.commit_edit(advance_copies);

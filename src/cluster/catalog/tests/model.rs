@@ -133,12 +133,9 @@ impl Model {
                 return self.restart(node);
             }
         }
-        let record = |edit: &mut Edit<'_>| {
-            edit.require_safety_level();
-            match incoming {
-                Some(disk) => record_transfer(edit, name, node, disk.id, "/pool/part"),
-                None => change_parts(edit, name, node, &presence),
-            }
+        let record = |edit: &mut Edit<'_>| match incoming {
+            Some(disk) => record_transfer(edit, name, node, disk.id, "/pool/part"),
+            None => change_parts(edit, name, node, &presence),
         };
         let entry = self.cluster.propose_step(record);
         self.submit(entry, is_calm);
@@ -332,7 +329,7 @@ fn no_disk_is_leaked_or_lost_while_hosts_are_added_and_removed() {
 fn run_seeds(changes_hosts: bool, has_outages: bool) -> BTreeSet<&'static str> {
     let mut seen = BTreeSet::new();
     for seed in 0..25 {
-        let cluster = if has_outages { Cluster::new().at_safety_level() } else { Cluster::new() };
+        let cluster = Cluster::new();
         let views = NODES.map(|node| (node, Arc::new(cluster.state.clone()))).into();
         let mut model = Model {
             cluster,

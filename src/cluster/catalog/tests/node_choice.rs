@@ -6,7 +6,7 @@ use super::*;
 /// `data` with three copies, on six nodes in the zones x (a, b), y (c, d) and z (e, f).
 fn zoned(offline: &[&str]) -> Cluster {
     let nodes = ["a", "b", "c", "d", "e", "f"];
-    let mut cluster = Cluster::of(&nodes).at_safety_level();
+    let mut cluster = Cluster::of(&nodes);
     for (node, zone) in nodes.into_iter().zip("xxyyzz".chars()) {
         cluster.configure(&format!("node attribute {node} zone={zone}"));
     }
@@ -56,7 +56,7 @@ fn larger_clone_on_other_nodes_protects_its_snapshot_and_grows_its_file_system()
 #[test]
 fn preferred_node_gets_a_copy_only_if_it_can_take_one() {
     for (preferred, expected) in [("c", ["a", "c"]), ("full", ["a", "b"]), ("lost", ["a", "b"]), ("none", ["a", "b"])] {
-        let mut cluster = Cluster::of(&["a", "b", "c", "full", "lost"]).at_safety_level();
+        let mut cluster = Cluster::of(&["a", "b", "c", "full", "lost"]);
         cluster.offers.get_mut("full").unwrap().usage.free = 0;
         cluster.lose("lost");
         let request = NewVolume { preferred_node: Some(preferred.into()), ..request("data") };

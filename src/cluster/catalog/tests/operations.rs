@@ -73,9 +73,11 @@ fn invalid_create_is_refused_with_the_cause() {
     assert_refused(cluster.plan(&request("new"), Origin::Blank { size: 1 << 30 }), "on c has 1 GiB free");
     cluster.plan(&nodes(&["a", "b"]), Origin::Blank { size: 600 * MIB }).unwrap();
     assert_refused(cluster.plan(&request("more"), Origin::Blank { size: 600 * MIB }), "on b has 424 MiB free");
-    cluster.configure("node standby a");
-    cluster.lose("b");
-    assert_refused(cluster.plan(&request("more"), BLANK), "a is in standby\nb is offline");
+    let mut degraded = cluster.clone();
+    degraded.configure("node standby a");
+    degraded.lose("b");
+    degraded.lose("c");
+    assert_refused(degraded.plan(&request("more"), BLANK), "a is in standby");
     cluster.offers.get_mut("c").unwrap().is_in_files = true;
     assert_refused(cluster.plan(&request("more"), BLANK), ".res file on c");
 }
@@ -138,7 +140,7 @@ fn grow_extends_the_disks_then_the_volume_then_the_file_system() {
         cluster.step("data");
     }
     cluster.lose("b");
-    assert_refused(grow(&mut cluster, 32 * MIB), "b has a copy of data and is offline");
+    grow(&mut cluster, 32 * MIB).unwrap();
 }
 
 #[test]

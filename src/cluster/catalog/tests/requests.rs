@@ -107,16 +107,14 @@ fn key_of_a_rollback_lasts_a_day_and_is_refused_beyond_the_limit() {
 }
 
 #[test]
-fn plain_request_and_barrier_leave_the_log_readable_for_older_members() {
+fn barrier_changes_nothing() {
     let mut cluster = Cluster::with_volume(NewVolume::default());
     let before = cluster.state.clone();
     assert!(!cluster.apply(&Edit::barrier("a")) && cluster.state == before);
-    assert_eq!(delete(&mut cluster, &submission(None, Target::Other)), Ok(None));
-    assert!(cluster.state.required_level() < SAFETY_LEVEL && cluster.state.catalog().requests.is_empty());
 }
 
 #[test]
-fn labels_are_checked_and_raise_the_level() {
+fn labels_are_checked() {
     let mut cluster = Cluster::with_volume(NewVolume::default());
     let long = "x".repeat(600);
     for (name, value, is_valid) in [
@@ -130,7 +128,7 @@ fn labels_are_checked_and_raise_the_level() {
         let changes = [(name.to_owned(), value.to_owned())].into();
         assert_eq!(cluster.edit(|edit, _| change_labels(edit, "data", None, &changes)).is_ok(), is_valid, "{name}");
     }
-    assert!(cluster.volume("data").labels.is_empty() && cluster.state.required_level() == SAFETY_LEVEL);
+    assert!(cluster.volume("data").labels.is_empty());
 }
 
 #[test]
@@ -139,11 +137,12 @@ fn undone_rollback_does_not_succeed_when_a_later_command_has_cleared_its_failure
         let mut cluster = Cluster::with_volume(NewVolume::default());
         cluster.add_snapshot("data", "good", &["a", "b"]);
         let roll_back = |edit: &mut Edit<'_>, offers: &NodeOffers| {
-            let submission = Submission { needs_record: is_recorded, ..submission(None, Target::Other) };
+            let submission = submission(None, Target::Other);
             let id =
                 submission.plan(edit, &Goal::Committed, |edit| plan_rollback(edit, "data", "good", offers))?.record;
             let mut request = AwaitedRequest::new(edit, "data", None, &Goal::Committed);
-            request.id = id;
+            // An expired record leaves the command without an id.
+            request.id = id.filter(|_| is_recorded);
             Ok(request)
         };
         let first = cluster.edit(roll_back).unwrap();
@@ -166,7 +165,7 @@ fn submit<T>(
     plan: impl FnOnce(&mut Edit<'_>, &NodeOffers) -> Result<T, CatalogError>,
 ) -> u64 {
     let target = if *goal == Goal::SnapshotReady { Target::NewSnapshot } else { Target::Other };
-    let mut submission = Submission { needs_record: true, ..submission(None, target) };
+    let mut submission = submission(None, target);
     submission.record.object = Some(object.into());
     cluster.edit(|edit, offers| submission.plan(edit, goal, |edit| plan(edit, offers))).unwrap().record.unwrap()
 }

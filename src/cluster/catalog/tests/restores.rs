@@ -4,11 +4,11 @@ use super::*;
 
 /// A cluster whose volume is being overwritten by `a`, with the id of that writer.
 fn writing() -> (Cluster, u64) {
-    let mut cluster = Cluster::with_volume(NewVolume::default()).at_safety_level();
+    let mut cluster = Cluster::with_volume(NewVolume::default());
     cluster.grant("data", "a");
     cluster.add_snapshot("data", "old", &["a"]);
     let begin = |edit: &mut Edit<'_>, _: &NodeOffers| {
-        let id = begin_restore(edit, "data", "a", "/backups")?.unwrap();
+        let id = begin_restore(edit, "data", "a", "/backups")?;
         edit.volume("data")?.restore.as_mut().unwrap().snapshot = Some(0);
         begin_restore_writes(edit, "data", id).map(|()| id)
     };
@@ -35,7 +35,7 @@ fn repeated_restore_keeps_the_first_snapshot_and_holds_back_a_mount() {
     let (mut cluster, _) = writing();
     cluster.configure("resource create files mount volume=data directory=/srv/a fstype=ext4");
     let is_banned = |cluster: &Cluster| cluster.bans().iter().any(|ban| ban.starts_with("files-awaits"));
-    let id = cluster.edit(|edit, _| begin_restore(edit, "data", "a", "/other")).unwrap().unwrap();
+    let id = cluster.edit(|edit, _| begin_restore(edit, "data", "a", "/other")).unwrap();
     assert_eq!(cluster.edit(|edit, _| request_restore_snapshot(edit, "data", id)).unwrap(), None);
     assert!(restore_snapshot(cluster.volume("data")).is_some() && is_banned(&cluster));
     cluster.edit(|edit, _| finish_restore(edit, "data", id)).unwrap();
@@ -67,12 +67,11 @@ fn newest_backup_ignores_an_older_one_and_forgets_one_from_the_future() {
 #[test]
 fn registered_checkpoint_never_decreases_and_is_not_the_newest_backup() {
     let mut cluster = Cluster::with_volume(NewVolume::default());
-    assert_eq!(registered_backup(&cluster.state, cluster.volume("data")), None);
     for checkpoint in [9, 8] {
         cluster.edit(|edit, _| register_backup(edit, "data", checkpoint)).unwrap();
     }
     let volume = cluster.volume("data");
-    assert_eq!(registered_backup(&cluster.state, volume), Some(9));
+    assert_eq!(volume.registered_backup, 9);
     assert!(volume.newest_backup.is_none());
     assert_eq!(serde_json::to_value(volume).unwrap()["registered_backup"], 9);
 }
@@ -96,15 +95,14 @@ fn stored_registration_of_a_backup_is_read() {
 fn registration_raises_only_its_series_and_a_dropped_series_raises_all() {
     let mut cluster = Cluster::with_volume(NewVolume::default());
     cluster.edit(|edit, _| register_backup(edit, "data", 3)).unwrap();
-    assert_eq!(backup_series(&cluster.state, cluster.volume("data")), None);
     let register = |cluster: &mut Cluster, series, checkpoint| {
         cluster.edit(|edit, _| register_backup_in_series(edit, "data", series, checkpoint)).unwrap();
-        backup_series(&cluster.state, cluster.volume("data")).unwrap()
+        backup_series(cluster.volume("data"))
     };
     register(&mut cluster, 1, 5);
     register(&mut cluster, 2, 9);
     assert_eq!(register(&mut cluster, 1, 4), BackupSeries { of_unknown_series: 3, highest: vec![(2, 9), (1, 5)] });
-    assert_eq!(registered_backup(&cluster.state, cluster.volume("data")), Some(9));
+    assert_eq!(cluster.volume("data").registered_backup, 9);
     for series in 3..33 {
         assert_eq!(register(&mut cluster, series, 20).of_unknown_series, 3);
     }
@@ -115,10 +113,8 @@ fn registration_raises_only_its_series_and_a_dropped_series_raises_all() {
 
 #[test]
 fn intent_of_a_restore_in_place_outlasts_its_undo_and_ends_with_its_repetition() {
-    assert_eq!(restore_intent(writing().0.volume("data")), None, "level 3 has no such key");
-    let mut cluster = writing().0.at_review_level();
-    let begin =
-        |cluster: &mut Cluster| cluster.edit(|edit, _| begin_restore(edit, "data", "a", "/b")).unwrap().unwrap();
+    let mut cluster = writing().0;
+    let begin = |cluster: &mut Cluster| cluster.edit(|edit, _| begin_restore(edit, "data", "a", "/b")).unwrap();
     let writer = begin(&mut cluster);
     let (undo, _) = cluster.edit(|edit, _| Ok(take_over_restore(edit, "data", writer, "a", true))).unwrap().unwrap();
     cluster.edit(|edit, _| finish_restore(edit, "data", undo)).unwrap();
@@ -139,12 +135,11 @@ fn source_backup_counts_only_for_a_volume_without_backups_and_of_one_that_is_gon
         cluster.edit(change).unwrap();
         unadopted_source(cluster.state.catalog(), cluster.volume("data"))
     };
-    assert_eq!(record(&mut writing().0, 1), None, "level 3 has no such key");
-    let mut cluster = writing().0.at_review_level();
+    let mut cluster = writing().0;
     let own = cluster.volume("data").id;
     assert_eq!([own, 1].map(|id| record(&mut cluster, id)), [None, Some(1)]);
     assert_eq!(source_backup(cluster.state.catalog(), cluster.volume("data")), None, "it may run in another cluster");
-    let mut adopted = writing().0.at_review_level();
+    let mut adopted = writing().0;
     assert!(adopted.edit(|edit, _| adopt_backups(edit, "data")).is_err());
     record(&mut adopted, 1);
     adopted.edit(|edit, _| adopt_backups(edit, "data")).unwrap();

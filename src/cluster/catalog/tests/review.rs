@@ -17,7 +17,6 @@ impl Cluster {
     pub(super) fn with_service() -> Self {
         let mut cluster = Self::with_copies(2);
         cluster.commit_edit(|edit| {
-            edit.require_review_level();
             plan_address(edit, "data", Some("192.0.2.1/24")).unwrap();
         });
         let id = cluster.edit(|edit, _| plan_mount(edit, "data", ("/srv/data", None), false)).unwrap().unwrap();

@@ -1,7 +1,7 @@
 //! The limit on volumes, and the probes of a cluster with learners.
 
 use super::*;
-use crate::commands::{self, limits};
+use crate::commands::limits;
 use crate::configuration::ServiceKind;
 use crate::scheduler::{bans, effective, schedule};
 use crate::state::voting::VotingChange;
@@ -28,24 +28,6 @@ pub(super) fn with_volumes(count: usize) -> Cluster {
         cluster.state.grants.catalog_mut().volumes.insert(name(number), Volume { port, ..first.clone() });
     }
     cluster
-}
-
-#[test]
-fn volume_beyond_the_released_limit_needs_every_member_upgraded() {
-    let mut cluster = with_volumes(255);
-    cluster.plan(&request("last"), BLANK).unwrap();
-    assert!(cluster.state.required_level() < SAFETY_LEVEL);
-    cluster.plan(&request("beyond"), BLANK).unwrap();
-    assert_eq!(cluster.state.required_level(), SAFETY_LEVEL);
-}
-
-#[test]
-fn resources_beyond_the_released_limit_need_every_member_upgraded() {
-    let before = effective::written(&with_volumes(500).state);
-    let after = commands::load(&before, "resource create web Dummy").unwrap().configuration;
-    assert_eq!(limits::check_level(COPIES_LEVEL, &before), Ok(()));
-    assert_eq!(limits::check_level(COPIES_LEVEL, &after), Err(commands::ConfigurationError::Services(1001)));
-    assert_eq!(limits::check_level(SAFETY_LEVEL, &after), Ok(()));
 }
 
 #[test]

@@ -14,7 +14,6 @@ impl Cluster {
         let presence = self.presence(node, is_present);
         for _ in 0..4 {
             self.commit_edit(|edit| {
-                edit.require_safety_level();
                 change_parts(edit, "data", node, &presence);
             });
         }
@@ -48,7 +47,7 @@ impl Cluster {
 #[test]
 fn part_of_a_removed_copy_stays_until_every_copy_has_the_snapshot_and_one_has_seen_it() {
     let mut cluster = Cluster::after_replacement(&["c"]);
-    assert_eq!((snapshots_only_on(&cluster.state, "c"), cluster.state.required_level()), (vec!["data@s".into()], 3));
+    assert_eq!(snapshots_only_on(&cluster.state, "c"), ["data@s"]);
     for node in ["a", "b", "d"] {
         cluster.check_parts("a", Some(true));
         assert!(nodes_moving_snapshots(&cluster.state, "data", "c").contains(node));
@@ -73,18 +72,6 @@ fn part_that_a_clone_reads_is_neither_released_nor_deleted() {
     cluster.settle("clone");
     cluster.check_parts("d", Some(true));
     assert_eq!(cluster.places(), ["abd", "", ""]);
-}
-
-#[test]
-fn cluster_with_an_older_member_keeps_the_old_part_and_stores_no_new_field() {
-    let mut cluster = Cluster::after_replacement(&["a", "b", "c"]);
-    for (node, is_present) in [("a", true), ("b", false), ("d", true)] {
-        let presence = cluster.presence(node, Some(is_present));
-        cluster.commit_edit(|edit| change_parts(edit, "data", node, &presence));
-    }
-    assert_eq!(cluster.places(), ["abc", "", ""]);
-    let json = serde_json::to_string(cluster.state.catalog()).unwrap();
-    assert!(cluster.state.required_level() == COPIES_LEVEL && !json.contains("incoming") && !json.contains("missing"));
 }
 
 #[test]

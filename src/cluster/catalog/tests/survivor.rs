@@ -69,7 +69,7 @@ fn kept_disk_that_missed_writes_before_the_delete_is_behind() {
 
 #[test]
 fn history_changes_with_a_rebuild_and_a_force_but_not_with_a_rollback() {
-    let mut cluster = Cluster::with_volume(NewVolume::default()).at_safety_level();
+    let mut cluster = Cluster::with_volume(NewVolume::default());
     cluster.add_snapshot("data", "s", &["a", "b"]);
     cluster.edit(|edit, offers| plan_rollback(edit, "data", "s", offers)).unwrap();
     cluster.settle("data");

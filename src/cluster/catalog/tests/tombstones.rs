@@ -11,8 +11,7 @@ fn commit(cluster: &mut Cluster) {
 
 /// A volume that a serves, and the disk of b whose replacement is still empty.
 fn with_replaced_disk(copies: usize) -> (Cluster, Disk) {
-    let mut cluster =
-        Cluster::with_volume(NewVolume { copies: Some(copies), ..NewVolume::default() }).at_safety_level();
+    let mut cluster = Cluster::with_volume(NewVolume { copies: Some(copies), ..NewVolume::default() });
     let old = cluster.volume("data").copies["b"].disk.clone();
     assert!(cluster.grant("data", "a"));
     cluster.drop_copy("b");
@@ -45,7 +44,7 @@ fn replaced_disk_stays_until_its_successor_is_filled_and_after_a_force() {
 #[test]
 fn copy_that_a_force_has_discarded_is_kept_when_it_is_replaced_before_its_resync() {
     for is_resynced in [false, true] {
-        let mut cluster = Cluster::with_volume(NewVolume::default()).at_safety_level();
+        let mut cluster = Cluster::with_volume(NewVolume::default());
         let old = cluster.volume("data").copies["b"].disk.clone();
         cluster.force_grant("a");
         if is_resynced {
@@ -60,7 +59,7 @@ fn copy_that_a_force_has_discarded_is_kept_when_it_is_replaced_before_its_resync
 
 #[test]
 fn copy_that_a_force_has_discarded_is_kept_when_it_misses_a_rollback() {
-    let mut cluster = Cluster::with_volume(NewVolume::default()).at_safety_level();
+    let mut cluster = Cluster::with_volume(NewVolume::default());
     let old = cluster.volume("data").copies["b"].disk.clone();
     cluster.add_snapshot("data", "s", &["a", "b"]);
     cluster.lose("b");
@@ -91,7 +90,7 @@ fn disk_is_taken_back_only_without_a_good_copy_and_the_other_disks_stay() {
 
 #[test]
 fn disk_that_has_missed_a_rollback_is_taken_back_only_without_a_good_copy() {
-    let mut cluster = Cluster::with_volume(NewVolume::default()).at_safety_level();
+    let mut cluster = Cluster::with_volume(NewVolume::default());
     let old = cluster.volume("data").copies["b"].disk.clone();
     cluster.add_snapshot("data", "s", &["a", "b"]);
     cluster.lose("b");
@@ -147,7 +146,7 @@ fn stored_tombstone_keeps_its_successor() {
 
 #[test]
 fn removed_copy_goes_only_when_another_was_read_without_damage() {
-    let mut cluster = Cluster::with_copies(3).at_safety_level();
+    let mut cluster = Cluster::with_copies(3);
     let old = cluster.volume("data").copies["c"].disk.clone();
     cluster.remove("c").unwrap();
     cluster.lose("c");

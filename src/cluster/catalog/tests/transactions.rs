@@ -94,27 +94,38 @@ fn configuration_change_cannot_remove_the_resource_of_a_volume() {
 }
 
 #[test]
-fn entry_has_only_the_changed_resources_once_all_members_can_apply_that() {
-    for (mut cluster, sent) in [(Cluster::new(), 3), (Cluster::new().at_safety_level(), 1)] {
-        cluster.configure("resource create one Dummy\nresource create two Dummy");
-        let entry = proposal(&mut cluster, |edit| edit.configure("resource create web Dummy", "test").unwrap());
-        assert!(matches!(&entry, Entry::Configure { revision, .. } if revision.configuration.services.len() == sent));
-        assert!(cluster.apply(&entry));
-        let services = &cluster.state.configuration().unwrap().services;
-        assert_eq!(services.iter().map(|it| it.id.as_str()).collect::<Vec<_>>(), ["one", "two", "web"]);
+fn higher_level_is_a_change_only_once_and_every_transaction_requires_the_minimum() {
+    let mut state = ClusterState::default();
+    for is_change in [true, false] {
+        let mut edit = Edit::new(&state, Timestamp(0), 1);
+        edit.raise_level();
+        let entry = edit.into_entry(1, "a");
+        assert_eq!(entry.is_some(), is_change);
+        assert!(entry.is_none_or(|entry| state.apply(LeaderId::default(), &entry).is_ok()));
+        assert_eq!(state.required_level(), MINIMUM_LEVEL);
     }
+    assert_eq!(Cluster::new().state.required_level(), MINIMUM_LEVEL);
+}
+
+#[test]
+fn entry_has_only_the_changed_resources() {
+    let mut cluster = Cluster::new();
+    cluster.configure("resource create one Dummy\nresource create two Dummy");
+    let entry = proposal(&mut cluster, |edit| edit.configure("resource create web Dummy", "test").unwrap());
+    assert!(matches!(&entry, Entry::Configure { revision, .. } if revision.configuration.services.len() == 1));
+    assert!(cluster.apply(&entry));
+    let services = &cluster.state.configuration().unwrap().services;
+    assert_eq!(services.iter().map(|it| it.id.as_str()).collect::<Vec<_>>(), ["one", "two", "web"]);
 }
 
 /// The samples have every field and every variant of catalog level 3.
 #[test]
 fn transactions_and_stored_records_of_level_3_keep_every_field() {
     type Sample = (crate::state::catalog::transaction::Transaction, crate::grants::GrantLedger);
-    samples::assert_samples_survive::<Sample>("0.3.0/members/catalog");
+    samples::assert_samples_survive::<Sample>("members/catalog");
 }
 
 #[test]
-fn released_transactions_of_levels_4_and_5_keep_every_field() {
-    for name in ["0.4.0/members/transaction", "0.5.0/members/transaction"] {
-        samples::assert_samples_survive::<crate::state::catalog::transaction::Transaction>(name);
-    }
+fn released_transactions_keep_every_field() {
+    samples::assert_samples_survive::<crate::state::catalog::transaction::Transaction>("members/transaction");
 }

@@ -15,7 +15,6 @@ fn planned(needs_no_clients: bool) -> impl Iterator<Item = Cluster> {
         let mut cluster = Cluster::with_volume(NewVolume { copies: Some(copies), ..NewVolume::default() });
         cluster.add_snapshot("data", "one", &["a", "b"]);
         let plan = |edit: &mut Edit<'_>, offers: &NodeOffers| {
-            edit.require_safety_level();
             match deletes {
                 true => _ = plan_delete(edit, "data", false)?,
                 false => _ = plan_rollback(edit, "data", "one", offers)?,
@@ -67,14 +66,6 @@ fn client_that_arrives_after_the_check_undoes_an_unforced_delete_or_rollback() {
 }
 
 #[test]
-fn contents_have_no_id_while_a_member_may_be_too_old_to_change_it() {
-    let mut cluster = Cluster::with_volume(NewVolume::default());
-    cluster.edit(|edit, _| begin_restore(edit, "data", "alpha", "").map(drop)).unwrap();
-    let volume = cluster.volume("data");
-    assert_eq!((volume.contents_id, contents_id(&cluster.state, volume)), (None, None));
-}
-
-#[test]
 fn client_is_recognized_by_its_name_or_else_by_its_host() {
     let records = [client("h", Some("vm")), client("h", None)];
     assert_eq!(updated_clients(&records, &[(client("proxy", Some("vm")), true)], &[]), records[1..]);
@@ -114,7 +105,7 @@ fn failed_stop_on_the_primary_undoes_a_change_of_the_copies_that_waits_for_it() 
         let failure = FailureCount { service, operation, interval, count: Score::ALWAYS, last: None };
         cluster.state.status.nodes.get_mut(node).unwrap().failures.push(failure);
     };
-    let mut cluster = Cluster::with_copies(2).at_safety_level();
+    let mut cluster = Cluster::with_copies(2);
     let id = cluster.plan_add(&instead_of("b", "c")).unwrap();
     assert!(cluster.step("data"), "c builds its disk");
     for fails_first in [false, true] {

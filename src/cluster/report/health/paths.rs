@@ -31,7 +31,7 @@ pub fn is_on_cluster_network(address: IpAddr, listening: &[SocketAddr], interfac
     networks.any(|(own, length)| listening.iter().any(|it| it.ip() == *own) && is_in_network(address, *own, *length))
 }
 
-/// `reports` has every reachable member, and `missing` the others. A member of an earlier release reports no paths.
+/// `reports` has every reachable member, and `missing` the others.
 #[must_use]
 pub fn of_paths(reports: &BTreeMap<String, PathReports>, missing: &[String]) -> Vec<Finding> {
     let targets = reports.values().flatten().filter(|(member, _)| reports.contains_key(*member));

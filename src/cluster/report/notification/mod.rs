@@ -177,7 +177,6 @@ impl Notifier {
             known.unrecorded.iter().for_each(|changes| changes.apply(reported));
         }
         edit.catalog.reported.retain(|_, problems| !problems.is_empty());
-        edit.require_review_level();
     }
 
     /// Notes that the cluster log has all sent messages.

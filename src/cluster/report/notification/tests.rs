@@ -8,7 +8,6 @@ use crate::report::overview::Overview;
 use crate::sample::Sample;
 use crate::scheduler::effective;
 use crate::state::LeaderId;
-use crate::state::catalog::REVIEW_LEVEL;
 use crate::status::Timestamp;
 
 const POLL_SECONDS: u64 = 5;
@@ -253,11 +252,6 @@ fn only_a_new_recipient_gets_the_open_problems_and_a_disabled_one_gets_nothing()
     sender.check(60, &[], &[]);
     sender.configure("alert remove ops");
     assert!(sender.state.catalog().reported.is_empty());
-}
-
-#[test]
-fn first_health_alert_raises_the_level_of_a_cluster_without_a_catalog() {
-    assert_eq!([Sample::new("").state.required_level(), Sender::new().state.required_level()], [0, REVIEW_LEVEL]);
 }
 
 #[test]

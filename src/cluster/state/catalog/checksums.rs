@@ -1,4 +1,4 @@
-//! The checksum options of a volume. They are ordinary `.res` options, which a member below level 3 cannot parse.
+//! The checksum options of a volume. They are ordinary `.res` options.
 
 use shimai_model::names::AUTOMATIC_CHECKSUM_DISK;
 
@@ -49,13 +49,6 @@ impl Volume {
         self.options.get(CHECKSUM_DISK_OPTION).is_some_and(|value| value == AUTOMATIC_CHECKSUM_DISK)
     }
 
-    /// Whether the volume has an option that needs [`SAFETY_LEVEL`](super::SAFETY_LEVEL).
-    #[must_use]
-    pub fn has_safety_level_option(&self) -> bool {
-        let is_about_checksums = |key: &String| key.starts_with("disk.checksum") || key.starts_with("disk.scrub-");
-        self.allows_network_writes || self.options.keys().any(is_about_checksums)
-    }
-
     /// The space that `bytes` of this volume's data take on a disk, with their checksums.
     pub(crate) fn stored_bytes(&self, bytes: u64) -> u64 {
         bytes + if self.has_checksums() { bytes / DATA_BYTES_PER_TABLE_BYTE } else { 0 }
@@ -67,13 +60,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checksums_need_the_level_and_space_only_while_they_are_on() {
+    fn checksums_need_space_only_while_they_are_on() {
         let mut volume = Volume::default();
         volume.set_checksums(true);
-        assert!(volume.has_safety_level_option() && volume.stored_bytes(896 << 30) > 897 << 30);
+        assert!(volume.stored_bytes(896 << 30) > 897 << 30);
         volume.set_checksums(false);
         assert_eq!((&volume, volume.stored_bytes(1 << 40)), (&Volume::default(), 1 << 40));
-        volume.options.insert("disk.scrub-interval".into(), "7d".into());
-        assert!(volume.has_safety_level_option());
     }
 }

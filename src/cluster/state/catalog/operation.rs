@@ -85,7 +85,7 @@ pub enum OperationKind {
     },
     /// Replaces all copies with blank disks of the smallest size, and keeps the snapshots.
     DeleteData,
-    /// Stops the volume, and gives it another name. It needs catalog level 5.
+    /// Stops the volume, and gives it another name.
     Rename {
         /// The new name.
         name: String,

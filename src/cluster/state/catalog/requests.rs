@@ -92,13 +92,13 @@ pub enum Goal {
     },
     /// The volume's mount and address run if it has them, and have stopped otherwise.
     ServicesChanged,
-    /// All copies and snapshots of the volume are in the pool that is the request's object. It needs catalog level 5.
+    /// All copies and snapshots of the volume are in the pool that is the request's object.
     InPool,
-    /// The leader finds no more copy to move to a node with fewer. The object is the volume of the last move. It needs level 5 too.
+    /// The leader finds no more copy to move to a node with fewer. The object is the volume of the last move.
     Balanced,
     /// The node is no host of any volume, and its snapshots are on other nodes.
     Evacuated {
-        /// The member of release 0.3.0 that moves the copies. If it is empty or lost, a leader of any release does.
+        /// Unused, because the leader moves the copies. Release 0.5.0 needs the key.
         runner: String,
         /// The incarnation of its daemon.
         incarnation: Incarnation,

@@ -47,7 +47,7 @@ pub struct NewestBackup {
     pub location: String,
 }
 
-/// What the command of a restore is to do, so that its repetition can continue. It needs catalog level 5.
+/// What the command of a restore is to do, so that its repetition can continue.
 ///
 /// It outlasts the [`Restore`]: until a new volume has its mount and its size, and after the undo of a restore in place.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,7 +88,7 @@ impl ImportIntent {
     }
 }
 
-/// The checkpoints that the backups of a volume have registered. Each location has a series of its own. It needs catalog level 5.
+/// The checkpoints that the backups of a volume have registered. Each location has a series of its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupSeries {
@@ -98,7 +98,7 @@ pub struct BackupSeries {
     pub highest: Vec<(u64, u64)>,
 }
 
-/// The backup of another volume that a volume was filled from, before it had a backup of its own. It needs catalog level 5.
+/// The backup of another volume that a volume was filled from, before it had a backup of its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SourceBackup {

@@ -49,13 +49,13 @@ pub struct Snapshot {
     /// The clone that the snapshot was taken for. The cluster deletes the snapshot afterwards.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub for_clone: Option<PendingClone>,
-    /// Whether the snapshot was taken to be uploaded to a backup target. It needs catalog level 4.
+    /// Whether the snapshot was taken to be uploaded to a backup target.
     #[serde(skip_serializing_if = "is_default")]
     pub is_for_backup: bool,
     /// Whether a checkpoint with the date `at` was created while writes were paused.
     #[serde(skip_serializing_if = "is_default")]
     pub has_checkpoint: bool,
-    /// The backups for which its schedule must keep the snapshot. It needs catalog level 5.
+    /// The backups for which its schedule must keep the snapshot.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) holds: Vec<SnapshotHold>,
     /// How long writes were paused, in microseconds.

@@ -22,20 +22,19 @@ use shimai_model::copies::CopySet;
 /// The name of the node attribute that carries a transaction. The attribute is never stored.
 pub const CATALOG_ATTRIBUTE: &str = "#catalog";
 
-/// The version of the catalog's format that this program applies. Release 0.1.0 has level 0.
+/// The version of the catalog's format that this program applies.
 pub const CATALOG_LEVEL: u32 = 6;
 
-/// The level that every member needs once the cluster has a multi-copy resource. Any other catalog needs level 1.
-pub const COPIES_LEVEL: u32 = 2;
+/// The level of release 0.5.0, the oldest one that can be a member. Every new transaction requires at least this level.
+pub const MINIMUM_LEVEL: u32 = 5;
 
-/// The level of the fields and operations that release 0.3.0 added to protect data from commands. Release 0.2.0 has level 2.
+/// From this level on, applying a grant entry records a holder outside the in-sync set.
 pub const SAFETY_LEVEL: u32 = 3;
 
-/// The level of the members' records, which release 0.4.0 added.
+/// From this level on, applying a cleanup drops the call numbers of deleted resources.
 pub const MEMBERS_LEVEL: u32 = 4;
 
-/// The level from which a transaction names the state that it was reviewed against, and can remove a member. Snapshot parts,
-/// tombstones and attachments then have member numbers, and the timeouts can be changed. Release 0.5.0 added it.
+/// From this level on, a reserved attribute ends a change of the timeouts.
 pub const REVIEW_LEVEL: u32 = 5;
 
 /// The level of all fields and operations that release 0.6.0 added.
@@ -79,7 +78,7 @@ pub enum GrantChange {
     },
     /// Removes a record that `Clear` has emptied, or that another name has inherited.
     Remove,
-    /// Gives a renamed volume the record of its former name, which has no holder. It needs catalog level 5.
+    /// Gives a renamed volume the record of its former name, which has no holder.
     Inherit {
         /// The former name.
         from: String,
@@ -136,7 +135,7 @@ pub(crate) struct Transaction {
     /// The member whose removal begins, as with [`Entry::Leave`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) leaving: Option<String>,
-    /// The level that every member needs from this transaction on, if that is above 1.
+    /// The level that every member needs from this transaction on. A stored transaction of level 1 has none.
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) level: u32,
 }

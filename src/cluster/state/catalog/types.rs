@@ -127,7 +127,7 @@ pub struct Disk {
     pub id: DiskId,
     /// The volume that the disk belongs to.
     pub volume: String,
-    /// The name that its file or logical volume has in place of `volume`. It needs catalog level 5.
+    /// The name that its file or logical volume has in place of `volume`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) label: Option<String>,
     /// The pool. `None` for an adopted disk, which shimai never deletes or extends.
@@ -141,7 +141,7 @@ pub struct Disk {
 /// The order to a node to delete a disk.
 ///
 /// `epoch` and `snapshots` need no catalog level. No member rewrites a tombstone that it does not change, and a node that has
-/// not stored them deletes its disk as release 0.3.0 does.
+/// not stored them deletes its disk without those checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Tombstone {
@@ -246,20 +246,20 @@ pub struct Volume {
     pub restore: Option<super::Restore>,
     /// The command of the last restore, until that has ended.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) restore_intent: Option<super::RestoreIntent>,
+    pub restore_intent: Option<super::RestoreIntent>,
     /// The newest backup that the cluster knows of.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub newest_backup: Option<super::NewestBackup>,
     /// The highest checkpoint that a backup has registered before its first write, or 0.
     #[serde(skip_serializing_if = "is_default")]
-    pub(crate) registered_backup: u64,
+    pub registered_backup: u64,
     /// The same by series. `None` until a backup has named its series.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) backup_series: Option<super::BackupSeries>,
     /// The backup of another volume that this one was filled from.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) source_backup: Option<super::SourceBackup>,
-    /// The earlier names, oldest first, under which the volume may have backups. It needs catalog level 5.
+    /// The earlier names, oldest first, under which the volume may have backups.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub former_names: Vec<String>,
     /// Why the last operation or snapshot was undone.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::record::{
     ForcedGrant, GenerationChain, GrantEntry, GrantRefusal, Grantee, HolderClaim, Record, check_latest,
 };
-use crate::state::catalog::COPIES_LEVEL;
+use crate::state::catalog::CATALOG_LEVEL;
 use crate::state::log_command::LogCommand;
 use crate::state::{Entry, Incarnation, LeaderId};
 use shimai_model::copies::{CopyGenerations, CopySet};
@@ -82,7 +82,7 @@ impl CopyEntry {
     /// The resource and the change that a log entry carries. `None` for any other entry.
     #[must_use]
     pub fn from_entry(entry: &Entry) -> Option<(String, Self)> {
-        match LogCommand::decode(entry, COPIES_LEVEL) {
+        match LogCommand::decode(entry, CATALOG_LEVEL) {
             Ok(LogCommand::Copies { resource, entry }) => Some((resource, entry)),
             _ => None,
         }

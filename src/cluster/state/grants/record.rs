@@ -609,6 +609,12 @@ impl GrantLedger {
         self.level = self.level.max(level);
     }
 
+    /// Gives the ledger the level of an old log.
+    #[cfg(test)]
+    pub(crate) fn set_level(&mut self, level: u32) {
+        self.level = level;
+    }
+
     pub(crate) fn catalog(&self) -> &Catalog {
         &self.catalog
     }

@@ -7,7 +7,7 @@ use shimai_cluster::report::finding::{Code, Finding};
 use shimai_cluster::state::{ClusterState, MemberKind};
 use tokio::time::Instant;
 
-/// The node attribute that drivers which send heartbeats give to the members. Those of release 0.3.0 do neither.
+/// The node attribute that drivers which send heartbeats give to the members.
 const ATTRIBUTE: &str = "kubernetes-controllers";
 /// Longer than the drivers' lease, so that the change to another driver causes no warning.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(20);

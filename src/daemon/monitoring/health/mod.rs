@@ -57,7 +57,7 @@ pub(crate) struct MemberHealth {
     nbd_options: nbd_options::NbdOptions,
     #[serde(skip_serializing_if = "PathReports::is_empty")]
     paths: PathReports,
-    /// Whether the member's CSI driver runs the Kubernetes controllers. Release 0.3.0 does not say.
+    /// Whether the member's CSI driver runs the Kubernetes controllers. `None` if the member has not replied.
     #[serde(skip_serializing_if = "Option::is_none")]
     runs_controllers: Option<bool>,
 }
@@ -85,7 +85,7 @@ async fn manager_warnings(node: &Node) -> Vec<Finding> {
         .unwrap_or_else(|_| vec![unknown(node.name(), &"the check of its virtual IPs has not finished")])
 }
 
-/// The health for `status` and `why`. `pools` measures the pools afresh, which also covers members of older releases.
+/// The health for `status` and `why`. `pools` measures the pools afresh.
 pub(crate) async fn with_pools(
     manager: &Arc<Manager>,
     pools: impl Future<Output = Vec<Finding>>,
@@ -117,8 +117,6 @@ async fn compute(manager: &Arc<Manager>, reported: Vec<Finding>, focus: Option<&
 fn reply_or_warning(member: &str, reply: Result<MemberHealth, AskError>) -> MemberHealth {
     match reply {
         Ok(found) => found,
-        // The member runs an older release.
-        Err(AskError::Unsupported { .. }) => MemberHealth::default(),
         Err(error) => MemberHealth { warnings: vec![unknown(member, &error)], ..MemberHealth::default() },
     }
 }
@@ -207,7 +205,7 @@ pub(crate) async fn send_report(node: &Arc<Node>, is_for_check: bool, out: &Repl
         let (of_cluster, report) = tokio::join!(cluster_warnings(node, Duration::ZERO), current);
         complete(node, report, of_cluster).await
     };
-    // Clients of older releases read only the first response.
+    // Some clients read only the first response.
     let whole = Response::Text(serde_json::to_string(&report).expect("a report has only string keys"));
     if encode(&whole).len() <= LINE_BYTES_MAX { out.send(whole).await } else { send_json(&report, out).await }
 }
@@ -233,11 +231,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_member_of_an_older_release_may_give_no_reply_without_a_warning() {
+    fn member_without_a_usable_reply_gets_a_warning() {
         let warnings = |error| reply_or_warning("a", Err(error)).warnings;
-        assert_eq!(warnings(AskError::Unsupported { node: "a".into() }), []);
         let source = serde_json::from_str::<MemberHealth>("?").unwrap_err();
-        for error in [AskError::Refused(CatalogError::new("failed")), AskError::BadReply { node: "a".into(), source }] {
+        for error in [
+            AskError::Unsupported { node: "a".into() },
+            AskError::Refused(CatalogError::new("failed")),
+            AskError::BadReply { node: "a".into(), source },
+        ] {
             let expected = unknown("a", &error);
             assert_eq!(warnings(error), [expected]);
         }

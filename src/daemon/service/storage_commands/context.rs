@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use shimai_api::{Action, ApiError, Change, ChangeOptions, ErrorKind, Id, Note, Warning};
 use shimai_cluster::catalog::promises::{ReviewOptions, Verdict};
-use shimai_cluster::catalog::{CATALOG_LEVEL, CatalogError, Edit, Goal, SAFETY_LEVEL, Submission, request_outcome};
+use shimai_cluster::catalog::{CATALOG_LEVEL, CatalogError, Edit, Goal, Submission, request_outcome};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_manager::{Manager, SupportedLevel, export_tls};
@@ -111,8 +111,8 @@ impl Context {
 
     async fn commit_any(&self, goal: Goal, plan: Plan<'_>) -> Result<(), CatalogError> {
         let (manager, is_admitted) = (self.manager().await?, self.is_admitted());
-        // The level cannot be raised while a member is down, which is when an operator needs `node state`.
-        let is_raisable = (SAFETY_LEVEL..CATALOG_LEVEL).contains(&manager.consensus().latest().required_level());
+        // The level cannot be raised while a member is down, so each command raises it as far as possible.
+        let is_raisable = manager.consensus().latest().required_level() < CATALOG_LEVEL;
         let level = match is_raisable && manager.missing().is_empty() {
             true => manager.supported_level().await,
             false => SupportedLevel::default(),

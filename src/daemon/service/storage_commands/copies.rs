@@ -68,24 +68,13 @@ impl Run<'_> {
         let pool_on = |node: &str| (node == request.node && !request.is_diskless).then(|| pool.to_owned());
         let offers = probe::offers(&self.manager, before, Some(&needs), pool_on).await;
         self.context.review_new_host(before, name, old).await?;
-        let converts_in_place = self.can_convert_in_place().await;
         let plan = |edit: &mut Edit<'_>| {
-            if converts_in_place {
-                edit.require_safety_level();
-            }
             catalog::plan_add_copy(edit, name, &request, &offers)?;
             definition::check_new_host(edit, name, &request)
         };
         let (_, awaited) = self.begin(goal_of(&request), Some(&request.node), plan).await?;
         self.finish(&awaited).await?;
         Ok(awaited)
-    }
-
-    /// Whether the volume is a served pair, and every member can convert it without stopping its services.
-    async fn can_convert_in_place(&self) -> bool {
-        let (name, before) = (self.waiter.name, &self.waiter.before);
-        let is_pair = before.catalog().volumes.get(name).is_some_and(|volume| !volume.is_multi_copy);
-        is_pair && catalog::holder(before, name).is_some() && self.manager.supports_safety_level().await
     }
 
     pub(super) async fn remove_copy(&self, node: &str) -> Outcome {
@@ -132,7 +121,7 @@ impl Run<'_> {
         if catalog::holder(before, name).is_some() {
             self.waiter.until_served().await?;
         }
-        if !before.catalog().volume(name)?.snapshots.is_empty() && self.manager.supports_safety_level().await {
+        if !before.catalog().volume(name)?.snapshots.is_empty() {
             self.waiter.until_snapshots_have_left(node).await?;
         }
         let state = self.waiter.until_disks_are_removed().await?;
@@ -181,13 +170,9 @@ impl Run<'_> {
         if self.waiter.before.catalog().volume(name)?.is_multi_copy != is_multi_copy {
             self.context.review_change_of_rules(&self.waiter.before, name).await?;
         }
-        let converts_in_place = self.can_convert_in_place().await;
         let plan = |edit: &mut Edit<'_>| {
             if !is_multi_copy {
                 return catalog::plan_convert(edit, name).map(Some);
-            }
-            if converts_in_place {
-                edit.require_safety_level();
             }
             let (id, mut volume) = (catalog::plan_convert_to_multi_copy(edit, name)?, edit.volume(name)?.clone());
             volume.is_multi_copy = true;

@@ -12,15 +12,15 @@ use shimai_cluster::state::storage::StorageReport;
 use shimai_cluster::state::{ClusterState, Incarnation};
 use shimai_cluster::status::Timestamp;
 use shimai_manager::Manager;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::context::Context;
 use super::places::{self, Place};
+use super::repetition;
 use super::volume::{Outcome, Run};
 use super::wait::Waiter;
-use super::{repetition, to_the_end};
 use crate::host::crash_point::crash_point;
-use crate::storage::relocation::{self, Relocator};
+use crate::storage::relocation;
 
 /// Runs `node state`.
 pub(super) async fn set_state(context: &Context, before: Arc<ClusterState>, request: &SetNodeState) -> Outcome {
@@ -56,7 +56,7 @@ pub(super) async fn set_state(context: &Context, before: Arc<ClusterState>, requ
 }
 
 /// Runs `node evacuate`, or waits for the evacuation that is running.
-pub(super) async fn evacuate(context: &Arc<Context>, before: Arc<ClusterState>, old: &str) -> Outcome {
+pub(super) async fn evacuate(context: &Context, before: Arc<ClusterState>, old: &str) -> Outcome {
     if let Some(earlier) = running_request(&before, old) {
         context.pass_on_force(earlier).await?;
         return repetition::join(context, &before, Some(earlier)).await;
@@ -76,19 +76,9 @@ pub(super) async fn evacuate(context: &Arc<Context>, before: Arc<ClusterState>, 
         context.wait_if_transient(error, since).await?;
     };
     review_moves(context, &before, old, &places).await?;
-    let is_recorded = has_work && manager.supports_safety_level().await;
     drop(manager);
-    let begin = |edit: &mut Edit<'_>| {
-        if is_recorded {
-            edit.require_safety_level();
-        }
-        Ok(())
-    };
     context.set_changed(has_work);
-    context.commit(evacuation_goal(), begin).await?;
-    if context.record().is_none() {
-        to_the_end(context, evacuate_without_record(Arc::clone(context), old.to_owned())).await?;
-    }
+    context.commit(evacuation_goal(), |_| Ok(())).await?;
     finish(context, before, old).await
 }
 
@@ -104,7 +94,7 @@ fn running_request(state: &ClusterState, node: &str) -> Option<u64> {
     catalog::running_evacuations(state).find(|(evacuated, _)| *evacuated == node).map(|(_, request)| request.id)
 }
 
-/// A leader of release 0.3.0 takes this runner for a lost one, and so moves the copies too.
+/// The leader moves the copies, so the stored runner stays empty.
 fn evacuation_goal() -> Goal {
     Goal::Evacuated { runner: String::new(), incarnation: Incarnation::default() }
 }
@@ -124,19 +114,6 @@ async fn plan_on_trial(manager: &Arc<Manager>, old: &str) -> Result<BTreeSet<Pla
         }
     }
     Ok(places::added_by(&trial))
-}
-
-/// Does the leader's part while a member is too old for the records of requests.
-async fn evacuate_without_record(context: Arc<Context>, old: String) -> Outcome {
-    let mut relocator = Relocator::default();
-    loop {
-        let manager = context.manager().await?;
-        if catalog::is_evacuated(&*manager.writable_state().await?, &old) {
-            return Ok(());
-        }
-        relocator.evacuate(&manager, &old, &|_| true).await?;
-        sleep(relocation::PASS_INTERVAL).await;
-    }
 }
 
 /// Waits for a committed evacuation, and reports what has become of each volume.

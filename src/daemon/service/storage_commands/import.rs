@@ -42,7 +42,6 @@ impl Run<'_> {
         let places = rehearsed.map_err(|error| advise_bare(error, name, &found))?;
         self.context.inspect_places(&places).await?;
         self.context.check_consent()?;
-        self.manager.check_safety_level().await?;
         // The removal of a former copy may be due.
         let guard = lock_disk(&self.context.node, disk.id).await;
         if !self.context.options.dry_run {

@@ -70,13 +70,7 @@ pub(super) async fn rebalance(context: &Context, before: Arc<ClusterState>) -> O
     }
     let has_work = forecast_moves(context, &context.manager().await?, &before).await?;
     context.set_changed(has_work);
-    let begin = |edit: &mut Edit<'_>| {
-        if has_work {
-            edit.require_review_level();
-        }
-        Ok(())
-    };
-    context.commit(if has_work { Goal::Balanced } else { Goal::Saved }, begin).await?;
+    context.commit(if has_work { Goal::Balanced } else { Goal::Saved }, |_| Ok(())).await?;
     crash_point("command:planned");
     if let Some(id) = context.record().filter(|_| has_work) {
         let waiter = Waiter { node: &context.node, out: &context.out, name: "", before: Arc::clone(&before) };

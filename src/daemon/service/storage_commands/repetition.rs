@@ -59,7 +59,6 @@ pub(super) fn submission(
         expected_volume: volume.zip(options.volume_id).map(|(name, id)| (name.into(), id.0)),
         expected_snapshot: snapshot.map(|((volume, name), id)| (volume.into(), name.into(), id.0)),
         needs_data: needs_data(action),
-        needs_record: options.no_wait,
         received_by: (!caller.is_local).then(|| node.name().to_owned()),
     })
 }

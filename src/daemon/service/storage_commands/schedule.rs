@@ -9,7 +9,6 @@ use shimai_cluster::catalog::{self, CatalogError, Edit, Goal, Schedule, Schedule
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
 use shimai_io::date;
-use shimai_manager::SupportedLevel;
 
 use super::context::Context;
 use super::conversion::stored_job;
@@ -52,10 +51,6 @@ pub(super) async fn set(context: &Context, state: &ClusterState, request: &SetSc
         state.catalog().volume(&volume)?.schedule(&id).is_some_and(|old| trial::must_be_repeated(old, &planned));
     if let Some(directory) = settings.directory.as_ref().or(planned.directory.as_ref().filter(|_| needs_trial)) {
         let manager = context.manager().await?;
-        // A member before 0.3.0 would take a URL for a path.
-        if !directory.starts_with('/') {
-            manager.check_safety_level().await?;
-        }
         if context.options.dry_run {
             trial::check_volume_mounts(state.catalog(), &volume, directory)?;
             context.warn(Warning::BackupTrialSkipped { location: directory.clone() });
@@ -64,14 +59,9 @@ pub(super) async fn set(context: &Context, state: &ClusterState, request: &SetSc
             warnings.into_iter().for_each(|warning| context.warn(warning));
         }
     }
-    let mut level = SupportedLevel::default();
     if request.job == Job::Snapshot && !(exists && settings.with.is_empty()) {
-        level = forecast_snapshots(context, state, std::iter::once(&volume).chain(&planned.with)).await?;
+        forecast_snapshots(context, state, std::iter::once(&volume).chain(&planned.with)).await?;
     }
-    let plan = |edit: &mut Edit<'_>| {
-        level.require(edit);
-        plan(edit)
-    };
     let (existed, schedule) = context.commit(Goal::Saved, plan).await?;
     let job = id.to_string();
     context.note(match (existed, context.has_changed()) {
@@ -107,22 +97,22 @@ async fn has_no_backups(context: &Context, state: &ClusterState, request: &SetSc
     }
 }
 
-/// Says what the snapshots of a schedule will store, and returns the catalog level that this needs.
+/// Says what the snapshots of a schedule will store.
 async fn forecast_snapshots(
     context: &Context,
     state: &ClusterState,
     volumes: impl Iterator<Item = &String> + Send,
-) -> Result<SupportedLevel, CatalogError> {
+) -> Result<(), CatalogError> {
     let manager = context.manager().await?;
     let forecast = Forecast::of(&manager, volumes).await;
     forecast.tell(context);
-    let Forecast { level, copying, pools, .. } = forecast;
+    let Forecast { copying, pools, .. } = forecast;
     for (name, nodes) in copying {
         let mut volume = state.catalog().volume(&name)?.clone();
         volume.copies.retain(|node, _| nodes.contains(node));
         of_snapshot_cost(&name, &volume, &pools).into_iter().for_each(|it| context.warn(it));
     }
-    Ok(level)
+    Ok(())
 }
 
 /// A network caller can delete a volume, so it must not be able to delete the backups too.

@@ -6,26 +6,18 @@ use shimai_cluster::catalog::{self, CatalogError, Edit, Goal};
 
 use super::context::Context;
 use super::snapshot_costs::{Forecast, note_stored, warn_of_kept_space};
-use crate::storage::snapshots::{are_layers_allowed, update_exports, wait_until_finished};
+use crate::storage::snapshots::{update_exports, wait_until_finished};
 
 /// Takes a snapshot, and returns when each node that has it exports it.
 pub(super) async fn create(context: &Context, request: &CreateSnapshot) -> Result<(), CatalogError> {
     let CreateSnapshot { volume, snapshot: name, labels, with, .. } = request;
-    let manager = context.manager().await?;
-    let forecast = match context.options.dry_run || !are_layers_allowed(&manager.consensus().latest()) {
-        true => Forecast::of(&manager, std::iter::once(volume).chain(with)).await,
-        false => Forecast::default(),
-    };
-    drop(manager);
     if context.options.dry_run {
-        forecast.tell(context);
+        Forecast::of(&context.manager().await?, std::iter::once(volume).chain(with)).await.tell(context);
     }
     let plan = |edit: &mut Edit<'_>| {
-        forecast.level.require(edit);
         let ids = catalog::request_snapshots(edit, volume, with, name, None)?;
         ids.iter().try_for_each(|(volume, _)| catalog::change_labels(edit, volume, Some(name), labels))?;
         for (volume, _) in ids.iter().filter(|_| request.for_backup) {
-            edit.require_members_level();
             edit.volume(volume)?.snapshots.entry(name.clone()).and_modify(|it| it.is_for_backup = true);
         }
         Ok(ids)

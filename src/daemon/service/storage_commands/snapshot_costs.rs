@@ -7,19 +7,17 @@ use shimai_api::view::PoolView;
 use shimai_api::{Note, Warning};
 use shimai_cluster::catalog::{self, DiskId, Snapshot, Volume};
 use shimai_io::task::boxed;
-use shimai_manager::{Manager, SupportedLevel};
+use shimai_manager::Manager;
 use shimai_watch::storage_view;
 use tokio::task::JoinSet;
 
 use super::context::Context;
 use crate::service::views::add_usage;
-use crate::storage::snapshots::{Cost, Shortage, are_layers_allowed};
+use crate::storage::snapshots::{Cost, Shortage};
 
 /// What the next snapshots of some volumes will store.
 #[derive(Default)]
 pub(super) struct Forecast {
-    /// The level that the change must require.
-    pub(super) level: SupportedLevel,
     notes: Vec<Note>,
     warnings: Vec<Warning>,
     /// The pools, with their usage.
@@ -31,24 +29,19 @@ pub(super) struct Forecast {
 impl Forecast {
     pub(super) async fn of(manager: &Arc<Manager>, volumes: impl Iterator<Item = &String>) -> Self {
         let state = manager.consensus().latest();
-        let level = manager.supported_level().await;
         let mut forecast = Self { pools: storage_view::of(&state).pools, ..Self::default() };
         add_usage(manager, &mut forecast.pools).await;
         for (name, volume) in volumes.filter_map(|name| state.catalog().volumes.get_key_value(name)) {
             let mut copying = Vec::from_iter(volume.copies.keys().cloned());
-            let asked = copying.iter().filter(|node| level.has_layers() && catalog::is_online(&state, node));
+            let asked = copying.iter().filter(|node| catalog::is_online(&state, node));
             let mut costs = ask(manager, name, asked.map(|node| (node, None))).await;
-            copying.retain(|node| match costs.get(node) {
-                Some(cost) => matches!(cost, Cost::Copy { begins_chain: false, .. }),
-                None => !level.has_layers(),
-            });
+            copying.retain(|node| matches!(costs.get(node), Some(Cost::Copy { begins_chain: false, .. })));
             let shortages =
                 costs.iter().filter_map(|(node, cost)| may_not_fit(&forecast.pools, (name, volume), node, cost));
             forecast.warnings.extend(shortages);
             costs.retain(|node, _| !copying.contains(node));
             for (since, (nodes, bytes)) in group(costs) {
                 let volume = name.clone();
-                forecast.level = level;
                 forecast.notes.push(match since {
                     Some(since) => Note::NextSnapshotIsLayer { volume, nodes, since, bytes },
                     None => Note::NextSnapshotIsCopy { volume, nodes, bytes },
@@ -82,7 +75,7 @@ fn may_not_fit(pools: &[PoolView], (name, volume): (&str, &Volume), node: &str, 
 pub(super) async fn warn_of_kept_space(context: &Context, manager: &Arc<Manager>, volume: &str, name: &str) {
     let state = manager.consensus().latest();
     let snapshot = state.catalog().volumes.get(volume).and_then(|volume| volume.snapshots.get(name));
-    let Some(snapshot) = snapshot.filter(|_| are_layers_allowed(&state)) else { return };
+    let Some(snapshot) = snapshot else { return };
     let mut calls = JoinSet::new();
     for (node, part) in snapshot.parts.iter().filter(|(node, _)| catalog::is_online(&state, node)) {
         let (manager, node, disk) = (Arc::clone(manager), node.clone(), part.disk.clone());

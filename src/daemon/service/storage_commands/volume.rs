@@ -11,7 +11,7 @@ use shimai_cluster::catalog::{
 };
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
-use shimai_manager::{Manager, SupportedLevel};
+use shimai_manager::Manager;
 
 use super::context::Context;
 use super::conversion::{new_copy, new_volume};
@@ -139,8 +139,7 @@ impl<'a> Run<'a> {
         let without_growth = self.choose_file_system(&mut request, origin).await;
         let request = &request;
         // A clone has the options of its source.
-        let is_default = wanted.source.is_none() && !wanted.options.contains_key(definition::CHECKSUMS);
-        let gets_checksums = is_default && self.manager.supports_safety_level().await;
+        let gets_checksums = wanted.source.is_none() && !wanted.options.contains_key(definition::CHECKSUMS);
         let checked = |edit: &Edit<'_>| {
             let mut volume = catalog::check_new_volume(edit, request, origin)?;
             if gets_checksums {
@@ -168,23 +167,14 @@ impl<'a> Run<'a> {
             import: import.clone(),
             ..RestoreIntent::default()
         });
-        // The first volume of a new cluster is often a restored one.
-        let level = if intent.is_some() { self.manager.supported_level().await } else { SupportedLevel::default() };
         let plan = |edit: &mut Edit<'_>| {
             let mut volume = checked(edit)?;
             if wanted.awaits_restore {
                 catalog::await_restore(edit, &mut volume);
             }
-            if let Some(intent) = &intent {
-                level.require(edit);
-                if import.is_some() {
-                    // Only the intent tells an import from a restore, and the Primary may be any member.
-                    edit.require_review_level();
-                }
-                catalog::store_restore_intent(edit, &mut volume, intent.clone());
-            }
+            volume.restore_intent = intent.clone().map(|intent| RestoreIntent { is_new_volume: true, ..intent });
             catalog::plan_create(edit, request, origin, volume, &offers)?;
-            let is_unforced_clone = wanted.source.is_some() && !wanted.force && edit.has_safety_level();
+            let is_unforced_clone = wanted.source.is_some() && !wanted.force;
             edit.volume(name)?.operation.iter_mut().for_each(|it| it.needs_no_clients = is_unforced_clone);
             catalog::change_labels(edit, name, None, &wanted.labels)?;
             Ok(resync_targets(edit.volume(name)?))
@@ -195,9 +185,6 @@ impl<'a> Run<'a> {
         let volume = state.catalog().volume(name)?;
         let nodes = volume.copies.keys().cloned().collect();
         self.context.note(Note::VolumeCreated { volume: name.into(), size: volume.size, nodes });
-        if is_default && !gets_checksums {
-            self.context.note(Note::ChecksumsUnsupported { volume: name.into() });
-        }
         if volume.copies.len() == 1 {
             self.context.warn(Warning::SingleCopy { volume: name.into() });
         }
@@ -316,11 +303,6 @@ impl<'a> Run<'a> {
             let rebuilds = volume.rebuild_after_seconds.is_some();
             if volume.has_automatic_checksum_disk() {
                 edit.require_safe_defaults_level();
-            } else if volume.has_safety_level_option() {
-                edit.require_safety_level();
-            }
-            if rebuilds {
-                edit.require_copies_level();
             }
             services::plan(edit, request)?;
             let is_off = edit.volume(name)?.rebuild_after_seconds >= Some(Volume::NO_REBUILD_SECONDS);
@@ -509,9 +491,9 @@ impl<'a> Run<'a> {
             return Err(CatalogError::new(format!("the volume {name} was deleted in the meantime"))
                 .with_kind(ErrorKind::NotFound));
         }
-        let (planned, needs_no_clients) = (plan(edit)?, !is_forced && edit.has_safety_level());
+        let planned = plan(edit)?;
         if let Some(operation) = edit.catalog.volumes.get_mut(name).and_then(|volume| volume.operation.as_mut()) {
-            operation.needs_no_clients = needs_no_clients;
+            operation.needs_no_clients = !is_forced;
         }
         Ok(planned)
     }

@@ -6,8 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
-use shimai_cluster::catalog::{self, CatalogError, Edit, MEMBERS_LEVEL, NewSession, SessionRefusal, Volume};
-use shimai_cluster::state::ClusterState;
+use shimai_cluster::catalog::{self, CatalogError, Edit, NewSession, SessionRefusal, Volume};
 use shimai_engine::{ClientRegistry, ExportConnection, SessionGuard};
 use shimai_io::task::spawn;
 use tokio::time::timeout;
@@ -49,12 +48,9 @@ pub(super) async fn admit(
     let parts = node.upgrade().and_then(|node| node.try_manager().zip(clients::registry(&node, name)));
     let (manager, registry) = parts.ok_or(AdmissionError::Stopping)?;
     let (state, session, name) = (manager.consensus().latest(), clients::session_of(connection), name.to_owned());
-    if state.required_level() < MEMBERS_LEVEL {
-        return Ok(SessionGuard::new(registry, session.record.id));
-    }
-    let is_new_writer = record(&state, &name, &mut state.catalog().volume(&name)?.clone(), &session, &registry)?;
+    let is_new_writer = record(&name, &mut state.catalog().volume(&name)?.clone(), &session, &registry)?;
     let guard = SessionGuard::new(Arc::clone(&registry), session.record.id);
-    let change = move |edit: &mut Edit<'_>| Ok(record(edit.state, &name, edit.volume(&name)?, &session, &registry));
+    let change = move |edit: &mut Edit<'_>| Ok(record(&name, edit.volume(&name)?, &session, &registry));
     if is_new_writer {
         // The task owns the guard, so that the end of an abandoned negotiation is recorded after its beginning.
         let commit = spawn(async move { Ok(manager.update_catalog(change).await?.map(|_| guard)?) });
@@ -69,7 +65,6 @@ pub(super) async fn admit(
 
 /// Adds a session after removing those that have just ended, which would keep it out. Returns whether it is a new writer.
 fn record(
-    state: &ClusterState,
     name: &str,
     volume: &mut Volume,
     session: &NewSession,
@@ -77,7 +72,7 @@ fn record(
 ) -> Result<bool, SessionRefusal> {
     let open: Vec<u64> = registry.export_connections().iter().map(|it| it.peer.session).collect();
     registry.session_ends().iter().for_each(|end| catalog::end_session(volume, end.session, end.has_written, &open));
-    catalog::make_room(state, volume, session, &open);
+    catalog::make_room(volume, session, &open);
     let is_new_writer = catalog::begin_session(name, volume, session, &open)?;
     volume.clients = catalog::updated_clients(&volume.clients, &[], &Vec::from_iter(catalog::session_clients(volume)));
     Ok(is_new_writer)

@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use shimai_cluster::catalog::{self, MEMBERS_LEVEL};
+use shimai_cluster::catalog;
 use shimai_engine::shared_port::{RemoteClient, serve_forwarded};
 use shimai_engine::{ExportPeer, fingerprint};
 use shimai_io::task::spawn;
@@ -60,7 +60,7 @@ struct ForwardedClient {
 pub(super) async fn is_remote(node: &Weak<Node>, name: &str, peer: &ExportPeer) -> Option<bool> {
     let (node, fingerprint) = (node.upgrade()?, fingerprint(&peer.certificate));
     let mut states = node.try_manager()?.consensus().state();
-    let state = Some(states.current()).filter(|state| state.required_level() >= MEMBERS_LEVEL)?;
+    let state = states.current();
     state.catalog().volumes.get(name)?.exports.values().find(|export| export.fingerprint == fingerprint)?;
     let state =
         timeout(PRIMARY_TIMEOUT, states.wait_for(|state| catalog::route(state, name).is_some())).await.ok()?.ok()?;

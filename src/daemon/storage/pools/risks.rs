@@ -166,7 +166,7 @@ pub(crate) async fn harms(manager: &Manager, pool: &str, kind: PoolKind, node: &
 }
 
 /// Asks the online nodes about the pools for which `is_selected(pool, node)` holds. Returns each risk with its pool and its node.
-/// A node that does not reply, or runs release 0.2.0, adds none.
+/// A node that does not reply adds none.
 async fn inspect_all(manager: &Arc<Manager>, is_selected: impl Fn(&str, &str) -> bool) -> Vec<(Risk, String, String)> {
     let (state, mut calls) = (manager.consensus().latest(), JoinSet::new());
     for pool in state.catalog().pools.keys().map(String::as_str).chain([DEFAULT_POOL]) {

@@ -34,7 +34,7 @@ pub(crate) enum SetupAction {
     SetUp,
     /// Removes a directory's marker.
     Release,
-    /// Looks for risks. Release 0.2.0 refuses it.
+    /// Looks for risks.
     Inspect,
 }
 

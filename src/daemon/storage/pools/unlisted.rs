@@ -14,7 +14,7 @@ use super::{Backend, PoolError, PoolStorage, failed};
 use crate::host::member_calls::{self, AskError};
 use crate::storage::node::Node;
 
-/// The topic of the member call. The question is the pool's name. Releases up to 0.4.0 refuse it.
+/// The topic of the member call. The question is the pool's name.
 pub(crate) const TOPIC: &str = "pool-unlisted-disks";
 
 /// The most paths in a reply, which must stay short.

@@ -24,7 +24,7 @@ pub(crate) async fn send_identity(node: &Node, name: &str, out: &ReplySink) -> R
     {
         identity.is_being_restored |= volume.restore.is_some();
         if identity.freshness == Freshness::Current {
-            identity.registered_backup = catalog::registered_backup(&state, volume);
+            identity.registered_backup = Some(volume.registered_backup);
         }
         let encrypting = volume.all_schedules().filter(|(_, it)| !it.recipients.is_empty());
         identity.scheduled_recipients =

@@ -75,7 +75,7 @@ async fn register_backup(node: &Node, name: &str, series: Option<u64>, checkpoin
 async fn record_backup(node: &Node, backup: &BackupSummary) -> Result<(), CatalogError> {
     let manager = membership::manager(node).await?;
     manager.current_state().ok_or_else(|| CatalogError::new("this node has no quorum"))?;
-    let (Some(id), true) = (backup.volume_id, manager.supports_safety_level().await) else { return Ok(()) };
+    let Some(id) = backup.volume_id else { return Ok(()) };
     let record = |edit: &mut Edit<'_>| {
         catalog::record_backup(edit, id, backup.checkpoint, node.name(), &backup.location);
         Ok(())
@@ -119,9 +119,6 @@ async fn check(node: &Node, name: &str, backup: &BackupSummary, reply: &mut Step
 /// Why a restore could not keep the data that it replaces in a snapshot.
 pub(crate) async fn snapshot_obstacle(manager: &Arc<Manager>, state: &ClusterState, name: &str) -> Option<String> {
     let volume = state.catalog().volumes.get(name)?;
-    if !manager.supports_safety_level().await {
-        return Some("not all members are known to run release 0.3.0".into());
-    }
     // An earlier attempt has replaced the data already.
     if volume.restore.as_ref().is_some_and(|it| it.stage != catalog::RestoreStage::Saving) {
         return None;
@@ -146,11 +143,7 @@ async fn begin(
         return Err(CatalogError::new(format!("{name} is being restored; try again when that has finished")).into());
     }
     if let Some(manager) = manager_of(node, name) {
-        let can_record = manager.supports_safety_level().await;
         let begin = |edit: &mut Edit<'_>| {
-            if can_record {
-                edit.require_safety_level();
-            }
             let volume = edit.catalog.volume(name)?;
             let is_new = volume.restore.as_ref().is_some_and(|it| it.is_new_volume);
             if backup.new_volume.is_some_and(|id| id != volume.id || !is_new) {
@@ -160,10 +153,9 @@ async fn begin(
             catalog::record_restore_kind(edit, name, import.clone());
             Ok(id)
         };
-        if let Some(id) = manager.update_catalog(begin).await? {
-            clients::apply_rules(node, &manager, Some(name));
-            return Ok(Some(id));
-        }
+        let id = manager.update_catalog(begin).await?;
+        clients::apply_rules(node, &manager, Some(name));
+        return Ok(Some(id));
     }
     marker::begin(node, name, &backup.location).await.map(|()| None)
 }

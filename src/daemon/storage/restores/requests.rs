@@ -126,7 +126,7 @@ fn former_names(node: &Node, name: &str) -> Option<FormerNames> {
 
 fn registrations(node: &Node, name: &str) -> Option<Registrations> {
     let state = node.try_manager()?.consensus().latest();
-    let series = catalog::backup_series(&state, state.catalog().volumes.get(name)?)?;
+    let series = catalog::backup_series(state.catalog().volumes.get(name)?);
     Some(Registrations { of_unknown_series: series.of_unknown_series, by_series: series.highest.into_iter().collect() })
 }
 
@@ -183,11 +183,8 @@ impl Hold {
     async fn take(&self) -> Result<(), CatalogError> {
         let node = self.node.upgrade().ok_or(RequestError::Interrupted)?;
         let manager = membership::manager(&node).await?;
-        let level = manager.supported_level().await;
-        let hold = |edit: &mut Edit<'_>| {
-            level.require(edit);
-            catalog::hold_snapshot(edit, &self.volume, &self.snapshot, node.name(), self.id)
-        };
+        let hold =
+            |edit: &mut Edit<'_>| catalog::hold_snapshot(edit, &self.volume, &self.snapshot, node.name(), self.id);
         manager.update_catalog(hold).await
     }
 

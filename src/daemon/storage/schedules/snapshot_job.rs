@@ -130,12 +130,7 @@ async fn delete_old_snapshots(
     pools: &[PoolChange],
 ) -> Result<(), RequestError> {
     let manager = membership::manager(node).await?;
-    let is_out_of_order = retention.is_out_of_order(manager.consensus().latest().catalog());
-    let corrects_order = is_out_of_order && manager.supports_safety_level().await;
     let expired = manager.update_catalog(|edit| {
-        if corrects_order {
-            retention.correct_order(edit);
-        }
         retention.delete_expired(edit);
         Ok(())
     });

@@ -1,7 +1,7 @@
 //! Tries the location of a backup schedule on each node with a copy, because any of them may run the backup.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use shimai_api::Warning;
@@ -9,15 +9,13 @@ use shimai_backup::Job;
 use shimai_cluster::catalog::{self, Catalog, CatalogError, Schedule};
 use shimai_manager::Manager;
 
-use crate::host::member_calls::{AskError, ask};
+use crate::host::member_calls::ask;
 use crate::host::reply_sink::ReplySink;
 use crate::storage::backups::{self, Finished};
 use crate::storage::node::Node;
 
 /// The topic of the member call for a trial. The question is a [`Job`].
 pub(crate) const TOPIC: &str = "backup-trial";
-/// The topic that members up to 0.3.0 know. The question is the location, which they only list, and the reply is empty.
-pub(crate) const RELEASED_TOPIC: &str = "backup-directory";
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a trial may make no progress.
 const STALL_SECONDS: u64 = 15;
@@ -42,11 +40,11 @@ pub(crate) async fn run_on_copies(
     let mut job = Job { resource: volume.into(), directory: directory.into(), keep, has_checks, ..Job::default() };
     let (mut warnings, mut mounts, mut lines) = (Vec::new(), Vec::new(), BTreeSet::new());
     for node in state.catalog().volume(volume)?.copies.keys() {
-        let finished = if catalog::is_online(&state, node) { run_on(manager, node, &job).await? } else { None };
-        let Some(Finished { summary, mount_point, .. }) = finished else {
+        if !catalog::is_online(&state, node) {
             warnings.push(Warning::BackupLocationUntried { node: node.clone() });
             continue;
-        };
+        }
+        let Finished { summary, mount_point, .. } = run_on(manager, node, &job).await?;
         lines.extend(summary);
         mounts.extend(mount_point.map(|path| (node, path)));
     }
@@ -60,12 +58,8 @@ pub(crate) async fn run_on_copies(
     Ok(warnings)
 }
 
-/// Returns `None` if the node's release can only list the location.
-async fn run_on(manager: &Manager, node: &str, job: &Job) -> Result<Option<Finished>, CatalogError> {
-    let reply = match ask(manager, node, TOPIC, job, CALL_TIMEOUT).await {
-        Err(AskError::Unsupported { .. }) => ask(manager, node, RELEASED_TOPIC, &job.directory, CALL_TIMEOUT).await,
-        reply => reply,
-    };
+async fn run_on(manager: &Manager, node: &str, job: &Job) -> Result<Finished, CatalogError> {
+    let reply = ask(manager, node, TOPIC, job, CALL_TIMEOUT).await;
     let volume = &job.resource;
     reply.map_err(|why| {
         CatalogError::new(format!("cannot schedule backups of {volume} on {node}: {why}")).with_kind(why.kind())
@@ -92,11 +86,6 @@ pub(crate) async fn run_here(node: &Node, job: Job) -> Result<Finished, CatalogE
     let job = Job { is_trial: true, stall_seconds: Some(STALL_SECONDS), ..job };
     let finished = backups::take(node, &job, &ReplySink::discarding()).await;
     finished.map_err(|error| CatalogError::new(error.to_string()).with_kind(error.kind()))
-}
-
-/// This node's reply to [`RELEASED_TOPIC`].
-pub(crate) async fn run_for_released(node: &Node, directory: PathBuf) -> Result<(), CatalogError> {
-    run_here(node, Job { directory, ..Job::default() }).await.map(drop)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use shimai_checksums::{Entry, ZERO_CRC, block_crc};
-use shimai_cluster::catalog::{Disk, SAFETY_LEVEL};
+use shimai_cluster::catalog::Disk;
 use shimai_engine::offline::{DiskImage, Entries, NewTable};
 use shimai_model::units::BLOCK_BYTES;
 
@@ -67,10 +67,6 @@ fn mark_placeholders(entries: &mut Entries, blocks: &Range<u64>, placeholders: &
 impl SnapshotChecksums {
     /// Returns `None` if the snapshot to which `part` belongs was taken without checksums.
     pub(crate) fn of(node: &Arc<Node>, part: &Disk, gives_up_lost: bool) -> Result<Option<Self>, TransferError> {
-        // Below that level no volume has checksums, and a member may not know the question.
-        if node.try_manager().is_some_and(|it| it.consensus().latest().required_level() < SAFETY_LEVEL) {
-            return Ok(None);
-        }
         let mut parts = PartReader::new(node, part)?;
         let has_table = parts.entries(0..1, gives_up_lost)? != NO_TABLE;
         Ok(has_table.then(|| Self { node: Arc::clone(node), part: part.clone(), parts, gives_up_lost }))

@@ -65,7 +65,7 @@ pub(crate) use self::exports::Exported;
 pub(crate) use self::fetch::Download;
 pub(crate) use self::freeze::BackupFreeze;
 pub(crate) use self::healing::heal_all_parts;
-pub(crate) use self::parents::{are_layers_allowed, need_of, pinned_parts};
+pub(crate) use self::parents::{need_of, pinned_parts};
 pub(crate) use self::reconciler::keep_parts;
 pub(crate) use self::resync::{resync_hook, resync_problem};
 pub(crate) use self::scrub_records::{bad_blocks_by_snapshot, damaged_snapshots, healing_warnings};
@@ -126,15 +126,15 @@ pub(crate) enum Question {
     Prepare { volume: String, disk: DiskId, version: u64 },
     /// Writes are paused: keep the data as it is.
     Capture { disk: DiskId },
-    /// Writes are paused: create the checkpoint of this part's snapshot, and reply with its date. It needs catalog level 4.
+    /// Writes are paused: create the checkpoint of this part's snapshot, and reply with its date.
     Checkpoint { volume: String, disk: DiskId },
     /// The reply comes when all parties have arrived at the barrier.
     Arrive(barrier::Arrival),
     /// Freeze the file system until `node` has created a checkpoint. The reply says whether it was frozen.
     Freeze { volume: String, node: String, id: u64 },
-    /// Flush the device of the migratable attachment `id`. Members up to 0.3.0 have no such device.
+    /// Flush the device of the migratable attachment `id`.
     FlushDevice { volume: String, id: u64 },
-    /// Check and heal a ready part from this block on. Release 0.3.0 refuses this question and the next.
+    /// Check and heal a ready part from this block on.
     CheckPart { check: PartCheck, first: u64 },
     /// The reply is this block of a disk that has a tombstone.
     ReadSpare { disk: DiskId, block: u64 },
@@ -142,21 +142,21 @@ pub(crate) enum Question {
     Progress { disk: DiskId },
     /// Update the exports. The reply is their URIs by snapshot name.
     Export { volume: String, version: u64 },
-    /// The reply is the chunk of a ready part at this offset, in binary. Only members of catalog level 3 are asked.
+    /// The reply is the chunk of a ready part at this offset, in binary.
     Read { volume: String, disk: DiskId, offset: u64 },
-    /// The reply is the byte 1 if a ready part has a bad sector in the block at this offset. Members up to 0.3.0 refuse it.
+    /// The reply is the byte 1 if a ready part has a bad sector in the block at this offset.
     IsUnreadable { volume: String, disk: DiskId, offset: u64 },
-    /// The reply has the checksums of these blocks of a ready part, in binary. It also needs catalog level 3.
+    /// The reply has the checksums of these blocks of a ready part, in binary.
     Checksums { volume: String, disk: DiskId, blocks: std::ops::Range<u64> },
     /// The reply says whether a ready part has lost checksums of these blocks. Members up to 0.5.0 refuse it.
     TableState { volume: String, disk: DiskId, blocks: std::ops::Range<u64> },
-    /// Check and heal a ready part for a short time, from this block on. Members up to 0.3.0 refuse it as unsupported.
+    /// Check and heal a ready part for a short time, from this block on.
     Verify { volume: String, disk: DiskId, block: u64 },
-    /// The reply is the [`Condition`] of a part. With `scrubs`, an unread one is scrubbed now. Members up to 0.3.0 refuse it.
+    /// The reply is the [`Condition`] of a part. With `scrubs`, an unread one is scrubbed now.
     Condition { volume: String, disk: DiskId, version: u64, scrubs: bool },
-    /// The reply is the [`Cost`] of a ready part, or of the next snapshot. Members up to 0.4.0 refuse it.
+    /// The reply is the [`Cost`] of a ready part, or of the next snapshot.
     Cost { volume: String, part: Option<DiskId>, version: u64 },
-    /// The reply is the [`Shortage`] that delays the removal of a part, if any. Members up to 0.4.0 refuse it.
+    /// The reply is the [`Shortage`] that delays the removal of a part, if any.
     Shortage { part: catalog::Disk, version: u64 },
 }
 

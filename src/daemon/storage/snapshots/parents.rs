@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use shimai_cluster::catalog::{self, Disk, DiskId, REVIEW_LEVEL};
+use shimai_cluster::catalog::{self, Disk, DiskId};
 use shimai_cluster::state::ClusterState;
 use shimai_engine::offline::read_found_metadata;
 use shimai_snapshot_chain::{Chain, Need};
@@ -17,11 +17,6 @@ use super::scrub_records;
 use super::transfer::snapshots_of;
 use crate::storage::node::Node;
 use crate::storage::pools::PoolStorage;
-
-/// Whether every member can read layers. Older releases cannot be members from that level on.
-pub(crate) fn are_layers_allowed(state: &ClusterState) -> bool {
-    state.required_level() >= REVIEW_LEVEL
-}
 
 /// Keeps a part from being removed, or merged into another.
 pub(super) struct Pin(Arc<Node>, DiskId);

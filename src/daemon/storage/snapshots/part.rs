@@ -138,7 +138,6 @@ struct PartTask {
     origin: Disk,
     disk: Disk,
     bytes: u64,
-    may_be_layer: bool,
 }
 
 impl PartTask {
@@ -154,7 +153,6 @@ impl PartTask {
             running: node.find(&volume).ok_or(SnapshotError::NotRunning)?,
             pool: PoolStorage::open(node.state_dir(), state.catalog(), disk.pool.as_deref().unwrap_or_default())?,
             bytes: snapshot.size,
-            may_be_layer: parents::are_layers_allowed(&state),
             volume,
             origin,
             disk,
@@ -265,7 +263,7 @@ impl PartTask {
     }
 
     async fn choose_parent(&self, node: &Arc<Node>) -> Result<Option<Parent>, SnapshotError> {
-        if !(self.may_be_layer && self.pool.may_have_layers()) {
+        if !self.pool.may_have_layers() {
             return Ok(None);
         }
         let has_table = self.has_table().await?;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use shimai_cluster::catalog::{self, Disk, DiskId, Edit, PartChange, PartPresence, Snapshot, Volume};
+use shimai_cluster::catalog::{self, Disk, DiskId, Edit, PartPresence, Snapshot, Volume};
 use shimai_cluster::reconciler::{Duty, Outcome};
 use shimai_cluster::state::ClusterState;
 use shimai_io::task::spawn_blocking;
@@ -68,7 +68,7 @@ impl PartsTask {
             spawn_blocking(move || find_disks(&node, &shared, &shared.catalog().volumes[&name])).await.ok()?;
         let changes = catalog::due_part_changes(&state, &self.name, self.node.name(), &presence);
         if !changes.is_empty() {
-            return self.commit_changes(&changes, &presence).await;
+            return self.commit_changes(&presence).await;
         }
         let incoming = incoming_disks(volume, self.node.name());
         self.attempts.retain(|id, _| incoming.iter().any(|(_, disk)| disk.id == *id));
@@ -87,19 +87,10 @@ impl PartsTask {
     }
 
     /// A committed change wakes the task again at once.
-    async fn commit_changes(&self, changes: &[(String, PartChange)], presence: &PartPresence) -> Option<Duration> {
+    async fn commit_changes(&self, presence: &PartPresence) -> Option<Duration> {
         let (manager, volume) = (self.manager.upgrade()?, &self.name);
-        let demanding = changes.iter().find(|(_, change)| change.needs_safety_level());
-        let raises_level = demanding.is_some() && manager.supports_safety_level().await;
-        self.set_problem(demanding.filter(|_| !raises_level).map(|(snapshot, _)| {
-            format!(
-                "the snapshot {volume}@{snapshot} is missing on a node, and is copied there when every member is online with shimai 0.3.0 or later"
-            )
-        }));
+        self.set_problem(None);
         let change = |edit: &mut Edit<'_>| {
-            if raises_level {
-                edit.require_safety_level();
-            }
             catalog::change_parts(edit, volume, self.node.name(), presence);
             Ok(())
         };

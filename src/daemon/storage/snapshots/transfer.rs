@@ -213,7 +213,6 @@ impl Transfer<'_> {
             disk: self.disk.clone(),
             size: snapshot.size,
             base,
-            may_be_layer: parents::are_layers_allowed(&state),
             _busy: busy,
         };
         let (queue, chunks) = mpsc::channel(QUEUE_MAX);
@@ -246,7 +245,6 @@ struct Target {
     size: u64,
     /// A part with which the disk can share blocks.
     base: Option<Disk>,
-    may_be_layer: bool,
     _busy: BusyMark,
 }
 
@@ -261,7 +259,6 @@ impl Target {
             checksums = SnapshotChecksums::of(&self.node, &self.disk, false)?;
         }
         if first.is_some()
-            && self.may_be_layer
             && !usage.has_fast_snapshots
             && let Some(parent) = parents::choose(&self.node, &self.pool, &self.disk, checksums.is_some())
         {

@@ -20,7 +20,7 @@ use super::exports::ready_parts;
 use super::scrub::{self, Checked, STEP_BLOCKS, STEP_TIMEOUT};
 use super::transfer::TransferError;
 use super::{Question, SnapshotError, ask_online, healing, scrub_records};
-use crate::host::member_calls::{AskError, reply};
+use crate::host::member_calls::reply;
 use crate::host::reply_sink::ReplySink;
 use crate::storage::node::Node;
 
@@ -114,8 +114,7 @@ fn describe(target: &str, node: &str, result: Result<StepReply, SnapshotError>) 
     let StepReply { healed, outcome } = match result {
         Ok(step) => step,
         Err(why) => {
-            let is_absent =
-                matches!(why, SnapshotError::Offline { .. } | SnapshotError::Call(AskError::Unsupported { .. }));
+            let is_absent = matches!(why, SnapshotError::Offline { .. });
             return (format!("{target} on {node} was not verified: {why}"), !is_absent);
         }
     };

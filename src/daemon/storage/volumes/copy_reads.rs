@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{VolumeError, blocking};
 use crate::storage::node::Node;
 
-/// The topic of a [`CopyRead`]. Members up to 0.3.0 refuse it.
+/// The topic of a [`CopyRead`].
 pub(crate) const TOPIC: &str = "volume-read";
 
 /// How long a reply waits for the result.

@@ -10,9 +10,8 @@ use shimai_io::watched::Watched;
 
 use super::VolumeError;
 use super::reconciler::VolumeTask;
-use crate::host::member_calls::AskError;
 use crate::storage::probe::node_list;
-use crate::storage::snapshots::{PartCheck, SnapshotError, TransferError};
+use crate::storage::snapshots::{PartCheck, TransferError};
 
 /// The snapshot from which a disk is built.
 struct Origin<'a> {
@@ -102,8 +101,6 @@ async fn has_damage(
         match check.run(&task.manager, node, &is_wanted).await {
             // The build reports the end of its operation.
             Ok(damage) => return Ok(damage.is_some_and(|damage| damage.blocks > 0)),
-            // A node of release 0.3.0 cannot check a part.
-            Err(SnapshotError::Call(AskError::Unsupported { .. })) => return Ok(false),
             Err(why) => {
                 failure = VolumeError::SourceUnread { snapshot: check.snapshot.clone(), why: Box::new(why) };
             }

@@ -389,7 +389,7 @@ async fn resize(node: &Node, state: &ClusterState, name: &str, size: u64) -> Res
     // Such a copy has room for the new size when it connects again.
     let is_left_out = |node: &str| {
         let is_lost = !catalog::is_online(state, node) && !catalog::is_in_sync(state, name, node);
-        volume.is_unprepared(node) || is_lost && state.required_level() >= catalog::SAFETY_LEVEL
+        volume.is_unprepared(node) || is_lost
     };
     let takes_part = |node: &str| volume.copies.contains_key(node) && !is_left_out(node);
     let (running, bytes) = serving(node, name).await?;
@@ -399,7 +399,7 @@ async fn resize(node: &Node, state: &ClusterState, name: &str, size: u64) -> Res
         if let Some(peer) = peers.iter().find(is_awaited) {
             return Err(VolumeError::CopyDisconnected { name: name.to_owned(), peer: peer.name.clone() }.into());
         }
-        // Each copy zeroes the added range. A pair with a node of release 0.2.0 resyncs it instead.
+        // Each copy zeroes the added range.
         let sectors = Some(size / SECTOR_BYTES);
         let assume_peer_has_space = volume.copies.keys().any(|node| is_left_out(node));
         let resize = Command::Resize { volume: 0, sectors, assume_peer_has_space, assume_clean: false, force: false };

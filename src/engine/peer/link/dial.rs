@@ -115,7 +115,7 @@ impl PeerLinks {
     fn routes(&self, peer: usize, now: Instant) -> VecDeque<Route> {
         let Some(addresses) = self.peers.get(peer) else { return VecDeque::new() };
         let mut routes: Vec<Route> = self.paths[peer].choice.ranked(now).into_iter().map(Route::from).collect();
-        // A member of release 0.3.0 accepts only this one.
+        // A peer without further paths accepts only this one.
         let configured = Route { own: addresses.mine.ip(), peer: addresses.peer.ip() };
         if !routes.contains(&configured) {
             routes.push(configured);

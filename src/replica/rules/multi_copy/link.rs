@@ -24,9 +24,12 @@ use crate::volume::Volume;
 const LAG_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Peer {
-    /// True if both ends of the link have multi-copy rules.
+    /// True if both ends of the link have multi-copy rules, with all their features.
     pub(crate) fn has_multi_copy_link(&self) -> bool {
-        self.has_feature(Features::MULTI_COPY) && self.has_extension()
+        [Features::MULTI_COPY, Features::LOG_EXTENTS, Features::COPY_RECOVERY, Features::END_SESSION]
+            .into_iter()
+            .all(|feature| self.has_feature(feature))
+            && self.has_extension()
     }
 
     pub(super) fn is_linked(&self) -> bool {

@@ -4,7 +4,6 @@
 //! packet can reach a later session. In any other case the connection is closed.
 
 use shimai_wire::copy_message::CopyMessage;
-use shimai_wire::framing::Features;
 
 use super::copy::CopyStage;
 use crate::Resource;
@@ -14,8 +13,7 @@ impl Resource {
     /// Ends each session that is synchronized and idle. The period has ended, and no write is pending.
     pub(super) fn end_idle_sessions(&mut self) {
         for peer in self.peers.indices() {
-            let may_end =
-                self.peers[peer].has_feature(Features::END_SESSION) && self.rules.copies().is_synchronized(peer);
+            let may_end = self.peers[peer].has_multi_copy_link() && self.rules.copies().is_synchronized(peer);
             if may_end && self.are_sessions_idle(peer) {
                 self.send_copy_message(VolumeIndex::FIRST, peer, CopyMessage::EndSession);
                 self.with_copies(|copies, cx| copies.end_primary_sessions(cx, peer));

@@ -7,7 +7,6 @@ use shimai_control::copies::VerifyStatus;
 use shimai_model::ids::{CommandId, NodeId, SocketId};
 use shimai_model::mutants::Mutant;
 use shimai_wire::copy_message::CopyMessage;
-use shimai_wire::framing::Features;
 
 use super::context::Context;
 use super::findings::digests_of;
@@ -93,9 +92,8 @@ impl MultiCopyState {
     pub(super) fn send_suspects(&mut self, cx: &mut Context<'_>, volume: VolumeIndex, peer: PeerIndex) {
         let suspects = self.volumes[volume].verify.suspects();
         let sent = &mut self.peers[peer].volumes[volume].sent_suspects;
-        let may_send = cx.peers[peer].has_feature(Features::COPY_RECOVERY)
-            && !suspects.is_lost()
-            && !Mutant::FindingsStayOnPrimary.active();
+        let may_send =
+            cx.peers[peer].has_multi_copy_link() && !suspects.is_lost() && !Mutant::FindingsStayOnPrimary.active();
         if may_send && sent.replace(suspects.version()) != Some(suspects.version()) {
             let message = CopyMessage::Findings { copies: suspects.copies().0, ranges: suspects.ranges().to_vec() };
             cx.send_copy_message(volume, peer, message);

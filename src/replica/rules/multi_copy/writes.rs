@@ -17,7 +17,6 @@ use shimai_model::mutants::Mutant;
 use shimai_model::units::{BLOCK_SECTORS, ExtentIndex, SectorRange};
 use shimai_wire::copy_message::CopyMessage;
 use shimai_wire::extension::Extension;
-use shimai_wire::framing::Features;
 use shimai_wire::packet::DataFlags;
 
 use super::context::Context;
@@ -132,7 +131,7 @@ impl MultiCopyState {
         let (first, last) = range.extents();
         for peer in self.peers.indices() {
             let is_mirrored = self.session(volume, peer).is_some_and(|it| it.first_write().is_some());
-            if is_mirrored && self.is_awaited(peer) && cx.peers[peer].has_feature(Features::LOG_EXTENTS) {
+            if is_mirrored && self.is_awaited(peer) && cx.peers[peer].has_multi_copy_link() {
                 cx.send_copy_message(volume, peer, CopyMessage::LogExtents { extents: first.0..last.0 + 1 });
             }
         }

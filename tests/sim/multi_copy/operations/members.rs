@@ -5,7 +5,6 @@ use shimai_cluster::state::{ClusterState, Entry};
 use shimai_cluster::status::Timestamp;
 
 use super::commands::{Command, Invocation};
-use crate::multi_copy::profile::Profile;
 use crate::multi_copy::simulation::{HostId, NAMES, Simulation, host_of};
 use crate::profile::{MILLISECOND, SECOND};
 
@@ -21,13 +20,9 @@ pub(super) struct Departure {
     is_accepted: bool,
 }
 
-/// The transaction that sets the catalog level of a run.
-pub(in crate::multi_copy) fn first_transaction(profile: &Profile, state: &ClusterState) -> Entry {
+/// The transaction that creates the catalog of a run.
+pub(in crate::multi_copy) fn first_transaction(state: &ClusterState) -> Entry {
     let mut edit = Edit::new(state, Timestamp(0), 1);
-    edit.require_safety_level();
-    if profile.operations.has_member_states {
-        edit.require_members_level();
-    }
     edit.configure("property set stonith-enabled=false", "no fencing").expect("the command is valid");
     edit.into_entry(1, NAMES[0]).expect("the edit changes the configuration")
 }

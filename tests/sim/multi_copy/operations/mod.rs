@@ -57,7 +57,6 @@ pub(super) struct Options {
     /// The commands to choose from.
     pub(super) commands: Vec<Command>,
     has_two_volumes: bool,
-    has_member_states: bool,
     /// How many of 1000 handlers fail while faults are injected.
     handler_failures: u64,
     /// The time from the proof that a disk may go to its deletion.

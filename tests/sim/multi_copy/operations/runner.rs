@@ -60,13 +60,10 @@ fn profile(seed: u64) -> Profile {
     commands.extend(*rng.pick(FURTHER_GROUPS));
     commands.extend(rng.chance(300).then(|| *rng.pick(&Command::ALL)));
     profile.faults.extend(rng.chance(300).then_some(Fault::ThreadDeath));
-    profile.operations = Options {
-        commands,
-        has_two_volumes,
-        has_member_states: rng.chance(800),
-        handler_failures: 500,
-        removal_delay: *rng.pick(&[0, 0, SECOND]),
-    };
+    // This unused draw keeps the scenarios of the recorded seeds.
+    let _ = rng.chance(800);
+    profile.operations =
+        Options { commands, has_two_volumes, handler_failures: 500, removal_delay: *rng.pick(&[0, 0, SECOND]) };
     // The controller's passes are a third of the cost of a run, so most runs batch its inputs.
     let look_delay = if rng.chance(800) { 30 * MILLISECOND } else { profile.look_delay };
     Profile { converts_in_place: rng.chance(700), look_delay, ..profile }

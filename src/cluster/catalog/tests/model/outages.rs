@@ -115,7 +115,7 @@ fn absent_hosts_catch_up_and_are_never_in_sync_with_old_data() {
 /// The random events nearly always fail over before a rollback ends.
 #[test]
 fn absent_hosts_keep_their_grants_through_a_rollback() {
-    let (mut cluster, mut history) = (Cluster::with_copies(2).at_safety_level(), History::default());
+    let (mut cluster, mut history) = (Cluster::with_copies(2), History::default());
     cluster.add_snapshot("data", "s", &NODES[..2]);
     cluster.lose("a");
     let planned = cluster.edit(|edit, offers| plan_rollback(edit, "data", "s", offers));

@@ -1,4 +1,4 @@
-//! The clusters from which the sequences start. Each is prepared once, with two and three copies and at two catalog levels.
+//! The clusters from which the sequences start. Each is prepared once, with two and three copies and with and without nodes that can change a peer.
 
 use super::generator::NODE_NAMES;
 use super::*;
@@ -69,9 +69,10 @@ pub(super) fn all() -> Vec<Model> {
     for start in STARTS {
         for copies in [2, 3] {
             let mut model = prepare(start, copies);
-            for level in [MEMBERS_LEVEL, REVIEW_LEVEL] {
-                model.raise_level(level);
-                model.transcript = vec![format!("# {}, with {copies} copies at level {level}", start.0)];
+            for can_change_peer in [false, true] {
+                model.cluster.offers.values_mut().for_each(|offer| offer.can_change_peer = can_change_peer);
+                model.transcript =
+                    vec![format!("# {}, with {copies} copies, can_change_peer={can_change_peer}", start.0)];
                 model.tally = Tally::default();
                 all.push(model.clone());
             }
@@ -93,7 +94,6 @@ fn prepare((name, assets, lines): &Start, copies: usize) -> Model {
         tally: Tally::default(),
     };
     model.cluster.configure("resource defaults resource-stickiness=1\ndomain create west restricted a b");
-    model.raise_level(MEMBERS_LEVEL);
     let first = NODE_NAMES[..copies].join(",");
     let last = NODE_NAMES[NODE_NAMES.len() - copies..].join(",");
     for text in *lines {
@@ -108,20 +108,4 @@ fn prepare((name, assets, lines): &Start, copies: usize) -> Model {
     // Every step clones the state, and no guard reads the timeline.
     model.cluster.state.timeline = Default::default();
     model
-}
-
-impl Model {
-    fn raise_level(&mut self, level: u32) {
-        self.cluster.commit_edit(|edit| {
-            if level == REVIEW_LEVEL {
-                edit.require_review_level()
-            } else {
-                edit.require_members_level()
-            }
-            edit.catalog.next_slot += 1;
-        });
-        assert_eq!(self.cluster.state.required_level(), level);
-        // The lower level stands for older daemons, which stop the Primary of a pair to give it another peer.
-        self.cluster.offers.values_mut().for_each(|offer| offer.can_change_peer = level == REVIEW_LEVEL);
-    }
 }

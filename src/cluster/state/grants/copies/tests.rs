@@ -29,7 +29,7 @@ fn refused(refusal: GrantRefusal) -> Result<(), Refusal> {
 }
 
 #[test]
-fn cluster_without_multi_copy_volumes_stores_no_new_key_and_keeps_its_level() {
+fn cluster_without_multi_copy_volumes_stores_no_new_key() {
     let mut state = ClusterState::default();
     assert_eq!(serde_json::to_string(&state.grants).unwrap(), r#"{"records":{}}"#);
     assert_eq!(state.required_level(), 0);
@@ -38,16 +38,15 @@ fn cluster_without_multi_copy_volumes_stores_no_new_key_and_keeps_its_level() {
     let entry = edit.into_entry(1, "a").unwrap();
     state.apply(LeaderId::default(), &entry).unwrap();
     let json = serde_json::to_string(&(&entry, &state.grants)).unwrap();
-    assert!(!json.contains("level") && !json.contains("copies"), "{json}");
-    assert_eq!(state.required_level(), 1);
+    assert!(!json.contains("copies"), "{json}");
 }
 
 #[test]
-fn seed_returns_to_the_two_copy_rules_but_the_level_stays() {
+fn seed_returns_to_the_two_copy_rules() {
     let mut sample = Sample::with_copies("a b c", 2, "a b");
     assert_eq!((sample.copies().number, &sample.copies().unsynced), (0, &names("c")));
     sample.change_grant([GrantChange::Seed { nodes: names("a b"), generation: 8 }]);
-    assert_eq!((sample.state.grants.copies("data"), sample.state.required_level()), (None, COPIES_LEVEL));
+    assert_eq!(sample.state.grants.copies("data"), None);
 }
 
 #[test]
@@ -59,15 +58,11 @@ fn from_level_3_only_the_last_holder_is_granted_outside_the_in_sync_set() {
         sample.restart("a");
     };
     let mut sample = held_by_a("a b c", 1, "a b");
+    sample.state.grants.set_level(2);
     drop_holder(&mut sample);
-    assert_eq!(sample.grant_to("a"), not_counted("a"), "a member of release 0.2.0 refuses it too");
+    assert_eq!(sample.grant_to("a"), not_counted("a"), "an old log is applied as it was");
 
     let mut sample = held_by_a("a b c", 1, "a b");
-    let mut edit = Edit::new(&sample.state, Timestamp(0), 1);
-    edit.require_safety_level();
-    edit.change_grant("data", GrantChange::SetCopies { set: sample.copies().set.clone() });
-    let entry = edit.into_entry(sample.state.catalog().version + 1, "a").unwrap();
-    sample.apply(&entry).unwrap();
     drop_holder(&mut sample);
     assert_eq!(serde_json::to_value(sample.copies()).unwrap()["holder_behind"], "a");
     assert_eq!(sample.grant_to("c"), not_counted("c"));
