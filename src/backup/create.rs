@@ -4,12 +4,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use shimai_client::admin::run_manager_command;
+use shimai_client::admin::request_text;
 use shimai_client::nbd::{Connection, ExportAddress};
 use shimai_control::backup_record::{BackupSummary, Step};
 use shimai_control::causes::Causes;
 use shimai_control::checkpoint::CheckpointStatus;
-use shimai_control::identity::{self, DataIdentity, Freshness};
+use shimai_control::identity::{DataIdentity, Freshness};
+use shimai_control::private_request::PrivateRequest;
 use shimai_control::status::ResourceStatus;
 use shimai_control::{Request, Response, Verb};
 use shimai_io::clock;
@@ -325,7 +326,8 @@ fn tracked_checkpoints(daemon: &Daemon, resource: &str) -> Result<Vec<Checkpoint
 }
 
 fn fetch_identity(daemon: &Daemon, resource: &str) -> Result<DataIdentity> {
-    match run_manager_command(&daemon.socket, [identity::COMMAND, resource], Some(daemon.timeout))? {
+    let request = PrivateRequest::DataIdentity { resource: resource.into() };
+    match request_text(&daemon.socket, request.encode(), Some(daemon.timeout))? {
         Ok(json) => serde_json::from_str(&json).context("cannot decode shimaid's reply"),
         Err(refusal) => anyhow::bail!("{}", refusal.complaint().unwrap_or_default()),
     }

@@ -1,10 +1,11 @@
 //! Creates the checkpoint of a backup so that it has all files of the cluster's mount.
 
 use anyhow::{Context, Result};
-use shimai_client::admin::{manager_request, send_request};
+use shimai_client::admin::send_request;
 use shimai_control::Response;
-use shimai_control::backup::{BackupRequest, COMMAND, FlushedCheckpoint};
+use shimai_control::backup::{BackupRequest, FlushedCheckpoint};
 use shimai_control::checkpoint::CheckpointStatus;
+use shimai_control::private_request::PrivateRequest;
 
 use super::{Daemon, Job, Output, activity};
 
@@ -15,9 +16,8 @@ pub(super) fn create_checkpoint(
     report: &dyn Fn(Output),
 ) -> Result<CheckpointStatus> {
     let name = &job.resource;
-    let request =
-        serde_json::to_string(&BackupRequest::Checkpoint { resource: name.clone(), since, waits: job.waits })?;
-    let mut replies = send_request(&daemon.socket, manager_request([COMMAND, &request]), None)?;
+    let request = BackupRequest::Checkpoint { resource: name.clone(), since, waits: job.waits };
+    let mut replies = send_request(&daemon.socket, PrivateRequest::PrepareBackup(request).encode(), None)?;
     let mut json = String::new();
     while let Some(response) = replies.next_response()? {
         activity::record();

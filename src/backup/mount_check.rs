@@ -8,8 +8,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail};
-use shimai_client::admin::run_manager_command;
-use shimai_control::backup::{BackupRequest, COMMAND};
+use shimai_client::admin::request_text;
+use shimai_control::backup::BackupRequest;
+use shimai_control::private_request::PrivateRequest;
 use shimai_io::files;
 use shimai_io::mount_table::unescape;
 
@@ -36,8 +37,8 @@ pub(super) fn check(daemon: &Daemon, location: &Location) -> Result<Option<Pinne
         .find_map(|it| File::open(it).ok());
     let Some(mounted) = deepest(MountTable::read()?.real, &path) else { return Ok(None) };
     let current = mounted.join("").display().to_string();
-    let request = serde_json::to_string(&BackupRequest::MountPoints { current })?;
-    let reply = run_manager_command(&daemon.socket, [COMMAND, &request], Some(daemon.timeout))?
+    let request = PrivateRequest::PrepareBackup(BackupRequest::MountPoints { current });
+    let reply = request_text(&daemon.socket, request.encode(), Some(daemon.timeout))?
         .map_err(|refusal| anyhow!("{}", refusal.complaint().unwrap_or_default()))?;
     if let Ok(why) = serde_json::from_str::<String>(&reply) {
         bail!(why);

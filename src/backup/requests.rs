@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, anyhow};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use shimai_client::admin::{ResponseStream, manager_request, run_manager_command, send_request};
+use shimai_client::admin::{ResponseStream, request_text, send_request};
 use shimai_control::Response;
-use shimai_control::backup_record::{COMMAND, Step, StepReply};
+use shimai_control::backup_record::{Step, StepReply};
+use shimai_control::private_request::PrivateRequest;
 use shimai_model::warning;
 
 use super::import::OpenImport;
@@ -152,14 +153,14 @@ pub struct ThinDirectory {
 impl Daemon {
     /// Sends a request whose refusal is an error.
     pub fn require<T: DeserializeOwned>(&self, resource: &str, request: &DaemonRequest) -> Result<T> {
-        let json = serde_json::to_string(request)?;
+        let step = PrivateRequest::BackupStep { resource: resource.into(), json: serde_json::to_string(request)? };
         // A snapshot takes as long as there is data to copy.
         let saves = matches!(
             request,
             DaemonRequest::Step(Step::Save { .. })
                 | DaemonRequest::OnPrimary { request: PrimaryRequest::Step(Step::Save { .. }), .. }
         );
-        match run_manager_command(&self.socket, [COMMAND, resource, &json], Some(self.timeout).filter(|_| !saves))? {
+        match request_text(&self.socket, step.encode(), Some(self.timeout).filter(|_| !saves))? {
             Ok(reply) => serde_json::from_str(&reply).context("cannot decode shimaid's reply"),
             Err(refusal) => Err(anyhow!("{}", refusal.complaint().unwrap_or_default())),
         }
@@ -176,8 +177,8 @@ impl Daemon {
         resource: &str,
         request: &DaemonRequest,
     ) -> Result<(Option<T>, ResponseStream)> {
-        let json = serde_json::to_string(request)?;
-        let mut connection = send_request(&self.socket, manager_request([COMMAND, resource, &json]), None)?;
+        let step = PrivateRequest::BackupStep { resource: resource.into(), json: serde_json::to_string(request)? };
+        let mut connection = send_request(&self.socket, step.encode(), None)?;
         let Some(Response::Text(reply)) = connection.next_response()? else { return Ok((None, connection)) };
         Ok((Some(serde_json::from_str(&reply).context("cannot decode shimaid's reply")?), connection))
     }

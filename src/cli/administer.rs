@@ -79,8 +79,9 @@ fn reads_configuration(verb: Verb) -> bool {
 /// True if the reply is prose for people, which is translated, rather than data for programs.
 fn is_prose(request: &Request) -> bool {
     let words: Vec<&str> = request.options.words.iter().map(String::as_str).collect();
-    let lists_values =
-        matches!(words.as_slice(), ["node", "attribute", ..] | ["property", ..]) && !words.concat().contains('=');
+    let lists_values = matches!(words.as_slice(), ["node", "attribute", ..] | ["property", ..])
+        && !words.concat().contains('=')
+        && !words.contains(&shimai_cluster::commands::DRY_RUN);
     let is_data = matches!(request.verb, Verb::Events | Verb::ShowGi | Verb::GetGi)
         || matches!(words.as_slice(), ["resource", verb, ..] if verb.starts_with("debug-"))
         || matches!(words.as_slice(), ["config"] | ["config", "show" | "save" | "diff", ..]);

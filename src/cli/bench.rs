@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use shimai_cluster::catalog::CatalogError;
+use shimai_control::private_request::Preview;
 use shimai_io::descriptor_limit;
 use shimai_io::random::random_u64;
 use shimai_nbd::client::ClientEvent;
@@ -154,8 +155,8 @@ fn write_refusal(common: &Common, address: &ExportAddress) -> anyhow::Result<Opt
     let resource = socket.file_name().and_then(|name| name.to_str()?.strip_suffix(".nbd"));
     let Some(resource) = resource.filter(|_| socket.parent().is_some_and(is_own)) else { return Ok(None) };
     let volume = address.export.split('@').next().unwrap_or_default();
-    let number = volume.split_once('/').map_or("0", |(_, number)| number);
-    super::second_writer::refusal(common, &["bench", resource, number])
+    let Ok(volume) = volume.split_once('/').map_or("0", |(_, number)| number).parse() else { return Ok(None) };
+    super::second_writer::refusal(common, Preview::Bench { resource: resource.into(), volume })
 }
 
 fn reads_percent(options: &Bench) -> u8 {

@@ -21,10 +21,10 @@ use super::storage::{fetch_view, saved};
 pub(super) fn perform(arguments: &Arguments, command_line: &[String]) -> anyhow::Result<Option<u8>> {
     let command: Vec<String> = command_line.iter().filter(|it| *it != json::OPTION).cloned().collect();
     match commands::read(&Configuration::default(), &command) {
-        Ok(ParsedCommand::Wish(AdminOperation::Save { file, is_xml })) => {
+        Ok(ParsedCommand::Admin(AdminOperation::Save { file, is_xml })) => {
             save(&arguments.common, &file, is_xml, json::is_requested(arguments)).map(Some)
         }
-        Ok(ParsedCommand::Wish(AdminOperation::Load { file, text: None, .. })) => load(arguments, command_line, &file),
+        Ok(ParsedCommand::Admin(AdminOperation::Load { file, text: None, .. })) => load(arguments, command_line, &file),
         _ => Ok(None),
     }
 }

@@ -6,6 +6,7 @@ use clap::Subcommand;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use shimai_cluster::agents::AgentResult;
 use shimai_cluster::status::code;
+use shimai_control::private_request::Preview;
 use shimai_manager::Device;
 use shimai_manager::agents::{DeviceOrigin, FrontEnd, RemovedDevices, ResourceDevices};
 
@@ -41,7 +42,8 @@ pub enum DeviceCommand {
 
 pub(super) fn perform(common: &Common, command: &DeviceCommand) -> anyhow::Result<u8> {
     if let DeviceCommand::Attach { target: Target { resource: Some(name), .. }, force, .. } = command
-        && let Some(refusal) = super::second_writer::refusal(common, &review_words(name, *force))?
+        && let Some(refusal) =
+            super::second_writer::refusal(common, Preview::AttachDevice { resource: name.clone(), is_forced: *force })?
     {
         remark!("{}", refusal.message);
         refusal.next.iter().for_each(|next| remark!("next: shimai {next}"));
@@ -51,11 +53,6 @@ pub(super) fn perform(common: &Common, command: &DeviceCommand) -> anyhow::Resul
     let Err(AgentResult { code, reason, .. }) = done else { return Ok(code::OK) };
     remark!("{}", if reason.is_empty() { "there is no device" } else { &reason });
     Ok(code.unwrap_or(code::FAILED))
-}
-
-/// The command that the daemon reviews before a device is created.
-fn review_words(resource: &str, is_forced: bool) -> Vec<&str> {
-    ["attach-device", resource].into_iter().chain(is_forced.then_some("--force")).collect()
 }
 
 pub(super) fn block_on<T>(work: impl Future<Output = T>) -> std::io::Result<T> {

@@ -1,6 +1,7 @@
 //! The commands `differences` and `repair`.
 
 use clap::Subcommand;
+use shimai_control::private_request::{PrivateRequest, VerifyCommand};
 use shimai_control::{Options, Request, Verb};
 
 use super::arguments::Target;
@@ -35,15 +36,15 @@ pub enum DifferenceCommand {
 
 impl DifferenceCommand {
     pub(super) fn request(&self) -> Request {
-        let (word, target, options) = match self {
+        let (command, target, options) = match self {
             Self::Differences { target, all, json } => {
-                ("differences", target, Options { all: *all, json: *json, ..Options::default() })
+                (VerifyCommand::List, target, Options { all: *all, json: *json, ..Options::default() })
             }
             Self::Repair { target, from, no_undo } => {
-                ("repair", target, Options { keep: from.clone(), no_undo: *no_undo, ..Options::default() })
+                (VerifyCommand::Repair, target, Options { keep: from.clone(), no_undo: *no_undo, ..Options::default() })
             }
         };
-        let options = Options { words: vec![word.to_owned()], ..options };
+        let options = Options { words: PrivateRequest::Verify(command).words(), ..options };
         Request { id: 0, verb: Verb::Verify, resource: target.resource.clone(), volume: target.volume, options }
     }
 
@@ -55,5 +56,5 @@ impl DifferenceCommand {
 
 /// Whether a request takes as long as there is data to compare or copy, and so has no default timeout.
 pub(super) fn is_long_running(request: &Request) -> bool {
-    request.verb == Verb::Verify && request.options.words.iter().any(|word| word == "wait" || word == "repair")
+    matches!(VerifyCommand::of(request), Some(VerifyCommand::VerifyAndWait | VerifyCommand::Repair))
 }

@@ -7,12 +7,12 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::Parser;
 use clap::error::ErrorKind;
+use shimai_cluster::commands::DRY_RUN;
 use shimai_model::encoding::decode;
 
 use super::arguments::{Arguments, Command};
 use super::backup::{self, BackupCommand};
 use super::client::ClientError;
-use super::groups::Group;
 use super::usage::{self, Typed};
 use super::{
     administer, bench, config_file, configuration, confirmation, demo, device, drill, help, help_layout, import, json,
@@ -118,19 +118,19 @@ fn execute(arguments: &Arguments) -> anyhow::Result<u8> {
     match &arguments.command {
         Command::Help(help_arguments) => return Ok(help::help(&help_arguments.words)),
         Command::Manager(group) => {
-            if let Some(help_arguments) = help::requested_command(&group.words()) {
+            if let Some(help_arguments) = help::requested_command(&group.words) {
                 return Ok(help::print_manager_help(&help_arguments));
             }
-            if let Group::Config(_) = group
-                && let Some(exit) = config_file::perform(arguments, &group.words())?
+            if group.words[0] == "config"
+                && let Some(exit) = config_file::perform(arguments, &group.words)?
             {
                 return Ok(exit);
             }
-            if let Some(exit) = super::storage::perform_group_command(arguments, &group.words()) {
+            if let Some(exit) = super::storage::perform_group_command(arguments, &group.words) {
                 return Ok(exit);
             }
-            if let Group::Timeline(_) = group {
-                return timeline::timeline(&arguments.common, &group.words());
+            if group.words[0] == "timeline" {
+                return timeline::timeline(&arguments.common, &group.words);
             }
         }
         _ => {}
@@ -181,6 +181,7 @@ fn execute_resolved(arguments: &Arguments) -> anyhow::Result<u8> {
         }
         if let [cluster, join, ..] = request.options.words.as_slice()
             && (cluster.as_str(), join.as_str()) == ("cluster", "join")
+            && !request.options.words.iter().any(|word| word == DRY_RUN)
         {
             // Read the token from standard input, because arguments are visible in the process list.
             let token = read_line().context("cannot read the token from standard input")?;

@@ -143,7 +143,7 @@ mod tests {
         for (line, _) in EXAMPLES {
             let parsed = Arguments::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
             if let Command::Manager(group) = parsed.command {
-                assert!(commands::explain(&group.words()).is_ok(), "{line} is not a cluster command");
+                assert!(commands::explain(&group.words).is_ok(), "{line} is not a cluster command");
             }
         }
     }

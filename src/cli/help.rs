@@ -4,12 +4,13 @@
 
 use std::io::Write;
 
-use clap::{Command, CommandFactory};
+use clap::{Command, CommandFactory, Subcommand};
 use shimai_cluster::commands::{self, CommandSpec};
 
 use super::arguments::Arguments;
+use super::groups::{self, Group};
 use super::help_layout::{HEADER, WIDTH_MAX, heading, topic, with_help};
-use super::language::{output_language, translated};
+use super::language::output_language;
 
 /// Exit code: there is no such command.
 const EXIT_USAGE: u8 = 1;
@@ -26,8 +27,7 @@ pub(super) fn help(arguments: &[String]) -> u8 {
         return 0;
     }
     match program.find_subcommand(first) {
-        // Commands without clap's help flag belong to the cluster manager.
-        Some(command) if !command.is_disable_help_flag_set() => {
+        Some(command) if !Group::has_subcommand(first) => {
             let inner = arguments.get(1).and_then(|name| command.find_subcommand(name));
             let _ = inner.unwrap_or(command).clone().print_long_help();
             0
@@ -62,28 +62,21 @@ pub(super) fn print_manager_help(arguments: &[String]) -> u8 {
 }
 
 fn command_help(spec: &CommandSpec) -> Command {
-    let example = format!("  shimai {} {}", spec.path, spec.example);
-    Command::new(spec.path)
-        .about(translated(&spec.description()))
-        .override_usage(format!("shimai {}", spec.usage().trim_end()))
-        .help_template([HEADER, &heading("Examples"), example.trim_end()].concat())
+    let template = [HEADER, &heading("Examples"), "  ", &groups::example(spec)].concat();
+    let command = groups::describe(output_language(), Command::new(spec.path), spec);
+    let description = command.get_long_about().cloned().unwrap_or_default();
+    command.about(description).help_template(template)
 }
 
 /// Lists commands that begin with the same word, each with the first sentence of its description.
 fn group_help(specs: &[&CommandSpec]) -> Command {
+    let language = output_language();
     let group = specs.first().and_then(|spec| spec.path.split(' ').next()).unwrap_or_default();
-    let about = Arguments::command().find_subcommand(group).and_then(Command::get_about).map(ToString::to_string);
     let entries = specs.iter().map(|spec| {
-        let description = translated(spec.sentence);
-        let summary = description.split(". ").flat_map(|it| it.split(['\n', '。'])).next().unwrap_or_default();
         let name = spec.path.split_once(' ').map_or(spec.path, |(_, rest)| rest);
-        Command::new(name).about(summary.trim_end_matches('.').to_owned())
+        Command::new(name).about(groups::summary(language, spec))
     });
-    Command::new(group)
-        .about(translated(&about.unwrap_or_default()))
-        .override_usage(format!("shimai {group} <COMMAND>"))
-        .disable_help_subcommand(true)
-        .subcommands(entries)
+    groups::describe_group(language, group).override_usage(format!("shimai {group} <COMMAND>")).subcommands(entries)
 }
 
 fn print_help(command: Command) -> u8 {

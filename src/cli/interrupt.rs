@@ -2,6 +2,7 @@
 
 use nix::sys::signal::{SigSet, Signal, raise};
 use shimai_cluster::commands::is_wait_option;
+use shimai_control::private_request::VerifyCommand;
 use shimai_control::{Request, Verb};
 
 use super::language::translated;
@@ -28,8 +29,8 @@ pub(super) fn explain(next: &'static str) {
 
 /// Calls [`explain`] if the request waits for work that does not depend on the client.
 pub(super) fn explain_if_waiting(request: &Request) {
-    let waits = |word: &String| is_wait_option(word) || request.verb == Verb::Verify && word == "wait";
-    if request.verb == Verb::WaitSync || request.options.words.iter().any(waits) {
+    let waits = request.verb == Verb::WaitSync || VerifyCommand::of(request) == Some(VerifyCommand::VerifyAndWait);
+    if waits || request.options.words.iter().any(|word| is_wait_option(word)) {
         explain("status");
     }
 }

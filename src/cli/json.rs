@@ -19,7 +19,7 @@ pub(super) const OPTION: &str = "--json";
 /// Whether the command line asks for this form of output.
 pub(super) fn is_requested(arguments: &Arguments) -> bool {
     match &arguments.command {
-        Command::Manager(group) => group.words().iter().any(|word| word == OPTION),
+        Command::Manager(group) => group.words.iter().any(|word| word == OPTION),
         Command::Why(options) => options.json,
         Command::Lint(options) => options.json,
         Command::Simulate(options) => options.json,

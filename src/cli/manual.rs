@@ -9,12 +9,11 @@ use clap::{Command, CommandFactory};
 use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
-use shimai_cluster::commands;
 use shimai_cluster::state::timeline::Language;
 
 use super::arguments::Arguments;
 use super::language::translate_help;
-use super::{examples, help_layout};
+use super::{examples, groups, help_layout};
 
 /// The addition to the generated bash completion that completes the names of volumes, snapshots and pools.
 const BASH_NAMES: &str = include_str!("complete_names.bash");
@@ -22,14 +21,11 @@ const BASH_NAMES: &str = include_str!("complete_names.bash");
 /// Writes the man pages and completions of `shimai` and of the daemon. The Japanese pages of `shimai` go into `ja`.
 #[must_use]
 pub fn write_manuals(dir: &Path, daemon: Command) -> ExitCode {
-    // The cluster commands are described in a table of their own.
-    let own = Arguments::command().mut_subcommands(|command| match commands::explain(&[command.get_name().into()]) {
-        Ok(text) if command.is_disable_help_flag_set() => command.long_about(text),
-        _ => command,
-    });
-    let (mut japanese, ja) = (translate_help(Language::Japanese, own.clone()), dir.join("ja"));
+    let program = |language| groups::with_commands(language, translate_help(language, Arguments::command()));
+    let mut japanese = program(Language::Japanese);
+    let ja = dir.join("ja");
     japanese.build();
-    let written = [own, daemon].into_iter().try_for_each(|mut program| {
+    let written = [program(Language::English), daemon].into_iter().try_for_each(|mut program| {
         let name = program.get_name().to_owned();
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
             clap_complete::generate_to(shell, &mut program, &name, dir)?;
@@ -107,5 +103,20 @@ mod tests {
         let up = text(program.find_subcommand("up").unwrap());
         assert!(up.contains(".SH EXAMPLES\n.TP\n\\fBshimai up data\\fR\n"), "{up}");
         assert!(!text(program.find_subcommand("role").unwrap()).contains("EXAMPLES"));
+    }
+
+    #[test]
+    fn man_pages_and_completion_have_the_cluster_commands() {
+        let mut program = groups::with_commands(Language::English, Arguments::command());
+        for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut program, "shimai", &mut script);
+            let script = String::from_utf8(script).unwrap();
+            assert!(script.contains("unstandby") && script.contains("short-timeouts"), "{shell}");
+        }
+        let text = |command| String::from_utf8(page(Language::English, command).unwrap()).unwrap();
+        let node = program.find_subcommand("node").unwrap();
+        assert!(text(node).contains("unstandby"));
+        assert!(text(node.find_subcommand("standby").unwrap()).contains("The node keeps its vote."));
     }
 }

@@ -4,14 +4,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use shimai_cluster::controller::REPLACEMENT_TIMEOUT;
-use shimai_control::Response;
-use shimai_control::replacement::{CHECK, COMMAND, HANDOVER_FILE, PROBE, READY, START, WAIT};
+use shimai_control::private_request::{PrivateRequest, ReplacementStep};
+use shimai_control::{HANDOVER_FILE, Response};
 use shimai_io::clock;
 use shimai_manager::agents::{KernelDevice, check_devices_outlive_daemon, guard_devices, local_devices};
 
 use super::administer::print_failure;
 use super::arguments::Common;
-use super::client::{ClientError, run_manager_command};
+use super::client::{ClientError, request_text};
 
 /// How long `wait-resume` waits for a daemon that has crashed to be started again.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,10 +26,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 fn request(
     common: &Common,
-    words: &[&str],
+    step: &ReplacementStep,
     timeout: Option<Duration>,
 ) -> Result<Result<String, Response>, ClientError> {
-    run_manager_command(&common.socket(), [COMMAND].iter().chain(words).copied(), timeout)
+    request_text(&common.socket(), PrivateRequest::Replacement(step.clone()).encode(), timeout)
 }
 
 fn exit_code(failure: Response) -> u8 {
@@ -42,14 +42,15 @@ pub(super) fn replace_daemon(common: &Common, is_dry_run: bool) -> anyhow::Resul
     if let Err(why) = check_devices_outlive_daemon(&common.run_dir) {
         anyhow::bail!("cannot replace the daemon: {why}");
     }
-    if let Err(failure) = request(common, &[if is_dry_run { CHECK } else { START }], common.deadline(true))? {
+    let step = if is_dry_run { ReplacementStep::Check } else { ReplacementStep::Start };
+    if let Err(failure) = request(common, &step, common.deadline(true))? {
         return Ok(exit_code(failure));
     }
     if is_dry_run {
         tell!("the daemon can be replaced");
         return Ok(0);
     }
-    match wait(common, &[WAIT], |_| is_handover_pending(common)) {
+    match wait(common, &ReplacementStep::Wait { resource: None }, |_| is_handover_pending(common)) {
         Ok(Ok(_)) => tell!("the new daemon has taken over"),
         Ok(Err(failure)) => return Ok(exit_code(failure)),
         Err(error) => {
@@ -60,7 +61,7 @@ pub(super) fn replace_daemon(common: &Common, is_dry_run: bool) -> anyhow::Resul
 }
 
 pub(super) fn wait_resume(common: &Common, resource: Option<&str>) -> anyhow::Result<u8> {
-    let words: Vec<&str> = [WAIT].into_iter().chain(resource).collect();
+    let step = ReplacementStep::Wait { resource: resource.map(str::to_owned) };
     let has_waiting_device = || -> anyhow::Result<bool> {
         let mut devices = local_devices(&common.run_dir)?.into_iter();
         Ok(devices.any(|device| device.promotion_id.is_some() && resource.is_none_or(|name| name == device.resource)))
@@ -72,12 +73,12 @@ pub(super) fn wait_resume(common: &Common, resource: Option<&str>) -> anyhow::Re
     };
     if !is_handover_pending(common) && !has_waiting_device()? {
         // Nothing is left to wait for, but a running daemon knows whether its takeover has failed.
-        let is_known = matches!(request(common, &[PROBE], Some(QUERY_TIMEOUT)), Ok(Ok(_)));
-        let failure = is_known.then(|| request(common, &words, Some(QUERY_TIMEOUT)).ok()?.err()).flatten();
+        let is_known = matches!(request(common, &ReplacementStep::Probe, Some(QUERY_TIMEOUT)), Ok(Ok(_)));
+        let failure = is_known.then(|| request(common, &step, Some(QUERY_TIMEOUT)).ok()?.err()).flatten();
         return failure.map_or_else(|| report_failed(failed_devices()?.first()), |failure| Ok(exit_code(failure)));
     }
     let failed_earlier = failed_devices()?;
-    match wait(common, &words, |waited| is_handover_pending(common) || waited < RESTART_TIMEOUT)? {
+    match wait(common, &step, |waited| is_handover_pending(common) || waited < RESTART_TIMEOUT)? {
         Ok(true) => {
             // Pacemaker's agent must learn of the takeover, which a device that had failed before it was no part of.
             report_failed(failed_devices()?.iter().find(|device| !failed_earlier.contains(device)))?;
@@ -90,7 +91,7 @@ pub(super) fn wait_resume(common: &Common, resource: Option<&str>) -> anyhow::Re
 }
 
 pub(super) fn ready(common: &Common) -> u8 {
-    match request(common, &[READY], Some(common.timeout.map_or(READY_TIMEOUT, Duration::from_secs))) {
+    match request(common, &ReplacementStep::Ready, Some(common.timeout.map_or(READY_TIMEOUT, Duration::from_secs))) {
         Ok(Ok(_)) => return 0,
         Ok(Err(failure)) => tell!("{}", failure.complaint().unwrap_or_default()),
         Err(error) => tell!("{error}"),
@@ -119,14 +120,14 @@ fn is_handover_pending(common: &Common) -> bool {
 /// Repeats a wait request while no daemon replies and `may_return` holds for the time spent. Returns whether there was any wait.
 fn wait(
     common: &Common,
-    words: &[&str],
+    step: &ReplacementStep,
     may_return: impl Fn(Duration) -> bool,
 ) -> Result<Result<bool, Response>, ClientError> {
     let (began, limit) = (Instant::now(), common.deadline(true));
     let (mut has_waited, mut was_expected) = (false, true);
     loop {
         let left = limit.map(|limit| limit.saturating_sub(began.elapsed()).max(POLL_INTERVAL));
-        match request(common, words, left) {
+        match request(common, step, left) {
             Ok(reply) => return Ok(reply.map(|text| has_waited || !text.is_empty())),
             Err(error) if !was_expected || limit.is_some_and(|limit| began.elapsed() >= limit) => return Err(error),
             // Ask once more afterwards, because the new daemon may have finished in between.

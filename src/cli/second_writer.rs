@@ -4,18 +4,17 @@ use std::time::Duration;
 
 use anyhow::Context;
 use shimai_cluster::catalog::CatalogError;
-use shimai_control::PREVIEW_COMMAND;
+use shimai_control::private_request::{Preview, PrivateRequest};
 
 use super::arguments::Common;
-use super::client::{ClientError, run_manager_command};
+use super::client::{ClientError, request_text};
 
 /// How long the daemon may take for the review.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns the refusal of `bench RESOURCE NUMBER` or `attach-device RESOURCE [--force]`, if the volume has or awaits another writer.
-pub(super) fn refusal(common: &Common, command: &[&str]) -> anyhow::Result<Option<CatalogError>> {
-    let words = std::iter::once(PREVIEW_COMMAND).chain(command.iter().copied());
-    match run_manager_command(&common.socket(), words, Some(REVIEW_TIMEOUT)) {
+/// Returns the refusal of `bench` or `attach-device`, if the volume has or awaits another writer.
+pub(super) fn refusal(common: &Common, command: Preview) -> anyhow::Result<Option<CatalogError>> {
+    match request_text(&common.socket(), PrivateRequest::Preview(command).encode(), Some(REVIEW_TIMEOUT)) {
         Ok(Ok(text)) if !text.is_empty() => {
             Ok(Some(serde_json::from_str(&text).context("cannot decode shimaid's reply")?))
         }

@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) fn timeline(common: &Common, arguments: &[String]) -> anyhow::Result<u8> {
     let TimelineOptions { mut after, since, language, is_once, is_json, has_causes } =
         match commands::read(&Configuration::default(), arguments) {
-            Ok(ParsedCommand::Wish(AdminOperation::Timeline(style))) => style,
+            Ok(ParsedCommand::Admin(AdminOperation::Timeline(style))) => style,
             Ok(_) => anyhow::bail!("invalid timeline arguments"),
             Err(error) => {
                 remark!("shimai: {error}\nnext: shimai timeline --help");

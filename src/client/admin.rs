@@ -133,7 +133,17 @@ pub fn run_manager_command<'a>(
     arguments: impl IntoIterator<Item = &'a str>,
     timeout: Option<Duration>,
 ) -> Result<Result<String, Response>, ClientError> {
-    let (mut replies, mut text) = (send_request(socket, manager_request(arguments), timeout)?, String::new());
+    request_text(socket, manager_request(arguments), timeout)
+}
+
+/// Sends a request. Returns its text output, or the refusal or failure response.
+pub fn request_text(
+    socket: &Path,
+    request: Request,
+    timeout: Option<Duration>,
+) -> Result<Result<String, Response>, ClientError> {
+    let mut replies = send_request(socket, request, timeout)?;
+    let mut text = String::new();
     while let Some(response) = replies.next_response()? {
         match response {
             Response::Text(lines) => text.extend([&lines, "\n"]),

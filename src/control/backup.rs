@@ -4,11 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::checkpoint::CheckpointStatus;
 
-/// The first argument of a cluster request whose second argument is a [`BackupRequest`] in JSON.
-pub const COMMAND: &str = "prepare-backup";
-
 /// What a backup needs from the daemon.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BackupRequest {
     /// Creates a checkpoint while the cluster's mount is frozen. With `waits`, a running backup ends first. The daemon sends

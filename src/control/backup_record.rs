@@ -2,9 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The first argument of a cluster request whose other arguments are a resource, and a request such as a [`Step`] in JSON.
-pub const COMMAND: &str = "backup-step";
-
 /// What the daemon needs to know about one backup.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -4,9 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// The first argument of a cluster request whose second argument is a resource. The reply is a [`DataIdentity`] in JSON.
-pub const COMMAND: &str = "data-identity";
-
 /// The [history](Description::history) of a resource before any `cluster rebuild` or forced promotion.
 pub const FIRST_HISTORY: &str = "0";
 

@@ -21,8 +21,8 @@ pub mod identity;
 mod line;
 pub mod message;
 mod names;
+pub mod private_request;
 pub mod refusal;
-pub mod replacement;
 pub mod split_brain;
 pub mod status;
 pub mod vitals;
@@ -34,5 +34,5 @@ pub use refusal::{ConfigurationRefusal, StateRefusal};
 /// The file in the run directory that has the name of a cluster member, which can differ from the host name.
 pub const MEMBER_NAME_FILE: &str = "member-name";
 
-/// The first word of a `cluster` request that asks which volumes the command in the other words would stop.
-pub const PREVIEW_COMMAND: &str = "preview";
+/// The file in the run directory that exists from the old daemon's last reply until the new daemon has taken over.
+pub const HANDOVER_FILE: &str = "replacement.json";

@@ -14,7 +14,7 @@ use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::{AccessFlags, Pid, access, getppid};
 use sd_notify::NotifyState;
-use shimai_control::replacement::HANDOVER_FILE;
+use shimai_control::HANDOVER_FILE;
 use shimai_engine::shared_port::SharedPort;
 use shimai_io::files;
 use shimai_io::task::spawn;

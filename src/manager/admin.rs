@@ -31,12 +31,13 @@ use shimai_cluster::commands;
 use shimai_cluster::commands::catalogue::{self, ValidationError};
 use shimai_cluster::commands::foreign::{self, AdaptationError, TypedError, TypedFileError};
 use shimai_cluster::commands::service_control;
-use shimai_cluster::commands::{AdminOperation, CommandError, ConfigurationChange, ParsedCommand};
+use shimai_cluster::commands::{
+    AdminOperation, ClusterCommand, CommandClass, CommandError, ConfigurationChange, ParsedCommand,
+};
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::scheduler::effective;
 use shimai_cluster::state::history::Report;
 use shimai_cluster::state::timeline::TimelineEvent;
-use shimai_cluster::state::voting::VotingChange;
 use shimai_cluster::state::{ClusterState, Entry, Refusal};
 use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
@@ -157,43 +158,31 @@ impl Manager {
         by: &str,
         progress: &Progress,
     ) -> Result<String, AdminError> {
-        let reply = self.execute_for(Requester::Program, arguments, by, progress).await;
+        let reply = self.execute_for(Requester::Program, &ClusterCommand::parse(arguments), by, progress).await;
         reply.map(|reply| reply.text).map_err(|failure| failure.error)
     }
 
     /// Executes the admin command of the operator `by`, and reports whether anything has changed, or the kind of the error.
     pub fn execute<'a>(
         self: &'a Arc<Self>,
-        arguments: &'a [String],
+        command: &'a ClusterCommand,
         by: &'a str,
         progress: &'a Progress,
     ) -> Boxed<'a, Result<AdminReply, AdminFailure>> {
-        self.execute_for(Requester::Operator, arguments, by, progress)
+        self.execute_for(Requester::Operator, command, by, progress)
     }
 
     fn execute_for<'a>(
         self: &'a Arc<Self>,
         requester: Requester,
-        arguments: &'a [String],
+        command: &'a ClusterCommand,
         by: &'a str,
         progress: &'a Progress,
     ) -> Boxed<'a, Result<AdminReply, AdminFailure>> {
         crate::panics::request(async move {
-            let (options, arguments) = ReviewOptions::of_command(arguments);
-            if let Some(change) = commands::voting_change(&arguments) {
-                let reply = self.change_voting(change, &options).await?;
-                return self.wait_if_asked(reply, &arguments, &options, progress).await;
-            }
-            match commands::TimeoutsCommand::parse(&arguments) {
-                Some(commands::TimeoutsCommand::Set(value)) => return self.set_timeouts(value, &options).await,
-                Some(commands::TimeoutsCommand::Show) => return Ok(AdminReply::new(self.timeouts_report(), false)),
-                None => {}
-            }
-            if let Some(is_stopped) = commands::stops_cluster(&arguments) {
-                return self.set_cluster_stopped(is_stopped, &arguments, &options, progress).await;
-            }
+            let options = ReviewOptions::of_command(command);
             for _ in 0..ATTEMPTS_MAX {
-                if let Some(reply) = self.execute_once(requester, &arguments, &options, by, progress).await? {
+                if let Some(reply) = self.execute_once(requester, command, &options, by, progress).await? {
                     return Ok(reply);
                 }
             }
@@ -205,34 +194,40 @@ impl Manager {
     async fn execute_once(
         self: &Arc<Self>,
         requester: Requester,
-        arguments: &[String],
+        command: &ClusterCommand,
         options: &ReviewOptions,
         by: &str,
         progress: &Progress,
     ) -> Result<Option<AdminReply>, AdminFailure> {
         let state = self.consensus.latest();
         let written = effective::written(&state);
-        let with_orphans = with_orphans_for(&state, arguments);
+        let with_orphans = with_orphans_for(&state, command);
         let known = with_orphans.as_ref().unwrap_or(&written);
-        let (command, is_skipped) = foreign::interpret_typed(known, &Default::default(), arguments)?;
-        let is_rollback = matches!(command, ParsedCommand::Wish(AdminOperation::Return { .. }));
-        let is_file = matches!(command, ParsedCommand::Wish(AdminOperation::Load { .. }));
-        let mut change = match command {
+        let (parsed, is_skipped) = foreign::interpret_typed(known, &Default::default(), command)?;
+        let is_rollback = matches!(parsed, ParsedCommand::Admin(AdminOperation::Rollback { .. }));
+        let is_file = matches!(parsed, ParsedCommand::Admin(AdminOperation::Load { .. }));
+        let mut change = match parsed {
             ParsedCommand::Show(text) => return Ok(Some(AdminReply::new(text, false))),
-            ParsedCommand::Edit(change) => self.validate_with_metadata(&written, *change, arguments).await?,
-            ParsedCommand::Wish(operation) => match self.run_operation(operation, options, by, progress).await? {
-                AdminOutcome::Done(reply) => {
-                    return self.wait_if_asked(reply, arguments, options, progress).await.map(Some);
+            ParsedCommand::Edit(change) => self.validate_with_metadata(&written, *change, command).await?,
+            ParsedCommand::Admin(AdminOperation::SetClusterStopped(is_stopped)) => {
+                return self.set_cluster_stopped(is_stopped, command, options, progress).await.map(Some);
+            }
+            ParsedCommand::Admin(operation) => {
+                match self.run_operation(operation, command, options, by, progress).await? {
+                    AdminOutcome::Done(reply) => {
+                        return self.wait_if_asked(reply, command, progress).await.map(Some);
+                    }
+                    AdminOutcome::Change(change) => *change,
                 }
-                AdminOutcome::Change(change) => *change,
-            },
+            }
         };
         // An old revision has the nodes of its time.
         if !is_rollback {
             refuse_node_changes(&written, &change.configuration, |node| state.members.contains_key(node))?;
         }
         self.check_volumes(&written, &mut change, options.consent >= Consent::Forced, is_rollback).await?;
-        let wait = self.wait_condition(&state, arguments);
+        let wait = self.wait_condition(&state, command);
+        let arguments = command.words();
         let request = RequestedChange { from: state.revision(), change: &change, arguments, by, requester, options };
         let Some(AcceptedChange { mut change, verdict, is_changed }) = self.commit_configuration(request).await? else {
             return Ok(None);
@@ -287,12 +282,12 @@ impl Manager {
         &self,
         before: &Configuration,
         mut change: ConfigurationChange,
-        arguments: &[String],
+        command: &ClusterCommand,
     ) -> Result<ConfigurationChange, AdminError> {
         let setup = self.drbd_setup(before, &change.configuration).await;
         foreign::adapt(before, &mut change, &setup, false)?;
         let catalogue = self.catalogue(before, &change.configuration).await;
-        if let (ParsedCommand::Edit(advised), _) = foreign::interpret_typed(before, &catalogue, arguments)? {
+        if let (ParsedCommand::Edit(advised), _) = foreign::interpret_typed(before, &catalogue, command)? {
             change = *advised;
             foreign::adapt(before, &mut change, &setup, false)?;
         }
@@ -303,6 +298,7 @@ impl Manager {
     async fn run_operation(
         self: &Arc<Self>,
         admin_operation: AdminOperation,
+        command: &ClusterCommand,
         options: &ReviewOptions,
         by: &str,
         progress: &Progress,
@@ -314,18 +310,15 @@ impl Manager {
             return text_outcome(text);
         }
         let (written, status) = (effective::written(&state), effective::status(&state, true));
-        let bypasses_log = matches!(
-            admin_operation,
-            AdminOperation::Prepare { .. } | AdminOperation::Save { .. } | AdminOperation::Debug { .. }
-        );
-        if bypasses_log {
-            refuse_dry_run(options)?;
+        if options.is_dry_run && command.class() == Some(CommandClass::Local) {
+            return Err(AdminFailure::new(ErrorKind::Invalid, "this command has no --dry-run"));
         }
         match admin_operation {
-            AdminOperation::Weigh { node, votes } => self
-                .change_voting(VotingChange::Votes { node, votes: Some(votes) }, options)
-                .await
-                .map(AdminOutcome::Done),
+            AdminOperation::ChangeVoting(change) => self.change_voting(change, options).await.map(AdminOutcome::Done),
+            AdminOperation::SetTimeouts(value) => self.set_timeouts(value, options).await.map(AdminOutcome::Done),
+            AdminOperation::TestAlerts(_) => {
+                Err(AdminFailure::new(ErrorKind::Unsupported, "only the `shimai` command can test alerts"))
+            }
             AdminOperation::Restart { service, node } if options.is_dry_run => {
                 Ok(AdminOutcome::Done(self.review_restart(&service, node.as_deref()).await?))
             }
@@ -357,7 +350,7 @@ impl Manager {
                     .await
                     .unwrap_or(Err(AdminError::Busy))?,
             ),
-            AdminOperation::Leave { service, is_lasting: is_permanent, is_for_promoted } => {
+            AdminOperation::MoveAway { service, is_lasting: is_permanent, is_for_promoted } => {
                 let change = service_control::ban_from_current_nodes(
                     &written,
                     &status,
@@ -405,7 +398,7 @@ impl Manager {
                 catalogue::validate_change(&catalogue, &written, &mut change, is_forced)?;
                 Ok(AdminOutcome::Change(Box::new(change)))
             }
-            AdminOperation::Return { to } => {
+            AdminOperation::Rollback { to } => {
                 let revision = state.revisions.iter().find(|revision| revision.number == to);
                 let revision = revision.ok_or(AdminError::Revision(to))?;
                 let message = format!("revision {to} was restored");
@@ -421,7 +414,7 @@ impl Manager {
                 let text = self.call_agent_manually(&written, &service, &operation, options.consent).await?;
                 if operation == "monitor" { text_outcome(text) } else { acted(text) }
             }
-            query => unreachable!("{query:?} was answered above"),
+            query => unreachable!("{query:?} was handled before"),
         }
     }
 
@@ -539,16 +532,9 @@ impl Manager {
     }
 }
 
-fn refuse_dry_run(options: &ReviewOptions) -> Result<(), AdminFailure> {
-    match options.is_dry_run {
-        true => Err(AdminFailure::new(ErrorKind::Invalid, "this command has no --dry-run")),
-        false => Ok(()),
-    }
-}
-
 /// For `resource cleanup`, the configuration with the deleted resources that still have failures.
-pub(super) fn with_orphans_for(state: &ClusterState, arguments: &[String]) -> Option<Configuration> {
-    arguments.iter().take(2).eq(["resource", "cleanup"]).then(|| effective::with_orphans(state))
+pub(super) fn with_orphans_for(state: &ClusterState, command: &ClusterCommand) -> Option<Configuration> {
+    command.is("resource cleanup").then(|| effective::with_orphans(state))
 }
 
 /// The result of an admin operation: its reply, or a change to commit.

@@ -3,14 +3,14 @@
 use super::{AdminFailure, AdminReply, Manager, Progress};
 use shimai_cluster::catalog;
 use shimai_cluster::catalog::promises::ReviewOptions;
-use shimai_cluster::commands::WaitCondition;
+use shimai_cluster::commands::{ClusterCommand, WaitCondition};
 use shimai_model::error_kind::ErrorKind;
 
 impl Manager {
     pub(super) async fn set_cluster_stopped(
         &self,
         is_stopped: bool,
-        arguments: &[String],
+        command: &ClusterCommand,
         options: &ReviewOptions,
         progress: &Progress,
     ) -> Result<AdminReply, AdminFailure> {
@@ -22,7 +22,7 @@ impl Manager {
         if options.is_dry_run {
             return Ok(AdminReply::of_dry_run(verdict, is_changed));
         }
-        let wait = self.wait_condition(&self.consensus().latest(), arguments).unwrap_or(WaitCondition::IDLE);
+        let wait = self.wait_condition(&self.consensus().latest(), command).unwrap_or(WaitCondition::IDLE);
         self.wait_until_idle(&wait, 0, progress).await?;
         if !is_stopped {
             return Ok(AdminReply::new("the cluster is started; `shimai status` shows its health".into(), is_changed));

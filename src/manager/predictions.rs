@@ -11,7 +11,7 @@ use super::status::now;
 use parking_lot::Mutex;
 use shimai_cluster::catalog::promises::Verdict;
 use shimai_cluster::commands::service_control;
-use shimai_cluster::commands::{self, AdminOperation, ConfigurationChange, ParsedCommand};
+use shimai_cluster::commands::{self, AdminOperation, ClusterCommand, ConfigurationChange, ParsedCommand};
 use shimai_cluster::grants::quorum::VoterSet;
 use shimai_cluster::report::forecast::{self, LossRisk, PlannedChange};
 use shimai_cluster::scheduler::effective;
@@ -58,16 +58,15 @@ impl Manager {
 
     /// The [`stop_warnings`](Self::stop_warnings) of an admin command, which is not executed.
     #[must_use]
-    pub fn preview(&self, arguments: &[String]) -> Vec<String> {
+    pub fn preview(&self, command: &ClusterCommand) -> Vec<String> {
         let state = self.consensus().latest();
         let written = effective::written(&state);
-        let changed = match commands::foreign::interpret_typed(&written, &Default::default(), arguments).map(|it| it.0)
-        {
+        let changed = match commands::foreign::interpret_typed(&written, &Default::default(), command).map(|it| it.0) {
             Ok(ParsedCommand::Edit(change)) => Some(change.configuration),
-            Ok(ParsedCommand::Wish(AdminOperation::Return { to })) => {
+            Ok(ParsedCommand::Admin(AdminOperation::Rollback { to })) => {
                 state.revisions.iter().find(|it| it.number == to).map(|it| it.configuration.clone())
             }
-            Ok(ParsedCommand::Wish(AdminOperation::Leave { service, is_lasting, is_for_promoted })) => {
+            Ok(ParsedCommand::Admin(AdminOperation::MoveAway { service, is_lasting, is_for_promoted })) => {
                 let (status, ban) = (effective::status(&state, true), (service.as_str(), is_lasting, is_for_promoted));
                 service_control::ban_from_current_nodes(&written, &status, now(), ban)
                     .ok()

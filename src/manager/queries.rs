@@ -8,7 +8,7 @@ use super::admin::AdminError;
 use super::admin::with_orphans_for;
 use super::status::now;
 use super::{AdminFailure, Boxed, Manager};
-use shimai_cluster::commands::{self, AdminOperation, ParsedCommand};
+use shimai_cluster::commands::{self, AdminOperation, ClusterCommand, ParsedCommand};
 use shimai_cluster::report::health::confirm_command;
 use shimai_cluster::report::json::{agent, instance};
 use shimai_cluster::report::{PlacementReport, forecast, overview::Overview, status_text};
@@ -37,21 +37,15 @@ impl Manager {
     ///
     /// # Errors
     /// The command is invalid, or the query has failed.
-    pub fn query_json<'a>(&'a self, arguments: &'a [String]) -> Boxed<'a, Result<Option<Value>, AdminFailure>> {
+    pub fn query_json<'a>(&'a self, command: &'a ClusterCommand) -> Boxed<'a, Result<Option<Value>, AdminFailure>> {
         crate::panics::request(async move {
-            let arguments = &shimai_cluster::catalog::promises::ReviewOptions::of_command(arguments).1;
-            if let Some(command) = commands::TimeoutsCommand::parse(arguments) {
-                return Ok((command == commands::TimeoutsCommand::Show).then(|| self.timeouts_json()));
-            }
-            if commands::voting_change(arguments).is_some() || commands::stops_cluster(arguments).is_some() {
-                return Ok(None);
-            }
             let state = self.consensus.latest();
-            let written = with_orphans_for(&state, arguments).unwrap_or_else(|| effective::written(&state));
-            let mut output = match commands::foreign::interpret_typed(&written, &Default::default(), arguments)?.0 {
+            let written = with_orphans_for(&state, command).unwrap_or_else(|| effective::written(&state));
+            let mut output = match commands::foreign::interpret_typed(&written, &Default::default(), command)?.0 {
                 ParsedCommand::Edit(_) => None,
-                ParsedCommand::Show(_) => commands::query_json(&written, arguments),
-                ParsedCommand::Wish(operation) => self.answer(&state, &operation, Form::Json).await?,
+                ParsedCommand::Show(_) => commands::query_json(&written, command),
+                ParsedCommand::Admin(AdminOperation::ShowTimeouts) => return Ok(Some(self.timeouts_json())),
+                ParsedCommand::Admin(operation) => self.answer(&state, &operation, Form::Json).await?,
             };
             if let Some(output) = &mut output {
                 output["is-stale"] = json!(self.isolation().is_some());
@@ -90,7 +84,8 @@ impl Manager {
         form: Form,
     ) -> Result<Option<Value>, AdminFailure> {
         Ok(Some(match operation {
-            AdminOperation::Status { words } if *words == [commands::NODE_LIST] => {
+            AdminOperation::ShowTimeouts => form.render(|| self.timeouts_report(), || self.timeouts_json()),
+            AdminOperation::NodeList => {
                 let versions = self.versions().await;
                 form.render(|| self.node_list(&versions), || self.node_list_json(state, &versions))
             }
@@ -103,7 +98,7 @@ impl Manager {
                 let (text, json) = self.placement(service).map(|it| (it.text, it.json)).unwrap_or_default();
                 form.render(|| text, || json!({ "placement": json }))
             }
-            &AdminOperation::Votes { is_explained } => {
+            &AdminOperation::QuorumStatus { is_explained } => {
                 form.render(|| self.quorum_report(is_explained), || self.quorum_json(is_explained))
             }
             AdminOperation::Forecast { lost, cuts, bad_disks } => {
@@ -150,7 +145,7 @@ impl Manager {
             }
             // The client writes the JSON of the timeline.
             AdminOperation::Timeline(_)
-            | AdminOperation::Leave { .. }
+            | AdminOperation::MoveAway { .. }
             | AdminOperation::Operate { .. }
             | AdminOperation::Cleanup { .. }
             | AdminOperation::Restart { .. }
@@ -159,9 +154,12 @@ impl Manager {
             | AdminOperation::Confirm { .. }
             | AdminOperation::Save { .. }
             | AdminOperation::Load { .. }
-            | AdminOperation::Return { .. }
+            | AdminOperation::Rollback { .. }
             | AdminOperation::Prepare { .. }
-            | AdminOperation::Weigh { .. }
+            | AdminOperation::ChangeVoting(_)
+            | AdminOperation::SetTimeouts(_)
+            | AdminOperation::SetClusterStopped(_)
+            | AdminOperation::TestAlerts(_)
             | AdminOperation::Membership(_) => return Ok(None),
         }))
     }
@@ -190,7 +188,7 @@ impl Manager {
 
     fn selected_status(&self, state: &ClusterState, mut selectors: Vec<String>) -> Value {
         selectors.retain(|it| it != "--full");
-        let is_nodes = |it: &String| it == "nodes" || it == commands::NODE_LIST;
+        let is_nodes = |it: &String| it == "nodes";
         let (overview, mut output) = (self.glance(), json!({}));
         if selectors.is_empty() || selectors.iter().any(is_nodes) {
             output["nodes"] = nodes(state, &overview);

@@ -10,9 +10,8 @@ use tokio::time::{sleep, timeout};
 use super::admin::Progress;
 use super::status::now;
 use super::{AdminFailure, AdminReply, Boxed, Manager};
-use shimai_cluster::catalog::promises::ReviewOptions;
-use shimai_cluster::commands::WaitCondition;
 use shimai_cluster::commands::service_control;
+use shimai_cluster::commands::{ClusterCommand, WaitCondition};
 use shimai_cluster::scheduler::effective;
 use shimai_cluster::scheduler::storage_in_use::StopObstacle;
 use shimai_cluster::state::ClusterState;
@@ -27,8 +26,8 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 impl Manager {
     /// What a command that was read against `state` waits for; `None` without `--wait`.
-    pub(super) fn wait_condition(&self, state: &ClusterState, arguments: &[String]) -> Option<WaitCondition> {
-        WaitCondition::of(arguments, || (effective::written(state), Arc::unwrap_or_clone(self.plan().2)))
+    pub(super) fn wait_condition(&self, state: &ClusterState, command: &ClusterCommand) -> Option<WaitCondition> {
+        WaitCondition::of(command, || (effective::written(state), Arc::unwrap_or_clone(self.plan().2)))
     }
 
     /// Applies `--wait` to a command that has made no revision of the configuration, such as a cleanup, and has given `reply`.
@@ -38,12 +37,12 @@ impl Manager {
     pub fn wait_if_asked<'a>(
         &'a self,
         reply: AdminReply,
-        arguments: &'a [String],
-        options: &'a ReviewOptions,
+        command: &'a ClusterCommand,
         progress: &'a Progress,
     ) -> Boxed<'a, Result<AdminReply, AdminFailure>> {
         crate::panics::request(async move {
-            if let Some(wait) = self.wait_condition(&self.consensus.latest(), arguments).filter(|_| !options.is_dry_run)
+            if let Some(wait) =
+                self.wait_condition(&self.consensus.latest(), command).filter(|_| !command.flags.is_dry_run)
             {
                 self.wait_until_idle(&wait, 0, progress).await?;
             }

@@ -40,7 +40,7 @@ fn comparison_with_a_sentence_is_found() {
         line.contains(" cleanup ")
         change.sentence.starts_with(UNCHANGED)
         it.command != Some(format!("shimai why {name}"))
-        word == "all" && text.split_once(": ") && header.strip_prefix("bytes ") && spec.path == "resource move""#;
+        word == "all" && text.split_once(": ") && header.strip_prefix("bytes ")"#;
     assert_eq!(lines(rule("", code)), [1, 2, 3, 4]);
 }
 
@@ -56,7 +56,6 @@ fn compares_sentence(line: &str) -> bool {
         let right = right.trim_start_matches("Some(").trim_start_matches('&').trim_start_matches("format!(");
         let literal = right.strip_prefix('"').and_then(|rest| rest.split('"').next()).unwrap_or_default();
         let has_words = literal.split(' ').skip(1).any(|word| word.starts_with(char::is_alphabetic));
-        let is_command_name = left.ends_with("spec.path ");
-        has_words && !is_command_name || comparison.ends_with("_with(") && FIELDS.iter().any(|it| left.ends_with(it))
+        has_words || comparison.ends_with("_with(") && FIELDS.iter().any(|it| left.ends_with(it))
     })
 }

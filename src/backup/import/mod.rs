@@ -23,10 +23,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
-use shimai_client::admin::{ResponseStream, manager_request, send_request};
+use shimai_client::admin::{ResponseStream, send_request};
 use shimai_client::nbd::{ExportAddress, ServerAddress};
 use shimai_control::Response;
-use shimai_control::backup_record::COMMAND;
+use shimai_control::private_request::PrivateRequest;
 
 pub use self::error::{CopyError, SourceError};
 pub use self::image::{Image, ImageFormat};
@@ -145,7 +145,8 @@ impl Source {
 
 fn open_destination(daemon: &Daemon, name: &str, request: &OpenImport) -> Result<(ResponseStream, Destination)> {
     let json = serde_json::to_string(&DaemonRequest::OpenImport(request.clone()))?;
-    let mut connection = send_request(&daemon.socket, manager_request([COMMAND, name, &json]), None)?;
+    let step = PrivateRequest::BackupStep { resource: name.into(), json };
+    let mut connection = send_request(&daemon.socket, step.encode(), None)?;
     while let Some(response) = connection.next_response()? {
         if let Response::Text(reply) = &response {
             return Ok((connection, serde_json::from_str(reply).context("cannot decode shimaid's reply")?));

@@ -1,5 +1,6 @@
 //! Converts a parsed command into its request to the daemon.
 
+use shimai_control::private_request::{PrivateRequest, VerifyCommand};
 use shimai_control::{Options, Request, Verb};
 
 use super::{Command, SplitBrain, Target};
@@ -43,7 +44,9 @@ impl Command {
             Self::Verify(verify) => {
                 options.start_sector = verify.start;
                 options.stop_sector = verify.stop;
-                options.words.extend(verify.wait.then(|| "wait".to_owned()));
+                if verify.wait {
+                    options.words = PrivateRequest::Verify(VerifyCommand::VerifyAndWait).words();
+                }
             }
             Self::Resize(resize) => {
                 options.size_sectors = resize.size;
@@ -60,7 +63,7 @@ impl Command {
                 options.json = events.json;
             }
             Self::WaitConnect(wait) | Self::WaitSync(wait) => options.wait_after_sb = wait.wait_after_sb,
-            Self::Manager(group) => options.words = shimai_cluster::commands::protect_dry_run(group.words()),
+            Self::Manager(group) => options.words.clone_from(&group.words),
             Self::Simulate(simulate) => {
                 options.words = simulate.words();
                 options.words.extend(simulate.json.then(|| crate::json::OPTION.to_owned()));

@@ -3,9 +3,9 @@
 use anyhow::{Context, Result, bail};
 use shimai_backup::Daemon;
 use shimai_backup::requests::{DaemonRequest, PrimaryRequest, RelayReply};
-use shimai_client::admin::{ResponseStream, manager_request};
-use shimai_cluster::state::storage::RESTORE_NOTE;
+use shimai_client::admin::ResponseStream;
 use shimai_control::backup_record::{Step, StepReply};
+use shimai_control::private_request::PrivateRequest;
 use shimai_control::status::ResourceStatus;
 use shimai_model::state::Role;
 use shimai_nbd::uri;
@@ -68,8 +68,8 @@ impl<'a> Primary<'a> {
                 DaemonRequest::OnPrimary { node: node.clone(), request: PrimaryRequest::Report { is_done, detail } };
             let _ = self.daemon.require::<()>(self.name, &request);
         } else {
-            let outcome = if is_done { "done" } else { "failed" };
-            let _ = self.daemon.send(manager_request([RESTORE_NOTE, self.name, outcome, &detail]));
+            let note = PrivateRequest::RestoreNote { resource: self.name.into(), is_done, detail };
+            let _ = self.daemon.send(note.encode());
         }
     }
 }

@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
-use super::HandlerOutcome;
 use super::arguments::{Argument, ArgumentCursor};
 use super::draft::Draft;
 use super::error::CommandError;
 use super::membership::MembershipCommand;
 use super::service_control::ServiceOperation;
+use super::{DRY_RUN, HandlerOutcome};
 use crate::configuration::date::Date;
 use crate::configuration::option_value::OptionValue;
-use crate::configuration::{ServiceKind, tree};
+use crate::configuration::{Alert, ServiceKind, tree};
 use crate::state::timeline::Language;
+use crate::state::timeouts::Timeouts;
+use crate::state::voting::VotingChange;
 use crate::status::Timestamp;
 
 /// An admin operation for the manager to execute. The services and nodes that it names exist.
@@ -22,8 +24,10 @@ pub enum AdminOperation {
         /// The sections or services to show. Empty for all.
         words: Vec<String>,
     },
+    /// List the members with their state, version and resources.
+    NodeList,
     /// Move a service off its current node. `domain::leave` turns this into a configuration change.
-    Leave {
+    MoveAway {
         /// The service to move.
         service: String,
         /// Whether the service is banned from returning.
@@ -112,7 +116,7 @@ pub enum AdminOperation {
         to: Option<u64>,
     },
     /// Restore an earlier revision of the configuration.
-    Return {
+    Rollback {
         /// The revision to restore.
         to: u64,
     },
@@ -158,13 +162,16 @@ pub enum AdminOperation {
     },
     /// Show the timeline of cluster events.
     Timeline(TimelineOptions),
-    /// Set a member's number of votes.
-    Weigh {
-        /// The name of the member whose votes are set.
-        node: String,
-        /// The new number of votes.
-        votes: usize,
-    },
+    /// Set a member's votes, or the number of voters.
+    ChangeVoting(VotingChange),
+    /// Show how long the cluster waits for a silent member.
+    ShowTimeouts,
+    /// Set how long the cluster waits for a silent member.
+    SetTimeouts(Timeouts),
+    /// Stop all services and volumes, or with `false` start them again.
+    SetClusterStopped(bool),
+    /// Send a test message to the recipients of these alerts. The daemon does that.
+    TestAlerts(Vec<Alert>),
     /// A request that concerns cluster membership.
     Membership(MembershipCommand),
     /// Predict the effect of hypothetical failures.
@@ -177,7 +184,7 @@ pub enum AdminOperation {
         bad_disks: Vec<String>,
     },
     /// Show the members' votes.
-    Votes {
+    QuorumStatus {
         /// Whether to also show the effect of losing one more member.
         is_explained: bool,
     },
@@ -397,7 +404,7 @@ pub(super) fn difference(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resu
 }
 
 pub(super) fn rollback(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
-    admin_outcome(AdminOperation::Return { to: revision(cursor.next("a revision")?)? })
+    admin_outcome(AdminOperation::Rollback { to: revision(cursor.next("a revision")?)? })
 }
 
 pub(super) fn save(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
@@ -415,8 +422,8 @@ pub(super) fn save(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result
 pub(super) fn load(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let text =
         cursor.option(super::TEXT_PREFIX.trim_end_matches('='), "a text")?.map(|argument| argument.text.to_owned());
-    // The manager acts on it; see `is_dry_run`.
-    cursor.flag("--dry-run");
+    // The manager acts on it.
+    cursor.flag(DRY_RUN);
     let (replaces, is_forced) = (cursor.flag("--replace"), cursor.flag("--force"));
     admin_outcome(AdminOperation::Load { file: cursor.next("a file")?.text.to_owned(), text, replaces, is_forced })
 }
@@ -437,4 +444,21 @@ pub(super) fn describe_device(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) ->
 
 pub(super) fn leftovers(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     admin_outcome(AdminOperation::Leftovers { services: primitives(draft, cursor.next("a service")?)? })
+}
+
+/// Selects the named alerts, or without a name all enabled ones.
+pub(super) fn test_alerts(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let alerts = &draft.configuration.alerts;
+    let mut names = Vec::new();
+    while cursor.peek().is_some_and(|argument| !argument.text.starts_with('-')) {
+        let name = cursor.next("an alert")?;
+        if alerts.iter().all(|alert| alert.id != name.text) {
+            return Err(name.unknown("alert", alerts.iter().map(|alert| alert.id.clone())));
+        }
+        names.push(name.text);
+    }
+    cursor.refuse_flag(DRY_RUN)?;
+    let is_chosen =
+        |alert: &&Alert| if names.is_empty() { alert.is_enabled } else { names.contains(&alert.id.as_str()) };
+    admin_outcome(AdminOperation::TestAlerts(alerts.iter().filter(is_chosen).cloned().collect()))
 }

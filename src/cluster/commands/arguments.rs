@@ -29,8 +29,8 @@ pub(super) struct ArgumentCursor<'a> {
     /// The index to report for a missing last argument.
     expect_end: usize,
     usage: String,
-    /// A flag that was given, and that no handler has to read.
-    held_flag: Option<&'static str>,
+    /// The flags that were given, and that no handler has to read.
+    held_flags: Vec<&'static str>,
 }
 
 impl<'a> Argument<'a> {
@@ -95,19 +95,24 @@ impl<'a> ArgumentCursor<'a> {
     /// A cursor over the arguments after the first `skipped`.
     pub(super) fn new(arguments: &'a [String], skipped: usize, usage: String) -> Self {
         let all = arguments.iter().enumerate().map(|(at, text)| Argument { index: at, text });
-        Self { arguments: all.skip(skipped).collect(), expect_end: arguments.len(), usage, held_flag: None }
+        Self { arguments: all.skip(skipped).collect(), expect_end: arguments.len(), usage, held_flags: Vec::new() }
     }
 
     /// Removes a flag from any position, and returns whether it was present.
     pub(super) fn flag(&mut self, name: &str) -> bool {
         let before = self.arguments.len();
         self.arguments.retain(|argument| argument.text != name);
-        self.arguments.len() < before || self.held_flag == Some(name)
+        self.arguments.len() < before || self.held_flags.contains(&name)
     }
 
-    /// Removes a flag that every command accepts. [`flag`](Self::flag) still finds it.
+    /// Records a common flag that was given and removed, so that [`flag`](Self::flag) still finds it.
     pub(super) fn hold_flag(&mut self, name: &'static str) {
-        self.held_flag = self.flag(name).then_some(name);
+        self.held_flags.push(name);
+    }
+
+    /// Fails if a common flag was given that this command does not take.
+    pub(super) fn refuse_flag(&mut self, name: &str) -> Result<(), CommandError> {
+        if self.flag(name) { Err(self.surplus(Argument { index: self.expect_end, text: name })) } else { Ok(()) }
     }
 
     /// Removes the arguments that `is_kept` does not select.

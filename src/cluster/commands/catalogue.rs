@@ -242,7 +242,7 @@ mod tests {
         for line in lines.split("; ") {
             let description: Vec<String> = line.split(' ').map(str::to_owned).collect();
             let ParsedCommand::Edit(mut change) =
-                commands::interpret(&last.configuration, &catalogue, &description).unwrap().0
+                commands::ClusterCommand::parse(&description).interpret(&last.configuration, &catalogue).unwrap().0
             else {
                 panic!("{line}")
             };

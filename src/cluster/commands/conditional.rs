@@ -6,14 +6,14 @@ use super::HandlerOutcome;
 use super::arguments::ArgumentCursor;
 use super::draft::Draft;
 use super::error::CommandError;
-use super::table::CommandSpec;
+use super::spec::CommandSpec;
 use crate::configuration::{Configuration, ServiceKind, tree};
 
 /// The option that makes a command succeed if the object that it creates exists.
-pub const IF_NOT_EXISTS: &str = "--if-not-exists";
+pub(super) const IF_NOT_EXISTS: &str = "--if-not-exists";
 
 /// The option that makes a command skip the objects that it would delete and that do not exist.
-pub const IF_EXISTS: &str = "--if-exists";
+pub(super) const IF_EXISTS: &str = "--if-exists";
 
 /// How a command finds out that it has nothing to do.
 #[derive(Clone, Copy)]
@@ -79,9 +79,14 @@ impl Condition {
     }
 }
 
+/// The one of the two options that a command takes.
+pub(super) fn option(spec: &CommandSpec) -> Option<&'static str> {
+    condition(spec).map(Condition::option)
+}
+
 /// The sentence about the option that follows a command's description; empty if the command takes neither.
 pub(super) fn help(spec: &CommandSpec) -> &'static str {
-    match condition(spec).map(Condition::option) {
+    match option(spec) {
         Some(IF_EXISTS) => "\nWith --if-exists, it skips what does not exist.",
         Some(_) => "\nWith --if-not-exists, it keeps what exists already.",
         None => "",

@@ -338,7 +338,7 @@ pub(super) fn relocate(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Re
         _ => {}
     }
     let Some(node) = cursor.peek() else {
-        return Ok(HandlerOutcome::Admin(super::AdminOperation::Leave {
+        return Ok(HandlerOutcome::Admin(super::AdminOperation::MoveAway {
             service,
             is_lasting: false,
             is_for_promoted: is_promotable,
@@ -383,7 +383,11 @@ pub(super) fn ban(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<
         return Err(argument.inapplicable(Inapplicable::IsNotPromotable));
     }
     let Some(node) = cursor.peek() else {
-        return Ok(HandlerOutcome::Admin(super::AdminOperation::Leave { service, is_lasting: true, is_for_promoted }));
+        return Ok(HandlerOutcome::Admin(super::AdminOperation::MoveAway {
+            service,
+            is_lasting: true,
+            is_for_promoted,
+        }));
     };
     cursor.next("a node")?;
     let node = draft.node(node)?;

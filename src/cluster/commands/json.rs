@@ -10,8 +10,7 @@ use serde_json::{Value, json};
 use super::constraint::ConstraintKind;
 use super::fencing_level::target_argument;
 use super::service::recovery_name;
-use super::table::find_command;
-use super::{Hazard, hazards, listing, without_secrets};
+use super::{ClusterCommand, Hazard, hazards, listing, without_secrets};
 use crate::cib;
 use crate::configuration::domain::{self, FailurePolicy, Policy, RecoveryPolicy};
 use crate::configuration::option_value::{ALERT_KINDS, OptionValue, action};
@@ -24,15 +23,14 @@ use crate::configuration::{
 };
 use crate::scheduler::volume_users;
 
-/// The JSON form of a command that [`read`](super::read) has answered with text. `None` if the text is only a message.
+/// The JSON form of a command whose value is text. `None` if the text is only a message.
 #[must_use]
-pub fn query_json(configuration: &Configuration, arguments: &[String]) -> Option<Value> {
-    let (spec, count) = find_command(arguments).ok()?;
+pub fn query_json(configuration: &Configuration, command: &ClusterCommand) -> Option<Value> {
     let (flags, names): (Vec<&str>, Vec<&str>) =
-        arguments[count..].iter().map(String::as_str).partition(|it| it.starts_with('-'));
+        command.arguments().iter().map(String::as_str).partition(|it| it.starts_with('-'));
     let shown = &if flags.contains(&"--secrets") { configuration.clone() } else { without_secrets(configuration) };
     let only = names.first().copied();
-    Some(match spec.path {
+    Some(match command.path()? {
         "config show" | "config save" if flags.contains(&"--xml") => json!({ "xml": cib::write(shown) }),
         "config show" | "config save" => whole(shown),
         "config lint" => json!({ "findings": list(&hazards(configuration), Hazard::json) }),
@@ -308,7 +306,8 @@ mod tests {
         let commands = format!("{SAMPLE}stonith update switch password=sesame");
         let sample = load(&Configuration::default(), &commands).unwrap().configuration;
         let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        matches!(read(&sample, &arguments), Ok(ParsedCommand::Show(_))).then(|| query_json(&sample, &arguments))
+        matches!(read(&sample, &arguments), Ok(ParsedCommand::Show(_)))
+            .then(|| query_json(&sample, &ClusterCommand::parse(&arguments)))
     }
 
     #[test]

@@ -15,12 +15,9 @@ use crate::state::catalog::{MemberState, member_state};
 use crate::state::{ClusterState, MemberKind};
 use crate::status::plan::Plan;
 
-/// The only word of the [`AdminOperation::Status`] that asks for [`node_list`]. No resource can have this name.
-pub const NODE_LIST: &str = "node-list:";
-
 /// Handles the command `node list`.
 pub(super) fn nodes(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
-    Ok(HandlerOutcome::Admin(AdminOperation::Status { words: vec![NODE_LIST.to_owned()] }))
+    Ok(HandlerOutcome::Admin(AdminOperation::NodeList))
 }
 
 /// The text for a cluster without fence devices.
@@ -154,7 +151,7 @@ b     standby  storing  -        -                     standby=on";
         for line in ["stonith", "stonith status", "stonith status power"] {
             assert_eq!(
                 run(text, line),
-                Ok(ParsedCommand::Wish(AdminOperation::Status { words: vec!["power".into()] }))
+                Ok(ParsedCommand::Admin(AdminOperation::Status { words: vec!["power".into()] }))
             );
         }
         assert!(run(text, "stonith status web").is_err());

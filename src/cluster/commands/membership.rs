@@ -5,7 +5,6 @@ use super::admin_operation::AdminOperation;
 use super::arguments::ArgumentCursor;
 use super::draft::Draft;
 use super::error::CommandError;
-use super::table::find_command;
 use crate::state::VOTES_MAX;
 use crate::state::timeouts::Timeouts;
 use crate::state::voting::VotingChange;
@@ -14,13 +13,13 @@ use crate::state::voting::VotingChange;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipCommand {
     /// `cluster init`: create a cluster on this node.
-    Found {
+    Init {
         /// The cluster's name.
         name: String,
         /// The addresses at which other members reach this node, as typed. Empty for the default.
         addresses: Vec<String>,
-        /// Whether to use short failure-detection timeouts (`--timeouts short`).
-        is_tight: bool,
+        /// How long the cluster waits for a silent member.
+        timeouts: Timeouts,
     },
     /// `cluster token`: create a token that lets one node join.
     Invite {
@@ -57,6 +56,22 @@ pub enum MembershipCommand {
     },
     /// `cluster resume`: take part in the cluster again after `cluster promote --alone`.
     Resume,
+    /// `cluster rebuild`: continue with this node as the only member.
+    Rebuild {
+        /// The cluster's name, typed to confirm it. `None` for a dry run.
+        name: Option<String>,
+        /// This node's new addresses, as typed. Empty if they stay.
+        addresses: Vec<String>,
+    },
+    /// `cluster readdress`: each member with a new address, as typed.
+    Readdress(Vec<(String, String)>),
+    /// `cluster accept-store`: use a store that was moved.
+    AcceptStore {
+        /// Whether to show only how old the store is.
+        is_dry_run: bool,
+        /// Whether to give up the members that do not reply.
+        is_forced: bool,
+    },
     /// `cluster destroy`: delete the cluster state on this node.
     Destroy {
         /// The cluster's name, typed to confirm it.
@@ -66,7 +81,7 @@ pub enum MembershipCommand {
     },
 }
 
-fn admin_outcome(membership: MembershipCommand) -> Result<HandlerOutcome, CommandError> {
+pub(super) fn admin_outcome(membership: MembershipCommand) -> Result<HandlerOutcome, CommandError> {
     Ok(HandlerOutcome::Admin(AdminOperation::Membership(membership)))
 }
 
@@ -83,10 +98,10 @@ fn optional_argument(cursor: &mut ArgumentCursor<'_>, what: &'static str) -> Res
 }
 
 pub(super) fn init(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
-    let is_tight = super::timeouts::read_option(cursor)? == Timeouts::Short;
+    let timeouts = super::timeouts::read_option(cursor)?;
     let addresses = addresses(cursor)?;
     let name = cursor.next("the cluster's name")?.text.to_owned();
-    admin_outcome(MembershipCommand::Found { name, addresses, is_tight })
+    admin_outcome(MembershipCommand::Init { name, addresses, timeouts })
 }
 
 pub(super) fn token(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
@@ -127,74 +142,32 @@ pub(super) fn resume(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<Handle
     admin_outcome(MembershipCommand::Resume)
 }
 
-pub(super) fn stop_or_start(
-    draft: &mut Draft,
-    cursor: &mut ArgumentCursor<'_>,
-) -> Result<HandlerOutcome, CommandError> {
+pub(super) fn set_stopped(cursor: &mut ArgumentCursor<'_>, is_stopped: bool) -> Result<HandlerOutcome, CommandError> {
     if !cursor.flag("--all") {
         return Err(cursor.missing("--all"));
     }
-    votes(draft, cursor)
-}
-
-/// True for a valid `cluster stop --all`, and false for `cluster start --all`. The released [`AdminOperation`] cannot express them,
-/// so the manager calls this first.
-#[must_use]
-pub fn stops_cluster(arguments: &[String]) -> Option<bool> {
-    let (spec, count) = find_command(arguments).ok()?;
-    let mut cursor = ArgumentCursor::new(arguments, count, String::new());
-    cursor.hold_flag("--force");
-    super::wait::take(spec, &mut cursor).ok()?;
-    let is_valid = matches!(spec.path, "cluster stop" | "cluster start") && cursor.flag("--all");
-    (is_valid && cursor.expect_end().is_ok()).then_some(spec.path == "cluster stop")
+    Ok(HandlerOutcome::Admin(AdminOperation::SetClusterStopped(is_stopped)))
 }
 
 pub(super) fn votes(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
-    Ok(HandlerOutcome::Admin(AdminOperation::Votes { is_explained: false }))
+    Ok(HandlerOutcome::Admin(AdminOperation::QuorumStatus { is_explained: false }))
 }
 
 pub(super) fn explain_votes(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
-    Ok(HandlerOutcome::Admin(AdminOperation::Votes { is_explained: true }))
+    Ok(HandlerOutcome::Admin(AdminOperation::QuorumStatus { is_explained: true }))
 }
 
 pub(super) fn set_votes(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
-    Ok(HandlerOutcome::Admin(match read_votes(cursor)? {
-        VotingChange::Votes { node, votes: Some(votes) } => AdminOperation::Weigh { node, votes },
-        _ => AdminOperation::Votes { is_explained: true },
-    }))
-}
-
-pub(super) fn limit_voters(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
-    read_limit(cursor)?;
-    explain_votes(draft, cursor)
-}
-
-/// The change that a valid `quorum votes` or `quorum voters` asks for. The released [`AdminOperation`] cannot express all of them,
-/// so the manager calls this first.
-#[must_use]
-pub fn voting_change(arguments: &[String]) -> Option<VotingChange> {
-    let (spec, count) = find_command(arguments).ok()?;
-    let mut cursor = ArgumentCursor::new(arguments, count, String::new());
-    cursor.hold_flag("--force");
-    super::wait::take(spec, &mut cursor).ok()?;
-    let change = match spec.path {
-        "quorum votes" => read_votes(&mut cursor),
-        "quorum voters" => read_limit(&mut cursor),
-        _ => return None,
-    };
-    cursor.expect_end().and(change).ok()
-}
-
-fn read_votes(cursor: &mut ArgumentCursor<'_>) -> Result<VotingChange, CommandError> {
     let (node, argument) = (cursor.next("a member")?.text.to_owned(), cursor.next("a number of votes")?);
     let votes = match argument.text {
         "auto" => Some(None),
         text => text.parse::<usize>().ok().filter(|votes| *votes <= VOTES_MAX).map(Some),
     };
-    Ok(VotingChange::Votes { node, votes: argument.value("votes", votes, &format!("1 to {VOTES_MAX}, 0 or auto"))? })
+    let votes = argument.value("votes", votes, &format!("1 to {VOTES_MAX}, 0 or auto"))?;
+    Ok(HandlerOutcome::Admin(AdminOperation::ChangeVoting(VotingChange::Votes { node, votes })))
 }
 
-fn read_limit(cursor: &mut ArgumentCursor<'_>) -> Result<VotingChange, CommandError> {
+pub(super) fn limit_voters(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let argument = cursor.next("a number of voters")?;
     let limit = match argument.text {
         "3" => Some(Some(3)),
@@ -202,5 +175,6 @@ fn read_limit(cursor: &mut ArgumentCursor<'_>) -> Result<VotingChange, CommandEr
         "all" => Some(None),
         _ => None,
     };
-    argument.value("voters", limit, "3, 5 or all").map(VotingChange::Limit)
+    let limit = argument.value("voters", limit, "3, 5 or all")?;
+    Ok(HandlerOutcome::Admin(AdminOperation::ChangeVoting(VotingChange::Limit(limit))))
 }

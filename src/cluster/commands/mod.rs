@@ -1,7 +1,7 @@
 //! The command language for configuring and operating the cluster.
 //!
-//! `shimai resource create web systemd:nginx` reaches the manager as a list of arguments ("words"). [`read`] interprets
-//! them against the current configuration, and returns a new configuration, an admin operation or text. The text form
+//! `shimai resource create web systemd:nginx` reaches the manager as a [`ClusterCommand`], which interprets
+//! its words against the current configuration, and returns a new configuration, an admin operation or text. The text form
 //! of a configuration is the commands that create it: [`render`] writes them and [`load`] applies them.
 //!
 //! One table (`table`) has each command's syntax, description and example; help, messages and the manual come from it.
@@ -11,16 +11,15 @@
 
 mod admin_operation;
 mod alert;
-mod alert_test;
 mod arguments;
 pub mod catalogue;
 mod check;
+mod command;
 mod conditional;
 mod constraint;
 mod create;
 mod diff;
 mod draft;
-mod dry_run;
 mod error;
 pub(crate) mod fencing_level;
 pub mod foreign;
@@ -46,6 +45,7 @@ mod secrets;
 mod service;
 pub mod service_control;
 mod set_option;
+mod spec;
 mod table;
 mod template;
 mod text;
@@ -53,25 +53,22 @@ mod timeouts;
 mod wait;
 
 pub use admin_operation::{AdminOperation, Since, TimelineOptions};
-pub use alert_test::{alerts_to_test, is_alert_test};
 pub use check::{ConfigurationError, check};
-pub use conditional::{IF_EXISTS, IF_NOT_EXISTS};
+pub use command::{ClusterCommand, DRY_RUN, Flags};
 pub use diff::{difference, is_same_configuration};
-pub use dry_run::{DRY_RUN, protect_dry_run, restore_dry_run};
 pub use error::{CommandError, Inapplicable};
 pub(crate) use hazard::ADDRESS_AGENTS;
 pub use hazard::{Hazard, hazards};
 pub use import::{ImportError, TEXT_PREFIX, import, maintenance_warnings};
 pub use json::query_json;
-pub use listing::{NODE_LIST, node_list};
-pub use membership::{MembershipCommand, stops_cluster, voting_change};
-pub use recovery::{AcceptStore, RecoveryCommand, recovery_command};
+pub use listing::node_list;
+pub use membership::MembershipCommand;
 pub use render::render;
 pub use safety::review;
 pub use secrets::{mask_secret_arguments, without_secrets};
-pub use table::{COMMANDS, CommandSpec, explain, help, is_dry_run, manual, matching_commands};
+pub use spec::{CommandClass, CommandOption, CommandSpec};
+pub use table::{COMMANDS, GROUPS, commands_of_group, explain, help, manual, matching_commands};
 pub use text::{LineError, LineErrorKind};
-pub use timeouts::{TimeoutsCommand, initial_timeouts};
 pub(crate) use wait::WaitGoal;
 pub use wait::{UnmetGoal, WaitCondition, is_wait_option};
 
@@ -79,7 +76,6 @@ use std::collections::BTreeSet;
 
 use super::configuration::Configuration;
 use crate::state::history::Report;
-use catalogue::AgentCatalogue;
 use draft::Draft;
 use limits::{CONSTRAINTS_MAX, constraint_count};
 
@@ -92,7 +88,7 @@ pub enum ParsedCommand {
     /// The command changes the configuration.
     Edit(Box<ConfigurationChange>),
     /// The command requests an admin operation, which the caller executes.
-    Wish(AdminOperation),
+    Admin(AdminOperation),
     /// The command only prints this text.
     Show(String),
 }
@@ -124,24 +120,15 @@ enum HandlerOutcome {
     Text(String),
 }
 
-/// Interprets a command's arguments, without the program name, against a configuration.
+/// Interprets one line of the language, without the program name. Unlike a [`ClusterCommand`], a line has `--json` or `--dry-run`
+/// only if its grammar does.
 ///
 /// # Errors
 /// If the arguments or the resulting configuration are invalid.
 pub fn read(configuration: &Configuration, arguments: &[String]) -> Result<ParsedCommand, CommandError> {
-    interpret(configuration, &AgentCatalogue::new(), arguments).map(|(command, _)| command)
-}
-
-/// Like [`read`], but new operations get the timeouts that their agents advise in `catalogue`. Also returns whether the
-/// command was skipped, which its summary then says.
-pub fn interpret(
-    configuration: &Configuration,
-    catalogue: &AgentCatalogue,
-    arguments: &[String],
-) -> Result<(ParsedCommand, bool), CommandError> {
-    let mut draft = Draft { catalogue: catalogue.clone(), ..Draft::new(configuration) };
+    let mut draft = Draft::new(configuration);
     let outcome = table::run_command(&mut draft, arguments)?;
-    into_parsed(configuration, draft, outcome)
+    into_parsed(configuration, draft, outcome).map(|(command, _)| command)
 }
 
 /// Checks what a handler has left in the draft. Also returns whether the command was skipped.
@@ -155,7 +142,7 @@ fn into_parsed(
         HandlerOutcome::Changed(message) | HandlerOutcome::Skipped(message) => {
             ParsedCommand::Edit(Box::new(finish(configuration, draft, message)?))
         }
-        HandlerOutcome::Admin(operation) => ParsedCommand::Wish(operation),
+        HandlerOutcome::Admin(operation) => ParsedCommand::Admin(operation),
         HandlerOutcome::Text(text) => ParsedCommand::Show(text),
     };
     Ok((command, is_skipped))
@@ -168,7 +155,7 @@ fn into_parsed(
 pub fn edit(configuration: &Configuration, arguments: &[String]) -> Result<ConfigurationChange, CommandError> {
     match read(configuration, arguments)? {
         ParsedCommand::Edit(change) => Ok(*change),
-        ParsedCommand::Wish(_) | ParsedCommand::Show(_) => Ok(ConfigurationChange {
+        ParsedCommand::Admin(_) | ParsedCommand::Show(_) => Ok(ConfigurationChange {
             configuration: configuration.clone(),
             sentence: "nothing has changed".into(),
             ..ConfigurationChange::default()

@@ -10,9 +10,8 @@ use std::fmt;
 use std::time::Duration;
 
 use super::arguments::{Argument, ArgumentCursor};
-use super::dry_run::changes_cluster;
+use super::command::ClusterCommand;
 use super::error::CommandError;
-use super::table::{CommandSpec, find_command};
 use crate::configuration::option_value::OptionValue;
 use crate::configuration::relations::Relations;
 use crate::configuration::{Configuration, Role};
@@ -72,25 +71,13 @@ pub fn is_wait_option(argument: &str) -> bool {
     argument == "--wait" || argument.starts_with("--wait=")
 }
 
-/// The sentence about the option that follows a command's description; empty if the command does not take it.
-pub(super) fn help(spec: &CommandSpec) -> &'static str {
-    if changes_cluster(spec) { "\nWith --wait[=SECONDS], it waits for the result." } else { "" }
-}
-
-/// Removes the option from the arguments of a command that takes it, and returns its timeout.
-pub(super) fn take(spec: &CommandSpec, cursor: &mut ArgumentCursor<'_>) -> Result<Option<Duration>, CommandError> {
-    if !changes_cluster(spec) {
-        return Ok(None);
-    }
-    take_timeout(cursor)
-}
-
 /// The timeout of any command line that has the option. `pcs` and `crm` take it for more commands than shimai's grammar does.
 pub(super) fn timeout(command_line: &[String]) -> Result<Option<Duration>, CommandError> {
     take_timeout(&mut ArgumentCursor::new(command_line, 0, String::new()))
 }
 
-fn take_timeout(cursor: &mut ArgumentCursor<'_>) -> Result<Option<Duration>, CommandError> {
+/// Removes the option from the arguments, and returns its timeout.
+pub(super) fn take_timeout(cursor: &mut ArgumentCursor<'_>) -> Result<Option<Duration>, CommandError> {
     let is_plain = cursor.flag("--wait");
     let read = |argument: Argument<'_>| argument.value("--wait", Duration::read(argument.text), Duration::ALLOWED);
     let timeout = cursor.option("--wait", "a time")?.map(read).transpose()?;
@@ -100,10 +87,9 @@ fn take_timeout(cursor: &mut ArgumentCursor<'_>) -> Result<Option<Duration>, Com
 
 impl WaitGoal {
     /// The goal of a command that switches resources or nodes on or off.
-    pub(crate) fn of_switch(command_line: &[String]) -> Option<Self> {
-        let (spec, count) = find_command(command_line).ok()?;
-        let names = command_line[count..].iter().filter(|it| !it.starts_with('-')).cloned().collect();
-        match spec.path {
+    pub(crate) fn of_switch(command: &ClusterCommand) -> Option<Self> {
+        let names = command.arguments().iter().filter(|it| !it.starts_with('-')).cloned().collect();
+        match command.path()? {
             "resource enable" | "stonith enable" => Some(Self::Running(names)),
             "resource disable" | "stonith disable" => Some(Self::Stopped(names)),
             "node standby" => Some(Self::Empty(names)),
@@ -132,10 +118,10 @@ impl WaitCondition {
     /// What a valid command waits for; `None` without `--wait`. `before` returns the configuration and the plan from before
     /// the command.
     #[must_use]
-    pub fn of(command_line: &[String], before: impl FnOnce() -> (Configuration, Plan)) -> Option<Self> {
-        let timeout = timeout(command_line).ok()??;
-        let Ok((spec, count)) = find_command(command_line) else { return Some(Self { timeout, goal: WaitGoal::Idle }) };
-        let mut cursor = ArgumentCursor::new(command_line, count, String::new());
+    pub fn of(command: &ClusterCommand, before: impl FnOnce() -> (Configuration, Plan)) -> Option<Self> {
+        let timeout = command.flags.wait?;
+        let Some(path) = command.path() else { return Some(Self { timeout, goal: WaitGoal::Idle }) };
+        let mut cursor = ArgumentCursor::new(command.arguments(), 0, String::new());
         take_timeout(&mut cursor).ok()?;
         let (configuration, plan) = before();
         let (is_for_all, is_for_promoted) = (cursor.flag("--all"), cursor.flag("--promoted") | cursor.flag("--master"));
@@ -144,7 +130,7 @@ impl WaitCondition {
         }
         let arguments = cursor.take_until(&[]).into_iter().filter(|argument| !argument.text.starts_with("--"));
         let arguments: Vec<String> = arguments.map(|argument| argument.text.to_owned()).collect();
-        let goal = match (spec.path, arguments.as_slice()) {
+        let goal = match (path, arguments.as_slice()) {
             ("resource create" | "stonith create", [id, ..]) => WaitGoal::Running(vec![id.clone()]),
             ("resource move" | "service enable" | "service relocate", [id, node]) => {
                 WaitGoal::On(id.clone(), node.clone())
@@ -157,7 +143,7 @@ impl WaitCondition {
                 WaitGoal::Stopped(ids.iter().flat_map(|id| effective::primitives(&configuration, id)).collect())
             }
             ("resource move" | "service relocate" | "resource ban", [id, nodes @ ..]) => {
-                let must_run = spec.path != "resource ban";
+                let must_run = !command.is("resource ban");
                 let is_promotion = is_for_promoted || (must_run && is_promotable(&configuration, id));
                 let current = active_nodes(&service_results(&configuration, &plan, id), is_promotion);
                 let nodes = if nodes.is_empty() { current } else { nodes.to_vec() };
@@ -302,7 +288,7 @@ fn cause(status: &Status, results: &[&Placement]) -> Option<String> {
 mod tests {
     use super::*;
     use crate::commands::table::{COMMANDS, SAMPLE};
-    use crate::commands::{AdminOperation, MembershipCommand, ParsedCommand, load, read, stops_cluster};
+    use crate::commands::{AdminOperation, MembershipCommand, ParsedCommand, load, read};
     use crate::scheduler::effective::tests::state;
     use crate::status::NodeState;
     use crate::status::plan::{Action, Assignment};
@@ -333,8 +319,9 @@ mod tests {
 
     #[test]
     fn option_gives_the_timeout_and_rejects_what_is_no_time() {
-        let timeout =
-            |line: &str| WaitCondition::of(&split_arguments(line), cluster).map(|wait| wait.timeout.as_secs());
+        let timeout = |line: &str| {
+            WaitCondition::of(&ClusterCommand::parse(line.split(' ')), cluster).map(|wait| wait.timeout.as_secs())
+        };
         assert_eq!(timeout("resource disable web"), None);
         assert_eq!(timeout("resource disable --wait web"), Some(3600));
         assert_eq!(timeout("resource disable web --wait=0"), Some(3600));
@@ -348,23 +335,24 @@ mod tests {
     }
 
     /// Whether a command can start, stop or move a resource, judged by what its handler returns.
-    fn can_change_placement(command: &ParsedCommand, arguments: &[String]) -> bool {
-        use AdminOperation::{Cleanup, Confirm, Fence, Leave, Load, Membership, Operate, Restart, Return};
-        match command {
+    fn can_change_placement(command: &ParsedCommand) -> bool {
+        use AdminOperation as A;
+        matches!(
+            command,
             ParsedCommand::Edit(_)
-            | ParsedCommand::Wish(
-                Cleanup { .. }
-                | Confirm { .. }
-                | Fence { .. }
-                | Leave { .. }
-                | Load { .. }
-                | Operate { .. }
-                | Restart { .. }
-                | Return { .. }
-                | Membership(MembershipCommand::Leave { .. }),
-            ) => true,
-            _ => stops_cluster(arguments).is_some(),
-        }
+                | ParsedCommand::Admin(
+                    A::Cleanup { .. }
+                        | A::Confirm { .. }
+                        | A::Fence { .. }
+                        | A::MoveAway { .. }
+                        | A::Load { .. }
+                        | A::Operate { .. }
+                        | A::Restart { .. }
+                        | A::Rollback { .. }
+                        | A::SetClusterStopped(_)
+                        | A::Membership(MembershipCommand::Leave { .. })
+                )
+        )
     }
 
     #[test]
@@ -374,13 +362,16 @@ mod tests {
         for spec in COMMANDS {
             let plain = split_arguments(format!("{} {}", spec.path, spec.example).trim_end());
             let command = read(&sample, &plain).unwrap_or_else(|error| panic!("{plain:?}: {error}"));
-            if !can_change_placement(&command, &plain) {
+            if !can_change_placement(&command) {
                 continue;
             }
             let waiting = [plain.clone(), vec!["--wait=7".into()]].concat();
             assert_eq!(read(&sample, &waiting).as_ref(), Ok(&command), "{waiting:?}");
-            assert_eq!(stops_cluster(&waiting), stops_cluster(&plain), "{waiting:?}");
-            assert_eq!(WaitCondition::of(&waiting, cluster).map(|it| it.timeout.as_secs()), Some(7), "{waiting:?}");
+            assert_eq!(
+                WaitCondition::of(&ClusterCommand::parse(&waiting), cluster).map(|it| it.timeout.as_secs()),
+                Some(7),
+                "{waiting:?}"
+            );
             assert!(spec.description().contains("--wait"), "{}", spec.path);
             checked.push(spec.path);
         }
@@ -412,7 +403,8 @@ mod tests {
             ("service relocate web", Err("web: Started on a")),
             ("service relocate web a", Ok("web: Started on a")),
         ] {
-            let wait = WaitCondition::of(&split_arguments(&format!("{line} --wait")), cluster).expect(line);
+            let wait =
+                WaitCondition::of(&ClusterCommand::parse(line.split(' ').chain(["--wait"])), cluster).expect(line);
             match (wait.outcome(&configuration, &Status::default(), &plan, &[]), expected) {
                 (Ok(lines), Ok(expected)) => assert!(lines.join("; ").starts_with(expected), "{line}: {lines:?}"),
                 (Err(why), Err(expected)) => assert!(why.to_string().starts_with(expected), "{line}: {why}"),
@@ -434,7 +426,7 @@ mod tests {
             ("node standby b", &plain, true),
             ("property set symmetric-cluster=false", &plain, true),
         ] {
-            let wait = WaitCondition::of(&split_arguments(&format!("{line} --wait")), cluster).unwrap();
+            let wait = WaitCondition::of(&ClusterCommand::parse(line.split(' ').chain(["--wait"])), cluster).unwrap();
             let pending = WaitCondition::pending(&wait.related_part(configuration, &plan));
             assert_eq!(pending.is_some(), is_concerned, "{line}");
         }

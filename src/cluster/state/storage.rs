@@ -10,10 +10,6 @@ use crate::status::{Status, Timestamp};
 
 const PREFIX: &str = "#storage-";
 
-/// The first word of the admin request `restore-note RESOURCE done|failed DETAIL`. `shimai restore` writes as an ordinary
-/// NBD client, and reports its outcome to the daemon in this way.
-pub const RESTORE_NOTE: &str = "restore-note";
-
 /// The name of the node attribute for a resource.
 #[must_use]
 pub fn attribute(resource: &str) -> String {

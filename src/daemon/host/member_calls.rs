@@ -54,8 +54,26 @@ impl AskError {
     }
 }
 
+/// A question to a member. Its JSON is the body of the call, so a struct with one unnamed field is sent as that field.
+pub(crate) trait Call: Serialize + DeserializeOwned + Send + Sync + 'static {
+    /// The first word of the body.
+    const TOPIC: &'static str;
+    /// What the member replies.
+    type Reply: Serialize + DeserializeOwned;
+}
+
 /// Asks a member, which may be this one.
-pub(crate) async fn ask<Q: Serialize + Sync, R: DeserializeOwned>(
+pub(crate) async fn ask<C: Call>(
+    manager: &Manager,
+    node: &str,
+    call: &C,
+    limit: Duration,
+) -> Result<C::Reply, AskError> {
+    ask_on_topic(manager, node, C::TOPIC, call, limit).await
+}
+
+/// Like [`ask`], for a topic whose reply depends on the variant of the question.
+pub(crate) async fn ask_on_topic<Q: Serialize + Sync, R: DeserializeOwned>(
     manager: &Manager,
     node: &str,
     topic: &str,

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use shimai_cluster::commands::AcceptStore;
 use shimai_io::date::date;
 use shimai_io::task::spawn_blocking;
 use shimai_manager::joining::{AdmissionError, MovedStore, StoreError};
@@ -23,7 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Returns the output, and whether anything has changed. `turn` keeps other recovery commands waiting.
 pub(crate) async fn accept_store(
     node: &Node,
-    options: AcceptStore,
+    is_dry_run: bool,
+    is_forced: bool,
     turn: MutexGuard<'_, ()>,
 ) -> Result<(String, bool), RequestError> {
     let pending = || node.try_manager().and_then(|manager| manager.consensus().pending_verification());
@@ -33,7 +33,7 @@ pub(crate) async fn accept_store(
         lines.push(format!("the last event in this node's log is from {}", date(last)));
         lines.push(warning!(Requested, "WARNING: if all members have old copies of their stores, the cluster forgets its later changes, and may serve an outdated copy of a volume"));
         refuse_clone(node).await?;
-        if options.is_dry_run {
+        if is_dry_run {
             return Ok((lines.join("\n"), false));
         }
         let accepted = spawn_blocking(move || store.accept()).await.map_err(|_| RequestError::Interrupted)?;
@@ -46,7 +46,7 @@ pub(crate) async fn accept_store(
         let MemberFile { listen, bind, .. } = MemberFile::read(node)?;
         if let Err(error) = super::check_any_address(bind.all_local(&listen).into_iter()) {
             lines.push(super::no_address_message(node, &error));
-            if options.is_forced {
+            if is_forced {
                 lines.push("--force has had no effect yet; repeat it when this node listens".into());
                 return Err(cluster_error(lines.join("\n")));
             }
@@ -55,11 +55,11 @@ pub(crate) async fn accept_store(
         // The supervisor takes the same lock for its start.
         drop(turn);
         poll(START_TIMEOUT, || node.try_manager().is_some()).await;
-    } else if options.is_dry_run || !options.is_forced || pending().is_none() {
+    } else if is_dry_run || !is_forced || pending().is_none() {
         let unchanged = || "nothing has changed, because the store of this node is not refused as a copy".to_owned();
         return Ok((pending().unwrap_or_else(unchanged), false));
     }
-    if options.is_forced {
+    if is_forced {
         membership::manager(node).await?.consensus().force_verification();
         let warning = warning!(
             Accepted,

@@ -21,7 +21,7 @@ use std::time::Duration;
 use sd_notify::NotifyState;
 use shimai_cluster::controller::REPLACEMENT_TIMEOUT;
 use shimai_control::Response;
-use shimai_control::replacement::{CHECK, PROBE, READY, START, WAIT};
+use shimai_control::private_request::ReplacementStep;
 use shimai_engine::{ReplaceRefusal, ResumeRequest};
 use shimai_io::watched::Watched;
 use shimai_io::{clock, descriptor_limit};
@@ -74,29 +74,28 @@ impl Replacement {
     }
 }
 
-/// Handles the requests of `control::replacement`. `words` follow the first.
-pub(crate) async fn perform(node: &Arc<Node>, words: &[String], out: &ReplySink) -> Result<(), RequestError> {
-    match words.first().map(String::as_str) {
-        Some(PROBE) => Ok(()),
-        Some(CHECK) => check(node).await.map(|_| ()),
-        Some(START) => operate::run_uncancellable(start(Arc::clone(node))).await,
-        Some(READY) => super::readiness::check(node).await.map_err(|why| RequestError::Cluster {
+/// Handles one step of `replace-daemon`, `wait-resume` or `ready`.
+pub(crate) async fn perform(node: &Arc<Node>, step: ReplacementStep, out: &ReplySink) -> Result<(), RequestError> {
+    match step {
+        ReplacementStep::Probe => Ok(()),
+        ReplacementStep::Check => check(node).await.map(|_| ()),
+        ReplacementStep::Start => operate::run_uncancellable(start(Arc::clone(node))).await,
+        ReplacementStep::Ready => super::readiness::check(node).await.map_err(|why| RequestError::Cluster {
             message: why.to_string(),
             is_usage: false,
             next: Some("status".into()),
         }),
-        Some(WAIT) => {
+        ReplacementStep::Wait { resource } => {
             out.set_waiting_for("the new daemon to take over");
             if node.replacement.deadline().await.is_some() {
                 // The client asks again when this daemon has exited.
                 std::future::pending::<()>().await;
             }
-            if resume::wait(node, words.get(1).map(String::as_str)).await? {
+            if resume::wait(node, resource.as_deref()).await? {
                 out.send(Response::Text("the new daemon has taken over".to_owned())).await;
             }
             Ok(())
         }
-        _ => Err(refusal("the request is from a later version", None)),
     }
 }
 

@@ -171,7 +171,7 @@ pub(crate) async fn add_space(manager: &Arc<Manager>, pools: &mut [PoolView]) {
     let calls = nodes.into_iter().map(|node| {
         let manager = Arc::clone(manager);
         boxed(async move {
-            let reply = member_calls::ask(&manager, &node, space::TOPIC, &(), LIST_TIMEOUT).await;
+            let reply = member_calls::ask(&manager, &node, &space::SpaceCall, LIST_TIMEOUT).await;
             (node, reply.unwrap_or_default())
         })
     });

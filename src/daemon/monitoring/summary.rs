@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use shimai_api::view::{ActivityView, CopyState, EventView, HostActivity, SummaryView, VolumeSummary, WhyView};
 use shimai_api::{ApiError, ErrorKind, build};
 use shimai_cluster::catalog::last_good_backup;
@@ -23,11 +24,18 @@ use super::node::Node;
 use super::{explain, health};
 use crate::host::member_calls;
 
-/// The topic of the member call that asks a host for its activity. The question is the volume's name.
-pub(crate) const ACTIVITY_TOPIC: &str = "volume-activity";
 /// The number of incidents in a summary. An event that belongs to no other counts as one.
 const INCIDENTS_MAX: usize = 50;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Asks a host for the activity of the named volume.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ActivityCall(pub(crate) String);
+
+impl member_calls::Call for ActivityCall {
+    const TOPIC: &'static str = "volume-activity";
+    type Reply = Option<HostActivity>;
+}
 
 pub(crate) async fn of_cluster(node: &Arc<Node>) -> SummaryView {
     let Some(manager) = node.try_manager() else { return summary::of(&health::report(node).await, None) };
@@ -101,9 +109,7 @@ pub(crate) async fn volume_activity(node: &Arc<Node>, name: &str) -> Result<Acti
         let Some(manager) = node.try_manager().filter(|_| is_asked) else { continue };
         let name = name.to_owned();
         calls.spawn(boxed(async move {
-            let reply =
-                member_calls::ask::<_, Option<HostActivity>>(&manager, &host, ACTIVITY_TOPIC, &name, CALL_TIMEOUT);
-            reply.await.ok().flatten()
+            member_calls::ask(&manager, &host, &ActivityCall(name), CALL_TIMEOUT).await.ok().flatten()
         }));
     }
     let mut hosts = Vec::from_iter(local_activity(node, name).await);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use shimai_io::task::boxed;
 use shimai_manager::Manager;
 use shimai_watch::space::VolumeSpace;
@@ -15,9 +16,6 @@ use crate::host::member_calls;
 use crate::storage::probe::{VolumeProbe, local_status};
 use crate::storage::space::LocalSpace;
 
-/// The topic of the member call. The question is a list of volumes.
-pub(crate) const TOPIC: &str = "volume-statuses";
-
 /// The volumes in one call. A usual reply then has about 50 KiB.
 const BATCH_MAX: usize = 100;
 
@@ -27,6 +25,15 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// The replies of one node, by volume.
 type Probes = BTreeMap<String, VolumeProbe>;
+
+/// Asks a node for the states of the named volumes there.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ProbesCall(pub(crate) Vec<String>);
+
+impl member_calls::Call for ProbesCall {
+    const TOPIC: &'static str = "volume-statuses";
+    type Reply = Probes;
+}
 
 /// Asks each node about its volumes. The result is by volume and node, and lacks those that have not replied.
 pub(crate) async fn ask(
@@ -48,10 +55,10 @@ pub(crate) async fn ask(
 }
 
 async fn ask_node(manager: &Manager, node: &str, volumes: Vec<String>) -> Probes {
-    member_calls::ask(manager, node, TOPIC, &volumes, CALL_TIMEOUT).await.unwrap_or_default()
+    member_calls::ask(manager, node, &ProbesCall(volumes), CALL_TIMEOUT).await.unwrap_or_default()
 }
 
-/// This node's reply to [`TOPIC`].
+/// This node's reply to [`ProbesCall`].
 pub(crate) async fn local_reply(node: &Arc<Node>, mut volumes: Vec<String>) -> Probes {
     volumes.truncate(BATCH_MAX);
     let calls = JoinSet::from_iter(volumes.iter().cloned().map(|volume| {

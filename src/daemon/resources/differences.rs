@@ -1,6 +1,4 @@
 //! What operators do about the differences that a verify finds: `verify --wait`, `differences` and `repair`.
-//!
-//! All three arrive as the verb `verify`, with the subcommand as the only entry of `words`.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -11,10 +9,11 @@ use shimai_cluster::agent_tools::{self, AttributeScope};
 use shimai_cluster::state::differences::{self as cluster, VerifyDifferences};
 use shimai_cluster::status::Timestamp;
 use shimai_config::Rules;
+use shimai_control::private_request::VerifyCommand;
 use shimai_control::refusal::{ConfigurationRefusal, StateRefusal};
 use shimai_control::split_brain::size;
 use shimai_control::status::ResourceStatus;
-use shimai_control::{Options, Request, Response, Verb};
+use shimai_control::{Options, Request, Response};
 use shimai_io::clock;
 use shimai_io::watched::WatchReceiver;
 use shimai_manager::Manager;
@@ -38,39 +37,16 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// How often known differences are reported to the cluster again: it forgets them when a node rejoins.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Subcommand {
-    VerifyAndWait,
-    List,
-    Repair,
-}
-
-impl Subcommand {
-    /// The subcommand that a request names, and the request without the options that only the subcommand has.
-    pub(crate) fn of(request: &Request) -> Option<(Self, Request)> {
-        let ([argument], Verb::Verify) = (request.options.words.as_slice(), request.verb) else { return None };
-        let options = Options { words: Vec::new(), ..request.options.clone() };
-        let (subcommand, options) = match argument.as_str() {
-            "wait" => (Self::VerifyAndWait, options),
-            _ if options.start_sector.or(options.stop_sector).is_some() => return None,
-            "differences" => (Self::List, Options { all: false, json: false, ..options }),
-            "repair" => (Self::Repair, Options { keep: None, no_undo: false, ..options }),
-            _ => return None,
-        };
-        Some((subcommand, Request { options, ..request.clone() }))
-    }
-}
-
 /// Runs a subcommand on each resource that is meant. One that fails does not stop the others.
 pub(crate) async fn perform(
     node: &Node,
-    subcommand: Subcommand,
+    subcommand: VerifyCommand,
     request: &Request,
     out: &ReplySink,
 ) -> Result<(), RequestError> {
     let names = match &request.resource {
         Some(name) => vec![name.clone()],
-        None if subcommand == Subcommand::Repair => {
+        None if subcommand == VerifyCommand::Repair => {
             return Err(RequestError::Unknown { message: "repair takes one resource; name it".to_owned() });
         }
         None => node.all()?,
@@ -81,16 +57,16 @@ pub(crate) async fn perform(
             let running = node.require(&name)?;
             let is_only_copy = only_copy::is_checked_here(&running).await;
             let result = match (running.rules(), subcommand) {
-                (_, Subcommand::VerifyAndWait) if is_only_copy => only_copy::verify(&running, request, out).await,
-                (_, Subcommand::Repair) if is_only_copy => only_copy::repair(&running, request, out).await,
+                (_, VerifyCommand::VerifyAndWait) if is_only_copy => only_copy::verify(&running, request, out).await,
+                (_, VerifyCommand::Repair) if is_only_copy => only_copy::repair(&running, request, out).await,
                 (Rules::MultiCopy, _) => {
                     super::multi_copy::run_subcommand(&running, subcommand, request, out, &mut listed).await
                 }
-                (Rules::Pair, Subcommand::VerifyAndWait) => verify_and_wait(&running, request, out).await,
-                (Rules::Pair, Subcommand::List) => list(&running, request, out, &mut listed).await,
-                (Rules::Pair, Subcommand::Repair) => repair(&running, request, out).await,
+                (Rules::Pair, VerifyCommand::VerifyAndWait) => verify_and_wait(&running, request, out).await,
+                (Rules::Pair, VerifyCommand::List) => list(&running, request, out, &mut listed).await,
+                (Rules::Pair, VerifyCommand::Repair) => repair(&running, request, out).await,
             };
-            if !request.options.json && !is_only_copy && (result.is_err() || subcommand == Subcommand::List) {
+            if !request.options.json && !is_only_copy && (result.is_err() || subcommand == VerifyCommand::List) {
                 mention_bad_blocks(&running, out).await;
             }
             result

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::json;
 use shimai_api::ErrorKind;
-use shimai_cluster::commands;
+use shimai_cluster::commands::{AdminOperation, ClusterCommand, ParsedCommand};
 use shimai_cluster::scheduler::effective;
 use shimai_control::Response;
 use shimai_manager::AdminError;
@@ -17,11 +17,10 @@ use crate::monitoring::alerts::trial::{self, Attempt};
 use crate::node::Node;
 
 /// Prints one result for each recipient and member, and fails if any of them is a failure.
-pub(super) async fn perform(node: &Arc<Node>, arguments: &[String], out: &ReplySink) -> Result<(), RequestError> {
-    let is_json = arguments.iter().any(|it| it == "--json");
-    let arguments = Vec::from_iter(arguments.iter().filter(|it| *it != "--json").cloned());
+pub(super) async fn perform(node: &Arc<Node>, command: &ClusterCommand, out: &ReplySink) -> Result<(), RequestError> {
+    let is_json = command.flags.is_json;
     out.set_waiting_for("the recipients of the alerts");
-    let attempts = match attempt_all(node, &arguments).await {
+    let attempts = match attempt_all(node, command).await {
         Ok(attempts) => attempts,
         Err(failure) if is_json => return Err(failure.send(out).await),
         Err(failure) => return Err(failure.error),
@@ -45,12 +44,16 @@ pub(super) async fn perform(node: &Arc<Node>, arguments: &[String], out: &ReplyS
     failure.map_or(Ok(()), |failure| Err(failure.error))
 }
 
-async fn attempt_all(node: &Node, arguments: &[String]) -> Result<Vec<Attempt>, Failure> {
+async fn attempt_all(node: &Node, command: &ClusterCommand) -> Result<Vec<Attempt>, Failure> {
     let manager = running_manager(node).await?;
     // An alert that another member has just created must be known here. Without quorum, the local configuration is tested.
     manager.catch_up_with_configuration().await;
-    let alerts = commands::alerts_to_test(&effective::written(&manager.consensus().latest()), arguments)
-        .map_err(|error| Failure::of(AdminError::from(error), arguments))?;
+    let (parsed, _) = command
+        .interpret(&effective::written(&manager.consensus().latest()), &Default::default())
+        .map_err(|error| Failure::of(AdminError::from(error), command.words()))?;
+    let ParsedCommand::Admin(AdminOperation::TestAlerts(alerts)) = parsed else {
+        unreachable!("`alert test` has no other value");
+    };
     let attempts = trial::run(&manager, &alerts).await;
     if attempts.is_empty() {
         let message = "there is no enabled alert with a recipient".into();

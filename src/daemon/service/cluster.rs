@@ -12,13 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shimai_api::ErrorKind;
-use shimai_cluster::catalog::promises::ReviewOptions;
 use shimai_cluster::commands;
-use shimai_cluster::commands::{AdminOperation, MembershipCommand, ParsedCommand, RecoveryCommand};
-use shimai_cluster::configuration::Configuration;
+use shimai_cluster::commands::{ClusterCommand, Flags, MembershipCommand};
 use shimai_cluster::state::MemberKind;
-use shimai_cluster::state::storage::RESTORE_NOTE;
-use shimai_cluster::state::timeline::StorageKind;
 use shimai_cluster::state::timeouts::Timeouts;
 use shimai_control::{Request, Response};
 use shimai_io::interfaces;
@@ -27,8 +23,8 @@ use shimai_manager::{AdminError, AdminReply, Manager, Progress};
 use shimai_model::destruction::{Permit, Proof, permit};
 use shimai_model::state::DiskState;
 
-use super::Caller;
 use super::cluster_json::{self, Failure};
+use super::{Caller, cluster_recovery};
 use crate::host::bind_addresses::BindAddresses;
 use crate::host::error::RequestError;
 use crate::host::membership;
@@ -56,46 +52,19 @@ const INITIAL_COMMANDS: &[&str] =
 
 /// Handles the `cluster` verb: runs membership commands here, and passes the others to the manager.
 pub(crate) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
-    let arguments = &commands::restore_dry_run(&request.options.words);
-    if let [word, command @ ..] = arguments.as_slice()
-        && word == shimai_control::PREVIEW_COMMAND
-    {
-        crate::monitoring::health::preview(node, command, out).await;
-        return Ok(());
+    let command = &ClusterCommand::parse(&request.options.words);
+    if command.is("alert test") {
+        return super::alert_test::perform(node, command, out).await;
     }
-    if let [note, resource, outcome, detail] = arguments.as_slice()
-        && note == RESTORE_NOTE
-    {
-        let kind = if outcome == "done" { StorageKind::Restored } else { StorageKind::RestoreFailed };
-        node.storage_reports.add(kind, node.require(resource)?.name(), node.name(), detail);
-        return Ok(());
+    // The client writes the JSON of the timeline.
+    if command.flags.is_json && !command.is("timeline") {
+        return cluster_json::perform(node, command, out).await;
     }
-    if let [word, resource] = arguments.as_slice()
-        && word == shimai_control::identity::COMMAND
-    {
-        return crate::storage::restores::send_identity(node, resource, out).await;
-    }
-    if let [word, resource, step] = arguments.as_slice()
-        && word == shimai_control::backup_record::COMMAND
-    {
-        return crate::storage::restores::perform(node, resource, step, out).await;
-    }
-    if let [word, json] = arguments.as_slice()
-        && word == shimai_control::backup::COMMAND
-    {
-        return crate::storage::backup_requests::perform(node, json, out).await;
-    }
-    if commands::is_alert_test(arguments) {
-        return super::alert_test::perform(node, arguments, out).await;
-    }
-    if arguments.iter().any(|it| it == "--json") && arguments[0] != "timeline" {
-        return cluster_json::perform(node, arguments, out).await;
-    }
-    let text = execute(node, arguments, out).await.map_err(|failure| failure.error)?.text;
+    let text = execute(node, command, out).await.map_err(|failure| failure.error)?.text;
     if !text.is_empty() {
         out.send(Response::Text(text)).await;
     }
-    for hazard in local_hazards(node, arguments).await {
+    for hazard in local_hazards(node, command).await {
         out.send(Response::Text(hazard.to_string())).await;
     }
     Ok(())
@@ -104,32 +73,21 @@ pub(crate) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Reply
 /// Runs a command of the cluster's command language.
 pub(super) async fn execute(
     node: &Arc<Node>,
-    arguments: &[String],
+    command: &ClusterCommand,
     out: &Arc<ReplySink>,
 ) -> Result<AdminReply, Failure> {
-    if let Some(wanted) = membership_command(arguments)? {
-        if let Some(options) = commands::AcceptStore::parse(arguments) {
-            return Ok(super::cluster_recovery::accept_store(node, options).await?);
-        }
-        let is_dry_run = ReviewOptions::of_command(arguments).0.is_dry_run;
-        return match commands::recovery_command(arguments) {
-            Some(command) if !is_dry_run || matches!(command, RecoveryCommand::Rebuild { .. }) => {
-                Ok(super::cluster_recovery::perform(node, command).await?)
-            }
-            _ => {
-                let reply = change_members(node, wanted, arguments).await?;
-                wait_if_asked(node, reply, arguments, out).await
-            }
-        };
-    }
-    execute_as(node, &Caller::local(node, 0), arguments, out).await
+    let Some(wanted) = membership_command(command)? else {
+        return execute_as(node, &Caller::local(node, 0), command, out).await;
+    };
+    let reply = change_members(node, wanted, command.flags).await?;
+    wait_if_asked(node, reply, command, out).await
 }
 
 /// Applies `--wait` to `cluster leave`. A member that has removed itself cannot see the rest.
 async fn wait_if_asked(
     node: &Node,
     reply: AdminReply,
-    arguments: &[String],
+    command: &ClusterCommand,
     out: &Arc<ReplySink>,
 ) -> Result<AdminReply, Failure> {
     let is_member = |manager: &Arc<Manager>| {
@@ -137,8 +95,7 @@ async fn wait_if_asked(
         state.members.contains_key(node.name()) && !state.leaving.contains(node.name())
     };
     let Some(manager) = node.try_manager().filter(is_member) else { return Ok(reply) };
-    let (options, progress) = (ReviewOptions::of_command(arguments).0, progress_to(out));
-    manager.wait_if_asked(reply, arguments, &options, &progress).await.map_err(|it| Failure::of(it, arguments))
+    manager.wait_if_asked(reply, command, &progress_to(out)).await.map_err(|it| Failure::of(it, command.words()))
 }
 
 fn progress_to(out: &Arc<ReplySink>) -> Progress {
@@ -150,39 +107,28 @@ fn progress_to(out: &Arc<ReplySink>) -> Progress {
 pub(crate) async fn perform_as(
     node: &Node,
     caller: &Caller,
-    arguments: &[String],
+    command: &ClusterCommand,
     out: &Arc<ReplySink>,
 ) -> Result<Response, RequestError> {
-    execute_as(node, caller, arguments, out).await.map(|_| Response::done()).map_err(|failure| failure.error)
+    execute_as(node, caller, command, out).await.map(|_| Response::done()).map_err(|failure| failure.error)
 }
 
 pub(super) async fn execute_as(
     node: &Node,
     caller: &Caller,
-    arguments: &[String],
+    command: &ClusterCommand,
     out: &Arc<ReplySink>,
 ) -> Result<AdminReply, Failure> {
     let manager = running_manager(node).await?;
-    match manager.execute(arguments, &caller.name, &progress_to(out)).await {
+    match manager.execute(command, &caller.name, &progress_to(out)).await {
         Ok(reply) => Ok(reply),
-        Err(failure) => Err(Failure::of(failure, arguments).with_reviewed_advice(node).await),
+        Err(failure) => Err(Failure::of(failure, command.words()).with_reviewed_advice(node).await),
     }
 }
 
-/// Parses a command that needs no manager to be understood. Returns `None` for any other.
-pub(super) fn membership_command(arguments: &[String]) -> Result<Option<MembershipCommand>, Failure> {
-    if arguments.first().is_none_or(|argument| argument != "cluster") {
-        return Ok(None);
-    }
-    // `cluster rebuild` needs no `--confirm` in a dry run.
-    let words = match commands::recovery_command(arguments) {
-        Some(RecoveryCommand::Rebuild { .. }) => arguments.to_vec(),
-        _ => ReviewOptions::of_command(arguments).1,
-    };
-    match commands::read(&Configuration::default(), &words).map_err(|error| Failure::of(error, arguments))? {
-        ParsedCommand::Wish(AdminOperation::Membership(wanted)) => Ok(Some(wanted)),
-        _ => Ok(None),
-    }
+/// The value of a command that needs no manager. Returns `None` for any other.
+pub(super) fn membership_command(command: &ClusterCommand) -> Result<Option<MembershipCommand>, Failure> {
+    command.membership().map_err(|error| Failure::of(error, command.words()))
 }
 
 pub(super) async fn running_manager(node: &Node) -> Result<Arc<Manager>, Failure> {
@@ -190,8 +136,8 @@ pub(super) async fn running_manager(node: &Node) -> Result<Arc<Manager>, Failure
 }
 
 /// For `config lint`, the hazards that can only be found by inspecting this node's disks, the pools and the catalog.
-pub(super) async fn local_hazards(node: &Node, arguments: &[String]) -> Vec<commands::Hazard> {
-    if arguments != ["config", "lint"] {
+pub(super) async fn local_hazards(node: &Node, command: &ClusterCommand) -> Vec<commands::Hazard> {
+    if !command.is("config lint") {
         return Vec::new();
     }
     let mut hazards = member::store_hazards(node);
@@ -287,25 +233,25 @@ pub(super) async fn status(node: &Node, is_json: bool) -> Result<String, Failure
 pub(super) async fn change_members(
     node: &Arc<Node>,
     wanted: MembershipCommand,
-    arguments: &[String],
+    flags: Flags,
 ) -> Result<AdminReply, Failure> {
     let done = already_done(node, &wanted).await;
-    let is_conditional =
-        arguments.iter().any(|it| [commands::IF_EXISTS, commands::IF_NOT_EXISTS].contains(&it.as_str()));
-    let is_dry_run = ReviewOptions::of_command(arguments).0.is_dry_run;
-    if let Some((_, text)) = done.as_ref().filter(|_| is_conditional) {
+    if let Some((_, text)) = done.as_ref().filter(|_| flags.is_conditional) {
         let mut reply = AdminReply::new(text.clone(), false);
-        reply.difference = is_dry_run.then(Vec::new);
+        reply.difference = flags.is_dry_run.then(Vec::new);
         return Ok(reply);
     }
-    let is_changed = !matches!(wanted, MembershipCommand::Status { .. } | MembershipCommand::Invite { .. });
-    let result = match is_dry_run {
-        true => super::dry_runs::of_membership(node, wanted, arguments).await,
-        false => run_membership_command(node, wanted, arguments).await.map(|text| AdminReply::new(text, is_changed)),
+    let has_own_dry_run = matches!(wanted, MembershipCommand::Rebuild { .. } | MembershipCommand::AcceptStore { .. });
+    let is_recovery = has_own_dry_run || matches!(wanted, MembershipCommand::Readdress(_));
+    let result = match flags.is_dry_run && !has_own_dry_run {
+        true => super::dry_runs::of_membership(node, wanted).await,
+        false => run_membership_command(node, wanted).await,
     };
     let Err(Failure { kind, error }) = result else { return result };
     let done = done.filter(|_| kind != ErrorKind::Unfinished);
-    Err(Failure { kind: done.map_or(kind, |(kind, _)| kind), error }.with_reviewed_advice(node).await)
+    let failure = Failure { kind: done.map_or(kind, |(kind, _)| kind), error };
+    // A node that needs recovery has no current state on which to review advice.
+    Err(if is_recovery { failure } else { failure.with_reviewed_advice(node).await })
 }
 
 /// If the membership already is as requested: the kind of the command's error, and its output with `--if-exists` or
@@ -319,7 +265,7 @@ async fn already_done(node: &Node, wanted: &MembershipCommand) -> Option<(ErrorK
     };
     let is_absent = |name: &str| (ErrorKind::NotFound, format!("nothing has changed, because {name} is not a member"));
     match wanted {
-        MembershipCommand::Found { name, .. } => (cluster? == name).then(|| is_member(name)),
+        MembershipCommand::Init { name, .. } => (cluster? == name).then(|| is_member(name)),
         MembershipCommand::Join { token, .. } => {
             let token: JoinToken = token.as_ref()?.parse().ok()?;
             token.is_of_cluster(&directory(node)).then_some(is_member(cluster?))
@@ -332,39 +278,42 @@ async fn already_done(node: &Node, wanted: &MembershipCommand) -> Option<(ErrorK
     }
 }
 
-async fn run_membership_command(
-    node: &Arc<Node>,
-    wanted: MembershipCommand,
-    arguments: &[String],
-) -> Result<String, Failure> {
-    let failure = |error: AdminError| Failure::of(error, arguments);
+async fn run_membership_command(node: &Arc<Node>, wanted: MembershipCommand) -> Result<AdminReply, Failure> {
+    let failure = |error: AdminError| Failure::of(error, &[]);
+    let changed = |text: String| AdminReply::new(text, true);
     Ok(match wanted {
-        MembershipCommand::Found { name, addresses, is_tight } => {
-            let text = create_cluster(node, &name, &addresses, is_tight).await?;
-            if commands::initial_timeouts(arguments) == Some(Timeouts::Long) {
+        MembershipCommand::Init { name, addresses, timeouts } => {
+            let text = create_cluster(node, &name, &addresses, timeouts == Timeouts::Short).await?;
+            if timeouts == Timeouts::Long {
                 let words = ["cluster", "timeouts", Timeouts::Long.name()].map(str::to_owned);
                 let no_progress: Progress = Arc::new(|_| {});
-                let changed = running_manager(node).await?.perform(&words, "shimai", &no_progress).await;
-                changed.map_err(|error| Failure::of(error, &words))?;
+                running_manager(node).await?.perform(&words, "shimai", &no_progress).await.map_err(failure)?;
             }
-            text
+            changed(text)
         }
         MembershipCommand::Join { token, is_arbiter, addresses } => {
             let kind = if is_arbiter || node.arguments().arbiter { MemberKind::Arbiter } else { MemberKind::Node };
-            join(node, token.as_deref().unwrap_or_default(), kind, &addresses).await?
+            changed(join(node, token.as_deref().unwrap_or_default(), kind, &addresses).await?)
         }
-        MembershipCommand::Invite { node: name } => running_manager(node).await?.invite(name).map_err(failure)?,
+        MembershipCommand::Invite { node: name } => {
+            AdminReply::new(running_manager(node).await?.invite(name).map_err(failure)?, false)
+        }
         MembershipCommand::Leave { node: name, is_forced } => {
             let manager = running_manager(node).await?;
             let notes = shimai_cluster::catalog::check_departure(&manager.consensus().latest(), &name, is_forced)
                 .map_err(|error| Failure { kind: error.kind(), error: error.into() })?;
             let text = manager.dismiss(&name, is_forced).await.map_err(failure)?;
-            [vec![text], notes].concat().join("\n")
+            changed([vec![text], notes].concat().join("\n"))
         }
-        MembershipCommand::Status { is_json } => status(node, is_json).await?,
-        MembershipCommand::Promote { resource, lost } => promote_alone::promote(node, &resource, &lost).await?,
-        MembershipCommand::Resume => promote_alone::resume(node).await?,
-        MembershipCommand::Destroy { name, is_forced } => destroy(node, &name, is_forced).await?,
+        MembershipCommand::Status { is_json } => AdminReply::new(status(node, is_json).await?, false),
+        MembershipCommand::Promote { resource, lost } => changed(promote_alone::promote(node, &resource, &lost).await?),
+        MembershipCommand::Resume => changed(promote_alone::resume(node).await?),
+        MembershipCommand::Rebuild { name, addresses } => cluster_recovery::rebuild(node, name, addresses).await?,
+        MembershipCommand::Readdress(moves) => cluster_recovery::readdress(node, moves).await?,
+        MembershipCommand::AcceptStore { is_dry_run, is_forced } => {
+            cluster_recovery::accept_store(node, is_dry_run, is_forced).await?
+        }
+        MembershipCommand::Destroy { name, is_forced } => changed(destroy(node, &name, is_forced).await?),
     })
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use shimai_api::{ApiError, ErrorKind};
-use shimai_cluster::commands::{Hazard, MembershipCommand};
+use shimai_cluster::commands::{ClusterCommand, Hazard, MembershipCommand};
 use shimai_control::Response;
 use shimai_manager::AdminFailure;
 
@@ -62,46 +62,49 @@ impl Failure {
 }
 
 /// Runs a command that has the option `--json`.
-pub(super) async fn perform(node: &Arc<Node>, arguments: &[String], out: &Arc<ReplySink>) -> Result<(), RequestError> {
-    let arguments: Vec<String> = arguments.iter().filter(|it| *it != "--json").cloned().collect();
-    match send_output(node, &arguments, out).await {
+pub(super) async fn perform(
+    node: &Arc<Node>,
+    command: &ClusterCommand,
+    out: &Arc<ReplySink>,
+) -> Result<(), RequestError> {
+    match send_output(node, command, out).await {
         Ok(()) => Ok(()),
         Err(failure) => Err(failure.send(out).await),
     }
 }
 
-async fn send_output(node: &Arc<Node>, arguments: &[String], out: &Arc<ReplySink>) -> Result<(), Failure> {
-    let output = match cluster::membership_command(arguments)? {
+async fn send_output(node: &Arc<Node>, command: &ClusterCommand, out: &Arc<ReplySink>) -> Result<(), Failure> {
+    let output = match cluster::membership_command(command)? {
         // Released clients read this object from a single response.
         Some(MembershipCommand::Status { .. }) => {
             out.send(Response::Text(cluster::status(node, true).await?)).await;
             return Ok(());
         }
         Some(MembershipCommand::Invite { .. }) => {
-            let reply = cluster::execute(node, arguments, out).await?;
+            let reply = cluster::execute(node, command, out).await?;
             json!({ "changed": reply.is_changed, "token": reply.text })
         }
-        Some(_) => change(node, arguments, out).await?,
-        None => match query(node, arguments).await? {
+        Some(_) => change(node, command, out).await?,
+        None => match query(node, command).await? {
             Some(output) => output,
-            None => change(node, arguments, out).await?,
+            None => change(node, command, out).await?,
         },
     };
     send_json(&output, out).await;
     Ok(())
 }
 
-async fn query(node: &Arc<Node>, arguments: &[String]) -> Result<Option<Value>, Failure> {
+async fn query(node: &Arc<Node>, command: &ClusterCommand) -> Result<Option<Value>, Failure> {
     let manager = cluster::running_manager(node).await?;
-    let mut output = manager.query_json(arguments).await.map_err(|failure| Failure::of(failure, arguments))?;
+    let mut output = manager.query_json(command).await.map_err(|failure| Failure::of(failure, command.words()))?;
     if let Some(Value::Array(findings)) = output.as_mut().and_then(|it| it.get_mut("findings")) {
-        findings.extend(cluster::local_hazards(node, arguments).await.iter().map(Hazard::json));
+        findings.extend(cluster::local_hazards(node, command).await.iter().map(Hazard::json));
     }
     Ok(output)
 }
 
-async fn change(node: &Arc<Node>, arguments: &[String], out: &Arc<ReplySink>) -> Result<Value, Failure> {
-    let reply = cluster::execute(node, arguments, out).await?;
+async fn change(node: &Arc<Node>, command: &ClusterCommand, out: &Arc<ReplySink>) -> Result<Value, Failure> {
+    let reply = cluster::execute(node, command, out).await?;
     let messages: Vec<&str> = reply.text.lines().collect();
     Ok(match &reply.difference {
         Some(lines) => {

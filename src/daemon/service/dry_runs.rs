@@ -19,11 +19,7 @@ pub(super) fn effect_views(effects: &[Effect]) -> Vec<EffectView> {
 }
 
 /// Reviews `cluster leave`. The other membership commands act on this node, or on one that is no member yet.
-pub(super) async fn of_membership(
-    node: &Node,
-    wanted: MembershipCommand,
-    arguments: &[String],
-) -> Result<AdminReply, Failure> {
+pub(super) async fn of_membership(node: &Node, wanted: MembershipCommand) -> Result<AdminReply, Failure> {
     let MembershipCommand::Leave { node: name, is_forced } = wanted else {
         let message = "this command has no --dry-run".into();
         return Err(RequestError::Cluster { message, is_usage: false, next: None }.into());
@@ -31,7 +27,7 @@ pub(super) async fn of_membership(
     let manager = running_manager(node).await?;
     let notes = check_departure(&manager.consensus().latest(), &name, is_forced)
         .map_err(|error| Failure { kind: error.kind(), error: error.into() })?;
-    let mut reply = manager.review_dismissal(&name, is_forced).await.map_err(|error| Failure::of(error, arguments))?;
+    let mut reply = manager.review_dismissal(&name, is_forced).await.map_err(|error| Failure::of(error, &[]))?;
     if !notes.is_empty() {
         reply.text =
             [vec![reply.text, "without --dry-run, the command would report:".into()], notes].concat().join("\n");

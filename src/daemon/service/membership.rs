@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use shimai_api::membership::{InitCluster, JoinCluster, RemoveNode, SetAttributes};
 use shimai_api::{ApiError, Change, ErrorKind, Membership, build};
-use shimai_cluster::commands::{self, MembershipCommand, RecoveryCommand};
+use shimai_cluster::commands::{ClusterCommand, Flags, MembershipCommand};
+use shimai_cluster::state::timeouts::Timeouts;
 use shimai_io::task::spawn;
 
 use super::cluster::{change_members, execute_as, running_manager};
@@ -28,7 +29,8 @@ pub(super) async fn perform(node: &Arc<Node>, caller: &Caller, request: Membersh
 
 async fn review_removal(node: &Arc<Node>, removal: &RemoveNode) -> Result<Change, Failure> {
     let wanted = MembershipCommand::Leave { node: removal.node.clone(), is_forced: removal.force };
-    let reply = change_members(node, wanted, &[commands::IF_EXISTS.into(), commands::DRY_RUN.into()]).await?;
+    let flags = Flags { is_conditional: true, is_dry_run: true, ..Flags::default() };
+    let reply = change_members(node, wanted, flags).await?;
     dry_runs::removal_reply(node, &reply, &removal.node, &removal.absent).await
 }
 
@@ -43,9 +45,7 @@ async fn change(node: &Arc<Node>, caller: &Caller, request: Membership) -> Resul
     match request {
         Membership::Init(InitCluster { name, addresses, .. }) => {
             check_word(&name)?;
-            let addresses = addresses.into_iter().flat_map(|address| ["--address".to_owned(), address]);
-            let arguments: Vec<String> = ["cluster".into(), "init".into(), name].into_iter().chain(addresses).collect();
-            let wanted = super::cluster::membership_command(&arguments)?.ok_or_else(unsupported)?;
+            let wanted = MembershipCommand::Init { name, addresses, timeouts: Timeouts::Default };
             let is_changed = change_once(node, wanted).await?;
             // The state of a member that is still catching up can lack revisions too.
             let state = node.try_manager().and_then(|manager| manager.current_state());
@@ -61,8 +61,7 @@ async fn change(node: &Arc<Node>, caller: &Caller, request: Membership) -> Resul
         Membership::Readdress(request) => {
             let moves =
                 request.addresses.iter().flat_map(|(name, all)| all.iter().map(|it| (name.clone(), it.clone())));
-            let command = RecoveryCommand::Readdress(moves.collect());
-            Ok(cluster_recovery::perform(node, command).await?.is_changed)
+            Ok(cluster_recovery::readdress(node, moves.collect()).await?.is_changed)
         }
         Membership::SetAttributes(SetAttributes { node: name, attributes, .. }) => {
             attributes.keys().chain([&name]).try_for_each(|word| check_word(word))?;
@@ -81,11 +80,12 @@ async fn change(node: &Arc<Node>, caller: &Caller, request: Membership) -> Resul
 /// Changes the members unless they are as wanted. A repetition waits for the first request.
 async fn change_once(node: &Arc<Node>, wanted: MembershipCommand) -> Result<bool, Failure> {
     let _turn = node.recovery.commands.lock().await;
-    Ok(change_members(node, wanted, &[commands::IF_NOT_EXISTS.into()]).await?.is_changed)
+    Ok(change_members(node, wanted, Flags { is_conditional: true, ..Flags::default() }).await?.is_changed)
 }
 
 async fn run_command(node: &Node, caller: &Caller, arguments: &[String]) -> Result<bool, Failure> {
-    Ok(execute_as(node, caller, arguments, &Arc::new(ReplySink::discarding())).await?.is_changed)
+    let command = ClusterCommand::parse(arguments);
+    Ok(execute_as(node, caller, &command, &Arc::new(ReplySink::discarding())).await?.is_changed)
 }
 
 /// Refuses a name that the command language would read as an option or as a pair.

@@ -9,6 +9,7 @@ mod cluster_watch;
 mod dry_runs;
 pub(super) mod force;
 mod membership;
+pub(super) mod private_requests;
 pub(super) mod query;
 pub(super) mod storage_commands;
 mod views;

@@ -29,8 +29,14 @@ use crate::host::member_calls;
 use crate::resources::generation_ids;
 use crate::storage::volumes::definition;
 
-/// The topic of the member call that asks for a node's [`ExistingCopy`].
-pub(crate) const TOPIC: &str = "volume-adopt";
+/// Asks a node for its copy of the named resource.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct AdoptCall(pub(crate) String);
+
+impl member_calls::Call for AdoptCall {
+    const TOPIC: &'static str = "volume-adopt";
+    type Reply = Option<ExistingCopy>;
+}
 
 /// A running resource from the `.res` files of one node.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -95,7 +101,7 @@ pub(crate) async fn inspect(
     for (node, _) in
         state.members.iter().filter(|(node, it)| it.kind == MemberKind::Node && catalog::is_online(state, node))
     {
-        let reply: Result<Option<ExistingCopy>, _> = member_calls::ask(manager, node, TOPIC, &name, CALL_TIMEOUT).await;
+        let reply = member_calls::ask(manager, node, &AdoptCall(name.into()), CALL_TIMEOUT).await;
         let is_foreign = set.is_some_and(|set| !set.hosts.contains_key(node));
         if is_foreign && !reply.as_ref().is_ok_and(|copy| copy.as_ref().is_some_and(|it| it.peer_addresses.is_empty()))
         {

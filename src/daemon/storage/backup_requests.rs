@@ -34,10 +34,10 @@ pub(super) struct BackupRequests {
     mount_points_file: Mutex<()>,
 }
 
-/// Replies to a [`BackupRequest`] in JSON.
-pub(crate) async fn perform(node: &Arc<Node>, json: &str, out: &ReplySink) -> Result<(), RequestError> {
+/// Replies in JSON.
+pub(crate) async fn perform(node: &Arc<Node>, request: BackupRequest, out: &ReplySink) -> Result<(), RequestError> {
     let invalid = |error: serde_json::Error| RequestError::Unknown { message: error.to_string() };
-    let reply = match serde_json::from_str(json).map_err(invalid)? {
+    let reply = match request {
         BackupRequest::Checkpoint { resource, since, waits } => {
             let since = since.as_deref().and_then(CheckpointId::parse);
             let mut work = Box::pin(create_checkpoint(node, &resource, since, waits));

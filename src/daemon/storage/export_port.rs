@@ -33,11 +33,9 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) use self::admission::check_not_expired;
 use super::node::Node;
+use crate::host::member_calls;
 use crate::host::membership;
 use crate::resources::clients;
-
-/// The topic of the member call that waits until a change of exports is in effect. The question is a volume and a catalog version.
-pub(crate) const TOPIC: &str = "export-state";
 
 /// How long that call waits.
 pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,6 +43,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The pause before a port that could not be opened is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Waits until a host has applied the exports of the named volume, as of this catalog version.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ExportStateCall(pub(crate) String, pub(crate) u64);
+
+impl member_calls::Call for ExportStateCall {
+    const TOPIC: &'static str = "export-state";
+    type Reply = ExportState;
+}
 
 /// Why this node does not listen for the clients of an export.
 #[derive(Debug, thiserror::Error)]
@@ -240,7 +247,7 @@ pub(crate) fn warning(node: &Node) -> Option<Finding> {
     Some(Code::Configuration.finding(own, problem, rule, "shimai help volume export    (--port chooses another port)"))
 }
 
-/// A host's reply to [`TOPIC`].
+/// A host's reply to [`ExportStateCall`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ExportState {

@@ -18,6 +18,7 @@ use shimai_backup as backup;
 use shimai_backup::requests::PrimaryRequest;
 use shimai_cluster::catalog::forwarding_gate::snapshot_server;
 use shimai_cluster::catalog::{self, CatalogError};
+use shimai_control::private_request::VerifyCommand;
 use shimai_control::{Request, Response, Verb};
 use shimai_io::random::random_u64;
 use shimai_io::task::spawn;
@@ -32,11 +33,8 @@ use crate::host::error::RequestError;
 use crate::host::member_calls::{self, AskError, reply};
 use crate::host::membership;
 use crate::host::reply_sink::{LINES_MAX, ReplySink};
-use crate::resources::differences::Subcommand;
 use crate::resources::operate;
 
-/// The topic of the member call that carries a [`Question`].
-pub(crate) const TOPIC: &str = "on-primary";
 /// How long the Primary holds a call while the job has no output.
 const OUTPUT_WAIT: Duration = Duration::from_secs(1);
 /// How long either side waits for the other.
@@ -59,6 +57,11 @@ pub(crate) enum Job {
 pub(crate) enum Question {
     Start { id: u64, job: Job },
     Next { id: u64 },
+}
+
+impl member_calls::Call for Question {
+    const TOPIC: &'static str = "on-primary";
+    type Reply = Option<Response>;
 }
 
 /// Forwards a request that only the Primary can handle, and returns its final response. `None` if it is this node's.
@@ -167,8 +170,7 @@ pub(super) async fn relay(
     let mut question = Question::Start { id, job };
     loop {
         let manager = membership::manager(node).await?;
-        let next: Result<Option<Response>, _> =
-            member_calls::ask(&manager, primary, TOPIC, &question, CALL_TIMEOUT).await;
+        let next = member_calls::ask(&manager, primary, &question, CALL_TIMEOUT).await;
         drop(manager);
         match next {
             Ok(Some(response)) if response.ends_answer() => return Ok(Some(response)),
@@ -235,8 +237,8 @@ async fn perform(node: &Arc<Node>, job: Job, out: &Arc<ReplySink>) -> Result<(),
     match job {
         Job::Verify(mut request) => {
             request.verb = Verb::Verify;
-            match Subcommand::of(&request) {
-                Some((subcommand, _)) => super::verify::perform(node, subcommand, &request, out).await,
+            match VerifyCommand::of(&request) {
+                Some(subcommand) => super::verify::perform(node, subcommand, &request, out).await,
                 None => operate::run_on_all(node, &request, out).await,
             }
         }

@@ -32,9 +32,6 @@ use crate::host::arguments::TlsMode;
 use crate::host::{member_calls, volume_files};
 use crate::storage::{pools, volumes};
 
-pub(crate) const STATUS_TOPIC: &str = "volume-status";
-pub(crate) const HOST_TOPIC: &str = "volume-host";
-
 /// The timeout of a question for which the node reads files.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -46,6 +43,15 @@ const LOSS_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// `CAP_SYS_RESOURCE`, without which the kernel does not grow a mounted ext4 file system. Containers often lack it.
 const EXT4_GROWTH_CAPABILITY: u64 = 1 << 24;
+
+/// Asks a node for the state of the named volume there.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ProbeCall(pub(crate) String);
+
+impl member_calls::Call for ProbeCall {
+    const TOPIC: &'static str = "volume-status";
+    type Reply = VolumeProbe;
+}
 
 /// The state of a volume on one node, beyond what the log has.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -83,16 +89,22 @@ pub(crate) struct VolumeProbe {
 
 /// Asks a node, which may be this one, for the state of a volume there.
 pub(crate) async fn probe(manager: &Manager, node: &str, volume: &str) -> Result<VolumeProbe, member_calls::AskError> {
-    member_calls::ask(manager, node, STATUS_TOPIC, &volume, STATUS_TIMEOUT).await
+    member_calls::ask(manager, node, &ProbeCall(volume.into()), STATUS_TIMEOUT).await
 }
 
-/// The topic of the call that [`must_restart_services`] makes.
-const RESTART_TOPIC: &str = "volume-restart";
+/// The question of [`must_restart_services`], with the name of the volume.
+#[derive(Serialize, Deserialize)]
+struct RestartCall(String);
+
+impl member_calls::Call for RestartCall {
+    const TOPIC: &'static str = "volume-restart";
+    type Reply = bool;
+}
 
 /// Asks the Primary whether it would stop the volume's services for a change of its rules. Only release 0.5.0 knows the call:
 /// a later one never stops them.
 pub(crate) async fn must_restart_services(manager: &Manager, primary: &str, volume: &str) -> bool {
-    member_calls::ask(manager, primary, RESTART_TOPIC, &volume, CALL_TIMEOUT).await.unwrap_or(false)
+    member_calls::ask(manager, primary, &RestartCall(volume.into()), CALL_TIMEOUT).await.unwrap_or(false)
 }
 
 pub(crate) async fn local_status(node: &Node, name: &str) -> VolumeProbe {
@@ -169,6 +181,11 @@ pub(crate) struct Needs {
     is_multi_copy: bool,
 }
 
+impl member_calls::Call for Needs {
+    const TOPIC: &'static str = "volume-host";
+    type Reply = Host;
+}
+
 impl Needs {
     pub(crate) fn of(name: &str, volume: &Volume) -> Self {
         Self {
@@ -230,7 +247,7 @@ pub(crate) struct Host {
 /// Whether a node replies that a directory is not empty there.
 pub(crate) async fn has_files_in(manager: &Manager, node: &str, directory: &str) -> bool {
     let needs = Needs { directory: Some(directory.into()), ..Needs::default() };
-    member_calls::ask::<_, Host>(manager, node, HOST_TOPIC, &needs, CALL_TIMEOUT).await.is_ok_and(|host| host.has_files)
+    member_calls::ask(manager, node, &needs, CALL_TIMEOUT).await.is_ok_and(|host| host.has_files)
 }
 
 /// What decides between the file systems, for some nodes.
@@ -246,7 +263,7 @@ pub(crate) struct FileSystemSupport {
 pub(crate) async fn file_system_support(manager: &Manager, nodes: &[&String]) -> FileSystemSupport {
     let (needs, mut support) = (Needs { fs: Some("xfs".into()), ..Needs::default() }, FileSystemSupport::default());
     for node in nodes {
-        if let Ok(host) = member_calls::ask::<_, Host>(manager, node, HOST_TOPIC, &needs, CALL_TIMEOUT).await {
+        if let Ok(host) = member_calls::ask(manager, node, &needs, CALL_TIMEOUT).await {
             support.lacks_xfs |= host.objection.is_some();
             if host.cannot_grow_ext4 {
                 support.without_ext4_growth.get_or_insert_with(|| (*node).clone());
@@ -294,7 +311,7 @@ pub(crate) async fn offer(manager: &Manager, node: &str, needs: Option<Needs>, p
 async fn ask_for_offer(manager: &Manager, node: &str, needs: Option<Needs>, pool: Option<String>) -> (NodeOffer, bool) {
     let (mut offer, mut is_silent) = (NodeOffer::default(), false);
     if let Some(needs) = needs {
-        match member_calls::ask::<_, Host>(manager, node, HOST_TOPIC, &needs, CALL_TIMEOUT).await {
+        match member_calls::ask(manager, node, &needs, CALL_TIMEOUT).await {
             Ok(host) => {
                 offer.can_change_peer = host.can_change_peer;
                 offer.lack_of_memory = host.lack_of_memory;

@@ -15,6 +15,7 @@ use std::time::Duration;
 use shimai_cluster::catalog::{self, JobKind, Schedule, ScheduleId};
 use shimai_cluster::state::ClusterState;
 use shimai_cluster::status::Timestamp;
+use shimai_control::private_request::VerifyCommand;
 use shimai_control::{Request, Verb};
 use shimai_io::clock;
 use shimai_io::task::boxed;
@@ -25,7 +26,6 @@ pub(crate) use self::snapshot_job::{cancel_for_rollback, yield_to_rollback};
 use super::node::Node;
 use crate::host::error::RequestError;
 use crate::host::reply_sink::ReplySink;
-use crate::resources::differences::Subcommand;
 
 /// The longest sleep while a job is waiting, so that a step of the wall clock is noticed.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
@@ -128,6 +128,6 @@ async fn run_and_record(node: Weak<Node>, manager: Weak<Manager>, volume: String
 
 async fn verify(node: &Node, volume: &str) -> Result<String, RequestError> {
     let (request, out) = (Request::new(Verb::Verify, Some(volume)), ReplySink::discarding());
-    let verified = super::verify::perform(node, Subcommand::VerifyAndWait, &request, &out).await;
+    let verified = super::verify::perform(node, VerifyCommand::VerifyAndWait, &request, &out).await;
     verified.map(|()| String::new())
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
+use serde::{Deserialize, Serialize};
 use shimai_api::build;
 use shimai_api::view::{FileSystemView, PoolSpace};
 use shimai_cluster::catalog::{Catalog, DiskId, Volume};
@@ -22,9 +23,7 @@ use shimai_watch::space::{VolumeSpace, file_system_warning};
 use super::measurements::Measurements;
 use super::node::Node;
 use super::pools::{self, DiskSpace, PoolStorage};
-
-/// The topic of the member call that asks for the [`PoolSpace`] of each pool.
-pub(crate) const TOPIC: &str = "pool-space";
+use crate::host::member_calls;
 
 /// How long a reply waits for a new measurement. LVM needs most of that.
 const TIMEOUT: Duration = Duration::from_millis(1000);
@@ -34,6 +33,15 @@ const FILE_SYSTEM_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// How long the result for a file system is reused. Each report of the health asks for all of them.
 const FILE_SYSTEM_AGE: Duration = Duration::from_secs(1);
+
+/// Asks a node for the space of each of its pools.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SpaceCall;
+
+impl member_calls::Call for SpaceCall {
+    const TOPIC: &'static str = "pool-space";
+    type Reply = BTreeMap<String, PoolSpace>;
+}
 
 /// The latest measurements. `None` is one that has failed.
 #[derive(Debug)]
@@ -83,7 +91,7 @@ impl LocalSpace {
     }
 }
 
-/// This node's reply to [`TOPIC`].
+/// This node's reply to [`SpaceCall`].
 pub(crate) async fn local_reply(node: &Node) -> BTreeMap<String, PoolSpace> {
     let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return BTreeMap::new() };
     measure_pools(node, state.catalog()).await.into_iter().map(|(name, space)| (name, space.pool)).collect()

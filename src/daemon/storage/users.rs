@@ -24,8 +24,6 @@ use super::probe::CALL_TIMEOUT;
 use crate::host::member_calls;
 use crate::resources::clients;
 
-pub(crate) const TOPIC: &str = "volume-users";
-
 /// How long the check waits for a client that has just disconnected to be gone.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -35,6 +33,15 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The largest number of users that a message names.
 const NAMED_MAX: usize = 8;
+
+/// Asks a host for its users of the named volume.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct UsersCall(pub(crate) String);
+
+impl member_calls::Call for UsersCall {
+    const TOPIC: &'static str = "volume-users";
+    type Reply = LocalUsers;
+}
 
 /// A command that can harm the users of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,7 +170,7 @@ async fn ask_hosts(manager: &Arc<Manager>, name: &str) -> Vec<(String, Result<Lo
     for (host, _) in volume.hosts().filter(|(host, _)| catalog::is_online(&state, host)) {
         let (manager, host, name) = (Arc::clone(manager), host.clone(), name.to_owned());
         calls.spawn(boxed(async move {
-            let reply = member_calls::ask::<_, LocalUsers>(&manager, &host, TOPIC, &name, CALL_TIMEOUT).await;
+            let reply = member_calls::ask(&manager, &host, &UsersCall(name), CALL_TIMEOUT).await;
             (host, reply.map_err(|error| CatalogError::new(error.to_string())))
         }));
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use shimai_cluster::catalog;
+use shimai_control::private_request::VerifyCommand;
 use shimai_control::{Request, Response};
 
 use super::node::Node;
@@ -10,17 +11,17 @@ use super::probe::probe;
 use super::snapshots::verify_snapshots;
 use crate::host::error::RequestError;
 use crate::host::reply_sink::ReplySink;
-use crate::resources::differences::{self, Subcommand};
+use crate::resources::differences;
 
 /// Like [`differences::perform`]. A verify also reports what the copies have healed, and checks the snapshots after
 /// the copies have passed.
 pub(crate) async fn perform(
     node: &Node,
-    subcommand: Subcommand,
+    subcommand: VerifyCommand,
     request: &Request,
     out: &ReplySink,
 ) -> Result<(), RequestError> {
-    if subcommand != Subcommand::VerifyAndWait {
+    if subcommand != VerifyCommand::VerifyAndWait {
         return differences::perform(node, subcommand, request, out).await;
     }
     let names = request.resource.clone().map_or_else(|| node.names(), |name| vec![name]);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use shimai_control::private_request::PrivateRequest;
 use shimai_control::{Options, Request, Response, Verb};
 
 use crate::host::error::RequestError;
@@ -10,9 +11,8 @@ use crate::host::reply_sink::ReplySink;
 use crate::monitoring::io_backend;
 use crate::monitoring::{cluster_advice, collector, events};
 use crate::node::Node;
-use crate::resources::differences::Subcommand;
 use crate::resources::{adjust, checkpoints, generation_ids, operate, options, rollout, split_brain};
-use crate::service::{cluster, query};
+use crate::service::{cluster, private_requests, query};
 use crate::storage::forward;
 
 /// Runs a request and returns its final response.
@@ -52,8 +52,13 @@ pub(super) async fn within_timeout(
 }
 
 async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<Response, RequestError> {
-    let subcommand = Subcommand::of(request);
-    if let Some(option) = inapplicable_option(subcommand.as_ref().map_or(request, |(_, rest)| rest)) {
+    let private =
+        PrivateRequest::decode(request).map_err(|error| RequestError::Unknown { message: error.to_string() })?;
+    let inapplicable = match &private {
+        Some(PrivateRequest::Verify(command)) => inapplicable_option(&command.without_own_options(request)),
+        _ => inapplicable_option(request),
+    };
+    if let Some(option) = inapplicable {
         return Err(RequestError::Unknown { message: format!("{} has no option {option}", request.verb) });
     }
     if let (None, Some(volume)) = (&request.resource, request.volume) {
@@ -62,8 +67,8 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> R
     if let Some(response) = forward::to_primary(node, request, out).await? {
         return Ok(response);
     }
-    if let Some((subcommand, _)) = subcommand {
-        return crate::storage::verify::perform(node, subcommand, request, out).await.map(|()| Response::done());
+    if let Some(private) = private {
+        return private_requests::perform(node, private, request, out).await.map(|()| Response::done());
     }
     match request.verb {
         Verb::Status => query::status(node, request, out).await?,
@@ -73,11 +78,6 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> R
         Verb::Adjust | Verb::AdjustPlan if request.options.all_nodes => rollout::adjust(node, request, out).await?,
         Verb::AdjustPlan => adjust::dry_run(node, request, out).await?,
         Verb::Adjust => adjust::adjust(node, request, out).await?,
-        Verb::Cluster
-            if request.options.words.first().is_some_and(|word| word == shimai_control::replacement::COMMAND) =>
-        {
-            crate::member::replacement::perform(node, &request.options.words[1..], out).await?;
-        }
         Verb::Cluster => cluster::perform(node, request, out).await?,
         Verb::AgentTool => cluster::reply_to_tool(node, request, out).await?,
         Verb::Primary if request.options.force && cluster::is_managed(node, request.resource.as_deref()).await => {

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use super::{Advice, AdvisedAction, PROGRAM, Place, sentences, with_notes};
 use crate::catalog::promises::{self, Consent, LocalChange, ReplicaVerb, ReviewOptions};
 use crate::catalog::{CatalogError, Edit, plan_configuration, users};
-use crate::commands::{self, AdminOperation, CommandError, MembershipCommand, ParsedCommand, service_control};
+use crate::commands::{
+    self, AdminOperation, ClusterCommand, CommandError, MembershipCommand, ParsedCommand, service_control,
+};
 use crate::configuration::tree;
 use crate::scheduler::effective;
 use crate::state::{ClusterState, Entry, LeaderId};
@@ -211,13 +213,15 @@ impl<'a> AdviceGate<'a> {
 
     /// Reviews a command of the cluster language, and returns its entry if it has one.
     fn review_command(&self, state: &ClusterState, words: &[&str]) -> Result<Option<Entry>, CatalogError> {
-        let (options, mut arguments) = ReviewOptions::of_command(&Vec::from_iter(words.iter().map(|it| (*it).into())));
-        let waits = arguments.extract_if(.., |it| commands::is_wait_option(it)).count() > 0;
+        let command = ClusterCommand::parse(words);
+        let options = ReviewOptions::of_command(&command);
         let mut edit = Edit::new(state, self.now, self.now.0);
-        plan_command(&mut edit, &arguments, options.consent)?;
+        plan_command(&mut edit, command.words(), options.consent)?;
         let Some(entry) = edit.into_reviewed_entry(0, self.node) else { return Ok(None) };
         match promises::review(state, &entry, &options, self.now)?.unreached_goal {
-            Some(warning) if waits => Err(CatalogError::new(warning.trim_start_matches("WARNING: "))),
+            Some(warning) if command.flags.wait.is_some() => {
+                Err(CatalogError::new(warning.trim_start_matches("WARNING: ")))
+            }
             _ => Ok(Some(entry)),
         }
     }
@@ -257,17 +261,17 @@ fn plan_command(edit: &mut Edit<'_>, arguments: &[String], consent: Consent) -> 
     let refused = |refusal: &dyn ToString| CatalogError::new(refusal.to_string());
     let mut change = match commands::read(&written, arguments) {
         Ok(ParsedCommand::Edit(change)) => *change,
-        Ok(ParsedCommand::Wish(AdminOperation::Leave { service, is_lasting, is_for_promoted })) => {
+        Ok(ParsedCommand::Admin(AdminOperation::MoveAway { service, is_lasting, is_for_promoted })) => {
             let ban = (service.as_str(), is_lasting, is_for_promoted);
             service_control::ban_from_current_nodes(&written, &effective::status(state, true), edit.now, ban)
                 .map_err(|refusal| refused(&refusal))?
         }
-        Ok(ParsedCommand::Wish(AdminOperation::Operate { service, operation, node, is_forced })) => {
+        Ok(ParsedCommand::Admin(AdminOperation::Operate { service, operation, node, is_forced })) => {
             let wanted = (service.as_str(), operation, node.as_deref(), is_forced);
             service_control::operate(&written, &effective::status(state, true), edit.now, wanted)
                 .map_err(|refusal| refused(&refusal))?
         }
-        Ok(ParsedCommand::Wish(AdminOperation::Membership(MembershipCommand::Leave { node, is_forced }))) => {
+        Ok(ParsedCommand::Admin(AdminOperation::Membership(MembershipCommand::Leave { node, is_forced }))) => {
             if !is_forced {
                 users::check_runs_nothing(state, &node)?;
                 edit.remove_member(&node);

@@ -40,7 +40,7 @@ use self::needs::Need;
 pub use self::needs::{LostData, lost_with};
 use self::planned_state::PlannedState;
 use super::CatalogError;
-use crate::commands::{self, WaitGoal};
+use crate::commands::{self, ClusterCommand, WaitGoal};
 use crate::state::planned_stop::is_cluster_stopped;
 use crate::state::{ClusterState, Entry, LeaderId};
 use crate::status::Timestamp;
@@ -89,13 +89,11 @@ impl ReviewOptions {
         self.is_dry_run && waited >= DRY_RUN_TIMEOUT
     }
 
-    /// Reads `--force` and `--dry-run` from a command line. Also returns the line without `--dry-run`, which no handler reads.
+    /// The options that follow from a command and its flags.
     #[must_use]
-    pub fn of_command(arguments: &[String]) -> (Self, Vec<String>) {
-        let has = |option: &str| arguments.iter().any(|it| it == option);
-        let consent = if has("--force") || has("-F") { Consent::Forced } else { Consent::Plain };
-        let rest: Vec<String> = arguments.iter().filter(|it| *it != "--dry-run").cloned().collect();
-        (Self { is_dry_run: has("--dry-run"), goal: WaitGoal::of_switch(&rest), ..Self::with(consent) }, rest)
+    pub fn of_command(command: &ClusterCommand) -> Self {
+        let consent = if command.flags.is_forced { Consent::Forced } else { Consent::Plain };
+        Self { is_dry_run: command.flags.is_dry_run, goal: WaitGoal::of_switch(command), ..Self::with(consent) }
     }
 }
 

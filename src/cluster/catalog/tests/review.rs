@@ -65,12 +65,13 @@ impl Cluster {
 
     /// Plans and reviews a command as the manager does, and returns its entry.
     fn review_command(&mut self, line: &str) -> Result<(Entry, Verdict), CatalogError> {
-        let (mut options, words) = ReviewOptions::of_command(&Vec::from_iter(line.split(' ').map(str::to_owned)));
+        let command = commands::ClusterCommand::parse(line.split(' '));
+        let mut options = ReviewOptions::of_command(&command);
         options.keeps_primaries = true;
         let written = effective::written(&self.state);
-        let mut change = match commands::read(&written, &words).unwrap() {
+        let mut change = match commands::read(&written, command.words()).unwrap() {
             ParsedCommand::Edit(change) => *change,
-            ParsedCommand::Wish(AdminOperation::Leave { service, is_lasting, is_for_promoted }) => {
+            ParsedCommand::Admin(AdminOperation::MoveAway { service, is_lasting, is_for_promoted }) => {
                 let status = effective::status(&self.state, true);
                 let ban = (service.as_str(), is_lasting, is_for_promoted);
                 commands::service_control::ban_from_current_nodes(&written, &status, NOW, ban).unwrap()
@@ -214,7 +215,7 @@ fn setting_that_has_no_effect_yet_is_stored_with_a_warning() {
     let warning = cluster.run_command("resource enable db").unwrap().unreached_goal.unwrap();
     assert!(warning.contains("db: Stopped") && warning.contains("data-mount"), "{warning}");
 
-    let (options, _) = ReviewOptions::of_command(&["resource", "start", "db"].map(str::to_owned));
+    let options = ReviewOptions::of_command(&commands::ClusterCommand::parse(["resource", "start", "db"]));
     let repeated = crate::catalog::promises::review_unchanged(&cluster.state, &options, NOW);
     assert_eq!((repeated.unstarted_service.as_deref(), repeated.unreached_goal), (Some("db"), Some(warning)));
 }

@@ -6,8 +6,8 @@ use proptest::test_runner::RngSeed;
 use crate::agents::without_url_secrets;
 use crate::cib;
 use crate::commands::{
-    ParsedCommand, alerts_to_test, difference, import, load, mask_secret_arguments, query_json, read, render, replace,
-    without_secrets,
+    AdminOperation, ClusterCommand, ParsedCommand, difference, import, load, mask_secret_arguments, query_json, read,
+    render, replace, without_secrets,
 };
 use crate::configuration::Configuration;
 
@@ -63,7 +63,9 @@ fn bad_recipient_or_option_is_refused_with_its_cause() {
 fn url_of_a_webhook_is_shown_only_with_the_option_secrets() {
     let configuration = configured(HOOK);
     let shown = |line: &str| match read(&configuration, &words(line)).unwrap() {
-        ParsedCommand::Show(text) => format!("{text} {}", query_json(&configuration, &words(line)).unwrap()),
+        ParsedCommand::Show(text) => {
+            format!("{text} {}", query_json(&configuration, &ClusterCommand::parse(words(line))).unwrap())
+        }
         ParsedCommand::Edit(change) => format!("{} {}", change.sentence, mask_secret_arguments(&words(line)).join(" ")),
         other => panic!("{other:?}"),
     };
@@ -93,9 +95,13 @@ fn saved_configuration_keeps_a_webhook_with_or_without_its_secret() {
 #[test]
 fn test_without_a_name_leaves_out_disabled_alerts() {
     let configuration = configured("alert create mail=a id=on\nalert create mail=b id=off meta enabled=false");
-    let ids = |line| Vec::from_iter(alerts_to_test(&configuration, &words(line)).unwrap().into_iter().map(|it| it.id));
+    let interpret = |line: &str| ClusterCommand::parse(words(line)).interpret(&configuration, &Default::default());
+    let ids = |line| match interpret(line).unwrap().0 {
+        ParsedCommand::Admin(AdminOperation::TestAlerts(alerts)) => Vec::from_iter(alerts.into_iter().map(|it| it.id)),
+        other => panic!("{other:?}"),
+    };
     assert_eq!([ids("alert test"), ids("alert test off")], [["on"], ["off"]]);
-    assert!(alerts_to_test(&configuration, &words("alert test --dry-run")).is_err());
+    assert!(interpret("alert test --dry-run").is_err());
 }
 
 proptest! {

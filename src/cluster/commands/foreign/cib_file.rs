@@ -7,7 +7,7 @@ use crate::agents::AgentMetadata;
 use crate::cib;
 use crate::cib::import::CibSource;
 use crate::commands::catalogue::{AgentCatalogue, Description, changed_agents};
-use crate::commands::{AdminOperation, ImportError, ParsedCommand, import, render, without_secrets};
+use crate::commands::{AdminOperation, ClusterCommand, ImportError, ParsedCommand, import, render, without_secrets};
 use crate::configuration::Configuration;
 
 /// What a command on a saved CIB yields.
@@ -44,22 +44,23 @@ pub fn edit_cib(
 ) -> Result<CibEdit, CibEditError> {
     let nodes = CibSource::parse(text).and_then(|source| source.read()).map_err(ImportError::from)?.nodes;
     let saved = import(&Configuration { nodes, ..Configuration::default() }, text, true)?.configuration;
+    let command = ClusterCommand::parse(words);
     let mut catalogue = AgentCatalogue::new();
-    if let (ParsedCommand::Edit(change), _) = interpret_typed(&saved, &catalogue, words)? {
+    if let (ParsedCommand::Edit(change), _) = interpret_typed(&saved, &catalogue, &command)? {
         for agent in changed_agents(&saved, &change.configuration) {
             catalogue.extend(describe(&agent).map(|metadata| (agent, Description::Agent(metadata))));
         }
     }
-    Ok(match interpret_typed(&saved, &catalogue, words)?.0 {
+    Ok(match interpret_typed(&saved, &catalogue, &command)?.0 {
         ParsedCommand::Edit(change) => CibEdit {
             cib: Some(cib::write(&change.configuration)),
             output: [vec![change.sentence], change.hints].concat().join("\n"),
         },
         ParsedCommand::Show(output) => CibEdit { cib: None, output },
         // Nothing runs in a file, so its status is its configuration.
-        ParsedCommand::Wish(AdminOperation::Status { .. }) => {
+        ParsedCommand::Admin(AdminOperation::Status { .. } | AdminOperation::NodeList) => {
             CibEdit { cib: None, output: render(&without_secrets(&saved)).join("\n") }
         }
-        ParsedCommand::Wish(_) => return Err(CibEditError::NeedsCluster),
+        ParsedCommand::Admin(_) => return Err(CibEditError::NeedsCluster),
     })
 }

@@ -16,8 +16,8 @@ use crate::commands::catalogue::{AgentCatalogue, Description};
 use crate::commands::draft::Draft;
 use crate::commands::import::import_with;
 use crate::commands::{
-    CommandError, ConfigurationChange, HandlerOutcome, ImportError, LineError, LineErrorKind, ParsedCommand, SizeLimit,
-    difference, into_parsed, table, wait,
+    ClusterCommand, CommandError, ConfigurationChange, HandlerOutcome, ImportError, LineError, LineErrorKind,
+    ParsedCommand, SizeLimit, difference, into_parsed, table, wait,
 };
 use crate::configuration::Configuration;
 
@@ -70,21 +70,22 @@ pub enum TypedFileError {
     TooManyForeignLines,
 }
 
-/// Like [`interpret`](crate::commands::interpret), and also accepts the commands of `pcs` and `crm`.
+/// Like [`ClusterCommand::interpret`], and also accepts the commands of `pcs` and `crm`.
 ///
 /// # Errors
 /// If no reading of the command is valid.
 pub fn interpret_typed(
     configuration: &Configuration,
     catalogue: &AgentCatalogue,
-    words: &[String],
+    command: &ClusterCommand,
 ) -> Result<(ParsedCommand, bool), TypedError> {
+    let words = command.words();
     let new_draft = || Draft { catalogue: catalogue.clone(), ..Draft::new(configuration) };
     let mut draft = new_draft();
     if let Some(statement) = crm_statement(words) {
         run_statement(&mut draft, statement, SourceTool::Crm)?;
     } else {
-        match table::run_command(&mut draft, words) {
+        match command.run(&mut draft) {
             Ok(outcome) => return Ok(into_parsed(configuration, draft, outcome)?),
             Err(error) => draft = read_again(&new_draft(), words, SourceTool::Crm, &error).ok_or(error)?,
         }

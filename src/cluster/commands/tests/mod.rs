@@ -348,7 +348,7 @@ fn property_node_alert_and_service_commands_edit_the_configuration() {
 #[test]
 fn admin_commands_parse_to_operations() {
     let admin_operation = |line: &str| match read(&sample(), &split_arguments(line)) {
-        Ok(ParsedCommand::Wish(admin_operation)) => admin_operation,
+        Ok(ParsedCommand::Admin(admin_operation)) => admin_operation,
         other => panic!("{line}: {other:?}"),
     };
     let services = vec!["files".to_owned(), "address".to_owned()];
@@ -359,7 +359,7 @@ fn admin_commands_parse_to_operations() {
     assert_eq!(admin_operation("fence c --off"), AdminOperation::Fence { node: "c".into(), stays_off: true });
     assert_eq!(
         admin_operation("resource move web"),
-        AdminOperation::Leave { service: "web".into(), is_lasting: false, is_for_promoted: false }
+        AdminOperation::MoveAway { service: "web".into(), is_lasting: false, is_for_promoted: false }
     );
     assert_eq!(admin_operation("resource"), AdminOperation::Status { words: Vec::new() });
 }

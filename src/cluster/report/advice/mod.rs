@@ -63,11 +63,11 @@ impl Simulation {
         let arguments: Vec<String> = command.split(' ').map(str::to_owned).collect();
         let change = match commands::read(&self.written, &arguments).ok()? {
             ParsedCommand::Edit(change) => *change,
-            ParsedCommand::Wish(AdminOperation::Operate { service, operation, .. }) => {
+            ParsedCommand::Admin(AdminOperation::Operate { service, operation, .. }) => {
                 service_control::operate(&self.written, &self.status, self.now, (&service, operation, None, false))
                     .ok()?
             }
-            ParsedCommand::Wish(AdminOperation::Cleanup { services, .. }) => {
+            ParsedCommand::Admin(AdminOperation::Cleanup { services, .. }) => {
                 for service in services {
                     history::apply(&mut self.status, None, &Report::Cleanup { service: Some(service), node: None });
                 }

@@ -63,7 +63,7 @@ fn run(sample: &mut Sample, line: &str) {
     }
     match commands::read(&effective::written(&sample.state), &split_arguments(line)) {
         Ok(ParsedCommand::Edit(change)) => sample.configure(change.configuration),
-        Ok(ParsedCommand::Wish(AdminOperation::Cleanup { services, node, .. })) => {
+        Ok(ParsedCommand::Admin(AdminOperation::Cleanup { services, node, .. })) => {
             services
                 .into_iter()
                 .for_each(|it| sample.report(Report::Cleanup { service: Some(it), node: node.clone() }));

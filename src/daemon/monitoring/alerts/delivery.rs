@@ -18,9 +18,6 @@ use crate::host::member_calls::{self, AskError};
 use crate::host::membership;
 use crate::host::node::Node;
 
-/// The topic of the member call with a [`Delivery`].
-pub(crate) const TOPIC: &str = "alert-delivery";
-
 /// How much longer than the alert's timeout a member may take to reply.
 const REPLY_MARGIN: Duration = Duration::from_secs(5);
 
@@ -34,6 +31,11 @@ pub(crate) struct Delivery {
     pub(super) message: Message,
     /// Whether a failure becomes a finding of the member that tries.
     pub(super) is_failure_kept: bool,
+}
+
+impl member_calls::Call for Delivery {
+    const TOPIC: &'static str = "alert-delivery";
+    type Reply = ();
 }
 
 /// Why a message was not delivered. The text is for viewers too, so it has neither the recipient nor a program's output.
@@ -52,7 +54,7 @@ enum DeliveryError {
 impl Delivery {
     /// Has a member, which may be this one, deliver the message.
     pub(super) async fn ask(&self, manager: &Manager, member: &str) -> Result<(), AskError> {
-        member_calls::ask(manager, member, TOPIC, self, self.alert.timeout.saturating_add(REPLY_MARGIN)).await
+        member_calls::ask(manager, member, self, self.alert.timeout.saturating_add(REPLY_MARGIN)).await
     }
 
     /// Handles the member call. The error ends with what a program has printed.

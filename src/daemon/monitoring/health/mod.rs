@@ -34,11 +34,18 @@ use crate::host::reply_sink::ReplySink;
 use crate::host::reply_sink::send_json;
 use crate::host::unknown_health::unknown;
 
-/// The topic of the member call that asks for a member's own warnings. The question says whether to include its pools.
-pub(crate) const TOPIC: &str = "member-warnings";
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long network clients get the same warnings about the cluster.
 const CACHE_TIME: Duration = Duration::from_secs(1);
+
+/// Asks for a member's own warnings. The field says whether to include its pools.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HealthCall(pub(crate) bool);
+
+impl member_calls::Call for HealthCall {
+    const TOPIC: &'static str = "member-warnings";
+    type Reply = MemberHealth;
+}
 
 /// What the health keeps between requests.
 #[derive(Debug, Default)]
@@ -49,7 +56,7 @@ pub(crate) struct HealthCache {
     pub(crate) controllers: controllers::Heartbeat,
 }
 
-/// A member's reply to [`TOPIC`].
+/// A member's reply to [`HealthCall`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct MemberHealth {
@@ -127,7 +134,7 @@ async fn ask_members(manager: &Arc<Manager>, includes_pools: bool) -> Vec<Findin
     for member in state.members.keys().filter(|member| !missing.contains(member)) {
         let (manager, member) = (Arc::clone(manager), member.clone());
         calls.spawn(boxed(async move {
-            let reply = member_calls::ask(&manager, &member, TOPIC, &includes_pools, CALL_TIMEOUT).await;
+            let reply = member_calls::ask(&manager, &member, &HealthCall(includes_pools), CALL_TIMEOUT).await;
             let mut found = reply_or_warning(&member, reply);
             // A reply does not carry the nodes of a finding.
             for pool in found.warnings.iter_mut().filter(|it| it.code == Code::PoolUnusable) {

@@ -20,7 +20,7 @@ use shimai_manager::Manager;
 use shimai_model::copies::CopySet;
 use shimai_replica::MultiCopyOptions;
 
-pub(crate) use self::status::{TOPIC as STATUS_TOPIC, copy_status_on, local_copy_status, status_lines};
+pub(crate) use self::status::{CopyStatusCall, copy_status_on, local_copy_status, status_lines};
 pub(crate) use self::verify::run_subcommand;
 pub(crate) use self::views::forward_views;
 use super::node::Node;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use shimai_control::copies::CopyStatus;
 use shimai_control::status::ResourceStatus;
 use shimai_manager::Manager;
@@ -11,9 +12,17 @@ use crate::host::error::RequestError;
 use crate::host::member_calls;
 use crate::resources::node::Node;
 
-pub(crate) const TOPIC: &str = "copy-status";
 /// The timeout for another member's reply.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Asks a node for the status of its copy of the named resource.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CopyStatusCall(pub(crate) String);
+
+impl member_calls::Call for CopyStatusCall {
+    const TOPIC: &'static str = "copy-status";
+    type Reply = Option<CopyStatus>;
+}
 
 /// Asks a member for its status of a resource's copies. `None` if it does not run that resource with multi-copy rules.
 pub(crate) async fn copy_status_on(
@@ -21,7 +30,7 @@ pub(crate) async fn copy_status_on(
     node: &str,
     resource: &str,
 ) -> Result<Option<CopyStatus>, member_calls::AskError> {
-    member_calls::ask(manager, node, TOPIC, &resource, CALL_TIMEOUT).await
+    member_calls::ask(manager, node, &CopyStatusCall(resource.into()), CALL_TIMEOUT).await
 }
 
 /// This node's reply to [`copy_status_on`].

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use shimai_control::copies::{CopyStatus, VerifyStatus};
+use shimai_control::private_request::VerifyCommand;
 use shimai_control::refusal::ConfigurationRefusal;
 use shimai_control::split_brain::size;
 use shimai_control::{Request, Response};
@@ -18,7 +19,7 @@ use shimai_watch::copies::findings;
 
 use crate::host::error::RequestError;
 use crate::host::reply_sink::ReplySink;
-use crate::resources::differences::{Subcommand, ranges_json, ranges_max, ranges_text, undo_hint};
+use crate::resources::differences::{ranges_json, ranges_max, ranges_text, undo_hint};
 use crate::resources::running::RunningResource;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -26,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Runs a subcommand on each volume that is meant, and fails with the first problem. `listed` collects JSON output.
 pub(crate) async fn run_subcommand(
     running: &RunningResource,
-    subcommand: Subcommand,
+    subcommand: VerifyCommand,
     request: &Request,
     out: &ReplySink,
     listed: &mut Vec<Value>,
@@ -48,12 +49,12 @@ pub(crate) async fn run_subcommand(
     for index in running.volumes(request.volume)? {
         let volume = Volume { running, index, number: resource.volumes[index].number.0 };
         result = result.and(match subcommand {
-            Subcommand::VerifyAndWait => volume.verify(request, out).await,
-            Subcommand::List if request.options.json => volume.inspect(request).await.map(|(found, differences)| {
+            VerifyCommand::VerifyAndWait => volume.verify(request, out).await,
+            VerifyCommand::List if request.options.json => volume.inspect(request).await.map(|(found, differences)| {
                 listed.push(as_json(name, own, volume.number, &found, &differences));
             }),
-            Subcommand::List => volume.list(request, out).await,
-            Subcommand::Repair => volume.repair(request, out).await,
+            VerifyCommand::List => volume.list(request, out).await,
+            VerifyCommand::Repair => volume.repair(request, out).await,
         });
     }
     result

@@ -143,5 +143,6 @@ async fn until_applied(context: &Context, manager: &Manager, name: &str) -> Resu
 
 /// A host that does not reply counts as not having applied the change.
 async fn ask(manager: &Manager, host: &str, name: &str, version: u64) -> ExportState {
-    member_calls::ask(manager, host, export_port::TOPIC, &(name, version), 2 * APPLY_TIMEOUT).await.unwrap_or_default()
+    let call = export_port::ExportStateCall(name.into(), version);
+    member_calls::ask(manager, host, &call, 2 * APPLY_TIMEOUT).await.unwrap_or_default()
 }

@@ -151,16 +151,16 @@ pub(crate) async fn of_volume(manager: &Arc<Manager>, state: &ClusterState, volu
 
 pub(crate) async fn start_on_its_node(manager: &Manager, start: Start) -> Result<BackupJobView, CatalogError> {
     let node = start.job.node.clone();
-    member_calls::ask(manager, &node, TOPIC, &Question::Start(start), START_TIMEOUT).await.map_err(
-        |error| match error {
+    member_calls::ask_on_topic(manager, &node, TOPIC, &Question::Start(start), START_TIMEOUT).await.map_err(|error| {
+        match error {
             AskError::Refused(refusal) => refusal,
             AskError::NoReply(why) => {
                 let message = format!("the command was forwarded to {node}, and its outcome is unknown: {why}");
                 CatalogError::of(ErrorKind::OutcomeUnknown, message).next("timeline")
             }
             error => CatalogError::of(error.kind(), error.to_string()),
-        },
-    )
+        }
+    })
 }
 
 /// The members that are no arbiters.
@@ -179,7 +179,7 @@ async fn ask_each<'a, R: DeserializeOwned + Send + 'static>(
         let manager = Arc::clone(manager);
         let question = question.clone();
         boxed(async move {
-            let reply = member_calls::ask(&manager, &node, TOPIC, &question, limit).await;
+            let reply = member_calls::ask_on_topic(&manager, &node, TOPIC, &question, limit).await;
             (node, reply)
         })
     }));

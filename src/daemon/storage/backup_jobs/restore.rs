@@ -11,6 +11,7 @@ use std::sync::Arc;
 use shimai_api::view::BackupJobView;
 use shimai_backup::Output;
 use shimai_cluster::catalog::{self, CatalogError};
+use shimai_cluster::commands::ClusterCommand;
 use shimai_manager::Progress;
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tokio::process::Command;
@@ -62,10 +63,14 @@ async fn change_services(
     command: &[&str],
     services: &BTreeSet<String>,
 ) -> Result<(), CatalogError> {
-    let words = Vec::from_iter(command.iter().map(|word| (*word).to_owned()).chain(services.iter().cloned()));
+    let command = ClusterCommand::parse(command.iter().copied().chain(services.iter().map(String::as_str)));
     let manager = membership::manager(node).await?;
     let progress: Progress = Arc::new(drop);
-    manager.execute(&words, caller, &progress).await.map(drop).map_err(|failure| CatalogError::new(failure.to_string()))
+    manager
+        .execute(&command, caller, &progress)
+        .await
+        .map(drop)
+        .map_err(|failure| CatalogError::new(failure.to_string()))
 }
 
 async fn run_command(node: &Node, arguments: &[&str], reporter: &Reporter) -> Result<(), CatalogError> {

@@ -27,8 +27,6 @@ use crate::host::member_calls::{self, AskError};
 use crate::host::membership;
 use crate::host::reply_sink::ReplySink;
 
-/// The topic of the member call that carries a [`Question`].
-pub(crate) const TOPIC: &str = "backup-transfer";
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between a failed attempt and the next.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
@@ -126,5 +124,5 @@ async fn ask(
     subject: &Subject,
     start_after: Option<Duration>,
 ) -> Result<Option<Transfer>, AskError> {
-    member_calls::ask(manager, node, TOPIC, &Question { subject: subject.clone(), start_after }, CALL_TIMEOUT).await
+    member_calls::ask(manager, node, &Question { subject: subject.clone(), start_after }, CALL_TIMEOUT).await
 }

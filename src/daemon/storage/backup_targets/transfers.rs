@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use super::settings::Target;
 use crate::host::error::RequestError;
+use crate::host::member_calls;
 use crate::host::membership;
 use crate::host::reply_sink::{LINES_MAX, ReplySink};
 use crate::storage::node::Node;
@@ -55,6 +56,11 @@ pub(crate) struct Question {
     pub(super) subject: Subject,
     /// Starts an attempt with this delay, unless the node has one.
     pub(super) start_after: Option<Duration>,
+}
+
+impl member_calls::Call for Question {
+    const TOPIC: &'static str = "backup-transfer";
+    type Reply = Option<Transfer>;
 }
 
 type Progress = Result<Transfer, CatalogError>;

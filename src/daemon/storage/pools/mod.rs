@@ -54,9 +54,9 @@ pub(crate) use self::responsiveness::{HungPool, PoolCalls, RESPONSE_TIMEOUT};
 pub(crate) use self::resync_room::{limit_resyncs, resync_problem};
 pub(crate) use self::risks::{RiskCache, findings, harms, hazards, warnings};
 use self::room::WriteBudget;
-pub(crate) use self::setup::{SetupAction, SetupRequest, SetupState, TOPIC as SETUP_TOPIC};
+pub(crate) use self::setup::{SetupAction, SetupRequest, SetupState};
 pub(crate) use self::space::DiskSpace;
-pub(crate) use self::usage::{TOPIC as USAGE_TOPIC, UsageCache, local_pools, local_usage, measure, usage_on};
+pub(crate) use self::usage::{UsageCache, UsageCall, local_pools, local_usage, measure, usage_on};
 
 const MIB: u64 = 1 << 20;
 

@@ -13,8 +13,6 @@ use super::{Backend, PoolError, PoolStorage};
 use crate::host::member_calls;
 use crate::storage::node::Node;
 
-/// The topic of the member call that carries a [`SetupRequest`].
-pub(crate) const TOPIC: &str = "pool-setup";
 /// The timeout of that call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Its timeout if the reply only adds warnings.
@@ -26,6 +24,11 @@ pub(crate) struct SetupRequest {
     pool: String,
     kind: PoolKind,
     action: SetupAction,
+}
+
+impl member_calls::Call for SetupRequest {
+    const TOPIC: &'static str = "pool-setup";
+    type Reply = SetupState;
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -74,7 +77,7 @@ impl SetupRequest {
         node: &str,
         action: SetupAction,
     ) -> Result<SetupState, CatalogError> {
-        let reply = member_calls::ask(manager, node, TOPIC, &Self { action, ..self.clone() }, CALL_TIMEOUT).await;
+        let reply = member_calls::ask(manager, node, &Self { action, ..self.clone() }, CALL_TIMEOUT).await;
         reply.map_err(|why| {
             CatalogError::new(format!("cannot create pool {} on {node}: {why}", self.pool)).with_kind(why.kind())
         })
@@ -92,7 +95,7 @@ impl SetupRequest {
 /// Asks a node for the risks of a pool there.
 pub(super) async fn inspect(manager: &Manager, pool: &str, kind: PoolKind, node: &str) -> Vec<Risk> {
     let request = SetupRequest { pool: pool.into(), kind, action: SetupAction::Inspect };
-    match member_calls::ask(manager, node, TOPIC, &request, INSPECT_TIMEOUT).await {
+    match member_calls::ask(manager, node, &request, INSPECT_TIMEOUT).await {
         Ok(SetupState::Inspected(risks)) => risks,
         _ => Vec::new(),
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use shimai_cluster::catalog::DiskId;
 use shimai_io::{clock, files};
 use shimai_manager::Manager;
@@ -14,18 +15,24 @@ use super::{Backend, PoolError, PoolStorage, failed};
 use crate::host::member_calls::{self, AskError};
 use crate::storage::node::Node;
 
-/// The topic of the member call. The question is the pool's name.
-pub(crate) const TOPIC: &str = "pool-unlisted-disks";
-
 /// The most paths in a reply, which must stay short.
 const PATHS_MAX: usize = 50;
 
-/// Asks a member, which may be this one, for the paths of the unlisted disks in a pool there.
-pub(crate) async fn ask(manager: &Manager, node: &str, pool: &str, limit: Duration) -> Result<Vec<String>, AskError> {
-    member_calls::ask(manager, node, TOPIC, &pool, limit).await
+/// Asks a node for the paths of the unlisted disks in the named pool.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct UnlistedDisksCall(pub(crate) String);
+
+impl member_calls::Call for UnlistedDisksCall {
+    const TOPIC: &'static str = "pool-unlisted-disks";
+    type Reply = Vec<String>;
 }
 
-/// This node's reply to [`TOPIC`]. It blocks.
+/// Asks a member, which may be this one, for the paths of the unlisted disks in a pool there.
+pub(crate) async fn ask(manager: &Manager, node: &str, pool: &str, limit: Duration) -> Result<Vec<String>, AskError> {
+    member_calls::ask(manager, node, &UnlistedDisksCall(pool.into()), limit).await
+}
+
+/// This node's reply to [`UnlistedDisksCall`]. It blocks.
 pub(crate) fn find(node: &Node, pool: &str) -> Result<Vec<String>, PoolError> {
     let latest = || node.try_manager().map(|manager| manager.consensus().latest()).ok_or(PoolError::NoManager);
     let before = latest()?;

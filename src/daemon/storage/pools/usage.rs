@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use shimai_cluster::catalog::{Catalog, DEFAULT_POOL, PoolUsage};
 use shimai_io::clock;
 use shimai_manager::Manager;
@@ -14,14 +15,21 @@ use crate::host::member_calls::AskError;
 use crate::storage::measurements::{Measured, Measurements};
 use crate::storage::node::Node;
 
-/// The topic of the member call that asks for a pool's usage.
-pub(crate) const TOPIC: &str = "pool-usage";
 /// The timeout of that call. LVM waits for its lock while another command runs.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long [`local_usage`] reuses a measurement.
 const CACHE_AGE_MAX: Duration = Duration::from_secs(10);
 /// How long [`local_usage`] waits for measurements. Status reports must not hang on a pool that does.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Asks a node for the usage of the named pool.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct UsageCall(pub(crate) String);
+
+impl member_calls::Call for UsageCall {
+    const TOPIC: &'static str = "pool-usage";
+    type Reply = PoolUsage;
+}
 
 /// The latest measurement of each local pool.
 #[derive(Debug)]
@@ -35,7 +43,7 @@ impl Default for UsageCache {
 
 /// Asks a member, which may be this one, for the current usage of a pool there.
 pub(crate) async fn usage_on(manager: &Manager, node: &str, pool: &str) -> Result<PoolUsage, AskError> {
-    member_calls::ask(manager, node, TOPIC, &pool, CALL_TIMEOUT).await
+    member_calls::ask(manager, node, &UsageCall(pool.into()), CALL_TIMEOUT).await
 }
 
 /// Measures a pool on this node. It blocks.

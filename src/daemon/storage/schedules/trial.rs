@@ -4,21 +4,29 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use shimai_api::Warning;
 use shimai_backup::Job;
 use shimai_cluster::catalog::{self, Catalog, CatalogError, Schedule};
 use shimai_manager::Manager;
 
-use crate::host::member_calls::ask;
+use crate::host::member_calls;
 use crate::host::reply_sink::ReplySink;
 use crate::storage::backups::{self, Finished};
 use crate::storage::node::Node;
 
-/// The topic of the member call for a trial. The question is a [`Job`].
-pub(crate) const TOPIC: &str = "backup-trial";
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a trial may make no progress.
 const STALL_SECONDS: u64 = 15;
+
+/// Has a node try the job of a backup schedule.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct TrialCall(pub(crate) Job);
+
+impl member_calls::Call for TrialCall {
+    const TOPIC: &'static str = "backup-trial";
+    type Reply = Finished;
+}
 
 /// Whether a change adds an option that reads or deletes backups in a bucket. The trial of a directory always does both.
 pub(crate) fn must_be_repeated(old: &Schedule, new: &Schedule) -> bool {
@@ -59,7 +67,7 @@ pub(crate) async fn run_on_copies(
 }
 
 async fn run_on(manager: &Manager, node: &str, job: &Job) -> Result<Finished, CatalogError> {
-    let reply = ask(manager, node, TOPIC, job, CALL_TIMEOUT).await;
+    let reply = member_calls::ask(manager, node, &TrialCall(job.clone()), CALL_TIMEOUT).await;
     let volume = &job.resource;
     reply.map_err(|why| {
         CatalogError::new(format!("cannot schedule backups of {volume} on {node}: {why}")).with_kind(why.kind())
@@ -81,7 +89,7 @@ pub(crate) fn check_volume_mounts(catalog: &Catalog, volume: &str, directory: &s
     }
 }
 
-/// This node's reply to [`TOPIC`].
+/// This node's reply to [`TrialCall`].
 pub(crate) async fn run_here(node: &Node, job: Job) -> Result<Finished, CatalogError> {
     let job = Job { is_trial: true, stall_seconds: Some(STALL_SECONDS), ..job };
     let finished = backups::take(node, &job, &ReplySink::discarding()).await;

@@ -38,7 +38,7 @@ impl Cost {
     pub(crate) async fn ask(manager: &Manager, node: &str, volume: &str, part: Option<DiskId>) -> Option<Self> {
         let question =
             Question::Cost { volume: volume.into(), part, version: manager.consensus().latest().catalog().version };
-        member_calls::ask(manager, node, TOPIC, &question, REPLY_TIMEOUT).await.ok()
+        member_calls::ask_on_topic(manager, node, TOPIC, &question, REPLY_TIMEOUT).await.ok()
     }
 }
 
@@ -54,7 +54,7 @@ impl Shortage {
     /// Asks a node about the removal of its `part`. `None` if it has room, or does not reply.
     pub(crate) async fn ask(manager: &Manager, node: &str, part: Disk) -> Option<Self> {
         let question = Question::Shortage { part, version: manager.consensus().latest().catalog().version };
-        member_calls::ask(manager, node, TOPIC, &question, REPLY_TIMEOUT).await.ok().flatten()
+        member_calls::ask_on_topic(manager, node, TOPIC, &question, REPLY_TIMEOUT).await.ok().flatten()
     }
 }
 

@@ -284,7 +284,7 @@ async fn ask_online<R: DeserializeOwned>(
 ) -> Result<R, SnapshotError> {
     let running = manager.upgrade().ok_or(SnapshotError::ManagerStopped)?;
     tokio::select! {
-        reply = member_calls::ask(&running, node, TOPIC, question, limit) => reply.map_err(SnapshotError::Call),
+        reply = member_calls::ask_on_topic(&running, node, TOPIC, question, limit) => reply.map_err(SnapshotError::Call),
         _ = wait_for_state(manager, |state| !catalog::is_online(state, node)) => Err(SnapshotError::Offline { node: node.into() }),
     }
 }

@@ -45,7 +45,7 @@ pub(crate) async fn create_scheduled(
 /// Waits until a node's exports match the catalog, and returns their URIs. A node that fails catches up by itself.
 pub(crate) async fn update_exports(manager: &Manager, host: &str, volume: &str) -> BTreeMap<String, String> {
     let question = Question::Export { volume: volume.into(), version: manager.consensus().latest().catalog().version };
-    member_calls::ask(manager, host, TOPIC, &question, 2 * CATCH_UP_TIMEOUT).await.unwrap_or_default()
+    member_calls::ask_on_topic(manager, host, TOPIC, &question, 2 * CATCH_UP_TIMEOUT).await.unwrap_or_default()
 }
 
 /// Waits for a snapshot that has just been requested.
@@ -101,7 +101,7 @@ async fn percent(manager: &Manager, snapshot: &Snapshot) -> Option<f64> {
         if !part.is_ready {
             let question = Question::Progress { disk: part.disk.id };
             let copied: Option<u64> =
-                member_calls::ask(manager, host, TOPIC, &question, PROGRESS_INTERVAL).await.ok()?;
+                member_calls::ask_on_topic(manager, host, TOPIC, &question, PROGRESS_INTERVAL).await.ok()?;
             least = least.min(copied?);
         }
     }

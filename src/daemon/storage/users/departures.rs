@@ -10,7 +10,7 @@ use shimai_manager::Manager;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::{DISCONNECT_TIMEOUT, LocalUsers, POLL_INTERVAL, TOPIC, clauses};
+use super::{DISCONNECT_TIMEOUT, LocalUsers, POLL_INTERVAL, UsersCall, clauses};
 use crate::host::member_calls;
 use crate::storage::node::Node;
 use crate::storage::probe::CALL_TIMEOUT;
@@ -33,8 +33,7 @@ pub(crate) async fn left_behind(manager: &Manager, name: &str) -> Vec<Warning> {
         let is_last = Instant::now() >= deadline;
         let state = manager.consensus().latest();
         let Some(primary) = catalog::holder(&state, name) else { return Vec::new() };
-        let Ok(mut local) = member_calls::ask::<_, LocalUsers>(manager, primary, TOPIC, &name, CALL_TIMEOUT).await
-        else {
+        let Ok(mut local) = member_calls::ask(manager, primary, &UsersCall(name.into()), CALL_TIMEOUT).await else {
             return Vec::new();
         };
         let mut active = catalog::active_services(&state, name);

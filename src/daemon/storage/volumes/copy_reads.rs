@@ -21,10 +21,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{VolumeError, blocking};
+use crate::host::member_calls;
 use crate::storage::node::Node;
-
-/// The topic of a [`CopyRead`].
-pub(crate) const TOPIC: &str = "volume-read";
 
 /// How long a reply waits for the result.
 const REPLY_DELAY: Duration = Duration::from_secs(2);
@@ -45,6 +43,11 @@ pub(super) type CopyReads = BTreeMap<(DiskId, DiskId), watch::Receiver<Result<bo
 pub(crate) struct CopyRead {
     pub(super) volume: String,
     pub(super) discarded: DiskId,
+}
+
+impl member_calls::Call for CopyRead {
+    const TOPIC: &'static str = "volume-read";
+    type Reply = bool;
 }
 
 impl CopyRead {

@@ -10,7 +10,7 @@ use shimai_api::view::ChecksumView;
 use shimai_cluster::catalog::{Disk, Volume};
 use shimai_io::files;
 
-use super::copy_reads::{self, CopyRead};
+use super::copy_reads::CopyRead;
 use super::reconciler::VolumeTask;
 use super::steps::Unfinished;
 use super::{VolumeError, blocking};
@@ -36,7 +36,7 @@ pub(super) async fn is_needed(
 /// Has `node` read its copy, and returns whether that has finished.
 pub(super) async fn read_copy(task: &VolumeTask, name: &str, node: &str, disk: &Disk) -> Result<bool, VolumeError> {
     let (manager, question) = (task.manager()?, CopyRead { volume: name.into(), discarded: disk.id });
-    let reply = member_calls::ask(&manager, node, copy_reads::TOPIC, &question, CALL_TIMEOUT).await;
+    let reply = member_calls::ask(&manager, node, &question, CALL_TIMEOUT).await;
     reply.map_err(|why| VolumeError::CopyUnread { path: disk.path.clone(), node: node.into(), why: Box::new(why) })
 }
 

@@ -9,6 +9,7 @@ use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode as Code};
+use shimai_cluster::commands::ClusterCommand;
 use shimai_control::{Request, Verb};
 use shimai_io::task::spawn;
 use shimai_io::watched::Watched;
@@ -174,9 +175,9 @@ async fn run_action(server: &HttpServer, client: Client, head: &Parts, action: &
     let response = if arguments.is_empty() {
         verbs::handle_request(node, &request, &out).await
     } else {
-        let words = Vec::from_iter(arguments.iter().map(|argument| (*argument).to_owned()).chain([target]));
+        let command = ClusterCommand::parse(arguments.iter().copied().chain([target.as_str()]));
         let caller = client.caller(Some(&user));
-        verbs::within_timeout(&request, &out, Box::pin(cluster::perform_as(node, &caller, &words, &out))).await
+        verbs::within_timeout(&request, &out, Box::pin(cluster::perform_as(node, &caller, &command, &out))).await
     };
     response.complaint().map_or_else(|| Ok(full_response(Code::OK, PLAIN, "done\n")), |why| Err((Code::CONFLICT, why)))
 }

@@ -10,7 +10,6 @@ use crate::catalog::promises::{Consent, ReviewOptions, review};
 use crate::commands::{self, AdminOperation, ConfigurationChange, ParsedCommand, foreign};
 use crate::configuration::{Configuration, tree};
 use crate::scheduler::effective;
-use crate::state::voting::VotingChange;
 
 /// The words of a command or an event.
 pub(super) struct Line(Vec<String>);
@@ -152,11 +151,7 @@ impl Model {
                 }
                 edit.remove_member(node);
             }
-            ["cluster", verb @ ("stop" | "start"), ..] => _ = set_cluster_stopped(edit, verb == "stop")?,
-            _ => match commands::voting_change(&line.0) {
-                Some(change) => edit.change_voting(change),
-                None => return plan_cluster_command(edit, line),
-            },
+            _ => return plan_cluster_command(edit, line),
         }
         Ok(Vec::new())
     }
@@ -173,31 +168,36 @@ fn plan_cluster_command(edit: &mut Edit<'_>, line: &Line) -> Result<Vec<Report>,
     let status = || effective::status(state, true);
     let mut change = match commands::read(&written, &line.0).map_err(invalid)? {
         ParsedCommand::Edit(change) => *change,
-        ParsedCommand::Wish(AdminOperation::Leave { service, is_lasting, is_for_promoted }) => {
+        ParsedCommand::Admin(AdminOperation::MoveAway { service, is_lasting, is_for_promoted }) => {
             let ban = (service.as_str(), is_lasting, is_for_promoted);
             commands::service_control::ban_from_current_nodes(&written, &status(), NOW, ban).map_err(invalid)?
         }
-        ParsedCommand::Wish(AdminOperation::Operate { service, operation, node, is_forced }) => {
+        ParsedCommand::Admin(AdminOperation::Operate { service, operation, node, is_forced }) => {
             let wanted = (service.as_str(), operation, node.as_deref(), is_forced);
             commands::service_control::operate(&written, &status(), NOW, wanted).map_err(invalid)?
         }
         // The file is named after the revision that it was saved from.
-        ParsedCommand::Wish(AdminOperation::Load { file, replaces, .. }) => {
+        ParsedCommand::Admin(AdminOperation::Load { file, replaces, .. }) => {
             let text = commands::render(&revision(file.parse().unwrap())?).join("\n");
             foreign::import_typed(&written, &text, replaces).map_err(invalid)?
         }
-        ParsedCommand::Wish(AdminOperation::Return { to }) => {
+        ParsedCommand::Admin(AdminOperation::Rollback { to }) => {
             ConfigurationChange { configuration: revision(to)?, ..ConfigurationChange::default() }
         }
-        ParsedCommand::Wish(AdminOperation::Cleanup { services, node, .. }) => {
+        ParsedCommand::Admin(AdminOperation::Cleanup { services, node, .. }) => {
             let all = if services.is_empty() { vec![None] } else { services.into_iter().map(Some).collect() };
             return Ok(all.into_iter().map(|service| Report::Cleanup { service, node: node.clone() }).collect());
         }
-        ParsedCommand::Wish(AdminOperation::Weigh { node, votes }) => {
-            edit.change_voting(VotingChange::Votes { node, votes: Some(votes) });
+        ParsedCommand::Admin(AdminOperation::ChangeVoting(change)) => {
+            edit.change_voting(change);
             return Ok(Vec::new());
         }
-        ParsedCommand::Wish(AdminOperation::Votes { .. }) => return Ok(Vec::new()),
+        ParsedCommand::Admin(AdminOperation::SetClusterStopped(is_stopped)) => {
+            return set_cluster_stopped(edit, is_stopped).map(|_| Vec::new());
+        }
+        ParsedCommand::Admin(
+            AdminOperation::QuorumStatus { .. } | AdminOperation::ShowTimeouts | AdminOperation::SetTimeouts(_),
+        ) => return Ok(Vec::new()),
         other => panic!("the model cannot run `{line}`: {other:?}"),
     };
     let nodes =

@@ -6,6 +6,7 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::cib;
+use crate::commands::ClusterCommand;
 use crate::commands::catalogue::AgentCatalogue;
 use crate::commands::foreign::{import_typed, interpret_typed, split_statement};
 use crate::commands::{ParsedCommand, difference, load, render, review};
@@ -36,7 +37,8 @@ fn accept(before: &Configuration, mut change: ConfigurationChange, setup: &DrbdS
 /// Types the lines one after the other.
 fn type_in(mut configuration: Configuration, setup: &DrbdSetup, lines: &[&str]) -> Result<Configuration, String> {
     for line in lines.iter().flat_map(|it| it.lines()) {
-        let read = interpret_typed(&configuration, &AgentCatalogue::new(), &split_statement(line).unwrap());
+        let command = ClusterCommand::parse(split_statement(line).unwrap());
+        let read = interpret_typed(&configuration, &AgentCatalogue::new(), &command);
         let (ParsedCommand::Edit(change), _) = read.map_err(|error| error.to_string())? else { panic!("{line}") };
         configuration = accept(&configuration, *change, setup)?;
     }

@@ -172,7 +172,7 @@ impl<'a> Builder<'a> {
                     return Err(Omission::NoChange);
                 }
                 Err(error) if self.is_typed => return Err(error.into()),
-                Ok(HandlerOutcome::Admin(AdminOperation::Leave { .. })) => {
+                Ok(HandlerOutcome::Admin(AdminOperation::MoveAway { .. })) => {
                     self.add_messages([ImportStep::Note(format!(
                         "once the cluster is running: shimai {}",
                         words.join(" ")

@@ -3,7 +3,7 @@
 use super::*;
 use crate::cib;
 use crate::commands::foreign::{CibEditError, edit_cib, split_statement};
-use crate::commands::{COMMANDS, interpret, load, render};
+use crate::commands::{COMMANDS, load, render};
 
 fn cluster() -> Configuration {
     let text = "node add a\nnode add b\nproperty set stonith-enabled=false\nresource create ip IPaddr2 ip=192.0.2.1\n\
@@ -12,7 +12,7 @@ fn cluster() -> Configuration {
 }
 
 fn typed(before: &Configuration, line: &str) -> Result<Configuration, TypedError> {
-    match interpret_typed(before, &AgentCatalogue::new(), &split_statement(line).unwrap())?.0 {
+    match interpret_typed(before, &AgentCatalogue::new(), &ClusterCommand::parse(split_statement(line).unwrap()))?.0 {
         ParsedCommand::Edit(change) => Ok(change.configuration),
         other => panic!("{line} changes nothing: {other:?}"),
     }
@@ -69,9 +69,9 @@ fn misspelled_or_unsupported_command_is_refused() {
 fn commands_of_shimai_keep_their_meaning() {
     let sample = load(&Configuration::default(), table::SAMPLE).unwrap().configuration;
     for spec in COMMANDS {
-        let words = split_statement(&format!("{} {}", spec.path, spec.example)).unwrap();
-        let own = interpret(&sample, &AgentCatalogue::new(), &words).unwrap();
-        let typed = interpret_typed(&sample, &AgentCatalogue::new(), &words).unwrap();
+        let command = ClusterCommand::parse(split_statement(&format!("{} {}", spec.path, spec.example)).unwrap());
+        let own = command.interpret(&sample, &AgentCatalogue::new()).unwrap();
+        let typed = interpret_typed(&sample, &AgentCatalogue::new(), &command).unwrap();
         assert_eq!(format!("{own:?}"), format!("{typed:?}"));
     }
 }

@@ -17,8 +17,6 @@ use crate::storage::forwarded_attachments::Stream;
 use crate::storage::node::Node;
 use crate::storage::restores::{self, remote};
 
-/// The topic of the member call that carries a [`Question`].
-pub(crate) const TOPIC: &str = "import";
 /// Each question commits up to two entries, and may wait for an election.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -37,6 +35,11 @@ pub(crate) enum Question {
     },
 }
 
+impl member_calls::Call for Question {
+    const TOPIC: &'static str = "import";
+    type Reply = u64;
+}
+
 /// Asks the Primary of a volume, which may be this node. Returns its name and its reply.
 pub(super) async fn ask(node: &Node, name: &str, question: &Question) -> Result<(String, u64), CatalogError> {
     let manager = membership::manager(node).await?;
@@ -47,7 +50,7 @@ pub(super) async fn ask(node: &Node, name: &str, question: &Question) -> Result<
             CatalogError::of(ErrorKind::Unavailable, format!("{name} has no Primary")).next(format!("why {name}"))
         );
     };
-    match member_calls::ask(&manager, primary, TOPIC, question, CALL_TIMEOUT).await {
+    match member_calls::ask(&manager, primary, question, CALL_TIMEOUT).await {
         Ok(id) => Ok((primary.to_owned(), id)),
         Err(AskError::Refused(refusal)) => Err(refusal),
         Err(why) => Err(CatalogError::of(why.kind(), why.to_string())),
