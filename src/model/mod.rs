@@ -6,6 +6,7 @@ pub mod copies;
 pub mod demo_build;
 pub mod destruction;
 pub mod encoding;
+mod error;
 pub mod error_kind;
 pub mod generation_id;
 pub mod ids;
@@ -21,3 +22,5 @@ pub mod units;
 pub mod warning;
 pub mod wildcard;
 pub mod zeroes;
+
+pub use error::Error;
